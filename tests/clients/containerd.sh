@@ -42,6 +42,8 @@ for reference in "$here:both" "$here@$digest"; do
   same "the content of $reference" "$(ctr content ls --quiet | wc -l)" 9
 done
 did "pull by tag and by digest"
+forget
+behind_burst clients/containerd ctr images pull --user "$LOGIN:$LOGIN_SECRET" --all-platforms --snapshotter native "$here:both"
 
 anonymous() { forget && ctr images pull --all-platforms --snapshotter native "$1/clients/containerd:both"; }
 without_login clients/containerd anonymous

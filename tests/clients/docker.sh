@@ -36,6 +36,7 @@ for _ in 1 2 3; do
   pulls "$here@$digest" "$id"
 done
 did "pull by tag and by digest"
+behind_burst clients/docker pulls "$here:one" "$id"
 # shellcheck disable=SC2086
 for region in $REGIONS; do pulls "$region/clients/docker:one" "$id"; done
 did "pull from every region by its own address"

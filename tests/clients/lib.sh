@@ -156,3 +156,20 @@ without_login() {
   done
   did "without a login: refused, and a pull once everybody may"
 }
+
+# behind_burst REPOSITORY COMMAND...: a pull succeeds although five seconds of requests are queued before it in every region
+behind_burst() {
+  local repository=$1 burst=() status=0 request
+  shift
+  "$CLUSTER_CLI" limit set '*' --requests 1/s --burst 1 --endpoint "$PEER" >/dev/null
+  for _ in $(seq 21); do
+    ask "$repository/tags/list" >/dev/null &
+    burst+=($!)
+  done
+  sleep 1
+  "$@" >"$SCRATCH/queued" 2>&1 || status=$?
+  for request in "${burst[@]}"; do wait "$request" || status=$?; done
+  "$CLUSTER_CLI" limit remove '*' --endpoint "$PEER" >/dev/null
+  [ "$status" -eq 0 ] || fail "a burst under a rate limit did not complete: $(cat "$SCRATCH/queued")"
+  did "pull behind a burst under a rate limit"
+}

@@ -38,6 +38,8 @@ same "the image pulled by digest" "$(pull "$here@$(cat "$SCRATCH/digest")")" "$i
 pull "$here:gzip" >/dev/null
 pull "$here:docker" >/dev/null
 did "pull by tag and by digest"
+podman rmi --all --force >/dev/null
+behind_burst clients/podman pull "$here:gzip"
 
 same "the tags" "$(podman search --list-tags "$here" | awk 'NR > 1 { print $2 }' | paste -sd' ')" "docker gzip zstd"
 did "search --list-tags"

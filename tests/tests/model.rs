@@ -46,3 +46,8 @@ fn failing_and_leaving_regions_lose_no_other_replicas() {
 fn restored_cluster_keeps_its_files() {
     run(740, 10, "placement,restores,hours,mirrors");
 }
+
+#[test]
+fn generous_rate_limits_change_nothing_and_survive_a_restore() {
+    run(5556, 3, "limits,restores");
+}

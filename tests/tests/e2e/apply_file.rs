@@ -15,7 +15,7 @@ const EXAMPLE: &str = include_str!("../../../config/settings.example.toml");
 const TOKEN: &str = "Bearer s3cret";
 
 /// Applies `file` from standard input. Returns the exit code, and stdout followed by stderr.
-async fn apply(operator: &Operator, file: &str, flags: &str) -> (i32, String) {
+pub(crate) async fn apply(operator: &Operator, file: &str, flags: &str) -> (i32, String) {
     let mut cli = tokio::process::Command::from(binaries::cli());
     cli.args(["apply", "-f", "-", "--endpoint", &operator.0]).args(flags.split_whitespace());
     cli.env("DEPLOY_AUTHORIZATION", TOKEN).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -37,7 +37,7 @@ async fn second_run_and_export_change_nothing_in_another_region() {
     let (cluster, paris, receiver) = start(2, Options::default()).await;
     let example = EXAMPLE.replace("https://deploy.example.com", &receiver.url);
     paris.run("robot create payments-dev").await;
-    assert_eq!(report(&paris, &example, "", 0).await["changes"].as_array().map(Vec::len), Some(7));
+    assert_eq!(report(&paris, &example, "", 0).await["changes"].as_array().map(Vec::len), Some(8));
     let virginia = Operator(cluster.regions[1].endpoint());
     for file in [example, virginia.run("apply --export").await, virginia.run("apply --export --json").await] {
         let second = report(&virginia, &file, "--prune", 0).await;
@@ -61,7 +61,13 @@ async fn only_prune_deletes() {
     let (cluster, operator, receiver) = start(1, Options::default()).await;
     let empty = operator.run("apply --export --json").await;
     let webhook = format!("webhook add ci {}", receiver.url);
-    for command in ["policy set team --quota 1GB", "robot create ci --group build", "grant ci push team", &webhook] {
+    for command in [
+        "policy set team --quota 1GB",
+        "robot create ci --group build",
+        "grant ci push team",
+        &webhook,
+        "limit set ci --requests 50/s",
+    ] {
         operator.run(command).await;
     }
     let filled = operator.run("apply --export --json").await;

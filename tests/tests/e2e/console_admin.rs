@@ -98,6 +98,10 @@ const ACTIONS: &[(&str, &str, &str)] = &[
     ("grant/new", "grantee=*&prefix=*", ""),
     ("grant/edit?grantee=ci&prefix=team", "permissions=admin&tags=", ""),
     ("grant/revoke?grantee=*&prefix=*", "", "*"),
+    ("admin/limit/new", "name=*&requests=120/min&burst=500&bandwidth=1.5GiB/s&observe=on", ""),
+    ("admin/limit/edit?name=*", "bandwidth=&manifest_pushes=200/h", ""),
+    ("admin/limit/new", "name=ci", ""),
+    ("admin/limit/remove?name=*", "", ""),
     ("robot/delete?name=ci", "", "ci"),
     ("admin/user/delete?name=web-dev", "", "web-dev"),
     ("trash/restore?repository=app&reference=v1", "", ""),
@@ -160,6 +164,7 @@ async fn mistakes_in_a_form_are_explained_before_any_change() {
         ("admin/policies/new", "prefix=a&placement=selected", "region is selected"),
         ("admin/policies/new", "prefix=a&retention=rules&keep_matching=v*", "incomplete"),
         ("admin/robot/new", "name=ci&prefix=<b>\0", "prefix"),
+        ("admin/limit/new", "name=web-dev&requests=50", "such as 50/s"),
         ("grant/new", "grantee=web-dev&prefix= ", "namespace is empty"),
     ] {
         let page = site.admin.preview(path, entered).await;

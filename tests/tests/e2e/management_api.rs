@@ -15,7 +15,7 @@ use self::fixture::{Api, Fixture, json_of, request, without};
 use crate::access_control::{self, PASSWORD};
 
 /// The path and body of one resource of every kind.
-fn resources(fixture: &Fixture) -> [(&'static str, Value); 7] {
+fn resources(fixture: &Fixture) -> [(&'static str, Value); 8] {
     let policy = json!({
         "durability": "all", "immutable_tags": ["v*", "!v0"], "placement": ["paris"], "trash_ms": 9e4,
         "quota": { "bytes": 1_000_001, "tags": 5 }, "retention": { "last": 3, "matching": ["rc-?"] },
@@ -30,6 +30,7 @@ fn resources(fixture: &Fixture) -> [(&'static str, Value); 7] {
         ("/groups/builders", json!({ "members": ["tests"] })),
         ("/grants/team%2Fapi/@builders", json!({ "permissions": ["push"], "tags": ["v*"] })),
         ("/webhooks/deploy", json!({ "url": format!("{}/hook", fixture.receiver.url), "format": "docker-v2" })),
+        ("/limits/*", json!({ "requests_per_hour": 6000, "burst": 5, "bytes_per_second": 1_000_001, "observe": true })),
     ]
 }
 

@@ -27,9 +27,9 @@ const EXPECTED: &[(&str, [u16; 6], &str)] = &[
     ("operate", [401, 403, 403, 403, 403, 200], "putUser deleteUser putGroup deleteGroup putPolicy deletePolicy"),
     ("operate", [401, 403, 403, 403, 403, 200], "putWebhook deleteWebhook testWebhook pauseWebhook resumeWebhook"),
     ("operate", [401, 403, 403, 403, 403, 200], "redeliverEvents replayEvents discardEvents rotateWebhookSecret"),
-    ("operate", [401, 403, 403, 403, 403, 200], "setCordon setPause"),
+    ("operate", [401, 403, 403, 403, 403, 200], "setCordon setPause putRateLimit deleteRateLimit"),
     ("view", [401, 403, 403, 403, 200, 200], "listUpstreams getUpstream listImports getImport listMirrors getMirror"),
-    ("view", [401, 403, 403, 403, 200, 200], "listExports"),
+    ("view", [401, 403, 403, 403, 200, 200], "listExports listRateLimits getRateLimit"),
     // The role is not enough without a grant to pull.
     ("operate", [401, 403, 403, 403, 403, 403], "exportImages"),
     ("operate", [401, 403, 403, 403, 403, 200], "putUpstream deleteUpstream warmUpstream putImport cancelImport"),

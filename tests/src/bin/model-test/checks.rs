@@ -13,6 +13,7 @@ use tests::registry::Registry;
 use tests::source_registry::Match;
 
 use crate::model::{IMPORTED, JobKind, Name};
+use crate::swarm::Feature;
 use crate::world::{Rule, Step, Stop, World, poll};
 
 /// Limits a request for a blob that should not be served.
@@ -30,7 +31,17 @@ pub(crate) async fn check_all(world: &mut World) -> Step {
     world.expect(Rule::TrueHealth, "an intact image is not reported as unavailable", check_no_false_alarm).await;
     check_jobs(world).await;
     check_residency(world).await;
+    if world.swarm.has(Feature::Limits) {
+        world.expect(Rule::NoSurprise, "rate limits change only by a command or a restore", compare_limits).await;
+    }
     Ok(())
+}
+
+async fn compare_limits(world: &World) -> Result<(), String> {
+    let output = world.query("limit list --json").await;
+    let rules = output.stdout.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let bursts = rules.filter_map(|rule| Some((rule["subject"].as_str()?.to_owned(), rule["burst"].as_u64()?)));
+    if BTreeMap::from_iter(bursts) == world.model.metadata.bursts { Ok(()) } else { Err(output.text) }
 }
 
 /// `None` for a 404.

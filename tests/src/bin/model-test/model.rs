@@ -66,6 +66,8 @@ pub(crate) struct Metadata {
     pub(crate) deleted: BTreeSet<(Name, String)>,
     pub(crate) policies: Policies,
     pub(crate) jobs: BTreeMap<JobKind, Job>,
+    /// The burst of each rate limit, by subject.
+    pub(crate) bursts: BTreeMap<String, u64>,
 }
 
 /// Blobs, by where their files are.

@@ -5,6 +5,7 @@
 
 mod disasters;
 mod images;
+mod limits;
 mod nodes;
 mod policy;
 mod remote;
@@ -85,6 +86,8 @@ const OPERATIONS: &[Operation] = operations! {
     Restores 1 disasters::confirm,
     Restores 1 disasters::drill,
     Hours 3 nodes::pass_hours,
+    Limits 2 limits::set,
+    Limits 1 limits::remove,
 };
 
 /// Turns a seed's features on before its first step. Here the number says how often the operation runs.
@@ -97,6 +100,7 @@ const OPENING: &[Operation] = operations! {
     Residency 1 policy::set_residency,
     Caches 1 remote::add_upstream,
     Mirrors 1 remote::add_mirror,
+    Limits 2 limits::set,
     Restores 1 disasters::back_up,
 };
 

@@ -30,6 +30,7 @@ pub(crate) enum Feature {
     Restores,
     Hours,
     Buckets,
+    Limits,
 }
 
 pub(crate) struct Swarm {
@@ -47,7 +48,11 @@ impl Swarm {
         let mut random = Random::new(seed);
         let mut weights = BTreeMap::new();
         let rarity = 2 + random.below(2);
-        for feature in Feature::value_variants() {
+        // The limits do not use up random numbers, so that a seed makes its other choices with or without them.
+        if chosen.contains(&Feature::Limits) || chosen.is_empty() && seed.is_multiple_of(3) {
+            weights.insert(Feature::Limits, 1);
+        }
+        for feature in Feature::value_variants().iter().filter(|feature| **feature != Feature::Limits) {
             let is_drawn = random.below(if *feature == Feature::Buckets { 6 } else { rarity }) == 0;
             let weight = 1 + random.below(3);
             if chosen.contains(feature) || chosen.is_empty() && is_drawn {

@@ -39,6 +39,8 @@ const ROUTES: &[(Needs, &str, &str)] = &[
     (Needs::Operate, "/admin/user/new /admin/group/new /admin/robot/new /admin/webhook/new", "name=new"),
     (Needs::Operate, "/admin/user/edit /admin/user/delete", "name=payments-dev"),
     (Needs::Operate, "/admin/group/edit /admin/group/delete", "name=payments"),
+    (Needs::Operate, "/admin/limit/new /admin/limit/edit /admin/limit/remove", "name=payments-dev"),
+    (Needs::View, "/admin/people", "tab=limits"),
     (Needs::Operate, "/robot/edit /robot/renew /robot/delete", "name=payments-ci"),
     (Needs::Operate, "/admin/webhook/edit /admin/webhook/delete /admin/webhook/discard", "name=payments-ci"),
     (Needs::Operate, "/admin/webhook/pause /admin/webhook/resume /admin/webhook/redeliver", "name=payments-ci"),
@@ -96,6 +98,7 @@ async fn add_payments(site: &Site) -> String {
         "robot create payments-ci",
         "group add payments payments-dev",
         "grant payments-dev push payments",
+        "limit set payments-dev --requests 50/s",
         "webhook allow --network 127.0.0.0/8 --port 9 --plain",
         // Nothing happens under this prefix, so nothing is sent.
         "webhook add payments-ci http://127.0.0.1:9/ --prefix payments/none --kind tag-moved",

@@ -90,6 +90,7 @@ impl Fixture {
             ("/users/TEAM-dev", json!({ "password": PASSWORD, "groups": [team] })),
             ("/robots/TEAM-dev+ci", json!({})),
             ("/grants/TEAM/@TEAM", json!({ "permissions": ["admin"] })),
+            ("/limits/@TEAM", json!({ "requests_per_hour": 36_000_000 })),
             ("/policies/TEAM", json!({ "trash_ms": 3_600_000, "quota": { "tags": 100 } })),
             ("/webhooks/TEAM", json!({ "url": format!("{}/{team}", self.receiver.url), "prefix": team })),
         ] {
@@ -125,6 +126,7 @@ impl Fixture {
             ("{robot}", "TEAM-dev+ci"),
             ("{group}", "TEAM"),
             ("{grantee}", "@TEAM"),
+            ("{subject}", "@TEAM"),
             ("{webhook}", "TEAM"),
             ("{upstream}", "TEAM"),
             ("{import}", "TEAM"),
