@@ -429,7 +429,7 @@ pub enum RequestBody {
 }
 
 impl RequestBody {
-    fn streamed(pieces: impl Stream<Item = Bytes> + Send + 'static) -> RequestBody {
+    pub(crate) fn streamed(pieces: impl Stream<Item = Bytes> + Send + 'static) -> RequestBody {
         RequestBody::Streamed(StreamBody::new(pieces.map(|piece| Ok(Frame::data(piece))).boxed()))
     }
 }

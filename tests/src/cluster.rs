@@ -503,7 +503,7 @@ impl Drop for Cluster {
 }
 
 /// Tests that run in parallel hold more sockets than the usual soft limit of 1,024 allows.
-fn raise_open_file_limit() {
+pub(crate) fn raise_open_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("a soft limit can rise to the hard limit");
 }

@@ -85,6 +85,7 @@ fn base() -> &'static [u8] {
 }
 
 /// An incremental SHA-256 hasher.
+#[derive(Clone)]
 pub struct Sha256(Context);
 
 impl Default for Sha256 {

@@ -100,23 +100,27 @@ impl Image {
     }
 
     pub fn from_layers(seed: u64, layers: &[Content]) -> Image {
-        let layer_ids: Vec<_> = layers.iter().map(|layer| layer.digest().to_owned()).collect();
-        let config = json!({
-            "architecture": "amd64", "os": "linux", "author": format!("seed {seed}"),
-            "rootfs": {"type": "layers", "diff_ids": layer_ids},
-        });
-        let config = Blob::Literal(Bytes::from(config.to_string()));
-        let entries: Vec<_> = layers
-            .iter()
-            .map(|layer| json!({"mediaType": LAYER, "digest": layer.digest(), "size": layer.len()}))
-            .collect();
-        let manifest = json!({
-            "schemaVersion": 2, "mediaType": MANIFEST,
-            "config": {"mediaType": CONFIG, "digest": config.digest(), "size": config.len()},
-            "layers": entries,
-        });
-        let manifest = Manifest::new(MANIFEST, Bytes::from(manifest.to_string()));
-        let blobs = std::iter::once(config).chain(layers.iter().cloned().map(Blob::Generated)).collect();
+        let descriptors: Vec<_> = layers.iter().map(|layer| (layer.digest().to_owned(), layer.len())).collect();
+        let (config, manifest) = config_and_manifest(seed, &descriptors);
+        let blobs = std::iter::once(Blob::Literal(config)).chain(layers.iter().cloned().map(Blob::Generated)).collect();
         Image { blobs, manifest }
     }
+}
+
+/// The config and the manifest of an image whose layers have these digests and sizes.
+pub(crate) fn config_and_manifest(seed: u64, layers: &[(String, u64)]) -> (Bytes, Manifest) {
+    let layer_ids: Vec<_> = layers.iter().map(|(digest, _)| digest).collect();
+    let config = json!({
+        "architecture": "amd64", "os": "linux", "author": format!("seed {seed}"),
+        "rootfs": {"type": "layers", "diff_ids": layer_ids},
+    });
+    let config = Bytes::from(config.to_string());
+    let entries: Vec<_> =
+        layers.iter().map(|(digest, size)| json!({"mediaType": LAYER, "digest": digest, "size": size})).collect();
+    let manifest = json!({
+        "schemaVersion": 2, "mediaType": MANIFEST,
+        "config": {"mediaType": CONFIG, "digest": sha256(&config), "size": config.len()},
+        "layers": entries,
+    });
+    (config, Manifest::new(MANIFEST, Bytes::from(manifest.to_string())))
 }

@@ -30,6 +30,7 @@ pub mod receiver;
 pub mod region;
 pub mod registry;
 pub mod resolver;
+pub mod rollout;
 pub mod rotation;
 pub mod scale;
 pub mod security_controls;

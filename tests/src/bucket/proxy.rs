@@ -33,6 +33,8 @@ const DELETION_DELAY: Duration = Duration::from_secs(5);
 const DELAYED_DELETIONS_MAX: usize = 64;
 /// Largest request body of a delayed deletion.
 const DELETION_BYTES_MAX: usize = 1024 * 1024;
+/// Part of the key of every object with which a node probes the store's capabilities.
+const PROBE_KEYS: &str = "/tried/";
 
 /// A failure of the object store or of the network path to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,6 +171,7 @@ struct Shared {
     requests: AtomicU64,
     lists: AtomicU64,
     faulted: AtomicU64,
+    downloaded_bytes: AtomicU64,
 }
 
 impl Proxy {
@@ -189,6 +192,7 @@ impl Proxy {
             requests: AtomicU64::new(0),
             lists: AtomicU64::new(0),
             faulted: AtomicU64::new(0),
+            downloaded_bytes: AtomicU64::new(0),
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(accept(listener, shared.clone()));
@@ -232,6 +236,11 @@ impl Proxy {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let Shared { requests, lists, faulted, .. } = &*self.shared;
         ProxyStats { requests: count(requests), lists: count(lists), faulted: count(faulted) }
+    }
+
+    /// The total length of the objects and ranges that were requested, except those of capability probes.
+    pub fn downloaded_bytes(&self) -> u64 {
+        self.shared.downloaded_bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -285,7 +294,7 @@ impl Shared {
         if let Some((HoldRule { operation: held, key, should_execute }, _)) = hold
             && held == operation
             && path.contains(&key)
-            && !path.contains("/tried/")
+            && !path.contains(PROBE_KEYS)
         {
             return self.hold_request(request, should_execute).await;
         }
@@ -347,10 +356,15 @@ impl Shared {
         response_fault: BodyFault,
     ) -> Result<ProxyResponse, io::Error> {
         let (head, body) = request.into_parts();
+        let is_download = S3Operation::from_request(&head.method, &head.uri) == S3Operation::Get
+            && !head.uri.path().contains(PROBE_KEYS);
         let body = FaultyBody::new(body, &head.headers, request_fault);
         let response =
             self.upstreams.forward(&self.store, Request::from_parts(head, body)).await.map_err(io::Error::other)?;
         let (head, body) = response.into_parts();
+        if is_download {
+            self.downloaded_bytes.fetch_add(content_length(&head.headers), Ordering::Relaxed);
+        }
         if matches!(response_fault, BodyFault::Truncated) && body.is_end_stream() {
             return Err(io::Error::other("injected fault: connection closed before an empty body"));
         }
