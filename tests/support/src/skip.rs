@@ -13,6 +13,8 @@ pub enum Requirement {
     AdvisoryDatabase,
     /// The `curl` program.
     Curl,
+    /// A hard limit on open files that allows thousands of connections.
+    Descriptors,
     /// A temporary directory on a block device whose reads the kernel counts.
     DiskStatistics,
     /// The libfaketime library.
@@ -39,6 +41,7 @@ impl Requirement {
         match self {
             Requirement::AdvisoryDatabase => "advisory-database",
             Requirement::Curl => "curl",
+            Requirement::Descriptors => "descriptors",
             Requirement::DiskStatistics => "disk-statistics",
             Requirement::Faketime => "faketime",
             Requirement::Minio => "minio",
