@@ -125,30 +125,23 @@ impl Process {
 
     /// Peak RSS in bytes since [`Process::reset_peak`].
     pub fn peak(&self) -> u64 {
-        self.memory("VmHWM:")
+        peak_memory(self.id())
     }
 
     /// Current RSS in bytes.
     pub fn resident(&self) -> u64 {
-        self.memory("VmRSS:")
+        memory(self.id(), "VmRSS:")
     }
 
     /// File-backed RSS in bytes: the program's code and libraries.
     pub fn resident_code(&self) -> u64 {
-        self.memory("RssFile:")
+        memory(self.id(), "RssFile:")
     }
 
     /// Bytes that the process has read through system calls. `None` if the kernel does not count them.
     pub fn bytes_read(&self) -> Option<u64> {
         let counters = fs::read_to_string(format!("/proc/{}/io", self.id())).ok()?;
         counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok())
-    }
-
-    fn memory(&self, field: &str) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.id())).unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap_or_default();
-        let kib: u64 = line.trim().trim_end_matches(" kB").parse().unwrap_or(0);
-        kib * 1024
     }
 }
 
@@ -157,5 +150,34 @@ impl Drop for Process {
         if self.exit_status().is_none() {
             self.kill();
         }
+    }
+}
+
+/// The peak RSS of any process, in bytes. Like the functions below, it returns 0 if the process is gone.
+pub fn peak_memory(pid: u32) -> u64 {
+    memory(pid, "VmHWM:")
+}
+
+fn memory(pid: u32, field: &str) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap_or_default();
+    let kib: u64 = line.trim().trim_end_matches(" kB").parse().unwrap_or(0);
+    kib * 1024
+}
+
+/// User and system time: fields 14 and 15 in proc_pid_stat(5), in hundredths of a second.
+pub fn cpu_seconds(pid: u32) -> f64 {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let (_, fields) = stat.rsplit_once(") ").unwrap_or_default();
+    let ticks: u64 = fields.split(' ').skip(11).take(2).filter_map(|ticks| ticks.parse::<u64>().ok()).sum();
+    ticks as f64 / 100.0
+}
+
+pub fn open_descriptors(pid: u32) -> u64 {
+    let directory = format!("/proc/{pid}/fd");
+    // Recent kernels give the count as the directory's size, which is much cheaper than a listing.
+    match fs::metadata(&directory).map_or(0, |metadata| metadata.len()) {
+        0 => fs::read_dir(directory).map_or(0, |entries| entries.count() as u64),
+        count => count,
     }
 }

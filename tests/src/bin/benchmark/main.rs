@@ -4,6 +4,7 @@
 //! wide_area, one_region, console  the sections
 //! cache                           the section on the pull-through cache
 //! import                          the section on imports
+//! rollout                         the section on thousands of clients at once
 //! servers                         Longshore and the servers that it is compared with
 //! load                            load from `cluster-cli bench`
 //! tools                           builds, finds and runs programs
@@ -17,6 +18,7 @@ mod load;
 mod one_region;
 mod options;
 mod report;
+mod rollout;
 mod servers;
 mod tools;
 mod wide_area;
@@ -29,6 +31,7 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::options::{Options, Section};
+use crate::servers::Security;
 
 /// The benchmarks run on the main thread, so their file operations do not delay the proxies on the worker threads.
 #[tokio::main]
@@ -63,18 +66,20 @@ async fn run(options: &Options) -> Result<(), String> {
     }
     let has = |section| options.sections.contains(&section);
     let clients = if has(Section::WideArea) { Some(wide_area::push_clients(options).await) } else { None };
-    let registries = if has(Section::OneRegion) { Some(one_region::registries(options).await) } else { None };
+    let mut tables = vec![(Section::Tls, Security::Tls), (Section::Plain, Security::Plain)];
+    tables.retain(|(section, _)| has(Section::OneRegion) || has(*section));
+    let registries = if tables.is_empty() { Vec::new() } else { one_region::registries(options).await };
+    let subjects = if has(Section::Rollout) { Some(rollout::subjects(options).await?) } else { None };
     let import_tools = if has(Section::Import) { import::tools(options).await } else { None };
     let cache_tools = if has(Section::Cache) { cache::tools(options).await } else { None };
     // This section is first, because the files that the others delete would slow its pushes.
-    if let Some(registries) = registries {
-        one_region::compare(options, "One region", registries).await?;
+    let scratch = tools::scratch_directory()?;
+    for (_, security) in tables {
+        one_region::compare(options, &registries, security, scratch.path()).await?;
     }
+    drop(scratch);
     if let Some(clients) = clients {
         wide_area::measure(options, &clients).await?;
-    }
-    if has(Section::Tls) {
-        one_region::compare(options, "TLS and authentication", one_region::with_and_without_tls()).await?;
     }
     if let Some(tools) = cache_tools {
         cache::measure(options, &tools).await?;
@@ -84,6 +89,9 @@ async fn run(options: &Options) -> Result<(), String> {
     }
     if has(Section::Console) {
         console::measure(options).await?;
+    }
+    if let Some(subjects) = subjects {
+        rollout::measure(options, &subjects).await?;
     }
     Ok(())
 }

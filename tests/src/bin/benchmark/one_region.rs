@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use tests::cluster::{self, HttpTransport};
+use tests::cluster;
 
 use crate::load::{self, Sample, default_cluster};
 use crate::options::Options;
 use crate::report::{median, number, print_header, summary};
-use crate::servers::{Product, Server};
+use crate::servers::{Product, Security, Server};
 use crate::tools::{self, announce};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,30 +29,28 @@ const CASES: &[(&str, &[(&str, Access)])] = &[
     ),
     ("pull --head --size 4KiB --count 10000000 --connections 8", &[("Blob HEAD, 8 clients", Access::Read)]),
     ("pull --size 1MiB --count 10000000 --connections 4", &[("Pull of 1 MiB, 4 clients", Access::Read)]),
-    ("pull --size 64MiB --distinct 4 --count 10000000 --connections 4", &[("Pull of 64 MiB, 4 clients", Access::Read)]),
+    ("pull --size 8MiB --distinct 8 --count 10000000 --connections 16", &[("Pull of 8 MiB, 16 at once", Access::Read)]),
+    // Together, these blobs have four times the size of the node's memory cache. The cases above fit into it.
+    ("pull --size 64MiB --distinct 8 --count 10000000 --connections 4", &[("Pull of 64 MiB, 4 clients", Access::Read)]),
 ];
 
 /// A column of the tables.
-pub(crate) struct Contender {
+struct Contender<'a> {
     name: &'static str,
-    product: Product,
+    product: &'a Product,
     /// One sample per round, by row.
     samples: BTreeMap<&'static str, Vec<Sample>>,
 }
 
-impl Contender {
-    fn new(name: &'static str, product: Product) -> Contender {
-        Contender { name, product, samples: BTreeMap::new() }
-    }
-
+impl Contender<'_> {
     /// nginx verifies nothing that it stores, so only its reads are comparable.
     fn supports(&self, access: Access) -> bool {
         access == Access::Read || !matches!(self.product, Product::Nginx(_))
     }
 }
 
-/// Longshore, and every other server that is available.
-pub(crate) async fn registries(options: &Options) -> Vec<Contender> {
+/// Longshore, and every other server that is available, with their names.
+pub(crate) async fn registries(options: &Options) -> Vec<(&'static str, Product)> {
     let baseline = options.baseline.as_ref().map(|directory| {
         // Older builds have no `auto` profile. One region holds no elections, so the profile does not affect it.
         let first_binary = Some(directory.join("longshore-node"));
@@ -66,24 +64,30 @@ pub(crate) async fn registries(options: &Options) -> Vec<Contender> {
         ("zot", announce("zot", tools::find("zot").await).map(Product::Zot)),
         ("nginx", announce("nginx", tools::find("nginx").await).map(Product::Nginx)),
     ];
-    products.into_iter().filter_map(|(name, product)| Some(Contender::new(name, product?))).collect()
+    products.into_iter().filter_map(|(name, product)| Some((name, product?))).collect()
 }
 
-pub(crate) fn with_and_without_tls() -> Vec<Contender> {
-    let secured = cluster::Options { transport: HttpTransport::Https, login: true, ..default_cluster() };
-    vec![
-        Contender::new("TLS and login", Product::Longshore(secured)),
-        Contender::new("Plain HTTP", Product::Longshore(default_cluster())),
-    ]
-}
-
-/// Compares the first contender with each of the others.
-pub(crate) async fn compare(options: &Options, title: &str, mut contenders: Vec<Contender>) -> Result<(), String> {
-    let scratch = tools::scratch_directory()?;
+/// Compares the first registry with each of the others. Their files stay in `scratch`.
+pub(crate) async fn compare(
+    options: &Options,
+    registries: &[(&'static str, Product)],
+    security: Security,
+    scratch: &Path,
+) -> Result<(), String> {
+    let mut contenders: Vec<Contender> =
+        registries.iter().map(|(name, product)| Contender { name, product, samples: BTreeMap::new() }).collect();
     for round in 0..options.rounds() {
-        run_round(options, &mut contenders, round, scratch.path()).await?;
+        run_round(options, &mut contenders, security, round, scratch).await?;
     }
-    println!("\n## {title}\n\nOperations per second. A ratio is the first column's throughput divided by the other's.");
+    if security == Security::Tls {
+        println!("\n## One region, with TLS and login\n");
+        for (name, product) in registries {
+            println!("- {name}: TLS 1.3, and {}", product.login());
+        }
+    } else {
+        println!("\n## One region, with plain HTTP");
+    }
+    println!("\nOperations per second. A ratio is the first column's throughput divided by the other's.");
     print_table(&contenders, |samples, reference| {
         let rate = number(median(samples.iter().map(|sample| sample.per_second)));
         let Some(reference) = reference else { return rate };
@@ -97,14 +101,15 @@ pub(crate) async fn compare(options: &Options, title: &str, mut contenders: Vec<
 
 async fn run_round(
     options: &Options,
-    contenders: &mut [Contender],
+    contenders: &mut [Contender<'_>],
+    security: Security,
     round: usize,
     scratch: &Path,
 ) -> Result<(), String> {
     let mut running = Vec::new();
     for (index, contender) in contenders.iter_mut().enumerate() {
-        let directory = scratch.join(format!("{round}-{index}"));
-        let server = Server::start(&contender.product, &directory).await;
+        let directory = scratch.join(format!("{security:?}-{round}-{index}"));
+        let server = Server::start_with(contender.product, security, &directory).await;
         let server = server.and_then(|server| server.release_page_cache().map(|()| server));
         let server = server.map_err(|error| format!("cannot start {}: {error}", contender.name))?;
         running.push((contender, server, directory));

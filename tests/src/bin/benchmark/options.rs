@@ -9,16 +9,39 @@ use clap::{Parser, ValueEnum, value_parser};
 pub(crate) enum Section {
     /// Reads, pushes and failover in three distant regions
     WideArea,
-    /// One region beside CNCF Distribution, zot and nginx
+    /// One region beside CNCF Distribution, zot and nginx: with TLS and login, and with plain HTTP
     OneRegion,
+    /// Thousands of slow clients that pull or push at once. Always one round
+    Rollout,
     /// The console and the management API on a large registry
     Console,
-    /// The cost of TLS and authentication
+    /// Only the part of one-region with TLS and login
     Tls,
+    /// Only the part of one-region with plain HTTP
+    Plain,
     /// Cold and warm pulls through the pull-through cache
     Cache,
     /// An import beside `skopeo sync`, and at ten times the size. Always one round
     Import,
+}
+
+/// A situation of the rollout section.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Situation {
+    /// Plain HTTP without login
+    Plain,
+    /// TLS, and one password that all clients share
+    Tls,
+    /// The same with HTTP/2
+    Http2,
+    /// The blobs are in a bucket
+    Bucket,
+    /// One of three regions, which does not have the blobs yet
+    Region,
+    /// A cold pull-through cache. Only pulls
+    Cache,
+    /// CNCF Distribution with plain HTTP, for comparison
+    Distribution,
 }
 
 /// Runs the benchmarks of docs/benchmarks.md on loopback. Prints Markdown tables to stdout, and progress to stderr.
@@ -26,7 +49,8 @@ pub(crate) enum Section {
 #[command(name = "benchmark")]
 pub(crate) struct Options {
     /// The sections to run
-    #[arg(value_name = "SECTION", default_values = ["wide-area", "one-region", "cache", "import", "console"])]
+    #[arg(value_name = "SECTION")]
+    #[arg(default_values = ["wide-area", "one-region", "cache", "import", "console", "rollout"])]
     pub(crate) sections: Vec<Section>,
     /// A directory with longshore-node and cluster-cli of this version. Default: build them with `cargo dist`
     #[arg(long, value_name = "DIR", value_parser = programs)]
@@ -46,6 +70,19 @@ pub(crate) struct Options {
     /// Repositories in the console section, from 1000 to 1000000. Default: 100000, or 1000 with --quick
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1000..=1_000_000))]
     repositories: Option<u64>,
+    /// The situations of the rollout section, separated by commas
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    #[arg(default_values = ["plain", "tls", "bucket", "region", "cache", "distribution"])]
+    pub(crate) situations: Vec<Situation>,
+    /// Machines that pull in the rollout section; 0 skips the pulls. Default: 5000, or 100 with --quick
+    #[arg(long, value_name = "N")]
+    machines: Option<u16>,
+    /// Jobs that push in the rollout section; 0 skips the pushes. Default: 1000, or 20 with --quick
+    #[arg(long, value_name = "N")]
+    jobs: Option<u16>,
+    /// The size of each layer in the rollout section, from 1KiB to 256MiB. Default: 2MiB, or 256KiB with --quick
+    #[arg(long, value_name = "SIZE", value_parser = layer_size)]
+    layer_size: Option<u64>,
 }
 
 impl Options {
@@ -57,10 +94,27 @@ impl Options {
         self.repositories.unwrap_or(if self.quick { 1000 } else { 100_000 })
     }
 
+    pub(crate) fn machines(&self) -> usize {
+        self.machines.map_or(if self.quick { 100 } else { 5000 }, usize::from)
+    }
+
+    pub(crate) fn jobs(&self) -> usize {
+        self.jobs.map_or(if self.quick { 20 } else { 1000 }, usize::from)
+    }
+
+    pub(crate) fn layer_bytes(&self) -> u64 {
+        self.layer_size.unwrap_or(if self.quick { 256 << 10 } else { 2 << 20 })
+    }
+
     /// Shortens a measurement in a quick run.
     pub(crate) fn scaled(&self, full: Duration) -> Duration {
         if self.quick { full / 8 } else { full }
     }
+}
+
+fn layer_size(text: &str) -> Result<u64, String> {
+    let bytes = domain::units::parse_size(text).map_err(|error| error.to_string())?;
+    if (1 << 10..=256 << 20).contains(&bytes) { Ok(bytes) } else { Err("use a size from 1KiB to 256MiB".to_owned()) }
 }
 
 fn programs(text: &str) -> Result<PathBuf, String> {

@@ -12,10 +12,27 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::json;
 use test_support::ports::Ports;
 use tests::client::{Client, HttpRequest};
-use tests::cluster::{self, Cluster, WAIT_TIMEOUT};
-use tests::{environment, wait};
+use tests::cluster::{self, Cluster, HttpTransport, WAIT_TIMEOUT};
+use tests::{certificate, environment, wait};
 
 use crate::load::Target;
+
+/// Files in the directory of a server other than Longshore.
+const CERTIFICATE: &str = "registry.crt";
+const KEY: &str = "registry.key";
+const PASSWORDS: &str = "htpasswd";
+/// nginx's login.
+const USER: &str = "bench";
+const PASSWORD: &str = "password";
+
+/// How clients reach a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Security {
+    /// Plain HTTP without login.
+    Plain,
+    /// TLS, with the login that [`Product::login`] describes.
+    Tls,
+}
 
 /// A kind of server, with its options or the path of its program.
 pub(crate) enum Product {
@@ -25,25 +42,57 @@ pub(crate) enum Product {
     Nginx(PathBuf),
 }
 
+impl Product {
+    /// The login that the server requires with [`Security::Tls`].
+    pub(crate) fn login(&self) -> &'static str {
+        match self {
+            Product::Longshore(_) => "a bearer token on every request",
+            Product::Distribution(_) | Product::Zot(_) => {
+                "no login, because htpasswd runs a slow hash for every request, and tokens need a separate server"
+            }
+            Product::Nginx(_) => "Basic authentication on every request, against an unhashed password",
+        }
+    }
+}
+
 pub(crate) enum Server {
     Longshore(Box<Cluster>),
     Other(OtherServer),
 }
 
 impl Server {
-    /// Starts a server. `directory` must not exist yet.
+    /// Starts a server with plain HTTP. `directory` must not exist yet.
     pub(crate) async fn start(product: &Product, directory: &Path) -> io::Result<Server> {
+        Server::start_with(product, Security::Plain, directory).await
+    }
+
+    pub(crate) async fn start_with(product: &Product, security: Security, directory: &Path) -> io::Result<Server> {
         fs::create_dir(directory)?;
         let ports = Ports::reserve(1);
         let (address, data, file) = (ports.address(0), directory.join("data"), directory.join("config.json"));
+        // The directory of the certificate, its key and the passwords.
+        let secrets = (security == Security::Tls).then_some(directory);
         let (program, arguments, config) = match product {
             Product::Longshore(options) => {
-                return Ok(Server::Longshore(Box::new(Cluster::start(1, options.clone()).await)));
+                let options = match security {
+                    Security::Plain => options.clone(),
+                    Security::Tls => {
+                        cluster::Options { transport: HttpTransport::Https, login: true, ..options.clone() }
+                    }
+                };
+                return Ok(Server::Longshore(Box::new(Cluster::start(1, options).await)));
             }
-            Product::Distribution(program) => (program, &["serve"][..], distribution_config(address, &data)),
-            Product::Zot(program) => (program, &["serve"][..], zot_config(address, &data)),
-            Product::Nginx(program) => (program, &["-p", ".", "-c"][..], nginx_config(address)),
+            Product::Distribution(program) => (program, &["serve"][..], distribution_config(address, &data, secrets)),
+            Product::Zot(program) => (program, &["serve"][..], zot_config(address, &data, secrets)),
+            Product::Nginx(program) => (program, &["-p", ".", "-c"][..], nginx_config(address, secrets)),
         };
+        secrets.map(write_secrets).transpose()?;
+        let url = match (security, product) {
+            (Security::Plain, _) => format!("http://{address}"),
+            (Security::Tls, Product::Nginx(_)) => format!("https://{USER}:{PASSWORD}@{address}"),
+            (Security::Tls, _) => format!("https://{address}"),
+        };
+        let certificate = secrets.map(|secrets| secrets.join(CERTIFICATE));
         fs::create_dir(&data)?;
         fs::write(&file, config)?;
         let (mut command, log) = (Command::new(std::path::absolute(program)?), directory.join("server.log"));
@@ -51,7 +100,7 @@ impl Server {
         environment::isolate(&mut command).env("OTEL_TRACES_EXPORTER", "none").current_dir(directory);
         let output = File::create(&log)?;
         command.args(arguments).arg(file).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        let mut server = OtherServer { child: command.spawn()?, ports, data };
+        let mut server = OtherServer { child: command.spawn()?, ports, data, url, certificate };
         if let Err(reason) = server.await_ready().await {
             return Err(io::Error::other(format!("{reason}; its log says: {}", fs::read_to_string(log)?.trim())));
         }
@@ -62,8 +111,15 @@ impl Server {
         match self {
             Server::Longshore(cluster) => Target::from(&cluster.regions[0]),
             Server::Other(server) => {
-                Target { url: format!("http://{}", server.ports.address(0)), pids: server.pids(), certificate: None }
+                Target { url: server.url.clone(), pids: server.pids(), certificate: server.certificate.clone() }
             }
+        }
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        match self {
+            Server::Longshore(cluster) => cluster.regions[0].http,
+            Server::Other(server) => server.ports.address(0),
         }
     }
 
@@ -110,11 +166,14 @@ pub(crate) struct OtherServer {
     child: Child,
     ports: Ports,
     data: PathBuf,
+    /// Includes the login, if there is one.
+    url: String,
+    certificate: Option<PathBuf>,
 }
 
 impl OtherServer {
     async fn await_ready(&mut self) -> Result<(), String> {
-        let client = &Client::new(self.ports.address(0).to_string());
+        let client = &Client::new(self.url.trim_start_matches("http://"));
         let poll = || {
             let exit = self.child.try_wait().ok().flatten();
             async move {
@@ -153,30 +212,55 @@ impl Drop for OtherServer {
     }
 }
 
-fn distribution_config(address: SocketAddr, data: &Path) -> String {
-    let config = json!({
+fn write_secrets(directory: &Path) -> io::Result<()> {
+    let pair = certificate::shared();
+    fs::write(directory.join(CERTIFICATE), &pair.certificate)?;
+    fs::write(directory.join(KEY), &pair.key)?;
+    fs::write(directory.join(PASSWORDS), format!("{USER}:{{PLAIN}}{PASSWORD}\n"))
+}
+
+fn distribution_config(address: SocketAddr, data: &Path, secrets: Option<&Path>) -> String {
+    let mut config = json!({
         "version": "0.1",
         "log": { "level": "error", "accesslog": { "disabled": true } },
         "storage": { "filesystem": { "rootdirectory": data }, "cache": { "blobdescriptor": "inmemory" } },
         "http": { "addr": address },
     });
+    if let Some(secrets) = secrets {
+        config["http"]["tls"] = json!({ "certificate": secrets.join(CERTIFICATE), "key": secrets.join(KEY) });
+    }
     config.to_string()
 }
 
-fn zot_config(address: SocketAddr, data: &Path) -> String {
-    let config = json!({
+/// The keys are those of `pkg/api/config/config.go` in zot's source.
+fn zot_config(address: SocketAddr, data: &Path, secrets: Option<&Path>) -> String {
+    let mut config = json!({
         "log": { "level": "error" },
         "storage": { "rootDirectory": data, "gc": false },
         "http": { "address": address.ip(), "port": address.port().to_string() },
     });
+    if let Some(secrets) = secrets {
+        config["http"]["tls"] = json!({ "cert": secrets.join(CERTIFICATE), "key": secrets.join(KEY) });
+    }
     config.to_string()
 }
 
 /// Serves static files. WebDAV lets the client store them with the requests of an ordinary push.
-fn nginx_config(address: SocketAddr) -> String {
+fn nginx_config(address: SocketAddr, secrets: Option<&Path>) -> String {
     // Under root, the workers would otherwise run as a user who cannot enter the temporary directory.
     let user = if geteuid().is_root() { "user root;" } else { "" };
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;"));
+    let listen = match secrets {
+        None => format!("listen {address} reuseport;"),
+        Some(secrets) => {
+            let [certificate, key, passwords] = [CERTIFICATE, KEY, PASSWORDS].map(|name| secrets.join(name));
+            format!(
+                "listen {address} reuseport ssl;
+                ssl_protocols TLSv1.3; ssl_certificate {certificate:?}; ssl_certificate_key {key:?};
+                auth_basic registry; auth_basic_user_file {passwords:?};"
+            )
+        }
+    };
     format!(
         "{user} daemon off; worker_processes auto; pid nginx.pid; error_log stderr;
         events {{}}
@@ -184,7 +268,7 @@ fn nginx_config(address: SocketAddr) -> String {
             {}
             access_log off; sendfile on; tcp_nopush on; keepalive_requests 10000000; client_max_body_size 0;
             server {{
-                listen {address} reuseport;
+                {listen}
                 root data; dav_methods PUT; create_full_put_path on;
                 location = /v2/ {{ return 200; }}
                 location ~ /uploads/$ {{ add_header Location ${{uri}}new always; return 202; }}

@@ -18,11 +18,8 @@ const CONNECTIONS: u64 = 8;
 /// The default interval between reports, so that the measurement includes one.
 const DURATION: Duration = Duration::from_secs(60);
 
-/// User and system time: fields 14 and 15 in proc_pid_stat(5), in hundredths of a second.
 fn cpu_seconds(cluster: &Cluster) -> f64 {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", cluster.regions[0].process().id())).expect("a node");
-    let (_, fields) = stat.rsplit_once(") ").expect("a process name");
-    fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<f64>().expect("a number") / 100.0).sum()
+    tests::process::cpu_seconds(cluster.regions[0].process().id())
 }
 
 async fn start(settings: Vec<(&'static str, String)>) -> Cluster {
