@@ -5,9 +5,11 @@
 
 mod build;
 mod overlay;
+mod page;
 mod read;
 #[cfg(feature = "simulated")]
 pub mod simulated;
+mod verifier;
 mod write;
 
 use std::num::NonZeroU64;
@@ -16,13 +18,15 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use redb::{Builder as RedbBuilder, ReadableDatabase, TableDefinition};
+use redb::backends::FileBackend;
+use redb::{Builder as RedbBuilder, ReadableDatabase, StorageBackend, TableDefinition};
 use rustix::fs::SeekFrom;
 
 pub use build::Builder;
 pub use overlay::Change;
 pub use read::{Entry, Scan, Snapshot};
 use read::{LatestView, ReadView};
+use verifier::{UnwindOnCorruption, Verifier};
 use write::Locks;
 pub use write::{Flush, Table, Write, Writer};
 
@@ -86,6 +90,9 @@ const FILE_VERSION: u8 = 3;
 /// The size of one read-ahead request. Larger ones would delay other reads, and the kernel truncates them.
 const READ_AHEAD_BYTES: u64 = 512 << 10;
 
+/// Bytes of keys and values that one commit of a repack rewrites.
+const REPACK_BYTES: usize = 4 << 20;
+
 type Definition = TableDefinition<'static, &'static [u8], &'static [u8]>;
 
 type Hook = Arc<dyn Fn() + Send + Sync>;
@@ -104,8 +111,9 @@ impl Hooks {
         }
     }
 
-    /// Runs a read. redb panics on some corrupt pages, which becomes `Error::Corrupt` here.
+    /// Runs a read. A corrupt page unwinds from the verifier or panics in redb, which becomes `Error::Corrupt` here.
     fn read<T>(&self, read: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+        let _unwind = UnwindOnCorruption::enter();
         let result = catch_panic(read).unwrap_or_else(|detail| Err(Error::Corrupt { detail }));
         if let (Err(Error::Corrupt { .. }), Some(hook)) = (&result, &self.on_corruption) {
             hook();
@@ -127,6 +135,7 @@ struct Shared {
     database: Arc<redb::Database>,
     tables: Box<[&'static str]>,
     locks: Locks,
+    verifier: Option<Arc<Verifier>>,
 }
 
 impl Shared {
@@ -172,31 +181,43 @@ impl Drop for Shared {
 }
 
 impl Database {
-    /// Opens or creates a database with these tables.
+    /// Opens or creates a database with these tables. Pages are not verified, so values need their own checksums.
     ///
     /// A new file is built under a temporary name and then renamed, so a crash leaves no partial database. An existing
     /// file is first dropped from the kernel's page cache. `cache_bytes` limits redb's own cache, whose default is 1
     /// GiB.
     pub fn open(path: &Path, cache_bytes: usize, tables: &[&'static str]) -> Result<Self, Error> {
-        let create = |path: &Path| {
-            let mut builder = RedbBuilder::new();
-            builder.set_cache_size(cache_bytes);
-            #[cfg(feature = "simulated")]
-            if let Some(backend) = simulated::open(path) {
-                return builder.create_with_backend(backend.map_err(from_redb)?).map_err(from_redb);
-            }
-            builder.create(path).map_err(from_redb)
-        };
         if path.try_exists().map_err(from_redb)? {
             drop_page_cache(path).map_err(from_redb)?;
+        }
+        Database::open_or_create(path, |path| Database::from_file(path, cache_bytes, tables, None))
+    }
+
+    /// Like [`Database::open`], but verifies each page that is read from the file. The time to open it does not depend
+    /// on the number of rows.
+    ///
+    /// A read that needs a corrupt page fails with `Corrupt`, and other reads continue. A write that needs one fails,
+    /// and so does all I/O after it.
+    ///
+    /// The page cache is kept. A commit refers only to pages whose sync succeeded, and opening rewrites the header.
+    pub fn open_verified(path: &Path, cache_bytes: usize, tables: &[&'static str]) -> Result<Self, Error> {
+        if std::fs::metadata(path).is_ok_and(|metadata| metadata.len() == 0) {
+            // redb would make it a new database.
+            return Err(Error::Corrupt { detail: "the file is empty".to_owned() });
+        }
+        Database::open_or_create(path, |path| Database::from_file(path, cache_bytes, tables, Some(Arc::default())))
+    }
+
+    fn open_or_create(path: &Path, open: impl Fn(&Path) -> Result<Self, Error>) -> Result<Self, Error> {
+        if path.try_exists().map_err(from_redb)? {
             let explain = |error| newer_version(path).map_or(error, |version| Error::UnknownVersion { version });
-            return Database::prepare(create(path).map_err(explain)?, tables);
+            return open(path).map_err(explain);
         }
         let unfinished = &path.with_added_extension("new");
         if unfinished.try_exists().map_err(from_redb)? {
             std::fs::remove_file(unfinished).map_err(from_redb)?;
         }
-        let db = Database::prepare(create(unfinished)?, tables)?;
+        let db = open(unfinished)?;
         std::fs::rename(unfinished, path).map_err(from_redb)?;
         if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
             std::fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(from_redb)?;
@@ -204,16 +225,52 @@ impl Database {
         Ok(db)
     }
 
-    /// For tests.
-    pub fn in_memory(tables: &[&'static str]) -> Result<Self, Error> {
-        let backend = redb::backends::InMemoryBackend::new();
-        let database = RedbBuilder::new().set_cache_size(16 << 20).create_with_backend(backend).map_err(from_redb)?;
-        Database::prepare(database, tables)
+    fn from_file(
+        path: &Path,
+        cache_bytes: usize,
+        tables: &[&'static str],
+        verifier: Option<Arc<Verifier>>,
+    ) -> Result<Self, Error> {
+        #[cfg(feature = "simulated")]
+        if let Some(backend) = simulated::open(path) {
+            return Database::from_backend(backend.map_err(from_redb)?, cache_bytes, tables, verifier);
+        }
+        let file = std::fs::File::options().read(true).write(true).create(true).truncate(false).open(path);
+        let backend = FileBackend::new(file.map_err(from_redb)?).map_err(from_redb)?;
+        Database::from_backend(backend, cache_bytes, tables, verifier)
     }
 
-    fn prepare(database: redb::Database, tables: &[&'static str]) -> Result<Self, Error> {
+    /// For tests.
+    pub fn in_memory(tables: &[&'static str]) -> Result<Self, Error> {
+        Database::from_backend(redb::backends::InMemoryBackend::new(), 16 << 20, tables, None)
+    }
+
+    fn from_backend(
+        backend: impl StorageBackend,
+        cache_bytes: usize,
+        tables: &[&'static str],
+        verifier: Option<Arc<Verifier>>,
+    ) -> Result<Self, Error> {
+        let mut builder = RedbBuilder::new();
+        builder.set_cache_size(cache_bytes);
+        let opened = match &verifier {
+            Some(verifier) => verifier.open(builder, backend),
+            None => builder.create_with_backend(backend),
+        };
+        let prepared = opened.map_err(from_redb).and_then(|opened| Database::prepare(opened, tables, verifier.clone()));
+        prepared.map_err(|error| match verifier.as_deref().and_then(Verifier::corruption) {
+            Some(detail) => Error::Corrupt { detail: detail.to_owned() },
+            None => error,
+        })
+    }
+
+    fn prepare(
+        database: redb::Database,
+        tables: &[&'static str],
+        verifier: Option<Arc<Verifier>>,
+    ) -> Result<Self, Error> {
         let (database, latest, locks) = (Arc::new(database), LatestView::default(), Locks::default());
-        let shared = Arc::new(Shared { latest, database, tables: tables.into(), locks });
+        let shared = Arc::new(Shared { latest, database, tables: tables.into(), locks, verifier });
         let db = Database { shared, hooks: Hooks::default() };
         // Write only if a table is missing, to avoid a sync at every start.
         let complete = {
@@ -241,6 +298,16 @@ impl Database {
     pub fn on_corruption(mut self, hook: impl Fn() + Send + Sync + 'static) -> Self {
         self.hooks.on_corruption = Some(Arc::new(hook));
         self
+    }
+
+    /// Describes the first page that failed verification, if any did. Does not block.
+    pub fn corruption(&self) -> Option<&str> {
+        self.shared.verifier.as_ref()?.corruption()
+    }
+
+    /// The bytes that were read from the file since it was opened, or 0 if its pages are not verified.
+    pub fn bytes_verified(&self) -> u64 {
+        self.shared.verifier.as_ref().map_or(0, |verifier| verifier.bytes_read())
     }
 
     /// Begins a write transaction, waiting for any other to end. Dropping it without `commit` rolls it back.
@@ -279,6 +346,19 @@ impl Database {
     /// Makes every commit so far durable.
     pub fn sync(&self) -> Result<(), Error> {
         self.flush().commit(CommitMode::Durable)
+    }
+
+    /// Rewrites a table into full pages, in small durable commits. Inserts leave pages about two thirds full.
+    pub fn repack(&self, table: &str) -> Result<(), Error> {
+        let mut last = None;
+        loop {
+            let write = self.write()?;
+            last = write.table(table)?.repack_after(last.as_deref(), REPACK_BYTES)?;
+            write.commit(CommitMode::Durable)?;
+            if last.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// Compacts the file, and returns its size before and after. Crash-safe, and takes about as long as copying the
@@ -358,5 +438,7 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(end)
 }
 
+#[cfg(test)]
+mod corruption_tests;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{CommitMode, Database, Error};
+use super::{CommitMode, Database, Entry, Error};
 
 /// Bytes of keys and values per transaction.
 const BATCH_BYTES: usize = 4 * 1024 * 1024;
@@ -10,7 +10,8 @@ const BATCH_BYTES: usize = 4 * 1024 * 1024;
 /// Loads a stream of rows into a new database. Memory use is the cache plus one batch of 4 MiB.
 pub struct Builder {
     db: Database,
-    batch: Vec<(usize, Vec<u8>, Vec<u8>)>,
+    /// Each row with the index of its table.
+    batch: Vec<(usize, Entry)>,
     batch_bytes: usize,
     batches: u64,
 }
@@ -21,7 +22,7 @@ impl Builder {
         if path.exists() {
             return Err(Error::Format { detail: format!("`{}` already exists", path.display()) });
         }
-        Ok(Builder::for_database(Database::open(path, cache_bytes, tables)?))
+        Ok(Builder::for_database(Database::open_verified(path, cache_bytes, tables)?))
     }
 
     /// Loads into an open, empty database.
@@ -29,22 +30,20 @@ impl Builder {
         Builder { db, batch: Vec::new(), batch_bytes: 0, batches: 0 }
     }
 
-    /// Fastest if rows are added in key order.
+    /// Rows that are added in key order load fastest, and fill their pages.
     pub fn push(&mut self, table: &str, key: Vec<u8>, value: Vec<u8>) -> Result<(), Error> {
         let index = self.db.tables().iter().position(|candidate| *candidate == table);
         let index = index.ok_or_else(|| Error::NoTable { name: table.to_owned() })?;
         self.batch_bytes += key.len() + value.len();
-        self.batch.push((index, key, value));
+        self.batch.push((index, (key, value)));
         if self.batch_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<(), Error> {
         let write = self.db.write()?;
         for (index, name) in self.db.tables().iter().enumerate() {
-            let mut table = write.table(name)?;
-            for (_, key, value) in self.batch.iter().filter(|row| row.0 == index) {
-                table.put(key, value)?;
-            }
+            let rows = self.batch.iter().filter(|(table, _)| *table == index).map(|(_, row)| row);
+            write.table(name)?.append(rows)?;
         }
         self.batch.clear();
         self.batch_bytes = 0;

@@ -127,6 +127,36 @@ fn builder_loads_several_batches() {
 }
 
 #[test]
+fn builder_accepts_rows_in_any_order() {
+    let mut builder = Builder::for_database(Database::in_memory(TABLES).unwrap());
+    for (key, value) in [(2, 0), (1, 0), (3, 0), (2, 1), (3, 1)] {
+        builder.push("rows", vec![key], vec![value]).unwrap();
+    }
+    let db = builder.finish().unwrap();
+    let rows: Vec<Entry> = db.read().unwrap().scan_all("rows").unwrap().map(Result::unwrap).collect();
+    assert_eq!(rows, [(vec![1], vec![0]), (vec![2], vec![1]), (vec![3], vec![1])]);
+}
+
+#[test]
+fn repack_fills_pages_and_keeps_every_row() {
+    const ROWS: u32 = 12_000;
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("state.redb");
+    let mut db = Database::open_verified(&path, 1 << 20, TABLES).unwrap();
+    let row = |number: u32| (number.to_be_bytes().to_vec(), number.to_be_bytes().repeat(99));
+    let write = db.write().unwrap();
+    let mut table = write.table("rows").unwrap();
+    // Descending keys leave the pages half full. The rows need more than one commit of the repack.
+    (0..ROWS).rev().map(row).for_each(|(key, value)| table.put(&key, &value).unwrap());
+    drop(table);
+    write.commit(CommitMode::Durable).unwrap();
+    db.repack("rows").unwrap();
+    let (_, after) = db.compact(&path).unwrap();
+    assert!(after < u64::from(ROWS) * 500, "{after} bytes");
+    assert!(db.read().unwrap().scan_all("rows").unwrap().map(Result::unwrap).eq((0..ROWS).map(row)));
+}
+
+#[test]
 fn interrupted_creation_is_retried() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("state.redb");

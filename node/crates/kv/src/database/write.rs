@@ -1,9 +1,10 @@
 //! The single writer, write transactions, and flushes that run concurrently with the writer.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
-use redb::{Durability, ReadableTable, WriteTransaction};
+use redb::{CursorError, Durability, ReadableTable, WriteTransaction};
 
 use super::overlay::{Change, Overlay};
 use super::read::is_empty;
@@ -184,6 +185,50 @@ impl Table<'_> {
         self.inner.insert(key, value).map_err(from_redb)?;
         self.hooks.report_row();
         Ok(())
+    }
+
+    /// Puts rows. Those that continue the table in key order are appended in bulk, which is faster and fills the pages.
+    pub(super) fn append<'a>(&mut self, rows: impl IntoIterator<Item = &'a Entry>) -> Result<(), Error> {
+        self.insert_before(Bound::Unbounded, rows)
+    }
+
+    /// Inserts rows in bulk into the gap that ends at `bound`. Rows that do not belong there are put one by one.
+    fn insert_before<'a>(
+        &mut self,
+        bound: Bound<&[u8]>,
+        rows: impl IntoIterator<Item = &'a Entry>,
+    ) -> Result<(), Error> {
+        let mut unordered = Vec::new();
+        let mut cursor = self.inner.upper_bound_mut(bound).map_err(from_redb)?;
+        for (key, value) in rows {
+            match cursor.insert_before(key.as_slice(), value.as_slice()) {
+                Err(CursorError::UnorderedKey) => unordered.push((key, value)),
+                inserted => inserted.map_err(from_redb)?,
+            }
+        }
+        cursor.close().map_err(from_redb)?;
+        unordered.into_iter().try_for_each(|(key, value)| self.put(key, value))
+    }
+
+    /// Removes and reinserts about `bytes_max` of the rows after `last`. Returns the last key, or None if there were no
+    /// rows.
+    pub(super) fn repack_after(&mut self, last: Option<&[u8]>, bytes_max: usize) -> Result<Option<Vec<u8>>, Error> {
+        let bounds: Bounds<'_> = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let mut rows: Vec<Entry> = Vec::new();
+        let mut bytes = 0;
+        let mut extracted = self.inner.extract_from_if::<&[u8], _>(bounds, |_, _| true).map_err(from_redb)?;
+        while bytes < bytes_max
+            && let Some(item) = extracted.next()
+        {
+            let (key, value) = item.map_err(from_redb)?;
+            bytes += key.value().len() + value.value().len();
+            rows.push((key.value().to_vec(), value.value().to_vec()));
+        }
+        extracted.close().map_err(from_redb)?;
+        if let Some((first, _)) = rows.first() {
+            self.insert_before(Bound::Excluded(first.as_slice()), &rows)?;
+        }
+        Ok(rows.pop().map(|(key, _)| key))
     }
 
     /// Returns whether the key existed.
