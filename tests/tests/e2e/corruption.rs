@@ -219,11 +219,10 @@ fn corrupt_manifest_pages(state: &Path) {
     }
 }
 
-/// The state file opens, but log replay hits corrupt pages. That start cannot continue, so the node exits with 75 to
-/// request a restart from its supervisor. The next start recovers.
+/// The state file opens, but log replay hits corrupt pages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn corrupt_state_during_replay_exits_for_restart() {
-    let allowed = vec!["state_unreadable"];
+async fn corrupt_state_during_replay_is_repaired_without_a_restart() {
+    let allowed = vec!["state_rows_corrupt", "diverged_leader_stepping_down"];
     let mut cluster = Cluster::start(3, Options { allowed, ..Options::default() }).await;
     let push = async |cluster: &Cluster, region: usize, number: u64| {
         let text = "x".repeat(3000);
@@ -254,18 +253,8 @@ async fn corrupt_state_during_replay_exits_for_restart() {
     fs::rename(&older, &state).expect("the older state replaces the newer");
     corrupt_manifest_pages(&state);
     cluster.restart(victim);
-    let status = cluster.take_process(victim).await_exit(WAIT_TIMEOUT).await;
-    assert_eq!(status.code(), Some(75), "{status}");
-    // This panic is expected. Delete the log, so that the final check still fails on any other panic.
-    let log = cluster.regions[victim].log();
-    let output = fs::read_to_string(&log).expect("a node's log can be read");
-    assert!(
-        output.contains("the next start will check both files") && output.contains("thread 'raft-state'"),
-        "{output}"
-    );
-    fs::remove_file(log).expect("a node's log can be removed");
-
-    cluster.restart(victim);
+    assert!(!logs::await_code(&cluster.regions[victim].log(), "state_rows_corrupt").await.is_empty());
+    cluster.assert_same_state(WAIT_TIMEOUT).await;
     cluster.await_ready().await;
     push(&cluster, victim, 60).await;
     cluster.assert_same_state(WAIT_TIMEOUT).await;
@@ -275,7 +264,7 @@ async fn corrupt_state_during_replay_exits_for_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_corrupted_during_downtime_gives_no_false_404() {
     const TAG: &str = "a-tag-that-is-easy-to-find";
-    let allowed = vec!["state_rows_corrupt", "unfit_leader_stepping_down"];
+    let allowed = vec!["state_rows_corrupt", "diverged_leader_stepping_down", "unfit_leader_stepping_down"];
     let mut cluster = Cluster::start(3, Options { allowed, ..Options::default() }).await;
     cluster.at(0).put_manifest("team/app", TAG, &Manifest::padded_index(1, 100)).await.expect("the push succeeds");
     cluster.assert_same_state(WAIT_TIMEOUT).await;

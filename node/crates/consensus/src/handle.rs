@@ -13,8 +13,8 @@ use std::time::Duration;
 use credentials::Signer;
 use domain::{Durability, NodeId, Revision, StoreIdentity};
 use identity::{Keys, Sealer};
-use runtime::Tasks;
 use runtime::histogram::HistogramSnapshot;
+use runtime::{TaskKind, Tasks};
 use state::access::AccessControl;
 use state::command::{Command, NewNode, StoreClaim};
 use state::view;
@@ -161,10 +161,11 @@ impl Handle {
         self.member().log.bytes()
     }
 
-    /// Verifies every row of the state, and starts the repair if one is corrupt. Call it before serving clients: the
-    /// disk may have changed the file while the node was down.
-    pub async fn verify_state(&self) {
-        crate::repair::verify_at_start(self.member()).await;
+    /// Verifies every row of the state in the background, shortly after a start. Clients need not wait for it, because
+    /// each page is verified when it is read.
+    pub fn schedule_state_check(&self) {
+        let check = crate::repair::request_check_after_start(self.member().clone());
+        self.member().tasks.spawn(TaskKind::Worker, "state-check-after-start", check);
     }
 
     /// Asks the peers whether the cluster was recovered without this node, which then counts as removed. Call it before

@@ -166,8 +166,7 @@ impl Reader {
             // Mark results from a corrupt state as stale, so that they never justify a "not found".
             ReadConsistency::Local | ReadConsistency::Pull if self.member.is_awaiting_repair() => Freshness::Stale,
             ReadConsistency::Linearizable if self.member.is_awaiting_repair() => {
-                let detail = "this node's state is corrupt and is being repaired from another region".to_owned();
-                return Err(ReadError::Unavailable { detail });
+                return Err(ReadError::Unavailable { detail: self.member.describe_corruption() });
             }
             ReadConsistency::Local if self.has_completed_read_index() => Freshness::Local,
             ReadConsistency::Local | ReadConsistency::Pull => self.confirm_or_fall_back().await,

@@ -1,4 +1,7 @@
-//! Detects state corruption by recomputing the state hash, and repairs it with a peer's snapshot.
+//! Confirms state corruption, and repairs it with a peer's snapshot.
+//!
+//! The state file verifies each page that it reads. Recomputing the state hash finds corrupt pages that nobody reads,
+//! and rows that were already wrong when their page was written.
 //!
 //! Until the repair completes, the node marks reads as stale, never answers "not found", avoids leading and sends no
 //! snapshots. A node without peers reports the corruption and continues.
@@ -9,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use domain::{NodeId, Revision, limits};
+use domain::{NodeId, limits};
 use runtime::threads::JobError;
 use runtime::{Backoff, clock};
 use tokio_util::sync::CancellationToken;
@@ -18,10 +21,12 @@ use crate::log::LogStore;
 use crate::member::Member;
 use crate::model::ChannelClass;
 use crate::network::calls;
-use crate::state_machine::{StagedState, StateFile};
+use crate::state_machine::{SpoolManager, StagedState};
 
 /// Interval between background verifications. A read that hits corruption triggers one immediately.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
+/// Delay of the verification after a start, so that it does not compete with the first requests.
+const START_DELAY: Duration = Duration::from_secs(10);
 /// Rate limit of a background verification. One GiB takes 16 seconds, during which its pages stay pinned.
 const VERIFY_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 /// Bytes verified between pauses.
@@ -45,6 +50,13 @@ pub(crate) async fn run_verification(member: Member) {
     }
 }
 
+/// The disk may have changed the file while the node was down.
+pub(crate) async fn request_check_after_start(member: Member) {
+    if member.sleep(START_DELAY).await {
+        member.state_file.check_requested.notify_one();
+    }
+}
+
 /// The result of verifying the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VerifyOutcome {
@@ -57,22 +69,13 @@ pub(crate) enum VerifyOutcome {
 
 /// Verifies all rows, slowly enough not to disturb clients.
 pub(crate) async fn verify_throttled(member: &Member) -> VerifyOutcome {
-    verify(member, throttle(member.tasks.token())).await
-}
-
-/// Verifies all rows at full speed, for a node that serves no clients yet.
-pub(crate) async fn verify_at_start(member: &Member) -> VerifyOutcome {
-    let token = member.tasks.token();
-    verify(member, move |_| !token.is_cancelled()).await
-}
-
-async fn verify(member: &Member, should_continue: impl FnMut(usize) -> bool + Send + 'static) -> VerifyOutcome {
     let (file, started) = (member.state_file.clone(), clock::now());
     if *file.corrupt.borrow() {
         return VerifyOutcome::Corrupt;
     }
     let installed = file.install_count();
     let verifying = file.clone();
+    let should_continue = throttle(member.tasks.token());
     let verification = file.threads.start(move || verifying.verify_hash(should_continue));
     let (outcome, reason) = classify(verification.await);
     if outcome != VerifyOutcome::Corrupt {
@@ -87,7 +90,7 @@ async fn verify(member: &Member, should_continue: impl FnMut(usize) -> bool + Se
     if member.has_stopped() || !file.mark_corrupt(installed) {
         return VerifyOutcome::Unknown;
     }
-    let action = if member.is_awaiting_repair() { "requesting a snapshot from a peer" } else { "restore a backup" };
+    let action = if member.has_other_voters() { "requesting a snapshot from a peer" } else { "restore a backup" };
     tracing::error!(code = "state_rows_corrupt", reason, "state is corrupt; {action}");
     VerifyOutcome::Corrupt
 }
@@ -130,8 +133,23 @@ pub(crate) async fn run(member: Member) {
             backoff.reset();
             continue;
         }
+        if member.has_other_voters() && has_lost_cluster_rows(&member).await {
+            tracing::error!(
+                code = "exiting_for_restart",
+                "the corrupt state cannot authenticate peers; exiting so that the next start fetches a peer's state"
+            );
+            member.tasks.fail();
+            return;
+        }
         tokio::time::sleep(backoff.next_delay()).await;
     }
+}
+
+/// True if the rows are unreadable that this node needs to accept a peer's snapshot.
+async fn has_lost_cluster_rows(member: &Member) -> bool {
+    let file = member.state_file.clone();
+    let probe = move || file.read().and_then(|rows| state::probe_cluster_rows(&rows)).is_err();
+    member.state_file.threads.start(probe).await.unwrap_or(false)
 }
 
 /// Tries each voter in turn until the state is replaced.
@@ -170,7 +188,7 @@ async fn wait_for_replacement(member: &Member) -> bool {
     }
 }
 
-/// Brings a received state up to the applied index from the local log, then installs it.
+/// Brings a received state up to the last delivered entry from the local log, then installs it.
 pub(crate) async fn replace(member: &Member, received: &Path) -> io::Result<()> {
     let file = member.state_file.clone();
     let staging = {
@@ -180,14 +198,17 @@ pub(crate) async fn replace(member: &Member, received: &Path) -> io::Result<()> 
     let staged = Arc::new(staging.await.map_err(io::Error::other)??);
     let next = staged.next_index()?;
     // openraft continues from its own applied index, so the received state must not be ahead of it.
-    if !member.wait_applied(Revision(next.saturating_sub(1)), STALL_TIMEOUT).await {
+    let mut delivered = file.delivered.subscribe();
+    let reached = delivered.wait_for(|delivered| *delivered + 1 >= next);
+    if !matches!(tokio::time::timeout(STALL_TIMEOUT, reached).await, Ok(Ok(_))) {
         return Err(io::Error::other("timed out catching up with the received state"));
     }
-    catch_up(&staged, &member.log, &file).await?;
+    catch_up(&staged, &member.log, &member.spools).await?;
     let log = member.log.clone();
+    let spools = member.spools.clone();
     let finish = async move {
         // This runs on the state machine's task, so no entry is applied concurrently.
-        catch_up(&staged, &log, &file).await?;
+        catch_up(&staged, &log, &spools).await?;
         let staged = Arc::into_inner(staged).ok_or_else(|| io::Error::other("the staged state is still in use"))?;
         let threads = file.threads.clone();
         threads.start(move || file.replace(staged)).await.map_err(io::Error::other)?
@@ -195,13 +216,15 @@ pub(crate) async fn replace(member: &Member, received: &Path) -> io::Result<()> 
     member.raft.with_state_machine(|_| Box::pin(finish)).await.map_err(io::Error::other)?
 }
 
-/// Replays the log into the staged state, up to the applied index.
-async fn catch_up(staged: &Arc<StagedState>, log: &LogStore, file: &StateFile) -> io::Result<()> {
+/// Replays the log into the staged state, up to the last delivered entry.
+async fn catch_up(staged: &Arc<StagedState>, log: &LogStore, spools: &SpoolManager) -> io::Result<()> {
+    let file = &spools.file;
     let mut next = staged.next_index()?;
-    while next <= *file.applied.borrow() {
-        let end = *file.applied.borrow() + 1;
+    while next <= *file.delivered.borrow() {
+        let end = *file.delivered.borrow() + 1;
         let entries = log.read_batch(next, end).await?;
         next += entries.len() as u64;
+        spools.traffic.progress.fetch_add(1, Ordering::Relaxed);
         let staged = staged.clone();
         let applying = move || entries.chunks(limits::BATCH_ENTRIES_MAX).try_for_each(|chunk| staged.apply(chunk));
         file.threads.start(applying).await.map_err(io::Error::other)??;

@@ -28,7 +28,8 @@ use crate::state_machine::{self, TABLES, TempStateFile, quarantine, write_identi
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Initial and maximum delay between rounds.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
-/// How long a peer may send nothing. It may first have to write a snapshot and verify its hash with the voters.
+/// How long a peer may send nothing. It sends empty chunks while it writes a snapshot, and then verifies its hash with
+/// the voters.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct FetchContext<'a> {
@@ -47,20 +48,23 @@ pub(super) async fn replace_from_peers(
 ) -> Result<Database, Error> {
     let FetchContext { config, identity, peers, .. } = *context;
     let path = state_path(config);
-    tracing::error!(
-        code = "state_unreadable",
-        path = %path.display(),
-        corruption,
-        "state file is unreadable; fetching the state from a peer"
-    );
     for (node, address) in address_book::read(&config.data) {
         peers.add_address(node, &address);
     }
     let others: Vec<NodeId> = peers.node_ids().into_iter().filter(|node| *node != identity.node).collect();
+    if others.is_empty() {
+        let detail = format!(
+            "{} is corrupt ({corruption}), and this node knows no peer that could supply its state; run \
+             `longshore-node reset`, and then restore a backup or join the other regions again",
+            path.display()
+        );
+        return Err(Error::Unavailable { detail });
+    }
+    tracing::info!("fetching the state from a peer");
     let (started, token) = (clock::now(), tasks.token());
     let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
     let mut failures = BTreeMap::new();
-    while !others.is_empty() && started.elapsed() < FETCH_TIMEOUT && !token.is_cancelled() {
+    while started.elapsed() < FETCH_TIMEOUT && !token.is_cancelled() {
         for node in &others {
             let fetched = tokio::select! {
                 fetched = fetch(context, *node) => fetched,
@@ -125,7 +129,7 @@ async fn fetch(context: &FetchContext<'_>, node: NodeId) -> Result<(), String> {
     let build_and_install = move || -> io::Result<()> {
         state_machine::build_state_file(&part.0, u64::MAX, hash, &target.0, &AtomicU64::new(0))?;
         // Write the identity header before the rename, or a crash could leave a state file that the next start rejects.
-        write_identity_header(&Database::open(&target.0, 0, TABLES).map_err(io::Error::other)?, &header)?;
+        write_identity_header(&Database::open_verified(&target.0, 0, TABLES).map_err(io::Error::other)?, &header)?;
         quarantine(&path, &data);
         fs::rename(&target.0, &path)?;
         fs::File::open(&data)?.sync_all()

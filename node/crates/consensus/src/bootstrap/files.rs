@@ -39,7 +39,7 @@ pub(super) fn open_log(config: &Config) -> Result<Database, Error> {
 
 fn try_open_state(config: &Config) -> Result<Database, database::Error> {
     let on_full_disk = if FreeSpace::is_low(&config.data) { FULL_DISK_CACHE_BYTES } else { 0 };
-    Database::open(&state_path(config), config.state_cache_bytes.max(on_full_disk), state_machine::TABLES)
+    Database::open_verified(&state_path(config), config.state_cache_bytes.max(on_full_disk), state_machine::TABLES)
 }
 
 pub(super) fn file_error(path: &Path, error: impl std::fmt::Display) -> Error {
@@ -108,22 +108,35 @@ pub(super) fn create(config: &Config, identity: &IdentityFile) -> Result<(), Err
     sync().map_err(storage_error)
 }
 
-/// Opens the state and reads its essential rows. The inner error describes corruption.
-async fn probe_state(config: &Config) -> Result<Result<Database, String>, Error> {
-    // Keys that every start reads.
-    const STARTUP_KEYS: [&[u8]; 4] = [&[0x01], &[0x02], &[0x03], &[0x04]];
-    let opening = {
+/// Opens the state and reads the rows that a start needs. The inner error describes corruption.
+///
+/// Corruption in any other row is found when it is read, and is repaired while the node runs.
+async fn probe_state(config: &Config, has_crash_marker: bool) -> Result<Result<Database, String>, Error> {
+    let path = state_path(config);
+    let opened = if has_crash_marker
+        && let Some(corruption) = crash_marker::find_corruption(&path, state_machine::TABLES).await?
+    {
+        Err(corruption)
+    } else {
         let config = config.clone();
-        move || {
-            let state = try_open_state(&config)?;
-            let rows = state.read()?;
-            rows.get("stamp", IDENTITY_HEADER)?;
-            STARTUP_KEYS.iter().try_for_each(|key| rows.get(state::TABLE, key).map(drop))?;
-            drop(rows);
-            Ok(state)
+        crash_marker::catch_corruption("state-open", &path, move || try_open_state(&config)).await?
+    };
+    let state = match opened {
+        Ok(state) => state,
+        Err(corruption) => {
+            tracing::error!(code = "state_unreadable", path = %path.display(), corruption, "state file is unreadable");
+            return Ok(Err(corruption));
         }
     };
-    crash_marker::catch_corruption("state-open", &state_path(config), opening).await
+    let probing = move || {
+        let rows = state.read()?;
+        rows.get("stamp", IDENTITY_HEADER)?;
+        state::probe_cluster_rows(&rows)?;
+        drop(rows);
+        Ok(state)
+    };
+    let probed = crash_marker::catch_corruption("state-open", &path, probing).await?;
+    Ok(probed.inspect_err(|reason| tracing::error!(code = "state_rows_corrupt", %reason, "state is corrupt")))
 }
 
 /// Opens and validates a member's log and state. A corrupt state is returned as the inner error, because a peer can
@@ -150,13 +163,7 @@ pub(super) async fn open_and_validate(
         );
         return Err(Error::Identity { detail });
     }
-    let state = if has_crash_marker
-        && let Some(corruption) = crash_marker::find_corruption(&state_path(config), state_machine::TABLES).await?
-    {
-        Err(corruption)
-    } else {
-        probe_state(config).await?
-    };
+    let state = probe_state(config, has_crash_marker).await?;
     let log = open_log(config)?;
     let mut headers = vec![(read_identity_header(&log, METADATA)?, log_path(config))];
     if let Ok(state) = &state {
@@ -173,7 +180,7 @@ pub(super) async fn open_and_validate(
     Ok((log, state))
 }
 
-/// Prefetches the state in the background, because opening it dropped it from the page cache.
+/// Prefetches the state in the background, because the page cache is empty after a reboot.
 fn prefetch_state(config: &Config) {
     let path = state_path(config);
     let reading = async move {

@@ -20,7 +20,7 @@ use state::view::{Freshness, View};
 use state::{Batch, rows};
 use tls::ClusterKey;
 
-use super::compact::lock_databases;
+use super::compact::{lock_databases, lock_log};
 use super::files::{log_path, open_log, open_state, read_identity_header, state_path, storage_error};
 use super::identity_file::{self, IdentityFile};
 use super::leftover::LeftoverFiles;
@@ -321,10 +321,10 @@ pub struct ResetReport {
 /// blobs. Blocking.
 pub fn reset(config: &Config) -> Result<ResetReport, Error> {
     let former = identity_file::read(&config.data).ok().flatten().map(|file| (file.region_name, file.node));
-    let locks = lock_databases(config)?;
+    let lock = lock_log(config)?;
     let dir = config.data.join(format!("before-{}", clock::wall_ms() / 1000));
     std::fs::create_dir(&dir).map_err(storage_error)?;
-    drop(locks);
+    drop(lock);
     // Move the identity last. After an interruption, startup then reports which file is missing.
     for name in ["snapshots", "raft.redb", "state.redb", "keys", "identity"] {
         ignore_not_found(std::fs::rename(config.data.join(name), dir.join(name))).map_err(storage_error)?;

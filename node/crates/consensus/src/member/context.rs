@@ -41,10 +41,25 @@ impl Context {
         matches!(*self.state_file.divergence_status.borrow(), DivergenceStatus::Diverged { .. })
     }
 
-    /// True if the state is corrupt and another voter can replace it. Until then the node must not base a refusal or
-    /// decision on it. A sole voter has no repair to wait for.
+    /// True if the state is corrupt and another voter can replace it, or if it no longer follows the log. The node must
+    /// then not base a refusal or decision on it. Otherwise a sole voter continues, because it has no repair to wait
+    /// for.
     pub(crate) fn is_awaiting_repair(&self) -> bool {
-        *self.state_file.corrupt.borrow() && self.membership().voters().iter().any(|node| *node != self.identity.node)
+        self.state_file.is_suspended() || *self.state_file.corrupt.borrow() && self.has_other_voters()
+    }
+
+    pub(crate) fn has_other_voters(&self) -> bool {
+        self.membership().voters().iter().any(|node| *node != self.identity.node)
+    }
+
+    /// Explains why a corrupt state blocks a request.
+    pub(crate) fn describe_corruption(&self) -> String {
+        let remedy = if self.has_other_voters() {
+            "is being repaired from another region"
+        } else {
+            "no other region can repair it; restore a backup"
+        };
+        format!("this node's state is corrupt and {remedy}")
     }
 
     /// How long writes have been suspended by a divergence without a majority, if they are.

@@ -88,7 +88,8 @@ impl QuorumTracker {
         // commits.
         let is_blocked = self.disks.write_blocking_fault().is_some_and(|disk| is_leader || disk == DiskFault::Full);
         let is_healthy = !self.context.has_failed_storage() && !self.context.is_out_of_service() && !is_blocked;
-        let running = metrics.running_state.is_ok() && is_healthy;
+        // A suspended state ages like that of a partitioned node, so the same limits apply to it.
+        let running = metrics.running_state.is_ok() && is_healthy && !self.context.state_file.is_suspended();
         let has_quorum = running
             && match leader {
                 None => false,
@@ -159,7 +160,7 @@ impl QuorumTracker {
         if self.status().has_quorum || self.refresh() {
             return true;
         }
-        if self.context.is_out_of_service() || self.context.has_stopped() {
+        if self.context.is_out_of_service() || self.context.has_stopped() || self.context.state_file.is_suspended() {
             return false;
         }
         let lost_for = self.lost_for().unwrap_or_default();
@@ -199,6 +200,9 @@ impl QuorumTracker {
 
     /// See [`crate::Reads::no_quorum_reason`].
     pub(crate) fn loss_reason(&self) -> String {
+        if self.context.state_file.is_suspended() {
+            return self.context.describe_corruption();
+        }
         let region = self.context.identity.region_name.as_str();
         describe_no_quorum(region, self.context.has_stopped(), self.disks.write_blocking_fault())
     }

@@ -26,7 +26,7 @@ impl fmt::Display for EntryData {
 /// The result of applying an entry.
 #[derive(Clone, Debug)]
 pub(crate) enum ApplyResponse {
-    /// A blank or membership entry.
+    /// A blank or membership entry, or one that a corrupt state has skipped.
     Empty,
     /// The index at which the proposal was first applied, and its outcome.
     Applied(Revision, Outcome),

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use domain::NodeId;
 use domain::injected::{Bug, is_active};
+use domain::{NodeId, Revision};
 use kv::database::Database;
-use state::view::Freshness;
+use state::view::{Freshness, View};
 
 use super::state_file::{StateFile, TABLES, apply_to, report_corruption, write_identity_header};
 use crate::model::{DivergenceStatus, ignore_not_found};
@@ -37,11 +37,17 @@ impl StagedState {
 
 impl StateFile {
     /// Recomputes the state hash in one read transaction, and returns whether it matches the stored hash.
-    /// `should_continue` receives each row's size and can abort the scan, which returns `None`. Blocks for a long time.
-    pub(crate) fn verify_hash(&self, should_continue: impl FnMut(usize) -> bool) -> io::Result<Option<bool>> {
-        let view = self.view(Freshness::Local).map_err(storage_error)?;
+    /// `should_continue` receives each row's size and can abort the scan, which returns `None`. Blocks for a long time,
+    /// but fails as soon as any reader has found a corrupt page.
+    pub(crate) fn verify_hash(&self, mut should_continue: impl FnMut(usize) -> bool) -> io::Result<Option<bool>> {
+        let database = self.database();
+        let view = View::new(database.read().map_err(storage_error)?, Revision(0), Freshness::Local);
         let stored = view.state_hash().map_err(storage_error)?;
-        Ok(view.recompute_hash_while(should_continue).map_err(storage_error)?.map(|computed| computed == stored))
+        let computed = view.recompute_hash_while(|bytes| database.corruption().is_none() && should_continue(bytes));
+        if let Some(detail) = database.corruption() {
+            return Err(storage_error(detail));
+        }
+        Ok(computed.map_err(storage_error)?.map(|computed| computed == stored))
     }
 
     /// True if the state is neither corrupt nor in conflict with a peer's.
@@ -105,7 +111,7 @@ impl StateFile {
 
     /// Opens a received state, which can catch up with the log before it is installed. Blocking.
     pub(crate) fn stage(&self, received: &Path) -> io::Result<StagedState> {
-        let database = Database::open(received, self.cache_bytes, TABLES).map_err(storage_error)?;
+        let database = Database::open_verified(received, self.cache_bytes, TABLES).map_err(storage_error)?;
         if is_active(Bug::LoseRow) {
             let write = database.write().map_err(storage_error)?;
             let last = write.table(state::TABLE).and_then(|rows| rows.last()).map_err(storage_error)?;
@@ -148,11 +154,13 @@ impl StateFile {
             self.journal.lock().unsubscribe();
             self.availability_journal.lock().unsubscribe();
             self.install_count.fetch_add(1, Ordering::Relaxed);
+            self.suspended.store(false, Ordering::Release);
             self.corrupt.send_replace(false);
             std::mem::replace(&mut *current, report_corruption(database, &self.check_requested))
         };
         self.refresh_format_level()?;
         self.dirty.send_replace(0);
+        self.delivered.send_replace(index);
         self.notify_all(index);
         tracing::info!(log_index = index, "snapshot installed");
         Ok(old)

@@ -40,6 +40,10 @@ pub(crate) struct StateFile {
     pub(super) database: RwLock<Database>,
     /// The last applied index.
     pub(crate) applied: watch::Sender<u64>,
+    /// The last index that Raft has handed over. It is ahead of `applied` while applying is suspended.
+    pub(crate) delivered: watch::Sender<u64>,
+    /// See [`StateFile::is_suspended`].
+    pub(super) suspended: AtomicBool,
     /// The index of the last change of each other topic. See [`StateFile::sender`].
     watches: [watch::Sender<u64>; 5],
     pub(crate) journal: Arc<Mutex<Journal>>,
@@ -100,6 +104,8 @@ impl StateFile {
             identity_header: header,
             database: RwLock::new(report_corruption(database, &check_requested)),
             applied: watch::Sender::new(applied),
+            delivered: watch::Sender::new(applied),
+            suspended: AtomicBool::new(false),
             watches: std::array::from_fn(|_| watch::Sender::new(applied)),
             journal: Arc::default(),
             availability_journal: Arc::new(Mutex::new(Journal::with_replicas())),
@@ -264,9 +270,40 @@ impl StateFile {
         Ok(last.map_or(0, |id| id.index + 1))
     }
 
-    /// Applies entries in one transaction and notifies watchers. Blocking.
+    /// Applies entries in one transaction and notifies watchers. While applying is suspended, skips them and leaves
+    /// their outcome unknown. Blocking.
     pub(crate) fn apply(&self, entries: &[Entry]) -> io::Result<Vec<ApplyResponse>> {
         let Some(last) = entries.last() else { return Ok(Vec::new()) };
+        let responses = self.unless_corrupt(|| self.apply_through(entries, last))?;
+        // After a suspended replay, openraft hands the same entries over again.
+        self.delivered.send_modify(|delivered| *delivered = last.log_id.index.max(*delivered));
+        Ok(responses.unwrap_or_else(|| vec![ApplyResponse::Empty; entries.len()]))
+    }
+
+    /// True from the first change that needed a corrupt page until the state is replaced. The rows stay as they were
+    /// before it. Raft keeps running, and the replacement gets the skipped entries from the log.
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.suspended.load(Ordering::Acquire)
+    }
+
+    /// Runs a change. Returns `None` if changes are suspended, or if a corrupt page now suspends them.
+    fn unless_corrupt<T>(&self, change: impl FnOnce() -> io::Result<T>) -> io::Result<Option<T>> {
+        if self.is_suspended() {
+            return Ok(None);
+        }
+        change().map(Some).or_else(|error| {
+            // The lock prevents a concurrent install.
+            let database = self.database.read();
+            if database.corruption().is_none() {
+                return Err(error);
+            }
+            self.suspended.store(true, Ordering::Release);
+            self.check_requested.notify_one();
+            Ok(None)
+        })
+    }
+
+    fn apply_through(&self, entries: &[Entry], last: &Entry) -> io::Result<Vec<ApplyResponse>> {
         let io_guard = self.apply_progress.begin();
         let record = |batch: &Batch| {
             for journal in [&self.journal, &self.availability_journal] {
@@ -401,8 +438,8 @@ impl StateFile {
         }
     }
 
-    /// Makes the applied state durable, or returns false if the disk is full. Skipping is safe, because the log has the
-    /// entries.
+    /// Makes the applied state durable, or returns false if the disk is full or changes are suspended. Skipping is
+    /// safe, because the log has the entries.
     pub(crate) async fn sync_unless_full(self: &Arc<Self>, free_space: &Arc<FreeSpace>) -> io::Result<bool> {
         self.write_unless_full(free_space, Self::sync).await
     }
@@ -413,7 +450,9 @@ impl StateFile {
         write: fn(&Self) -> io::Result<()>,
     ) -> io::Result<bool> {
         let (file, free_space) = (self.clone(), free_space.clone());
-        let write = move || if free_space.check_full() { Ok(false) } else { write(&file).map(|()| true) };
+        let write = move || -> io::Result<bool> {
+            Ok(!free_space.check_full() && file.unless_corrupt(|| write(&file))?.is_some())
+        };
         self.threads.start(write).await.map_err(storage_error)?
     }
 

@@ -30,7 +30,7 @@ const CACHED_ROWS_MAX: usize = 1024;
 const CACHED_VALUE_BYTES_MAX: usize = 512;
 
 /// The key spaces that hold cluster membership and configuration.
-const CLUSTER_SPACES: &[Space] = &[
+pub(super) const CLUSTER_SPACES: &[Space] = &[
     Space::Regions,
     Space::Nodes,
     Space::Stores,

@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use domain::{RepositoryName, Tag};
+use state::Command;
 use state::view::Freshness;
 
 use super::{
@@ -11,8 +12,8 @@ use super::{
     wait_for_same_state, write,
 };
 use crate::bootstrap::record_panic;
-use crate::tests::support::{TestNode, cluster, cluster_with, leader, until};
-use crate::{DivergenceStatus, ReadConsistency};
+use crate::tests::support::{TestNode, cluster, cluster_with, leader, origin, until};
+use crate::{DivergenceStatus, ProposeError, ReadConsistency};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_state_is_detected_and_replaced() {
@@ -62,7 +63,7 @@ fn corrupt_manifest_pages(path: &Path, min_bytes: usize) {
     }
 }
 
-/// redb panics on an unknown page type. The reader must get an error, and a repair must start.
+/// The page changes on disk while the node runs. The reader must get an error, and a repair must start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn state_with_unreadable_page_is_replaced() {
     const LONGEST: usize = 3500;
@@ -91,6 +92,78 @@ async fn state_with_unreadable_page_is_replaced() {
     until("the state is replaced", async || !handle.is_state_corrupt() && handle.snapshot_stats().installed > 0).await;
     write(&nodes[corrupt], put(10, "latest", 3000)).await;
     wait_for_same_state(&nodes).await;
+}
+
+/// Pushes ten manifests, and corrupts the page of one on a node that it restarts. Returns the command that deletes that
+/// manifest, which needs the page.
+async fn restart_with_corrupt_manifest(nodes: &mut [TestNode], corrupt: usize) -> Command {
+    const LONGEST: usize = 3500;
+    for number in 0..10 {
+        let (tag, bytes) = if number == 5 { ("longest", LONGEST) } else { ("latest", 3000) };
+        write(&nodes[0], put(number, tag, bytes)).await;
+    }
+    let digest = read_tag(&nodes[0], "longest").await.unwrap();
+    wait_for_same_state(nodes).await;
+    nodes[corrupt].stop().await;
+    corrupt_manifest_pages(&nodes[corrupt].config.data.join("state.redb"), LONGEST);
+    nodes[corrupt].start().await;
+    assert!(read_tag(&nodes[corrupt], "latest").await.is_some());
+    assert!(!nodes[corrupt].config.data.join("damaged").exists(), "the start does not read that page");
+    Command::DeleteManifest { repository: RepositoryName::parse("team/api").unwrap(), digest }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entry_that_needs_a_corrupt_page_is_applied_by_the_repair() {
+    let root = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(root.path(), 3).await;
+    let corrupt = (leader(&nodes).await + 1) % 3;
+    let delete = restart_with_corrupt_manifest(&mut nodes, corrupt).await;
+    let healthy = &nodes[(corrupt + 1) % 3];
+    write(healthy, delete).await;
+    for number in 10..20 {
+        write(healthy, put(number, &format!("t{number}"), 1000)).await;
+    }
+    let handle = nodes[corrupt].handle();
+    until("the state is replaced", async || !handle.is_state_corrupt() && handle.snapshot_stats().installed > 0).await;
+    assert_eq!(read_tag(&nodes[corrupt], "longest").await, None);
+    write(&nodes[corrupt], put(20, "after", 1000)).await;
+    wait_for_same_state(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sole_node_that_cannot_apply_refuses_writes_and_serves_intact_rows() {
+    let root = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(root.path(), 1).await;
+    nodes[0].config.failover_wait_ms_max = Some(200);
+    let delete = restart_with_corrupt_manifest(&mut nodes, 0).await;
+    let handle = nodes[0].handle();
+    tokio::select! {
+        outcome = handle.propose(origin(), delete) => panic!("the deletion ended with {:?}", outcome.map(drop)),
+        () = until("applying is suspended", async || handle.member().state_file.is_suspended()) => {}
+    }
+    let refused = handle.propose(origin(), put(10, "latest", 1000)).await.map(drop).unwrap_err();
+    assert!(
+        matches!(&refused, ProposeError::Unavailable { detail } if detail.contains("restore a backup")),
+        "{refused}"
+    );
+    let view = handle.view(ReadConsistency::Pull, None).await.unwrap();
+    assert_eq!(view.freshness(), Freshness::Stale);
+    let name = RepositoryName::parse("team/api").unwrap();
+    assert!(view.tag(&name, &Tag::parse("latest").unwrap()).unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_reads_a_small_part_of_the_state() {
+    let root = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(root.path(), 1).await;
+    for number in 0..40 {
+        write(&nodes[0], put(number, "latest", 100_000)).await;
+    }
+    nodes[0].stop().await;
+    nodes[0].start().await;
+    assert!(read_tag(&nodes[0], "latest").await.is_some());
+    let read = nodes[0].handle().member().state_file.database().bytes_verified();
+    assert!((1..1_000_000).contains(&read), "{read} of 4 million bytes were read");
 }
 
 /// Without linearizable reads, the node cannot answer "not found" from corrupt data.
