@@ -5,6 +5,7 @@
 //! if the CLI exits.
 
 mod action;
+mod lag_limit;
 mod membership;
 mod placement;
 mod plan;
@@ -24,6 +25,7 @@ use state::rows;
 use state::view::{self, View};
 
 use self::action::{Action, Description};
+use self::lag_limit::LagLimit;
 pub(crate) use self::placement::place_leader;
 use self::plan::{RaftMembers, level_to_raise, plan, plan_policy_work, protect_stores_in_handover};
 use crate::key_sharing;
@@ -46,8 +48,6 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 const PAGE_PAUSE: Duration = Duration::from_millis(10);
 /// How long a learner must keep up with a busy log before it is promoted. A lagging voter would slow down commits.
 const PROMOTION_DELAY: Duration = Duration::from_secs(10);
-/// A learner keeps up if it lags by at most this many entries.
-const LAG_ENTRIES_MAX: u64 = 200;
 
 /// The tick interval that the shortest retention period needs. Expiry can be up to two ticks late.
 fn retention_tick(member: &Member) -> Duration {
@@ -100,6 +100,7 @@ struct Reconciler {
     /// The current tick interval for a busy log.
     next_tick: Duration,
     caught_up_since: BTreeMap<NodeId, Instant>,
+    lag_limit: LagLimit,
     /// The cluster key for the next rotation. Retries reuse it.
     next_key: [u8; 32],
     /// The action logged last, so that a paged action is logged only once.
@@ -167,6 +168,7 @@ impl Reconciler {
             last_tick: None,
             next_tick: TICK_FIRST,
             caught_up_since: BTreeMap::new(),
+            lag_limit: LagLimit::default(),
             next_key: random::bytes(),
             last_logged: None,
         }
@@ -266,12 +268,13 @@ impl Reconciler {
             reachable,
         };
         let now = clock::now();
+        let lag_max = self.lag_limit.update(now, metrics.last_log_index.unwrap_or(0));
         self.caught_up_since.retain(|node, _| members.learners.contains(node));
         for &node in &members.learners {
             let is_caught_up = match lag(&metrics, node) {
                 // A learner that has the entire log is promoted without waiting.
                 Some(0) => true,
-                Some(1..=LAG_ENTRIES_MAX) => {
+                Some(entries) if entries <= lag_max => {
                     now.duration_since(*self.caught_up_since.entry(node).or_insert(now)) >= PROMOTION_DELAY
                 }
                 _ => {

@@ -2,11 +2,16 @@
 
 use std::time::Duration;
 
+use domain::NodeId;
+use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::purge::{LogStatus, PurgePlan};
 use crate::member::Member;
 use crate::raft::types::LogId;
+
+/// A peer that is catching up holds back the purge until it has been silent for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Takes snapshots and purges the entries that they cover. Runs on every node.
 pub(crate) async fn maintain_log(member: Member) {
@@ -35,6 +40,7 @@ pub(crate) async fn maintain_log(member: Member) {
             is_too_big: member.log.bytes() > config.log_bytes_max,
             unrepaired_index: member.log.repair.unrepaired_index(),
             transfer_index: member.spools.purge_limit(),
+            catch_up_index: catch_up_index(&member, purged.max(applied.saturating_sub(config.log_entries_kept))),
             is_awaiting_repair: member.is_awaiting_repair(),
         };
         let PurgePlan { build, purge, force } = PurgePlan::new(&log, config.log_entries_kept, config.snapshot_every);
@@ -61,4 +67,16 @@ pub(crate) async fn maintain_log(member: Member) {
             }
         }
     }
+}
+
+/// The position of the slowest responsive peer that has not reached `caught_up` since it was offered a snapshot.
+fn catch_up_index(member: &Member, caught_up: u64) -> Option<u64> {
+    let metrics = member.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    // `None` unless this node replicates to the peer.
+    let matched = |node: &NodeId| Some(metrics.replication.as_ref()?.get(&node.0)?.as_ref().map_or(0, |id| id.index));
+    let silence = |node: &NodeId| Some(metrics.heartbeat.as_ref()?.get(&node.0)?.as_ref()?.elapsed());
+    let mut recipients = member.spools.recipients.lock();
+    recipients.retain(|node| matched(node).is_some_and(|index| index < caught_up));
+    recipients.iter().filter(|node| silence(node).is_some_and(|time| time < SILENCE_MAX)).filter_map(matched).min()
 }

@@ -15,6 +15,8 @@ pub(super) struct LogStatus {
     pub(super) unrepaired_index: u64,
     /// Index of a snapshot that is being transferred. The peer needs the entries after it.
     pub(super) transfer_index: Option<u64>,
+    /// The position of the slowest peer that is receiving a snapshot, or is catching up after one.
+    pub(super) catch_up_index: Option<u64>,
     /// True while the state awaits repair. Its replacement needs the log to catch up.
     pub(super) is_awaiting_repair: bool,
 }
@@ -35,11 +37,11 @@ impl PurgePlan {
     /// Entries that the last snapshot covers are purged without waiting for a new one. Under continuous writes, the
     /// target would otherwise always be ahead of the snapshot.
     ///
-    /// During a transfer, later entries are retained and no new snapshot is taken, so that the transfer can resume. The
-    /// size limit overrides this.
+    /// During a transfer, later entries are retained and no new snapshot is taken, so that the transfer can resume.
+    /// Afterwards they are retained until the peer has them, or it would need another snapshot. The size limit
+    /// overrides both.
     pub(super) fn new(log: &LogStatus, retained: u64, interval: u64) -> Self {
-        let LogStatus { applied, purged, snapshot, is_too_big, unrepaired_index, transfer_index, is_awaiting_repair } =
-            *log;
+        let LogStatus { applied, purged, snapshot, is_too_big, unrepaired_index, .. } = *log;
         let entries = applied.saturating_sub(purged);
         let has_unrepaired = purged < unrepaired_index && unrepaired_index <= applied;
         if !is_too_big && !has_unrepaired && entries <= retained + interval {
@@ -49,8 +51,9 @@ impl PurgePlan {
         let retained = if is_too_big { retained.min(entries / 2) } else { retained };
         let target = applied.saturating_sub(retained).max(if has_unrepaired { unrepaired_index } else { 0 });
         let force = is_too_big || has_unrepaired;
-        let transfer_index = if is_awaiting_repair { Some(purged) } else { transfer_index }.filter(|_| !force);
-        let upto = target.min(snapshot).min(transfer_index.unwrap_or(u64::MAX));
+        let transfer_index = if log.is_awaiting_repair { Some(purged) } else { log.transfer_index }.filter(|_| !force);
+        let catch_up_index = log.catch_up_index.filter(|_| !force);
+        let upto = transfer_index.into_iter().chain(catch_up_index).fold(target.min(snapshot), u64::min);
         let purge = (upto > purged).then_some(upto);
         PurgePlan { build: transfer_index.is_none() && snapshot < target, purge, force }
     }
@@ -91,6 +94,21 @@ mod tests {
         assert_eq!(PurgePlan::new(&log(100, 500), RETAINED, INTERVAL), upto(Some(500)));
         assert_eq!(PurgePlan::new(&log(100, 700), RETAINED, INTERVAL), upto(Some(500)));
         assert_eq!(PurgePlan::new(&log(500, 700), RETAINED, INTERVAL), upto(None));
+    }
+
+    #[test]
+    fn purge_waits_for_a_peer_that_catches_up_after_a_snapshot() {
+        let log = |catch_up_index| LogStatus {
+            applied: 910,
+            purged: 500,
+            snapshot: 900,
+            catch_up_index: Some(catch_up_index),
+            ..LogStatus::default()
+        };
+        let purge = |log: LogStatus| PurgePlan::new(&log, RETAINED, INTERVAL).purge;
+        assert_eq!(purge(log(0)), None, "the snapshot is still in transit");
+        assert_eq!(purge(log(600)), Some(600));
+        assert_eq!(purge(LogStatus { is_too_big: true, ..log(600) }), Some(900));
     }
 
     #[test]

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use domain::NodeId;
-use futures_util::{Stream, StreamExt as _};
+use futures_util::future::BoxFuture;
+use futures_util::{Stream, StreamExt as _, stream};
 use proto::raft as pb;
 use runtime::clock;
 use tonic::Status;
@@ -21,6 +22,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(3 * 60);
 /// How long to wait for the state hash comparison with the voters.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a peer is told that its snapshot is still being written, which takes minutes for a large state.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(format!("snapshot: {error}"))
@@ -38,14 +41,17 @@ pub(crate) async fn send(
     let SnapshotSource::Local(spools) = spool else { return Err(internal("a received snapshot cannot be forwarded")) };
     let started = clock::now();
     // Probe the peer first. A spool written for an offline peer would block log purging.
-    let probe = tokio::time::timeout(RESPONSE_TIMEOUT, client.offer_snapshot(pb::SnapshotHead::default())).await;
-    match probe {
-        Ok(Ok(_)) => {}
-        Ok(Err(status)) if status.code() == tonic::Code::InvalidArgument => {}
-        Ok(Err(status)) => return Err(status),
-        Err(_) => return Err(Status::deadline_exceeded("the peer did not respond")),
+    probe(&mut client).await?;
+    if vote.is_some() {
+        spools.recipients.lock().insert(target);
     }
-    let guard = acquire_spool(&spools, meta, target).await?;
+    let mut pending = PendingSpool::new(spools.clone(), meta, target);
+    let guard = loop {
+        match pending.wait().await? {
+            Some(guard) => break guard,
+            None => probe(&mut client).await?,
+        }
+    };
     let file = guard.file.clone();
     let head = snapshot_header(vote.as_ref(), &file);
     let offer = tokio::time::timeout(RESPONSE_TIMEOUT, client.offer_snapshot(head.clone())).await;
@@ -69,8 +75,43 @@ pub(crate) async fn send(
     Ok(vote.map(wire::vote_from_wire))
 }
 
+/// Checks with an empty offer that the peer can receive a snapshot.
+async fn probe(client: &mut Client) -> Result<(), Status> {
+    match tokio::time::timeout(RESPONSE_TIMEOUT, client.offer_snapshot(pb::SnapshotHead::default())).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(status)) if status.code() == tonic::Code::InvalidArgument => Ok(()),
+        Ok(Err(status)) => Err(status),
+        Err(_) => Err(Status::deadline_exceeded("the peer did not respond")),
+    }
+}
+
+/// A spool that may still have to be written and verified.
+struct PendingSpool {
+    spools: Arc<SpoolManager>,
+    acquiring: BoxFuture<'static, Result<SpoolGuard, Status>>,
+}
+
+impl PendingSpool {
+    fn new(spools: Arc<SpoolManager>, minimum: SnapshotMeta, to: NodeId) -> Self {
+        PendingSpool { acquiring: Box::pin(acquire_spool(spools.clone(), minimum, to)), spools }
+    }
+
+    /// Waits for the spool. Returns `None` after each interval in which it has grown, and must then be called again.
+    async fn wait(&mut self) -> Result<Option<SpoolGuard>, Status> {
+        let before = self.spools.traffic.spooled_rows.load(Ordering::Relaxed);
+        loop {
+            if let Ok(acquired) = tokio::time::timeout(KEEPALIVE_INTERVAL, &mut self.acquiring).await {
+                return acquired.map(Some);
+            }
+            if self.spools.traffic.spooled_rows.load(Ordering::Relaxed) != before {
+                return Ok(None);
+            }
+        }
+    }
+}
+
 /// Returns a spool that is at least as new as `minimum`, once its state may be sent to the peer.
-async fn acquire_spool(spools: &Arc<SpoolManager>, minimum: SnapshotMeta, to: NodeId) -> Result<SpoolGuard, Status> {
+async fn acquire_spool(spools: Arc<SpoolManager>, minimum: SnapshotMeta, to: NodeId) -> Result<SpoolGuard, Status> {
     let acquire = {
         let spools = spools.clone();
         move || spools.acquire(&minimum)
@@ -89,7 +130,7 @@ fn chunks(
     head: pb::SnapshotHead,
     offset: u64,
 ) -> impl Stream<Item = pb::SnapshotChunk> + Send + 'static {
-    futures_util::stream::unfold((Some(head), offset), move |(head, offset)| {
+    stream::unfold((Some(head), offset), move |(head, offset)| {
         let (file, spools) = (file.clone(), spools.clone());
         async move {
             let reading = spools.file.threads.start(move || file.read_chunk(offset).map(Bytes::from));
@@ -108,19 +149,43 @@ fn chunks(
     })
 }
 
-/// Streams a full snapshot to a peer that cannot start because its state is unreadable.
-pub(crate) async fn stream_state(
+/// Streams a full snapshot to a peer that cannot start because its state is unreadable. Empty chunks precede it while
+/// it is being written.
+pub(crate) fn stream_state(
     spools: Arc<SpoolManager>,
     target: NodeId,
-) -> Result<impl Stream<Item = Result<pb::SnapshotChunk, Status>> + Send + 'static, Status> {
-    let guard = acquire_spool(&spools, SnapshotMeta::default(), target).await?;
+) -> impl Stream<Item = Result<pb::SnapshotChunk, Status>> + Send + 'static {
+    stream_pending(PendingSpool::new(spools, SnapshotMeta::default(), target), target)
+}
+
+fn stream_pending(
+    pending: PendingSpool,
+    target: NodeId,
+) -> impl Stream<Item = Result<pb::SnapshotChunk, Status>> + Send + 'static {
+    let parts = stream::unfold(Some(pending), move |pending| async move {
+        let mut pending = pending?;
+        let waited = pending.wait().await;
+        Some(match waited {
+            Ok(None) => (stream::iter([Ok(pb::SnapshotChunk::default())]).boxed(), Some(pending)),
+            Ok(Some(guard)) => (stream_spool(pending.spools, guard, target).boxed(), None),
+            Err(status) => (stream::iter([Err(status)]).boxed(), None),
+        })
+    });
+    parts.flatten()
+}
+
+fn stream_spool(
+    spools: Arc<SpoolManager>,
+    guard: SpoolGuard,
+    target: NodeId,
+) -> impl Stream<Item = Result<pb::SnapshotChunk, Status>> + Send + 'static {
     let (file, head) = (guard.file.clone(), snapshot_header(None, &guard.file));
     tracing::info!(peer = %target, bytes = head.bytes, "sending snapshot to a peer with an unreadable state");
     // Move the guard into the stream, so that the file outlives the download.
-    Ok(chunks(spools, file, head, 0).map(move |chunk| {
+    chunks(spools, file, head, 0).map(move |chunk| {
         let _guard = &guard;
         Ok(chunk)
-    }))
+    })
 }
 
 pub(crate) fn snapshot_header(vote: Option<&Vote>, file: &SpoolFile) -> pb::SnapshotHead {
@@ -130,5 +195,31 @@ pub(crate) fn snapshot_header(vote: Option<&Vote>, file: &SpoolFile) -> pb::Snap
         membership: Some(wire::stored_membership_to_wire(&file.meta.last_membership)),
         bytes: file.bytes,
         blake3: Bytes::copy_from_slice(&file.blake3),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use domain::{RegionId, StoreId};
+    use futures_util::FutureExt as _;
+    use kv::database::Database;
+
+    use super::*;
+    use crate::state_machine::{StateFile, TABLES};
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_peer_gets_keepalives_only_while_the_spool_grows() {
+        let dir = tempfile::tempdir().unwrap();
+        let ids = (NodeId(1), RegionId(1), StoreId([1; 16]));
+        let database = Database::in_memory(TABLES).unwrap();
+        let file = StateFile::new(dir.path().join("state.redb"), 0, database, ids, Vec::new()).unwrap();
+        let spools = Arc::new(SpoolManager::new(Arc::new(file), dir.path().to_owned()));
+        let pending = PendingSpool { spools: spools.clone(), acquiring: std::future::pending().boxed() };
+        let mut chunks = stream_pending(pending, NodeId(2)).boxed();
+        let wait = 3 * KEEPALIVE_INTERVAL;
+        assert!(tokio::time::timeout(wait, chunks.next()).await.is_err(), "a stalled disk sends nothing");
+        spools.traffic.spooled_rows.fetch_add(1, Ordering::Relaxed);
+        let keepalive = tokio::time::timeout(wait, chunks.next()).await.unwrap().unwrap().unwrap();
+        assert_eq!(keepalive, pb::SnapshotChunk::default());
     }
 }

@@ -197,7 +197,7 @@ impl Metadata for Service {
 
     async fn fetch_state(&self, request: Request<pb::StateRequest>) -> Result<Response<snapshot::ChunkStream>, Status> {
         let pb::StateRequest { node } = request.into_inner();
-        Ok(Response::new(snapshot::stream_state(&self.member, NodeId(node)).await?))
+        Ok(Response::new(snapshot::stream_state(&self.member, NodeId(node))?))
     }
 
     async fn propose(&self, request: Request<pb::ProposeRequest>) -> Result<Response<pb::ProposeReply>, Status> {

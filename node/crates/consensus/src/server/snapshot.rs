@@ -66,6 +66,8 @@ fn download_files(member: &Member) -> DownloadFiles {
 pub(crate) async fn handle_offer(member: &Member, head: pb::SnapshotHead) -> Result<u64, Status> {
     let _guard = member.spools.receive_lock.try_lock().map_err(already_receiving)?;
     if head.blake3.is_empty() {
+        // The sender repeats this probe while it writes the snapshot.
+        member.spools.traffic.progress.fetch_add(1, Ordering::Relaxed);
         return Err(Status::invalid_argument("the snapshot offer has no hash"));
     }
     if is_applied(member, &head) {
@@ -123,11 +125,11 @@ pub(crate) fn handle_state_request(member: &Member, node: NodeId) -> String {
 pub(crate) type ChunkStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotChunk, Status>> + Send>>;
 
 /// Streams a snapshot to a peer that cannot start because its state is unreadable.
-pub(crate) async fn stream_state(member: &Member, node: NodeId) -> Result<ChunkStream, Status> {
+pub(crate) fn stream_state(member: &Member, node: NodeId) -> Result<ChunkStream, Status> {
     if !member.state_file.is_healthy() {
         return Err(Status::unavailable("this node's state is corrupt or differs from a peer's"));
     }
-    Ok(Box::pin(snapshots::stream_state(member.spools.clone(), node).await?))
+    Ok(Box::pin(snapshots::stream_state(member.spools.clone(), node)))
 }
 
 /// Reports progress whenever it changes, and finally the result.

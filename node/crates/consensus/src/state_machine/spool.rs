@@ -23,6 +23,10 @@ use crate::raft::types::SnapshotMeta;
 const MAGIC: &[u8; 8] = b"LSSNAP\x00\x01";
 /// Size limit for a key or value read from a spool.
 const FIELD_BYTES_MAX: u32 = 64 * 1024 * 1024;
+/// A larger spool is closed on its own thread.
+const CLOSE_INLINE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Cache size of a state file while it is built. Rows arrive in key order, so few pages are needed again.
+const BUILD_CACHE_BYTES: usize = 8 * 1024 * 1024;
 
 /// A snapshot file on disk.
 #[derive(Clone)]
@@ -32,7 +36,24 @@ pub(crate) struct SpoolFile {
     pub(crate) bytes: u64,
     pub(crate) blake3: [u8; 32],
     /// Stays readable after a newer spool has deleted the path, so that a backup does not interrupt a transfer.
-    handle: Arc<File>,
+    handle: Arc<SpoolHandle>,
+}
+
+/// An open spool. The last close of a deleted file frees its blocks, which for a large one would delay Raft's tasks.
+struct SpoolHandle {
+    /// `None` only during the drop.
+    file: Option<File>,
+    bytes: u64,
+}
+
+impl Drop for SpoolHandle {
+    fn drop(&mut self) {
+        let file = self.file.take();
+        if self.bytes > CLOSE_INLINE_BYTES_MAX {
+            // If no thread can be started, the file is closed here.
+            drop(runtime::threads::spawn_dedicated("spool-close", async move { drop(file) }));
+        }
+    }
 }
 
 impl SpoolFile {
@@ -40,7 +61,7 @@ impl SpoolFile {
     pub(crate) fn read_chunk(&self, offset: u64) -> io::Result<Vec<u8>> {
         let left = usize::try_from(self.bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut chunk = vec![0; left.min(domain::limits::BULK_MESSAGE_BYTES)];
-        self.handle.read_exact_at(&mut chunk, offset)?;
+        self.handle.file.as_ref().ok_or(io::ErrorKind::NotFound)?.read_exact_at(&mut chunk, offset)?;
         Ok(chunk)
     }
 
@@ -71,8 +92,8 @@ impl<W: Write> Write for HashingWriter<W> {
 }
 
 /// Writes the current state to a spool in `dir`, and deletes older spools. If the state is corrupt, fails and requests
-/// a state check. Blocking.
-pub(super) fn write(state: &StateFile, dir: &Path) -> io::Result<SpoolFile> {
+/// a state check. `progress` increases with each row. Blocking.
+pub(super) fn write(state: &StateFile, dir: &Path, progress: &AtomicU64) -> io::Result<SpoolFile> {
     let started = clock::now();
     let snapshot = state.read().map_err(storage_error)?;
     let meta = StateFile::read_meta(&snapshot)?;
@@ -100,6 +121,7 @@ pub(super) fn write(state: &StateFile, dir: &Path) -> io::Result<SpoolFile> {
         write_field(&mut encoder, &key)?;
         write_field(&mut encoder, &value)?;
         rows += 1;
+        progress.fetch_add(1, Ordering::Relaxed);
     }
     if state_hasher.hash() != View::stored_hash(&snapshot).map_err(storage_error)? {
         return Err(report_corruption("its contents do not match the state hash".to_owned()));
@@ -109,7 +131,7 @@ pub(super) fn write(state: &StateFile, dir: &Path) -> io::Result<SpoolFile> {
     encoder.write_all(&rows.to_be_bytes())?;
     let mut writer = encoder.finish().map_err(io::Error::other)?;
     writer.flush()?;
-    let handle = Arc::new(File::open(&path)?);
+    let handle = Arc::new(SpoolHandle { file: Some(File::open(&path)?), bytes: writer.bytes });
     let file = SpoolFile { path, handle, meta, bytes: writer.bytes, blake3: *writer.hasher.finalize().as_bytes() };
     tracing::info!(
         log_index = index,
@@ -134,17 +156,17 @@ fn read_field(input: &mut impl Read) -> io::Result<Vec<u8>> {
     if length > FIELD_BYTES_MAX {
         return Err(malformed(format!("a field of {length} bytes exceeds the size limit")));
     }
-    let mut bytes = Vec::new();
-    let read = input.take(u64::from(length)).read_to_end(&mut bytes)?;
-    if read == length as usize { Ok(bytes) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    let mut bytes = vec![0; length as usize];
+    input.read_exact(&mut bytes)?;
+    Ok(bytes)
 }
 
 fn malformed(detail: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("snapshot is malformed: {detail}"))
 }
 
-/// Builds a durable, compacted state file from the first `bytes` of a spool. Verifies the file hash first, then the
-/// state hash. Blocking; memory use is bounded by the builder's batch size.
+/// Builds a durable state file with full pages from the first `bytes` of a spool. Verifies the file hash first, and the
+/// state hash while it loads the rows. Blocking; memory use is bounded by the builder's batch size.
 ///
 /// `progress` increases during the work. An `InvalidData` error means that the spool is unusable.
 pub(crate) fn build_state_file(
@@ -156,7 +178,6 @@ pub(crate) fn build_state_file(
 ) -> io::Result<()> {
     let report_progress = |bytes: usize| {
         progress.fetch_add(bytes as u64, Ordering::Relaxed);
-        true
     };
     let mut hasher = blake3::Hasher::new();
     let mut file = File::open(spool)?.take(bytes);
@@ -183,7 +204,8 @@ pub(crate) fn build_state_file(
         let detail = "the snapshot has a format version that this release cannot read; install a newer release";
         return Err(io::Error::new(io::ErrorKind::InvalidData, detail));
     }
-    let mut builder = database::Builder::create(target, 8 << 20, TABLES).map_err(storage_error)?;
+    let mut builder = database::Builder::create(target, BUILD_CACHE_BYTES, TABLES).map_err(storage_error)?;
+    let mut state_hasher = StateHasher::default();
     let mut rows: u64 = 0;
     loop {
         let key = read_field(&mut decoder)?;
@@ -192,6 +214,7 @@ pub(crate) fn build_state_file(
         }
         let value = read_field(&mut decoder)?;
         report_progress(key.len() + value.len());
+        state_hasher.add(&key, &value);
         builder.push(TABLE, key, value).map_err(storage_error)?;
         rows += 1;
     }
@@ -200,21 +223,11 @@ pub(crate) fn build_state_file(
     if u64::from_be_bytes(count) != rows {
         return Err(malformed(format!("found {rows} records, expected {}", u64::from_be_bytes(count))));
     }
-    let mut database = builder.finish().map_err(storage_error)?;
-    check_hash(&database, report_progress)?;
-    check_format(&database)?;
-    database.compact(target).map_err(storage_error)?;
-    Ok(())
-}
-
-/// Verifies that the rows of a received state match its stored state hash.
-fn check_hash(database: &Database, report_progress: impl FnMut(usize) -> bool) -> io::Result<()> {
-    let view = View::new(database.read().map_err(storage_error)?, Revision(0), Freshness::Local);
-    let computed = view.recompute_hash_while(report_progress).map_err(storage_error)?;
-    if computed != Some(view.state_hash().map_err(storage_error)?) {
+    let database = builder.finish().map_err(storage_error)?;
+    if state_hasher.hash() != View::stored_hash(&database.read().map_err(storage_error)?).map_err(storage_error)? {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot's contents do not match its state hash"));
     }
-    Ok(())
+    check_format(&database)
 }
 
 /// Rejects an unsupported format level, at which this node would apply commands differently from its peers.
@@ -254,6 +267,23 @@ mod tests {
 
     /// Key of the cluster metadata row.
     const META: &[u8] = &[0x01];
+
+    #[test]
+    fn rows_that_do_not_match_the_state_hash_are_rejected() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let mut encoder = FrameEncoder::new(Vec::new());
+        encoder.write_all(MAGIC).expect("into memory");
+        for field in [&b"\x14a row that no entry made"[..], b"\x01", b""] {
+            write_field(&mut encoder, field).expect("into memory");
+        }
+        encoder.write_all(&1_u64.to_be_bytes()).expect("into memory");
+        let bytes = encoder.finish().expect("into memory");
+        let spool = dir.path().join("spool");
+        std::fs::write(&spool, &bytes).expect("writes");
+        let hash = *blake3::hash(&bytes).as_bytes();
+        let built = build_state_file(&spool, u64::MAX, hash, &dir.path().join("state"), &AtomicU64::new(0));
+        assert_eq!(built.expect_err("the row is not in the hash").kind(), io::ErrorKind::InvalidData);
+    }
 
     #[test]
     fn newer_format_level_is_rejected() {

@@ -1,11 +1,13 @@
 //! Manages the snapshot file (spool) that is sent to peers, and counts snapshot traffic.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use domain::NodeId;
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 
@@ -25,6 +27,8 @@ pub(crate) struct SpoolManager {
     current: Mutex<Option<ActiveSpool>>,
     write_lock: Mutex<()>,
     purged_index: AtomicU64,
+    /// The peers that this leader has offered a snapshot, until they have caught up with the log.
+    pub(crate) recipients: Mutex<BTreeSet<NodeId>>,
     /// Allows only one incoming snapshot at a time.
     pub(crate) receive_lock: Arc<tokio::sync::Mutex<()>>,
     pub(crate) traffic: TransferCounters,
@@ -36,8 +40,10 @@ pub(crate) struct TransferCounters {
     pub(crate) sent_bytes: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
     pub(crate) resumed_bytes: AtomicU64,
-    /// Increases while an incoming snapshot is being received or built into a state file.
+    /// Increases while an incoming snapshot is being prepared, received or built into a state file.
     pub(crate) progress: AtomicU64,
+    /// Increases while a spool is being written.
+    pub(crate) spooled_rows: AtomicU64,
 }
 
 struct ActiveSpool {
@@ -76,6 +82,7 @@ impl SpoolManager {
             current: Mutex::default(),
             write_lock: Mutex::default(),
             purged_index: AtomicU64::new(0),
+            recipients: Mutex::default(),
             receive_lock: Arc::default(),
             traffic: TransferCounters::default(),
         }
@@ -141,7 +148,7 @@ impl SpoolManager {
             active.users += 1;
             return Ok(SpoolGuard { spools: self.clone(), file: active.file.clone() });
         }
-        let file = spool::write(&self.file, &self.dir)?;
+        let file = spool::write(&self.file, &self.dir, &self.traffic.spooled_rows)?;
         if file.meta.last_log_id < minimum.last_log_id {
             return Err(io::Error::other("the state is older than the requested snapshot"));
         }
