@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use runtime::ThreadPool;
 use runtime::threads::JobHandle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::disk::{OpenFile, sync_written};
 
@@ -14,6 +15,11 @@ use crate::disk::{OpenFile, sync_written};
 const EAGER_SYNC_BYTES: u64 = 2 * 1024 * 1024;
 /// Bytes that a throttled writer writes between background syncs.
 const SYNC_BYTES: u64 = 32 * 1024 * 1024;
+/// The unsynced bytes that concurrent writers share. Without a limit, the kernel would write gigabytes at once, and a
+/// sync of the Raft log would wait behind them.
+const SHARED_UNSYNCED_BYTES: u64 = 256 * 1024 * 1024;
+/// The smallest share. Smaller syncs would spend the disk's time on metadata.
+const SHARE_BYTES_MIN: u64 = 512 * 1024;
 
 /// Runs at most one background sync of a file at a time.
 pub(crate) struct Writeback {
@@ -28,12 +34,40 @@ impl Writeback {
         Writeback { threads: threads.clone(), file: Arc::clone(file), unsynced: 0, running: None }
     }
 
+    fn should_sync_early(&self) -> bool {
+        self.unsynced >= EAGER_SYNC_BYTES && self.running.as_ref().is_none_or(JobHandle::is_finished)
+    }
+
     /// Starts a sync if enough is unsynced and none is running. Never waits for the disk.
     pub(crate) async fn record_write(&mut self, bytes: u64) -> io::Result<()> {
         self.unsynced += bytes;
-        if self.unsynced >= EAGER_SYNC_BYTES && self.running.as_ref().is_none_or(JobHandle::is_finished) {
+        if self.should_sync_early() {
             self.wait().await?;
-            self.start();
+            self.start(None);
+        }
+        Ok(())
+    }
+
+    /// Like [`Writeback::record_write`], for one of `writers` whose syncs each need a permit. Waits for the disk only
+    /// once this writer has used up its share of the unsynced bytes.
+    pub(crate) async fn record_shared_write(
+        &mut self,
+        bytes: u64,
+        writers: usize,
+        permits: &Arc<Semaphore>,
+    ) -> io::Result<()> {
+        self.unsynced += bytes;
+        let share = (SHARED_UNSYNCED_BYTES / writers.max(1) as u64).max(SHARE_BYTES_MIN);
+        if self.unsynced >= share {
+            self.wait().await?;
+            // The semaphore is never closed.
+            let permit = Arc::clone(permits).acquire_owned().await.ok();
+            self.start(permit);
+        } else if self.should_sync_early()
+            && let Ok(permit) = Arc::clone(permits).try_acquire_owned()
+        {
+            self.wait().await?;
+            self.start(Some(permit));
         }
         Ok(())
     }
@@ -44,14 +78,17 @@ impl Writeback {
         self.unsynced += bytes;
         if self.unsynced >= SYNC_BYTES {
             self.wait().await?;
-            self.start();
+            self.start(None);
         }
         Ok(())
     }
 
-    fn start(&mut self) {
+    fn start(&mut self, permit: Option<OwnedSemaphorePermit>) {
         let (file, bytes) = (Arc::clone(&self.file), std::mem::take(&mut self.unsynced));
-        self.running = Some(self.threads.start(move || sync_written(&file, bytes)));
+        self.running = Some(self.threads.start(move || {
+            let _permit = permit;
+            sync_written(&file, bytes)
+        }));
     }
 
     async fn wait(&mut self) -> io::Result<()> {
@@ -66,7 +103,7 @@ impl Writeback {
     pub(crate) async fn finish(mut self, sync_rest: bool) -> io::Result<()> {
         self.wait().await?;
         if sync_rest {
-            self.start();
+            self.start(None);
             self.wait().await?;
         }
         Ok(())
@@ -85,6 +122,24 @@ mod tests {
         assert!(writeback.running.is_none());
         writeback.record_write(1).await.unwrap();
         assert!(writeback.running.is_some() && writeback.unsynced == 0);
+    }
+
+    #[tokio::test]
+    async fn one_of_many_writers_waits_for_a_sync_once_its_share_is_unsynced() {
+        let file = Arc::new(tempfile::tempfile().unwrap().into());
+        let mut writeback = Writeback::new(&ThreadPool::new("test", 1), &file);
+        let permits = Arc::new(Semaphore::new(0));
+        writeback.record_shared_write(EAGER_SYNC_BYTES, 1, &permits).await.unwrap();
+        assert!(writeback.running.is_none(), "a single writer does not wait for a busy disk");
+        {
+            let mut waiting = std::pin::pin!(writeback.record_shared_write(1, 3000, &permits));
+            assert!(futures_util::poll!(&mut waiting).is_pending());
+            permits.add_permits(1);
+            waiting.await.unwrap();
+        }
+        assert!(writeback.running.is_some() && writeback.unsynced == 0);
+        writeback.finish(false).await.unwrap();
+        assert_eq!(permits.available_permits(), 1);
     }
 
     #[tokio::test]

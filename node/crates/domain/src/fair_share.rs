@@ -61,6 +61,21 @@ impl<H: Eq + Hash + Clone> FairSharePool<H> {
         self.in_use += 1;
         *self.held.entry(holder.clone()).or_default() += 1;
     }
+
+    /// Frees one of the slots that `holder` has acquired.
+    pub fn release(&mut self, holder: &H) {
+        let Some(held) = self.held.get_mut(holder) else { return };
+        *held -= 1;
+        self.in_use -= 1;
+        if *held == 0 {
+            self.held.remove(holder);
+        }
+    }
+
+    /// Acquired slots stay valid, even beyond the new capacity.
+    pub fn set_capacity(&mut self, capacity: usize) {
+        self.capacity = capacity;
+    }
 }
 
 #[cfg(test)]
@@ -86,6 +101,16 @@ mod tests {
         let mut pool = FairSharePool::new(64);
         [1; 52].iter().chain(&[2; 8]).for_each(|holder| pool.acquire(holder));
         assert_eq!([fill(&mut pool, 1), fill(&mut pool, 3), fill(&mut pool, 2)], [0, 4, 0]);
+    }
+
+    #[test]
+    fn holder_without_slots_no_longer_reduces_the_fair_share() {
+        let mut pool = FairSharePool::new(6);
+        [1, 1, 2].iter().for_each(|holder| pool.acquire(holder));
+        assert!(pool.has_fair_share(&1));
+        pool.release(&2);
+        assert!(!pool.has_fair_share(&1));
+        assert_eq!(fill(&mut pool, 1), 4);
     }
 
     #[test]

@@ -25,7 +25,7 @@ use object_store::path::Path;
 use object_store::{Error, MultipartId, PutPayload};
 use parking_lot::Mutex;
 use runtime::threads::{JobHandle, expect_long_step, report_responsive};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Bucket;
 use super::driver::{BODY_BUFFERS, COMPLETION_MAX, REQUEST_MAX};
@@ -38,6 +38,8 @@ use crate::model::CommittedBlob;
 
 /// Concurrent part uploads per blob.
 const PART_CONCURRENCY: usize = 4;
+/// Parts that all uploads together send ahead. A commit waits for its own parts, so their queue must stay short.
+const PARTS_AHEAD_MAX: usize = 32;
 /// Staged but unsent bytes above which an upload gets backpressure.
 const BACKLOG_BYTES_MAX: u64 = 32 * MIB;
 const MARKER_PREFIX: &str = "sending-";
@@ -54,13 +56,24 @@ pub(super) struct MultipartUpload {
 }
 
 /// The multipart uploads in progress, and their marker files.
-#[derive(Default)]
 pub(super) struct MultipartUploads {
     table: Mutex<HashMap<ReplicaId, Arc<MultipartUpload>>>,
+    parts_ahead: Arc<Semaphore>,
     /// Committed replicas whose markers are not cleaned up yet.
     committed: Mutex<BTreeSet<ReplicaId>>,
     /// None disables marker files.
     marker_directory: Option<PathBuf>,
+}
+
+impl Default for MultipartUploads {
+    fn default() -> Self {
+        MultipartUploads {
+            table: Mutex::default(),
+            parts_ahead: Arc::new(Semaphore::new(PARTS_AHEAD_MAX)),
+            committed: Mutex::default(),
+            marker_directory: None,
+        }
+    }
 }
 
 impl MultipartUploads {
@@ -128,8 +141,11 @@ impl Bucket {
         for number in (next..).take(PART_CONCURRENCY.saturating_sub(running)) {
             // Hold back a part that may turn out to be the last one.
             let Some(range) = upload.plan.range(number).filter(|range| range.end < written) else { break };
+            // A later write or the commit sends the part instead.
+            let Ok(permit) = Arc::clone(&self.uploads.parts_ahead).try_acquire_owned() else { break };
             let (bucket, upload, file) = (self.clone(), Arc::clone(&upload), Arc::clone(file));
             let sent = self.threads.start(move || {
+                let _permit = permit;
                 let id = bucket.ensure_upload_id(copy, &upload)?;
                 let part = bucket.send_part(&file, &upload, &id, number, range);
                 bucket.run_write(part)
@@ -334,5 +350,25 @@ impl Bucket {
             self.abandoned.lock().remove(&copy);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[test]
+    fn uploads_together_send_a_bounded_number_of_parts_ahead() {
+        let bucket = Bucket::new(Arc::new(InMemory::new()), "").unwrap();
+        let file = Arc::new(tempfile::tempfile().unwrap().into());
+        // No part finishes while all memory is taken.
+        let _memory = bucket.runtime.block_on(bucket.reserve_memory(u64::MAX));
+        for number in 0..20 {
+            bucket.send_parts(ReplicaId([number; 16]), &file, 100 * MIB, 0);
+        }
+        let started: usize = bucket.uploads.table.lock().values().map(|upload| upload.parts.lock().len()).sum();
+        assert_eq!(started, PARTS_AHEAD_MAX);
     }
 }

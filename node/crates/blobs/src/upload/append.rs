@@ -17,7 +17,7 @@ use super::record::SessionRecord;
 use super::sessions;
 use super::table::{SessionGuard, SessionState};
 use super::uploads::Uploads;
-use super::writer::{StagingWriter, total_bytes};
+use super::writer::StagingWriter;
 use crate::disk::{OpenFile, WriteError, is_transient};
 use crate::hash::{HashState, HasherCheckpoint};
 use crate::model::{BodyFault, ByteStream, SessionKey, UploadError};
@@ -117,8 +117,7 @@ pub(crate) async fn receive<E: BodyFault>(
     let AppendRequest { offset, length, body, prefetched } = request;
     let state = guard.state()?;
     let current = check_offset(state, offset)?;
-    uploads.store.admit(length.unwrap_or(0)).await?;
-    let Some(file) = sessions::reopen(uploads, &mut guard).await?.map(Arc::new) else {
+    let Some(file) = sessions::reopen(uploads, &mut guard, Some(length.unwrap_or(0))).await?.map(Arc::new) else {
         sessions::delete(uploads, guard).await;
         return Err(UploadError::Unknown);
     };
@@ -147,6 +146,7 @@ async fn pump<E: BodyFault>(
     let writer = StagingWriter::new(&uploads.store, &uploads.large_uploads, (&file, ahead.written), hasher);
     let threads = &uploads.store.threads;
     let mut pipeline = Pipeline {
+        uploads,
         hashing: PipelineStage::new(sha256, &uploads.store.hash_permits, threads),
         writing: PipelineStage::new(writer, &uploads.store.write_permits, threads),
         writeback: Writeback::new(threads, &file),
@@ -200,7 +200,8 @@ pub(super) async fn next_event<E: BodyFault>(
 }
 
 /// The stages that process a body concurrently.
-struct Pipeline {
+struct Pipeline<'a> {
+    uploads: &'a Uploads,
     hashing: PipelineStage<Option<Context>>,
     writing: PipelineStage<StagingWriter>,
     writeback: Writeback,
@@ -234,26 +235,26 @@ async fn throttle(bytes: u64, mut is_behind: impl FnMut() -> bool) {
     }
 }
 
-impl Pipeline {
+impl Pipeline<'_> {
     /// Adds data to the batch, and pushes each batch that is ready.
     async fn feed(&mut self, share: &BudgetShare<'_>, batch: &mut Batch, mut chunk: Bytes) -> Result<(), WriteError> {
         while share.fill(batch, &mut chunk).await == FillOutcome::Push {
             self.push(batch).await?;
         }
+        share.wait_for_turn(batch).await;
         Ok(())
     }
 
     async fn push(&mut self, batch: &mut Batch) -> Result<(), WriteError> {
-        if batch.is_empty() {
+        let bytes = batch.bytes();
+        if bytes == 0 {
+            *batch = Batch::default();
             return Ok(());
         }
         let blocks = batch.take();
-        let (bytes, hashed) = (total_bytes(&blocks), Arc::clone(&blocks));
+        let hashed = Arc::clone(&blocks);
         // `push` waits for the previous batch, so that batch is in the file afterwards.
         self.writing.push(move |writer| writer.write(&blocks)).await?;
-        let previous_bytes = std::mem::replace(&mut self.writing_bytes, bytes);
-        let is_behind = self.ahead.record_write(previous_bytes);
-        self.writeback.record_write(previous_bytes).await.map_err(WriteError::Failed)?;
         let hash = move |context: &mut Option<Context>| {
             if let Some(context) = context {
                 hashed.iter().for_each(|block| context.update(block.as_ref()));
@@ -261,6 +262,12 @@ impl Pipeline {
             Ok(())
         };
         self.hashing.push(hash).await?;
+        // The jobs own the blocks now, so the waits below hold none.
+        let previous_bytes = std::mem::replace(&mut self.writing_bytes, bytes);
+        let is_behind = self.ahead.record_write(previous_bytes);
+        let writers = self.uploads.budget.writers();
+        let recorded = self.writeback.record_shared_write(previous_bytes, writers, &self.uploads.jobs.background_syncs);
+        recorded.await.map_err(WriteError::Failed)?;
         if is_behind {
             throttle(bytes, || self.ahead.record_write(0)).await;
         }
@@ -269,13 +276,14 @@ impl Pipeline {
 
     /// Waits for all stages. The final sync overlaps with the last hashing.
     async fn drain(self, end: Result<BodyEnd, WriteError>, bytes: u64) -> PumpResult {
-        let Pipeline { hashing, writing, writeback, mut ahead, writing_bytes } = self;
+        let Pipeline { uploads, hashing, writing, writeback, mut ahead, writing_bytes } = self;
         let should_sync = end.is_ok();
         let finish_writing = async {
             let (writer, written) = writing.finish().await;
             if written.is_ok() {
                 ahead.record_write(writing_bytes);
             }
+            let _permit = uploads.jobs.syncs.acquire().await;
             let synced = writeback.finish(should_sync && written.is_ok() && bytes > 0).await;
             (writer, written, synced)
         };
@@ -366,16 +374,16 @@ async fn advance(uploads: &Arc<Uploads>, mut received: ReceivedBody) -> Result<u
             "synced bytes are in the file"
         );
         let record = SessionRecord { offset, ..state.record.next(uploads.now_ms()) };
-        if let Err(error) = sessions::update_record(uploads, key, state, record).await {
+        let permit = uploads.jobs.syncs.acquire().await;
+        let updated = sessions::update_record(uploads, key, state, record).await;
+        drop(permit);
+        if let Err(error) = updated {
             // Do not truncate the file, because the new record may have reached the disk.
             received.roll_back_hashes();
             return Err(sessions::handle_io_error(uploads, received.guard, error).await);
         }
     }
     state.hash = received.hash;
-    if state.hash.is_some() {
-        uploads.sessions.register_hashes(key);
-    }
     received.guard.publish();
     Ok(offset)
 }

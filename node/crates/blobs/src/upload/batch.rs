@@ -3,6 +3,9 @@
 //! Copying into a block is cheap compared with hashing, and frees the connection's buffer early. Each upload gets a
 //! fair share of the blocks. An upload holds no blocks while it waits for one, and flushes its blocks if its client is
 //! idle while another upload waits.
+//!
+//! While blocks are scarce, uploads take turns: each gets a block, fills at least half of it, and writes it. An upload
+//! waits for its turn before it reads, so its data stays in the socket and not in this process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -43,7 +46,10 @@ struct WaiterGuard<'a>(&'a UploadBudget);
 
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        self.0.waiting.send_modify(|waiting| *waiting -= 1);
+        self.0.waiting.send_if_modified(|waiting| {
+            *waiting -= 1;
+            false
+        });
     }
 }
 
@@ -59,6 +65,15 @@ impl UploadBudget {
         BudgetShare(self)
     }
 
+    /// The number of uploads whose bodies are arriving.
+    pub(crate) fn writers(&self) -> usize {
+        self.writers.load(Ordering::Relaxed)
+    }
+
+    fn is_contended(&self) -> bool {
+        *self.waiting.borrow() > 0
+    }
+
     fn try_take(&self) -> Option<Block> {
         let permit = Arc::clone(&self.free).try_acquire_owned().ok()?;
         let mut block = self.buffers.take();
@@ -67,7 +82,11 @@ impl UploadBudget {
     }
 
     async fn take(&self) -> Block {
-        self.waiting.send_modify(|waiting| *waiting += 1);
+        // Only the first waiter has to wake the uploads that hold blocks.
+        self.waiting.send_if_modified(|waiting| {
+            *waiting += 1;
+            *waiting == 1
+        });
         let _waiting = WaiterGuard(self);
         // The semaphore is never closed.
         let permit = Arc::clone(&self.free).acquire_owned().await.ok();
@@ -80,14 +99,24 @@ impl UploadBudget {
     pub(crate) async fn wait_for_contention(&self) {
         // This cannot fail, because `self` owns the sender.
         let _contended = self.waiting.subscribe().wait_for(|waiting| *waiting > 0).await.is_ok();
+        // An HTTP/1 connection shares its task with the request. It reads the socket only while the request yields.
+        tokio::task::yield_now().await;
     }
 }
 
 impl BudgetShare<'_> {
     /// The fair batch size for the current number of writers.
     fn batch_blocks(&self) -> usize {
-        let writers = self.0.writers.load(Ordering::Relaxed).max(1);
-        (self.0.count / BATCHES / writers).clamp(1, BATCH_BLOCKS_MAX)
+        (self.0.count / BATCHES / self.0.writers().max(1)).clamp(1, BATCH_BLOCKS_MAX)
+    }
+
+    /// While blocks are scarce, waits for one before the next read. A connection allocates a second buffer if the
+    /// upload holds a piece of its first one.
+    pub(crate) async fn wait_for_turn(&self, batch: &mut Batch) {
+        if batch.is_empty() && self.0.is_contended() {
+            let block = self.0.take().await;
+            batch.blocks.push(block);
+        }
     }
 
     /// Moves `rest` into the batch. Returns `Push` early if the batch has reached its fair size, or if no block is
@@ -102,7 +131,9 @@ impl BudgetShare<'_> {
                 return FillOutcome::Push;
             }
             if rest.is_empty() {
-                return FillOutcome::Consumed;
+                // The next piece might not fit, and its rest would then wait for a block.
+                let is_turn_over = batch.bytes() >= BLOCK_BYTES as u64 / 2 && self.0.is_contended();
+                return if is_turn_over { FillOutcome::Push } else { FillOutcome::Consumed };
             }
             match self.0.try_take() {
                 Some(block) => batch.blocks.push(block),
@@ -126,6 +157,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
+    /// True if it holds no block. A block may have no bytes yet.
     pub(crate) fn is_empty(&self) -> bool {
         self.blocks.is_empty()
     }
@@ -142,5 +174,34 @@ impl Batch {
 
     pub(crate) fn take(&mut self) -> Arc<[Block]> {
         std::mem::take(&mut self.blocks).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::poll;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn uploads_take_turns_without_holding_data_while_blocks_are_scarce() {
+        let budget = UploadBudget::new(BLOCK_BYTES, BufferPool::new(BLOCK_BYTES));
+        let share = budget.join();
+        let piece = || Bytes::from(vec![0; BLOCK_BYTES / 2]);
+        let mut batch = Batch::default();
+        assert_eq!(share.fill(&mut batch, &mut Bytes::from_static(b"a")).await, FillOutcome::Consumed);
+        let mut other = pin!(budget.take());
+        assert!(poll!(&mut other).is_pending());
+        assert_eq!(share.fill(&mut batch, &mut piece()).await, FillOutcome::Push, "half a block ends the turn");
+        drop(batch.take());
+        {
+            let mut turn = pin!(share.wait_for_turn(&mut batch));
+            assert!(poll!(&mut turn).is_pending(), "the other upload comes first");
+            drop(other.await);
+            turn.await;
+        }
+        assert_eq!(share.fill(&mut batch, &mut piece()).await, FillOutcome::Consumed, "no upload waits any more");
     }
 }

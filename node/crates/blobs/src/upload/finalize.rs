@@ -3,14 +3,18 @@
 //! The writes are ordered: data, chunk hashes, the session record that names the replica, the rename, and the directory
 //! sync. A crash before the record leaves the session open. After the record, the next use of the session repeats the
 //! rename. Data in the final request is first acknowledged by that record, so an earlier failure rolls it back.
+//!
+//! On a disk, a blob that arrives entirely in the final request needs no record, because the session has no
+//! acknowledged data. After a crash the session is empty, and a staging file or replica that remains is an orphan. A
+//! bucket needs the record, because it protects the parts of an interrupted commit from cleanup.
 
 use std::sync::Arc;
 
 use domain::{Algorithm, Digest, ReplicaId};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::append::{self, AppendRequest};
 use super::batch::Batch;
-use super::record::SessionRecord;
 use super::sessions;
 use super::small;
 use super::table::SessionGuard;
@@ -36,7 +40,7 @@ pub(crate) async fn complete(
         return small::complete(uploads, guard, Batch::default(), expected).await;
     }
     let size = state.record.offset;
-    let Some(file) = sessions::reopen(uploads, &mut guard).await? else {
+    let Some(file) = sessions::reopen(uploads, &mut guard, None).await? else {
         sessions::delete(uploads, guard).await;
         return Err(UploadError::Unknown);
     };
@@ -75,7 +79,8 @@ pub(crate) async fn append_and_complete<E: BodyFault>(
 }
 
 enum Verification {
-    Match(CommittedBlob, Pin),
+    /// The permit covers all steps of the commit, so that the upload queues only once.
+    Match(CommittedBlob, Pin, Option<OwnedSemaphorePermit>),
     /// The data has this digest instead of the expected one.
     Mismatch(Digest),
 }
@@ -101,12 +106,14 @@ async fn prepare_replica(
     if actual != expected {
         return Ok(Verification::Mismatch(actual));
     }
+    // The semaphore is never closed.
+    let permit = Arc::clone(&uploads.jobs.commits).acquire_owned().await.ok();
     // Each attempt gets a new copy id, unless parts were already uploaded under one.
     let copy = if uploads.store.backend.is_uploading(ahead_copy) { ahead_copy } else { runtime::random::copy_id() };
     let committed = CommittedBlob { digest: actual, size, root, copy };
     let pin = uploads.store.pins.pin(committed.digest, committed.copy).ok_or(UploadError::Unknown)?;
     write_chunk_hashes(&uploads.store, committed.digest, committed.copy, &hashes).await?;
-    Ok(Verification::Match(committed, pin))
+    Ok(Verification::Match(committed, pin, permit))
 }
 
 /// Records and commits the replica, or deletes the session after a digest mismatch.
@@ -116,25 +123,33 @@ async fn commit(
     verification: Verification,
     expected: Digest,
 ) -> Result<(CommittedBlob, Pin), UploadError> {
-    let (committed, pin) = match verification {
-        Verification::Match(committed, pin) => (committed, pin),
+    let (committed, pin, _permit) = match verification {
+        Verification::Match(committed, pin, permit) => (committed, pin, permit),
         Verification::Mismatch(actual) => {
             sessions::delete(uploads, guard).await;
             return Err(UploadError::DigestMismatch { expected, actual });
         }
     };
     let (key, state) = (guard.session.key, guard.state()?);
-    let record =
-        SessionRecord { offset: committed.size, committed: Some(committed), ..state.record.next(uploads.now_ms()) };
-    if let Err(error) = sessions::update_record(uploads, key, state, record).await {
-        return Err(sessions::handle_io_error(uploads, guard, error).await);
-    }
+    let record = state.record.committing(committed, uploads.now_ms());
     state.hash = None;
-    guard.publish();
-    // From here on, a retry of the final request completes any remaining steps.
+    let needs_record = state.empty_slot.is_none() || uploads.store.bucket.is_some();
+    if needs_record {
+        if let Err(error) = sessions::update_record(uploads, key, state, record.clone()).await {
+            return Err(sessions::handle_io_error(uploads, guard, error).await);
+        }
+        // From here on, a retry of the final request completes any remaining steps.
+        guard.publish();
+    }
     let moved = uploads.store.run_io(move |store| store.commit_staged(&store.layout.upload(key), &committed));
     if let Err(error) = moved.await {
         return Err(sessions::handle_io_error(uploads, guard, error).await);
+    }
+    if !needs_record {
+        let state = guard.state()?;
+        state.record = record;
+        state.has_files = false;
+        guard.publish();
     }
     Ok((committed, pin))
 }
@@ -151,6 +166,7 @@ async fn handle_retry(
     }
     let pin = uploads.store.pins.pin(committed.digest, committed.copy);
     let key = guard.session.key;
+    let _permit = uploads.jobs.commits.acquire().await;
     let is_committed = uploads.store.run_io(move |store| sessions::ensure_committed(store, key, &committed));
     match pin {
         Some(pin) if is_committed.await? => Ok((committed, pin)),

@@ -62,6 +62,11 @@ impl SessionRecord {
         SessionRecord { sequence: self.sequence + 1, touched_ms: self.touched_ms.max(now_ms), ..self.clone() }
     }
 
+    /// The next record, which names the session's replica.
+    pub(crate) fn committing(&self, committed: CommittedBlob, now_ms: u64) -> Self {
+        SessionRecord { offset: committed.size, committed: Some(committed), ..self.next(now_ms) }
+    }
+
     /// Reads the newest valid slot, or `None` if both are invalid.
     pub(crate) fn read(file: &File) -> io::Result<Option<Self>> {
         let mut bytes = vec![0; FILE_BYTES];

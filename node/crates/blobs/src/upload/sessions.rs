@@ -13,6 +13,7 @@ use domain::fair_share::Client;
 use domain::{ReplicaId, RepositoryName};
 use runtime::threads::report_responsive;
 
+use super::empty_sessions::EmptySlot;
 use super::record::SessionRecord;
 use super::table::{Session, SessionGuard, SessionLimit, SessionState, Slot};
 use super::uploads::Uploads;
@@ -34,7 +35,8 @@ pub(crate) async fn create(
     repository: RepositoryName,
     client: Option<Client>,
 ) -> Result<SessionKey, UploadError> {
-    if uploads.sessions.table.lock().contains_key(&key) {
+    let _permit = uploads.jobs.opens.acquire().await;
+    if uploads.sessions.get(key).is_some() {
         return Err(UploadError::Busy { offset: 0 });
     }
     let touched_ms = uploads.now_ms();
@@ -62,7 +64,7 @@ pub(crate) async fn create(
     let recorded =
         uploads.store.run(move |store| store.disk.admit(0).and_then(|()| Ok(empty_slot.write(key, &record)?)));
     if let Err(failure) = recorded.await.unwrap_or_else(|error| Err(error.into())) {
-        uploads.sessions.table.lock().remove(&key);
+        uploads.sessions.remove(key);
         return Err(failure.into());
     }
     Ok(key)
@@ -76,7 +78,7 @@ async fn replace_idle(
     new: impl Fn() -> Session,
 ) -> bool {
     for key in uploads.sessions.idle_sessions(is_candidate).into_iter().take(EVICTION_CANDIDATES_MAX) {
-        let Some(session) = uploads.sessions.table.lock().get(&key).cloned() else { continue };
+        let Some(session) = uploads.sessions.get(key) else { continue };
         // Skip a session that is being written.
         let Ok(mut guard) = acquire_without_touch(uploads, session).await else { continue };
         let Ok(state) = guard.state() else { continue };
@@ -94,7 +96,7 @@ async fn replace_idle(
 
 /// All sessions, most recently used first.
 pub(crate) async fn list(uploads: &Arc<Uploads>) -> Vec<OpenUpload> {
-    let mut sessions: Vec<Arc<Session>> = uploads.sessions.table.lock().values().cloned().collect();
+    let mut sessions = uploads.sessions.all();
     sessions.sort_by_cached_key(|session| session.idle_time());
     let mut list = Vec::new();
     for session in sessions {
@@ -121,7 +123,7 @@ pub(crate) fn finalized_copy_ids(layout: &Layout) -> io::Result<BTreeSet<Replica
 
 /// Locks a session, and loads its record if needed.
 pub(crate) async fn acquire(uploads: &Arc<Uploads>, key: SessionKey) -> Result<SessionGuard, UploadError> {
-    let session = uploads.sessions.table.lock().get(&key).cloned().ok_or(UploadError::Unknown)?;
+    let session = uploads.sessions.get(key).ok_or(UploadError::Unknown)?;
     session.touch();
     let mut guard = acquire_without_touch(uploads, session).await?;
     guard.touch_on_drop = true;
@@ -137,7 +139,7 @@ async fn acquire_without_touch(uploads: &Arc<Uploads>, session: Arc<Session>) ->
     };
     let mut guard = SessionGuard { session, slot, touch_on_drop: false };
     if matches!(*guard.slot, Slot::Deleted) {
-        uploads.sessions.table.lock().remove(&key);
+        uploads.sessions.remove(key);
         return Err(UploadError::Unknown);
     }
     if matches!(*guard.slot, Slot::Unloaded) {
@@ -149,6 +151,7 @@ async fn acquire_without_touch(uploads: &Arc<Uploads>, session: Arc<Session>) ->
         let hash = (record.offset == 0).then(HashState::new);
         let state = SessionState { hash, ..SessionState::new(record, None) };
         guard.session.publish(&state);
+        uploads.sessions.recount(key);
         *guard.slot = Slot::Open(Box::new(state));
     }
     guard.state()?;
@@ -157,14 +160,14 @@ async fn acquire_without_touch(uploads: &Arc<Uploads>, session: Arc<Session>) ->
 
 /// See [`crate::Handle::announce_upload_size`].
 pub(crate) fn announce_size(uploads: &Uploads, key: SessionKey, bytes: u64) {
-    if let Some(session) = uploads.sessions.table.lock().get(&key) {
+    if let Some(session) = uploads.sessions.get(key) {
         session.announced_bytes.store(bytes, Ordering::Relaxed);
     }
 }
 
 /// Works even while another request holds the session's lock.
 pub(crate) async fn status(uploads: &Arc<Uploads>, key: SessionKey) -> Result<SessionStatus, UploadError> {
-    let session = uploads.sessions.table.lock().get(&key).cloned().ok_or(UploadError::Unknown)?;
+    let session = uploads.sessions.get(key).ok_or(UploadError::Unknown)?;
     if let Some(status) = session.status() {
         return Ok(status);
     }
@@ -204,16 +207,16 @@ fn open_staged(layout: &Layout, key: SessionKey, offset: u64) -> io::Result<Opti
     Ok((length >= offset).then_some(staged))
 }
 
-/// Opens a session's staging file at its recorded offset. `None` if the data is lost.
-pub(super) async fn reopen(uploads: &Uploads, guard: &mut SessionGuard) -> Result<Option<OpenFile>, UploadError> {
+/// Opens a session's staging file at its recorded offset, or creates it for the first data. `None` if the data is lost.
+/// With `incoming`, first checks that the disk has space for that many bytes.
+pub(super) async fn reopen(
+    uploads: &Uploads,
+    guard: &mut SessionGuard,
+    incoming: Option<u64>,
+) -> Result<Option<OpenFile>, UploadError> {
     let key = guard.session.key;
     let state = guard.state()?;
-    if let Some(empty_slot) = state.empty_slot.clone() {
-        let record = state.record.clone();
-        let create = move |store: &Store| create_files(&store.layout, key, &record).and_then(|()| empty_slot.clear());
-        uploads.store.run_io(create).await?;
-        state.empty_slot = None;
-    }
+    let _permit = uploads.jobs.opens.acquire().await;
     if state.is_record_uncertain {
         // Unrecorded data is truncated below, and a retry may send different data.
         uploads.store.backend.abort_upload(state.copy);
@@ -221,15 +224,28 @@ pub(super) async fn reopen(uploads: &Uploads, guard: &mut SessionGuard) -> Resul
         let next = state.record.next(uploads.now_ms());
         update_record(uploads, key, state, next).await?;
     }
+    state.has_files = true;
     let offset = state.record.offset;
-    Ok(uploads.store.run_io(move |store| open_staged(&store.layout, key, offset)).await?.map(OpenFile::from))
+    let is_new = state.empty_slot.is_some();
+    let opened = uploads.store.run(move |store| {
+        incoming.map_or(Ok(()), |bytes| store.disk.admit(bytes))?;
+        let file =
+            if is_new { Some(create_staged(&store.layout, key)?) } else { open_staged(&store.layout, key, offset)? };
+        Ok::<_, UploadError>(file.map(OpenFile::from))
+    });
+    opened.await?
 }
 
-/// Creates a session's staging file and record when its first data arrives. Blocks.
-fn create_files(layout: &Layout, key: SessionKey, record: &SessionRecord) -> io::Result<()> {
-    let created = File::create(layout.upload(key)).and_then(|_| record.create(&File::create(layout.record(key))?));
+/// Discards any unacknowledged data of an earlier request. Blocks.
+fn create_staged(layout: &Layout, key: SessionKey) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).create(true).truncate(true).open(layout.upload(key))
+}
+
+/// Moves an empty session from its slot to a record file, without syncing. After an error it keeps the slot. Blocks.
+fn create_record(layout: &Layout, key: SessionKey, record: &SessionRecord, empty_slot: &EmptySlot) -> io::Result<()> {
+    let created = record.create(&File::create(layout.record(key))?).and_then(|()| empty_slot.clear());
     if created.is_err() {
-        remove_files(layout, key)?;
+        if_exists(fs::remove_file(layout.record(key)))?;
     }
     created
 }
@@ -244,6 +260,11 @@ pub(super) async fn update_record(
     let writing = next.clone();
     // Set before the write, in case it fails or this future is cancelled.
     state.is_record_uncertain = true;
+    if let Some(empty_slot) = state.empty_slot.clone() {
+        let first = state.record.clone();
+        uploads.store.run_io(move |store| create_record(&store.layout, key, &first, &empty_slot)).await?;
+        state.empty_slot = None;
+    }
     uploads.store.run_io(move |store| write_record(&store.layout, key, &writing)).await?;
     state.record = next;
     state.is_record_uncertain = false;
@@ -304,15 +325,17 @@ pub(crate) async fn delete(uploads: &Arc<Uploads>, mut guard: SessionGuard) {
     abort_upload_ahead(uploads, &guard.slot);
     let key = guard.session.key;
     // Do this before any await, in case the caller is cancelled.
-    uploads.sessions.table.lock().remove(&key);
-    if let Slot::Open(state) = std::mem::replace(&mut *guard.slot, Slot::Deleted)
-        && let Some(empty_slot) = state.empty_slot
-    {
-        // No need to wait: a session that a crash revives is empty, and expires by itself.
-        drop(uploads.store.threads.start(move || empty_slot.clear()));
-        return;
+    uploads.sessions.remove(key);
+    if let Slot::Open(state) = std::mem::replace(&mut *guard.slot, Slot::Deleted) {
+        let SessionState { empty_slot, has_files, .. } = *state;
+        if let Some(empty_slot) = empty_slot {
+            // No need to wait: a session that a crash revives is empty, and expires by itself.
+            drop(uploads.store.threads.start(move || empty_slot.clear()));
+        }
+        if !has_files {
+            return;
+        }
     }
-    uploads.sessions.hashed.lock().retain(|other| *other != key);
     let removed = uploads.store.run_io(move |store| remove_files(&store.layout, key));
     if let Err(error) = removed.await {
         tracing::warn!(
@@ -356,7 +379,7 @@ impl Reclaimable for Uploads {
             if freed >= bytes {
                 break;
             }
-            let session = self.sessions.table.lock().get(&key).cloned();
+            let session = self.sessions.get(key);
             // Skip a session that is being written.
             let Some(Ok(mut slot)) = session.map(|session| Arc::clone(&session.slot).try_lock_owned()) else {
                 continue;
@@ -365,8 +388,7 @@ impl Reclaimable for Uploads {
             let Some(staged) = if_exists(fs::metadata(self.store.layout.upload(key)))? else { continue };
             abort_upload_ahead(self, &slot);
             *slot = Slot::Deleted;
-            self.sessions.table.lock().remove(&key);
-            self.sessions.hashed.lock().retain(|other| *other != key);
+            self.sessions.remove(key);
             remove_files(&self.store.layout, key)?;
             report_responsive();
             tracing::warn!(
@@ -384,9 +406,8 @@ impl Reclaimable for Uploads {
 /// Deletes sessions that made no progress for `expiry_ms`, except those being written.
 pub(crate) async fn expire(uploads: &Arc<Uploads>, now_ms: u64, expiry_ms: u64) -> usize {
     uploads.clock_ms.fetch_max(now_ms, Ordering::Relaxed);
-    let sessions: Vec<Arc<Session>> = uploads.sessions.table.lock().values().cloned().collect();
     let mut ended = 0;
-    for session in sessions {
+    for session in uploads.sessions.all() {
         let Ok(mut guard) = acquire_without_touch(uploads, session).await else { continue };
         let Ok(state) = guard.state() else { continue };
         // The session was opened before the cluster time was known, so its age starts now.
@@ -403,7 +424,7 @@ pub(crate) async fn expire(uploads: &Arc<Uploads>, now_ms: u64, expiry_ms: u64) 
 
 /// Waits for the session's lock, then deletes the session.
 pub(crate) async fn finish(uploads: &Arc<Uploads>, key: SessionKey) {
-    let Some(session) = uploads.sessions.table.lock().get(&key).cloned() else { return };
+    let Some(session) = uploads.sessions.get(key) else { return };
     let slot = Arc::clone(&session.slot).lock_owned().await;
     delete(uploads, SessionGuard { session, slot, touch_on_drop: false }).await;
 }
@@ -470,11 +491,11 @@ mod tests {
         let uploads = Arc::new(Uploads::open(&store, &config).unwrap());
         let key = create(&uploads, SessionKey([1; 16]), RepositoryName::parse("a").unwrap(), None).await.unwrap();
         let mut guard = acquire(&uploads, key).await.unwrap();
-        assert!(reopen(&uploads, &mut guard).await.unwrap().is_some(), "the staging file is created");
+        assert!(reopen(&uploads, &mut guard, None).await.unwrap().is_some(), "the staging file is created");
         drop(guard);
         let measuring = Arc::clone(&store);
         assert!(!resets_stall_time(&threads, move || measuring.disk.measure()).await);
-        let path = store.layout.record(key);
+        let path = store.layout.upload(key);
         let syncing = path.clone();
         assert!(resets_stall_time(&threads, move || crate::disk::sync_written(&File::open(syncing).unwrap(), 0)).await);
         let deleting = Arc::clone(&uploads);

@@ -10,7 +10,6 @@ use domain::Digest;
 
 use super::append::{self, AppendRequest, BodyEnd, BodyEvent};
 use super::batch::Batch;
-use super::record::SessionRecord;
 use super::sessions;
 use super::table::SessionGuard;
 use super::uploads::Uploads;
@@ -54,6 +53,7 @@ pub(super) async fn complete(
     let copy = runtime::random::copy_id();
     let pin = uploads.store.pins.pin(expected, copy).ok_or(UploadError::Unknown)?;
     let bytes = batch.into_bytes();
+    let _permit = uploads.jobs.small_commits.acquire().await;
     let committed = uploads.store.run(move |store| {
         let mut context = expected.algorithm().hasher();
         context.update(&bytes);
@@ -80,8 +80,7 @@ pub(super) async fn complete(
         Err(full) => return Err(full.into()),
     };
     let state = guard.state()?;
-    state.record =
-        SessionRecord { offset: committed.size, committed: Some(committed), ..state.record.next(uploads.now_ms()) };
+    state.record = state.record.committing(committed, uploads.now_ms());
     guard.publish();
     Ok((committed, pin))
 }

@@ -1,6 +1,6 @@
 //! The in-memory table of upload sessions, with their locks and admission limits.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::fs;
 use std::io;
 use std::sync::Arc;
@@ -11,16 +11,13 @@ use domain::fair_share::{Client, FairSharePool};
 use domain::{ReplicaId, RepositoryName};
 use parking_lot::Mutex;
 use runtime::clock::Instant;
-use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 
 use super::empty_sessions::{EmptySessions, EmptySlot};
 use super::record::SessionRecord;
 use crate::disk::{Layout, StagingName, parse_staged, sync_directory};
 use crate::hash::HashState;
 use crate::model::{SessionKey, SessionStatus, UploadError};
-
-/// Sessions that keep their running hashes between requests. Others are rehashed when they are finalized.
-const HASHES_KEPT_MAX: usize = 256;
 
 /// The data behind a session's lock.
 pub(super) enum Slot {
@@ -34,15 +31,18 @@ pub(super) enum Slot {
 /// The state of an open session.
 pub(super) struct SessionState {
     pub(super) record: SessionRecord,
-    /// Hashes of exactly the bytes up to the record's offset.
+    /// Hashes of exactly the bytes up to the record's offset: about 2 KiB, and 32 bytes per MiB. Without them, as after
+    /// a restart, the file is rehashed when it is finalized.
     pub(super) hash: Option<HashState>,
     /// A record write failed, so the file may hold the old or the new record. The staged data must not be truncated
     /// until the record is rewritten.
     pub(super) is_record_uncertain: bool,
     /// The copy id under which parts are uploaded ahead to a bucket.
     pub(super) copy: ReplicaId,
-    /// Set while the session has no files: it is empty, or took the small-blob path.
+    /// Set while the session has no record file: it is empty, or its whole blob arrived in the final request.
     pub(super) empty_slot: Option<Arc<EmptySlot>>,
+    /// The session may have files in `staging/`.
+    pub(super) has_files: bool,
 }
 
 pub(super) struct Session {
@@ -109,7 +109,9 @@ impl Session {
 
 impl SessionState {
     pub(super) fn new(record: SessionRecord, empty_slot: Option<Arc<EmptySlot>>) -> Self {
-        SessionState { record, hash: None, is_record_uncertain: false, copy: runtime::random::copy_id(), empty_slot }
+        let copy = runtime::random::copy_id();
+        let has_files = empty_slot.is_none();
+        SessionState { record, hash: None, is_record_uncertain: false, copy, empty_slot, has_files }
     }
 
     pub(super) fn status(&self) -> SessionStatus {
@@ -150,89 +152,38 @@ impl SessionGuard {
     }
 }
 
-type Table = HashMap<SessionKey, Arc<Session>>;
-
-/// All sessions of a store.
-pub(crate) struct Sessions {
-    pub(super) table: Mutex<Table>,
-    pub(super) empty_sessions: EmptySessions,
-    /// Sessions with hashes in memory, oldest first.
-    pub(super) hashed: Mutex<VecDeque<SessionKey>>,
-    pub(crate) open_max: AtomicUsize,
-    /// How long a session must be idle before it can be evicted.
-    idle_min: Duration,
+/// The sessions, and how many of them each client and each repository has.
+struct Table {
+    /// Each session with the repository under which it is counted.
+    sessions: HashMap<SessionKey, (Arc<Session>, Option<RepositoryName>)>,
+    clients: FairSharePool<Option<Client>>,
+    repositories: FairSharePool<Option<RepositoryName>>,
 }
 
-impl Sessions {
-    /// Finds a store's sessions by file name, and deletes orphaned staging files. Blocks.
-    pub(super) fn load(layout: &Layout, open_max: usize, idle_min: Duration) -> io::Result<Self> {
-        let mut uploads = Vec::new();
-        let mut table = HashMap::new();
-        for entry in fs::read_dir(layout.staging())? {
-            let name = entry?.file_name();
-            match name.to_str().map(parse_staged) {
-                Some(StagingName::Upload(key)) => uploads.push(key),
-                Some(StagingName::Record(key)) => {
-                    table.insert(key, Arc::new(Session::new(key, None, Slot::Unloaded)));
-                }
-                Some(StagingName::Temporary | StagingName::Replica) => fs::remove_file(layout.staging().join(name))?,
-                Some(StagingName::Fetch | StagingName::Moved | StagingName::Foreign) | None => {}
-            }
-        }
-        for key in uploads {
-            if !table.contains_key(&key) {
-                fs::remove_file(layout.upload(key))?;
-            }
-        }
-        let (empty_sessions, recovered) = EmptySessions::open(&layout.empty_sessions());
-        for (key, record, empty_slot) in recovered {
-            if table.contains_key(&key) {
-                // The process stopped between creating the session's files and clearing its slot.
-                empty_slot.clear()?;
-                continue;
-            }
-            let state = SessionState::new(record, Some(Arc::new(empty_slot)));
-            table.insert(key, Arc::new(Session::new(key, None, Slot::Open(Box::new(state)))));
-        }
-        // The previous process may have stopped between a session's first record and the directory sync.
-        sync_directory(&layout.staging())?;
-        let (table, open_max) = (Mutex::new(table), AtomicUsize::new(open_max));
-        Ok(Sessions { table, empty_sessions, hashed: Mutex::default(), open_max, idle_min })
+impl Table {
+    fn new() -> Self {
+        Table { sessions: HashMap::new(), clients: FairSharePool::new(0), repositories: FairSharePool::new(0) }
     }
 
-    pub(crate) fn open_count(&self) -> usize {
-        self.table.lock().len()
+    fn insert(&mut self, session: Arc<Session>) {
+        self.remove(session.key);
+        let repository = session.repository();
+        self.clients.acquire(&session.client);
+        self.repositories.acquire(&repository);
+        self.sessions.insert(session.key, (session, repository));
     }
 
-    /// Adds a session, or returns the limit that it exceeds. The last slots are reserved for clients and repositories
-    /// below their fair share.
-    pub(super) fn insert(&self, session: Session) -> Result<(), SessionLimit> {
-        let mut table = self.table.lock();
-        if let Some(limit) = self.exceeded_limit(&table, &session) {
-            return Err(limit);
-        }
-        table.insert(session.key, Arc::new(session));
-        Ok(())
+    fn remove(&mut self, key: SessionKey) -> Option<Arc<Session>> {
+        let (session, repository) = self.sessions.remove(&key)?;
+        self.clients.release(&session.client);
+        self.repositories.release(&repository);
+        Some(session)
     }
 
-    /// Atomically swaps an evicted session for a new one, without checking limits.
-    pub(super) fn replace(&self, ended: SessionKey, session: Session) {
-        let mut table = self.table.lock();
-        table.remove(&ended);
-        table.insert(session.key, Arc::new(session));
-    }
-
-    fn exceeded_limit(&self, table: &Table, session: &Session) -> Option<SessionLimit> {
-        // Fair shares only apply once the table is half full.
-        let open_max = self.open_max.load(Ordering::Relaxed);
-        if table.len() < open_max / 2 {
-            return None;
-        }
-        let (mut clients, mut repositories) = (FairSharePool::new(open_max), FairSharePool::new(open_max));
-        for open in table.values() {
-            clients.acquire(&open.client);
-            repositories.acquire(&open.repository());
-        }
+    fn exceeded_limit(&mut self, session: &Session, open_max: usize) -> Option<SessionLimit> {
+        let Table { clients, repositories, .. } = self;
+        clients.set_capacity(open_max);
+        repositories.set_capacity(open_max);
         let repository = session.repository();
         if clients.can_acquire(&session.client) && repositories.can_acquire(&repository) {
             return None;
@@ -243,37 +194,109 @@ impl Sessions {
             (false, false) => SessionLimit::Total,
         })
     }
+}
+
+/// All sessions of a store.
+pub(crate) struct Sessions {
+    table: Mutex<Table>,
+    pub(super) empty_sessions: EmptySessions,
+    /// Wakes one waiter, the oldest, for each session that ends.
+    pub(crate) ended: Notify,
+    pub(crate) open_max: AtomicUsize,
+    /// How long a session must be idle before it can be evicted.
+    idle_min: Duration,
+}
+
+impl Sessions {
+    /// Finds a store's sessions by file name, and deletes orphaned staging files. Blocks.
+    pub(super) fn load(layout: &Layout, open_max: usize, idle_min: Duration) -> io::Result<Self> {
+        let mut uploads = Vec::new();
+        let mut table = Table::new();
+        for entry in fs::read_dir(layout.staging())? {
+            let name = entry?.file_name();
+            match name.to_str().map(parse_staged) {
+                Some(StagingName::Upload(key)) => uploads.push(key),
+                Some(StagingName::Record(key)) => table.insert(Arc::new(Session::new(key, None, Slot::Unloaded))),
+                Some(StagingName::Temporary | StagingName::Replica) => fs::remove_file(layout.staging().join(name))?,
+                Some(StagingName::Fetch | StagingName::Moved | StagingName::Foreign) | None => {}
+            }
+        }
+        for key in uploads {
+            if !table.sessions.contains_key(&key) {
+                fs::remove_file(layout.upload(key))?;
+            }
+        }
+        let (empty_sessions, recovered) = EmptySessions::open(&layout.empty_sessions());
+        for (key, record, empty_slot) in recovered {
+            if table.sessions.contains_key(&key) {
+                // The process stopped between creating the session's record and clearing its slot.
+                empty_slot.clear()?;
+                continue;
+            }
+            let state = SessionState::new(record, Some(Arc::new(empty_slot)));
+            table.insert(Arc::new(Session::new(key, None, Slot::Open(Box::new(state)))));
+        }
+        // The previous process may have stopped between a session's first record and the directory sync.
+        sync_directory(&layout.staging())?;
+        let (table, open_max) = (Mutex::new(table), AtomicUsize::new(open_max));
+        Ok(Sessions { table, empty_sessions, ended: Notify::new(), open_max, idle_min })
+    }
+
+    pub(crate) fn open_count(&self) -> usize {
+        self.table.lock().sessions.len()
+    }
+
+    pub(super) fn get(&self, key: SessionKey) -> Option<Arc<Session>> {
+        self.table.lock().sessions.get(&key).map(|(session, _)| Arc::clone(session))
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Session>> {
+        self.table.lock().sessions.values().map(|(session, _)| Arc::clone(session)).collect()
+    }
+
+    /// Adds a session, or returns the limit that it exceeds. The last slots are reserved for clients and repositories
+    /// below their fair share.
+    pub(super) fn insert(&self, session: Session) -> Result<(), SessionLimit> {
+        let mut table = self.table.lock();
+        if let Some(limit) = table.exceeded_limit(&session, self.open_max.load(Ordering::Relaxed)) {
+            return Err(limit);
+        }
+        table.insert(Arc::new(session));
+        Ok(())
+    }
+
+    pub(super) fn remove(&self, key: SessionKey) {
+        if self.table.lock().remove(key).is_some() {
+            self.ended.notify_one();
+        }
+    }
+
+    /// Atomically swaps an evicted session for a new one, without checking limits.
+    pub(super) fn replace(&self, ended: SessionKey, session: Session) {
+        let mut table = self.table.lock();
+        table.remove(ended);
+        table.insert(Arc::new(session));
+    }
+
+    /// Counts a session under its repository, once its record has been loaded.
+    pub(super) fn recount(&self, key: SessionKey) {
+        let mut table = self.table.lock();
+        if let Some(session) = table.remove(key) {
+            table.insert(session);
+        }
+    }
 
     /// The matching sessions that have been idle long enough to be evicted, longest idle first.
     pub(super) fn idle_sessions(&self, filter: impl Fn(&Session) -> bool) -> Vec<SessionKey> {
         let now = runtime::clock::now();
-        let mut idle: Vec<(Instant, SessionKey)> = self
-            .table
-            .lock()
-            .values()
-            .filter(|session| filter(session))
-            .map(|s| (*s.last_used.lock(), s.key))
-            .collect();
-        idle.retain(|(last_used, _)| now.saturating_duration_since(*last_used) >= self.idle_min);
+        let mut idle = Vec::new();
+        for (session, _) in self.table.lock().sessions.values() {
+            let last_used = *session.last_used.lock();
+            if now.saturating_duration_since(last_used) >= self.idle_min && filter(session) {
+                idle.push((last_used, session.key));
+            }
+        }
         idle.sort_unstable();
         idle.into_iter().map(|(_, key)| key).collect()
-    }
-
-    /// Records that a session has running hashes, and drops the least recently used ones beyond the limit.
-    pub(super) fn register_hashes(&self, key: SessionKey) {
-        let oldest = {
-            let mut hashed = self.hashed.lock();
-            hashed.retain(|other| *other != key);
-            hashed.push_back(key);
-            if hashed.len() > HASHES_KEPT_MAX { hashed.pop_front() } else { None }
-        };
-        let session = oldest.and_then(|oldest| self.table.lock().get(&oldest).cloned());
-        // A session that is being written registers itself again afterwards.
-        if let Some(session) = session
-            && let Ok(mut slot) = session.slot.try_lock()
-            && let Slot::Open(state) = &mut *slot
-        {
-            state.hash = None;
-        }
     }
 }

@@ -3,15 +3,45 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use tokio::sync::Semaphore;
+
 use super::batch::UploadBudget;
 use super::table::Sessions;
 use super::writer::LargeUploads;
 use crate::store::{Config, OpenError, Store};
 
+/// Limits the blocking jobs of uploads, by kind. A burst of uploads then waits in FIFO order without threads, leaves
+/// most of the store's thread pool to pulls, and keeps the disk's queue short for the Raft log.
+pub(super) struct JobLimits {
+    /// Opening sessions and files.
+    pub(super) opens: Semaphore,
+    /// Syncs while a body is still arriving.
+    pub(super) background_syncs: Arc<Semaphore>,
+    /// Syncs that a response waits for.
+    pub(super) syncs: Semaphore,
+    /// Commits of staged files. For a bucket, these send the data.
+    pub(super) commits: Arc<Semaphore>,
+    /// Separate, so that an image's config does not wait for other images' layers.
+    pub(super) small_commits: Semaphore,
+}
+
+impl Default for JobLimits {
+    fn default() -> Self {
+        JobLimits {
+            opens: Semaphore::new(16),
+            background_syncs: Arc::new(Semaphore::new(16)),
+            syncs: Semaphore::new(32),
+            commits: Arc::new(Semaphore::new(32)),
+            small_commits: Semaphore::new(32),
+        }
+    }
+}
+
 pub(crate) struct Uploads {
     pub(crate) store: Arc<Store>,
     pub(crate) sessions: Sessions,
     pub(crate) budget: UploadBudget,
+    pub(super) jobs: JobLimits,
     pub(crate) large_uploads: Arc<LargeUploads>,
     /// The latest known cluster time.
     pub(crate) clock_ms: AtomicU64,
@@ -27,6 +57,7 @@ impl Uploads {
             store: Arc::clone(store),
             sessions: sessions.map_err(failed)?,
             budget: UploadBudget::new(config.upload_bytes_max, Arc::clone(&store.blocks)),
+            jobs: JobLimits::default(),
             large_uploads: Arc::new(LargeUploads::new(config.bucket.is_some())),
             clock_ms: AtomicU64::new(0),
         })

@@ -96,7 +96,7 @@ impl StagingWriter {
     }
 }
 
-pub(super) fn total_bytes(blocks: &[Block]) -> u64 {
+fn total_bytes(blocks: &[Block]) -> u64 {
     blocks.iter().map(|part| part.as_ref().len() as u64).sum()
 }
 

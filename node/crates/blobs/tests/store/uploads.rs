@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::UploadError;
+use blobs::handle::{SessionKey, UploadError};
 use blobs::{OpenError, Reserve};
 use bytes::Bytes;
 use domain::RepositoryName;
@@ -443,19 +443,64 @@ async fn full_disk_at_finalize_keeps_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn upload_completes_with_more_sessions_than_cached_hashes() {
+async fn burst_of_streamed_uploads_completes_without_rehashing() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = common::config(directory.path());
+    config.upload_bytes_max = 2 * 128 * 1024;
+    blobs::format(&config.root, config.cluster, false).unwrap();
+    let staging = config.root.join("staging");
+    let handle = blobs::Handle::open(config, runtime::Tasks::new()).await.unwrap();
+    let bytes = content(3000, 12);
+    let append = async || {
+        let session = handle.create_upload(repository()).await.unwrap();
+        let slow = body(&bytes, 1000).then(|piece| async move {
+            tokio::task::yield_now().await;
+            piece
+        });
+        assert_eq!(handle.append(session, None, None, slow.boxed()).await.unwrap(), 3000);
+        session
+    };
+    let sessions = futures_util::future::join_all((0..300).map(|_| append())).await;
+    let complete = async |session: SessionKey| {
+        // Rehashing this file would give another digest.
+        fs::write(staging.join(session.to_string()), [0; 3000]).unwrap();
+        handle.complete(session, sha256(&bytes)).await.unwrap();
+    };
+    futures_util::future::join_all(sessions.iter().map(|session| complete(*session))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blob_that_arrives_in_its_final_request_needs_no_record() {
     let store = TestStore::new().await;
-    let bytes = content(MIB + 5, 12);
+    let bytes = content(MIB + 5, 13);
     let session = store.create().await;
-    store.append(session, &bytes[..1000]).await.unwrap();
-    for _ in 0..260 {
-        store.append(store.create().await, &bytes[..1000]).await.unwrap();
-    }
-    // A session whose running hashes were dropped is rehashed instead.
-    store.append(session, &bytes[1000..]).await.unwrap();
-    let (committed, _pin) = store.handle.complete(session, sha256(&bytes)).await.unwrap();
-    assert!(store.read_all(&committed).await.unwrap() == bytes);
-    assert_eq!(committed.root, reference_hashes(&bytes).0);
+    let wrong = store.handle.append_and_complete(session, None, Some(1), body(&bytes, 70_000), sha256(&bytes)).await;
+    assert!(matches!(wrong, Err(UploadError::Length { .. })), "{wrong:?}");
+    let finalize = async |store: &TestStore| {
+        store.handle.append_and_complete(session, None, None, body(&bytes, 70_000), sha256(&bytes)).await.unwrap().0
+    };
+    let first = finalize(&store).await;
+    assert_eq!(store.staging(), Vec::<String>::new());
+    assert_eq!(finalize(&store).await, first, "a retry returns the same replica");
+
+    // A crash before the rename leaves the staging file.
+    let staged = store.root().join("staging").join(session.to_string());
+    let blob = store.blob_path(&first);
+    let store = store.reopen_after(|_| fs::rename(blob, staged).unwrap()).await;
+    assert_eq!(store.staging(), Vec::<String>::new());
+    assert_eq!(store.handle.upload_status(session).await.unwrap().offset, 0);
+    let second = finalize(&store).await;
+    assert!(second.copy != first.copy && store.read_all(&second).await.unwrap() == bytes);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrong_digest_in_the_only_request_leaves_no_file() {
+    let store = TestStore::new().await;
+    let session = store.create().await;
+    let data = body(&content(MIB, 14), 70_000);
+    let wrong = store.handle.append_and_complete(session, None, None, data, sha256(b"other")).await;
+    assert!(matches!(wrong, Err(UploadError::DigestMismatch { .. })), "{wrong:?}");
+    assert_eq!((store.staging(), store.handle.uploads_open()), (Vec::new(), 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
