@@ -15,7 +15,7 @@ use state::command::{Command, Proposal, ProposalSource};
 use state::outcome::{Outcome, Refusal};
 use state::view::Freshness;
 use state::wire;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::member::Member;
 use crate::model::{AppliedProposal, Origin, ProposeError};
@@ -29,6 +29,20 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(30);
 const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Delay after the leader was busy. Each attempt sends the whole proposal again.
+const BUSY_PAUSE: Duration = Duration::from_millis(250);
+/// How long a proposal waits for the node's budget.
+const QUEUE_TIME_MAX: Duration = Duration::from_secs(15);
+/// A proposal counts as at least this many bytes, which allows 512 in flight. More would only queue up in Raft, ahead
+/// of ticks and linearizable reads.
+const PROPOSAL_BYTES_MIN: usize = 32 * 1024;
+
+/// Waits in FIFO order for a proposal's part of a budget. Each waiter is a request or a worker, which bounds the queue.
+async fn reserve(budget: &Semaphore, bytes: usize) -> Result<SemaphorePermit<'_>, ProposeError> {
+    let bytes = u32::try_from(bytes.max(PROPOSAL_BYTES_MIN)).unwrap_or(u32::MAX);
+    let reserved = tokio::time::timeout(QUEUE_TIME_MAX, budget.acquire_many(bytes)).await;
+    reserved.ok().and_then(Result::ok).ok_or(ProposeError::Busy)
+}
 
 /// Submits commands to the current leader. Cheap to clone.
 #[derive(Clone)]
@@ -81,8 +95,8 @@ impl Proposer {
         }
         // All attempts share one request id, so that the state machine deduplicates them.
         let encoded = wire::encode_proposal(&proposal);
-        let bytes = u32::try_from(encoded.len()).unwrap_or(u32::MAX);
-        let _permit = self.node_budget.try_acquire_many(bytes).map_err(|_| ProposeError::Busy)?;
+        // Maintenance commands are few and small, and must not queue behind clients.
+        let _permit = if is_maintenance { None } else { Some(reserve(&self.node_budget, encoded.len()).await?) };
         let (started, stopping) = (clock::now(), self.member.tasks.token());
         self.member.client_writes.record(&proposal);
         let mut may_be_applied = false;
@@ -96,12 +110,15 @@ impl Proposer {
             let other = is_active(Bug::RepeatWrites)
                 .then(|| wire::encode_proposal(&Proposal { request: random::request_id(), ..proposal.clone() }));
             let attempt = self.attempt(other.as_ref().unwrap_or(&encoded), is_maintenance, started).await;
+            let pause = if matches!(attempt, ProposeAttempt::Busy) { BUSY_PAUSE } else { RETRY_PAUSE };
             match attempt {
                 ProposeAttempt::Applied { index, revision, outcome } => {
                     self.commit_latency.record(started.elapsed());
                     return self.finish(index, revision, outcome, may_be_applied).await;
                 }
-                ProposeAttempt::Busy if !may_be_applied => return Err(ProposeError::Busy),
+                ProposeAttempt::Busy if !may_be_applied && self.has_failover_timed_out(started, is_maintenance) => {
+                    return Err(ProposeError::Busy);
+                }
                 ProposeAttempt::Unknown => may_be_applied = true,
                 ProposeAttempt::NotLeader(_) | ProposeAttempt::Busy => {}
             }
@@ -113,7 +130,7 @@ impl Proposer {
                 return Err(self.unavailable_error());
             }
             tokio::select! {
-                () = tokio::time::sleep(RETRY_PAUSE) => {}
+                () = tokio::time::sleep(pause) => {}
                 // No further attempt can succeed, and waiting would delay shutdown.
                 () = stopping.cancelled() => {
                     let detail = format!("the node in region {} is stopping", self.member.identity.region_name);
@@ -267,5 +284,22 @@ impl Proposer {
             ProposeAttempt::Unknown => Some("outcome_unknown"),
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn proposal_waits_for_the_budget_and_is_refused_last() {
+        let budget = Semaphore::new(PROPOSAL_BYTES_MIN);
+        let propose = async || {
+            let _permit = reserve(&budget, 1).await?;
+            tokio::time::sleep(QUEUE_TIME_MAX * 2 / 3).await;
+            Ok::<_, ProposeError>(())
+        };
+        let outcomes = tokio::join!(propose(), propose(), propose());
+        assert!(matches!(outcomes, (Ok(()), Ok(()), Err(ProposeError::Busy))), "{outcomes:?}");
     }
 }

@@ -23,7 +23,7 @@ pub const REQUEST_HEAD_BYTES_MAX: usize = 64 * 1024;
 pub const STREAMS_MAX: u32 = 128;
 /// Reads are verified in chunks of this size. The `.groups` file format depends on it, so it must never change.
 pub const HASH_CHUNK_BYTES: usize = 1024 * 1024;
-/// Maximum open upload sessions per node. Exceeding it returns HTTP 429.
+/// The lowest default for the open upload sessions of a node, which derives its limit from memory and descriptors.
 pub const UPLOADS_OPEN_MAX: usize = 1024;
 /// How long an idle upload session keeps its slot when all slots are in use.
 pub const UPLOAD_IDLE_MS: u64 = 300_000;
@@ -44,9 +44,9 @@ pub const TAG_HISTORY_MAX: usize = 1000;
 pub const REVISIONS_AHEAD_MAX: u64 = 1_000_000;
 /// A retried command older than this, in cluster time, is rejected.
 pub const DEDUPLICATION_WINDOW_MS: u64 = 120_000;
-/// Maximum bytes of pending proposals on the leader. Exceeding it returns HTTP 429.
+/// Maximum bytes of pending proposals on the leader. Further proposals are retried briefly, and then get HTTP 429.
 pub const PROPOSAL_BYTES_LEADER_MAX: usize = 64 * 1024 * 1024;
-/// Maximum bytes of pending proposals on a forwarding node. Exceeding it returns HTTP 429.
+/// Maximum bytes of pending proposals on a forwarding node. Further proposals wait, and then get HTTP 429.
 pub const PROPOSAL_BYTES_NODE_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of a message between nodes. An append batch must fit a command with a 4 MiB manifest.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
