@@ -1,7 +1,8 @@
-"""An image with one random layer, for tests/clients/slow-link.
+"""Images with random layers, for tests/clients/slow-link.
 
-slow_link.py layout MIB            writes it as an OCI archive to standard output
-slow_link.py push MIB HOST:PORT    pushes it, and prints the longest wait for a response
+slow_link.py layout MIB               writes an image with one layer as an OCI archive to standard output
+slow_link.py push MIB HOST:PORT       pushes such an image, and prints the longest wait for a response
+slow_link.py docker KIB LAYERS NAME   writes an archive for `docker load` to standard output
 """
 
 import hashlib
@@ -43,11 +44,27 @@ def write_layout(blobs, manifest):
     index = {"schemaVersion": 2, "manifests": [describe(MANIFEST, manifest)]}
     files = {"oci-layout": b'{"imageLayoutVersion":"1.0.0"}', "index.json": json.dumps(index).encode()}
     files.update({"blobs/" + digest(content).replace(":", "/"): content for content in [*blobs, manifest]})
-    with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as archive:
+    write_tar(sys.stdout.buffer, files)
+
+
+def write_tar(output, files):
+    with tarfile.open(fileobj=output, mode="w|") as archive:
         for name, content in files.items():
             entry = tarfile.TarInfo(name)
             entry.size = len(content)
             archive.addfile(entry, io.BytesIO(content))
+
+
+def write_docker_archive(kibibytes, count, name):
+    layers = {}
+    for number in range(count):
+        layer = io.BytesIO()
+        write_tar(layer, {f"payload-{number}": os.urandom(kibibytes << 10)})
+        layers[f"{number}.tar"] = layer.getvalue()
+    rootfs = {"type": "layers", "diff_ids": [digest(layer) for layer in layers.values()]}
+    config = json.dumps({"architecture": "amd64", "os": "linux", "rootfs": rootfs}).encode()
+    manifest = json.dumps([{"Config": "config.json", "RepoTags": [name], "Layers": list(layers)}]).encode()
+    write_tar(sys.stdout.buffer, {"config.json": config, "manifest.json": manifest, **layers})
 
 
 def push(blobs, manifest, address):
@@ -77,8 +94,10 @@ def push(blobs, manifest, address):
 
 
 if __name__ == "__main__":
-    parts = image(int(sys.argv[2]))
-    if sys.argv[1] == "layout":
-        write_layout(*parts)
+    size = int(sys.argv[2])
+    if sys.argv[1] == "docker":
+        write_docker_archive(size, int(sys.argv[3]), sys.argv[4])
+    elif sys.argv[1] == "layout":
+        write_layout(*image(size))
     else:
-        push(*parts, sys.argv[3])
+        push(*image(size), sys.argv[3])

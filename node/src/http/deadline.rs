@@ -1,15 +1,35 @@
 //! Limits the time from a request's last byte to its response, so that the node responds before the client times out.
+//! [`registry::overtime`] decides which pushes may take longer.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use domain::limits::SOCKET_BUFFER_BYTES;
+use http::{HeaderMap, header};
 use parking_lot::Mutex;
+use registry::overtime::{ActivePush, ClientTimeout, PushKind, PushTracker};
 use runtime::clock::{self, Instant};
 use tokio_util::sync::CancellationToken;
 
 /// Time that a request gets after its body has been read, however long that took.
 const AFTER_BODY_MIN: Duration = Duration::from_secs(3);
+/// How often a push that has passed its deadline checks whether it may still wait.
+const OVERTIME_POLL: Duration = Duration::from_secs(1);
+
+/// Recognises a client by its `User-Agent`.
+///
+/// dockerd's classic image store has no response timeout, and sends a manifest once. With the containerd image store,
+/// dockerd adds `containerd-client/VERSION`, and has containerd's timeout. Source: `distribution/registry.go`,
+/// `distribution/push_v2.go` and `daemon/containerd/resolver.go` in Moby 20.10 to 29.
+fn client_timeout(user_agent: &str) -> ClientTimeout {
+    if user_agent.contains("containerd") || user_agent.starts_with("buildkit/") {
+        ClientTimeout::Short
+    } else if user_agent.starts_with("docker/") {
+        ClientTimeout::Never
+    } else {
+        ClientTimeout::Unknown
+    }
+}
 
 /// Estimates how long a client has been waiting for its response. Cheap to clone.
 ///
@@ -18,6 +38,7 @@ const AFTER_BODY_MIN: Duration = Duration::from_secs(3);
 pub(super) struct ResponseTimer {
     /// None if the request has no body.
     body: Option<Arc<BodyProgress>>,
+    push: Arc<OnceLock<Arc<ActivePush>>>,
 }
 
 #[derive(Debug)]
@@ -41,7 +62,18 @@ impl ResponseTimer {
             let reading = ReadProgress { remaining: length, idle_since: Some(clock::now()), waited: Duration::ZERO };
             Arc::new(BodyProgress { ended: CancellationToken::new(), reading: Mutex::new(reading) })
         };
-        ResponseTimer { body: has_body.then(progress) }
+        ResponseTimer { body: has_body.then(progress), push: Arc::default() }
+    }
+
+    /// Counts the request as a push, whose deadline may be extended.
+    pub(super) fn begin_push(
+        &self,
+        tracker: &Arc<PushTracker>,
+        kind: PushKind,
+        headers: &HeaderMap,
+    ) -> Arc<ActivePush> {
+        let user_agent = headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        self.push.get_or_init(|| tracker.begin(kind, client_timeout(user_agent))).clone()
     }
 
     fn with_reading<T: Default>(&self, change: impl FnOnce(&mut ReadProgress) -> T) -> T {
@@ -73,13 +105,18 @@ impl ResponseTimer {
         }
     }
 
-    /// Completes once the client has waited for `limit`.
+    /// Completes once the client has waited for `limit`, and may not wait longer.
     pub(super) async fn expired(&self, limit: Duration) {
         if let Some(body) = &self.body {
             body.ended.cancelled().await;
         }
         let waited = self.with_reading(|reading| reading.waited);
         tokio::time::sleep(limit.saturating_sub(waited).max(AFTER_BODY_MIN)).await;
+        let Some(push) = self.push.get() else { return };
+        let due = clock::now();
+        while push.may_wait_longer() && due.elapsed() < push.overtime_max() {
+            tokio::time::sleep(OVERTIME_POLL).await;
+        }
     }
 }
 
@@ -112,5 +149,24 @@ mod tests {
         assert_eq!(seconds_left_after(&[1, 1]).await, 11);
         assert_eq!(seconds_left_after(&[SOCKET_BUFFER_BYTES, SOCKET_BUFFER_BYTES, 1]).await, 15);
         assert_eq!(seconds_left_after(&[1; 10]).await, AFTER_BODY_MIN.as_secs());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_dockerd_with_the_classic_store_outlasts_the_deadline_of_a_manifest() {
+        let tracker = PushTracker::new(Some(Duration::from_secs(100)));
+        for (user_agent, seconds) in [
+            ("docker/20.10.24 go/go1.19.8 os/linux arch/amd64 UpstreamClient(Docker-Client/20.10.24)", 119),
+            ("docker/29.0.0 go/go1.25.4 os/linux arch/amd64 containerd-client/2.1.5 storage-driver/overlayfs", 19),
+            ("containerd/v2.3.0", 19),
+            ("buildkit/v0.25", 19),
+            ("curl/8.14.1", 19),
+        ] {
+            let headers = HeaderMap::from_iter([(header::USER_AGENT, http::HeaderValue::from_static(user_agent))]);
+            let timer = ResponseTimer::new(false, None);
+            timer.begin_push(&tracker, PushKind::Manifest, &headers);
+            let started = clock::now();
+            timer.expired(LIMIT).await;
+            assert_eq!(started.elapsed().as_secs(), seconds, "{user_agent}");
+        }
     }
 }

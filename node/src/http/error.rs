@@ -68,6 +68,9 @@ pub(crate) enum Overload {
     Logins,
     /// Bytes that other regions still need before a manifest is durable.
     Replication,
+    /// The rate limit of the client's identity.
+    #[display("rate_limit")]
+    RateLimit,
 }
 
 /// An error response.

@@ -1,11 +1,14 @@
 //! Blob uploads: chunked sessions, monolithic uploads and cross-repository mounts.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use domain::content_range::{self, Chunk};
 use domain::{Algorithm, Digest, RepositoryName};
 use futures_util::StreamExt;
 use http::response::Builder;
 use http::{Method, Response, StatusCode, header};
+use registry::overtime::{ActivePush, PushKind};
 use registry::upload::{BlobCommit, Body as UploadBody, BodyError, CloseRequest, Error, MountOutcome, Patch, Session};
 use tokio_util::sync::CancellationToken;
 
@@ -15,6 +18,7 @@ use super::{RequestContext, header_names, headers, parse_digest};
 
 /// `POST /v2/NAME/blobs/uploads/`.
 pub(super) async fn begin(request: &RequestContext, name: RepositoryName, body: RequestBody) -> HttpResult {
+    let push = begin_push(request, &body);
     if let Some(algorithm) = request.query.get("digest-algorithm") {
         // Only validate it. The final digest may use any supported algorithm.
         Algorithm::parse(algorithm).map_err(|error| ApiError::bad_request(Code::DigestInvalid, error))?;
@@ -37,7 +41,12 @@ pub(super) async fn begin(request: &RequestContext, name: RepositoryName, body: 
     let body = non_empty_body(request, &name, body);
     let closing = CloseRequest { digest, chunk, length, body, actor: request.origin().actor };
     let recorded = request.registry().uploads().upload_monolithic(&name, request.permit.client(), closing).await?;
+    push.record_upload();
     created(&name, digest, recorded)
+}
+
+fn begin_push(request: &RequestContext, body: &RequestBody) -> Arc<ActivePush> {
+    body.timer.begin_push(request.registry().pushes(), PushKind::Blob, &request.headers)
 }
 
 /// `/v2/NAME/blobs/uploads/ID`.
@@ -51,9 +60,13 @@ pub(super) async fn serve(
     match request.method {
         Method::PATCH => {
             let chunk = parse_chunk(request, &body)?;
-            let patch = Patch { chunk, length: body.length(), body: revocable_upload(request, &name, body) };
+            let push = begin_push(request, &body);
+            let length = body.length();
+            let body = revocable_upload(request, &name, body);
+            let patch = Patch { chunk, length, is_patient: push.is_patient(), body };
             let session = request.registry().uploads().append(&name, id, request.permit.client(), patch).await;
             let session = session.map_err(|error| upload_error(error, &location(request, &name, id)))?;
+            push.record_upload();
             headers::finish(session_response(request, StatusCode::ACCEPTED, &name, &session), Body::empty())
         }
         Method::PUT => close(request, &name, id, body).await,
@@ -72,6 +85,7 @@ async fn close(request: &RequestContext, name: &RepositoryName, id: &str, body: 
     let missing = || ApiError::bad_request(Code::DigestInvalid, "the `digest` parameter is missing");
     let digest = parse_digest(request.query.get("digest").ok_or_else(missing)?)?;
     let chunk = parse_chunk(request, &body)?;
+    let push = begin_push(request, &body);
     let length = body.length();
     let (body, body_done) = notify_on_drop(non_empty_body(request, name, body));
     let closing = CloseRequest { digest, chunk, length, body, actor: request.origin().actor };
@@ -82,7 +96,9 @@ async fn close(request: &RequestContext, name: &RepositoryName, id: &str, body: 
         recorded = &mut closing => recorded,
         () = body_done.cancelled() => request.permit.run_write(closing).await,
     };
-    created(name, digest, recorded.map_err(|error| upload_error(error, &location(request, name, id)))?)
+    let recorded = recorded.map_err(|error| upload_error(error, &location(request, name, id)))?;
+    push.record_upload();
+    created(name, digest, recorded)
 }
 
 /// Returns the body with a token that is cancelled when the body is dropped, or immediately if there is none.

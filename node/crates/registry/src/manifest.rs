@@ -19,6 +19,7 @@ use state::scope::ReadTarget;
 use crate::condition::{Condition, current_text};
 use crate::deletion::Deletions;
 use crate::fault::{AsOf, ReadFault, Unavailable, WriteFault};
+use crate::overtime::ActivePush;
 use crate::pulls::PullTracker;
 use crate::read::{MetadataClient, ReadOptions, blocking};
 
@@ -106,20 +107,25 @@ pub enum DeleteError {
 /// Decides whether a put may wait for its blobs to replicate, which can take minutes.
 #[derive(Clone, derive_more::Debug)]
 #[debug("WaitPolicy")]
-pub struct WaitPolicy(Arc<dyn Fn() -> bool + Send + Sync>);
+pub struct WaitPolicy {
+    may_wait: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// The client's request, which may outlast the response deadline.
+    push: Option<Arc<ActivePush>>,
+}
 
 impl WaitPolicy {
     /// `may_wait` is called before each wait.
-    pub fn new(may_wait: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        WaitPolicy(Arc::new(may_wait))
+    pub fn new(push: Arc<ActivePush>, may_wait: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        WaitPolicy { may_wait: Arc::new(may_wait), push: Some(push) }
     }
 
+    /// Waits until the response deadline.
     pub fn always() -> Self {
-        WaitPolicy::new(|| true)
+        WaitPolicy { may_wait: Arc::new(|| true), push: None }
     }
 
     fn may_wait(&self) -> bool {
-        (self.0)()
+        (self.may_wait)()
     }
 }
 

@@ -19,11 +19,11 @@ use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use blobs::handle::OpenUpload;
+use blobs::handle::{OpenUpload, SessionKey, UploadError};
 use consensus::{Origin, ReadConsistency};
 use domain::fair_share::Client;
 use domain::{Digest, NodeId, RepositoryName};
-use runtime::{TaskKind, Tasks};
+use runtime::{TaskKind, Tasks, clock};
 use state::command::Command;
 use state::outcome::Refusal;
 use state::scope::ReadTarget;
@@ -40,6 +40,9 @@ use session_id::{SessionContent, SessionId, SessionIdSigner};
 
 /// Maximum repositories searched for a mount request without `from`.
 const MOUNT_SOURCES_MAX: usize = 1000;
+/// How long a new upload waits at the session limit. Abandoned sessions keep their slots for minutes, so a longer wait
+/// would rarely help.
+const SLOT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The entry point for both local and remote upload sessions.
 pub struct Uploads {
@@ -133,9 +136,21 @@ impl Uploads {
         self.metadata.check_writable(repository).await?;
         self.check_resident(repository).await?;
         self.check_accepts_uploads().await?;
-        let created = self.blobs.create_upload_for_client(repository.clone(), Some(client.clone())).await;
+        let created = self.create_when_free(repository, client).await;
         let key = created.map_err(|error| map_upload_error(error, self.metadata.region()))?;
         self.session(SessionId { key, node: self.node() }, repository, 0)
+    }
+
+    /// At the session limit, waits for another session to end.
+    async fn create_when_free(&self, repository: &RepositoryName, client: &Client) -> Result<SessionKey, UploadError> {
+        let deadline = clock::now() + SLOT_WAIT_MAX.min(self.metadata.wait_max());
+        loop {
+            let created = self.blobs.create_upload_for_client(repository.clone(), Some(client.clone())).await;
+            let should_wait = matches!(created, Err(UploadError::TooMany)) && clock::now() < deadline;
+            if !should_wait || tokio::time::timeout_at(deadline, self.blobs.upload_ended()).await.is_err() {
+                return created;
+            }
+        }
     }
 
     /// Uploads a blob in a single request.

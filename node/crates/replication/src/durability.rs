@@ -34,6 +34,33 @@ const PAUSE_FACTOR: u32 = 4;
 const PROGRESS_WITHIN: Duration = Duration::from_secs(10);
 /// Maximum waits that continue after their client got its response.
 const BACKGROUND_WAITS_MAX: usize = 256;
+/// An extended wait tolerates this many times longer without progress, while a region that lacks its blobs responds.
+/// Progress is counted in whole chunks, which take long when several fetches share a slow link.
+const EXTENDED_TOLERANCE: u32 = 4;
+
+/// When a waiting client needs its response.
+#[derive(Clone)]
+pub struct ResponseDeadline {
+    at: Instant,
+    is_extended: Arc<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl ResponseDeadline {
+    /// After `at`, the wait continues while `is_extended` returns true and replication makes progress.
+    pub fn extended_while(at: Instant, is_extended: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        ResponseDeadline { at, is_extended: Arc::new(is_extended) }
+    }
+
+    pub fn is_due(&self, now: Instant) -> bool {
+        now >= self.at && !(self.is_extended)()
+    }
+}
+
+impl From<Instant> for ResponseDeadline {
+    fn from(at: Instant) -> Self {
+        ResponseDeadline::extended_while(at, || false)
+    }
+}
 
 /// Detects stalled replication. A change in any progress counter resets the timer.
 struct StallDetector {
@@ -43,12 +70,12 @@ struct StallDetector {
 }
 
 impl StallDetector {
-    fn is_stalled(&mut self, seen: (usize, u64, u64), now: Instant) -> bool {
+    fn idle_time(&mut self, seen: (usize, u64, u64), now: Instant) -> Duration {
         if seen != self.seen {
             self.seen = seen;
             self.since = now;
         }
-        now.saturating_duration_since(self.since) >= self.limit
+        now.saturating_duration_since(self.since)
     }
 }
 
@@ -57,7 +84,7 @@ struct Wait {
     requirement: DurabilityRequirement,
     /// The blobs that are still under-replicated.
     pending: Vec<Digest>,
-    respond_by: Instant,
+    respond_by: ResponseDeadline,
     deadline: Instant,
     stall: StallDetector,
     /// `None` once the client has been sent a retryable error. The wait then only maintains the blobs' priority.
@@ -73,7 +100,38 @@ impl Wait {
     fn respond(&mut self, status: DurabilityStatus) {
         if let Some(done) = self.done.take() {
             let _gone = done.send(status);
+            // The wait may continue in the background, and must not keep its request alive.
+            self.respond_by = self.respond_by.at.into();
         }
+    }
+
+    /// Responds if that is due. Returns false once the wait is over.
+    fn evaluate(&mut self, is_unsatisfiable: bool, progress: &ClusterProgress, now: Instant) -> bool {
+        if self.pending.is_empty() {
+            self.respond(DurabilityStatus::Durable);
+            return false;
+        }
+        let need = self.requirement.need;
+        let (bytes, blobs) = progress.counters(&self.pending, need);
+        let mut idle = self.stall.idle_time((self.pending.len(), bytes, blobs), now);
+        let is_extended = (self.respond_by.is_extended)();
+        if is_extended && progress.has_receiver(&self.pending, need) {
+            idle /= EXTENDED_TOLERANCE;
+        }
+        let is_stalled = idle >= self.stall.limit;
+        if is_stalled {
+            debug!(pending = self.pending.len(), need, "durability wait aborted because replication stalled");
+        }
+        if is_unsatisfiable || is_stalled || now >= self.deadline {
+            self.respond(DurabilityStatus::Stalled);
+            return false;
+        }
+        if now >= self.respond_by.at && idle >= PROGRESS_WITHIN {
+            self.respond(DurabilityStatus::Stalled);
+        } else if now >= self.respond_by.at && !is_extended {
+            self.respond(DurabilityStatus::Replicating);
+        }
+        true
     }
 }
 
@@ -122,7 +180,7 @@ impl DurabilityWaiter {
 
     #[cfg(test)]
     pub(crate) async fn wait(&self, digests: &[Digest], requirement: DurabilityRequirement, deadline: Instant) -> bool {
-        self.wait_until(digests, requirement, deadline, deadline).await == DurabilityStatus::Durable
+        self.wait_until(digests, requirement, deadline.into(), deadline).await == DurabilityStatus::Durable
     }
 
     /// See [`crate::Handle::await_durable`].
@@ -130,7 +188,7 @@ impl DurabilityWaiter {
         &self,
         digests: &[Digest],
         requirement: DurabilityRequirement,
-        respond_by: Instant,
+        respond_by: ResponseDeadline,
         deadline: Instant,
     ) -> DurabilityStatus {
         let mut span = Span::child("wait for durability", SpanKind::Internal);
@@ -149,7 +207,7 @@ impl DurabilityWaiter {
         &self,
         digests: &[Digest],
         requirement: DurabilityRequirement,
-        respond_by: Instant,
+        respond_by: ResponseDeadline,
         deadline: Instant,
     ) -> DurabilityStatus {
         // Fast path: most blobs are already durable.
@@ -230,22 +288,7 @@ impl DurabilityWaiter {
             // Drop the wait if its client disconnected or its rows are unreadable.
             let (missing, is_unsatisfiable) = shortfall.get(&wait.requirement).filter(|_| !wait.is_abandoned())?;
             wait.pending.retain(|digest| missing.contains(digest));
-            let is_met = wait.pending.is_empty();
-            let need = wait.requirement.need;
-            let (bytes, blobs) = progress.counters(&wait.pending, need);
-            let is_stalled = !is_met && wait.stall.is_stalled((wait.pending.len(), bytes, blobs), now);
-            if is_stalled {
-                debug!(pending = wait.pending.len(), need, "durability wait aborted because replication stalled");
-            }
-            if is_met || *is_unsatisfiable || is_stalled || now >= wait.deadline {
-                wait.respond(if is_met { DurabilityStatus::Durable } else { DurabilityStatus::Stalled });
-                return None;
-            }
-            if now >= wait.respond_by {
-                let is_moving = now.saturating_duration_since(wait.stall.since) < PROGRESS_WITHIN;
-                wait.respond(if is_moving { DurabilityStatus::Replicating } else { DurabilityStatus::Stalled });
-            }
-            Some(wait)
+            wait.evaluate(*is_unsatisfiable, &progress, now).then_some(wait)
         };
         let mut waits = waits.into_iter().filter_map(evaluate).collect();
         limit_background(&mut waits);
@@ -291,22 +334,33 @@ async fn prioritize_everywhere(fetcher: &Arc<Fetcher>, requested: BTreeSet<Diges
 }
 
 impl ClusterProgress {
+    /// For each region whose replicas count, the bytes that it has received and the number of pending blobs it lacks.
+    fn shortfalls(&self, pending: &[Digest], need: u32) -> impl Iterator<Item = (u64, usize)> {
+        // Backfill traffic is unrelated to the push, so regions that are not ready count only if there are too few
+        // ready ones.
+        let counts = move |region: &&RegionProgress| region.is_ready || self.ready < need as usize;
+        self.regions.iter().filter(counts).map(move |region| {
+            let lacks = |digest: &&Digest| !self.requested.contains(digest) || region.missing.contains(digest);
+            (region.bytes, pending.iter().filter(lacks).count())
+        })
+    }
+
     /// Returns the bytes received by regions that lack a pending blob, and the number of replicas of the pending blobs.
     /// Any backlog bytes count as progress, because a blob may be queued behind a long backlog.
     fn counters(&self, pending: &[Digest], need: u32) -> (u64, u64) {
-        // Backfill traffic is unrelated to the push, so regions that are not ready count only if there are too few
-        // ready ones.
-        let counts = |region: &&RegionProgress| region.is_ready || self.ready < need as usize;
         let (mut bytes, mut blobs) = (0u64, 0);
-        for region in self.regions.iter().filter(counts) {
-            let lacks = |digest: &&Digest| !self.requested.contains(digest) || region.missing.contains(digest);
-            let missing = pending.iter().filter(lacks).count();
+        for (received, missing) in self.shortfalls(pending, need) {
             blobs += (pending.len() - missing) as u64;
             if missing > 0 {
-                bytes = bytes.saturating_add(region.bytes);
+                bytes = bytes.saturating_add(received);
             }
         }
         (bytes, blobs)
+    }
+
+    /// True if a region that lacks a pending blob has responded.
+    fn has_receiver(&self, pending: &[Digest], need: u32) -> bool {
+        self.shortfalls(pending, need).any(|(_, missing)| missing > 0)
     }
 }
 
@@ -391,10 +445,48 @@ mod tests {
         let start = clock::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut stall = StallDetector { limit: Duration::from_millis(100), seen: (usize::MAX, 0, 0), since: start };
-        assert!(!stall.is_stalled((2, 0, 0), at(0)));
-        assert!(!stall.is_stalled((2, 0, 0), at(99)));
-        assert!(!stall.is_stalled((2, 1, 0), at(150)), "a byte arrived");
-        assert!(!stall.is_stalled((1, 0, 1), at(240)), "a blob is durable");
-        assert!(stall.is_stalled((1, 0, 1), at(340)));
+        let mut idle_ms = |seen, ms| stall.idle_time(seen, at(ms)).as_millis();
+        assert_eq!([idle_ms((2, 0, 0), 0), idle_ms((2, 0, 0), 99)], [0, 99]);
+        assert_eq!(idle_ms((2, 1, 0), 150), 0, "a byte arrived");
+        assert_eq!(idle_ms((1, 0, 1), 240), 0, "a blob is durable");
+        assert_eq!(idle_ms((1, 0, 1), 340), 100);
+    }
+
+    /// The second at which a wait that is due after 15 s responds, and its response. `received` gives the bytes that
+    /// the other region reports at each second, or `None` if it does not respond.
+    fn response(is_extended: bool, received: impl Fn(u64) -> Option<u64>) -> Option<(u64, DurabilityStatus)> {
+        let start = clock::now();
+        let at = |second| start + Duration::from_secs(second);
+        let digest = Digest::Sha256([1; 32]);
+        let (done, mut outcome) = oneshot::channel();
+        let mut wait = Wait {
+            requirement: DurabilityRequirement::any_regions(2),
+            pending: vec![digest],
+            respond_by: ResponseDeadline::extended_while(at(15), move || is_extended),
+            deadline: at(900),
+            stall: StallDetector { limit: Duration::from_secs(15), seen: (usize::MAX, 0, 0), since: start },
+            done: Some(done),
+            span: None,
+        };
+        (0..=900).find_map(|second| {
+            let region = |bytes| RegionProgress { is_ready: true, bytes, missing: BTreeSet::from([digest]) };
+            let regions = received(second).map(region).into_iter().collect();
+            let progress = ClusterProgress { requested: BTreeSet::from([digest]), ready: 2, regions };
+            wait.evaluate(false, &progress, at(second));
+            Some((second, outcome.try_recv().ok()?))
+        })
+    }
+
+    #[test]
+    fn extended_wait_continues_while_bytes_arrive() {
+        assert_eq!(response(false, Some), Some((15, DurabilityStatus::Replicating)));
+        assert_eq!(response(true, Some), Some((900, DurabilityStatus::Stalled)));
+        assert_eq!(response(true, |second| Some(second / 30)), Some((900, DurabilityStatus::Stalled)), "a slow link");
+    }
+
+    #[test]
+    fn extended_wait_ends_when_replication_stalls() {
+        assert_eq!(response(true, |_| None), Some((15, DurabilityStatus::Stalled)), "the region is down");
+        assert_eq!(response(true, |_| Some(0)), Some((40, DurabilityStatus::Stalled)));
     }
 }

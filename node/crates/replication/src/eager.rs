@@ -17,8 +17,9 @@ use blobs::handle::{ByteStream, CommittedBlob, SessionKey};
 use domain::{Digest, RepositoryName};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
-use runtime::{TaskKind, clock};
-use tokio::sync::watch;
+use runtime::TaskKind;
+use runtime::clock::{self, Instant};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::pause::PauseBudget;
@@ -31,6 +32,9 @@ use crate::model::config::CHUNK_BYTES;
 
 /// Pauses are reported in steps of this length, so that a slow receiver is noticed during a long one.
 const PAUSE_STEP: Duration = Duration::from_millis(250);
+/// Uploads that are streamed at once. Each costs a file descriptor, timers and a stream's buffers. Other regions fetch
+/// further uploads once they are recorded.
+const STREAMED_UPLOADS_MAX: usize = 128;
 
 #[derive(Clone)]
 struct SenderTask {
@@ -43,6 +47,7 @@ struct SenderTask {
 pub struct EagerUploads {
     context: Context,
     running: Arc<Mutex<HashMap<SessionKey, SenderTask>>>,
+    pub(crate) slots: Arc<Semaphore>,
     streams: watch::Sender<()>,
     rates: Arc<Mutex<RecentRates>>,
     pusher: Pusher,
@@ -60,6 +65,8 @@ pub struct UploadRequest {
     pub length: Option<u64>,
     /// The digest that a closing request claims.
     pub digest: Option<Digest>,
+    /// How long the client may wait for other regions after its last byte. `None` if it has no response timeout.
+    pub wait_max: Option<Duration>,
 }
 
 impl EagerUploads {
@@ -68,6 +75,7 @@ impl EagerUploads {
             pusher: Pusher::new(context.clone()),
             context,
             running: Arc::default(),
+            slots: Arc::new(Semaphore::new(STREAMED_UPLOADS_MAX)),
             rates: Arc::default(),
             streams: watch::Sender::new(()),
         }
@@ -75,9 +83,15 @@ impl EagerUploads {
 
     /// Begins or continues to replicate a session. Requests of one session must not overlap.
     pub async fn begin(&self, request: UploadRequest) -> EagerUpload {
-        let (budget, length) = (PauseBudget::new(request.length), request.offset);
-        let mut throttle =
-            Throttle { uploads: self.clone(), request, budget, length, running: None, is_disabled: false };
+        let mut throttle = Throttle {
+            uploads: self.clone(),
+            budget: PauseBudget::new(request.length, request.digest.is_some(), request.wait_max),
+            length: request.offset,
+            last_read: clock::now(),
+            request,
+            running: None,
+            is_disabled: false,
+        };
         throttle.publish().await;
         EagerUpload(Arc::new(throttle.into()))
     }
@@ -97,7 +111,7 @@ impl EagerUploads {
         }
     }
 
-    fn spawn(&self, session: SessionKey, sender: Sender) -> SenderTask {
+    fn spawn(&self, session: SessionKey, sender: Sender, slot: OwnedSemaphorePermit) -> SenderTask {
         let running = SenderTask { sender: Arc::new(sender), stop: self.context.tasks.token().child_token() };
         self.running.lock().insert(session, running.clone());
         let (table, task) = (self.running.clone(), running.clone());
@@ -105,6 +119,7 @@ impl EagerUploads {
             task.stop.run_until_cancelled(task.sender.clone().run()).await;
             task.stop.cancel();
             table.lock().retain(|_, running| !running.stop.is_cancelled());
+            drop(slot);
         });
         running
     }
@@ -132,7 +147,9 @@ impl EagerUpload {
     /// Waits until the receivers have every byte, for as long as the client can still wait for its response.
     pub async fn catch_up(&self) {
         let mut throttle = self.0.lock().await;
-        let (length, limit) = (throttle.length, throttle.budget.final_wait());
+        let length = throttle.length;
+        // The client has also waited for the local commit.
+        let limit = throttle.budget.final_wait().saturating_sub(throttle.last_read.elapsed());
         throttle.wait_until(limit, |receivers| receivers.have(length)).await;
     }
 }
@@ -143,6 +160,8 @@ struct Throttle {
     budget: PauseBudget,
     /// The session's length, including the bytes read from this request.
     length: u64,
+    /// When the last read and its pause ended.
+    last_read: Instant,
     running: Option<SenderTask>,
     /// The repository's durability needs no other region.
     is_disabled: bool,
@@ -155,6 +174,7 @@ impl Throttle {
         self.publish().await;
         let length = self.length;
         self.wait_until(self.budget.next_pause(), |receivers| receivers.keep_up_with(length, clock::now())).await;
+        self.last_read = clock::now();
     }
 
     /// Reports the client's progress to the sender, starting one if needed. A single-chunk blob is not worth a stream.
@@ -176,13 +196,14 @@ impl Throttle {
     }
 
     async fn start(&mut self, input: Input) -> Option<SenderTask> {
+        // Without a slot or a file, the next chunk tries again.
+        let slot = self.uploads.slots.clone().try_acquire_owned().ok()?;
         let context = self.uploads.context.clone();
         let targets = context.cluster.replica_targets(&self.request.repository).unwrap_or_default();
         self.is_disabled = targets.needed == 0 || targets.nodes.is_empty();
         if self.is_disabled {
             return None;
         }
-        // Without a file, the next chunk tries again.
         let file = context.blobs.read_upload(self.request.session).await.ok()??;
         let mut receivers = Receivers::new(targets, clock::now());
         let uploads = self.uploads.running.lock().len() as u64 + 1;
@@ -190,7 +211,7 @@ impl Throttle {
         let receivers = watch::Sender::new(receivers);
         let streams = self.uploads.streams.clone();
         let sender = Sender { context, file, input: watch::Sender::new(input), receivers, streams };
-        Some(self.uploads.spawn(self.request.session, sender))
+        Some(self.uploads.spawn(self.request.session, sender, slot))
     }
 
     async fn wait_until(&mut self, limit: Duration, is_ready: impl Fn(&Receivers) -> bool) {

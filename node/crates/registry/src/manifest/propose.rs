@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use consensus::Origin;
 use domain::{Digest, Durability, RepositoryName, Revision};
-use replication::handle::{DurabilityRequirement, DurabilityStatus};
+use replication::handle::{DurabilityRequirement, DurabilityStatus, ResponseDeadline};
 use runtime::Backoff;
 use runtime::clock::{self, Instant};
 use state::command::{Command, Precondition, PutManifest};
@@ -47,7 +47,7 @@ impl Manifests {
     ) -> Result<Result<Revision, Refusal>, PutError> {
         let repository = command.repository.clone();
         let deadline = clock::now() + self.durability_wait_max;
-        let respond_by = clock::now() + self.metadata.wait_max();
+        let response = self.response_deadline(wait_policy);
         let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
         let (mut waits, mut moves) = (0, 0);
         loop {
@@ -87,7 +87,7 @@ impl Manifests {
                     }
                     waits += 1;
                     let requirement = self.durability_requirement(&repository, need)?;
-                    self.wait_for_durability(&digests, have, requirement, respond_by, deadline).await?;
+                    self.wait_for_durability(&digests, have, requirement, &response, deadline).await?;
                 }
                 // The tag moved concurrently but still exists, which satisfies `If-Match: *`.
                 Refusal::Precondition { current: Some(current) } if matches_any => {
@@ -102,6 +102,12 @@ impl Manifests {
                 other => return Ok(Err(other)),
             }
         }
+    }
+
+    fn response_deadline(&self, wait_policy: &WaitPolicy) -> ResponseDeadline {
+        let push = wait_policy.push.clone();
+        let is_extended = move || push.as_ref().is_some_and(|push| push.may_wait_longer());
+        ResponseDeadline::extended_while(clock::now() + self.metadata.wait_max(), is_extended)
     }
 
     /// Never waits. A put that would only have to wait for replication passes.
@@ -141,18 +147,18 @@ impl Manifests {
         digests: &[Digest],
         have: u32,
         requirement: DurabilityRequirement,
-        respond_by: Instant,
+        response: &ResponseDeadline,
         deadline: Instant,
     ) -> Result<(), PutError> {
         let (missing, need, started) = (digests.len(), requirement.need, clock::now());
         if started >= deadline {
             return Err(PutError::NotDurable { missing, have, need });
         }
-        let status = self.replication.await_durable(digests, requirement, respond_by, deadline).await;
+        let status = self.replication.await_durable(digests, requirement, response.clone(), deadline).await;
         self.durability_waits.record(started.elapsed());
         match status {
             // The wait reports success, but the state machine does not agree yet.
-            DurabilityStatus::Durable if started >= respond_by => Err(PutError::Replicating { missing, have, need }),
+            DurabilityStatus::Durable if response.is_due(started) => Err(PutError::Replicating { missing, have, need }),
             DurabilityStatus::Durable => Ok(()),
             DurabilityStatus::Replicating => Err(PutError::Replicating { missing, have, need }),
             DurabilityStatus::Stalled => Err(PutError::NotDurable { missing, have, need }),

@@ -239,14 +239,16 @@ impl LocalSessions {
     }
 
     async fn write_chunk(&self, id: SessionId, repository: RepositoryName, patch: Patch) -> Result<u64, Error> {
-        let Patch { chunk, length, body } = patch;
+        let Patch { chunk, length, is_patient, body } = patch;
         let status = self.find(id, &repository).await?;
         if status.committed.is_some() {
             // The upload is complete, so only a closing PUT may follow.
             return Err(Error::Offset { offset: status.offset });
         }
         self.blobs.announce_upload_size(id.key, status.offset.saturating_add(length.unwrap_or(0)));
-        let request = UploadRequest { session: id.key, repository, offset: status.offset, length, digest: None };
+        let wait_max = (!is_patient).then(|| self.metadata.wait_max());
+        let request =
+            UploadRequest { session: id.key, repository, offset: status.offset, length, digest: None, wait_max };
         let body = self.eager.begin(request).await.throttle(body);
         let (offset, length) = (chunk.map(|chunk| chunk.offset), chunk.map(|chunk| chunk.length));
         let appended = self.blobs.append(id.key, offset, length, body).await;
@@ -265,8 +267,14 @@ impl LocalSessions {
             return Err(Error::Length { expected: chunk.length, given: 0 });
         }
         self.blobs.announce_upload_size(id.key, status.offset.saturating_add(length.unwrap_or(0)));
-        let (session, offset) = (id.key, status.offset);
-        let request = UploadRequest { session, repository: repository.clone(), offset, length, digest: Some(digest) };
+        let request = UploadRequest {
+            session: id.key,
+            repository: repository.clone(),
+            offset: status.offset,
+            length,
+            digest: Some(digest),
+            wait_max: Some(self.metadata.wait_max()),
+        };
         let replication = self.eager.begin(request).await;
         let completed = match (status.committed, body) {
             (Some(committed), _) if committed.digest != digest => {

@@ -135,6 +135,8 @@ pub struct Patch {
     pub chunk: Option<Chunk>,
     /// The body's length, if the client declared it. Used only to throttle for replication.
     pub length: Option<u64>,
+    /// The client has no response timeout, so it may be throttled for as long as replication needs.
+    pub is_patient: bool,
     pub body: Body,
 }
 

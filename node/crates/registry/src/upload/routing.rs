@@ -57,9 +57,9 @@ impl Uploads {
     ) -> Result<Session, Error> {
         let (id, content) = self.verify(id, repository)?;
         self.check_resident(repository).await?;
-        let Patch { chunk, length, body } = patch;
+        let Patch { chunk, length, is_patient, body } = patch;
         let (body, unread) = ReclaimableBody::lend(body);
-        let error = match self.append_at(id, repository, Patch { chunk, length, body }).await {
+        let error = match self.append_at(id, repository, Patch { chunk, length, is_patient, body }).await {
             Err(error) if may_be_elsewhere(&error) => error,
             offset => return self.session(id, repository, offset?),
         };
@@ -75,7 +75,7 @@ impl Uploads {
             }
             located => located?,
         };
-        let offset = self.append_at(id, repository, Patch { chunk, length, body }).await?;
+        let offset = self.append_at(id, repository, Patch { chunk, length, is_patient, body }).await?;
         self.session(id, repository, offset)
     }
 

@@ -62,7 +62,7 @@ impl Service for Server {
         let (local, id) = (self.local.clone(), self.id(header.session));
         Ok(stream_replies(parts, async move |body| {
             // The connection between the nodes buffers more than a socket, so the length says little about the client.
-            let patch = Patch { chunk: header.chunk, length: None, body };
+            let patch = Patch { chunk: header.chunk, length: None, is_patient: false, body };
             local.append(id, &header.repository, patch).await.map(SessionResponse::Offset)
         }))
     }

@@ -29,7 +29,8 @@ fn body(bytes: &Bytes) -> ByteStream<Never> {
 pub(super) async fn upload(node: &Node, bytes: &Bytes, digest: Option<Digest>) -> (SessionKey, EagerUpload) {
     let repository = RepositoryName::parse("team/app").unwrap();
     let session = node.context.blobs.create_upload(repository.clone()).await.unwrap();
-    let request = UploadRequest { session, repository, offset: 0, length: Some(bytes.len() as u64), digest };
+    let length = Some(bytes.len() as u64);
+    let request = UploadRequest { session, repository, offset: 0, length, digest, wait_max: None };
     let replication = node.eager.begin(request).await;
     node.context.blobs.append(session, None, None, replication.throttle(body(bytes))).await.unwrap();
     replication.catch_up().await;
@@ -115,4 +116,17 @@ async fn dead_receiver_is_replaced() {
     let alive = Node::start(&cluster, 3).await;
     let _running = upload(&origin, &content(LENGTH, 5), None).await;
     await_staged(&alive, LENGTH).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upload_beyond_the_stream_limit_is_not_streamed() {
+    let cluster = TestCluster::new();
+    let (origin, receiver) = (Node::start(&cluster, 1).await, Node::start(&cluster, 2).await);
+    origin.eager.slots.forget_permits(origin.eager.slots.available_permits() - 1);
+    let (first, _running) = upload(&origin, &content(LENGTH, 6), None).await;
+    await_staged(&receiver, LENGTH).await;
+    let _unstreamed = upload(&origin, &content(LENGTH, 7), None).await;
+    assert_eq!(staged_bytes(&receiver), LENGTH as u64);
+    origin.eager.end(first);
+    until("the slot is free", || origin.eager.slots.available_permits() == 1).await;
 }

@@ -74,7 +74,8 @@ impl LocalSessions {
         let chunk = (status.offset > 0).then_some(Chunk { offset: 0, length: status.offset });
         let mut last_error = Error::Unknown;
         for target in targets.iter().filter(|target| target.may_receive(&self.metadata, repository)) {
-            let patch = Patch { chunk, length: None, body: stream_file(file.clone(), status.offset) };
+            let body = stream_file(file.clone(), status.offset);
+            let patch = Patch { chunk, length: None, is_patient: false, body };
             match target.adopt(id, repository, patch).await {
                 Ok(_) => {
                     self.eager.end(id.key);
