@@ -8,7 +8,7 @@
 
 mod rows;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,6 +24,16 @@ use crate::sketch::{Sketch, element};
 const SKETCH_CELLS: usize = 2_048;
 /// Rows added to the sketch before the lock is released.
 const PAGE: usize = 500;
+/// A step of a reconciliation ends once it has listed this many files, or added this many rows to the sketch.
+const STEP_ITEMS: usize = 1_000;
+
+/// The progress of one comparison of the cache with storage.
+pub(crate) struct Reconciliation {
+    /// The directories that remain, in batches that are listed together.
+    batches: VecDeque<(Algorithm, Vec<u16>)>,
+    pub(crate) corrected: u64,
+    pub(crate) is_finished: bool,
+}
 
 /// The lock on this state is held for cache operations, but never for directory listings.
 #[derive(Debug, Default)]
@@ -148,10 +158,9 @@ impl Inventory {
         );
     }
 
-    /// Reconciles the cache with storage, and returns the number of corrections. Blocks. Checks `stop` after each
-    /// directory, or each batch of bucket prefixes.
-    pub(crate) fn reconcile(&self, stop: &dyn Fn() -> bool, pinned: IsPinned<'_>) -> io::Result<u64> {
-        let mut corrected = 0;
+    /// Finds the directories to reconcile. Blocks.
+    pub(crate) fn start_reconciliation(&self) -> io::Result<Reconciliation> {
+        let mut batches = VecDeque::new();
         for algorithm in ALGORITHMS {
             let non_empty = self.backend.prefixes(algorithm)?;
             // A prefix that was created after this listing has rows in the cache.
@@ -160,18 +169,33 @@ impl Inventory {
                     || self.has_rows(algorithm, *prefix)
             };
             let prefixes: Vec<u16> = (0..PREFIXES).filter(has_any).collect();
-            for batch in prefixes.chunks(self.backend.list_concurrency()) {
-                if stop() {
-                    return Ok(corrected);
-                }
-                corrected += self.reconcile_directories(algorithm, batch, pinned)?;
+            batches.extend(prefixes.chunks(self.backend.list_concurrency()).map(|batch| (algorithm, batch.to_vec())));
+        }
+        Ok(Reconciliation { batches, corrected: 0, is_finished: false })
+    }
+
+    /// Does one step of a reconciliation. Blocks. Checks `stop` after each directory, or each batch of bucket prefixes.
+    pub(crate) fn reconcile(
+        &self,
+        progress: &mut Reconciliation,
+        stop: &dyn Fn() -> bool,
+        pinned: IsPinned<'_>,
+    ) -> io::Result<()> {
+        let mut listed = 0;
+        while let Some((algorithm, batch)) = progress.batches.front() {
+            if listed >= STEP_ITEMS || stop() {
+                return Ok(());
             }
+            let (files, corrected) = self.reconcile_directories(*algorithm, batch, pinned)?;
+            listed += files;
+            progress.corrected += corrected;
+            progress.batches.pop_front();
         }
         if self.state.lock().cache.is_some() {
             self.ready.store(true, Ordering::Release);
         }
-        self.build_sketch(stop);
-        Ok(corrected)
+        progress.is_finished = (0..STEP_ITEMS / PAGE).any(|_| self.extend_sketch());
+        Ok(())
     }
 
     /// Whether the cache has rows under a prefix. True if the cache is unavailable.
@@ -180,28 +204,30 @@ impl Inventory {
         state.cache.as_ref().is_none_or(|cache| rows::has_any(cache, algorithm, prefix).unwrap_or(true))
     }
 
-    /// Builds the sketch page by page, unless it is complete. Blocks.
-    fn build_sketch(&self, stop: &dyn Fn() -> bool) {
-        loop {
-            let mut state = self.state.lock();
-            let State { cache: Some(cache), builder, .. } = &mut *state else { return };
-            let empty = || SketchBuilder { sketch: Sketch::new(SKETCH_CELLS), last: None, is_complete: false };
-            let progress = builder.get_or_insert_with(empty);
-            if progress.is_complete || stop() {
-                return;
-            }
-            let after = progress.last.map(|last| (last, ReplicaId([0xff; 16])));
-            match rows::page(cache, after, PAGE) {
-                Ok(page) => {
-                    for (digest, ..) in &page {
-                        if progress.last != Some(*digest) {
-                            progress.sketch.update(element(digest), true);
-                        }
-                        progress.last = Some(*digest);
+    /// Adds one page to the sketch. Returns true if there is nothing more to add. Blocks.
+    fn extend_sketch(&self) -> bool {
+        let mut state = self.state.lock();
+        let State { cache: Some(cache), builder, .. } = &mut *state else { return true };
+        let empty = || SketchBuilder { sketch: Sketch::new(SKETCH_CELLS), last: None, is_complete: false };
+        let progress = builder.get_or_insert_with(empty);
+        if progress.is_complete {
+            return true;
+        }
+        let after = progress.last.map(|last| (last, ReplicaId([0xff; 16])));
+        match rows::page(cache, after, PAGE) {
+            Ok(page) => {
+                for (digest, ..) in &page {
+                    if progress.last != Some(*digest) {
+                        progress.sketch.update(element(digest), true);
                     }
-                    progress.is_complete = page.len() < PAGE;
+                    progress.last = Some(*digest);
                 }
-                Err(error) => self.disable(&mut state, &error),
+                progress.is_complete = page.len() < PAGE;
+                progress.is_complete
+            }
+            Err(error) => {
+                self.disable(&mut state, &error);
+                true
             }
         }
     }
@@ -212,14 +238,21 @@ impl Inventory {
         state.builder.as_ref().filter(|builder| builder.is_complete).map(|builder| builder.sketch.clone())
     }
 
-    fn reconcile_directories(&self, algorithm: Algorithm, prefixes: &[u16], pinned: IsPinned<'_>) -> io::Result<u64> {
+    /// Returns the number of files, and the number of corrections.
+    fn reconcile_directories(
+        &self,
+        algorithm: Algorithm,
+        prefixes: &[u16],
+        pinned: IsPinned<'_>,
+    ) -> io::Result<(usize, u64)> {
         let _guard = self.reconcile_lock.lock();
         self.state.lock().changed = Some(BTreeSet::new());
         let found = self.backend.list_each(algorithm, prefixes, pinned);
         let mut state = self.state.lock();
         let changed = state.changed.take().unwrap_or_default();
         let found = found?;
-        let Some(cache) = state.cache.as_ref() else { return Ok(0) };
+        let files: usize = found.iter().map(Vec::len).sum();
+        let Some(cache) = state.cache.as_ref() else { return Ok((files, 0)) };
         let correct =
             |(prefix, found): (&u16, Vec<ReplicaEntry>)| rows::reconcile(cache, algorithm, *prefix, &found, &changed);
         match prefixes.iter().zip(found).map(correct).sum::<Result<u64, _>>() {
@@ -228,11 +261,11 @@ impl Inventory {
                     // The sketch does not include the corrections, so rebuild it.
                     state.builder = None;
                 }
-                Ok(corrected)
+                Ok((files, corrected))
             }
             Err(error) => {
                 self.disable(&mut state, &error);
-                Ok(0)
+                Ok((files, 0))
             }
         }
     }
@@ -301,6 +334,41 @@ mod tests {
         Digest::Sha256(raw)
     }
 
+    /// Reconciles a store that is small enough for one step. Returns the number of corrections.
+    fn reconcile(inventory: &Inventory, pinned: IsPinned<'_>) -> u64 {
+        let mut progress = inventory.start_reconciliation().unwrap();
+        inventory.reconcile(&mut progress, &|| false, pinned).unwrap();
+        assert!(progress.is_finished);
+        progress.corrected
+    }
+
+    #[test]
+    fn large_store_is_reconciled_in_bounded_steps() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().join("blobs");
+        format(&root, domain::ClusterId([7; 16]), false).unwrap();
+        let layout = Layout::new(&root);
+        // Five directories of 250 files.
+        for prefix in 0..5 {
+            layout.make_prefix(&Digest::Sha256([prefix; 32])).unwrap();
+            for number in 0..250 {
+                let mut raw = [prefix; 32];
+                raw[2] = number;
+                fs::write(layout.blob(&Digest::Sha256(raw), ReplicaId([1; 16])), b"").unwrap();
+            }
+        }
+        let inventory = Inventory::new(Arc::new(LocalBackend::new(&layout).unwrap()));
+        inventory.open(&Config { directory: directory.path().join("index"), cache_bytes: 1 << 20 });
+        let mut progress = inventory.start_reconciliation().unwrap();
+        let mut step = || {
+            inventory.reconcile(&mut progress, &|| false, &|_, _| false).unwrap();
+            (progress.corrected, inventory.is_ready(), progress.is_finished)
+        };
+        assert_eq!([step(), step(), step()], [(1_000, false, false), (1_250, true, false), (1_250, true, true)]);
+        assert!(inventory.sketch().is_some());
+        inventory.close();
+    }
+
     #[test]
     fn writes_proceed_during_directory_listing() {
         let directory = tempfile::tempdir().unwrap();
@@ -330,7 +398,7 @@ mod tests {
             finished.recv_timeout(Duration::from_secs(10)).expect("writers do not wait for a listing");
             false
         };
-        inventory.reconcile(&|| false, &during).unwrap();
+        reconcile(&inventory, &during);
         assert!(inventory.is_ready());
         let mut expected = Sketch::new(SKETCH_CELLS);
         [kept, added].iter().for_each(|digest| expected.update(element(digest), true));
@@ -344,11 +412,7 @@ mod tests {
         assert_eq!(inventory.sketch(), Some(expected));
         inventory.insert(kept, copy, 4);
         assert_eq!(inventory.page(None, 10).unwrap(), [(kept, copy, 4), (added, copy, 2)]);
-        assert_eq!(
-            inventory.reconcile(&|| false, &|_, _| false).unwrap(),
-            0,
-            "the first reconciliation left nothing to correct"
-        );
+        assert_eq!(reconcile(&inventory, &|_, _| false), 0, "the first reconciliation left nothing to correct");
         inventory.close();
     }
 }

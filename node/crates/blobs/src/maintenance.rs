@@ -18,6 +18,8 @@ use crate::upload;
 const OPENING_MAX: Duration = Duration::from_secs(5 * 60);
 /// Inventory entries per page.
 const PAGE: usize = 2_000;
+/// Pause between the steps of a reconciliation, which leaves the disk and the processor to clients after a start.
+const STEP_PAUSE: Duration = Duration::from_millis(20);
 /// How often staging is swept.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// How often caches are trimmed and the disk reserve is restored.
@@ -124,11 +126,20 @@ fn classify_uploads(
 
 /// Reconciles the inventory with storage, and returns the number of corrections.
 pub(crate) async fn reconcile_inventory(store: &Arc<Store>) -> io::Result<u64> {
-    let corrections = store.run_io(|store| {
-        let stop = store.tasks.token();
-        store.inventory.reconcile(&|| stop.is_cancelled(), &|digest, copy| store.pins.is_pinned(digest, copy))
-    });
-    corrections.await
+    let mut progress = store.run_io(|store| store.inventory.start_reconciliation()).await?;
+    loop {
+        let step = store.run_io(move |store| {
+            let stop = store.tasks.token();
+            let is_pinned = |digest, copy| store.pins.is_pinned(digest, copy);
+            store.inventory.reconcile(&mut progress, &|| stop.is_cancelled(), &is_pinned)?;
+            Ok(progress)
+        });
+        progress = step.await?;
+        if progress.is_finished || store.tasks.token().is_cancelled() {
+            return Ok(progress.corrected);
+        }
+        tokio::time::sleep(STEP_PAUSE).await;
+    }
 }
 
 /// Logs an error, and returns true on success.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use blobs::handle::CachedBlob;
 use consensus::WatchTopic;
+use domain::Digest;
 use parking_lot::Mutex;
 use runtime::{Backoff, clock};
 use state::command::ReplicaRef;
@@ -34,7 +35,9 @@ use anti_entropy::AntiEntropy;
 const PAGE_SIZE: usize = 500;
 /// Pause between pages, which leaves disk bandwidth for clients during startup.
 const PAGE_PAUSE_MS: u64 = 20;
-/// Maximum missing replicas reported per pass.
+/// The same while the inventory is not cached, when every file of a page is probed.
+const PROBED_PAGE_PAUSE_MS: u64 = 200;
+/// Maximum missing replicas that a pass keeps in memory.
 const LOST_MAX: usize = 10_000;
 /// Minimum interval between rechecks of corrupt last replicas.
 const RECHECK_INTERVAL_MS: u64 = 1_000;
@@ -43,6 +46,14 @@ const RETRY_MS: u64 = 30_000;
 const SWEEP_RETRY_MS: u64 = 2_000;
 
 type Result<T> = std::result::Result<T, BoxError>;
+
+/// The result of comparing one page of this store's rows with its files.
+struct CheckedPage {
+    held: u64,
+    missing: Vec<ReplicaRef>,
+    /// `None` on the last page.
+    last: Option<Digest>,
+}
 
 #[derive(Clone)]
 pub(crate) struct Reconciler {
@@ -135,43 +146,21 @@ impl Reconciler {
 
     /// Reports this store's replicas whose file is missing. Returns `true` if another pass is needed.
     async fn report_missing(&self, is_restored: bool) -> Result<bool> {
-        let Reconciler { context, health, metadata, report, .. } = self;
+        let Reconciler { health, report, .. } = self;
         let started = clock::now();
-        let store = metadata.reads.identity().store;
         let mut last = None;
         let mut held = 0;
         let mut missing: Vec<ReplicaRef> = Vec::new();
         let mut missing_count = 0;
         loop {
-            let handle = metadata.clone();
-            let page = blocking(move || {
-                let view = handle.reads.local_view()?;
-                let mut page = Vec::new();
-                for (digest, copy) in view.held_by(store, last.as_ref(), PAGE_SIZE)? {
-                    page.push((digest, copy, view.blob(&digest)?.map(|blob| blob.size)));
-                }
-                Ok(page)
-            })
-            .await?;
-            held += page.len() as u64;
-            let recorded = page.iter().filter_map(|(digest, copy, size)| Some((*digest, *copy, (*size)?))).collect();
-            let unlisted = context.blobs.missing_from_inventory(recorded).await?;
-            for (digest, copy, size) in unlisted {
-                let exists = context.blobs.probe(digest, copy, size).await?;
-                // The replica may have been replaced and deleted since the page was read.
-                let reads = metadata.reads.clone();
-                if !exists && blocking(move || reads.local_view()?.replica_in(&digest, store)).await? == Some(copy) {
-                    missing_count += 1;
-                    if missing.len() < LOST_MAX {
-                        missing.push(ReplicaRef { digest, replica: copy });
-                    }
-                }
+            let page = self.check_page(last).await?;
+            held += page.held;
+            missing_count += page.missing.len() as u64;
+            missing.extend(page.missing.into_iter().take(LOST_MAX - missing.len()));
+            last = page.last;
+            if last.is_none() {
+                break;
             }
-            match page.last() {
-                Some((digest, ..)) if page.len() == PAGE_SIZE => last = Some(*digest),
-                _ => break,
-            }
-            tokio::time::sleep(Duration::from_millis(PAGE_PAUSE_MS)).await;
         }
         {
             let mut report = report.lock();
@@ -195,11 +184,61 @@ impl Reconciler {
         if missing_count > 0 {
             warn!(code = "copies_missing", missing = missing_count, held, "replicas are missing; will refetch them");
         }
-        let more = missing_count > missing.len() as u64;
-        for copy in missing {
-            health.report_lost(copy.digest, copy.replica);
+        let unlisted = missing_count - missing.len() as u64;
+        if unlisted == 0 {
+            missing.into_iter().for_each(|copy| health.report_lost(copy.digest, copy.replica));
+            return Ok(false);
         }
-        Ok(more)
+        let last = missing.last().map(|copy| copy.digest);
+        health.report_all_lost(missing).await;
+        self.report_rest(last, unlisted).await?;
+        Ok(true)
+    }
+
+    /// Finds the missing replicas after `last` again, and reports them page by page. The loss budget has admitted only
+    /// `count` of them.
+    async fn report_rest(&self, mut last: Option<Digest>, mut count: u64) -> Result<()> {
+        while count > 0 && last.is_some() {
+            let mut page = self.check_page(last).await?;
+            page.missing.truncate(usize::try_from(count).unwrap_or(usize::MAX));
+            count -= page.missing.len() as u64;
+            last = page.last;
+            self.health.report_all_lost(page.missing).await;
+        }
+        Ok(())
+    }
+
+    /// Checks the replicas after `last`, and pauses if more follow.
+    async fn check_page(&self, last: Option<Digest>) -> Result<CheckedPage> {
+        let Reconciler { context, metadata, .. } = self;
+        let store = metadata.reads.identity().store;
+        let handle = metadata.clone();
+        let page = blocking(move || {
+            let view = handle.reads.local_view()?;
+            let mut page = Vec::new();
+            for (digest, copy) in view.held_by(store, last.as_ref(), PAGE_SIZE)? {
+                page.push((digest, copy, view.blob(&digest)?.map(|blob| blob.size)));
+            }
+            Ok(page)
+        })
+        .await?;
+        let recorded = page.iter().filter_map(|(digest, copy, size)| Some((*digest, *copy, (*size)?))).collect();
+        let unlisted = context.blobs.missing_from_inventory(recorded).await?;
+        let mut missing = Vec::new();
+        for (digest, copy, size) in unlisted {
+            let exists = context.blobs.probe(digest, copy, size).await?;
+            // The replica may have been replaced and deleted since the page was read.
+            let reads = metadata.reads.clone();
+            if !exists && blocking(move || reads.local_view()?.replica_in(&digest, store)).await? == Some(copy) {
+                missing.push(ReplicaRef { digest, replica: copy });
+            }
+        }
+        let last = page.get(PAGE_SIZE - 1).map(|(digest, ..)| *digest);
+        if last.is_some() {
+            let pause_ms = if context.blobs.inventory_is_cached() { PAGE_PAUSE_MS } else { PROBED_PAGE_PAUSE_MS };
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        }
+        Ok(CheckedPage { held: page.len() as u64, missing, last })
     }
 
     /// Protects and adopts the files that the node finds after a restore, recovery or join. This comes before the

@@ -31,9 +31,9 @@ use kv::database::{Entry, Snapshot, prefix_end};
 
 pub use events::ImagePresence;
 pub use eviction::CacheUsage;
-pub use inventory::{Content, is_immutable, tag_subject};
+pub use inventory::{Content, ContentKind, is_immutable, tag_subject};
 pub use replicas::RemainingReplicas;
-pub use retention::{RetentionCandidates, UntaggedManifest, scan_retention};
+pub use retention::{RetentionCandidates, RetentionScan, UntaggedManifest, scan_retention};
 pub use trash::{TrashScanStep, TrashedImage};
 pub use zones::{ReplicasOutside, Zone, Zones, job_regions};
 
@@ -137,6 +137,19 @@ impl View {
         let (first, end) = (space::root(index), KeyBuilder::new(index).u64(before_ms).build());
         let entries = self.rows.entries(Bound::Included(&first), Bound::Excluded(&end), Direction::Ascending, limit)?;
         entries.iter().map(|(key, _)| parse_key(key, end.len())).collect()
+    }
+
+    /// Visits the rows under a key prefix without holding them in memory. `K` is the rest of the key.
+    fn visit_rows<K: KeyPart, R: crate::codec::Row>(
+        &self,
+        prefix: &[u8],
+        mut visit: impl FnMut(K, R) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        for entry in self.rows.scan_prefix(table::TABLE, prefix)? {
+            let (key, value) = entry?;
+            visit(parse_key(&key, prefix.len())?, decode(&key, &value)?)?;
+        }
+        Ok(())
     }
 
     /// Panics if the state violates an invariant. Set `store_reopened` if a lost store may have been reopened.

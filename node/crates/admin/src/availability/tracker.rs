@@ -34,7 +34,7 @@ struct BlobScan {
 
 #[derive(Default)]
 struct ReferenceScan {
-    last: Option<(RepositoryName, Child, Digest)>,
+    last: Option<(RepositoryName, Child)>,
     unreadable: HashSet<Digest>,
 }
 
@@ -192,11 +192,12 @@ impl Tracker {
     fn scan_references(&mut self, view: &View, candidates: &mut Parts) -> Result<(), Error> {
         let scan = self.reference_scan.take().or_else(|| self.next_reference_scan.take());
         let Some(ReferenceScan { last, unreadable }) = scan else { return Ok(()) };
-        let page = view.references(last.as_ref(), PAGE_SIZE)?;
+        let page = view.distinct_children(last.as_ref(), PAGE_SIZE)?;
         let last = page.get(PAGE_SIZE - 1).cloned();
         let should_check_all = unreadable.len() >= UNREADABLE_MAX;
-        for (repository, child, _) in page {
-            // A referenced blob cannot be unlinked, so only these two kinds of child can be absent.
+        for (repository, child) in page {
+            // A referenced blob cannot be unlinked, so only these two kinds of child can be absent. If the first
+            // reference is of neither kind, the repository has the blob, whatever the other references say.
             let may_be_absent = child.manifest || child.missing;
             let is_cut_off = Policy::prefixes(repository.as_str()).find_map(|zone| self.zones.get(zone)) == Some(&true);
             if may_be_absent || should_check_all || is_cut_off || unreadable.contains(&child.digest) {

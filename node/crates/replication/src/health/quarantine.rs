@@ -18,6 +18,7 @@ use domain::{Digest, NodeId, ReplicaId, Revision};
 use futures_util::future::BoxFuture;
 use runtime::TaskKind;
 use state::command::ReplicaRef;
+use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
 
 use super::ReplicaHealth;
@@ -98,8 +99,24 @@ impl ReplicaHealth {
         }
     }
 
+    /// Like [`ReplicaHealth::report_lost`] for each replica, and waits for the reports.
+    pub(crate) async fn report_all_lost(self: &Arc<Self>, replicas: Vec<ReplicaRef>) {
+        let mut reports = Vec::new();
+        for ReplicaRef { digest, replica } in replicas {
+            if self.state.lock().mark_bad(digest, replica) {
+                reports.push(self.report_bad(digest, replica, None));
+            }
+        }
+        futures_util::future::join_all(reports).await;
+    }
+
     /// Reports a replica that is already marked bad, then quarantines or reinstates its file, if it has one.
-    fn report_bad(self: &Arc<Self>, digest: Digest, replica: ReplicaId, removal: Option<RemovalClaim>) {
+    fn report_bad(
+        self: &Arc<Self>,
+        digest: Digest,
+        replica: ReplicaId,
+        removal: Option<RemovalClaim>,
+    ) -> JoinHandle<()> {
         self.corrupt_count.fetch_add(1, Ordering::Relaxed);
         let health = self.clone();
         self.context.tasks.spawn(TaskKind::Transfer, "report loss", async move {
@@ -109,7 +126,7 @@ impl ReplicaHealth {
             }
             health.state.lock().clear_bad(&digest, replica);
             health.reported.notify_one();
-        });
+        })
     }
 
     /// Quarantines a replica that was reported lost, or reinstates it if it was the last.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use domain::{Algorithm, Digest, RepositoryName, Revision, StoreId, Tag};
+use kv::database::prefix_end;
 
 use super::{Error, View};
 use crate::apply::retention::companion_subject;
@@ -11,10 +12,21 @@ use crate::glob;
 use crate::rows::{Blob, Child, Link, Manifest, Policy, TagRow};
 use crate::table::TABLE;
 use crate::table::content::ChildKind;
-use crate::table::journal::{CONTENT_SPACES, ContentKey};
+use crate::table::journal::ContentKey;
 use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::retention::RenewalRow;
 use crate::table::space::{self, KeyBuilder, Space};
+
+/// The most rows that [`View::scan_content`] passes at a time.
+const BATCH_ROWS: usize = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ContentKind {
+    Repository,
+    Manifest,
+    Link,
+    Tag,
+}
 
 /// A row of a repository. `None` means that the row does not exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,10 +37,14 @@ pub enum Content {
     Tag(Tag, Option<TagRow>),
 }
 
-fn decode_content(key: &[u8], value: Option<&[u8]>) -> Result<(RepositoryName, Content), Error> {
-    let repository: RepositoryName = parse_key(key, 1)?;
-    let skip = repository.as_str().len() + 2;
-    let content = if key[0] == Space::Manifests as u8 {
+/// The length of the part of a key that holds its space and its repository.
+fn prefix_length(repository: &RepositoryName) -> usize {
+    repository.as_str().len() + 2
+}
+
+fn decode_content(repository: &RepositoryName, key: &[u8], value: Option<&[u8]>) -> Result<Content, Error> {
+    let skip = prefix_length(repository);
+    Ok(if key[0] == Space::Manifests as u8 {
         Content::Manifest(parse_key(key, skip)?, value.map(|value| decode(key, value)).transpose()?)
     } else if key[0] == Space::Links as u8 {
         Content::Link(parse_key(key, skip)?, value.map(|value| decode(key, value)).transpose()?)
@@ -36,8 +52,7 @@ fn decode_content(key: &[u8], value: Option<&[u8]>) -> Result<(RepositoryName, C
         Content::Tag(parse_key(key, skip)?, value.map(|value| decode(key, value)).transpose()?)
     } else {
         Content::Repository { exists: value.is_some() }
-    };
-    Ok((repository, content))
+    })
 }
 
 /// The manifest that a tag such as `sha256-….sig` is attached to.
@@ -51,41 +66,86 @@ pub fn is_immutable(policy: &Policy, tag: &Tag) -> bool {
 
 impl View {
     pub fn content(&self, ContentKey(key): &ContentKey) -> Result<(RepositoryName, Content), Error> {
-        decode_content(key, self.rows.value(key)?.as_deref())
+        let repository: RepositoryName = parse_key(key, 1)?;
+        let content = decode_content(&repository, key, self.rows.value(key)?.as_deref())?;
+        Ok((repository, content))
     }
-    /// Visits all repositories, and then all of their content. This is slow, so use `spawn_blocking`.
-    pub fn scan_content(&self, mut visit: impl FnMut(RepositoryName, Content)) -> Result<(), Error> {
-        for space in CONTENT_SPACES {
-            for entry in self.rows.scan_prefix(TABLE, &space::root(space))? {
+
+    /// Visits the rows of one kind in key order, in batches of one repository. Without `only`, this reads all
+    /// repositories and is slow, so use `spawn_blocking`.
+    pub fn scan_content(
+        &self,
+        kind: ContentKind,
+        only: Option<&RepositoryName>,
+        mut visit: impl FnMut(&RepositoryName, Vec<Content>),
+    ) -> Result<(), Error> {
+        let space = match kind {
+            ContentKind::Repository => Space::Repositories,
+            ContentKind::Manifest => Space::Manifests,
+            ContentKind::Link => Space::Links,
+            ContentKind::Tag => Space::Tags,
+        };
+        let prefix = only.map_or_else(|| space::root(space), |name| KeyBuilder::new(space).repository(name).build());
+        let mut entries = self.rows.scan_prefix(TABLE, &prefix)?.peekable();
+        while let Some(entry) = entries.next() {
+            let (first, value) = entry?;
+            let repository: RepositoryName = parse_key(&first, 1)?;
+            let shared = &first[..prefix_length(&repository)];
+            let mut rows = vec![decode_content(&repository, &first, Some(&value))?];
+            while rows.len() < BATCH_ROWS
+                && let Some(entry) = entries.next_if(|next| next.as_ref().is_ok_and(|(key, _)| key.starts_with(shared)))
+            {
                 let (key, value) = entry?;
-                let (repository, content) = decode_content(&key, Some(&value))?;
-                visit(repository, content);
+                rows.push(decode_content(&repository, &key, Some(&value))?);
             }
+            visit(&repository, rows);
         }
         Ok(())
     }
+
     /// Visits all blobs. This is slow, so use `spawn_blocking`.
     pub fn scan_blobs(&self, mut visit: impl FnMut(Digest, Blob)) -> Result<(), Error> {
-        for entry in self.rows.scan_prefix(TABLE, &space::root(Space::Blobs))? {
-            let (key, value) = entry?;
-            visit(parse_key(&key, 1)?, decode(&key, &value)?);
-        }
-        Ok(())
+        self.visit_rows(&space::root(Space::Blobs), |digest, blob| {
+            visit(digest, blob);
+            Ok(())
+        })
     }
-    /// Lists up to `limit` references from a manifest to a child, sorted by repository, child and manifest. Resumes
-    /// after the reference `last`.
-    pub fn references(
+
+    /// Lists up to `limit` children of manifests after `last`, sorted by repository and digest. Each appears once per
+    /// repository, as its first parent references it. The references of further parents are not read.
+    pub fn distinct_children(
         &self,
-        last: Option<&(RepositoryName, Child, Digest)>,
+        last: Option<&(RepositoryName, Child)>,
         limit: usize,
-    ) -> Result<Vec<(RepositoryName, Child, Digest)>, Error> {
-        let last = last.map(|(repository, child, parent)| space::child(repository, &child.digest, parent));
-        let rows = self.rows.list(&space::root(Space::Children), last, limit)?;
-        let reference = |((repository, digest, parent), ChildKind { manifest, blob, missing })| {
-            (repository, Child { digest, manifest, blob, missing }, parent)
+    ) -> Result<Vec<(RepositoryName, Child)>, Error> {
+        let all = space::root(Space::Children);
+        let end = prefix_end(&all);
+        let seek = |last: Option<&(RepositoryName, Child)>| {
+            let first = match last {
+                // No digest starts with 0xff, so this sorts after all parents of the child.
+                Some((repository, child)) => [space::parents_prefix(repository, &child.digest), vec![u8::MAX]].concat(),
+                None => all.clone(),
+            };
+            let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            self.rows.scan(TABLE, (Bound::Included(first.as_slice()), upper))
         };
-        Ok(rows.into_iter().map(reference).collect())
+        let mut entries = seek(last)?;
+        let mut page: Vec<(RepositoryName, Child)> = Vec::new();
+        while page.len() < limit
+            && let Some(entry) = entries.next()
+        {
+            let (key, value) = entry?;
+            let (repository, digest, _parent): (RepositoryName, Digest, Digest) = parse_key(&key, 1)?;
+            if page.last().is_some_and(|(name, child)| child.digest == digest && *name == repository) {
+                entries = seek(page.last())?;
+            } else {
+                let ChildKind { manifest, blob, missing } = decode(&key, &value)?;
+                page.push((repository, Child { digest, manifest, blob, missing }));
+            }
+        }
+        Ok(page)
     }
+
     /// Lists up to `limit` manifests that reference `digest`, each with the kind of its reference.
     pub fn references_to(
         &self,
