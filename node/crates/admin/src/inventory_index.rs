@@ -4,11 +4,13 @@
 //! cache              builds, updates and drops the index
 //! sizes, platforms   sizes with shared blobs; platforms from config blobs
 //! index              names, sizes and push times in memory
+//! sorted_list        the lists of one repository
 //! ```
 
 pub(crate) mod cache;
 pub(crate) mod index;
 pub(crate) mod platforms;
 pub(crate) mod sizes;
+pub(crate) mod sorted_list;
 
 pub use cache::Cache;

@@ -34,7 +34,8 @@ pub async fn image(
     request: ShowImageRequest,
 ) -> Result<ShowImageResponse, Error> {
     let conditions = services.availability.conditions();
-    let (mut response, configs) = query::run(services, visibility, move |view, index, visibility| {
+    let select = query::select_repository(&request.repository);
+    let (mut response, configs) = query::run_on(services, visibility, select, move |view, index, visibility| {
         read(view, &conditions, index, visibility, &request)
     })
     .await?;

@@ -29,7 +29,8 @@ pub async fn tags(
     let (text, is_newest_first) = (parse_query(&request.q)?, request.sort == "pushed");
     let page = PageRequest::parse(&request.after, request.limit)?;
     let conditions = services.availability.conditions();
-    let (mut response, configs) = query::run(services, visibility, move |view, index, visibility| {
+    let select = query::select_repository(&request.repository);
+    let (mut response, configs) = query::run_on(services, visibility, select, move |view, index, visibility| {
         let name = require_repository(view, visibility, &request.repository)?;
         let tags = index.repository(&name).into_iter().flat_map(|entry| &entry.tags);
         let Page { items, total, mut next } =
@@ -69,7 +70,8 @@ pub async fn images(
 ) -> Result<ListImagesResponse, Error> {
     let page = PageRequest::parse(&request.after, request.limit)?;
     let conditions = services.availability.conditions();
-    let (mut response, configs) = query::run(services, visibility, move |view, index, visibility| {
+    let select = query::select_repository(&request.repository);
+    let (mut response, configs) = query::run_on(services, visibility, select, move |view, index, visibility| {
         let name = require_repository(view, visibility, &request.repository)?;
         let manifests = index.repository(&name).into_iter().flat_map(|entry| &entry.manifests);
         let Page { items, total, mut next } =

@@ -10,7 +10,8 @@ use state::rows::{Pulls, QuotaRow};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{Error, ErrorKind};
-use crate::inventory_index::cache::{IndexGuard, empty_index};
+use crate::inventory_index::cache::{IndexGuard, Select};
+use crate::inventory_index::index::Selection;
 use crate::parse::parse_repository;
 use crate::phase::Services;
 use crate::visibility::Visibility;
@@ -20,12 +21,30 @@ pub(super) async fn run<T: Send + 'static>(
     visibility: &Visibility,
     query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
+    run_on(services, visibility, None, query).await
+}
+
+/// Like [`run`], for a query that reads only the repositories of `select`. It need not wait for the whole index.
+pub(super) async fn run_on<T: Send + 'static>(
+    services: &Services,
+    visibility: &Visibility,
+    select: Option<Select>,
+    query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
     // A client that may pull nothing must not be able to make the node build or keep the index.
     if visibility.prefixes_within("").is_empty() {
-        return query(&services.metadata.local_view()?, empty_index().await, visibility);
+        return query(&services.metadata.local_view()?, IndexGuard::Partial(Box::default()), visibility);
     }
+    // Only the whole index can tell which links of a blob are hidden.
+    let select = select.filter(|_| visibility.is_all());
     let visibility = visibility.clone();
-    services.inventory.read(&services.metadata, move |view, index| query(&view, index, &visibility)).await
+    services.inventory.read(&services.metadata, select, move |view, index| query(view, index, &visibility)).await
+}
+
+/// Selects one repository, or none if the name is invalid.
+pub(super) fn select_repository(name: &str) -> Option<Select> {
+    let loaded = Vec::from_iter(parse_repository(name).ok());
+    Some(Box::new(move |_: &View| Ok(Selection { listed: Vec::new(), loaded })))
 }
 
 /// Runs a query over all repositories, once the local state is as current as a pull requires.

@@ -6,12 +6,15 @@ use proto::admin::{
     ShowRepositoryResponse,
 };
 use runtime::clock;
+use state::access::covers;
+use state::view::ContentKind;
 use state::{Resource, View};
 
 use super::page::{Page, PageRequest, SortKey, is_match, parse_prefix, parse_query};
 use super::query::{self, pull_totals, quota_usage, require_repository, unknown_repository};
 use crate::error::Error;
-use crate::inventory_index::index::Repository;
+use crate::inventory_index::cache::Select;
+use crate::inventory_index::index::{Repository, Selection};
 use crate::inventory_index::sizes::Sizer;
 use crate::parse::parse_repository;
 use crate::phase::Services;
@@ -26,7 +29,9 @@ pub async fn repositories(
 ) -> Result<ListRepositoriesResponse, Error> {
     let (prefix, text) = (parse_prefix(&request.prefix)?, parse_query(&request.q)?);
     let page = PageRequest::parse(&request.after, request.limit)?;
-    query::run(services, visibility, move |view, index, visibility| {
+    // A client that asks for a second page probably reads them all, which is cheapest with the whole index.
+    let select = request.after.is_empty().then(|| select_first_page(prefix.clone(), text.clone(), page.limit));
+    query::run_on(services, visibility, select, move |view, index, visibility| {
         let matches = index.repositories(visibility, &prefix).filter(|(name, _)| is_match(name, &text));
         let Page { items, total, next } = page.select(matches.map(|(name, entry)| (SortKey(0, name, &[]), entry)));
         let mut sizer = Sizer::new(&index, visibility);
@@ -37,12 +42,27 @@ pub async fn repositories(
     .await
 }
 
+/// Lists every repository for the total, and loads those on the first page.
+fn select_first_page(prefix: String, text: String, limit: usize) -> Select {
+    Box::new(move |view: &View| {
+        let mut selection = Selection::default();
+        view.scan_content(ContentKind::Repository, None, |name, _| {
+            if selection.loaded.len() < limit && covers(&prefix, name.as_str()) && is_match(name.as_str(), &text) {
+                selection.loaded.push(name.clone());
+            }
+            selection.listed.push(name.clone());
+        })?;
+        Ok(selection)
+    })
+}
+
 pub async fn repository(
     services: &Services,
     visibility: &Visibility,
     request: ShowRepositoryRequest,
 ) -> Result<ShowRepositoryResponse, Error> {
-    query::run(services, visibility, move |view, index, visibility| {
+    let select = query::select_repository(&request.repository);
+    query::run_on(services, visibility, select, move |view, index, visibility| {
         let name = require_repository(view, visibility, &request.repository)?;
         let entry = index.repository(&name).ok_or_else(|| unknown_repository(&name))?;
         let unreferenced = entry.links.iter().filter(|link| !link.is_referenced);

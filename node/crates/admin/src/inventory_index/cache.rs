@@ -1,52 +1,87 @@
-//! Builds the index on the first query, keeps it current, and drops it when queries stop.
+//! Builds the index when queries need it, keeps it current, and drops it when they stop.
 
+use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
 use runtime::clock;
-use state::View;
+use state::view::Error as StateError;
+use state::{ContentKey, View};
 use tokio::sync::{Mutex, Notify, OwnedMappedMutexGuard, OwnedMutexGuard};
 use tokio::time::Instant;
 
-use super::index::Index;
+use super::index::{Index, Selection};
 use super::platforms::Platforms;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 
 const IDLE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Updates between queries keep the journal short.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
-/// For more changes than this, building a new index is usually faster.
-const UPDATE_KEYS_MAX: usize = 20_000;
+/// Once partial indexes have cost this many rows in total, the whole index is built, which makes further queries cheap.
+const PARTIAL_ROWS_MAX: u64 = 250_000;
 
-/// Other queries wait while this exists.
-pub(crate) type IndexGuard = OwnedMappedMutexGuard<Option<Index>, Index>;
+/// Finds the repositories that a query needs.
+pub(crate) type Select = Box<dyn FnOnce(&View) -> Result<Selection, StateError> + Send>;
 
-pub(crate) async fn empty_index() -> IndexGuard {
-    OwnedMutexGuard::map(Arc::new(Mutex::new(None)).lock_owned().await, Option::get_or_insert_default)
+pub(crate) enum IndexGuard {
+    /// Other queries wait while this exists.
+    Whole(OwnedMappedMutexGuard<Option<Index>, Index>),
+    /// Built for one query.
+    Partial(Box<Index>),
+}
+
+impl Deref for IndexGuard {
+    type Target = Index;
+
+    fn deref(&self) -> &Index {
+        match self {
+            IndexGuard::Whole(index) => index,
+            IndexGuard::Partial(index) => index,
+        }
+    }
 }
 
 /// The node-local data of the inventory. It holds nothing that the state and the blob store cannot provide again.
 #[derive(Default)]
 pub struct Cache {
     index: Arc<Mutex<Option<Index>>>,
+    /// The rows that partial indexes have read since the last idle period.
+    partial_rows: Arc<AtomicU64>,
     last_query: parking_lot::Mutex<Option<Instant>>,
     queried: Notify,
     pub(crate) platforms: Platforms,
 }
 
 impl Cache {
-    /// Runs `query` on a blocking thread, with the index and a view of the same revision.
+    /// Runs `query` on a blocking thread, with an index and a view of the same revision. Until the whole index exists,
+    /// a query with `select` may get a partial one.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         metadata: &consensus::Handle,
-        query: impl FnOnce(View, IndexGuard) -> Result<T, Error> + Send + 'static,
+        select: Option<Select>,
+        query: impl FnOnce(&View, IndexGuard) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let (metadata, mut slot) = (metadata.clone(), Arc::clone(&self.index).lock_owned().await);
-        *self.last_query.lock() = Some(clock::now());
+        let metadata = metadata.clone();
+        let mut slot = Arc::clone(&self.index).lock_owned().await;
+        let partial_rows = Arc::clone(&self.partial_rows);
+        if self.last_query.lock().replace(clock::now()).is_some_and(|at| at.elapsed() >= IDLE_MAX) {
+            partial_rows.store(0, Ordering::Relaxed);
+        }
         self.queried.notify_one();
         let run = move || {
-            let (view, index) = update(&metadata, slot.take())?.map_or_else(|| build(&metadata), Ok)?;
-            query(view, OwnedMutexGuard::map(slot, |slot| slot.insert(index)))
+            let current = update(&metadata, slot.take())?;
+            if current.is_none()
+                && let Some(select) = select
+                && let Some((view, index)) = build_partial(&metadata, select, &partial_rows)?
+            {
+                drop(slot);
+                return query(&view, IndexGuard::Partial(Box::new(index)));
+            }
+            let (view, index) = current.map_or_else(|| build(&metadata), Ok)?;
+            query(&view, IndexGuard::Whole(OwnedMutexGuard::map(slot, |slot| slot.insert(index))))
         };
         runtime::spawn_blocking(run).await?
     }
@@ -78,25 +113,78 @@ impl Cache {
     }
 }
 
-/// Brings an index to the current revision. Returns `None` if a new one is needed.
-fn update(metadata: &consensus::Handle, index: Option<Index>) -> Result<Option<(View, Index)>, Error> {
-    let Some(mut index) = index else { return Ok(None) };
+/// Adds the journal's keys to `changed`, and returns the view that they lead to. `None` if some keys were missed.
+fn take_changes(metadata: &consensus::Handle, changed: &mut BTreeSet<ContentKey>) -> Result<Option<View>, Error> {
     let view = metadata.local_view()?;
-    let Some(mut changed) = metadata.journal().lock().take(view.revision()) else { return Ok(None) };
-    changed.sort_unstable();
-    changed.dedup();
-    if changed.len() > UPDATE_KEYS_MAX {
+    let Some(keys) = metadata.journal().lock().take(view.revision()) else { return Ok(None) };
+    changed.extend(keys);
+    Ok(Some(view))
+}
+
+/// Brings an index to the current revision. Returns `None` if a new one is needed.
+fn update(metadata: &consensus::Handle, index: Option<Index>) -> Result<Option<(Arc<View>, Index)>, Error> {
+    let Some(mut index) = index else { return Ok(None) };
+    let mut changed = BTreeSet::new();
+    let Some(view) = take_changes(metadata, &mut changed)? else { return Ok(None) };
+    index.update(&view, &changed)?;
+    Ok(Some((Arc::new(view), index)))
+}
+
+/// Returns `None` if that would exceed [`PARTIAL_ROWS_MAX`].
+fn build_partial(
+    metadata: &consensus::Handle,
+    select: Select,
+    spent_rows: &AtomicU64,
+) -> Result<Option<(View, Index)>, Error> {
+    let view = metadata.local_view()?;
+    let selection = select(&view)?;
+    let rows = selection.count_rows(&view)?;
+    if spent_rows.fetch_add(rows, Ordering::Relaxed) + rows > PARTIAL_ROWS_MAX {
         return Ok(None);
     }
-    index.update(&view, &changed)?;
+    let index = Index::partial(&view, &selection)?;
     Ok(Some((view, index)))
 }
 
-fn build(metadata: &consensus::Handle) -> Result<(View, Index), Error> {
+/// Reads the two halves of the index in parallel. Meanwhile it empties the journal, which would overflow under steady
+/// writes and make the next query start again.
+fn build(metadata: &consensus::Handle) -> Result<(Arc<View>, Index), Error> {
     let started = clock::now();
     metadata.journal().lock().subscribe();
-    let view = metadata.local_view()?;
-    let index = Index::build(&view)?;
+    let view = Arc::new(metadata.local_view()?);
+    let names = start_half(&view, Index::read_names);
+    let links = start_half(&view, Index::read_links);
+    let mut changed = BTreeSet::new();
+    let mut index = await_half(metadata, &names, &mut changed)?;
+    index.add_links(await_half(metadata, &links, &mut changed)?);
     tracing::debug!(duration_ms = clock::elapsed_ms(started), "inventory index built");
-    Ok((view, index))
+    let Some(current) = take_changes(metadata, &mut changed)? else { return Ok((view, index)) };
+    index.update(&current, &changed)?;
+    Ok((Arc::new(current), index))
+}
+
+type Half = Result<Index, StateError>;
+
+fn start_half(view: &Arc<View>, read: fn(&View) -> Half) -> Receiver<Half> {
+    let (sender, receiver) = sync_channel(1);
+    let view = Arc::clone(view);
+    drop(runtime::spawn_blocking(move || sender.send(read(&view)).is_ok()));
+    receiver
+}
+
+fn await_half(
+    metadata: &consensus::Handle,
+    half: &Receiver<Half>,
+    changed: &mut BTreeSet<ContentKey>,
+) -> Result<Index, Error> {
+    loop {
+        match half.recv_timeout(UPDATE_INTERVAL) {
+            Ok(index) => return Ok(index?),
+            Err(RecvTimeoutError::Timeout) => drop(take_changes(metadata, changed)?),
+            Err(RecvTimeoutError::Disconnected) => {
+                let message = "the inventory index could not be built";
+                return Err(Error::new(ErrorKind::Internal, message, "check the node's log, then retry"));
+            }
+        }
+    }
 }

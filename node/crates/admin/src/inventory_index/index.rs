@@ -1,15 +1,16 @@
 //! A compact copy of the names, sizes and push times in the state, which can be scanned in milliseconds.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 
 use domain::{Digest, RepositoryName, Tag};
 use itertools::Itertools as _;
 use state::ContentKey;
 use state::rows::Link;
-use state::view::{Content, Error, View};
+use state::view::{Content, ContentKind, Error, View};
 
+use super::sorted_list::SortedList;
 use crate::visibility::Visibility;
 
 /// The first 128 bits of a digest. Only reports depend on them being unique.
@@ -42,9 +43,9 @@ pub(crate) struct LinkEntry {
 #[derive(Default)]
 pub(crate) struct Repository {
     exists: bool,
-    pub(crate) tags: Vec<TagEntry>,
-    pub(crate) manifests: Vec<ManifestEntry>,
-    pub(crate) links: Vec<LinkEntry>,
+    pub(crate) tags: SortedList<TagEntry>,
+    pub(crate) manifests: SortedList<ManifestEntry>,
+    pub(crate) links: SortedList<LinkEntry>,
 }
 
 impl Repository {
@@ -57,48 +58,28 @@ impl Repository {
         match content {
             Content::Repository { exists } => self.exists = exists,
             Content::Tag(name, row) => {
-                let position = self.tags.binary_search_by(|tag| tag.name.cmp(&name));
-                let entry = row.map(|row| TagEntry { name, revision: row.revision.0, at_ms: row.at_ms });
-                set_entry(&mut self.tags, position, entry);
+                let entry = row.map(|row| TagEntry { name: name.clone(), revision: row.revision.0, at_ms: row.at_ms });
+                self.tags.set(|tag| tag.name.cmp(&name), entry);
             }
             Content::Manifest(digest, row) => {
                 let digest = shorten(&digest);
-                let position = self.manifests.binary_search_by_key(&digest, |manifest| manifest.digest);
                 let entry = row.map(|row| ManifestEntry {
                     digest,
                     bytes: row.size,
                     revision: row.revision.0,
                     at_ms: row.pushed_at_ms,
                 });
-                set_entry(&mut self.manifests, position, entry);
+                self.manifests.set(|manifest| manifest.digest.cmp(&digest), entry);
             }
             Content::Link(digest, row) => {
                 let digest = shorten(&digest);
-                let position = self.links.binary_search_by_key(&digest, |link| blobs.get(link.slot).digest);
                 let to_entry = |row: Link| LinkEntry { slot: blobs.link(digest), is_referenced: row.references > 0 };
                 let entry = row.filter(|row| row.present).map(to_entry);
-                if let Ok(old) = position {
-                    blobs.unlink(self.links[old].slot);
+                if let Some(old) = self.links.set(|link| blobs.get(link.slot).digest.cmp(&digest), entry) {
+                    blobs.unlink(old.slot);
                 }
-                set_entry(&mut self.links, position, entry);
             }
         }
-    }
-}
-
-/// Inserts, replaces or removes the entry at the result of a binary search.
-fn set_entry<T>(entries: &mut Vec<T>, position: Result<usize, usize>, entry: Option<T>) {
-    match (position, entry) {
-        (Ok(at), Some(entry)) => entries[at] = entry,
-        (Ok(at), None) => drop(entries.remove(at)),
-        (Err(at), Some(entry)) => {
-            // Most repositories are small, and the default growth starts with four entries.
-            if entries.len() == entries.capacity() {
-                entries.reserve_exact(entries.len() / 4 + 1);
-            }
-            entries.insert(at, entry);
-        }
-        (Err(_), None) => {}
     }
 }
 
@@ -177,6 +158,26 @@ impl PartialOrd for TreeKey {
     }
 }
 
+/// The repositories of a partial index.
+#[derive(Default)]
+pub(crate) struct Selection {
+    /// The index has only their names.
+    pub(crate) listed: Vec<RepositoryName>,
+    /// The index has their content too.
+    pub(crate) loaded: Vec<RepositoryName>,
+}
+
+impl Selection {
+    /// About how many rows the partial index costs.
+    pub(super) fn count_rows(&self, view: &View) -> Result<u64, Error> {
+        let mut rows = self.listed.len() as u64;
+        for name in &self.loaded {
+            rows += view.repository(name)?.map_or(0, |row| row.tags + row.manifests + 2 * row.links);
+        }
+        Ok(rows)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Index {
     repositories: BTreeMap<TreeKey, Box<Repository>>,
@@ -184,15 +185,66 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    pub(crate) fn build(view: &View) -> Result<Index, Error> {
+    /// Reads the first half of an index: repositories, manifests and tags.
+    pub(super) fn read_names(view: &View) -> Result<Index, Error> {
         let mut index = Index::default();
-        view.scan_content(|repository, content| index.set(&repository, content))?;
+        for kind in [ContentKind::Repository, ContentKind::Manifest, ContentKind::Tag] {
+            view.scan_content(kind, None, |name, rows| index.set_all(name, rows))?;
+        }
+        Ok(index)
+    }
+
+    /// Reads the second half of an index: links and blobs.
+    pub(super) fn read_links(view: &View) -> Result<Index, Error> {
+        let mut index = Index::default();
+        view.scan_content(ContentKind::Link, None, |name, rows| index.set_all(name, rows))?;
         view.scan_blobs(|digest, blob| index.blobs.set_size(&digest, blob.size))?;
         Ok(index)
     }
 
+    /// Completes the first half with the second.
+    pub(super) fn add_links(&mut self, second: Index) {
+        for (name, repository) in second.repositories {
+            self.repositories.entry(name).or_default().links = repository.links;
+        }
+        self.blobs = second.blobs;
+    }
+
+    /// Reads some repositories. Their sizes are valid only for a caller who may see all others too, because the links
+    /// of a blob are counted from its row. The index cannot be updated.
+    pub(super) fn partial(view: &View, selection: &Selection) -> Result<Index, Error> {
+        let mut index = Index::default();
+        for name in &selection.listed {
+            index.set(name, Content::Repository { exists: true });
+        }
+        // In key order, neighbouring blobs are read from the same page.
+        let mut blobs = BTreeSet::new();
+        for name in &selection.loaded {
+            for kind in [ContentKind::Repository, ContentKind::Manifest, ContentKind::Link, ContentKind::Tag] {
+                view.scan_content(kind, Some(name), |name, rows| {
+                    for row in &rows {
+                        if let Content::Link(digest, _) = row {
+                            blobs.insert(*digest);
+                        }
+                    }
+                    index.set_all(name, rows);
+                })?;
+            }
+        }
+        for digest in blobs {
+            let Some((slot, blob)) = index.blobs.slot(&digest).zip(view.blob(&digest)?) else { continue };
+            let entry = &mut index.blobs.entries[slot as usize];
+            entry.bytes = blob.size;
+            if blob.references > u64::from(entry.links) {
+                let links = blob.references.saturating_sub(view.trash_links(&digest)?);
+                entry.links = u32::try_from(links).unwrap_or(u32::MAX);
+            }
+        }
+        Ok(index)
+    }
+
     /// Reads the changed rows again. Their order does not matter.
-    pub(crate) fn update(&mut self, view: &View, changed: &[ContentKey]) -> Result<(), Error> {
+    pub(super) fn update(&mut self, view: &View, changed: &BTreeSet<ContentKey>) -> Result<(), Error> {
         for key in changed {
             let (repository, content) = view.content(key)?;
             let blob = match &content {
@@ -208,8 +260,12 @@ impl Index {
     }
 
     pub(crate) fn set(&mut self, name: &RepositoryName, content: Content) {
+        self.set_all(name, [content]);
+    }
+
+    fn set_all(&mut self, name: &RepositoryName, rows: impl IntoIterator<Item = Content>) {
         let entry = self.repositories.entry(TreeKey(name.as_str().into())).or_default();
-        entry.set(content, &mut self.blobs);
+        rows.into_iter().for_each(|content| entry.set(content, &mut self.blobs));
         if !entry.exists && entry.tags.is_empty() && entry.manifests.is_empty() && entry.links.is_empty() {
             self.repositories.remove(&TreeKey(name.as_str().into()));
         }

@@ -66,17 +66,44 @@ impl<'a> Sizer<'a> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::sync::atomic::Ordering;
 
     use domain::RepositoryName;
     use proptest::prelude::*;
     use state::access::covers;
     use state::rows::Link;
     use state::view::Content;
+    use state::{Command, View};
 
     use super::*;
+    use crate::inventory_index::index::Selection;
+    use crate::replica_scan::tests::fixture_with_blobs;
 
     const NAMES: &[&str] = &["a", "a-b", "a/b", "a/b/c", "a/c", "a0", "0/a"];
     const PREFIXES: &[&str] = &["", "a", "a-b", "a/b", "a/c", "0"];
+
+    fn whole_index(view: &View) -> Index {
+        let mut index = Index::read_names(view).unwrap();
+        index.add_links(Index::read_links(view).unwrap());
+        index
+    }
+
+    #[test]
+    fn partial_index_has_the_same_sizes_and_reads_only_its_repositories() {
+        let name = RepositoryName::parse("team/1").unwrap();
+        // Of 30 repositories, this one has blobs 1, 31, 61 and so on. Each blob's size is its number.
+        let mut fixture = fixture_with_blobs(300);
+        let mut shared = [0; 32];
+        shared[1] = 31;
+        let to = RepositoryName::parse("other").unwrap();
+        fixture.run(Command::MountBlob { from: Some(name.clone()), to, digest: Digest::Sha256(shared) });
+        let size = |index: &Index| Sizer::new(index, &Visibility::all()).measure(index.repository(&name)).0;
+        let (view, rows_read) = fixture.counting_view();
+        let partial = Index::partial(&view, &Selection { listed: Vec::new(), loaded: vec![name.clone()] }).unwrap();
+        assert!(rows_read.load(Ordering::Relaxed) < 40, "{rows_read:?} rows");
+        assert_eq!(size(&partial), content_size(1_360, 31));
+        assert_eq!(size(&whole_index(&view)), size(&partial));
+    }
 
     proptest! {
         #[test]

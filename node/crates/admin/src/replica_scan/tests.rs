@@ -1,5 +1,8 @@
 //! Tests of the batched replica scan.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use domain::{Blake3Root, ClusterId, Coordinates, Durability, NodeId, RegionName, ReplicaId, RequestId, Revision};
 use kv::database::{CommitMode, Database};
 use state::command::{Command, NewNode, Proposal, ProposalSource, StoreClaim};
@@ -17,7 +20,7 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    fn run(&mut self, command: Command) {
+    pub(crate) fn run(&mut self, command: Command) {
         self.index += 1;
         let mut batch = Batch::begin(&self.database).unwrap();
         let proposal = Proposal {
@@ -37,6 +40,16 @@ impl Fixture {
 
     pub(crate) fn view(&self) -> Result<View, StateError> {
         Ok(View::new(self.database.read().unwrap(), Revision(self.index), Freshness::Local))
+    }
+
+    /// A view, and the number of rows that it has read.
+    pub(crate) fn counting_view(&self) -> (View, Arc<AtomicUsize>) {
+        let rows = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&rows);
+        let database = self.database.with_progress_hook(move || {
+            counter.fetch_add(1, Ordering::Relaxed);
+        });
+        (View::new(database.read().unwrap(), Revision(self.index), Freshness::Local), rows)
     }
 }
 
