@@ -124,8 +124,10 @@ fn scan_batch(view: &View, prefix: &str, below: bool, after: String) -> Result<P
     let mut response =
         PreviewRetentionResponse { revision: view.revision().0, next: after, ..PreviewRetentionResponse::default() };
     let mut listed = 0;
+    let started = clock::now();
     let mut next_run = NextRun::new(view, prefix)?;
-    let deadline = clock::now() + BATCH_DURATION;
+    // Every batch plans the evictions again. Where that is slow, longer batches keep it from dominating.
+    let deadline = clock::now() + BATCH_DURATION.max(started.elapsed());
     loop {
         let next = view.next_repository_under(prefix, Some(response.next.as_str()).filter(|last| !last.is_empty()))?;
         let Some(repository) = next.filter(|next| below || next.as_str() == prefix) else {
@@ -133,8 +135,8 @@ fn scan_batch(view: &View, prefix: &str, below: bool, after: String) -> Result<P
             return Ok(response);
         };
         let (items, unmarked) = next_run.of_repository(&repository, LISTED_PER_REPOSITORY_MAX)?;
-        listed += items.len();
         if !items.is_empty() || unmarked > 0 {
+            listed += items.len().max(1);
             response
                 .repositories
                 .push(ExpiringRepository { untagged: unmarked, ..expiring_to_api(view, &repository, items)? });

@@ -27,7 +27,7 @@ pub(super) fn add_deletions(
     if !findings.may_continue(true) {
         return Ok(());
     }
-    let forecast = after.forecast_deletions(prefix, FORECAST_ITEMS_MAX)?;
+    let forecast = after.forecast_deletions(prefix, FORECAST_ITEMS_MAX, &|| findings.has_time())?;
     findings.is_complete &= forecast.is_complete;
     let mut deletions = Vec::new();
     for item in &forecast.items {
@@ -36,7 +36,8 @@ pub(super) fn add_deletions(
         deletions.push((is_new, describe(after, item)?));
     }
     if !deletions.iter().all(|(is_new, _)| *is_new) {
-        let earlier = before.forecast_deletions(prefix, FORECAST_ITEMS_MAX)?.items.into_iter();
+        let earlier = before.forecast_deletions(prefix, FORECAST_ITEMS_MAX, &|| findings.has_time())?.items.into_iter();
+        findings.is_complete &= findings.has_time();
         let earlier: HashSet<_> = earlier.map(|item| describe(after, &item)).collect::<Result<_, _>>()?;
         deletions.retain(|(is_new, deletion)| *is_new || !earlier.contains(deletion));
     }

@@ -44,9 +44,13 @@ impl Findings {
         }
     }
 
+    pub(super) fn has_time(&self) -> bool {
+        clock::now() < self.deadline
+    }
+
     /// Call this only while work remains: without room or time, it marks the preview as incomplete.
     pub(super) fn may_continue(&mut self, has_room: bool) -> bool {
-        let may_continue = has_room && clock::now() < self.deadline;
+        let may_continue = has_room && self.has_time();
         self.is_complete &= may_continue;
         may_continue
     }

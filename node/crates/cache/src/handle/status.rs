@@ -1,6 +1,7 @@
 //! Reports each upstream's settings and size, and this node's activity.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -18,6 +19,10 @@ use crate::source::Remote;
 const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The multiple that applies beyond `PAUSE_MAX`. It limits a very large cache to a tenth of one core.
+const PAUSE_FACTOR_MIN: u32 = 9;
+/// How long a request waits for current sizes.
+const REFRESH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Usage {
@@ -48,22 +53,32 @@ impl Handle {
         Ok(view.upstreams()?.into_iter().filter(|row| name.is_none_or(|name| row.name == name)).map(status).collect())
     }
 
-    /// Measures the caches, unless the state is unchanged. After a read error the previous sizes stay.
+    /// Brings the sizes up to date for a request. If that takes too long, the previous sizes stay for now.
     pub async fn refresh_usage(&self) {
-        let mut measured = self.measured.lock().await;
+        tokio::time::timeout(REFRESH_WAIT_MAX, self.measure_usage()).await.ok();
+    }
+
+    /// Measures the caches, unless the state is unchanged. After a read error the previous sizes stay.
+    async fn measure_usage(&self) {
+        let mut measured = Arc::clone(&self.measured).lock_owned().await;
         let Some(view) = self.reads.local_view().ok().filter(|view| view.revision() != *measured) else { return };
-        let revision = view.revision();
-        if let Ok(Ok(usage)) = runtime::spawn_blocking(move || measure(&view)).await {
-            *self.usage.lock() = usage;
-            *measured = revision;
-        }
+        let latest = Arc::clone(&self.usage);
+        // The task holds the lock and stores the result, because the caller may stop waiting.
+        let run = move || {
+            if let Ok(usage) = measure(&view) {
+                *latest.lock() = usage;
+                *measured = view.revision();
+            }
+        };
+        runtime::spawn_blocking(run).await.ok();
     }
 
     pub(super) async fn measure_periodically(self, tasks: Tasks) {
         loop {
             let started = runtime::clock::now();
-            self.refresh_usage().await;
-            let pause = (started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+            tasks.token().run_until_cancelled(self.measure_usage()).await;
+            let took = started.elapsed();
+            let pause = (took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX).max(took * PAUSE_FACTOR_MIN);
             if tokio::time::timeout(pause, tasks.cancelled()).await.is_ok() {
                 return;
             }

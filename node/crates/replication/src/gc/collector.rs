@@ -23,8 +23,6 @@ use crate::model::error::BoxError;
 
 /// Links and blobs per command. Each can touch about ten rows, and a command may touch a thousand.
 const BATCH_SIZE: usize = 64;
-/// Maximum batches per run. The rest waits for the next run.
-const BATCHES_MAX: usize = 1_000;
 /// Minimum interval between cluster time updates to the blob store.
 const TIME_UPDATE_INTERVAL_MS: u64 = 500;
 const INTERVAL_MS_MIN: u64 = 1_000;
@@ -85,10 +83,7 @@ pub(crate) async fn run(context: Context, metadata: Metadata, schedule: Arc<GcSc
             // The blob store timestamps new uploads with the last cluster time that it was given.
             _ = changes.changed() => tokio::time::sleep(Duration::from_millis(TIME_UPDATE_INTERVAL_MS)).await,
         }
-        if let Ok(now_ms) = metadata.time_ms() {
-            context.blobs.set_cluster_time(now_ms);
-            ticks.observe(now_ms, clock::elapsed_ms(started));
-        }
+        observe_time(&context, &mut ticks, started);
         let adopted = adopt_legacy_grace(&metadata, context.config.legacy_grace_ms).await;
         let requests = std::mem::take(&mut *schedule.requests.lock());
         let is_requested = !requests.is_empty();
@@ -99,17 +94,24 @@ pub(crate) async fn run(context: Context, metadata: Metadata, schedule: Arc<GcSc
         if let Err(error) = expire_uploads(&context, &ticks, clock::elapsed_ms(started)).await {
             warn!(code = "abandoned_upload_scan_failed", %error, "could not scan for abandoned uploads");
         }
-        let collected = if !is_requested && !metadata.reads.quorum().is_leader {
-            Ok(())
-        } else if adopted {
-            collect(&metadata, &ticks, clock::elapsed_ms(started)).await
-        } else {
-            Err("this node's deprecated gc.grace setting differs from the cluster's grace period".into())
+        let ticks_at_start = ticks.clone();
+        let work = async {
+            let collected = if !is_requested && !metadata.reads.quorum().is_leader {
+                Ok(())
+            } else if adopted {
+                collect(&metadata, &ticks_at_start, clock::elapsed_ms(started), is_requested).await
+            } else {
+                Err("this node's deprecated gc.grace setting differs from the cluster's grace period".into())
+            };
+            let retained = retention::run(&metadata, is_requested).await;
+            let evicted = if is_requested { eviction::enforce_all(&metadata).await.map(drop) } else { Ok(()) };
+            collected.and(retained).and(evicted)
         };
-        let mut result = collected.and(retention::run(&metadata, is_requested).await);
-        if is_requested {
-            result = result.and(eviction::enforce_all(&metadata).await.map(drop));
-        }
+        // A run can take hours. Meanwhile, new uploads still need the current time.
+        let result = tokio::select! {
+            result = work => result,
+            () = follow_time(&context, &mut ticks, started) => return,
+        };
         let result = result.map_err(|error| error.to_string());
         if let Err(error) = &result {
             debug!(%error, "garbage collection or retention failed; will continue on the next run");
@@ -117,6 +119,21 @@ pub(crate) async fn run(context: Context, metadata: Metadata, schedule: Arc<GcSc
         for request in requests {
             request.send(result.clone()).ok();
         }
+    }
+}
+
+fn observe_time(context: &Context, ticks: &mut TickHistory, started: Instant) {
+    if let Ok(now_ms) = context.cluster.time_ms() {
+        context.blobs.set_cluster_time(now_ms);
+        ticks.observe(now_ms, clock::elapsed_ms(started));
+    }
+}
+
+/// Observes the cluster time until shutdown.
+async fn follow_time(context: &Context, ticks: &mut TickHistory, started: Instant) {
+    let interval = Duration::from_millis(TIME_UPDATE_INTERVAL_MS);
+    while tokio::time::timeout(interval, context.tasks.cancelled()).await.is_err() {
+        observe_time(context, ticks, started);
     }
 }
 
@@ -151,12 +168,20 @@ async fn expire_uploads(context: &Context, ticks: &TickHistory, monotonic_ms: u6
     Ok(())
 }
 
-async fn collect(metadata: &Metadata, ticks: &TickHistory, monotonic_ms: u64) -> Result<(), BoxError> {
+/// Collects all garbage whose grace period had ended when the run began. Later garbage waits for the next run, so that
+/// a steady supply cannot keep retention from running.
+async fn collect(
+    metadata: &Metadata,
+    ticks: &TickHistory,
+    monotonic_ms: u64,
+    is_requested: bool,
+) -> Result<(), BoxError> {
+    let cluster_ms = metadata.time_ms()?;
     let mut previous = GcCandidates::default();
-    for _ in 0..BATCHES_MAX {
+    while is_requested || metadata.reads.quorum().is_leader {
         let Some(meta) = metadata.reads.local_view()?.meta()? else { return Ok(()) };
         let grace_ms = if is_active(Bug::CollectAtOnce) { 0 } else { meta.gc_grace_ms };
-        let Some(limit_ms) = ticks.expiry_cutoff(grace_ms, meta.cluster_time_ms, monotonic_ms) else { return Ok(()) };
+        let Some(limit_ms) = ticks.expiry_cutoff(grace_ms, cluster_ms, monotonic_ms) else { return Ok(()) };
         let handle = metadata.clone();
         let candidates = blocking(move || handle.reads.local_view()?.gc_candidates(limit_ms, BATCH_SIZE)).await?;
         // Getting the same candidates again means that the state machine rejected them.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use consensus::{Origin, WatchTopic};
+use futures_util::future::try_join_all;
 use runtime::clock;
 use state::command::{Command, Eviction, EvictionRule, RemoteChange};
 use tracing::{debug, info};
@@ -86,7 +87,15 @@ async fn shrink_caches(context: &Context, metadata: &Metadata) -> Result<(), Box
 }
 
 async fn propose(metadata: &Metadata, evictions: &[Eviction]) -> Result<(), BoxError> {
-    for batch in evictions.iter().flat_map(Eviction::batches) {
+    for group in evictions.chunks(super::retention::concurrency(metadata)) {
+        try_join_all(group.iter().map(|eviction| propose_in_order(metadata, eviction))).await?;
+    }
+    Ok(())
+}
+
+/// An index must be evicted before its platforms.
+async fn propose_in_order(metadata: &Metadata, eviction: &Eviction) -> Result<(), BoxError> {
+    for batch in eviction.batches() {
         let command = Command::Remote(RemoteChange::Evict(Box::new(batch)));
         metadata.writes.propose(Origin::new("retention"), command).await?;
     }
@@ -129,7 +138,9 @@ async fn plan(metadata: &Metadata, rule: &EvictionRule) -> Result<Vec<Eviction>,
 async fn enforce(metadata: &Metadata, rule: &EvictionRule) -> Result<(), BoxError> {
     let mut previous = Vec::new();
     for _ in 0..PLANS_MAX {
+        let started = clock::now();
         let evictions = plan(metadata, rule).await?;
+        let plan_time = started.elapsed();
         // Getting the same plan again means that the state machine rejected it.
         if evictions.is_empty() || evictions == previous {
             break;
@@ -138,6 +149,8 @@ async fn enforce(metadata: &Metadata, rule: &EvictionRule) -> Result<(), BoxErro
         let manifests: usize = evictions.iter().map(|eviction| eviction.manifests.len()).sum();
         info!(prefix = rule.prefix, manifests, "eviction proposed");
         previous = evictions;
+        // Under steady pushes, every plan finds more to evict.
+        tokio::time::sleep(plan_time * super::retention::PAUSE_FACTOR).await;
     }
     Ok(())
 }

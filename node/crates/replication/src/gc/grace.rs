@@ -11,7 +11,7 @@ use state::level::TICK_MS_MAX;
 const TICKS_MAX: usize = 1_000;
 
 /// The recent ticks that this node has observed.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct TickHistory {
     /// Pairs of a cluster time and the monotonic time at which it was first seen, in milliseconds.
     seen: VecDeque<(u64, u64)>,

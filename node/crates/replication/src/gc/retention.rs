@@ -1,20 +1,34 @@
 //! Enforces retention policies. The leader scans for tags and manifests that no rule retains, and the state machine
 //! checks each one again before deleting it.
 
+use std::time::Duration;
+
 use consensus::Origin;
 use domain::RepositoryName;
+use futures_util::future::try_join_all;
+use runtime::clock;
 use state::command::Command;
-use state::view::{RetentionCandidates, scan_retention};
+use state::view::{Error, RetentionCandidates, RetentionScan, View};
 use tracing::info;
 
 use crate::context::cluster::blocking;
 use crate::metadata::Metadata;
 use crate::model::error::BoxError;
 
-/// Maximum tags, and maximum manifests, returned by one scan of a repository.
-const CANDIDATES_MAX: usize = 10_000;
-/// Maximum scans per repository. The rest waits for the next run.
+/// Repositories that are listed at a time.
+const PAGE_SIZE: usize = 500;
+/// The tags, and the manifests, of a repository that are examined at a time.
+const WINDOW_ROWS: usize = 10_000;
+/// Maximum scans of one window. What remains in it waits for the next run.
 const SCANS_MAX: usize = 100;
+/// The pause after a scan is this multiple of its duration, which limits scans to a quarter of one core.
+pub(super) const PAUSE_FACTOR: u32 = 3;
+
+/// How many repositories may have a deletion in flight. Each command delays the pushes behind it, so several are sent
+/// only where a commit mostly waits for the network.
+pub(super) fn concurrency(metadata: &Metadata) -> usize {
+    if metadata.peers.is_wide_area() { 4 } else { 1 }
+}
 
 /// Scans every repository that has a retention policy. A scheduled run stops when this node is not the leader.
 pub(super) async fn run(metadata: &Metadata, is_requested: bool) -> Result<(), BoxError> {
@@ -27,38 +41,95 @@ pub(super) async fn run(metadata: &Metadata, is_requested: bool) -> Result<(), B
 }
 
 pub(super) async fn run_policy(metadata: &Metadata, prefix: &str, is_requested: bool) -> Result<(), BoxError> {
-    let mut last: Option<RepositoryName> = None;
-    while is_requested || metadata.reads.quorum().is_leader {
+    let may_continue = || is_requested || metadata.reads.quorum().is_leader;
+    let mut last = None;
+    while may_continue() {
         let view = metadata.reads.local_view()?;
-        let next = view.next_repository_under(prefix, last.as_ref().map(RepositoryName::as_str));
-        let Some(repository) = next? else { break };
-        // A policy with a longer prefix takes precedence.
-        let (effective_prefix, row) = view.retention(&repository)?;
-        drop(view);
-        if effective_prefix == prefix && row.retention.can_expire() {
-            expire(metadata, &repository).await?;
+        let prefix = prefix.to_owned();
+        let (repositories, next) = blocking(move || list_repositories(&view, &prefix, last)).await?;
+        for group in repositories.chunks(concurrency(metadata)) {
+            if !may_continue() {
+                return Ok(());
+            }
+            let scan_times = try_join_all(group.iter().map(|name| expire(metadata, name, is_requested))).await?;
+            if !is_requested {
+                tokio::time::sleep(scan_times.into_iter().sum::<Duration>() * PAUSE_FACTOR).await;
+            }
         }
-        last = Some(repository);
+        if next.is_none() {
+            break;
+        }
+        last = next;
     }
     Ok(())
 }
 
-async fn expire(metadata: &Metadata, repository: &RepositoryName) -> Result<(), BoxError> {
-    let mut previous = RetentionCandidates::default();
-    for _ in 0..SCANS_MAX {
-        let (handle, name) = (metadata.clone(), repository.clone());
-        let scan = move || scan_retention(|| handle.reads.local_view(), &name, CANDIDATES_MAX);
-        let candidates = blocking(scan).await?;
-        // Getting the same candidates again means that the state machine rejected them.
-        if (candidates.tags.is_empty() && candidates.untagged.is_empty()) || candidates == previous {
-            return Ok(());
+/// Reads a page of repositories, and returns those that the policy of `prefix` governs. Also returns where to resume.
+fn list_repositories(
+    view: &View,
+    prefix: &str,
+    mut last: Option<RepositoryName>,
+) -> Result<(Vec<RepositoryName>, Option<RepositoryName>), Error> {
+    let mut governed = Vec::new();
+    for _ in 0..PAGE_SIZE {
+        last = view.next_repository_under(prefix, last.as_ref().map(RepositoryName::as_str))?;
+        let Some(repository) = &last else { break };
+        // A policy with a longer prefix takes precedence.
+        let (effective_prefix, row) = view.retention(repository)?;
+        if effective_prefix == prefix && row.retention.can_expire() {
+            governed.push(repository.clone());
         }
-        for command in candidates.requests(repository) {
-            metadata.writes.propose(Origin::new("retention"), Command::Expire(command)).await?;
-        }
-        let expired = candidates.untagged.iter().filter(|manifest| manifest.is_expired).count();
-        info!(%repository, tags = candidates.tags.len(), manifests = expired, "retention deletions proposed");
-        previous = candidates;
     }
+    Ok((governed, last))
+}
+
+/// Scans each window until it has no candidates, because one command may delete only some of them. Returns the time
+/// spent on scanning.
+async fn expire(metadata: &Metadata, repository: &RepositoryName, is_requested: bool) -> Result<Duration, BoxError> {
+    let started = clock::now();
+    let reads = metadata.reads.clone();
+    let name = repository.clone();
+    let mut position = blocking(move || RetentionScan::start(|| reads.local_view(), &name, usize::MAX)).await?;
+    let mut scan_time = started.elapsed();
+    let mut previous = RetentionCandidates::default();
+    let mut scans = 0;
+    while position.has_more() && (is_requested || metadata.reads.quorum().is_leader) {
+        let started = clock::now();
+        let (candidates, next) = scan_window(metadata, position.clone()).await?;
+        scan_time += started.elapsed();
+        scans += 1;
+        // Getting the same candidates again means that the state machine rejected them.
+        let is_settled = (candidates.tags.is_empty() && candidates.untagged.is_empty()) || candidates == previous;
+        if !is_settled {
+            propose(metadata, repository, &candidates).await?;
+            previous = candidates;
+        }
+        if is_settled || scans == SCANS_MAX {
+            position = next;
+            scans = 0;
+        }
+    }
+    Ok(scan_time)
+}
+
+/// Returns the candidates in the window at `scan`, and the position after it.
+async fn scan_window(
+    metadata: &Metadata,
+    mut scan: RetentionScan,
+) -> Result<(RetentionCandidates, RetentionScan), Error> {
+    let reads = metadata.reads.clone();
+    blocking(move || Ok((scan.advance(|| reads.local_view(), WINDOW_ROWS, usize::MAX)?, scan))).await
+}
+
+async fn propose(
+    metadata: &Metadata,
+    repository: &RepositoryName,
+    candidates: &RetentionCandidates,
+) -> Result<(), BoxError> {
+    for command in candidates.requests(repository) {
+        metadata.writes.propose(Origin::new("retention"), Command::Expire(command)).await?;
+    }
+    let expired = candidates.untagged.iter().filter(|manifest| manifest.is_expired).count();
+    info!(%repository, tags = candidates.tags.len(), manifests = expired, "retention deletions proposed");
     Ok(())
 }

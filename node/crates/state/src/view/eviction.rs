@@ -2,7 +2,7 @@
 
 mod plan;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use domain::{Digest, RegionId, RepositoryName, Tag};
 
@@ -12,7 +12,8 @@ use crate::apply::remote::eviction::{is_pinned, matching_globs, subjects};
 use crate::apply::retention::{companion_subject, expired_before};
 use crate::command::{Eviction, EvictionRule, Ingest};
 use crate::level::PULL_REPORTS_PER_WINDOW;
-use crate::rows::{EvictionLimits, Manifest, RegionPulls};
+use crate::rows::{EvictionLimits, Link, Manifest, RegionPulls};
+use crate::table::content::ChildKind;
 use crate::table::pulls::image_key;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
@@ -61,8 +62,34 @@ impl View {
         Ok(names)
     }
 
-    fn manifest_rows(&self, repository: &RepositoryName) -> Result<Vec<(Digest, Manifest)>, Error> {
-        Ok(self.rows.list(&KeyBuilder::new(Space::Manifests).repository(repository).build(), None, usize::MAX)?)
+    fn visit_manifests(
+        &self,
+        repository: &RepositoryName,
+        visit: impl FnMut(Digest, Manifest) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.visit_rows(&KeyBuilder::new(Space::Manifests).repository(repository).build(), visit)
+    }
+
+    /// Returns the bytes of a repository's manifests and blobs, except for the blobs in `counted`. Only the blobs that
+    /// another repository has too are added there, so memory does not grow with the number of images.
+    fn measure(&self, repository: &RepositoryName, counted: &mut BTreeSet<Digest>) -> Result<u64, Error> {
+        let mut bytes = 0;
+        self.visit_manifests(repository, |_, row| {
+            bytes += row.size;
+            Ok(())
+        })?;
+        let links = KeyBuilder::new(Space::Links).repository(repository).build();
+        self.visit_rows(&links, |digest: Digest, link: Link| {
+            if link.present
+                && !counted.contains(&digest)
+                && let Some(blob) = self.blob(&digest)?
+            {
+                bytes += blob.size;
+                counted.extend((blob.references > 1).then_some(digest));
+            }
+            Ok(())
+        })?;
+        Ok(bytes)
     }
 
     fn blob_size(&self, digest: &Digest) -> Result<u64, Error> {
@@ -74,18 +101,15 @@ impl View {
         let (_, cache) = self.rows.cache_of(prefix)?.unwrap_or_default();
         let (evicted_manifests, evicted_bytes) = (cache.evicted_manifests, cache.evicted_bytes);
         let mut usage = CacheUsage { evicted_manifests, evicted_bytes, ..CacheUsage::default() };
-        let mut blobs = BTreeMap::new();
+        let mut counted = BTreeSet::new();
         for repository in self.repositories_at(prefix)? {
             let Some(row) = self.repository(&repository)? else { continue };
             usage.repositories += 1;
             usage.manifests += row.manifests;
             usage.tags += row.tags;
-            usage.bytes += self.manifest_rows(&repository)?.iter().map(|(_, row)| row.size).sum::<u64>();
-            for (digest, _) in self.links(&repository, None, usize::MAX)?.iter().filter(|(_, link)| link.present) {
-                blobs.insert(*digest, self.blob_size(digest)?);
-            }
+            usage.bytes += self.measure(&repository, &mut counted)?;
         }
-        Ok(CacheUsage { bytes: usage.bytes + blobs.values().sum::<u64>(), ..usage })
+        Ok(usage)
     }
 
     /// Returns a rule for each upstream, even one without limits, and for each retention policy with a size limit.
@@ -136,7 +160,7 @@ impl View {
     /// Returns what must be evicted to satisfy a rule, by repository. Reads all content under the rule, so use
     /// `spawn_blocking`.
     pub fn plan_eviction(&self, rule: &EvictionRule) -> Result<Vec<Eviction>, Error> {
-        self.plan_for_size(rule, rule.limits.size_bytes)
+        self.plan_for_size(rule, rule.limits.size_bytes, &|| true)
     }
 
     /// Returns what must be evicted from the caches that a region stores, to free `bytes` there. Each cache gives up
@@ -155,12 +179,18 @@ impl View {
         }
         for (size, rule) in caches {
             let kept = u128::from(size) * total.saturating_sub(bytes.into()) / total.max(1);
-            evictions.extend(self.plan_for_size(&rule, u64::try_from(kept).ok())?);
+            evictions.extend(self.plan_for_size(&rule, u64::try_from(kept).ok(), &|| true)?);
         }
         Ok(evictions)
     }
 
-    fn plan_for_size(&self, rule: &EvictionRule, size_bytes: Option<u64>) -> Result<Vec<Eviction>, Error> {
+    /// Returns nothing if `should_continue` ends the work.
+    pub(super) fn plan_for_size(
+        &self,
+        rule: &EvictionRule,
+        size_bytes: Option<u64>,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<Vec<Eviction>, Error> {
         let bytes_max = size_bytes.unwrap_or(u64::MAX);
         let expired_ms = match rule.limits.unused_ms {
             Some(age_ms) => expired_before(&self.rows, self.meta()?.as_ref(), age_ms)?,
@@ -168,22 +198,32 @@ impl View {
             None => 0,
         };
         let expired_ms = expired_ms.saturating_sub(use_resolution_ms(rule.limits));
+        let mut repositories = Vec::new();
+        for repository in self.repositories_at(&rule.prefix)? {
+            if self.rows.eviction_rules_of(&repository)?.contains(rule)
+                && self.rows.retention_suspended_by(&repository)?.is_none()
+            {
+                repositories.push(repository);
+            }
+        }
+        if !self.may_exceed_limits(repositories.iter().take_while(|_| should_continue()), size_bytes, expired_ms)? {
+            return Ok(Vec::new());
+        }
         let (mut content, mut origins, mut evictions) = (Content::default(), Vec::new(), Vec::new());
         let last_use = self.rows.newest_use()?.number;
-        for repository in self.repositories_at(&rule.prefix)? {
-            if !self.rows.eviction_rules_of(&repository)?.contains(rule)
-                || self.rows.retention_suspended_by(&repository)?.is_some()
-            {
-                continue;
+        for repository in repositories {
+            if !should_continue() {
+                return Ok(Vec::new());
             }
             let matching = matching_globs(&self.rows, &repository)?;
             let digests = self.load_manifests(&repository, &matching, expired_ms, &mut content)?;
+            self.load_references(&repository, &digests, &mut content)?;
             origins.extend(digests.into_iter().map(|digest| (evictions.len(), digest)));
             let blobs = self.idle_cached_blobs(&repository)?;
             evictions.push(Eviction { repository, rule: rule.clone(), last_use, manifests: Vec::new(), blobs });
         }
         let idle =
-            evictions.iter().flat_map(|eviction| &eviction.blobs).filter(|blob| !content.blobs.contains_key(blob));
+            evictions.iter().flat_map(|eviction| &eviction.blobs).filter(|blob| !content.shared.contains_key(blob));
         if content.bytes() + idle.map(|blob| self.blob_size(blob)).sum::<Result<u64, _>>()? <= bytes_max {
             evictions.iter_mut().for_each(|eviction| eviction.blobs.clear());
         }
@@ -194,12 +234,44 @@ impl View {
         Ok(evictions)
     }
 
+    /// False if a plan would be empty. This reads far fewer rows than a plan, and keeps none of them in memory.
+    fn may_exceed_limits<'a>(
+        &self,
+        repositories: impl Iterator<Item = &'a RepositoryName>,
+        size_bytes: Option<u64>,
+        expired_ms: u64,
+    ) -> Result<bool, Error> {
+        let mut bytes = 0;
+        let mut counted = BTreeSet::new();
+        for repository in repositories {
+            let mut has_expired = false;
+            if expired_ms > 0 {
+                self.visit_manifests(repository, |digest, _| {
+                    has_expired |= self.rows.last_use(repository, &digest)?.unwrap_or_default().since_ms < expired_ms;
+                    Ok(())
+                })?;
+            }
+            if size_bytes.is_some() {
+                bytes += self.measure(repository, &mut counted)?;
+            }
+            if has_expired || size_bytes.is_some_and(|bytes_max| bytes > bytes_max) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn idle_cached_blobs(&self, repository: &RepositoryName) -> Result<Vec<Digest>, Error> {
         if self.rows.active_cache_of(repository.as_str())?.is_none() {
             return Ok(Vec::new());
         }
-        let links = self.links(repository, None, usize::MAX)?.into_iter();
-        Ok(links.filter(|(_, link)| link.references == 0).map(|(digest, _)| digest).collect())
+        let mut idle = Vec::new();
+        let links = KeyBuilder::new(Space::Links).repository(repository).build();
+        self.visit_rows(&links, |digest: Digest, link: Link| {
+            idle.extend((link.references == 0).then_some(digest));
+            Ok(())
+        })?;
+        Ok(idle)
     }
 
     /// Appends a repository's manifests to `content`, and returns their digests in the same order.
@@ -210,45 +282,86 @@ impl View {
         expired_ms: u64,
         content: &mut Content,
     ) -> Result<Vec<Digest>, Error> {
-        let mut rows = Vec::new();
-        for (digest, row) in self.manifest_rows(repository)? {
+        let mut digests = Vec::new();
+        self.visit_manifests(repository, |digest, _| {
             // A held manifest does not count, so that restoring it evicts nothing else.
-            if !is_held(&self.rows, repository, &digest)? {
-                rows.push((digest, row));
-            }
-        }
+            digests.extend((!is_held(&self.rows, repository, &digest)?).then_some(digest));
+            Ok(())
+        })?;
         let is_cache = self.rows.active_cache_of(repository.as_str())?.is_some();
-        let positions: BTreeMap<Digest, usize> =
-            rows.iter().map(|(digest, _)| *digest).zip(content.nodes.len()..).collect();
-        for (digest, row) in &rows {
-            let tags = self.rows.tags_of(repository, digest)?;
-            let owners =
-                Vec::from_iter(subjects(digest, row, &tags).iter().filter_map(|image| positions.get(image).copied()));
+        let first = content.nodes.len();
+        let position = |digest: &Digest| digests.binary_search(digest).ok().map(|at| first + at);
+        self.visit_manifests(repository, |digest, row| {
+            if position(&digest).is_none() {
+                return Ok(());
+            }
+            let tags = self.rows.tags_of(repository, &digest)?;
+            let owners = Vec::from_iter(subjects(&digest, &row, &tags).iter().filter_map(position));
             // A signature shares the fate of its image, unless it has a tag of its own.
             let (recency, is_expired) = if !owners.is_empty() && tags.iter().all(|tag| companion_subject(tag).is_some())
             {
                 (Recency::default(), true)
             } else {
-                let since_ms = self.rows.last_use(repository, digest)?.unwrap_or_default().since_ms;
-                let (at_ms, number) = self.recency(repository, digest, row)?;
+                let since_ms = self.rows.last_use(repository, &digest)?.unwrap_or_default().since_ms;
+                let (at_ms, number) = self.recency(repository, &digest, &row)?;
                 // What a removed upstream left behind goes before any pushed image.
-                let goes_first = !is_cache && self.is_from_upstream(repository, row, &tags)?;
+                let goes_first = !is_cache && self.is_from_upstream(repository, &row, &tags)?;
                 (if goes_first { (0, at_ms) } else { (at_ms, number) }, since_ms < expired_ms)
             };
             let is_pinned = is_pinned(&self.rows, repository, matching, &tags)?;
             content.nodes.push(Node { size: row.size, recency, is_expired, is_pinned, owners, blobs: Vec::new() });
-        }
+            Ok(())
+        })?;
+        Ok(digests)
+    }
+
+    /// Connects the last nodes of `content`, which have the sorted `digests`, with their children.
+    fn load_references(
+        &self,
+        repository: &RepositoryName,
+        digests: &[Digest],
+        content: &mut Content,
+    ) -> Result<(), Error> {
+        let first = content.nodes.len() - digests.len();
+        let position = |digest: &Digest| digests.binary_search(digest).ok().map(|at| first + at);
+        // The rows are sorted by child, so each blob is looked up once.
+        let mut last_blob: Option<(Digest, Option<u32>)> = None;
         let children = KeyBuilder::new(Space::Children).repository(repository).build();
-        for (child, parent) in self.rows.keys::<(Digest, Digest)>(&children, None, usize::MAX)? {
-            let Some(&parent) = positions.get(&parent) else { continue };
-            if let Some(&at) = positions.get(&child) {
+        self.visit_rows(&children, |(child, parent): (Digest, Digest), _: ChildKind| {
+            let Some(parent) = position(&parent) else { return Ok(()) };
+            if let Some(at) = position(&child) {
                 content.nodes[at].owners.push(parent);
-            } else if self.link(repository, &child)?.is_some_and(|link| link.present) {
-                content.blobs.entry(child).or_insert((self.blob_size(&child)?, 0)).1 += 1;
-                content.nodes[parent].blobs.push(child);
+                return Ok(());
             }
+            if last_blob.is_none_or(|(digest, _)| digest != child) {
+                last_blob = Some((child, self.load_blob(repository, child, content)?));
+            }
+            if let Some((_, Some(at))) = last_blob {
+                content.blobs[at as usize].1 += 1;
+                content.nodes[parent].blobs.push(at);
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns a blob's position in `content`, or `None` if the repository does not have it.
+    fn load_blob(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+        content: &mut Content,
+    ) -> Result<Option<u32>, Error> {
+        if !self.is_linked(repository, &digest)? {
+            return Ok(None);
         }
-        Ok(rows.into_iter().map(|(digest, _)| digest).collect())
+        if let Some(at) = content.shared.get(&digest) {
+            return Ok(Some(*at));
+        }
+        let Some(blob) = self.blob(&digest)? else { return Ok(None) };
+        let at = content.blobs.len() as u32;
+        content.blobs.push((blob.size, 0));
+        content.shared.extend((blob.references > 1).then_some((digest, at)));
+        Ok(Some(at))
     }
 
     fn is_from_upstream(&self, repository: &RepositoryName, row: &Manifest, tags: &[Tag]) -> Result<bool, Error> {

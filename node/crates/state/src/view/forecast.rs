@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use domain::{Digest, RegionId, RepositoryName, RequestId, Revision, Tag};
 
-use super::retention::scan_retention;
+use super::retention::{RetentionScan, scan_retention};
 use super::{Error, View};
 use crate::access::covers;
 use crate::apply::apply;
 use crate::apply::trash::graph::Graph;
 use crate::command::{Command, Eviction, EvictionRule, Proposal, ProposalSource, RemoteChange, TrashChange};
 use crate::outcome::{Outcome, Refusal};
-use crate::rows::RemovedItem;
+use crate::rows::{EvictionLimits, RemovedItem};
 use crate::table::Batch;
 use crate::table::read::{ReadState, parse_key};
 use crate::table::retention::{AgeRow, RemovalRow};
@@ -26,6 +26,8 @@ const LONG_TIME_MS: u64 = 36_500 * 86_400_000;
 const PERIODS_MAX: usize = 4;
 /// Candidates that are read from one repository per scan.
 const CANDIDATES_MAX: usize = 10_000;
+/// Tags, and manifests, that a forecast with a deadline examines in one repository.
+const ROWS_MAX: usize = 100_000;
 /// Bounds the memory of the private copy.
 const CHANGES_MAX: u64 = 500_000;
 
@@ -87,8 +89,19 @@ impl View {
 
     /// Lists up to `limit` tags and manifests that retention and eviction would delete under a prefix, and in other
     /// repositories that share a size limit with it. Reads all of that content, so use `spawn_blocking`.
-    pub fn forecast_deletions(&self, prefix: &str, limit: usize) -> Result<DeletionForecast, Error> {
-        let mut forecaster = Forecaster::new(self, prefix, limit)?;
+    ///
+    /// The forecast ends as incomplete when `should_continue` returns false, which it must then keep doing.
+    pub fn forecast_deletions(
+        &self,
+        prefix: &str,
+        limit: usize,
+        should_continue: &dyn Fn() -> bool,
+    ) -> Result<DeletionForecast, Error> {
+        let rules = related_rules(self, prefix)?;
+        let widest = rules.iter().map(|rule| rule.prefix.as_str()).chain([prefix]).min_by_key(|prefix| prefix.len());
+        let repositories = expiring_repositories(self, prefix, self.repositories_at(widest.unwrap_or(prefix))?)?;
+        let mut forecaster =
+            Forecaster { rows_max: ROWS_MAX, should_continue, ..Forecaster::over(self, repositories, rules, limit) };
         forecaster.run_rules()?;
         forecaster.is_due = false;
         for _ in 0..PERIODS_MAX {
@@ -116,9 +129,13 @@ pub struct NextRun<'a> {
 
 impl<'a> NextRun<'a> {
     pub fn new(view: &'a View, prefix: &str) -> Result<Self, Error> {
-        let mut forecaster = Forecaster::new(view, prefix, usize::MAX)?;
-        let Forecaster { repositories, rules, .. } = &mut forecaster;
-        repositories.retain(|name| rules.iter().any(|rule| covers(&rule.prefix, name.as_str())));
+        let mut rules = related_rules(view, prefix)?;
+        rules.retain(|rule| rule.limits != EvictionLimits::default());
+        let mut names = BTreeSet::new();
+        for rule in &rules {
+            names.extend(view.repositories_at(&rule.prefix)?);
+        }
+        let mut forecaster = Forecaster::over(view, expiring_repositories(view, prefix, names)?, rules, usize::MAX);
         forecaster.run_rules()?;
         if forecaster.is_full() {
             forecaster.list_planned_evictions()?;
@@ -180,7 +197,31 @@ impl Scratch {
     }
 }
 
-struct Forecaster {
+/// The eviction rules that cover a repository under `prefix`.
+fn related_rules(view: &View, prefix: &str) -> Result<Vec<EvictionRule>, Error> {
+    let mut rules = view.eviction_rules()?;
+    rules.retain(|rule| covers(prefix, &rule.prefix) || covers(&rule.prefix, prefix));
+    Ok(rules)
+}
+
+/// Selects the repositories that have retention rules, and are under `prefix` or have a size limit.
+fn expiring_repositories(
+    view: &View,
+    prefix: &str,
+    names: impl IntoIterator<Item = RepositoryName>,
+) -> Result<Vec<RepositoryName>, Error> {
+    let mut repositories = Vec::new();
+    for repository in names {
+        let (_, row) = view.retention(&repository)?;
+        let is_affected = covers(prefix, repository.as_str()) || row.retention.size_bytes.is_some();
+        if is_affected && row.retention.can_expire() {
+            repositories.push(repository);
+        }
+    }
+    Ok(repositories)
+}
+
+struct Forecaster<'a> {
     view: View,
     /// The repositories in which tags or manifests can expire.
     repositories: Vec<RepositoryName>,
@@ -189,45 +230,47 @@ struct Forecaster {
     limit: usize,
     changes: u64,
     is_due: bool,
+    rows_max: usize,
+    /// A repository had more than `rows_max` tags or manifests.
+    is_partial: bool,
+    should_continue: &'a dyn Fn() -> bool,
 }
 
-impl Forecaster {
-    fn new(view: &View, prefix: &str, limit: usize) -> Result<Self, Error> {
-        let mut rules = view.eviction_rules()?;
-        rules.retain(|rule| covers(prefix, &rule.prefix) || covers(&rule.prefix, prefix));
-        let widest = rules.iter().map(|rule| rule.prefix.as_str()).chain([prefix]).min_by_key(|prefix| prefix.len());
-        let mut repositories = Vec::new();
-        for repository in view.repositories_at(widest.unwrap_or(prefix))? {
-            let (_, row) = view.retention(&repository)?;
-            let is_affected = covers(prefix, repository.as_str()) || row.retention.size_bytes.is_some();
-            if is_affected && row.retention.can_expire() {
-                repositories.push(repository);
-            }
-        }
-        Ok(Self::over(view, repositories, rules, limit))
-    }
-
+impl Forecaster<'_> {
     fn over(view: &View, repositories: Vec<RepositoryName>, rules: Vec<EvictionRule>, limit: usize) -> Self {
-        Forecaster { view: view.duplicate(), repositories, rules, items: Vec::new(), limit, changes: 0, is_due: true }
+        Forecaster {
+            view: view.duplicate(),
+            repositories,
+            rules,
+            items: Vec::new(),
+            limit,
+            changes: 0,
+            is_due: true,
+            rows_max: usize::MAX,
+            is_partial: false,
+            should_continue: &|| true,
+        }
     }
 
     fn is_full(&self) -> bool {
-        self.items.len() > self.limit || self.changes > CHANGES_MAX
+        self.items.len() > self.limit || self.changes > CHANGES_MAX || !(self.should_continue)()
     }
 
     fn finish(mut self) -> DeletionForecast {
-        let is_complete = !self.is_full();
+        let is_complete = !self.is_full() && !self.is_partial;
         self.items.truncate(self.limit);
         DeletionForecast { items: self.items, is_complete }
     }
 
     /// Runs retention and then eviction, as the leader does, until neither deletes anything.
     fn run_rules(&mut self) -> Result<(), Error> {
+        let mut pending = self.repositories.clone();
         while !self.is_full() {
             let deleted = self.items.len();
-            self.expire()?;
+            pending = self.expire(pending)?;
             if self.items.len() == deleted {
                 self.evict()?;
+                pending.clone_from(&self.repositories);
             }
             if self.items.len() == deleted {
                 break;
@@ -236,25 +279,32 @@ impl Forecaster {
         Ok(())
     }
 
-    fn expire(&mut self) -> Result<(), Error> {
+    /// Returns the repositories that had candidates. Another scan would find nothing in the others.
+    fn expire(&mut self, repositories: Vec<RepositoryName>) -> Result<Vec<RepositoryName>, Error> {
         let mut scratch = Scratch::new(&self.view)?;
-        for repository in self.repositories.clone() {
+        let mut changed = Vec::new();
+        for repository in repositories {
             if self.is_full() {
                 break;
             }
-            let candidates = scan_retention(|| Ok(self.view.duplicate()), &repository, CANDIDATES_MAX)?;
-            for request in candidates.requests(&repository) {
+            let rows = self.view.repository(&repository)?.map_or(0, |row| row.tags.max(row.manifests));
+            self.is_partial |= rows > self.rows_max as u64;
+            let read = || Ok(self.view.duplicate());
+            let mut scan = RetentionScan::start(read, &repository, self.rows_max)?;
+            let requests = scan.advance(read, self.rows_max, CANDIDATES_MAX)?.requests(&repository);
+            changed.extend((!requests.is_empty()).then_some(repository));
+            for request in requests {
                 let cause = if request.tags.is_empty() { DeletionCause::Untagged } else { DeletionCause::Retention };
                 self.execute(&mut scratch, Command::Expire(request), cause)?;
             }
         }
         self.view = scratch.into_view(&self.view);
-        Ok(())
+        Ok(changed)
     }
 
     fn evict(&mut self) -> Result<(), Error> {
         for rule in self.rules.clone() {
-            let evictions = self.view.plan_eviction(&rule)?;
+            let evictions = self.view.plan_for_size(&rule, rule.limits.size_bytes, self.should_continue)?;
             if evictions.is_empty() {
                 continue;
             }

@@ -7,10 +7,10 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 use super::{Error, View};
 use crate::apply::retention::{RetentionEvaluator, companion_subject, is_referenced, last_push};
 use crate::command::ExpireRequest;
-use crate::rows::{QuotaRow, Removal, RetentionRow, TagRow};
+use crate::rows::{Manifest, QuotaRow, Removal, RetentionRow, TagRow};
 use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::retention::{RemovalRow, TimestampRow};
-use crate::table::space::{self, Space};
+use crate::table::space::{self, KeyBuilder, Space};
 
 /// Rows to read from one snapshot before taking a new one.
 const PAGE_ROWS: usize = 500;
@@ -108,87 +108,167 @@ impl RetentionCandidates {
     }
 }
 
-/// Scans a repository for up to `limit` expired tags and `limit` untagged manifests.
-///
-/// Calls `read` for a fresh view on each page. This is slow, so use `spawn_blocking`.
+/// Scans a whole repository for up to `limit` expired tags and `limit` untagged manifests.
 pub fn scan_retention(
     read: impl Fn() -> Result<View, Error>,
     repository: &RepositoryName,
     limit: usize,
 ) -> Result<RetentionCandidates, Error> {
-    let (mut newest, mut result) = (BTreeSet::new(), RetentionCandidates::default());
-    let (mut keep_count, mut candidates) = (0, Vec::new());
-    let mut after: Option<Tag> = None;
-    loop {
-        let view = read()?;
-        let evaluator = RetentionEvaluator::new(&view.rows, repository)?;
-        if !evaluator.retention.can_expire() {
-            break;
-        }
-        keep_count = evaluator.retention.last.map_or(0, |last| last as usize);
-        let page = view.tags(repository, after.as_ref().map(Tag::as_str), PAGE_ROWS)?;
-        after = page.last().map(|(tag, _)| tag.clone()).filter(|_| page.len() == PAGE_ROWS);
-        for (tag, row) in page {
-            let pushed = last_push(&view.rows, repository, &tag, &row)?;
-            if companion_subject(&tag).is_none() {
-                newest.insert((pushed, tag.clone()));
+    RetentionScan::start(&read, repository, usize::MAX)?.advance(&read, usize::MAX, limit)
+}
+
+/// The position of a retention scan in one repository. A clone repeats the scan from there.
+///
+/// The methods call `read` for a fresh view on each page. They are slow, so use `spawn_blocking`.
+#[derive(Clone, Debug)]
+pub struct RetentionScan {
+    repository: RepositoryName,
+    /// The newest tags at the start, by their last push. Later pushes can only make more tags expire.
+    newest: BTreeSet<(Revision, Tag)>,
+    last_tag: Option<Tag>,
+    last_manifest: Option<Digest>,
+    has_more: bool,
+}
+
+impl RetentionScan {
+    /// Finds the newest among the first `rows_max` tags. If there are more, the scan misses some expired tags.
+    pub fn start(
+        read: impl Fn() -> Result<View, Error>,
+        repository: &RepositoryName,
+        rows_max: usize,
+    ) -> Result<RetentionScan, Error> {
+        let keep_count = read()?.retention(repository)?.1.retention.last.map_or(0, |last| last as usize);
+        let mut newest = BTreeSet::new();
+        let mut after: Option<Tag> = None;
+        for size in page_sizes(if keep_count == 0 { 0 } else { rows_max }) {
+            let view = read()?;
+            let page = view.tags(repository, after.as_ref().map(Tag::as_str), size)?;
+            after = page.get(size - 1).map(|(tag, _)| tag.clone());
+            for (tag, row) in page.into_iter().filter(|(tag, _)| companion_subject(tag).is_none()) {
+                newest.insert((last_push(&view.rows, repository, &tag, &row)?, tag));
                 if newest.len() > keep_count {
                     newest.pop_first();
                 }
             }
-            if result.tags.len() + candidates.len() >= limit {
-                continue;
-            }
-            if evaluator.should_delete_orphan(&view.rows, repository, &tag, &row)? {
-                result.tags.push((tag, row));
-            } else if !evaluator.should_keep_tag(&view.rows, repository, &tag, &row)? {
-                candidates.push((pushed, tag, row));
+            if after.is_none() {
+                break;
             }
         }
-        if after.is_none() {
-            break;
-        }
+        let repository = repository.clone();
+        Ok(RetentionScan { repository, newest, last_tag: None, last_manifest: None, has_more: true })
     }
-    let is_older = |pushed: Revision, tag: &Tag| {
-        keep_count == 0
-            || (newest.len() == keep_count && newest.first().is_some_and(|first| (pushed, tag) < (first.0, &first.1)))
-    };
-    candidates.retain(|(pushed, tag, _)| is_older(*pushed, tag));
-    result.tags.extend(candidates.into_iter().map(|(_, tag, row)| (tag, row)));
-    result.newest = newest.into_iter().rev().map(|(_, tag)| tag).collect();
-    result.untagged = scan_untagged(read, repository, limit)?;
-    Ok(result)
+
+    /// False once [`RetentionScan::advance`] has reached the end of the repository.
+    pub fn has_more(&self) -> bool {
+        self.has_more
+    }
+
+    /// Examines the next `rows_max` tags and `rows_max` manifests, and returns up to `limit` candidates of each kind.
+    pub fn advance(
+        &mut self,
+        read: impl Fn() -> Result<View, Error>,
+        rows_max: usize,
+        limit: usize,
+    ) -> Result<RetentionCandidates, Error> {
+        let evaluator = RetentionEvaluator::new(&read()?.rows, &self.repository)?;
+        self.has_more = false;
+        let mut found = RetentionCandidates::default();
+        if evaluator.retention.can_expire() {
+            found.newest = self.newest.iter().rev().map(|(_, tag)| tag.clone()).collect();
+            found.tags = self.scan_tags(&read, &evaluator, rows_max, limit)?;
+        }
+        if evaluator.retention.untagged_ms.is_some() {
+            found.untagged = self.scan_manifests(&read, &evaluator, rows_max, limit)?;
+        }
+        Ok(found)
+    }
+
+    /// True if at least `keep_count` tags are newer.
+    fn is_displaced(&self, keep_count: Option<u32>, pushed: Revision, tag: &Tag) -> bool {
+        let is_older = self.newest.first().is_some_and(|first| (pushed, tag) < (first.0, &first.1));
+        keep_count.is_none_or(|count| is_older && self.newest.len() >= count as usize)
+    }
+
+    fn scan_tags(
+        &mut self,
+        read: &impl Fn() -> Result<View, Error>,
+        evaluator: &RetentionEvaluator,
+        rows_max: usize,
+        limit: usize,
+    ) -> Result<Vec<(Tag, TagRow)>, Error> {
+        let mut orphans = Vec::new();
+        let mut expired = Vec::new();
+        let mut has_more = true;
+        for size in page_sizes(rows_max) {
+            let view = read()?;
+            let page = view.tags(&self.repository, self.last_tag.as_ref().map(Tag::as_str), size)?;
+            has_more = page.len() == size;
+            for (tag, row) in page {
+                if orphans.len() + expired.len() >= limit {
+                    has_more = true;
+                    break;
+                }
+                self.last_tag = Some(tag.clone());
+                let pushed = last_push(&view.rows, &self.repository, &tag, &row)?;
+                if evaluator.should_delete_orphan(&view.rows, &self.repository, &tag, &row)? {
+                    orphans.push((tag, row));
+                } else if self.is_displaced(evaluator.retention.last, pushed, &tag)
+                    && !evaluator.should_keep_tag(&view.rows, &self.repository, &tag, &row)?
+                {
+                    expired.push((tag, row));
+                }
+            }
+            if !has_more || orphans.len() + expired.len() >= limit {
+                break;
+            }
+        }
+        self.has_more |= has_more;
+        orphans.append(&mut expired);
+        Ok(orphans)
+    }
+
+    fn scan_manifests(
+        &mut self,
+        read: &impl Fn() -> Result<View, Error>,
+        evaluator: &RetentionEvaluator,
+        rows_max: usize,
+        limit: usize,
+    ) -> Result<Vec<UntaggedManifest>, Error> {
+        let repository = &self.repository;
+        let prefix = KeyBuilder::new(Space::Manifests).repository(repository).build();
+        let mut found = Vec::new();
+        let mut has_more = true;
+        for size in page_sizes(rows_max) {
+            let view = read()?;
+            let last = self.last_manifest.map(|last| space::manifest(repository, &last));
+            let page: Vec<(Digest, Manifest)> = view.rows.list(&prefix, last, size)?;
+            has_more = page.len() == size;
+            for (digest, row) in page {
+                if found.len() >= limit {
+                    has_more = true;
+                    break;
+                }
+                self.last_manifest = Some(digest);
+                if is_referenced(&view.rows, repository, &digest, &row)? {
+                    continue;
+                }
+                let mark: Option<TimestampRow> = view.rows.row(&space::untagged(repository, &digest))?;
+                let since_ms = mark.map(|TimestampRow(since_ms)| since_ms);
+                let is_expired = evaluator.should_delete_untagged(&view.rows, repository, (&digest, &row), since_ms)?;
+                if is_expired || since_ms.is_none() {
+                    found.push(UntaggedManifest { digest, since_ms, is_expired });
+                }
+            }
+            if !has_more || found.len() >= limit {
+                break;
+            }
+        }
+        self.has_more |= has_more;
+        Ok(found)
+    }
 }
 
-fn scan_untagged(
-    read: impl Fn() -> Result<View, Error>,
-    repository: &RepositoryName,
-    limit: usize,
-) -> Result<Vec<UntaggedManifest>, Error> {
-    let mut result = Vec::new();
-    let mut after: Option<Digest> = None;
-    loop {
-        let view = read()?;
-        let evaluator = RetentionEvaluator::new(&view.rows, repository)?;
-        if evaluator.retention.untagged_ms.is_none() {
-            return Ok(result);
-        }
-        let page = view.manifests(repository, after.as_ref(), PAGE_ROWS)?;
-        for digest in &page {
-            let Some(row) = view.manifest(repository, digest)? else { continue };
-            if result.len() >= limit || is_referenced(&view.rows, repository, digest, &row)? {
-                continue;
-            }
-            let mark: Option<TimestampRow> = view.rows.row(&space::untagged(repository, digest))?;
-            let since_ms = mark.map(|TimestampRow(since_ms)| since_ms);
-            let is_expired = evaluator.should_delete_untagged(&view.rows, repository, (digest, &row), since_ms)?;
-            if is_expired || since_ms.is_none() {
-                result.push(UntaggedManifest { digest: *digest, since_ms, is_expired });
-            }
-        }
-        after = page.last().copied().filter(|_| page.len() == PAGE_ROWS && result.len() < limit);
-        if after.is_none() {
-            return Ok(result);
-        }
-    }
+/// Divides a number of rows into pages.
+fn page_sizes(rows: usize) -> impl Iterator<Item = usize> {
+    (0..rows).step_by(PAGE_ROWS).map(move |start| PAGE_ROWS.min(rows - start))
 }

@@ -17,6 +17,9 @@ use crate::table::trash::{self, CountRow, Index, Item, PeriodRow, TrashJob};
 
 /// The work after which the size of a listed image is no longer counted.
 const IMAGE_COST_MAX: usize = 8_192;
+/// The most tags and manifests whose restore or purge is planned in memory for a preview.
+const PLANNED_ITEMS_MAX: u64 = if cfg!(test) { 1_100 } else { 100_000 };
+const PAGE_ROWS: usize = 1_000;
 
 /// A trashed image with its trashed parts, or a trashed tag of a live image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,13 +158,23 @@ impl View {
     }
 
     /// What deleting, restoring or purging a whole repository would do. This is slow, so use `spawn_blocking`.
+    ///
+    /// For a very large restore or purge, it only counts the entries, and leaves it to the job to find a refusal.
     pub fn preview_trash_job(
         &self,
         action: TrashAction,
         repository: &RepositoryName,
         since: Option<Revision>,
     ) -> Result<Result<TrashReport, Refusal>, Error> {
-        Ok(jobs::preview(&self.graph(repository), self.trash_rules()?, action, since)?)
+        let graph = self.graph(repository);
+        if action != TrashAction::Delete {
+            let oldest = since.or(graph.usage()?.repository_deleted).filter(|_| action == TrashAction::Restore);
+            let counted = count_entries(&graph, oldest.unwrap_or(Revision(0)))?;
+            if counted.manifests + counted.tags.count > PLANNED_ITEMS_MAX {
+                return Ok(Ok(counted));
+            }
+        }
+        Ok(jobs::preview(&graph, self.trash_rules()?, action, since)?)
     }
 
     /// The running jobs, at most one per repository.
@@ -187,6 +200,20 @@ impl View {
     pub fn has_expired_trash(&self, period_ms: u64) -> Result<bool, Error> {
         Ok(!expired_items(&self.rows, period_ms, 1)?.is_empty())
     }
+}
+
+/// Counts the manifests and tags that were deleted at or after `since`.
+fn count_entries(graph: &Graph<'_, Snapshot>, since: Revision) -> Result<TrashReport, Error> {
+    let mut report = TrashReport::default();
+    let mut page = graph.timeline(since, None, PAGE_ROWS)?;
+    while let Some((deleted, last)) = page.last() {
+        for (_, item) in &page {
+            report.manifests += u64::from(item.tag.is_none());
+            report.tags.add(&item.tag);
+        }
+        page = graph.timeline(since, Some(last.timeline_key(graph.repository, *deleted)), PAGE_ROWS)?;
+    }
+    Ok(report)
 }
 
 /// True if a trashed manifest belongs to another trashed image and has no tag of its own.

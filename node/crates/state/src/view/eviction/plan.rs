@@ -20,7 +20,8 @@ pub(super) struct Node {
     pub(super) is_pinned: bool,
     /// The positions of its indexes and subjects.
     pub(super) owners: Vec<usize>,
-    pub(super) blobs: Vec<Digest>,
+    /// Positions in [`Content::blobs`].
+    pub(super) blobs: Vec<u32>,
 }
 
 /// The manifests and blobs under one rule.
@@ -28,12 +29,14 @@ pub(super) struct Node {
 pub(super) struct Content {
     pub(super) nodes: Vec<Node>,
     /// Size, and the number of nodes that reference the blob.
-    pub(super) blobs: BTreeMap<Digest, (u64, u64)>,
+    pub(super) blobs: Vec<(u64, u64)>,
+    /// The positions of the blobs that several repositories have.
+    pub(super) shared: BTreeMap<Digest, u32>,
 }
 
 impl Content {
     pub(super) fn bytes(&self) -> u64 {
-        self.nodes.iter().map(|node| node.size).chain(self.blobs.values().map(|(size, _)| *size)).sum()
+        self.nodes.iter().map(|node| node.size).chain(self.blobs.iter().map(|(size, _)| *size)).sum()
     }
 
     /// Keeps the most recently used image even if it exceeds the size limit alone, because its pull or push may still
@@ -71,8 +74,8 @@ impl Content {
             }
             selected.push(at);
             bytes -= node.size;
-            for digest in &node.blobs {
-                let Some((size, references)) = self.blobs.get_mut(digest) else { continue };
+            for blob in &node.blobs {
+                let (size, references) = &mut self.blobs[*blob as usize];
                 *references -= 1;
                 bytes -= if *references == 0 { *size } else { 0 };
             }
