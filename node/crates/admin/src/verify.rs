@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use domain::manifest::digest_of;
 use domain::{Digest, NodeId, Reference, RepositoryName};
 use health::images::ImageState;
 use itertools::Itertools as _;
@@ -23,12 +24,16 @@ use crate::paging::decode_cursor;
 use crate::phase::Services;
 use crate::types::{IntegrityProblem, VerifyRequest, VerifyResponse};
 
-/// Time budget of one request. The last page may exceed it.
+/// Time budget of one request. The last round may exceed it.
 const BATCH_DURATION: Duration = Duration::from_secs(1);
 /// Manifests or links per page.
 const PAGE_SIZE: usize = 100;
 /// Blobs per page when their contents are read.
 const DEEP_PAGE_SIZE: usize = 10;
+/// A round reads pages until they have this many blobs, or this many manifests and pages. It then asks each region
+/// about all of them at once, so that small repositories do not cost a round trip each.
+const ROUND_BLOBS: u64 = 500;
+const ROUND_READS: usize = 2_000;
 /// Maximum number of problems listed per response.
 const PROBLEMS_LISTED_MAX: usize = 100;
 /// Bounds the search for the tags that one problem affects.
@@ -53,6 +58,17 @@ struct Page {
     rows: PageContent,
 }
 
+/// Consecutive pages at one revision.
+struct Round {
+    revision: u64,
+    pages: Vec<Page>,
+    /// `None` at the end.
+    next: Option<Cursor>,
+}
+
+/// What each node found for the replicas of a round. A node that did not answer is absent.
+type Answers = BTreeMap<(NodeId, Digest), ReplicaCondition>;
+
 enum PageContent {
     Manifests(ManifestPage),
     Blobs(BlobPage),
@@ -60,7 +76,9 @@ enum PageContent {
 
 #[derive(Default)]
 struct ManifestPage {
-    digests: Vec<Digest>,
+    count: u64,
+    /// The manifests whose body does not match their digest.
+    suspects: Vec<Digest>,
     tags: u64,
     partial: u64,
     /// Pairs of a manifest and a child that the repository should have and does not.
@@ -95,35 +113,77 @@ pub async fn verify(services: &Services, request: VerifyRequest) -> Result<Verif
     let prefix: Arc<str> = prefix.into();
     loop {
         let (metadata, prefix) = (services.metadata.clone(), prefix.clone());
-        // Open a new view for each page, because a long-lived view pins pages of the state file.
-        let reading = runtime::spawn_blocking(move || {
-            let view = metadata.local_view()?;
-            Ok::<_, Error>((view.revision().0, read_page(&view, &prefix, &cursor, deep)?))
-        });
-        let (revision, page) = reading.await??;
+        // Open a new view for each round, because a long-lived view pins pages of the state file.
+        let reading = runtime::spawn_blocking(move || read_round(&metadata.local_view()?, &prefix, cursor, deep));
+        let Round { revision, pages, next } = reading.await??;
         batch.response.revision = revision;
-        let Some(Page { repository, is_first_page, last, rows }) = page else { return Ok(batch.response) };
-        batch.response.repositories += u64::from(is_first_page);
-        let blobs = matches!(rows, PageContent::Blobs(_));
-        match rows {
-            PageContent::Manifests(rows) => batch.check_manifests(&repository, rows).await,
-            PageContent::Blobs(rows) => batch.check_blobs(&repository, rows).await,
+        let answers = batch.ask_holders(&pages).await;
+        for Page { repository, is_first_page, rows, .. } in pages {
+            batch.response.repositories += u64::from(is_first_page);
+            match rows {
+                PageContent::Manifests(rows) => batch.check_manifests(&repository, rows).await,
+                PageContent::Blobs(rows) => batch.check_blobs(&repository, rows, &answers),
+            }
         }
-        cursor = Cursor {
-            repository: Some(repository.to_string()),
+        let Some(next) = next else { return Ok(batch.response) };
+        if clock::now() >= deadline {
+            batch.response.next = serde_json::to_vec(&next).unwrap_or_default().into();
+            return Ok(batch.response);
+        }
+        cursor = next;
+    }
+}
+
+impl Page {
+    fn next_cursor(&self) -> Cursor {
+        let is_blobs = matches!(self.rows, PageContent::Blobs(_));
+        Cursor {
+            repository: Some(self.repository.to_string()),
             // The order is a repository's manifests, then its blobs, then the next repository.
-            blobs: blobs || last.is_none(),
-            after: match (last, blobs) {
+            blobs: is_blobs || self.last.is_none(),
+            after: match (self.last, is_blobs) {
                 (Some(last), _) => Some(last.to_string()),
                 (None, false) => Some(String::new()),
                 (None, true) => None,
             },
-        };
-        if clock::now() >= deadline {
-            batch.response.next = serde_json::to_vec(&cursor).unwrap_or_default().into();
-            return Ok(batch.response);
         }
     }
+}
+
+fn read_round(view: &View, prefix: &str, mut cursor: Cursor, deep: bool) -> Result<Round, Error> {
+    let mut round = Round { revision: view.revision().0, pages: Vec::new(), next: None };
+    // Reading contents takes much longer than a round trip, so a deep round ends with its first blobs.
+    let blobs_max = if deep { 1 } else { ROUND_BLOBS };
+    let mut blobs = 0;
+    let mut reads = 0;
+    while blobs < blobs_max && reads < ROUND_READS {
+        let Some(page) = read_page(view, prefix, &cursor, deep)? else { return Ok(round) };
+        reads += 1;
+        match &page.rows {
+            PageContent::Manifests(rows) => reads += rows.count as usize,
+            PageContent::Blobs(rows) => blobs += rows.count,
+        }
+        cursor = page.next_cursor();
+        round.pages.push(page);
+    }
+    Ok(Round { next: Some(cursor), ..round })
+}
+
+/// Divides the distinct replicas of the pages into calls.
+fn plan_calls(pages: &[Page]) -> Vec<(NodeId, Vec<Digest>)> {
+    let mut by_node: BTreeMap<NodeId, BTreeSet<Digest>> = BTreeMap::new();
+    for page in pages {
+        let PageContent::Blobs(rows) = &page.rows else { continue };
+        for (node, (_, digests)) in &rows.replicas {
+            by_node.entry(*node).or_default().extend(digests);
+        }
+    }
+    let mut calls = Vec::new();
+    for (node, digests) in by_node {
+        // A node checks the blobs of one call in turn, which is slow in a bucket.
+        calls.extend(Vec::from_iter(digests).chunks(PAGE_SIZE).map(|digests| (node, digests.to_vec())));
+    }
+    calls
 }
 
 /// Reads the page at the cursor. Returns `None` at the end.
@@ -141,7 +201,7 @@ fn read_page(view: &View, prefix: &str, cursor: &Cursor, deep: bool) -> Result<O
     } else {
         let digests = view.manifests(&repository, after.as_ref(), PAGE_SIZE)?;
         let last = digests.last().copied().filter(|_| digests.len() == PAGE_SIZE);
-        (PageContent::Manifests(read_manifests(view, &repository, digests)?), last)
+        (PageContent::Manifests(read_manifests(view, &repository, &digests)?), last)
     };
     Ok(Some(Page { repository, is_first_page, last, rows }))
 }
@@ -176,11 +236,14 @@ fn read_links(
     Ok((BlobPage { trashed, ..page }, digests.into_iter().nth(size - 1)))
 }
 
-fn read_manifests(view: &View, repository: &RepositoryName, digests: Vec<Digest>) -> Result<ManifestPage, StateError> {
+fn read_manifests(view: &View, repository: &RepositoryName, digests: &[Digest]) -> Result<ManifestPage, StateError> {
     let conditions = Conditions::default();
     let mut checker = Checker::new(view, &conditions, repository)?;
-    let mut page = ManifestPage::default();
-    for digest in &digests {
+    let mut page = ManifestPage { count: digests.len() as u64, ..ManifestPage::default() };
+    for digest in digests {
+        if view.manifest_body(repository, digest)?.is_none_or(|body| digest_of(digest.algorithm(), &body) != *digest) {
+            page.suspects.push(*digest);
+        }
         page.tags += view.tags_of(repository, digest, usize::MAX)?.len() as u64;
         let mut is_partial = view.is_partly_fetched(repository, digest)?;
         for child in view.children(repository, digest)? {
@@ -193,7 +256,7 @@ fn read_manifests(view: &View, repository: &RepositoryName, digests: Vec<Digest>
         }
         page.partial += u64::from(is_partial);
     }
-    Ok(ManifestPage { digests, ..page })
+    Ok(page)
 }
 
 fn read_blobs<'a>(view: &View, digests: impl Iterator<Item = &'a Digest>) -> Result<BlobPage, StateError> {
@@ -243,8 +306,8 @@ impl Batch<'_> {
 
     /// Checks that each manifest matches its digest and that its blobs exist.
     async fn check_manifests(&mut self, repository: &RepositoryName, rows: ManifestPage) {
-        let ManifestPage { digests, tags, partial, absent } = rows;
-        self.response.manifests += digests.len() as u64;
+        let ManifestPage { count, suspects, tags, partial, absent } = rows;
+        self.response.manifests += count;
         self.response.tags += tags;
         self.response.partial += partial;
         for (digest, child) in absent {
@@ -259,7 +322,9 @@ impl Batch<'_> {
                 );
             }
         }
-        for digest in &digests {
+        // A pull of a corrupt manifest makes the node repair its state. Other manifests are not pulled, because
+        // retention and eviction would count that as a use.
+        for digest in &suspects {
             let reference = Reference::Digest(*digest);
             match self.services.registry.manifests().get(repository, &reference, ReadOptions::default(), false).await {
                 // An unknown manifest was deleted concurrently.
@@ -269,8 +334,26 @@ impl Batch<'_> {
         }
     }
 
+    /// Asks all regions concurrently about the replicas that the metadata lists.
+    async fn ask_holders(&self, pages: &[Page]) -> Answers {
+        let health = self.services.replication.health();
+        let options = self.options;
+        let calls = plan_calls(pages).into_iter().map(|(node, digests)| async move {
+            let result = health.check_at(node, &digests, options).await;
+            (node, digests, result)
+        });
+        let mut answers = Answers::new();
+        for (node, digests, result) in futures_util::future::join_all(calls).await {
+            match result {
+                Ok(findings) => answers.extend(digests.into_iter().map(|digest| (node, digest)).zip(findings)),
+                Err(error) => tracing::debug!(%node, error, "failed to verify replicas"),
+            }
+        }
+        answers
+    }
+
     /// Checks that every replica in the metadata exists in its store.
-    async fn check_blobs(&mut self, repository: &RepositoryName, rows: BlobPage) {
+    fn check_blobs(&mut self, repository: &RepositoryName, rows: BlobPage, answers: &Answers) {
         self.response.blobs += rows.count;
         let describe = |digest: &Digest, problem: &str| {
             if rows.trashed.contains(digest) { format!("{problem} (in the trash)") } else { problem.to_owned() }
@@ -281,32 +364,22 @@ impl Batch<'_> {
         self.response.unrepairable += rows.lost.len() as u64;
         let replicas = rows.replicas.values().flat_map(|(_, digests)| digests).copied().counts();
         let mut bad = Vec::new();
-        // Check all regions concurrently.
-        let (services, options) = (self.services, self.options);
-        let checks = rows.replicas.into_iter().map(|(node, (region, digests))| async move {
-            let result = services.replication.health().check_at(node, &digests, options).await;
-            (region, digests, result)
-        });
-        for (region, digests, result) in futures_util::future::join_all(checks).await {
-            let findings = match result {
-                Ok(findings) => findings,
-                Err(error) => {
-                    tracing::debug!(region, error, "failed to verify replicas");
-                    if !self.response.silent.contains(&region) {
-                        self.response.silent.push(region);
+        for (node, (region, digests)) in &rows.replicas {
+            for digest in digests {
+                let Some(finding) = answers.get(&(*node, *digest)) else {
+                    if !self.response.silent.contains(region) {
+                        self.response.silent.push(region.clone());
                     }
                     continue;
-                }
-            };
-            self.response.copies += digests.len() as u64;
-            for (digest, finding) in digests.iter().zip(findings) {
+                };
+                self.response.copies += 1;
                 let message = match finding {
                     // `Absent` means that the metadata changed concurrently, which is not a problem.
                     ReplicaCondition::Intact | ReplicaCondition::Absent => continue,
                     ReplicaCondition::Missing => "replica is missing from the store",
                     ReplicaCondition::Corrupt => "replica is corrupt",
                 };
-                self.report_problem(repository, digest, &region, &describe(digest, message));
+                self.report_problem(repository, digest, region, &describe(digest, message));
                 bad.push(*digest);
             }
         }
@@ -315,5 +388,26 @@ impl Batch<'_> {
                 bad.into_iter().counts().into_iter().filter(|(digest, bad)| replicas.get(digest) == Some(bad));
             self.response.unrepairable += without_source.map(|(_, bad)| bad as u64).sum::<u64>();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica_scan::tests::fixture_with_blobs;
+
+    #[test]
+    fn small_repositories_share_a_round_trip() {
+        // 30 repositories with 20 blobs each.
+        let fixture = fixture_with_blobs(600);
+        let view = fixture.view().unwrap();
+        let first = read_round(&view, "", Cursor::default(), false).unwrap();
+        let sizes = |pages: &[Page]| plan_calls(pages).iter().map(|(_, digests)| digests.len()).collect_vec();
+        assert_eq!(sizes(&first.pages), [100; 5]);
+        let second = read_round(&view, "", first.next.unwrap(), false).unwrap();
+        assert_eq!(sizes(&second.pages), [100]);
+        assert!(second.next.is_none());
+        assert_eq!(first.pages.iter().chain(&second.pages).filter(|page| page.is_first_page).count(), 30);
+        assert_eq!(sizes(&read_round(&view, "", Cursor::default(), true).unwrap().pages), [DEEP_PAGE_SIZE]);
     }
 }

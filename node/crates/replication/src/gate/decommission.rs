@@ -1,7 +1,7 @@
 //! Drives a decommission on the leader. Other regions first confirm the replicas that their rows list, in one scan of
 //! all blobs. `apply` then checks the rows, and waits for last replicas. Those are verified as they are fetched.
 //!
-//! The scan has its own cursor. Each push to the leaving region rewinds that of `apply`, so steps that waited for
+//! The scan has its own cursor. Pushes to the leaving region can rewind that of `apply`, so steps that waited for
 //! other regions would never reach the end.
 
 use std::collections::BTreeSet;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use domain::{Digest, NodeId};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::ReplicaHealth;
@@ -12,6 +13,8 @@ use crate::model::findings::{CheckOptions, ConfirmOptions, ReplicaCondition};
 use crate::peers::network;
 
 const BLOBS_PER_CALL: usize = 250;
+/// Calls in flight to one node. A call that verifies contents runs alone, because its deadline assumes the whole disk.
+const CONCURRENT_CALLS: usize = 4;
 const CONCURRENT_PROBES: usize = 32;
 const CONCURRENT_READS: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -27,23 +30,35 @@ impl ReplicaHealth {
         blobs: &[(Digest, u64)],
         options: ConfirmOptions,
     ) -> Result<Vec<Digest>, String> {
+        if blobs.is_empty() {
+            return self.confirm_page(node, blobs, options).await;
+        }
+        let calls = if options.deep { 1 } else { CONCURRENT_CALLS };
         let mut confirmed = Vec::new();
-        for page in blobs.chunks(BLOBS_PER_CALL).chain(blobs.is_empty().then_some(blobs)) {
-            let digests: Vec<Digest> = page.iter().map(|(digest, _)| *digest).collect();
-            let bytes: u64 = if options.deep { page.iter().map(|(_, size)| size).sum() } else { 0 };
-            let limit = TIMEOUT + Duration::from_secs(bytes / READ_RATE_MIN);
-            let conditions = if node == self.context.cluster.node() {
-                let answer = tokio::time::timeout(limit, self.confirm(digests.clone(), options)).await;
-                answer.map_err(|_| "its store does not respond".to_owned())??
-            } else {
-                network::confirm(&self.context, node, &digests, options, limit)
-                    .await
-                    .map_err(|error| error.to_string())?
-            };
-            let intact = digests.into_iter().zip(conditions).filter(|(_, found)| *found == ReplicaCondition::Intact);
-            confirmed.extend(intact.map(|(digest, _)| digest));
+        for group in blobs.chunks(calls * BLOBS_PER_CALL) {
+            let answers = try_join_all(group.chunks(BLOBS_PER_CALL).map(|page| self.confirm_page(node, page, options)));
+            confirmed.extend(answers.await?.into_iter().flatten());
         }
         Ok(confirmed)
+    }
+
+    async fn confirm_page(
+        self: &Arc<Self>,
+        node: NodeId,
+        page: &[(Digest, u64)],
+        options: ConfirmOptions,
+    ) -> Result<Vec<Digest>, String> {
+        let digests: Vec<Digest> = page.iter().map(|(digest, _)| *digest).collect();
+        let bytes: u64 = if options.deep { page.iter().map(|(_, size)| size).sum() } else { 0 };
+        let limit = TIMEOUT + Duration::from_secs(bytes / READ_RATE_MIN);
+        let conditions = if node == self.context.cluster.node() {
+            let answer = tokio::time::timeout(limit, self.confirm(digests.clone(), options)).await;
+            answer.map_err(|_| "its store does not respond".to_owned())??
+        } else {
+            network::confirm(&self.context, node, &digests, options, limit).await.map_err(|error| error.to_string())?
+        };
+        let intact = digests.into_iter().zip(conditions).filter(|(_, found)| *found == ReplicaCondition::Intact);
+        Ok(intact.map(|(digest, _)| digest).collect())
     }
 
     /// Answers for this node's store.

@@ -146,6 +146,12 @@ impl_row!(RegionCounters { wanted, cursor, remaining, total });
 
 impl_row!(Decommission { next, unreachable });
 
+/// Blobs behind the cursor of a decommission that became last replicas, and must be checked again.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DeferredBlobsRow(pub(crate) Vec<Digest>);
+
+impl_row!(DeferredBlobsRow(_));
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodeRow {
     pub(crate) region: RegionId,

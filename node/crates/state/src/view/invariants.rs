@@ -13,7 +13,7 @@ use crate::rows::{
     Blob, Decommission, Holder, Link, Manifest, Policy, QuotaRow, RegionState, ReplicaAccess, Repository, TagRow, Usage,
 };
 use crate::table::TABLE;
-use crate::table::cluster::BlobTotals;
+use crate::table::cluster::{BlobTotals, DeferredBlobsRow};
 use crate::table::content::{BodyRow, ChildKind, DeletedTagRow, HeldRow, HolderRow, TagMoveRow, WantedRow};
 use crate::table::events::{EventsRow, event_log};
 use crate::table::placement::BlobPlacementRow;
@@ -297,14 +297,18 @@ fn check_untagged(rows: &Rows<'_>) {
     }
 }
 
-/// The leaving region holds no last replica before the cursor. Replicas in unreachable regions do not count.
+/// The leaving region holds no last replica before the cursor, except for the deferred blobs. Replicas in unreachable
+/// regions do not count.
 fn check_decommissions(rows: &Rows<'_>) {
     let decommissions: BTreeMap<RegionId, Decommission> = rows.map(Space::Decommissions);
     assert!(decommissions.len() <= 1, "more than one decommission: {decommissions:?}");
+    let deferred = rows.0.row::<DeferredBlobsRow>(&root(Space::DeferredBlobs)).unwrap().unwrap_or_default().0;
+    assert!(deferred.is_empty() || !decommissions.is_empty(), "deferred blobs have outlived their decommission");
     for (region, decommission) in decommissions {
         let row = rows.0.region(region).unwrap().expect("the decommissioned region exists");
         assert_ne!(row.state, RegionState::Leaving, "region {region} is already removed");
-        let is_scanned = |digest: &Digest| decommission.next.is_some_and(|next| *digest < next);
+        let is_scanned =
+            |digest: &Digest| decommission.next.is_some_and(|next| *digest < next) && !deferred.contains(digest);
         for (digest, _) in all_blobs(rows).iter().filter(|(digest, blob)| is_scanned(digest) && blob.references > 0) {
             let holders = rows.0.holders(digest).unwrap();
             let here = holders.iter().any(|holder| holder.is_local_to(region));

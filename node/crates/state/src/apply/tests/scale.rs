@@ -1,0 +1,177 @@
+//! Tests that scans read a bounded number of rows, and make progress under steady writes.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use domain::{Digest, RegionId, ReplicaId, Revision};
+use kv::database::Database;
+
+use super::backfill::{numbered_digest, record};
+use super::fixture::{Fixture, digest, policy, put, repo, tag};
+use crate::command::{Command, PutManifest, ReplicaRef, SetPolicy, TrashChange};
+use crate::rows::{Retention, TrashAction};
+use crate::view::{Freshness, RetentionScan, View};
+
+const A: RegionId = RegionId(1);
+const HOUR: u64 = 3_600_000;
+const LAYERS: [u8; 8] = [1, 2, 3, 4, 5, 6, 7, 8];
+
+/// Counts the rows that its views read.
+struct Counter {
+    database: Database,
+    revision: Revision,
+    rows: Arc<AtomicUsize>,
+}
+
+impl Counter {
+    fn new(fixture: &Fixture) -> Counter {
+        let rows = Arc::new(AtomicUsize::new(0));
+        let shared = Arc::clone(&rows);
+        let database = fixture.database.with_progress_hook(move || {
+            shared.fetch_add(1, Ordering::Relaxed);
+        });
+        Counter { database, revision: Revision(fixture.index), rows }
+    }
+
+    fn view(&self) -> View {
+        View::new(self.database.read().unwrap(), self.revision, Freshness::Local)
+    }
+
+    /// The rows read since the last call.
+    fn take(&self) -> usize {
+        self.rows.swap(0, Ordering::Relaxed)
+    }
+}
+
+/// Repository `r` with the tags `t100` to `t199`, whose images share eight layers.
+fn hundred_images() -> Fixture {
+    let mut fixture = Fixture::one_region();
+    LAYERS.into_iter().for_each(|layer| fixture.record("r", layer, 1));
+    for number in 100..200 {
+        fixture.put_ok(put("r", number, &LAYERS, &[format!("t{number}").as_str()]));
+    }
+    fixture
+}
+
+#[test]
+fn listing_children_skips_the_further_references_of_shared_layers() {
+    let fixture = hundred_images();
+    let counter = Counter::new(&fixture);
+    let first = counter.view().distinct_children(None, 3).unwrap();
+    let rest = counter.view().distinct_children(first.last(), 100).unwrap();
+    let digests = Vec::from_iter(first.iter().chain(&rest).map(|(_, child)| child.digest));
+    assert_eq!(digests, LAYERS.map(digest));
+    assert!(counter.take() < 30, "there are 800 references");
+}
+
+#[test]
+fn retention_scan_resumes_and_reads_one_window_at_a_time() {
+    let mut fixture = hundred_images();
+    fixture.set_retention("r", Retention { last: Some(5), untagged_ms: Some(HOUR), ..Retention::default() });
+    let counter = Counter::new(&fixture);
+    let mut scan = RetentionScan::start(|| Ok(counter.view()), &repo("r"), usize::MAX).unwrap();
+    let mut expired = Vec::new();
+    for _ in 0..11 {
+        assert!(scan.has_more());
+        counter.take();
+        let window = scan.advance(|| Ok(counter.view()), 10, usize::MAX).unwrap();
+        assert!(counter.take() < 200, "the whole repository takes more than 500 rows");
+        expired.extend(window.tags.into_iter().map(|(tag, _)| tag));
+    }
+    assert!(!scan.has_more());
+    assert_eq!(expired, Vec::from_iter((100..195).map(|number| tag(&format!("t{number}")))));
+}
+
+#[test]
+fn forecast_stops_reading_when_its_time_is_up() {
+    let mut fixture = Fixture::one_region();
+    for number in 0..20 {
+        fixture.image(&format!("r/{number}"), 101, &["v1"]);
+    }
+    fixture.set_retention("r", Retention { pushed_ms: Some(HOUR), ..Retention::default() });
+    let counter = Counter::new(&fixture);
+    assert!(counter.view().forecast_deletions("r", 99, &|| true).unwrap().is_complete);
+    let all_rows = counter.take();
+    let checks = Cell::new(0);
+    let has_time = || checks.replace(checks.get() + 1) < 3;
+    assert!(!counter.view().forecast_deletions("r", 99, &has_time).unwrap().is_complete);
+    assert!(counter.take() < all_rows / 3);
+}
+
+#[test]
+fn prefix_within_its_size_limit_is_measured_without_reading_references() {
+    let mut fixture = hundred_images();
+    fixture.set_retention("r", Retention { size_bytes: Some(1 << 30), ..Retention::default() });
+    let rule = fixture.view().eviction_rules().unwrap().remove(0);
+    let counter = Counter::new(&fixture);
+    assert!(counter.view().plan_eviction(&rule).unwrap().is_empty());
+    assert!(counter.take() < 250, "there are 800 references");
+}
+
+#[test]
+fn preview_of_a_very_large_restore_only_counts_its_entries() {
+    let mut fixture = Fixture::one_region();
+    fixture.run_ok(Command::SetPolicy(SetPolicy { trash_ms: Some(HOUR), ..policy("r") }));
+    fixture.record("r", 1, 1);
+    for image in 100..112 {
+        let tags = (0..100).map(|number| tag(&format!("t{image}-{number}"))).collect();
+        fixture.put_ok(PutManifest { tags, ..put("r", image, &[1], &[]) });
+    }
+    let delete = TrashChange::Repository { action: TrashAction::Delete, repository: repo("r"), since: None };
+    fixture.run_ok(Command::Trash(delete));
+    (0..5).for_each(|_| fixture.run_ok(Command::Trash(TrashChange::Advance(repo("r")))));
+    let counter = Counter::new(&fixture);
+    let report = counter.view().preview_trash_job(TrashAction::Restore, &repo("r"), None).unwrap().unwrap();
+    assert_eq!((report.manifests, report.tags.count), (12, 1_200));
+    assert!(counter.take() < 1_300);
+}
+
+fn replicate(fixture: &mut Fixture, numbers: impl IntoIterator<Item = u32>) {
+    let replica = |number| ReplicaRef { digest: numbered_digest(number), replica: ReplicaId([7; 16]) };
+    let replicas = numbers.into_iter().map(replica).collect();
+    fixture.run_ok(Command::ReplicasStored { claim: fixture.claim(2), replicas });
+}
+
+/// `None` once the decommission of region `a` has ended.
+fn cursor(fixture: &Fixture) -> Option<Digest> {
+    fixture.view().region(A).unwrap()?.decommission?.next
+}
+
+fn step(fixture: &mut Fixture, blobs: u32) {
+    let from = cursor(fixture);
+    fixture.run_ok(Command::AdvanceDecommission { region: A, from, blobs, unreachable: Vec::new() });
+}
+
+/// Regions `a` and `b` have blobs 100 to 599. When the cursor has reached 500, `a` alone receives blob 1.
+fn leaving_with_new_blob() -> Fixture {
+    let mut fixture = Fixture::three_regions();
+    (100..600).for_each(|number| record(&mut fixture, number, 1));
+    replicate(&mut fixture, 100..600);
+    fixture.run_ok(Command::RemoveRegion { region: A, force: false });
+    step(&mut fixture, 400);
+    record(&mut fixture, 1, 1);
+    fixture
+}
+
+#[test]
+fn push_to_a_leaving_region_does_not_rewind_a_long_scan_but_delays_its_end() {
+    let mut fixture = leaving_with_new_blob();
+    assert_eq!(cursor(&fixture), Some(numbered_digest(500)));
+    step(&mut fixture, 400);
+    step(&mut fixture, 400);
+    fixture.check_invariants();
+    assert_eq!(cursor(&fixture), Some(numbered_digest(599)), "the new blob has only one replica");
+    assert_eq!(fixture.view().decommission_blocker(A, &[]).unwrap(), Some(numbered_digest(1)));
+    replicate(&mut fixture, [1]);
+    assert_eq!(fixture.view().decommission_blocker(A, &[]).unwrap(), None);
+    step(&mut fixture, 400);
+    assert!(!fixture.view().store(super::fixture::store_id(1)).unwrap().unwrap().open);
+}
+
+#[test]
+fn cancelled_decommission_forgets_its_deferred_blobs() {
+    let mut fixture = leaving_with_new_blob();
+    fixture.run_ok(Command::CancelDecommission { region: A });
+    fixture.check_invariants();
+}
