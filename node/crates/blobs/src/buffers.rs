@@ -1,8 +1,7 @@
 //! Pools of reusable buffers.
 //!
-//! Uploads and peer reads use small blocks. Client reads use one buffer per chunk, because small writes cost the kernel
-//! more. Pooling avoids zeroing fresh pages, and the allocator fragmentation caused by passing buffers of many sizes
-//! between threads.
+//! Pooling avoids zeroing fresh pages, and the allocator fragmentation caused by passing buffers of many sizes between
+//! threads.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// The block size for uploads and peer reads.
+/// The block size for uploads.
 pub(crate) const BLOCK_BYTES: usize = 128 * 1024;
 /// The default limit on a pool's idle memory.
 const IDLE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -71,19 +70,19 @@ impl BufferPool {
     }
 }
 
-struct BudgetedBytes {
+struct BudgetedBytes<P> {
     bytes: Bytes,
-    _permit: OwnedSemaphorePermit,
+    _permit: P,
 }
 
-impl AsRef<[u8]> for BudgetedBytes {
+impl<P> AsRef<[u8]> for BudgetedBytes<P> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 /// Holds a memory budget permit until the last slice of `bytes` is dropped.
-pub(crate) fn with_permit(bytes: Bytes, permit: OwnedSemaphorePermit) -> Bytes {
+pub(crate) fn with_permit<P: Send + 'static>(bytes: Bytes, permit: P) -> Bytes {
     Bytes::from_owner(BudgetedBytes { bytes, _permit: permit })
 }
 

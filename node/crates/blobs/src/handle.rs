@@ -16,12 +16,12 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::disk::{DiskMonitor, Reclaimable, ReplicaEntry, if_exists};
 use crate::hash::ChunkHashes;
 pub use crate::model::{
-    BodyFault, BucketSection, ByteStream, CachedBlob, CommittedBlob, DiskSpace, OpenUpload, ReadError,
+    BodyFault, BucketSection, ByteStream, CachedBlob, CommittedBlob, DiskSpace, LoadError, OpenUpload, ReadError,
     ReplicaDescriptor, SessionKey, SessionStatus, UploadError,
 };
 pub use crate::pins::{Pin, RemovalClaim};
-pub use crate::read::ReadReservation;
-use crate::read::{OpenReplica, ReadBudgets};
+use crate::read::{Audience, Queue, Readers};
+pub use crate::read::{BlobReader, RemoteSource};
 use crate::sketch::{self, Sketch};
 use crate::store::{Config, OpenError, Store};
 use crate::transfer::Transfers;
@@ -43,7 +43,8 @@ pub struct Handle {
     store: Arc<Store>,
     uploads: Arc<Uploads>,
     transfers: Arc<Transfers>,
-    reads: ReadBudgets,
+    client_reads: Arc<Readers>,
+    peer_reads: Arc<Readers>,
 }
 
 fn weak<T: Reclaimable + 'static>(reclaimable: &Arc<T>) -> Weak<dyn Reclaimable> {
@@ -68,7 +69,9 @@ impl Handle {
         let reclaimable = vec![weak(&transfers), weak(&store.pull_cache), weak(&store.quarantine), weak(&uploads)];
         store.disk.set_reclaimable(reclaimable);
         maintenance::spawn(&transfers, &config, &tasks);
-        Ok(Handle { reads: ReadBudgets::new(&store, &config), store, uploads, transfers })
+        let client_reads = Readers::new(&store, &config, Audience::Clients);
+        let peer_reads = Readers::new(&store, &config, Audience::Peers);
+        Ok(Handle { store, uploads, transfers, client_reads, peer_reads })
     }
     /// Fills in the free space and reserve, which an ENOSPC error does not carry.
     fn with_space_details(&self, error: UploadError) -> UploadError {
@@ -264,10 +267,10 @@ impl Handle {
     pub async fn spool(&self, digest: Digest, size: u64) -> Result<Spool, UploadError> {
         Spool::create(&self.transfers, digest, size).await.map_err(|error| self.with_space_details(error))
     }
-    /// Reads the start of a written range: up to one chunk within the client memory budget, or a small slice beyond it.
+    /// Reads the start of a written range, as [`Handle::read_for_client`] would, and checks that the disk returns what
+    /// was written.
     pub async fn read_spool(&self, reader: &SpoolReader, range: ByteRange) -> Result<Bytes, ReadError> {
-        let (block, bytes) = self.reads.clients.take_block(range.bytes());
-        Ok(reader.read(ByteRange { start: range.start, end: range.start + bytes }, block).await?)
+        reader.read_piece(&self.client_reads.context, range).await
     }
     /// Whether [`Handle::ingest`] would find bytes of this blob to resume from.
     pub async fn has_partial_transfer(&self, digest: Digest) -> bool {
@@ -279,20 +282,32 @@ impl Handle {
         upload::expire(&self.uploads, now_ms, expiry_ms).await
     }
 
-    /// Streams a range to a peer, verifying each chunk's BLAKE3 hash before sending it. The first chunk is verified
-    /// before this returns, so corruption there is an `Err`. Later corruption ends the stream with an error.
+    /// Streams a range to a peer, verifying each piece before sending it. The first piece is verified before this
+    /// returns, so corruption there is an `Err`. Later corruption ends the stream with an error.
     ///
-    /// Readers may stall, so they share a memory budget. Within it they buffer whole chunks; beyond it, small slices.
+    /// Readers may stall, so they share a memory budget. Within it a piece is up to one chunk; beyond it, 32 KiB.
     pub async fn read(&self, replica: ReplicaDescriptor, range: ByteRange) -> Result<ByteStream<ReadError>, ReadError> {
-        read::read(&self.store, &self.reads.peers, replica, range).await
+        self.peer_reads.read_replica(replica, range).await
     }
-    /// Like [`Handle::read`], with the separate memory budget for clients.
+    /// Like [`Handle::read`], with the separate memory budget and queues for clients.
     pub async fn read_for_client(
         &self,
         replica: ReplicaDescriptor,
         range: ByteRange,
     ) -> Result<ByteStream<ReadError>, ReadError> {
-        read::read(&self.store, &self.reads.clients, replica, range).await
+        self.client_reads.read_replica(replica, range).await
+    }
+    /// Reads a blob from other regions without storing it, within the client memory budget. Concurrent readers share
+    /// the `source` of the first, and download each chunk about once.
+    pub async fn read_remote(
+        &self,
+        digest: Digest,
+        size: u64,
+        root: Blake3Root,
+        range: ByteRange,
+        source: Box<dyn RemoteSource>,
+    ) -> Result<BlobReader, ReadError> {
+        self.client_reads.read_remote(digest, size, root, range, source).await
     }
     /// Reads a blob from the pull cache, within the client memory budget. None if it is not cached or is corrupt. See
     /// [`Ingest::move_to_cache`].
@@ -303,21 +318,19 @@ impl Handle {
         root: Blake3Root,
         range: ByteRange,
     ) -> Option<ByteStream<ReadError>> {
-        let budget = &self.reads.clients;
-        let source = OpenReplica::open_cached(&self.store, Arc::clone(&budget.buffers), digest, size, root).await?;
-        read::stream(&self.store, budget, source, range, Vec::new()).await.ok()
+        self.client_reads.read_cached(digest, size, root, range).await.ok()
     }
     /// A presigned URL for a replica. None if the replica is on a disk, is suspect, or cannot be read now.
     pub async fn presigned_url(&self, replica: ReplicaDescriptor, validity: Duration) -> Option<String> {
         if self.store.suspects.may_contain(replica.digest, replica.copy) {
             return None;
         }
-        let url = self.store.run_io(move |store| Ok(store.backend_for(&replica)?.presigned_url(&replica, validity)));
-        url.await.ok().flatten()
+        let sign = move |store: &Store| Ok(store.backend_for(&replica)?.presigned_url(&replica, validity));
+        self.client_reads.run(Queue::Bucket, sign).await.ok().flatten()
     }
     /// Removes a blob from the pull cache, if present.
     pub async fn evict_cached(&self, digest: Digest) -> Result<(), ReadError> {
-        Ok(self.store.run_io(move |store| store.pull_cache.remove(&digest)).await?)
+        self.client_reads.run(Queue::Disk, move |store| Ok(store.pull_cache.remove(&digest)?)).await
     }
     /// Lists the pull cache.
     pub async fn cached_blobs(&self) -> Result<Vec<CachedBlob>, ReadError> {
@@ -338,14 +351,9 @@ impl Handle {
             }));
         }
     }
-    /// Calls [`StagedReader::read`] within the client memory budget. If the budget is exhausted, returns only the start
-    /// of the range, so that a slow client holds little memory.
+    /// Reads the start of a staged range, as [`Handle::read_for_client`] would. `Missing` if it is not written yet.
     pub async fn read_staged(&self, reader: &StagedReader, range: ByteRange) -> Result<Bytes, ReadError> {
-        self.reads.clients.read_within_budget(reader.chunk_bytes(), reader.read(range)).await
-    }
-    /// Reserves client memory budget for data from another region. None if stalled clients have exhausted it.
-    pub fn reserve_client_memory(&self, bytes: u64) -> Option<ReadReservation> {
-        self.reads.clients.try_reserve(bytes)
+        reader.read_piece(&self.client_reads.context, range).await
     }
     /// A replica's chunk hashes (32 bytes each), verified against its root. Peers need them to fetch the blob.
     pub async fn chunk_hashes(&self, replica: ReplicaDescriptor) -> Result<Bytes, ReadError> {

@@ -1,10 +1,12 @@
-//! Hashing: digests of whole blobs, and BLAKE3 hashes of their 1 MiB chunks.
+//! Hashing: digests of whole blobs, BLAKE3 hashes of their 1 MiB chunks, and checksums of their 32 KiB slices.
 
 mod cache;
+mod checksums;
 mod chunks;
 mod digest;
 
 pub(crate) use cache::ChunkHashCache;
+pub(crate) use checksums::{ChecksumTable, Checksums, GrowingChecksums, SLICE_BYTES, slice_index};
 pub(crate) use chunks::{ChunkHasher, HASH_BYTES, HasherCheckpoint, chunk_range};
 pub use chunks::{ChunkHashes, chunk_count};
 pub(crate) use digest::HashState;

@@ -7,7 +7,8 @@
 //! ```text
 //! handle                            the public API
 //! maintenance                       background tasks
-//! upload, transfer, read            client uploads; transfers from peers; verified reads
+//! upload, transfer                  client uploads; transfers from peers
+//! read                              verified reads, shared by any number of readers
 //! replicas                          deletion, quarantine and scrubbing of replicas
 //! migration                         moves a store to another disk or bucket
 //! store                             the shared state of an open store
@@ -15,8 +16,8 @@
 //! sketch                            compact set summaries for anti-entropy
 //! pipeline, writeback               ordered blocking jobs; incremental syncs of large files
 //! bucket                            the backend for S3, Google Cloud Storage and Azure
-//! disk, hash, chunk_cache, buffers  local files and free space; hashing; recently read chunks; buffer pools
-//! model                             shared types and errors
+//! disk, hash, chunk_cache           local files and free space; hashing; recently read chunks
+//! buffers, model                    buffer pools; shared types and errors
 //! ```
 
 mod bucket;

@@ -154,6 +154,28 @@ impl ReadError {
     }
 }
 
+/// Why a chunk could not be loaded, from the store or from another region. See [`crate::Handle::read_remote`].
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum LoadError {
+    #[error(transparent)]
+    Store(ReadError),
+    /// A holder is healthy, but at its concurrency limit.
+    #[error("{detail}")]
+    Busy { detail: String },
+    /// No holder supplied the chunk.
+    #[error("{detail}")]
+    Unreachable { detail: String },
+}
+
+impl From<LoadError> for ReadError {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Store(error) => error,
+            LoadError::Busy { detail } | LoadError::Unreachable { detail } => ReadError::Storage { detail },
+        }
+    }
+}
+
 /// The space on a store's disk, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {

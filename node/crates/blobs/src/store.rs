@@ -4,6 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use domain::limits::{UPLOAD_IDLE_MS, UPLOADS_OPEN_MAX};
@@ -20,7 +21,7 @@ use crate::disk::{
     Backend, DiskMonitor, Layout, LocalBackend, PullCache, Quarantine, Reserve, StoreMarker, Suspects, WriteError,
     read_identity,
 };
-use crate::hash::ChunkHashCache;
+use crate::hash::{ChecksumTable, ChunkHashCache};
 use crate::inventory::Inventory;
 use crate::model::{CommittedBlob, ReplicaDescriptor, UploadError};
 use crate::pins::Pins;
@@ -50,8 +51,11 @@ pub struct Config {
     pub upload_bytes_max: usize,
     /// The memory limit of the chunk cache.
     pub chunk_cache_bytes_max: usize,
-    /// The memory budget of all client reads. Beyond it, readers get small slices.
+    /// The memory budget of all client reads. Beyond it, readers get slices of 32 KiB, and the chunks that are being
+    /// loaded for them take up to half as much again for each of disk, bucket and peers.
     pub client_read_bytes_max: usize,
+    /// How many files readers keep open. Beyond it, each read opens its file again.
+    pub read_files_max: usize,
 }
 
 impl Config {
@@ -70,7 +74,8 @@ impl Config {
             upload_idle: Duration::from_millis(UPLOAD_IDLE_MS),
             upload_bytes_max: 16 * 1024 * 1024,
             chunk_cache_bytes_max: 128 * 1024 * 1024,
-            client_read_bytes_max: 128 * 1024 * 1024,
+            client_read_bytes_max: 64 * 1024 * 1024,
+            read_files_max: 256,
         }
     }
 }
@@ -111,21 +116,23 @@ pub(crate) struct Store {
     pub(crate) inventory: Inventory,
     pub(crate) hash_cache: ChunkHashCache,
     pub(crate) chunk_cache: Arc<ChunkCache>,
-    /// Buffers for uploads and peer reads.
+    pub(crate) checksums: Arc<ChecksumTable>,
+    /// One permit for each file that readers keep open.
+    pub(crate) read_descriptors: Arc<Semaphore>,
+    /// The size of all temporary spill files.
+    pub(crate) spilled_bytes: Arc<AtomicU64>,
+    /// Buffers for uploads.
     pub(crate) blocks: Arc<BufferPool>,
     /// Limits concurrent hashing of incoming data.
     pub(crate) hash_permits: Arc<Semaphore>,
     /// Limits concurrent rehashing of whole files. Separate, so that it cannot delay incoming data.
     pub(crate) rehash_permits: Arc<Semaphore>,
-    /// Limits concurrent pull cache lookups. A reader without a permit skips the cache.
-    pub(crate) cache_lookup_permits: Arc<Semaphore>,
     /// Limits concurrent writes.
     pub(crate) write_permits: Arc<Semaphore>,
     /// Held while the store is open.
     _lock: File,
 }
 
-const CACHE_LOOKUPS_MAX: usize = 32;
 /// Independent of the CPU count, because writes are bound by I/O.
 const WRITE_JOBS_MAX: usize = 8;
 
@@ -188,10 +195,12 @@ impl Store {
             layout,
             hash_cache: ChunkHashCache::default(),
             chunk_cache: Arc::new(ChunkCache::new(config.chunk_cache_bytes_max)),
+            checksums: Arc::default(),
+            read_descriptors: Arc::new(Semaphore::new(config.read_files_max.min(Semaphore::MAX_PERMITS))),
+            spilled_bytes: Arc::default(),
             blocks: BufferPool::new(BLOCK_BYTES),
             hash_permits: Arc::new(Semaphore::new(cores)),
             rehash_permits: Arc::new(Semaphore::new(cores)),
-            cache_lookup_permits: Arc::new(Semaphore::new(CACHE_LOOKUPS_MAX)),
             write_permits: Arc::new(Semaphore::new(WRITE_JOBS_MAX)),
             _lock: lock,
         })

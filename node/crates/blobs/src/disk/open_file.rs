@@ -55,6 +55,10 @@ impl Drop for OpenFile {
 }
 
 impl Source for OpenFile {
+    fn as_file(&self) -> Option<&File> {
+        self.0.as_ref()
+    }
+
     fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         Source::read_exact_at(&**self, bytes, offset)
     }

@@ -32,9 +32,17 @@ pub(crate) trait Source: Send + Sync {
     fn fetch(&self, _range: &Range<u64>) -> io::Result<Option<Bytes>> {
         Ok(None)
     }
+    /// None for an object.
+    fn as_file(&self) -> Option<&File> {
+        None
+    }
 }
 
 impl Source for File {
+    fn as_file(&self) -> Option<&File> {
+        Some(self)
+    }
+
     fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         FileExt::read_exact_at(self, bytes, offset)
     }

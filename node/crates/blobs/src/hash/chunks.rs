@@ -57,58 +57,23 @@ impl ChunkHashes {
         &self.hashes
     }
 
+    /// The hash of chunk `index`, or `None` if the index is out of range.
+    pub(crate) fn get(&self, index: u64) -> Option<&[u8; HASH_BYTES]> {
+        self.hashes.as_chunks::<HASH_BYTES>().0.get(usize::try_from(index).ok()?)
+    }
+
     /// Whether `bytes` are exactly chunk `index`.
     pub fn verify(&self, index: u64, bytes: &[u8]) -> bool {
-        self.verifier(index).is_some_and(|mut verifier| {
-            verifier.update(bytes);
-            verifier.is_valid()
-        })
-    }
-
-    /// An incremental verifier for chunk `index`, or `None` if the index is out of range.
-    pub(crate) fn verifier(&self, index: u64) -> Option<ChunkVerifier<'_>> {
-        if index >= self.count() {
-            return None;
-        }
+        let Some(expected) = self.get(index) else { return false };
         let range = chunk_range(self.size, index);
-        let offset = usize::try_from(index).ok()? * HASH_BYTES;
-        let mut hasher = Hasher::new();
-        if self.count() > 1 {
-            hasher.set_input_offset(range.start);
-        }
-        let expected = &self.hashes[offset..offset + HASH_BYTES];
-        let remaining = Some(range.end - range.start);
-        Some(ChunkVerifier { hasher, expected, is_single_chunk: self.count() == 1, remaining })
-    }
-}
-
-pub(crate) struct ChunkVerifier<'a> {
-    hasher: Hasher,
-    expected: &'a [u8],
-    is_single_chunk: bool,
-    /// Bytes still expected, or `None` after too many.
-    remaining: Option<u64>,
-}
-
-impl ChunkVerifier<'_> {
-    pub(crate) fn update(&mut self, bytes: &[u8]) {
-        self.remaining = self.remaining.and_then(|remaining| remaining.checked_sub(bytes.len() as u64));
-        // Overlong input fails anyway, and BLAKE3 does not allow hashing past the end of a subtree.
-        if self.remaining.is_some() {
-            self.hasher.update(bytes);
-        }
-    }
-
-    /// Whether the input had the chunk's length and hash.
-    pub(crate) fn is_valid(&self) -> bool {
-        if self.remaining != Some(0) {
+        // BLAKE3 does not allow hashing past the end of a subtree.
+        if bytes.len() as u64 != range.end - range.start {
             return false;
         }
-        if self.is_single_chunk {
-            self.hasher.finalize().as_bytes() == self.expected
-        } else {
-            self.hasher.finalize_non_root() == self.expected
+        if self.count() == 1 {
+            return blake3::hash(bytes).as_bytes() == expected;
         }
+        Hasher::new().set_input_offset(range.start).update(bytes).finalize_non_root() == *expected
     }
 }
 

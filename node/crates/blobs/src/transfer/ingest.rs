@@ -8,7 +8,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use domain::{Blake3Root, Digest};
@@ -18,7 +18,7 @@ use runtime::threads::heartbeat;
 use super::staged::{StagedReader, StagingFile};
 use super::transfers::{StagingClaim, Transfers};
 use crate::disk::{Source, WriteError, if_exists, is_bucket_unavailable, is_unreadable};
-use crate::hash::{ChunkHashes, chunk_range};
+use crate::hash::{Checksums, ChunkHashes, chunk_range};
 use crate::model::{CommittedBlob, ReadError, UploadError};
 use crate::pins::Pin;
 use crate::pipeline::PipelineStage;
@@ -78,8 +78,7 @@ pub(crate) async fn begin(
     });
     let (hashes, file, next, written) = opened.await??;
     let stage = PipelineStage::new(digest.algorithm().hasher(), &store.hash_permits, &store.threads);
-    let (threads, file) = (store.threads.clone(), Arc::new(file.into()));
-    let staged = Arc::new(StagingFile { threads, file, hashes, written: AtomicU64::new(written) });
+    let staged = Arc::new(StagingFile::new(store, digest, file.into(), hashes, written));
     let hashing = (next == 0).then_some(stage);
     let (writeback, store) = (Some(Writeback::new(&store.threads, &staged.file)), Arc::clone(store));
     Ok(Ingest { store, digest, root, staged, next, hashing, writeback, is_poisoned: false, claim: Some(claim) })
@@ -128,6 +127,7 @@ impl Ingest {
             if !staged.hashes.verify(index, &chunk) {
                 return Ok(Ok(false));
             }
+            store.checksums.insert(&staged.hashes, index, Checksums::of(&chunk));
             let range = chunk_range(staged.hashes.size(), index);
             staged.file.write_all_at(&chunk, range.start)?;
             Ok(Ok(true))
@@ -163,7 +163,7 @@ impl Ingest {
     /// A reader of the staged data, which stays valid after `finish` or `discard`. It does not wait for data beyond
     /// `written`.
     pub fn reader(&self) -> StagedReader {
-        StagedReader { staged: Arc::clone(&self.staged), last: Arc::default() }
+        StagedReader { staged: Arc::clone(&self.staged) }
     }
 
     /// Verifies the digest and commits the replica durably. Completes even if the caller is cancelled.

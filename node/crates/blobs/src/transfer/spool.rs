@@ -1,28 +1,28 @@
 //! Stages a blob from another registry. Only its digest is known, so nothing is verified before the last byte. Unlike
 //! an upload session, a spool does not survive a restart, and readers can follow it as it grows.
 
-use std::io::{self, IoSliceMut};
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use domain::limits::HASH_CHUNK_BYTES;
 use domain::{ByteRange, Digest};
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
 use ring::digest::Context;
-use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::sync::watch;
 
 use super::replica::StagedReplica;
 use super::transfers::Transfers;
-use crate::buffers::Block;
-use crate::disk::{OpenFile, WriteError};
-use crate::hash::{ChunkHasher, ChunkHashes};
-use crate::model::{CommittedBlob, UploadError};
+use crate::disk::WriteError;
+use crate::hash::{ChunkHasher, ChunkHashes, GrowingChecksums};
+use crate::model::{CommittedBlob, ReadError, UploadError};
 use crate::pins::Pin;
 use crate::pipeline::PipelineStage;
+use crate::read::{Piece, ReadContext, SharedFile};
 use crate::replicas::write_chunk_hashes;
-use crate::store::Store;
 
 /// Limits on what is collected from the source while the previous batch is being written.
 const BATCH_BYTES_MAX: u64 = 512 * 1024;
@@ -35,13 +35,19 @@ pub struct Spool {
     hashing: PipelineStage<Context>,
     writing: PipelineStage<ChunkHasher>,
     written: watch::Sender<u64>,
+    file: Arc<SharedFile>,
+    /// Covers at least the bytes that `written` announces.
+    checksums: Arc<Mutex<GrowingChecksums>>,
 }
 
 impl Spool {
     pub(crate) async fn create(transfers: &Arc<Transfers>, digest: Digest, size: u64) -> Result<Self, UploadError> {
         let store = &transfers.store;
+        let staged = StagedReplica::create(transfers, Some(size)).await?;
         Ok(Spool {
-            staged: StagedReplica::create(transfers, Some(size)).await?,
+            file: SharedFile::of_writer(&store.read_descriptors, staged.file.clone()),
+            checksums: Arc::new(Mutex::new(GrowingChecksums::new())),
+            staged,
             digest,
             hashing: PipelineStage::new(digest.algorithm().hasher(), &store.hash_permits, &store.threads),
             writing: PipelineStage::new(ChunkHasher::default(), &store.write_permits, &store.threads),
@@ -56,8 +62,8 @@ impl Spool {
 
     /// A reader that stays valid after the spool is committed or dropped.
     pub fn reader(&self) -> SpoolReader {
-        let (store, file) = (Arc::clone(&self.staged.transfers.store), Arc::clone(&self.staged.file));
-        SpoolReader { store, file, written: self.written.subscribe() }
+        let checksums = Arc::clone(&self.checksums);
+        SpoolReader { file: Arc::clone(&self.file), checksums, written: self.written.subscribe() }
     }
 
     /// Appends a body. If the body fails, the inner result has its error and another body may continue at
@@ -100,6 +106,7 @@ impl Spool {
         }
         let (hashed, written, mut offset) = (batch.clone(), self.written.clone(), self.length());
         let (store, file) = (Arc::clone(&self.staged.transfers.store), Arc::clone(&self.staged.file));
+        let checksums = Arc::clone(&self.checksums);
         let hash = move |context: &mut Context| {
             hashed.iter().for_each(|piece| context.update(piece));
             Ok(())
@@ -108,6 +115,7 @@ impl Spool {
             store.disk.admit(bytes)?;
             for piece in &batch {
                 file.write_all_at(piece, offset)?;
+                checksums.lock().update(piece);
                 offset += piece.len() as u64;
             }
             written.send_replace(offset);
@@ -122,7 +130,7 @@ impl Spool {
 
     /// Compares the bytes with the digest. Does not wait for a sync.
     pub async fn verify(self) -> Result<VerifiedSpool, UploadError> {
-        let Spool { staged, digest, hashing, writing, .. } = self;
+        let Spool { staged, digest, hashing, writing, checksums, .. } = self;
         let ((context, hashed), (hasher, written)) = tokio::join!(hashing.finish(), writing.finish());
         written.and(hashed)?;
         let (context, hasher) = context.zip(hasher).ok_or(UploadError::Stopping)?;
@@ -131,6 +139,12 @@ impl Spool {
             return Err(UploadError::DigestMismatch { expected: digest, actual });
         }
         let (root, hashes) = hasher.finish();
+        for index in 0..hashes.count() {
+            let chunk = checksums.lock().chunk(index);
+            if let Some(chunk) = chunk {
+                staged.transfers.store.checksums.insert(&hashes, index, chunk);
+            }
+        }
         let blob = CommittedBlob { digest, size: staged.length, root, copy: runtime::random::copy_id() };
         Ok(VerifiedSpool { staged, blob, hashes })
     }
@@ -169,8 +183,8 @@ impl VerifiedSpool {
 /// Follows a spool. See [`crate::Handle::read_spool`].
 #[derive(Clone)]
 pub struct SpoolReader {
-    store: Arc<Store>,
-    file: Arc<OpenFile>,
+    file: Arc<SharedFile>,
+    checksums: Arc<Mutex<GrowingChecksums>>,
     written: watch::Receiver<u64>,
 }
 
@@ -180,21 +194,26 @@ impl SpoolReader {
         self.written.wait_for(|written| *written > offset).await.map(|written| *written).ok()
     }
 
-    /// Reads `range` into a block that is large enough.
-    pub(crate) async fn read(&self, range: ByteRange, mut block: Block) -> io::Result<Bytes> {
-        let (file, length) = (Arc::clone(&self.file), usize::try_from(range.bytes()).map_err(io::Error::other)?);
-        // The bytes were just written, so they are nearly always in the page cache, and need no thread handoff.
-        let cached = block.fill(length, |buffer| {
-            let read = preadv2(&**file, &mut [IoSliceMut::new(buffer)], range.start, ReadWriteFlags::NOWAIT)?;
-            if read == length { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
-        });
-        if cached.is_ok() {
-            return Ok(block.freeze());
+    /// Charges the file to the descriptor budget of readers, so that they may keep it after the download. Returns false
+    /// if the budget is exhausted.
+    pub fn reserve_descriptor(&self) -> bool {
+        self.file.reserve_descriptor()
+    }
+
+    /// See [`crate::Handle::read_spool`].
+    pub(crate) async fn read_piece(&self, context: &Arc<ReadContext>, range: ByteRange) -> Result<Bytes, ReadError> {
+        let piece = self.first_piece(range).ok_or(ReadError::Missing)?;
+        match piece.read_cached(context, &self.file) {
+            Some(bytes) => Ok(bytes),
+            None => piece.read(context, &self.file).await,
         }
-        let read = self.store.run_io(move |_| {
-            block.fill(length, |buffer| file.read_exact_at(buffer, range.start))?;
-            Ok(block.freeze())
-        });
-        read.await
+    }
+
+    /// None if the start of `range` is not written yet.
+    fn first_piece(&self, range: ByteRange) -> Option<Piece> {
+        let checksums = self.checksums.lock();
+        let chunk = checksums.chunk(range.start / HASH_CHUNK_BYTES as u64)?;
+        let wanted = range.start..range.end.min(checksums.length());
+        (!wanted.is_empty()).then(|| Piece::new(&wanted, chunk, checksums.length()))
     }
 }

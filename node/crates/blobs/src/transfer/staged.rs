@@ -1,59 +1,98 @@
 //! Reads a transfer's staging file while it is being written.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use domain::ByteRange;
-use parking_lot::Mutex;
+use domain::limits::HASH_CHUNK_BYTES;
+use domain::{ByteRange, Digest};
 use runtime::ThreadPool;
 
 use crate::disk::{OpenFile, Source, read_with_uncached_retry};
 use crate::hash::{ChunkHashes, chunk_range};
 use crate::model::ReadError;
+use crate::read::{Cursor, LocalFile, OpenBlob, ReadContext, SharedFile};
+use crate::store::Store;
+
+const CHUNK_BYTES: u64 = HASH_CHUNK_BYTES as u64;
 
 /// The staging file, shared with readers.
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
+#[debug("StagingFile {{ digest: {digest:?}, .. }}")]
 pub(super) struct StagingFile {
-    pub(super) threads: ThreadPool,
+    digest: Digest,
+    threads: ThreadPool,
     pub(super) file: Arc<OpenFile>,
     pub(super) hashes: ChunkHashes,
     pub(super) written: AtomicU64,
+    shared: Arc<SharedFile>,
+    /// Set by the first client.
+    blob: OnceLock<Arc<OpenBlob>>,
 }
 
-/// Reads verified data from a staging file. Clones share a cache of the last chunk read.
+impl StagingFile {
+    pub(super) fn new(store: &Store, digest: Digest, file: OpenFile, hashes: ChunkHashes, written: u64) -> Self {
+        let file = Arc::new(file);
+        StagingFile {
+            digest,
+            threads: store.threads.clone(),
+            shared: SharedFile::of_writer(&store.read_descriptors, file.clone()),
+            file,
+            hashes,
+            written: AtomicU64::new(written),
+            blob: OnceLock::new(),
+        }
+    }
+}
+
+/// Reads verified data from a staging file. The file stays open while a clone exists.
 #[derive(Clone, Debug)]
 pub struct StagedReader {
     pub(super) staged: Arc<StagingFile>,
-    pub(super) last: Arc<Mutex<Option<(u64, Bytes)>>>,
 }
 
 impl StagedReader {
-    /// The memory that any read uses, because whole chunks are verified.
-    pub(crate) fn chunk_bytes(&self) -> u64 {
-        self.staged.hashes.size().min(domain::limits::HASH_CHUNK_BYTES as u64)
-    }
-
     /// The blob's verified chunk hashes, 32 bytes each.
     pub fn chunk_hashes(&self) -> Bytes {
         self.staged.hashes.as_bytes().clone()
     }
 
-    /// Reads exactly `range`, which must be written already and no longer than one chunk.
+    /// Charges the file to the descriptor budget of readers, so that they may keep it after the transfer. Returns false
+    /// if the budget is exhausted.
+    pub fn reserve_descriptor(&self) -> bool {
+        self.staged.shared.reserve_descriptor()
+    }
+
+    /// See [`crate::Handle::read_staged`].
+    pub(crate) async fn read_piece(&self, context: &Arc<ReadContext>, range: ByteRange) -> Result<Bytes, ReadError> {
+        let StagingFile { digest, hashes, written, shared, blob, .. } = &*self.staged;
+        let chunk_end = (range.start / CHUNK_BYTES + 1) * CHUNK_BYTES;
+        let wanted = range.start..range.end.min(chunk_end).min(written.load(Ordering::Acquire));
+        if wanted.is_empty() {
+            return Err(ReadError::Missing);
+        }
+        let blob = blob.get_or_init(|| {
+            let file = LocalFile { digest: *digest, hashes: hashes.clone(), file: Arc::clone(shared) };
+            OpenBlob::local(context, file, None)
+        });
+        Ok(Cursor::new(wanted).next(blob).await?)
+    }
+
+    /// Reads exactly `range`, which must be written already and no longer than one chunk. It verifies whole chunks
+    /// outside any memory budget, so the number of callers must be limited.
     ///
     /// # Errors
     ///
     /// `Missing` if the range is not written yet. `Corrupt` if it fails verification.
     pub async fn read(&self, range: ByteRange) -> Result<Bytes, ReadError> {
-        let chunk_bytes = domain::limits::HASH_CHUNK_BYTES as u64;
         if range.start >= range.end {
             return Ok(Bytes::new());
         }
-        if range.end > self.staged.written.load(Ordering::Acquire) || range.bytes() > chunk_bytes {
+        if range.end > self.staged.written.load(Ordering::Acquire) || range.bytes() > CHUNK_BYTES {
             return Err(ReadError::Missing);
         }
-        let (first, last) = (range.start / chunk_bytes, (range.end - 1) / chunk_bytes);
+        let (first, last) = (range.start / CHUNK_BYTES, (range.end - 1) / CHUNK_BYTES);
         let head = self.read_overlap(first, range).await?;
         if first == last {
             return Ok(head);
@@ -72,11 +111,6 @@ impl StagedReader {
     }
 
     async fn read_chunk(&self, index: u64) -> Result<Bytes, ReadError> {
-        if let Some((last, bytes)) = &*self.last.lock()
-            && *last == index
-        {
-            return Ok(bytes.clone());
-        }
         let staged = Arc::clone(&self.staged);
         let read = self.staged.threads.start(move || {
             let range = chunk_range(staged.hashes.size(), index);
@@ -85,8 +119,6 @@ impl StagedReader {
             })
         });
         let corrupt = || ReadError::Corrupt { detail: format!("staged chunk {index} does not match its hash") };
-        let bytes = read.await.map_err(io::Error::other)??.ok_or_else(corrupt)?;
-        *self.last.lock() = Some((index, bytes.clone()));
-        Ok(bytes)
+        read.await.map_err(io::Error::other)??.ok_or_else(corrupt)
     }
 }

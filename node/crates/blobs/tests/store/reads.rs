@@ -14,9 +14,6 @@ use test_support::skip::{Requirement, skip};
 
 use crate::common::{self, MIB, TestStore, content, descriptor, file_names};
 
-/// The size of the pieces that a peer read yields.
-const BLOCK: usize = 128 * 1024;
-
 #[tokio::test(flavor = "multi_thread")]
 async fn ranges_are_slices_at_every_edge() {
     let store = TestStore::new().await;
@@ -253,7 +250,7 @@ async fn suspect_marker_survives_write_failure_and_is_retried() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn peer_read_yields_full_blocks() {
+async fn peer_read_yields_whole_chunks() {
     let store = TestStore::new().await;
     let bytes = content(5 * MIB, 9);
     let (committed, _pin) = store.push(&bytes).await;
@@ -261,8 +258,7 @@ async fn peer_read_yields_full_blocks() {
     let chunks: Vec<Bytes> =
         store.handle.read(descriptor(&committed), range).await.unwrap().try_collect().await.unwrap();
     let lengths: Vec<usize> = chunks.iter().map(Bytes::len).collect();
-    let whole = [BLOCK; 5 * MIB / BLOCK - 2];
-    assert_eq!(lengths, [&[BLOCK - 10], &whole[..], &[BLOCK - 10]].concat());
+    assert_eq!(lengths, [MIB - 10, MIB, MIB, MIB, MIB - 10]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -305,40 +301,26 @@ async fn medium_error_is_not_reported_as_corruption() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stalled_clients_use_bounded_memory_and_do_not_block_others() {
-    const READERS: usize = 40;
-    const READY_MAX: usize = 4 * MIB;
-    const SLICE: usize = 64 * 1024;
-    let directory = tempfile::tempdir().unwrap();
-    let mut config = common::config(directory.path());
-    config.client_read_bytes_max = READY_MAX;
-    blobs::format(&config.root, config.cluster, false).unwrap();
-    let handle = blobs::Handle::open(config, runtime::Tasks::new()).await.unwrap();
-    let bytes = content(3 * MIB + 17, 11);
-    let session = handle.create_upload(common::repository()).await.unwrap();
-    handle.append(session, None, None, common::body(&bytes, MIB)).await.unwrap();
-    let (committed, _pin) = handle.complete(session, common::sha256(&bytes)).await.unwrap();
-    let range = ByteRange { start: 10, end: committed.size };
-    let read = async || handle.read_for_client(descriptor(&committed), range).await.unwrap();
-    // Each reader holds a chunk or a slice, as the HTTP layer does for a stalled client.
-    let mut stalled = Vec::new();
-    for _ in 0..READERS {
-        let mut stream = read().await;
-        let pieces = vec![stream.try_next().await.unwrap().unwrap()];
-        stalled.push((pieces, stream));
+async fn spool_is_readable_while_it_grows_and_detects_corruption() {
+    let store = TestStore::new().await;
+    let bytes = content(MIB + 50_000, 15);
+    let size = bytes.len() as u64;
+    let mut spool = store.handle.spool(common::sha256(&bytes), size).await.unwrap();
+    let mut reader = spool.reader();
+    let mut read = Vec::new();
+    for part in bytes.chunks(300_007) {
+        spool.append(common::body(part, part.len()), size).await.unwrap().unwrap();
+        let end = reader.wait_beyond(spool.length() - 1).await.unwrap();
+        while (read.len() as u64) < end {
+            let range = ByteRange { start: read.len() as u64, end };
+            read.extend_from_slice(&store.handle.read_spool(&reader, range).await.unwrap());
+        }
     }
-    let ready: usize = stalled.iter().flat_map(|(pieces, _)| pieces).map(Bytes::len).sum();
-    assert!(ready > MIB && ready <= READY_MAX + READERS * SLICE, "{ready} bytes are buffered");
-    assert!(common::collect(read().await).await.unwrap() == bytes[10..], "another pull still completes");
-    // A stalled reader resumes at the right offset.
-    let (pieces, stream) = stalled.pop().unwrap();
-    assert_eq!(pieces.iter().map(Bytes::len).collect::<Vec<_>>(), [SLICE]);
-    let rest = common::collect(stream).await.unwrap();
-    assert!([&pieces[0][..], &rest].concat() == bytes[10..]);
-    drop(stalled);
-    let chunks: Vec<Bytes> = read().await.try_collect().await.unwrap();
-    let lengths: Vec<usize> = chunks.iter().map(Bytes::len).collect();
-    assert_eq!(lengths, [MIB - 10, MIB, MIB, 17], "whole chunks are served once the budget is free");
+    assert!(read == bytes);
+    let file = fs::OpenOptions::new().write(true).open(store.root().join("staging").join(&store.staging()[0])).unwrap();
+    file.write_all_at(&[!bytes[9]], 9).unwrap();
+    let corrupt = store.handle.read_spool(&reader, ByteRange { start: 100, end: 200 }).await;
+    assert!(matches!(corrupt, Err(ReadError::Corrupt { .. })), "{corrupt:?}");
 }
 
 #[test]
