@@ -17,9 +17,9 @@ mod server_queue;
 mod server_relay;
 mod server_stage;
 pub(crate) mod sketches;
+#[cfg(test)]
+mod tests;
 
-/// Maximum chunks held at once by direct reads that exceed the pull memory budget.
-const OVERFLOW_CHUNKS_MAX: usize = 8;
 /// Maximum uploads from other regions that are staged at once. Further blobs are fetched after they are recorded.
 const STAGED_UPLOADS_MAX: usize = 256;
 
@@ -35,10 +35,6 @@ pub(crate) struct ServeState {
     /// Limits concurrent reads by peers.
     pub(crate) serve_slots: Arc<Semaphore>,
     stage_slots: Arc<Semaphore>,
-    /// The read-ahead budget of direct reads, in chunks.
-    read_ahead_slots: Arc<Semaphore>,
-    /// Limits the chunks in memory beyond the pull memory budget.
-    overflow_slots: Semaphore,
     /// Open anti-entropy sessions.
     sketches: SketchSessions,
 }
@@ -48,8 +44,6 @@ impl ServeState {
         Arc::new(ServeState {
             serve_slots: Arc::new(Semaphore::new(context.config.serves_max)),
             stage_slots: Arc::new(Semaphore::new(STAGED_UPLOADS_MAX)),
-            read_ahead_slots: Arc::new(Semaphore::new(context.config.direct_ahead_max)),
-            overflow_slots: Semaphore::new(OVERFLOW_CHUNKS_MAX),
             sketches: SketchSessions::default(),
             context,
             health,

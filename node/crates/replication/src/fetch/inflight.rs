@@ -4,8 +4,8 @@
 //! the data, and `reader` streams it to clients.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use blobs::handle::StagedReader;
@@ -37,7 +37,8 @@ pub(crate) enum FetchOutcome {
 pub(crate) struct FetchState {
     /// The number of verified bytes available from `reader`.
     pub(crate) written: u64,
-    /// Set once the staging file exists. Cleared when the fetch has finished and has no readers.
+    /// Set once the staging file exists. Cleared when the fetch has finished and has no readers, or no descriptor for
+    /// them. Clients clone it only for one read, so a stalled one cannot keep the file open.
     pub(crate) reader: Option<StagedReader>,
     /// Set before `outcome`, once the blob is stored under its final key. Reads use this replica until the metadata
     /// records it.
@@ -103,13 +104,14 @@ impl InflightFetch {
         self.state.borrow().stored_replica
     }
 
-    /// Sets the outcome; only the first call has an effect. The staging file stays open only for current readers.
+    /// Sets the outcome; only the first call has an effect. The staging file stays open only for current readers, and
+    /// within their descriptor budget.
     pub(crate) fn finish(&self, outcome: FetchOutcome) {
         self.state.send_if_modified(|state| {
             let first = state.outcome.is_none();
             if first {
                 state.outcome = Some(outcome);
-                if !self.has_readers() {
+                if !self.has_readers() || !state.reader.as_ref().is_some_and(StagedReader::reserve_descriptor) {
                     state.reader = None;
                 }
             }
@@ -126,6 +128,18 @@ impl InflightFetch {
             // No reader needs a notification.
             false
         });
+    }
+
+    /// Acts as if the descriptor budget were exhausted.
+    #[cfg(test)]
+    pub(crate) fn close_staging_file(&self) {
+        self.state.send_modify(|state| state.reader = None);
+    }
+
+    /// True if the staging file is open, and has the byte at `offset`.
+    pub(crate) fn has_staged(&self, offset: u64) -> bool {
+        let state = self.state.borrow();
+        state.reader.is_some() && offset < state.written
     }
 
     pub(crate) fn written(&self) -> u64 {
@@ -186,6 +200,14 @@ pub(crate) struct Subscription {
     span: Option<Span>,
 }
 
+impl Subscription {
+    /// True if the fetch has ended, and has not kept its staging file open.
+    pub(crate) fn is_file_closed(&self) -> bool {
+        let state = self.state.borrow();
+        state.outcome.is_some() && state.reader.is_none()
+    }
+}
+
 impl Drop for Subscription {
     fn drop(&mut self) {
         if let Some(span) = &mut self.span
@@ -205,12 +227,29 @@ impl Drop for Subscription {
 #[derive(Default)]
 pub(crate) struct InflightFetches {
     map: Mutex<HashMap<Digest, Arc<InflightFetch>>>,
+    /// Complete fetches that stored no replica, while clients keep their staging files open.
+    finished: Mutex<HashMap<Digest, Weak<InflightFetch>>>,
     uncommitted: AtomicUsize,
 }
 
 impl InflightFetches {
     pub(crate) fn get(&self, digest: &Digest) -> Option<Arc<InflightFetch>> {
         self.map.lock().get(digest).cloned()
+    }
+
+    /// A fetch that has ended, but whose whole staging file is still open. For a blob that the pull cache cannot hold,
+    /// this saves each later client a transfer.
+    pub(crate) fn get_finished(&self, digest: &Digest) -> Option<Arc<InflightFetch>> {
+        let fetch = self.finished.lock().get(digest)?.upgrade()?;
+        fetch.has_staged(0).then_some(fetch)
+    }
+
+    fn remember_finished(&self, fetch: &Arc<InflightFetch>) {
+        if fetch.stored_replica().is_none() && fetch.has_staged(fetch.blob.size.saturating_sub(1)) {
+            let mut finished = self.finished.lock();
+            finished.retain(|_, fetch| fetch.strong_count() > 0);
+            finished.insert(fetch.digest, Arc::downgrade(fetch));
+        }
     }
 
     pub(crate) fn digests(&self) -> BTreeSet<Digest> {
@@ -270,6 +309,7 @@ pub(crate) struct FetchGuard {
 
 impl Drop for FetchGuard {
     fn drop(&mut self) {
+        self.inflight.remember_finished(&self.fetch);
         self.inflight.map.lock().remove(&self.fetch.digest);
         let detail = "transfer was stopped".to_owned();
         self.fetch.finish(FetchOutcome::Failed(FetchError::Local { digest: self.fetch.digest, detail }));

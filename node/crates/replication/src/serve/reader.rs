@@ -1,9 +1,11 @@
 //! Streams a blob to a client from the first available source: the local replica, the pull cache, an in-flight fetch,
 //! or a direct read from a holder.
 //!
-//! A reader buffers at most one chunk, and a slow one may keep reading the staging file long after the fetch has
-//! finished. It switches sources after an error, and fails only if neither another region nor a local file has the
-//! remaining bytes.
+//! A reader buffers nothing, and a slow one may keep reading the staging file long after the fetch has finished. It
+//! switches sources after an error, and fails only if neither another region nor a local file has the remaining bytes.
+//! A direct read moves to a local source as soon as there is one.
+//!
+//! Thousands of readers may be waiting, so the futures of rare paths are boxed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +15,7 @@ use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor};
 use bytes::Bytes;
 use domain::{ByteRange, Digest, ReplicaId};
 use futures_util::{StreamExt, stream};
+use runtime::clock;
 use state::rows;
 
 use super::ServeState;
@@ -23,8 +26,14 @@ use crate::model::config::{CHUNK_BYTES, FAR_AHEAD_BYTES, UNCOMMITTED_MAX};
 use crate::model::error::FetchError;
 use crate::model::metadata::replica_ref;
 
-/// How long a client waits for the pull cache or a fetch slot before using the next source.
+/// How long a client waits for a stalled disk or a fetch slot before using the next source.
 const SLOT_WAIT: Duration = Duration::from_millis(500);
+/// A disk that is unresponsive for this long is avoided where another region has the data.
+const DISK_STALL: Duration = Duration::from_secs(2);
+/// How often a response that has begun retries a failing bucket that no other region can replace. The pause exceeds the
+/// interval of the bucket's circuit breaker.
+const STORAGE_RETRIES: usize = 3;
+const STORAGE_RETRY_PAUSE: Duration = Duration::from_millis(1_100);
 
 /// Maximum local files tried as a last resort.
 const LOCAL_FALLBACKS_MAX: usize = 8;
@@ -40,28 +49,16 @@ pub(crate) async fn read(
         return Ok(stream::empty().boxed());
     }
     let (info, bad) = shared.health.blob_info(&digest)?;
-    let reader = || Reader::new(shared.clone(), digest, blob.clone(), range);
     // A fetched replica is readable before its report commits.
     let Some(copy) = info.local_replica.or_else(|| shared.fetcher.unrecorded_replica(&digest)) else {
-        if let Some(replica) = info.readable_replica(digest) {
-            match shared.context.blobs.read_for_client(replica, range).await {
-                Ok(bytes) => return Ok(reader().stream_from(ReadSource::Local(replica, bytes))),
-                // Fall back to other regions. The replica's owner detects the failure when it serves a read.
-                Err(failure) => drop(shared.health.repair(replica, failure)),
-            }
-        }
-        // A wanted blob must go through a fetch, which promotes the cached file to a replica.
-        if !info.is_wanted()
-            && let Some(bytes) = open_cached(shared, digest, &blob, range).await
-        {
-            shared.fetcher.counters.cache_hits.fetch_add(1, Ordering::Relaxed);
-            return Ok(reader().stream_from(ReadSource::PullCache(bytes)));
-        }
-        return reader().fetch_through(bad).await;
+        let shared_replica = info.readable_replica(digest);
+        let reader = Reader::new(shared.clone(), digest, blob, range);
+        return Box::pin(reader.read_without_replica(shared_replica, info.is_wanted(), bad)).await;
     };
+    let reader = || Reader::new(shared.clone(), digest, blob.clone(), range);
     let mut replica = replica_ref(digest, copy, &blob);
     if shared.health.is_suspect(copy)
-        && let Ok(bytes) = reader().stream().await
+        && let Ok(bytes) = Box::pin(reader().stream()).await
     {
         return Ok(bytes);
     }
@@ -77,7 +74,7 @@ pub(crate) async fn read(
         Err(failure) => {
             // Wait for the repair decision, which determines whether a newly fetched replica is stored.
             drop(shared.health.repair(replica, failure.clone()).await);
-            read_after_local_failure(shared, replica, blob, range, &failure).await
+            Box::pin(read_after_local_failure(shared, replica, blob, range, &failure)).await
         }
     }
 }
@@ -97,15 +94,27 @@ pub(crate) async fn read_for_job(
     Reader::new(shared.clone(), digest, blob, range).stream().await
 }
 
-/// Opens a blob in the pull cache. Gives up if the disk is slow, because other regions have the data too.
+fn is_disk_stalled(shared: &ServeState) -> bool {
+    shared.context.blobs.stalled_for() >= DISK_STALL
+}
+
+/// Opens a blob in the pull cache. Waits in the disk's queue, but gives up on a stalled disk, because other regions
+/// have the data too.
 async fn open_cached(
     shared: &ServeState,
     digest: Digest,
     blob: &rows::Blob,
     range: ByteRange,
 ) -> Option<ByteStream<ReadError>> {
-    let opening = shared.context.blobs.read_cached(digest, blob.size, blob.root, range);
-    tokio::time::timeout(SLOT_WAIT, opening).await.ok().flatten()
+    let deadline = clock::now() + shared.fetcher.stall_timeout();
+    let mut opening = Box::pin(shared.context.blobs.read_cached(digest, blob.size, blob.root, range));
+    loop {
+        match tokio::time::timeout(SLOT_WAIT, &mut opening).await {
+            Ok(opened) => return opened,
+            Err(_) if is_disk_stalled(shared) || clock::now() >= deadline => return None,
+            Err(_) => {}
+        }
+    }
 }
 
 /// Handles a local replica that failed before its first byte.
@@ -145,6 +154,8 @@ enum ReadSource {
     PullCache(ByteStream<ReadError>),
     Inflight(Subscription),
     Direct(Box<DirectReader>),
+    /// The next read opens a direct read.
+    Closed,
 }
 
 struct Reader {
@@ -156,18 +167,70 @@ struct Reader {
     /// The client has already received data.
     has_started: bool,
     source: ReadSource,
+    /// The offset at which a direct read next looks for a local source.
+    look_again_at: u64,
+    /// How much the blob's fetch had staged when this reader last returned to it after a failed direct read.
+    staged_at_rejoin: u64,
     /// The pull cache is tried only once as a last resort.
     has_tried_cache: bool,
     /// The local replicas that failed during this read.
     local_failures: Vec<(ReplicaId, ReadError)>,
 }
 
+fn next_chunk_start(offset: u64) -> u64 {
+    (offset / CHUNK_BYTES + 1) * CHUNK_BYTES
+}
+
 impl Reader {
     fn new(shared: Arc<ServeState>, digest: Digest, blob: rows::Blob, range: ByteRange) -> Self {
-        let source = ReadSource::Direct(Box::default());
-        let ByteRange { start: cursor, end } = range;
-        let (has_started, has_tried_cache, local_failures) = (false, false, Vec::new());
-        Reader { shared, digest, blob, cursor, end, has_started, source, has_tried_cache, local_failures }
+        Reader {
+            shared,
+            digest,
+            blob,
+            cursor: range.start,
+            end: range.end,
+            has_started: false,
+            source: ReadSource::Closed,
+            look_again_at: next_chunk_start(range.start),
+            staged_at_rejoin: 0,
+            has_tried_cache: false,
+            local_failures: Vec::new(),
+        }
+    }
+
+    fn remaining(&self) -> ByteRange {
+        ByteRange { start: self.cursor, end: self.end }
+    }
+
+    /// Reads a blob that this region's store lacks. `shared_replica` is another region's replica in a shared bucket.
+    async fn read_without_replica(
+        mut self,
+        shared_replica: Option<ReplicaDescriptor>,
+        is_wanted: bool,
+        bad: Option<ReplicaId>,
+    ) -> Result<ByteStream<FetchError>, FetchError> {
+        let range = self.remaining();
+        if let Some(replica) = shared_replica {
+            let opened = self.shared.context.blobs.read_for_client(replica, range).await;
+            match opened {
+                Ok(bytes) => return Ok(self.stream_from(ReadSource::Local(replica, bytes))),
+                // Fall back to other regions. The replica's owner detects the failure when it serves a read.
+                Err(failure) => drop(self.shared.health.repair(replica, failure)),
+            }
+        }
+        // A wanted blob must go through a fetch, which promotes the cached file to a replica.
+        if !is_wanted {
+            let cached = open_cached(&self.shared, self.digest, &self.blob, range).await;
+            if let Some(bytes) = cached {
+                self.shared.fetcher.counters.cache_hits.fetch_add(1, Ordering::Relaxed);
+                return Ok(self.stream_from(ReadSource::PullCache(bytes)));
+            }
+            if let Some(fetch) = self.shared.fetcher.inflight.get_finished(&self.digest).filter(|_| bad.is_none()) {
+                self.source = ReadSource::Inflight(fetch.subscribe_client());
+                return self.stream().await;
+            }
+        }
+        self.fetch_through(bad).await
     }
 
     /// Joins or starts a fetch and waits for the first bytes. `bad` is the corrupt local replica that a new fetch
@@ -217,8 +280,13 @@ impl Reader {
     /// Subscribes to the blob's fetch, starting one if needed. Returns `None` if the range is far ahead, no slot is
     /// free, or too many replicas await their commit.
     async fn join_fetch(&mut self, bad: Option<ReplicaId>) -> Option<Subscription> {
-        self.shared.fetcher.prioritize(&[self.digest]);
-        if let Some(fetch) = self.shared.fetcher.inflight.get(&self.digest) {
+        let running = self.shared.fetcher.inflight.get(&self.digest);
+        match &running {
+            // Do not wake the scheduler for each client.
+            Some(fetch) if self.shared.fetcher.is_urgent(&self.digest) => fetch.prioritize(),
+            _ => self.shared.fetcher.prioritize(&[self.digest]),
+        }
+        if let Some(fetch) = running {
             return Some(fetch.subscribe_client());
         }
         // Without quorum no replica can be committed, so their number must be bounded.
@@ -226,7 +294,10 @@ impl Reader {
             return None;
         }
         let slots = self.shared.fetcher.fetch_through_slots.clone();
-        let permit = tokio::time::timeout(SLOT_WAIT, slots.acquire_owned()).await.ok()?.ok()?;
+        let Ok(Ok(permit)) = tokio::time::timeout(SLOT_WAIT, slots.acquire_owned()).await else {
+            // Another client of this blob may have been given a slot.
+            return self.shared.fetcher.inflight.get(&self.digest).map(|fetch| fetch.subscribe_client());
+        };
         let fetch = InflightFetch::new(self.digest, self.blob.clone(), bad);
         fetch.prioritize();
         match self.shared.fetcher.inflight.register(fetch.clone()) {
@@ -239,11 +310,79 @@ impl Reader {
         }
     }
 
+    /// Opens a replica at the cursor, or notes its failure.
+    async fn open_replica(&mut self, replica: ReplicaDescriptor) -> Option<ReadSource> {
+        let rest = self.remaining();
+        let opened = self.shared.context.blobs.read_for_client(replica, rest).await;
+        match opened {
+            Ok(bytes) => return Some(ReadSource::Local(replica, bytes)),
+            Err(failure) => self.local_failures.push((replica.copy, failure)),
+        }
+        None
+    }
+
+    fn has_failed(&self, copy: ReplicaId) -> bool {
+        self.local_failures.iter().any(|(failed, _)| *failed == copy)
+    }
+
+    /// A replica, staging file or cache file that has the bytes at the cursor by now.
+    async fn open_nearer_source(&mut self) -> Option<ReadSource> {
+        if is_disk_stalled(&self.shared) {
+            return None;
+        }
+        let digest = self.digest;
+        let (info, _) = self.shared.health.blob_info(&digest).ok()?;
+        let unrecorded = self.shared.fetcher.unrecorded_replica(&digest);
+        let replica = info.readable_replica(digest).or(unrecorded.map(|copy| replica_ref(digest, copy, &self.blob)));
+        if let Some(replica) = replica {
+            let is_usable = !self.has_failed(replica.copy) && !self.shared.health.is_suspect(replica.copy);
+            return if is_usable { self.open_replica(replica).await } else { None };
+        }
+        match self.shared.fetcher.inflight.get(&digest) {
+            Some(fetch) if fetch.has_staged(self.cursor) => Some(ReadSource::Inflight(fetch.subscribe_client())),
+            _ => {
+                let rest = self.remaining();
+                open_cached(&self.shared, digest, &self.blob, rest).await.map(ReadSource::PullCache)
+            }
+        }
+    }
+
+    /// Finds a source after a fetch or a direct read has failed.
+    async fn recover(&mut self) -> Option<ReadSource> {
+        // On a saturated link, a direct read may time out while the fetch still advances.
+        if let Some(fetch) = self.shared.fetcher.inflight.get(&self.digest)
+            && fetch.written() > self.staged_at_rejoin
+        {
+            self.staged_at_rejoin = fetch.written();
+            return Some(ReadSource::Inflight(fetch.subscribe_client()));
+        }
+        if let Some(source) = self.open_local_fallback().await {
+            return Some(source);
+        }
+        self.retry_storage().await
+    }
+
+    /// One failed request trips a bucket's circuit breaker, which must not abort every running response.
+    async fn retry_storage(&mut self) -> Option<ReadSource> {
+        for _ in 0..STORAGE_RETRIES {
+            if !self.has_started || !matches!(self.local_failures.last(), Some((_, ReadError::Storage { .. }))) {
+                return None;
+            }
+            tokio::time::sleep(STORAGE_RETRY_PAUSE).await;
+            let replica = self.shared.health.blob_info(&self.digest).ok()?.0.readable_replica(self.digest)?;
+            self.local_failures.retain(|(failed, _)| *failed != replica.copy);
+            if let Some(source) = self.open_replica(replica).await {
+                return Some(source);
+            }
+        }
+        None
+    }
+
     /// The last resort: opens any local file of the blob, even if the metadata does not list it. The file may be new,
     /// or its report may be pending. Its contents are verified as usual.
     async fn open_local_fallback(&mut self) -> Option<ReadSource> {
         let before = Some((self.digest, ReplicaId([0; 16])));
-        let rest = ByteRange { start: self.cursor, end: self.end };
+        let rest = self.remaining();
         let blobs = &self.shared.context.blobs;
         let found = if blobs.inventory_is_local() {
             blobs.inventory(before, LOCAL_FALLBACKS_MAX).await.ok()?
@@ -251,13 +390,12 @@ impl Reader {
             Vec::new()
         };
         for (digest, copy, _) in found {
-            if digest != self.digest || self.local_failures.iter().any(|(failed, _)| *failed == copy) {
+            if digest != self.digest || self.has_failed(copy) {
                 continue;
             }
             let replica = replica_ref(digest, copy, &self.blob);
-            match self.shared.context.blobs.read_for_client(replica, rest).await {
-                Ok(bytes) => return Some(ReadSource::Local(replica, bytes)),
-                Err(failure) => self.local_failures.push((copy, failure)),
+            if let Some(source) = self.open_replica(replica).await {
+                return Some(source);
             }
         }
         if std::mem::replace(&mut self.has_tried_cache, true) {
@@ -270,10 +408,20 @@ impl Reader {
     /// Reads the next bytes. Requires `cursor < end`.
     async fn next_piece(&mut self) -> Result<Bytes, FetchError> {
         let piece = loop {
+            if matches!(self.source, ReadSource::Direct(_) | ReadSource::Closed) && self.cursor >= self.look_again_at {
+                self.look_again_at = next_chunk_start(self.cursor);
+                let nearer = Box::pin(self.open_nearer_source()).await;
+                if let Some(nearer) = nearer {
+                    self.source = nearer;
+                }
+            }
             match self.read_source().await {
                 Ok(Some(piece)) => break piece,
                 Ok(None) => {}
-                Err(error) => self.source = self.open_local_fallback().await.ok_or(error)?,
+                Err(error) => {
+                    let recovered = Box::pin(self.recover()).await;
+                    self.source = recovered.ok_or(error)?;
+                }
             }
         };
         self.cursor += piece.len() as u64;
@@ -297,7 +445,7 @@ impl Reader {
             ReadSource::PullCache(bytes) => {
                 match tokio::time::timeout(self.shared.fetcher.stall_timeout(), bytes.next()).await {
                     Ok(Some(Ok(piece))) => return Ok(Some(piece)),
-                    Ok(_) => drop(self.shared.context.blobs.evict_cached(self.digest).await),
+                    Ok(_) => drop(Box::pin(self.shared.context.blobs.evict_cached(self.digest)).await),
                     Err(_) => {}
                 }
             }
@@ -305,13 +453,22 @@ impl Reader {
                 if let Some(piece) = read_inflight(&self.shared, subscription, self.cursor, self.end).await? {
                     return Ok(Some(piece));
                 }
+                // The file of a finished fetch may have become a replica or a cache file.
+                if subscription.is_file_closed() {
+                    self.look_again_at = self.cursor;
+                }
             }
             ReadSource::Direct(direct) => {
-                let piece = direct.next(&self.shared, self.digest, &self.blob, self.cursor, self.end).await;
-                return piece.map(Some);
+                return direct.next(&self.shared, self.digest, self.has_started).await.map(Some);
+            }
+            ReadSource::Closed => {
+                let rest = ByteRange { start: self.cursor, end: self.end };
+                let direct = Box::pin(DirectReader::open(&self.shared, self.digest, &self.blob, rest)).await?;
+                self.source = ReadSource::Direct(direct);
+                return Ok(None);
             }
         }
-        self.source = ReadSource::Direct(Box::new(DirectReader::resume(self.has_started)));
+        self.source = ReadSource::Closed;
         Ok(None)
     }
 }
@@ -328,11 +485,8 @@ async fn read_inflight(
         if let Some(reader) = &state.reader
             && state.written > cursor
         {
-            let chunk_end = (cursor / CHUNK_BYTES + 1) * CHUNK_BYTES;
-            // The staging file is read and verified in chunks.
-            let piece_end = chunk_end.min(state.written).min(end);
             // Switch sources if the staging file is unreadable.
-            let range = ByteRange { start: cursor, end: piece_end };
+            let range = ByteRange { start: cursor, end };
             return Ok(shared.context.blobs.read_staged(reader, range).await.ok());
         }
         match state.outcome {

@@ -28,6 +28,8 @@ use crate::peers::wire::{self as ours, Part, ReadRequest, SmallBlob, SmallReply}
 const QUEUE_MESSAGES: usize = 2;
 /// How long to wait for this node to apply its own replica report, which the requesting peer may have applied first.
 const APPLY_LAG_MAX: Duration = Duration::from_millis(200);
+/// How long a read waits for a slot. The peer then tries another holder, so this is well below its timeout.
+const SLOT_WAIT: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 struct Server {
@@ -61,9 +63,9 @@ impl Server {
         info.readable_replica(*digest).ok_or_else(|| Status::not_found("this node has no replica"))
     }
 
-    fn acquire_slot(&self) -> Result<OwnedSemaphorePermit, Status> {
-        let slots = self.shared.serve_slots.clone();
-        slots.try_acquire_owned().map_err(|_| Status::resource_exhausted("too many reads are being served"))
+    async fn acquire_slot(&self) -> Result<OwnedSemaphorePermit, Status> {
+        let slot = tokio::time::timeout(SLOT_WAIT, self.shared.serve_slots.clone().acquire_owned()).await;
+        slot.ok().and_then(Result::ok).ok_or_else(|| Status::resource_exhausted("too many reads are being served"))
     }
 
     /// Produces a response stream in a task, which holds `slot` until it ends or the node shuts down.
@@ -83,8 +85,12 @@ impl Server {
     }
 
     /// Streams a blob that this node is still fetching.
-    fn serve_relay(&self, relay: Relay, request: ReadRequest) -> Result<Response<Replies<wire::ReadReply>>, Status> {
-        let slot = self.acquire_slot()?;
+    async fn serve_relay(
+        &self,
+        relay: Relay,
+        request: ReadRequest,
+    ) -> Result<Response<Replies<wire::ReadReply>>, Status> {
+        let slot = self.acquire_slot().await?;
         if request.end > relay.size {
             return Err(Status::out_of_range(format!("blob has {} bytes", relay.size)));
         }
@@ -220,14 +226,14 @@ impl Blobs for Server {
         let mut stored = match self.find_replica(&request.digest) {
             Err(_) if request.relay => {
                 if let Some(relay) = Relay::find(&self.shared, &request).await {
-                    return self.serve_relay(relay, request);
+                    return self.serve_relay(relay, request).await;
                 }
                 // The fetch may have finished in the meantime.
                 self.find_replica(&request.digest)?
             }
             copy => copy?,
         };
-        let slot = self.acquire_slot()?;
+        let slot = self.acquire_slot().await?;
         if request.end > stored.size {
             return Err(Status::out_of_range(format!("blob has {} bytes", stored.size)));
         }
@@ -247,7 +253,7 @@ impl Blobs for Server {
         let receiver = CallerIdentity::node_of(&request);
         let wire::ReadManyRequest { digests } = request.into_inner();
         let digests = ours::digests(&digests).map_err(|error| invalid(&error))?;
-        let slot = self.acquire_slot()?;
+        let slot = self.acquire_slot().await?;
         let withheld = self.shared.context.withheld_blobs(receiver, &digests).await.map_err(unavailable)?;
         let server = Server { shared: self.shared.clone() };
         let (queue, replies) = mpsc::channel(QUEUE_MESSAGES);
