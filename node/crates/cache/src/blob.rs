@@ -44,6 +44,8 @@ use crate::source::{Source, Sources};
 
 /// How many unrecorded blobs are kept for further range requests.
 const LINGERING_MAX: usize = 16;
+/// Downloads that serve a single client. Each needs a connection to the source, and its buffers.
+const RELAYS_MAX: usize = 256;
 /// How long a push during a cut-over waits to learn whether the source has a blob.
 const FALLBACK_HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -60,8 +62,10 @@ impl Blobs {
         peers: consensus::PeerChannels,
         tasks: Tasks,
     ) -> Self {
-        let ((flights, leases), lingering) = (Default::default(), Semaphore::new(LINGERING_MAX));
-        Blobs(Arc::new(Context { sources, registry, store, reads, peers, tasks, flights, leases, lingering }))
+        let (flights, leases) = Default::default();
+        let lingering = Semaphore::new(LINGERING_MAX);
+        let relays = Arc::new(Semaphore::new(RELAYS_MAX));
+        Blobs(Arc::new(Context { sources, registry, store, reads, peers, tasks, flights, leases, lingering, relays }))
     }
 
     pub fn add_services(&self, routes: &mut tonic::service::RoutesBuilder) {
@@ -79,7 +83,7 @@ impl Blobs {
         if let Some(size) = self.0.registry.ingest().blob_size(&source.repository, &digest).map_err(Error::storage)? {
             return Ok(size);
         }
-        let flight = fetch::join(&self.0, source, digest, Vec::new()).await?;
+        let flight = fetch::join(&self.0, source, digest, Vec::new())?;
         flight.recorded().await?;
         Ok(flight.content().await?.1)
     }
@@ -175,8 +179,8 @@ impl Blobs {
         (range, size): (ByteRange, u64),
         unreadable: Vec<ReplicaId>,
     ) -> Option<ByteStream<FetchError>> {
-        let blob = ColdBlob::open(&self.0, source, digest, unreadable).await.ok().filter(|blob| blob.size() == size)?;
-        let body = blob.stream(range, false).await.ok()?;
+        let blob = Box::pin(ColdBlob::open(&self.0, source, digest, unreadable)).await.ok();
+        let body = Box::pin(blob.filter(|blob| blob.size() == size)?.stream(range, false)).await.ok()?;
         Some(body.map_err(move |error| FetchError::Unreachable { digest, detail: error.to_string() }).boxed())
     }
 }

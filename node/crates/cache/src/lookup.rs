@@ -28,7 +28,7 @@ mod wire;
 
 use copy::parse;
 pub(crate) use copy::parse_parts;
-use memo::{Memo, Path, Pending};
+use memo::{Memo, Path, Pending, wait_for_slot};
 
 /// How long a request without a cached copy waits. This leaves time to return a specific error.
 const COLD_WAIT: Duration = Duration::from_secs(15);
@@ -102,7 +102,11 @@ impl Lookups {
         let owned = (self.clone(), source.clone(), query.clone());
         let work = async move {
             let (lookups, source, query) = owned;
-            let Some(answer) = lookups.forward(node, &source, &query, mode).await else {
+            let forwarded = match wait_for_slot(&source, &query).await {
+                Ok(_slot) => Box::pin(lookups.forward(node, &source, &query, mode)).await,
+                Err(failure) => return Answer::failed(failure),
+            };
+            let Some(answer) = forwarded else {
                 return lookups.ask_directly(&source, &query, mode).await;
             };
             match &answer.failure {
@@ -119,8 +123,15 @@ impl Lookups {
     }
 
     fn start_direct(self: &Arc<Self>, source: &Source, query: &Query, mode: Mode) -> Pending {
-        let work = self.clone().fetch(source.clone(), query.clone(), mode);
-        self.memo.join(source, query, mode, Path::Direct, work)
+        let owned = (self.clone(), source.clone(), query.clone());
+        let work = async move {
+            let (lookups, source, query) = owned;
+            match wait_for_slot(&source, &query).await {
+                Ok(_slot) => lookups.fetch(source.clone(), query.clone(), mode).await,
+                Err(failure) => Answer::failed(failure),
+            }
+        };
+        self.memo.join(source, query, mode, Path::Direct, Box::pin(work))
     }
 
     async fn ask_directly(self: &Arc<Self>, source: &Source, query: &Query, mode: Mode) -> Answer {

@@ -31,8 +31,9 @@ pub struct Remote {
     /// The revision of the operator's last change. No two remotes have the same.
     pub(crate) changed: Revision,
     pub(crate) health: Mutex<Health>,
-    /// Limits concurrent lookups for each remote, so that one that hangs cannot block the others.
+    /// Limits the running and waiting lookups of each remote, so that one that hangs cannot block the others.
     pub(crate) lookups: Arc<Semaphore>,
+    pub(crate) running_lookups: Semaphore,
     /// Set during a cut-over.
     job: Option<ImportJob>,
     names: NameMap,

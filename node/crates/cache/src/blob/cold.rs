@@ -8,7 +8,8 @@ use blobs::handle::ByteStream;
 use domain::{ByteRange, Digest, ReplicaId};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use runtime::clock::{self, Instant};
-use tokio::time::timeout_at;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{timeout, timeout_at};
 
 use super::context::{self, Context};
 use super::error::Error;
@@ -39,14 +40,10 @@ impl ColdBlob {
     ) -> Result<Self, Error> {
         increment(&source.remote.stats.blob_misses);
         let respond_by = clock::now() + RESPONSE_WAIT;
-        let flight = fetch::join(context, source, digest, unreadable).await?;
+        let flight = fetch::join(context, source, digest, unreadable)?;
         let opening = async {
             match flight.content().await {
-                Err(error @ Error::Storage { .. }) => {
-                    let blob = context::client(source)?.get_blob(&source.remote_name, &digest, None).await?;
-                    increment(&source.remote.stats.not_stored);
-                    Ok((blob.size.ok_or(error)?, Some(blob.body.map_err(Error::from).boxed())))
-                }
+                Err(error @ Error::Storage { .. }) => Box::pin(relay_whole(context, source, digest, error)).await,
                 content => content.map(|(_, size)| (size, None)),
             }
         };
@@ -78,9 +75,11 @@ impl ColdBlob {
         let mut body = match relayed {
             Some(_) if is_partial => return Err(Error::storage("the disk has no space to verify it")),
             Some(body) => body,
-            None if is_partial && should_relay => timeout_at(respond_by, relay_range(&flight, size, range))
-                .await
-                .map_err(|_| no_answer(&flight.source))??,
+            None if is_partial && should_relay => {
+                timeout_at(respond_by, Box::pin(relay_range(&context, &flight, size, range)))
+                    .await
+                    .map_err(|_| no_answer(&flight.source))??
+            }
             None => reader::read(context, flight.clone(), range, is_partial),
         };
         // An early failure becomes an error status. After the deadline, the client gets the headers and keeps waiting.
@@ -98,16 +97,49 @@ pub(super) fn no_answer(source: &Source) -> Error {
     Error::unavailable(format_args!("{} has not answered in time", source.remote))
 }
 
-async fn relay_range(flight: &Flight, size: u64, range: ByteRange) -> Result<ByteStream<Error>, Error> {
+async fn wait_for_relay_slot(context: &Context) -> Result<OwnedSemaphorePermit, Error> {
+    let slot = timeout(fetch::SLOT_WAIT, context.relays.clone().acquire_owned()).await;
+    slot.ok().and_then(Result::ok).ok_or_else(Error::too_many_downloads)
+}
+
+/// Holds `slot` until the body is dropped.
+fn with_slot(body: ByteStream<Error>, slot: OwnedSemaphorePermit) -> ByteStream<Error> {
+    let hold = move |piece| {
+        let _held = &slot;
+        piece
+    };
+    body.map(hold).boxed()
+}
+
+/// Downloads a blob for one client. Fails with `disk_error` if the source reports no size.
+async fn relay_whole(
+    context: &Context,
+    source: &Source,
+    digest: Digest,
+    disk_error: Error,
+) -> Result<(u64, Option<ByteStream<Error>>), Error> {
+    let slot = wait_for_relay_slot(context).await?;
+    let blob = context::client(source)?.get_blob(&source.remote_name, &digest, None).await?;
+    increment(&source.remote.stats.not_stored);
+    Ok((blob.size.ok_or(disk_error)?, Some(with_slot(blob.body.map_err(Error::from).boxed(), slot))))
+}
+
+async fn relay_range(
+    context: &Context,
+    flight: &Flight,
+    size: u64,
+    range: ByteRange,
+) -> Result<ByteStream<Error>, Error> {
+    let slot = wait_for_relay_slot(context).await?;
     let client = context::client(&flight.source)?;
     let blob = client.get_blob_unverified(&flight.source.remote_name, &flight.digest, Some(size), range.start).await?;
     let limited = stream::try_unfold((blob.body, range.bytes()), |(mut body, remaining)| async move {
         let piece = if remaining > 0 { body.try_next().await? } else { None };
-        Ok(piece.map(|mut piece| {
+        Ok::<_, Error>(piece.map(|mut piece| {
             piece.truncate(usize::try_from(remaining).unwrap_or(usize::MAX));
             let remaining = remaining - piece.len() as u64;
             (piece, (body, remaining))
         }))
     });
-    Ok(limited.boxed())
+    Ok(with_slot(limited.boxed(), slot))
 }

@@ -1,5 +1,7 @@
 //! What all flights of a node share.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 use runtime::Tasks;
 use tokio::sync::Semaphore;
@@ -21,6 +23,8 @@ pub(super) struct Context {
     pub(super) leases: Mutex<LeaseTable>,
     /// One permit for each unrecorded blob that is kept for further range requests.
     pub(super) lingering: Semaphore,
+    /// One permit for each download that serves a single client.
+    pub(super) relays: Arc<Semaphore>,
 }
 
 pub(super) fn client(source: &Source) -> Result<upstream::Client, Error> {

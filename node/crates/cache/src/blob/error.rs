@@ -31,6 +31,11 @@ impl Error {
         Error::Unavailable { detail: detail.to_string() }
     }
 
+    pub(super) fn too_many_downloads() -> Self {
+        let detail = "too many downloads are running in this region; retry in a moment".to_owned();
+        Error::RateLimited { detail, retry_after: None }
+    }
+
     pub(super) fn storage(detail: impl ToString) -> Self {
         Error::Storage { detail: detail.to_string() }
     }

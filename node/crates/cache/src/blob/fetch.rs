@@ -25,8 +25,8 @@ use super::{reader, stored};
 use crate::health::increment;
 use crate::source::Source;
 
-/// How long a request waits while too many flights are running.
-const SLOT_WAIT: Duration = Duration::from_secs(10);
+/// How long a download waits while too many are running.
+pub(super) const SLOT_WAIT: Duration = Duration::from_secs(10);
 const FLIGHT_TIMEOUT: Duration = Duration::from_hours(6);
 /// After losing this many suppliers, a node downloads without a lease.
 const ATTEMPTS_MAX: usize = 8;
@@ -38,7 +38,7 @@ pub(super) const STORED_WAIT: Duration = Duration::from_secs(5);
 const LINGER: Duration = Duration::from_secs(30);
 
 /// Joins or starts the flight for a blob. A new flight does not rely on the `unreadable` replicas.
-pub(super) async fn join(
+pub(super) fn join(
     context: &Arc<Context>,
     source: &Source,
     digest: Digest,
@@ -47,10 +47,7 @@ pub(super) async fn join(
     if let Some(outside) = context.registry.residency().outside(source.repository.as_str())? {
         return Err(Error::unavailable(outside));
     }
-    let (flight, guard) = timeout(SLOT_WAIT, context.flights.join(source, digest)).await.map_err(|_| {
-        let detail = "too many downloads are running in this region; retry in a moment".to_owned();
-        Error::RateLimited { detail, retry_after: None }
-    })?;
+    let (flight, guard) = context.flights.join(source, digest).ok_or_else(Error::too_many_downloads)?;
     if let Some(guard) = guard {
         let fetch = Fetch {
             context: context.clone(),
@@ -65,7 +62,7 @@ pub(super) async fn join(
         };
         let stopping = context.tasks.token();
         context.tasks.spawn(TaskKind::Transfer, "fetch blob", async move {
-            stopping.run_until_cancelled(Box::pin(fetch.run(guard))).await;
+            stopping.run_until_cancelled(fetch.run_in_turn(guard)).await;
         });
     }
     Ok(flight)
@@ -94,6 +91,15 @@ struct Fetch {
 }
 
 impl Fetch {
+    async fn run_in_turn(self, guard: FlightGuard) {
+        let slot = timeout(SLOT_WAIT, guard.wait_for_slot()).await;
+        if let Ok(Some(_slot)) = slot {
+            return Box::pin(self.run(guard)).await;
+        }
+        guard.unlist();
+        guard.flight.progress.send_modify(|progress| progress.outcome = Some(Err(Error::too_many_downloads())));
+    }
+
     async fn run(mut self, guard: FlightGuard) {
         let outcome = timeout(FLIGHT_TIMEOUT, self.fetch_and_keep()).await;
         let outcome = outcome.unwrap_or_else(|_| Err(Error::unavailable("the download took more than 6 hours")));
@@ -102,7 +108,8 @@ impl Fetch {
         let (repo, digest) = (&flight.source.repository, flight.digest);
         let mut lingering = None;
         match &outcome {
-            Ok(()) | Err(Error::NotFound) => {}
+            Ok(()) => limit_open_spools(&context, flight),
+            Err(Error::NotFound) => {}
             Err(error @ Error::NotKept { .. }) => {
                 increment(&flight.source.remote.stats.not_stored);
                 tracing::info!(%repo, %digest, %error, "blob served without being cached");
@@ -308,6 +315,17 @@ impl Fetch {
             tracing::debug!(%digest, %error, "could not keep a followed blob; replication will fetch it");
         }
         Ok(())
+    }
+}
+
+/// Moves the readers of a recorded blob to its replica, unless their descriptor budget covers the spool.
+fn limit_open_spools(context: &Context, flight: &Flight) {
+    let content = flight.progress.borrow().content.clone();
+    let Some((Content::Spool(spool), size)) = content else { return };
+    if !spool.reserve_descriptor()
+        && let Ok(Some(row)) = context.reads.local_view().and_then(|view| view.blob(&flight.digest))
+    {
+        flight.progress.send_modify(|progress| progress.content = Some((Content::Stored(row), size)));
     }
 }
 

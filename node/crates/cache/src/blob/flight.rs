@@ -1,19 +1,24 @@
 //! The blobs that this node is fetching, and how far each has come.
 
-use std::sync::Arc;
+use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 
 use blobs::handle::SpoolReader;
 use domain::{Digest, RepositoryName};
+use parking_lot::Mutex;
 use state::rows;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::error::Error;
 use crate::source::Source;
 
+/// Running flights. The others wait for their turn.
 const FLIGHTS_MAX: usize = 256;
 /// Leaves capacity for the others when one source is slow.
 const FLIGHTS_PER_SOURCE_MAX: usize = 128;
+/// Running and waiting flights of one source.
+const LISTED_PER_SOURCE_MAX: usize = 16_384;
 
 /// Identifies an upstream or import job on all nodes. Downloads are shared only under one key, because a source that
 /// confirms every digest would otherwise receive the blobs of other sources.
@@ -33,7 +38,7 @@ pub(super) struct Flight {
 
 #[derive(Clone, Default)]
 pub(super) struct Progress {
-    /// Where to read, and the blob's size. Set once. Until `is_verified`, the size is only the source's claim.
+    /// Where to read, and the blob's size. Until `is_verified`, the size is only the source's claim.
     pub(super) content: Option<(Content, u64)>,
     pub(super) is_verified: bool,
     /// The bytes come from another flight.
@@ -45,7 +50,7 @@ pub(super) struct Progress {
 #[derive(Clone)]
 pub(super) enum Content {
     Spool(SpoolReader),
-    /// The cluster already held the blob.
+    /// The cluster already held the blob, or the spool was closed after the blob had been recorded.
     Stored(rows::Blob),
 }
 
@@ -73,52 +78,81 @@ impl Flight {
         self.wait_for(|progress| progress.outcome.clone()).await?
     }
 
-    fn is_for(&self, source_key: &str, repository: &RepositoryName, digest: Digest) -> bool {
-        self.digest == digest && self.source.repository == *repository && self.source_key == source_key
+    fn is_for(&self, source_key: &str, repository: &RepositoryName) -> bool {
+        self.source.repository == *repository && self.source_key == source_key
+    }
+}
+
+/// The slots of one source. Each of its flights holds a reference.
+struct SourceSlots(Arc<Semaphore>);
+
+#[derive(Default)]
+struct Listed {
+    flights: HashMap<Digest, Vec<Arc<Flight>>>,
+    /// By source key.
+    sources: HashMap<String, Weak<SourceSlots>>,
+}
+
+impl Listed {
+    fn flights_of(&self, digest: &Digest) -> &[Arc<Flight>] {
+        self.flights.get(digest).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    fn find(&self, key: &str, repository: &RepositoryName, digest: Digest) -> Option<Arc<Flight>> {
+        self.flights_of(&digest).iter().find(|flight| flight.is_for(key, repository)).cloned()
+    }
+
+    fn slots_of(&mut self, key: &str) -> Arc<SourceSlots> {
+        self.sources.retain(|_, slots| slots.strong_count() > 0);
+        self.sources.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let slots = Arc::new(SourceSlots(Arc::new(Semaphore::new(FLIGHTS_PER_SOURCE_MAX))));
+            self.sources.insert(key.to_owned(), Arc::downgrade(&slots));
+            slots
+        })
     }
 }
 
 /// Cheap to clone.
-#[derive(Clone, Default)]
-pub(super) struct FlightTable(watch::Sender<Vec<Arc<Flight>>>);
+#[derive(Clone)]
+pub(super) struct FlightTable {
+    listed: Arc<Mutex<Listed>>,
+    slots: Arc<Semaphore>,
+}
+
+impl Default for FlightTable {
+    fn default() -> Self {
+        FlightTable { listed: Arc::default(), slots: Arc::new(Semaphore::new(FLIGHTS_MAX)) }
+    }
+}
 
 impl FlightTable {
     pub(super) fn find(&self, source: &Source, digest: Digest) -> Option<Arc<Flight>> {
         let key = source_key(source);
-        self.0.borrow().iter().find(|flight| flight.is_for(&key, &source.repository, digest)).cloned()
+        self.listed.lock().find(&key, &source.repository, digest)
     }
 
     /// Whether this node is copying the blob from another flight.
     pub(super) fn is_following(&self, repository: &RepositoryName, digest: Digest) -> bool {
-        self.0.borrow().iter().any(|flight| {
-            flight.digest == digest && flight.source.repository == *repository && flight.progress.borrow().is_following
-        })
+        let listed = self.listed.lock();
+        let mut flights = listed.flights_of(&digest).iter();
+        flights.any(|flight| flight.source.repository == *repository && flight.progress.borrow().is_following)
     }
 
-    /// Finds or adds a flight, waiting while the table is full. A caller that gets a guard must run the flight.
-    pub(super) async fn join(&self, source: &Source, digest: Digest) -> (Arc<Flight>, Option<FlightGuard>) {
-        let (key, mut removals) = (source_key(source), self.0.subscribe());
-        loop {
-            let mut joined = None;
-            self.0.send_if_modified(|flights| {
-                let running = flights.iter().filter(|flight| flight.source_key == key).count();
-                if let Some(flight) = flights.iter().find(|flight| flight.is_for(&key, &source.repository, digest)) {
-                    joined = Some((flight.clone(), None));
-                } else if flights.len() < FLIGHTS_MAX && running < FLIGHTS_PER_SOURCE_MAX {
-                    let (progress, has_range_readers) = Default::default();
-                    let (source, source_key) = (source.clone(), key.clone());
-                    let flight = Arc::new(Flight { source, source_key, digest, progress, has_range_readers });
-                    flights.push(flight.clone());
-                    joined = Some((flight.clone(), Some(FlightGuard { table: self.clone(), flight })));
-                }
-                false
-            });
-            if let Some(joined) = joined {
-                return joined;
-            }
-            // This cannot fail, because `self` is a sender.
-            let _changed = removals.changed().await;
+    /// Finds or adds a flight. A caller that gets a guard must run the flight. None if the source's queue is full.
+    pub(super) fn join(&self, source: &Source, digest: Digest) -> Option<(Arc<Flight>, Option<FlightGuard>)> {
+        let source_key = source_key(source);
+        let mut listed = self.listed.lock();
+        if let Some(flight) = listed.find(&source_key, &source.repository, digest) {
+            return Some((flight, None));
         }
+        let source_slots = listed.slots_of(&source_key);
+        if Arc::strong_count(&source_slots) > LISTED_PER_SOURCE_MAX {
+            return None;
+        }
+        let (progress, has_range_readers) = Default::default();
+        let flight = Arc::new(Flight { source: source.clone(), source_key, digest, progress, has_range_readers });
+        listed.flights.entry(digest).or_default().push(flight.clone());
+        Some((flight.clone(), Some(FlightGuard { table: self.clone(), flight, source_slots })))
     }
 }
 
@@ -126,12 +160,24 @@ impl FlightTable {
 pub(super) struct FlightGuard {
     table: FlightTable,
     pub(super) flight: Arc<Flight>,
+    source_slots: Arc<SourceSlots>,
 }
 
 impl FlightGuard {
+    /// Waits for the flight's turn, in FIFO order. All clients of the blob share this place in the queue.
+    pub(super) async fn wait_for_slot(&self) -> Option<[OwnedSemaphorePermit; 2]> {
+        let of_source = self.source_slots.0.clone().acquire_owned().await.ok()?;
+        Some([of_source, self.table.slots.clone().acquire_owned().await.ok()?])
+    }
+
     /// Later requests start a new flight.
     pub(super) fn unlist(&self) {
-        self.table.0.send_modify(|flights| flights.retain(|flight| !Arc::ptr_eq(flight, &self.flight)));
+        let mut listed = self.table.listed.lock();
+        let Some(flights) = listed.flights.get_mut(&self.flight.digest) else { return };
+        flights.retain(|flight| !Arc::ptr_eq(flight, &self.flight));
+        if flights.is_empty() {
+            listed.flights.remove(&self.flight.digest);
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Streams a flight's blob. Each reader has its own position in the file, so a slow one delays no other.
+//! Streams a flight's blob. Each reader has its own position in the file, so a slow one delays no other. It does not
+//! hold the file between two pieces, so the flight can close the file once the blob is stored.
 
 use std::sync::Arc;
 
@@ -6,6 +7,7 @@ use blobs::handle::{ByteStream, SpoolReader};
 use bytes::Bytes;
 use domain::ByteRange;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use registry::ingest::FetchError;
 
 use super::context::Context;
 use super::error::Error;
@@ -25,13 +27,7 @@ pub(super) fn read(
         if verify_first || range.start >= range.end {
             flight.verified().await?;
         }
-        Ok::<_, Error>(match flight.content().await?.0 {
-            Content::Stored(row) => {
-                let body = context.registry.blobs().read(flight.digest, row, range).await.map_err(Error::storage)?;
-                body.map_err(Error::storage).boxed()
-            }
-            Content::Spool(spool) => stream::try_unfold(Reader { context, flight, spool, range }, Reader::next).boxed(),
-        })
+        Ok::<_, Error>(stream::try_unfold(Reader { context, flight, range, stored: None }, Reader::next))
     };
     stream::once(open).try_flatten().boxed()
 }
@@ -39,26 +35,47 @@ pub(super) fn read(
 struct Reader {
     context: Arc<Context>,
     flight: Arc<Flight>,
-    spool: SpoolReader,
     /// What remains to be read.
     range: ByteRange,
+    /// The rest of the range, if it comes from a stored blob.
+    stored: Option<ByteStream<FetchError>>,
 }
 
 impl Reader {
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, Error> {
-        let ByteRange { start, end } = self.range;
-        if start >= end {
+        if self.range.start >= self.range.end {
             return Ok(None);
         }
+        let bytes = self.read().await?;
+        self.range.start += bytes.len() as u64;
+        Ok(Some((bytes, self)))
+    }
+
+    async fn read(&mut self) -> Result<Bytes, Error> {
+        loop {
+            if let Some(body) = &mut self.stored {
+                let piece = body.try_next().await.map_err(Error::storage)?;
+                return piece.ok_or_else(|| Error::storage("the stored blob ended early"));
+            }
+            let (content, _) = self.flight.content().await?;
+            match content {
+                Content::Spool(spool) => return self.read_spool(spool).await,
+                Content::Stored(row) => {
+                    let body = self.context.registry.blobs().read(self.flight.digest, row, self.range).await;
+                    self.stored = Some(body.map_err(Error::storage)?);
+                }
+            }
+        }
+    }
+
+    async fn read_spool(&mut self, mut spool: SpoolReader) -> Result<Bytes, Error> {
+        let ByteRange { start, end } = self.range;
         let unverified_end = end.saturating_sub(WITHHELD_BYTES);
         let end = tokio::select! {
             biased;
             verified = self.flight.verified() => verified.map(|()| end)?,
-            Some(written) = self.spool.wait_beyond(start), if start < unverified_end => written.min(unverified_end),
+            Some(written) = spool.wait_beyond(start), if start < unverified_end => written.min(unverified_end),
         };
-        let bytes =
-            self.context.store.read_spool(&self.spool, ByteRange { start, end }).await.map_err(Error::storage)?;
-        self.range.start += bytes.len() as u64;
-        Ok(Some((bytes, self)))
+        self.context.store.read_spool(&spool, ByteRange { start, end }).await.map_err(Error::storage)
     }
 }

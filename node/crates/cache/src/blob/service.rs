@@ -78,7 +78,7 @@ impl Flights for Service {
         let open = async move {
             let flight = match running {
                 Some(flight) => flight,
-                None => fetch::join(&context, &source, digest, Vec::new()).await?,
+                None => fetch::join(&context, &source, digest, Vec::new())?,
             };
             let (_, size) = flight.content().await?;
             let data = reader::read(context, flight.clone(), ByteRange { start: offset, end: size }, false);

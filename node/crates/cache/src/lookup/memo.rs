@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use domain::{RepositoryName, Revision};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::{TaskKind, Tasks};
-use tokio::sync::watch;
+use tokio::sync::{SemaphorePermit, watch};
 
 use crate::answer::{Answer, Mode, Query};
 use crate::health::{Failure, FailureKind};
@@ -18,12 +19,32 @@ use crate::source::Source;
 const GENERATION_BYTES_MAX: usize = 24 * 1024 * 1024;
 /// Estimated size of a key and an answer without its content.
 const ENTRY_BYTES: usize = 768;
+/// How long a lookup waits while too many others are running.
+const SLOT_WAIT: Duration = Duration::from_secs(10);
 
 /// The revision identifies the remote and its settings. The repository keeps one name's content from another's readers.
 type Key = (Revision, RepositoryName, Query);
 
 fn key(source: &Source, query: &Query) -> Key {
     (source.remote.changed, source.repository.clone(), query.clone())
+}
+
+fn overloaded(source: &Source) -> Failure {
+    let message = format!("too many requests are waiting for {}; retry shortly", source.remote);
+    Failure::new(FailureKind::RateLimited, message)
+}
+
+/// Waits for a lookup's turn, in FIFO order. The download of a body needs no slot, because it is a step of other work,
+/// which would otherwise wait for itself.
+pub(super) async fn wait_for_slot<'a>(
+    source: &'a Source,
+    query: &Query,
+) -> Result<Option<SemaphorePermit<'a>>, Failure> {
+    if matches!(query, Query::Body(_)) {
+        return Ok(None);
+    }
+    let slot = tokio::time::timeout(SLOT_WAIT, source.remote.running_lookups.acquire()).await;
+    slot.ok().and_then(Result::ok).map(Some).ok_or_else(|| overloaded(source))
 }
 
 /// Approximates least-recently-used eviction: an entry is dropped if it goes unused while a generation fills up.
@@ -128,8 +149,7 @@ impl Memo {
             return pending.clone();
         }
         let Ok(permit) = source.remote.lookups.clone().try_acquire_owned() else {
-            let message = format!("too many requests are waiting for {}; retry shortly", source.remote);
-            return Pending::ready(Answer::failed(Failure::new(FailureKind::RateLimited, message)).or_earlier(earlier));
+            return Pending::ready(Answer::failed(overloaded(source)).or_earlier(earlier));
         };
         let (sender, answer) = watch::channel(None);
         let (pending, memo) = (Pending { started, answer }, self.clone());

@@ -18,8 +18,9 @@ use super::{Remote, Source};
 use crate::health::Stats;
 use crate::settings::Settings;
 
-/// Concurrent lookups for one remote on one node.
-const LOOKUPS_MAX: usize = 512;
+/// Different lookups that are running or waiting, for one remote on one node. Equal lookups count as one.
+const LOOKUPS_MAX: usize = 4096;
+const RUNNING_LOOKUPS_MAX: usize = 512;
 /// How many tags are read to find the import that a repository came from.
 const OWNER_TAGS_MAX: usize = 32;
 
@@ -145,6 +146,7 @@ impl Sources {
             changed: row.changed,
             health: Mutex::default(),
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            running_lookups: Semaphore::new(RUNNING_LOOKUPS_MAX),
             job: None,
             tags: NameMap::default(),
             repositories: BTreeSet::new(),
@@ -164,6 +166,7 @@ impl Sources {
             changed: job.changed,
             health: Mutex::default(),
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            running_lookups: Semaphore::new(RUNNING_LOOKUPS_MAX),
             connection: job.remote.clone(),
             job: Some(job),
             tags: NameMap { include: tags, ..NameMap::default() },
