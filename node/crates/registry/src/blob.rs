@@ -2,7 +2,7 @@
 
 use blobs::handle::ByteStream;
 use consensus::Origin;
-use domain::{ByteRange, Digest, Reference, RepositoryName, Revision};
+use domain::{ByteRange, Digest, Reference, ReplicaId, RepositoryName, Revision, StoreId};
 use replication::handle::FetchError;
 use state::command::Command;
 use state::outcome::Refusal;
@@ -75,12 +75,38 @@ pub(crate) fn find_reusable(
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<Option<rows::Blob>, view::Error> {
-    let Some(link) = view.link(repository, digest)? else { return Ok(None) };
-    let Some(meta) = view.meta()? else { return Ok(None) };
-    if !link.present || is_near_gc(&link, meta.cluster_time_ms, meta.gc_grace_ms) || view.holders(digest)?.is_empty() {
+    if !has_lasting_link(view, repository, digest)? || view.holders(digest)?.is_empty() {
         return Ok(None);
     }
     view.blob(digest)
+}
+
+/// Like [`find_reusable`], and also returns the blob's replica in `store`. With such a replica, it needs only a few
+/// point reads.
+fn find_reusable_in(
+    view: &View,
+    repository: &RepositoryName,
+    digest: &Digest,
+    store: StoreId,
+) -> Result<Option<(rows::Blob, Option<ReplicaId>)>, view::Error> {
+    if !has_lasting_link(view, repository, digest)? {
+        return Ok(None);
+    }
+    let replica = match view.replica_in(digest, store)? {
+        Some(replica) if view.store(store)?.is_some_and(|store| store.open) => Some(replica),
+        _ if view.holders(digest)?.is_empty() => return Ok(None),
+        _ => None,
+    };
+    Ok(view.blob(digest)?.map(|row| (row, replica)))
+}
+
+/// True if the blob is linked, and not close to garbage collection.
+fn has_lasting_link(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, view::Error> {
+    let Some(link) = view.link(repository, digest)?.filter(|link| link.present) else { return Ok(false) };
+    if link.unreferenced_since_ms.is_none() {
+        return Ok(true);
+    }
+    Ok(view.meta()?.is_some_and(|meta| !is_near_gc(&link, meta.cluster_time_ms, meta.gc_grace_ms)))
 }
 
 /// True if the link has been unreferenced for more than half the grace period. The client must then upload the blob
@@ -108,21 +134,39 @@ impl Blobs {
         digest: Digest,
         options: ReadOptions,
     ) -> Result<BlobInfo, ReadError> {
-        let find = |view: &View| find_reusable(view, repository, &digest);
-        let (row, as_of) = self.metadata.lookup_of(ReadTarget::Blob(repository, &digest), options, find).await?;
-        let row = row.ok_or_else(|| unknown(repository, digest, as_of))?;
-        // Clients skip the upload of a blob that HEAD finds, so hide a blob whose last replica is corrupt. Local reads
-        // must not contact other regions, and stale reads must not return 404.
+        let store = self.store.store();
+        let find = |view: &View| find_reusable_in(view, repository, &digest, store);
+        let (found, as_of) = self.metadata.lookup_of(ReadTarget::Blob(repository, &digest), options, find).await?;
+        let (row, local_replica) = found.ok_or_else(|| unknown(repository, digest, as_of))?;
+        let info = BlobInfo { row, as_of };
+        // Local reads must not contact other regions, and stale reads must not return 404.
         let may_return_not_found = options.consistency != Some(Consistency::Local) && !as_of.stale;
-        if may_return_not_found && self.replication.is_last_replica_corrupt(digest).await {
-            // The scoped view may lack a push that has replaced the corrupt replica.
-            let (row, latest) = self.metadata.lookup_of(ReadTarget::Everything, options.strict(), find).await?;
-            let is_repaired =
-                latest.revision > as_of.revision && !self.replication.is_last_replica_corrupt(digest).await;
-            let row = row.filter(|_| is_repaired).ok_or_else(|| unknown(repository, digest, latest))?;
-            return Ok(BlobInfo { row, as_of: latest });
+        let is_trusted = |replica| !self.replication.health().may_be_damaged(digest, replica);
+        if !may_return_not_found || local_replica.is_some_and(is_trusted) {
+            return Ok(info);
         }
-        Ok(BlobInfo { row, as_of })
+        // Boxed, so that the common case does not have to move a large future.
+        Box::pin(self.hide_if_corrupt(repository, digest, options, info)).await
+    }
+
+    /// Clients skip the upload of a blob that HEAD finds, so this hides a blob whose last replica is corrupt.
+    async fn hide_if_corrupt(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+        options: ReadOptions,
+        info: BlobInfo,
+    ) -> Result<BlobInfo, ReadError> {
+        if !self.replication.is_last_replica_corrupt(digest).await {
+            return Ok(info);
+        }
+        // The scoped view may lack a push that has replaced the corrupt replica.
+        let find = |view: &View| find_reusable(view, repository, &digest);
+        let (row, latest) = self.metadata.lookup_of(ReadTarget::Everything, options.strict(), find).await?;
+        let is_repaired =
+            latest.revision > info.as_of.revision && !self.replication.is_last_replica_corrupt(digest).await;
+        let row = row.filter(|_| is_repaired).ok_or_else(|| unknown(repository, digest, latest))?;
+        Ok(BlobInfo { row, as_of: latest })
     }
 
     /// Looks up a blob for a GET. A linked blob with a local replica needs no read index, provided that this node has
@@ -168,7 +212,8 @@ impl Blobs {
         row: rows::Blob,
         range: ByteRange,
     ) -> Result<ByteStream<FetchError>, ReadError> {
-        Ok(self.replication.read(digest, row, range).await?)
+        // Boxed, because a HEAD request would otherwise carry this future too.
+        Ok(Box::pin(self.replication.read(digest, row, range)).await?)
     }
 
     /// Unlinks a blob from a repository if the condition holds.
