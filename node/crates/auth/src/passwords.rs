@@ -2,8 +2,9 @@
 //! run at once and results are cached. Failed attempts are rate limited by address, so an attacker cannot lock out
 //! users elsewhere.
 //!
-//! Logins from one address are serialized, and each is counted before the next starts. Identical concurrent logins
-//! therefore hash only once, and a rate-limited client cannot use the cache to test passwords.
+//! Logins from one address are serialized, and each is counted before the next starts, so a rate-limited client cannot
+//! use the cache to test passwords. Identical concurrent logins share one check, so a fleet behind one address does not
+//! queue.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -15,7 +16,7 @@ use domain::role::is_operator_name;
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use state::rows::Principal;
-use tokio::sync::{Mutex as AsyncMutex, Semaphore};
+use tokio::sync::{Mutex as AsyncMutex, OnceCell, Semaphore};
 use tokio::time::timeout_at;
 
 use crate::error::Error;
@@ -50,6 +51,34 @@ pub(crate) struct PasswordVerifier {
     account_limiter: RateLimiter<(String, Client)>,
     address_limiter: RateLimiter<Client>,
     address_locks: Mutex<HashMap<Client, Arc<AsyncMutex<()>>>>,
+    /// The checks in progress, by address and cache key.
+    in_flight: Mutex<HashMap<(Client, String), SharedOutcome>>,
+}
+
+type SharedOutcome = Arc<OnceCell<LoginOutcome>>;
+
+/// Takes part in a shared check until dropped.
+struct Participant<'a> {
+    verifier: &'a PasswordVerifier,
+    key: (Client, String),
+    outcome: SharedOutcome,
+}
+
+impl<'a> Participant<'a> {
+    fn join(verifier: &'a PasswordVerifier, key: (Client, String)) -> Self {
+        let outcome = verifier.in_flight.lock().entry(key.clone()).or_default().clone();
+        Participant { verifier, key, outcome }
+    }
+}
+
+impl Drop for Participant<'_> {
+    /// Later logins start a new check. If this one was cancelled, another participant takes it over.
+    fn drop(&mut self) {
+        let mut in_flight = self.verifier.in_flight.lock();
+        if in_flight.get(&self.key).is_some_and(|outcome| Arc::ptr_eq(outcome, &self.outcome)) {
+            in_flight.remove(&self.key);
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +102,7 @@ impl Default for PasswordVerifier {
             // Security control: address-failure-limit
             address_limiter: RateLimiter::new(ADDRESS_FAILURES_MAX),
             address_locks: Mutex::default(),
+            in_flight: Mutex::default(),
         }
     }
 }
@@ -95,12 +125,34 @@ impl PasswordVerifier {
         let generation = principal.map_or(0, |principal| principal.generation.0).to_string();
         // Security control: password-cache-generation
         let cache_key = self.signer.tag(&[name, &generation, secret]);
+        let deadline = clock::now() + QUEUE_TIMEOUT;
+        let participant = Participant::join(self, (client.clone(), cache_key.clone()));
+        let mut is_checked_here = false;
+        let check = || {
+            is_checked_here = true;
+            self.check_in_turn(stored, name, secret, client, cache_key, deadline)
+        };
+        match *participant.outcome.get_or_try_init(check).await? {
+            LoginOutcome::Wrong if !is_checked_here => Ok(LoginOutcome::RepeatedWrong),
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Waits for the earlier logins from this address, and then answers from the cache or hashes the secret.
+    async fn check_in_turn(
+        self: &Arc<Self>,
+        stored: Option<StoredCredential<'_>>,
+        name: &str,
+        secret: &str,
+        client: &Client,
+        cache_key: String,
+        deadline: Instant,
+    ) -> Result<LoginOutcome, Error> {
         // All invalid names share one limit.
         // Security control: case-insensitive-failure-limit
         let account = if is_operator_name(name) { name.to_lowercase() } else { String::new() };
         // Security control: lockout-per-address
         let limiter_key = (account, client.clone());
-        let deadline = clock::now() + QUEUE_TIMEOUT;
         let busy = |_| Error::TooManyLogins("too many concurrent logins in this region");
         let address_guard = timeout_at(deadline, self.address_lock(client).lock_owned()).await.map_err(busy)?;
         let is_limited = self.account_limiter.is_exhausted(&limiter_key) || self.address_limiter.is_exhausted(client);

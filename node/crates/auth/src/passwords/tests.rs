@@ -96,6 +96,21 @@ async fn concurrent_valid_logins_hash_once() {
 }
 
 #[tokio::test]
+async fn identical_logins_do_not_queue_behind_each_other() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.login("ben", "right", 1).await, LoginOutcome::Correct);
+    let earlier_login = fixture.passwords.address_lock(&Client::from_address([192, 0, 2, 1].into())).lock_owned().await;
+    let mut logins: Vec<_> = (0..4).map(|_| Box::pin(fixture.login("ben", "right", 1))).collect();
+    assert!(logins.iter_mut().all(|login| login.now_or_never().is_none()));
+    drop(earlier_login);
+    // The second login takes over from the cancelled first, and answers the last without the third having run.
+    drop(logins.remove(0));
+    assert_eq!([0, 2].map(|index| logins[index].as_mut().now_or_never()), [Some(LoginOutcome::Correct); 2]);
+    drop(logins);
+    assert!(fixture.passwords.in_flight.lock().is_empty());
+}
+
+#[tokio::test]
 async fn correct_password_is_uncounted_and_cached_per_generation() {
     let mut fixture = Fixture::new();
     for generation in 0..2 * u64::from(ADDRESS_FAILURES_MAX) {
