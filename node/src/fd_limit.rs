@@ -1,11 +1,8 @@
-//! Raises the file descriptor limit and reserves part of it for work in progress. A client can retry a refused
-//! connection, but an upload that cannot open its session record loses work.
+//! Raises the file descriptor limit and reserves part of it for work in progress. A new connection can wait, but an
+//! upload that cannot open its session record loses work.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors that one connection can need at once: its socket, a data file, the session record, and a directory being
-/// synced.
-const PER_CONNECTION: u64 = 4;
 /// A quarter of the limit, up to this many descriptors, is reserved for work in progress and the databases.
 const RESERVED_MAX: u64 = 1024;
 
@@ -21,27 +18,6 @@ pub(crate) fn raise() {
 /// that the budget is used up.
 pub(crate) fn for_connections(limit: u64) -> u64 {
     limit - (limit / 4).min(RESERVED_MAX)
-}
-
-/// Caps `configured` at the number of connections that `limit` descriptors can serve.
-pub(crate) fn connections(limit: u64, configured: u64) -> u64 {
-    configured.min(for_connections(limit) / PER_CONNECTION).max(1)
-}
-
-/// Caps the configured number of registry connections to fit the process's limit, and warns if that reduces it.
-pub(crate) fn cap_connections(wanted: u64) -> u64 {
-    let descriptors = soft_limit();
-    let connections_max = connections(descriptors, wanted);
-    if connections_max < wanted {
-        tracing::warn!(
-            code = "connection_limit_reduced",
-            descriptors,
-            connections_max,
-            wanted,
-            "connection limit reduced below the configured value; raise the open file limit"
-        );
-    }
-    connections_max
 }
 
 /// The descriptor budget for peer connections. It exceeds the clients' budget, because uploads depend on peer traffic.
@@ -68,7 +44,6 @@ mod tests {
     #[test]
     fn reserves_descriptors_for_work_in_progress() {
         assert_eq!((for_connections(1024), for_connections(1_048_576)), (768, 1_047_552));
-        assert_eq!((connections(1024, 4096), connections(1_048_576, 4096), connections(4, 4096)), (192, 4096, 1));
     }
 
     #[test]

@@ -7,6 +7,7 @@
 
 mod access;
 mod account;
+mod admission;
 mod base;
 mod blobs;
 mod body;
@@ -31,9 +32,11 @@ mod manifests;
 mod names;
 mod paging;
 mod pools;
+mod rate_limit;
 mod referrers;
 mod request_source;
 mod routes;
+mod scheduler;
 mod settings;
 mod surface;
 mod token;
@@ -77,9 +80,9 @@ use endpoint::Endpoint;
 pub(crate) use endpoint::route_template;
 use error::{ApiError, Code, HttpResult};
 pub(crate) use error::{Overload, RETRY_AFTER_S};
-use fair_share::Holder;
 use names::Mapping;
 use pools::{Pool, RequestPermit};
+use rate_limit::TenantLimiter;
 
 /// A request that takes longer than this moves to the waiters pool.
 const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_secs(1);
@@ -110,6 +113,8 @@ struct RequestContext {
     origin: String,
     is_encrypted: bool,
     permit: Arc<RequestPermit>,
+    /// The client's token buckets, if it has a rate limit.
+    rate_limit: Option<Arc<TenantLimiter>>,
 }
 
 impl RequestContext {
@@ -264,7 +269,9 @@ async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody
         Endpoint::Events => return Box::pin(feed::serve(shared, parts)).await,
         Endpoint::Account(resource) => return Box::pin(account::serve(shared, &parts, resource, body)).await,
         Endpoint::Token => {
-            return shared.limits.unauthenticated().run(&address, Box::pin(token::serve(shared, &parts, body))).await;
+            let body_bytes = body.buffered_bytes_max(body::UNAUTHENTICATED_BYTES_MAX);
+            let serving = Box::pin(token::serve(shared, &parts, body));
+            return shared.limits.unauthenticated().run(&address, body_bytes, serving).await;
         }
     };
     let name = match name {
@@ -274,8 +281,16 @@ async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody
     };
     let both_names = name.as_ref().ok().map(|local| (local, mapping.requested_name()));
     let authorization = Box::pin(access::authorize(shared, &parts, &address, &resource, both_names));
-    let (client, permissions) = shared.limits.unauthenticated().run(&address, authorization).await?;
-    let permit = shared.limits.pools().acquire(Pool::for_method(&parts.method), Holder::new(&client, address)).await?;
+    let (client, permissions) = shared.limits.unauthenticated().run(&address, 0, authorization).await?;
+    let read_options = headers::read_options(&parts.headers)?;
+    // The version check does no work, and serves as a health check, so it needs no permit.
+    match resource {
+        Resource::Base => return Ok(base::show()),
+        Resource::BaseWithoutSlash => return Ok(base::redirect(parts.uri.query())),
+        _ => {}
+    }
+    let applicant = admission::Applicant { client: &client, address, permissions: &permissions, start };
+    let (permit, rate_limit) = admission::admit(&shared.limits, applicant, &parts, &resource).await?;
     // A read is authorized again once its response is ready. Writes are rechecked in `apply`.
     let authorized_read = access::is_read(&parts.method, &resource).then(|| (name.as_ref().ok().cloned(), permissions));
     let request = RequestContext {
@@ -285,20 +300,18 @@ async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody
         client,
         shared: shared.clone(),
         query: Query::parse(parts.uri.query().unwrap_or_default()),
-        read_options: headers::read_options(&parts.headers)?,
+        read_options,
         method: parts.method,
         headers: parts.headers,
         permit,
+        rate_limit,
     };
     if let Some(min_revision) = request.read_options.min_revision
         && headers::is_ahead(min_revision, &request.registry().revisions())?
     {
         move_to_waiters(&request.permit)?;
     }
-    let result = match resource {
-        Resource::BaseWithoutSlash => Ok(base::redirect(parts.uri.query())),
-        resource => dispatch_with_deadline(&request, resource, name, body, start.elapsed()).await,
-    };
+    let result = dispatch_with_deadline(&request, resource, name, body, start.elapsed()).await;
     if let Some((name, permissions)) = authorized_read
         && result.is_ok()
         && !shared.authorizer.is_still_allowed(&request.client, name.as_ref(), &permissions)?

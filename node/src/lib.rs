@@ -19,6 +19,7 @@
 //! dns                              the GeoDNS server and its health checks
 //! telemetry, handover              logs and metrics; waiting for replication at shutdown
 //! blob_disk                        detects a stalled blob disk
+//! capacity                         default limits from the memory and descriptors of the process
 //! fd_limit                         file descriptor budget
 //! certificate, seal                the registry's TLS certificate; the key for encryption at rest
 //! http                             the OCI distribution API, and the adapter of the management API and console
@@ -32,6 +33,7 @@
 pub mod arguments;
 mod backup;
 mod blob_disk;
+mod capacity;
 mod certificate;
 mod cluster_cert;
 mod commands;

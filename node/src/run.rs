@@ -12,6 +12,7 @@ use futures_util::FutureExt as _;
 use runtime::{TaskKind, Tasks};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -56,16 +57,30 @@ fn run(options: &RunOptions) -> CommandResult<ExitCode> {
     let source = options.file.source();
     let config = commands::load_config(&source, LoadMode::Start)?;
     let seals = seal::read(&config).map_err(|error| fail(error, seal::HINT))?;
-    let runtime = tokio::runtime::Runtime::new()
-        .map_err(|error| fail(format!("failed to start threads: {error}"), "check the process limits"))?;
-    let code = runtime.block_on(serve(config, source, seals, options));
+    let runtime = start_runtime("node")?;
+    // Registry clients have their own threads, so that no number of them delays heartbeats, leases or metrics.
+    let clients = start_runtime("clients")?;
+    let code = runtime.block_on(serve(config, source, seals, options, clients.handle()));
     // Blocking work that is still running, such as a hash or an fsync, must not delay the exit.
-    runtime.shutdown_timeout(Duration::from_secs(1));
+    for runtime in [clients, runtime] {
+        runtime.shutdown_timeout(Duration::from_millis(500));
+    }
     telemetry::flush_logs();
     code
 }
 
-async fn serve(config: Config, source: Source, seals: SealKeys, options: &RunOptions) -> CommandResult<ExitCode> {
+fn start_runtime(name: &str) -> CommandResult<Runtime> {
+    let built = Builder::new_multi_thread().thread_name(name).enable_all().build();
+    built.map_err(|error| fail(format!("failed to start threads: {error}"), "check the process limits"))
+}
+
+async fn serve(
+    config: Config,
+    source: Source,
+    seals: SealKeys,
+    options: &RunOptions,
+    clients: &Handle,
+) -> CommandResult<ExitCode> {
     let logs = Logs::start(&config.log);
     let traces = telemetry::Traces::start(&config.tracing, logs.clone()).map_err(|error| fail(&error, error.hint))?;
     #[cfg(feature = "planted")]
@@ -75,11 +90,11 @@ async fn serve(config: Config, source: Source, seals: SealKeys, options: &RunOpt
     install_panic_hook(&config);
     let certificate =
         Certificate::open(&config).map_err(|error| fail(error, "correct http.certificate and http.key"))?;
-    let listeners = Listeners::bind(&config)?;
+    let listeners = Listeners::bind(&config, clients)?;
     let groups = TaskGroups { services: Tasks::new(), requests: Tasks::new(), peers: CancellationToken::new() };
     let tasks = (groups.services.clone(), groups.requests.clone());
     let server = Server::new(config, source, certificate, tasks, logs, seals);
-    start_listeners(&server, &groups, listeners);
+    start_listeners(&server, &groups, listeners, clients);
     groups.services.spawn(TaskKind::Worker, "memory", release_free_memory(groups.services.token()));
     groups.services.spawn(TaskKind::Worker, "cluster monitor", monitor_cluster(server.clone()));
     groups.services.spawn(TaskKind::Worker, "region watch", watch_regions(server.clone()));
@@ -154,16 +169,22 @@ struct Listeners {
 }
 
 impl Listeners {
-    fn bind(config: &Config) -> CommandResult<Self> {
+    fn bind(config: &Config, clients: &Handle) -> CommandResult<Self> {
         let bind_dns =
             |address| Sockets::bind(address).map_err(|error| report_bind_error(address, "dns.listen", &error));
         Ok(Listeners {
             dns: config.dns.listen.map(bind_dns).transpose()?,
-            http: bind(config.http.listen, "http.listen")?,
+            http: on_runtime(clients, || bind(config.http.listen, "http.listen"))?,
             peers: bind(config.peer.listen, "peer.listen")?,
             metrics: bind_metrics(config.metrics.listen, config.names.as_written("metrics.listen"))?,
         })
     }
+}
+
+/// The sockets and tasks that `create` makes belong to `runtime`.
+fn on_runtime<T>(runtime: &Handle, create: impl FnOnce() -> T) -> T {
+    let _entered = runtime.enter();
+    create()
 }
 
 fn bind(address: SocketAddr, key: &str) -> CommandResult<TcpListener> {
@@ -197,7 +218,7 @@ fn report_bind_error(address: SocketAddr, key: &str, error: &std::io::Error) -> 
     fail(format!("cannot listen on {address}: {reason}"), &format!("free the address, or change {key}"))
 }
 
-fn start_listeners(server: &Arc<Server>, groups: &TaskGroups, listeners: Listeners) {
+fn start_listeners(server: &Arc<Server>, groups: &TaskGroups, listeners: Listeners, clients: &Handle) {
     let Listeners { http, peers, metrics, dns } = listeners;
     let health = health::router(server.phase.clone(), server.metrics.clone());
     serve_metrics(groups, metrics, health.clone());
@@ -211,7 +232,7 @@ fn start_listeners(server: &Arc<Server>, groups: &TaskGroups, listeners: Listene
         groups.services.spawn(TaskKind::Worker, "certificate", certificate.watch_files(groups.services.token()));
     }
     let serving = http::serve(http, tls, routes, server.limits.clone(), shutdown, tasks);
-    groups.requests.spawn_fallible(TaskKind::Listener, "http listener", serving);
+    on_runtime(clients, || drop(groups.requests.spawn_fallible(TaskKind::Listener, "http listener", serving)));
     serve_peers(server, groups, peers);
     if let Some(dns) = dns {
         dns.serve(&server.dns_server, &groups.services);

@@ -20,7 +20,8 @@ use tokio::sync::Mutex;
 
 pub use self::settings::consensus_config;
 pub(crate) use self::settings::format_store;
-use self::settings::{blobs_config, dns_settings, listener_settings, registry_config, replication_config};
+use self::settings::{blobs_config, dns_settings, http_settings, registry_config, replication_config, uploads_open_max};
+use crate::capacity::Capacity;
 use crate::certificate::Certificate;
 use crate::config::{Config, ConfigChanges, ConfigErrors, LoadMode, Source};
 use crate::dns::DnsServer;
@@ -96,7 +97,7 @@ impl Server {
         seals: SealKeys,
     ) -> Arc<Self> {
         let phase = PhaseCell::default();
-        let limits = http::Limits::new(listener_settings(&config));
+        let limits = http::Limits::new(http_settings(&config, Capacity::detect()));
         let registry_routes =
             Swappable::new(http::unavailable_routes(limits.clone(), requests.clone(), http::NOT_STARTED_MESSAGE));
         let metrics = Metrics::new(phase.clone(), limits.clone(), certificate.clone());
@@ -173,10 +174,11 @@ impl Server {
         let config = self.config();
         self.logs.reconfigure(&config.log);
         self.import_sources.set(config.import.directories.0.clone(), config.import.bucket_configs());
-        self.limits.set(listener_settings(&config));
+        let capacity = Capacity::detect();
+        self.limits.set(http_settings(&config, capacity));
         if let Some(services) = self.phase.get().services() {
             services.blobs.set_cache_bytes_max(config.storage.cache_bytes.0);
-            services.blobs.set_uploads_open_max(usize::try_from(config.upload.open_max.0).unwrap_or(usize::MAX));
+            services.blobs.set_uploads_open_max(uploads_open_max(&config, capacity));
         }
     }
 
@@ -381,8 +383,8 @@ impl Server {
                 "this cluster does not use mTLS: anyone who can reach a peer port controls it"
             );
         }
-        let opened = blobs::Handle::open(blobs_config(&self.config(), identity.cluster), self.tasks.clone()).await;
-        let blobs = opened.map_err(storage_error)?;
+        let blobs_config = blobs_config(&self.config(), identity.cluster, Capacity::detect());
+        let blobs = blobs::Handle::open(blobs_config, self.tasks.clone()).await.map_err(storage_error)?;
         let services = Arc::new(self.build_services(metadata, blobs));
         let Services { metadata, blobs, replication, registry, cache, .. } = &*services;
         let mut routes = tonic::service::Routes::builder();
@@ -422,7 +424,8 @@ impl Server {
         // The configuration may have been reloaded while the services were starting.
         self.apply_limits();
         let url = self.config().public_url();
-        tracing::info!(cluster = %identity.cluster, url, "node started as a cluster member");
+        let http::Settings { connections_max, pushes_max, .. } = *self.limits.settings();
+        tracing::info!(cluster = %identity.cluster, url, connections_max, pushes_max, "node started as a cluster member");
         Ok(())
     }
 

@@ -50,7 +50,7 @@ pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
         ("upload.open_max", config.upload.open_max),
     ];
     for (key, count) in counts {
-        if count.0 > CONCURRENCY_MAX {
+        if let Some(count) = count.filter(|count| count.0 > CONCURRENCY_MAX) {
             report(key, format!("{} is more than a node can serve", count.0), "set at most 1000000");
         }
     }

@@ -113,20 +113,22 @@ sections! {
         management: bool = Set("true");
         /// URL at which clients reach this region. Unset: `http.listen`, with https:// if a certificate is configured.
         public_url: Option<Url> = Unset("\"https://paris.registry.example.com\"");
-        /// Maximum number of open connections. At the limit, a new connection evicts the one that has been idle
-        /// longest.
-        connections_max: Count = Set("4096");
-        /// Maximum number of concurrent pulls, including responses still being sent. Further pulls get 429. One eighth
-        /// of this limit, of `pushes_max` and of `waiters_max` is reserved for clients below their fair share.
-        pulls_max: Count = Set("1024");
-        /// Maximum number of concurrent pushes. Further pushes get 429.
-        pushes_max: Count = Set("512");
+        /// Maximum number of open connections. At the limit, a new connection waits, and evicts the one that has been
+        /// idle longest. Unset: derived from the memory and open-file limits (docs/operating/sizing.md).
+        connections_max: Option<Count> = Unset("4096");
+        /// Maximum number of concurrent pulls, including responses still being sent. Further pulls are queued, and get
+        /// 429 shortly before `writes.response_max`. Part of this limit, of `pushes_max` and of `waiters_max` is
+        /// reserved for clients below their fair share. Unset: `connections_max`.
+        pulls_max: Option<Count> = Unset("1024");
+        /// Maximum number of concurrent pushes. Further pushes are queued like pulls. Unset: derived from the memory
+        /// and open-file limits.
+        pushes_max: Option<Count> = Unset("512");
         /// Deprecated. The default for both `pulls_max` and `pushes_max`.
         requests_max: Option<Count> = Unset("1024");
         /// Maximum number of additional requests that are waiting for a revision, a linearizable read, data from
         /// another region or blob durability. Further requests get 429, or 503 for a manifest whose blobs are still
-        /// replicating.
-        waiters_max: Count = Set("1024");
+        /// replicating. Unset: `connections_max`.
+        waiters_max: Option<Count> = Unset("1024");
         /// Maximum total size of the manifests being received. Further requests wait briefly and then get 429.
         manifests_bytes_max: ByteSize = Set("\"64MiB\"");
         /// Idle timeout for request bodies, from 1 s to 5 min. After a timeout an upload keeps the bytes received,
@@ -264,8 +266,8 @@ sections! {
         /// size are not cached. The cache shrinks when the disk is full. 0 disables it.
         cache_bytes: ByteSize = Set("\"10GiB\"");
         /// Memory cache for data that several clients pull within seconds, so that it is read and verified only once.
-        /// The memory is released when idle. 0 disables it.
-        hot_bytes: ByteSize = Set("\"128MiB\"");
+        /// The memory is released when idle. 0 disables it. Unset: an eighth of the memory, at most 128 MiB.
+        hot_bytes: Option<ByteSize> = Unset("\"128MiB\"");
         /// Time that `init` and `join` may spend creating the 4,096 directories of a new disk store, which speeds up
         /// the first pushes. "0s" skips this, which suits short-lived regions.
         prefixes_max: Span = Set("\"2s\""), alias "storage.prefixes_ms_max";
@@ -390,8 +392,9 @@ sections! {
         /// Age at which an abandoned upload is removed.
         expiry: Span = Set("\"24h\"");
         /// Maximum number of open uploads. At the limit, the longest-idle upload is evicted if it has been idle for 5
-        /// minutes. One eighth of the limit is reserved for clients and repositories below their fair share.
-        open_max: Count = Set("1024");
+        /// minutes. One eighth of the limit is reserved for clients and repositories below their fair share. Unset:
+        /// four times the default of `http.pushes_max`, from 1,024 to 65,536.
+        open_max: Option<Count> = Unset("1024");
         /// Minimum chunk size advertised in OCI-Chunk-Min-Length. Smaller chunks are still accepted. Unset: the header
         /// is omitted.
         chunk_bytes_min: Option<ByteSize> = Unset("\"5MiB\"");

@@ -9,8 +9,8 @@ use super::reader::{Diagnostic, Reader};
 pub(super) fn apply_deprecated(config: &mut Config, reader: &Reader) -> Vec<Diagnostic> {
     let mut warnings = Vec::new();
     if let Some(requests) = config.http.requests_max {
-        config.http.pulls_max = reader.explicit_value("http.pulls_max").unwrap_or(requests);
-        config.http.pushes_max = reader.explicit_value("http.pushes_max").unwrap_or(requests);
+        config.http.pulls_max = config.http.pulls_max.or(Some(requests));
+        config.http.pushes_max = config.http.pushes_max.or(Some(requests));
         let problem = "is deprecated; it now limits pulls and pushes separately";
         let remedy = "set http.pulls_max and http.pushes_max instead";
         warnings.push(reader.diagnostic("http.requests_max", problem, remedy));

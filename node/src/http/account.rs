@@ -1,5 +1,7 @@
 //! `/account`: the routes through which users manage their own robots and grants.
 
+use std::time::Duration;
+
 use auth::account::{self, User};
 use axum::body::Body;
 use axum::response::IntoResponse as _;
@@ -9,12 +11,12 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use serde::Deserialize;
 
-use super::body::RequestBody;
+use super::body::{RequestBody, UNAUTHENTICATED_BYTES_MAX};
 use super::endpoint::AccountResource;
 use super::error::{ApiError, HttpResult};
 use super::fair_share::Holder;
 use super::header_names::REVISION;
-use super::pools::Pool;
+use super::pools::Priority;
 use super::request_source::{self, RequestSource};
 use super::{HttpState, access, hold_permit, paging, uncached_json};
 
@@ -33,14 +35,15 @@ pub(super) async fn serve(
     body: RequestBody,
 ) -> HttpResult {
     let (from, to_api_error) = (request_source::client(&parts.extensions), access::to_api_error(shared, parts));
+    let body_bytes = body.buffered_bytes_max(UNAUTHENTICATED_BYTES_MAX);
     let authenticating = async {
         // Read the body before authenticating, so that a slow body cannot outlast the credentials.
         let text = body.collect_unauthenticated().await?;
         Ok((text, shared.authorizer.authenticate_user(&access::caller(parts, &from)).await.map_err(to_api_error)?))
     };
-    let (text, user) = shared.limits.unauthenticated().run(&from, authenticating).await?;
-    let permit =
-        shared.limits.pools().acquire(Pool::for_method(&parts.method), Holder::new(user.client(), from)).await?;
+    let (text, user) = shared.limits.unauthenticated().run(&from, body_bytes, authenticating).await?;
+    let holder = Holder::new(user.client(), from);
+    let permit = shared.limits.pools().acquire(&parts.method, holder, Priority::New, Duration::ZERO).await?;
     let address = parts.extensions.get::<RequestSource>().map(|source| source.address.to_string()).unwrap_or_default();
     let change = || shared.authorizer.begin_change(&user, address).map_err(to_api_error);
     let response = match resource {

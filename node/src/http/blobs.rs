@@ -12,11 +12,13 @@ use domain::{ByteRange, Digest, RepositoryName};
 use futures_util::{StreamExt, stream};
 use http::response::Builder;
 use http::{HeaderValue, Method, Response, StatusCode, header};
+use http_body::Body as _;
 use registry::blob::{BlobInfo, ReadError};
 use registry::{AsOf, Consistency, ReadFault};
 
 use super::byteranges::{MultipartLayout, content_range};
 use super::error::{ApiError, HttpResult};
+use super::rate_limit::Charge;
 use super::{RequestContext, header_names, headers, parse_digest};
 
 /// Serving a smaller blob directly is faster than a redirect.
@@ -34,8 +36,14 @@ pub(super) async fn serve(request: &RequestContext, name: RepositoryName, digest
             let deleting = request.registry().blobs().delete(&name, digest, condition, request.origin());
             request.accepted(request.permit.run_write(deleting).await?)
         }
-        _ => Ok(revocable_download(request, &name, get(request, &name, digest).await?)),
+        _ => Ok(revocable_download(request, &name, paced_download(request, get(request, &name, digest).await?))),
     }
+}
+
+/// Applies the client's bandwidth limit, if it has one.
+fn paced_download(request: &RequestContext, response: Response<Body>) -> Response<Body> {
+    let Some(limiter) = request.rate_limit.clone().filter(|_| !response.body().is_end_stream()) else { return response };
+    response.map(|body| Body::from_stream(limiter.pace(Charge::Download, body.into_data_stream())))
 }
 
 /// Wraps a blob response, so that the connection is closed if access is revoked.
@@ -119,6 +127,7 @@ fn should_redirect(request: &RequestContext, size: u64) -> bool {
         && request.address.is_some_and(is_redirected)
         && request.read_options.consistency != Some(Consistency::Strict)
         && !request.headers.contains_key(header::IF_RANGE)
+        && !request.rate_limit.as_ref().is_some_and(|limiter| limiter.limits_bandwidth())
 }
 
 fn redirect(request: &RequestContext, digest: Digest, blob: &BlobInfo, address: String) -> HttpResult {

@@ -25,7 +25,7 @@ use super::pools::RequestPermit;
 const DRAIN_BYTES_MAX: usize = 16 * 1024 * 1024;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size and time limits for a body that is read before authentication.
-const UNAUTHENTICATED_BYTES_MAX: usize = 64 * 1024;
+pub(super) const UNAUTHENTICATED_BYTES_MAX: usize = 64 * 1024;
 const UNAUTHENTICATED_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A request body as a stream that fails if the client idles too long or disconnects.
@@ -66,6 +66,11 @@ impl RequestBody {
     /// The length, if it is known before the body is read.
     pub(super) fn length(&self) -> Option<u64> {
         if self.is_empty() { Some(0) } else { self.content_length }
+    }
+
+    /// The most that collecting this body can buffer, given its limit.
+    pub(super) fn buffered_bytes_max(&self, bytes_max: usize) -> usize {
+        self.length().and_then(|length| usize::try_from(length).ok()).map_or(bytes_max, |length| length.min(bytes_max))
     }
 
     /// True only if the body is known to be empty.

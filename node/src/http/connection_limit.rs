@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use itertools::Itertools as _;
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use tokio::sync::Notify;
@@ -15,6 +16,8 @@ use super::body::BodyObserver;
 
 /// How long to wait for an evicted connection to close before evicting another.
 const EVICTION_WAIT: Duration = Duration::from_millis(100);
+/// The client of a connection that has been idle for less time is probably about to send a request, which would fail.
+const EVICTABLE_AFTER_MS: u64 = 1000;
 
 /// Issues connection permits. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -27,6 +30,8 @@ struct Shared {
     max: AtomicUsize,
     epoch: Instant,
     open: Mutex<OpenConnections>,
+    /// The number of open connections, for readers that must not wait for the lock.
+    open_count: AtomicUsize,
     freed: Notify,
 }
 
@@ -34,13 +39,15 @@ struct Shared {
 struct OpenConnections {
     last_id: u64,
     connections: HashMap<u64, Arc<ConnectionActivity>>,
+    /// When a search for idle connections last found none.
+    last_empty_search: Option<Instant>,
 }
 
 /// Tracks whether a connection is busy or idle.
 #[derive(Debug)]
 pub(super) struct ConnectionActivity {
     epoch: Instant,
-    /// When the connection became idle, as returned by `now`, or 0 while a request is active. Partially received
+    /// When the connection became idle, as returned by `millis_since`, or 0 while a request is active. Partially received
     /// headers count as idle.
     idle_since: AtomicU64,
     /// Number of active HTTP/2 streams.
@@ -62,8 +69,13 @@ pub(super) struct ConnectionPermit {
 
 impl ConnectionLimiter {
     pub(super) fn new(max: usize) -> Self {
-        let shared =
-            Shared { max: AtomicUsize::new(max), epoch: clock::now(), open: Mutex::default(), freed: Notify::new() };
+        let shared = Shared {
+            max: AtomicUsize::new(max),
+            epoch: clock::now(),
+            open: Mutex::default(),
+            open_count: AtomicUsize::new(0),
+            freed: Notify::new(),
+        };
         ConnectionLimiter { shared: Arc::new(shared) }
     }
 
@@ -72,25 +84,27 @@ impl ConnectionLimiter {
         self.shared.max.store(max, Ordering::Relaxed);
     }
 
+    pub(super) fn open_count(&self) -> usize {
+        self.shared.open_count.load(Ordering::Relaxed)
+    }
+
     /// Open connections, and the limit.
     pub(super) fn usage(&self) -> (usize, usize) {
-        (self.shared.open.lock().connections.len(), self.shared.max.load(Ordering::Relaxed))
+        (self.open_count(), self.shared.max.load(Ordering::Relaxed))
     }
 
-    /// Takes a permit, evicting the longest-idle connection if necessary. Waits while all connections are busy.
-    /// Supports only one caller at a time.
-    pub(super) async fn acquire(&self) -> ConnectionPermit {
-        loop {
-            if let Some(permit) = self.try_acquire() {
-                return permit;
-            }
-            self.evict_longest_idle();
-            // The evicted connection may be slow to close or may have become busy, so do not wait long for it.
-            let _ = tokio::time::timeout(EVICTION_WAIT, self.shared.freed.notified()).await;
-        }
+    /// How many connections to close at once. Finding them takes a pass over all connections.
+    pub(super) fn eviction_batch(&self) -> usize {
+        self.open_count() / 128 + 1
     }
 
-    fn try_acquire(&self) -> Option<ConnectionPermit> {
+    /// Waits until a connection has closed, but only briefly: an evicted one may be slow to close, or may have become
+    /// busy. Supports only one caller at a time.
+    pub(super) async fn wait_for_close(&self) {
+        let _ = tokio::time::timeout(EVICTION_WAIT, self.shared.freed.notified()).await;
+    }
+
+    pub(super) fn try_acquire(&self) -> Option<ConnectionPermit> {
         let mut open = self.shared.open.lock();
         if open.connections.len() >= self.shared.max.load(Ordering::Relaxed) {
             return None;
@@ -99,19 +113,33 @@ impl ConnectionLimiter {
         open.last_id += 1;
         let id = open.last_id;
         open.connections.insert(id, activity.clone());
+        self.shared.open_count.fetch_add(1, Ordering::Relaxed);
         Some(ConnectionPermit { shared: self.shared.clone(), id, activity })
     }
 
-    /// Asks the longest-idle connection to close. Returns false if all are busy or already closing.
+    /// Asks the longest-idle connections to close. Returns false if all are in use or already closing.
     pub(super) fn evict_longest_idle(&self) -> bool {
-        let open = self.shared.open.lock();
+        let mut open = self.shared.open.lock();
+        if open.last_empty_search.is_some_and(|searched| searched.elapsed() < EVICTION_WAIT) {
+            return false;
+        }
+        let now = millis_since(self.shared.epoch);
         let idle = open.connections.iter().filter_map(|(id, activity)| {
             let since = activity.idle_since.load(Ordering::Relaxed);
-            (since != 0 && !activity.eviction.is_cancelled()).then_some((since, *id, activity))
+            let is_evictable = since != 0 && since + EVICTABLE_AFTER_MS <= now && !activity.eviction.is_cancelled();
+            is_evictable.then_some((since, *id, activity))
         });
-        let idlest = idle.min_by_key(|(since, id, _)| (*since, *id));
-        idlest.map(|(_, _, activity)| activity.eviction.cancel()).is_some()
+        let idlest = idle.k_smallest_by_key(self.eviction_batch(), |(since, id, _)| (*since, *id));
+        let has_evicted = idlest.len() > 0;
+        idlest.for_each(|(_, _, activity)| activity.eviction.cancel());
+        open.last_empty_search = (!has_evicted).then(clock::now);
+        has_evicted
     }
+}
+
+/// Milliseconds since `epoch`, plus one so that it is never 0.
+fn millis_since(epoch: Instant) -> u64 {
+    clock::elapsed_ms(epoch).saturating_add(1)
 }
 
 impl ConnectionActivity {
@@ -146,27 +174,26 @@ impl ConnectionActivity {
             tokio::time::sleep(remaining).await;
             remaining = match self.idle_since.load(Ordering::Relaxed) {
                 0 => time,
-                since => time.saturating_sub(Duration::from_millis(self.now().saturating_sub(since))),
+                since => time.saturating_sub(Duration::from_millis(millis_since(self.epoch).saturating_sub(since))),
             };
         }
     }
 
-    /// Milliseconds since `epoch`, plus one so that it is never 0.
-    fn now(&self) -> u64 {
-        clock::elapsed_ms(self.epoch).saturating_add(1)
+    pub(super) fn is_idle(&self) -> bool {
+        self.idle_since.load(Ordering::Relaxed) != 0
     }
 
     /// Resolves after `time` if the connection is idle at that moment, and otherwise never.
     pub(super) async fn idle_after(&self, time: Duration) {
         tokio::time::sleep(time).await;
-        if self.idle_since.load(Ordering::Relaxed) == 0 {
+        if !self.is_idle() {
             std::future::pending().await
         }
     }
 
     /// Called once the last response has been written completely.
     pub(super) fn mark_idle(&self) {
-        self.idle_since.store(self.now(), Ordering::Relaxed);
+        self.idle_since.store(millis_since(self.epoch), Ordering::Relaxed);
     }
 }
 
@@ -196,6 +223,7 @@ impl ConnectionPermit {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.shared.open.lock().connections.remove(&self.id);
+        self.shared.open_count.fetch_sub(1, Ordering::Relaxed);
         self.shared.freed.notify_one();
     }
 }
@@ -204,11 +232,13 @@ impl Drop for ConnectionPermit {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn evicts_longest_idle_connection() {
         let limiter = ConnectionLimiter::new(3);
-        let open = [limiter.acquire().await, limiter.acquire().await, limiter.acquire().await];
+        let open = [(); 3].map(|()| limiter.try_acquire().expect("free"));
         assert!(limiter.try_acquire().is_none());
+        assert!(!limiter.evict_longest_idle(), "a new connection gets time to send its request");
+        tokio::time::sleep(Duration::from_millis(EVICTABLE_AFTER_MS)).await;
         open[0].activity.mark_busy();
         assert!(limiter.evict_longest_idle());
         let evicted = || [0, 1, 2].map(|at: usize| open[at].activity.eviction.is_cancelled());
@@ -221,7 +251,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn connection_is_idle_after_last_stream() {
         let activity = Arc::new(ConnectionActivity::new(clock::now()));
-        let is_idle = || activity.idle_since.load(Ordering::Relaxed) != 0;
+        let is_idle = || activity.is_idle();
         let (first, second) = (activity.begin_stream(), activity.begin_stream());
         drop(first);
         assert!(!is_idle());
@@ -232,19 +262,5 @@ mod tests {
         assert!(tokio::time::timeout(Duration::from_millis(200), idle()).await.is_err());
         drop(third);
         idle().await;
-    }
-
-    #[tokio::test]
-    async fn acquire_waits_while_all_are_busy() {
-        let limiter = ConnectionLimiter::new(1);
-        let first = limiter.acquire().await;
-        first.activity.mark_busy();
-        let (second, ()) = tokio::join!(limiter.acquire(), async {
-            tokio::task::yield_now().await;
-            drop(first);
-        });
-        assert!(limiter.try_acquire().is_none());
-        drop(second);
-        assert!(limiter.try_acquire().is_some());
     }
 }

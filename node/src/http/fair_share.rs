@@ -7,6 +7,11 @@ use std::sync::Arc;
 use domain::fair_share::Client;
 use domain::role::robot_owner;
 
+/// An account leaves at most this many permits for others, so that one rollout can use most of a large pool.
+const ACCOUNT_RESERVE_MAX: usize = 256;
+/// The same for an address, and for all anonymous clients together.
+const ADDRESS_RESERVE_MAX: usize = 512;
+
 /// The account that a request counts against, regardless of its address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Account {
@@ -25,7 +30,21 @@ pub(super) struct Holder {
     pub(super) address: Client,
 }
 
+/// The unit of fair queueing and of rate limits: an account, or the address of a client that has none.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Tenant {
+    Account(Arc<str>),
+    Address(Client),
+}
+
 impl Holder {
+    pub(super) fn tenant(&self) -> Tenant {
+        match &self.account {
+            Account::Named(name) => Tenant::Account(name.clone()),
+            Account::Open | Account::Anonymous => Tenant::Address(self.address.clone()),
+        }
+    }
+
     pub(super) fn new(client: &auth::Client, address: Client) -> Holder {
         let account = match client {
             auth::Client::Unrestricted { .. } => Account::Open,
@@ -56,15 +75,19 @@ impl Shares {
         self.taken
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.taken >= self.max
+    }
+
     pub(super) fn admits(&self, holder: &Holder) -> bool {
-        let (account_leaves_one_in, address_leaves_one_in) = match holder.account {
-            Account::Open => (usize::MAX, 8),
-            Account::Anonymous => (4, 4),
-            Account::Named(_) => (16, 8),
-        };
         let free = self.max.saturating_sub(self.taken);
-        let for_account = available(free, self.accounts.get(&holder.account), account_leaves_one_in);
-        available(for_account, self.holders.get(holder), address_leaves_one_in) > 0
+        let by_account = || self.accounts.get(&holder.account);
+        let (for_account, address_leaves_one_in) = match holder.account {
+            Account::Open => (free, 8),
+            Account::Anonymous => (available(free, by_account(), 4, ADDRESS_RESERVE_MAX), 4),
+            Account::Named(_) => (available(free, by_account(), 16, ACCOUNT_RESERVE_MAX), 8),
+        };
+        available(for_account, self.holders.get(holder), address_leaves_one_in, ADDRESS_RESERVE_MAX) > 0
     }
 
     pub(super) fn take(&mut self, holder: &Holder) {
@@ -81,9 +104,10 @@ impl Shares {
 }
 
 /// How many free permits an account or address may still take. It must leave a fraction of the permits that others do
-/// not hold.
-fn available(free: usize, held: Option<&usize>, leaves_one_in: usize) -> usize {
-    free.saturating_sub((free + held.unwrap_or(&0)) / leaves_one_in)
+/// not hold, up to `reserve_max`.
+fn available(free: usize, held: Option<&usize>, leaves_one_in: usize, reserve_max: usize) -> usize {
+    let reserve = (free + held.unwrap_or(&0)) / leaves_one_in;
+    free.saturating_sub(reserve.min(reserve_max))
 }
 
 fn decrement<K: Eq + Hash>(counts: &mut HashMap<K, usize>, key: &K) {
@@ -111,6 +135,13 @@ mod tests {
         assert_eq!([1, 2, 3].map(|address| fill(&mut shares, &holder(&Account::Open, address))), [896, 112, 14]);
         shares.release(&holder(&Account::Open, 1));
         assert!(!shares.admits(&holder(&Account::Open, 1)), "a freed permit goes to a client that holds fewer");
+    }
+
+    #[test]
+    fn one_address_can_use_most_of_a_large_pool() {
+        let accounts = [Account::Open, Account::Anonymous, Account::Named("ada".into())];
+        let taken = accounts.map(|account| fill(&mut Shares { max: 17_000, ..Shares::default() }, &holder(&account, 1)));
+        assert_eq!(taken, [16_488, 15_976, 16_232]);
     }
 
     #[test]

@@ -59,7 +59,7 @@ fn parse_start(parts: &Parts, query: &Query) -> Result<FeedStart, ApiError> {
 pub(super) async fn serve(shared: &Arc<HttpState>, parts: Parts) -> HttpResult {
     let address = request_source::client(&parts.extensions);
     let authorization = access::authorize(shared, &parts, &address, &Resource::Catalog, None);
-    let (client, _) = shared.limits.unauthenticated().run(&address, authorization).await?;
+    let (client, _) = shared.limits.unauthenticated().run(&address, 0, authorization).await?;
     let holder = Holder::new(&client, address);
     let pool = if holder.account == Account::Anonymous { Pool::AnonymousEvents } else { Pool::Events };
     let busy =

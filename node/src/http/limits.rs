@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 use super::connection_limit::ConnectionLimiter;
 use super::fair_share::{Account, Holder};
 use super::pools::Pools;
+use super::rate_limit::RateLimiter;
 use super::settings::Settings;
 use super::unauthenticated::UnauthenticatedPool;
 
@@ -29,18 +30,21 @@ struct Shared {
     unauthenticated: UnauthenticatedPool,
     pools: Arc<Pools>,
     connections: ConnectionLimiter,
+    rates: RateLimiter,
 }
 
 impl Limits {
     pub fn new(settings: Settings) -> Self {
         let unauthenticated = UnauthenticatedPool::default();
         unauthenticated.resize(settings.connections_max);
+        let connections = ConnectionLimiter::new(settings.connections_max);
         Limits(Arc::new(Shared {
             manifest_bytes: RwLock::new(Arc::new(Semaphore::new(settings.manifest_bytes_max))),
             account_manifest_bytes: Mutex::default(),
             unauthenticated,
-            pools: Pools::new(&settings),
-            connections: ConnectionLimiter::new(settings.connections_max),
+            pools: Pools::new(&settings, connections.clone()),
+            connections,
+            rates: RateLimiter::default(),
             settings: RwLock::new(Arc::new(settings)),
         }))
     }
@@ -68,6 +72,11 @@ impl Limits {
         others.into_iter().chain(self.0.pools.usage()).collect()
     }
 
+    /// How many requests and transfers exceeded a rate limit, by the limit's subject and the outcome.
+    pub fn rate_limited(&self) -> Vec<(String, &'static str, u64)> {
+        self.0.rates.counts()
+    }
+
     /// Memory budget for manifests being received.
     pub(super) fn manifest_bytes(&self) -> Arc<Semaphore> {
         self.0.manifest_bytes.read().clone()
@@ -89,6 +98,10 @@ impl Limits {
 
     pub(super) fn pools(&self) -> &Arc<Pools> {
         &self.0.pools
+    }
+
+    pub(super) fn rates(&self) -> &RateLimiter {
+        &self.0.rates
     }
 
     pub(super) fn connections(&self) -> &ConnectionLimiter {

@@ -1,22 +1,28 @@
 //! The HTTP accept loop, with connection limits and graceful shutdown.
 
+mod backpressure;
 mod connection;
 mod parse_errors;
-mod write_timeout;
+mod socket;
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd as _;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use runtime::clock::{self, Instant};
 use runtime::{TaskKind, Tasks};
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 
+use super::connection_limit::ConnectionPermit;
 use super::limits::Limits;
 use super::routes::Routes;
+use super::scheduler::Scheduler;
 use connection::ConnectionHandler;
 
 /// TCP keepalive settings. They detect a dead client within two minutes, even behind a NAT that has dropped the
@@ -30,7 +36,10 @@ pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
 /// Length of the accept queue. The kernel caps it at `net.core.somaxconn`.
-const BACKLOG: u32 = 4096;
+const BACKLOG: u32 = 65_535;
+/// How long connections may wait in the accept queue before queued requests are refused to make room for them. Go
+/// clients give up on a TLS handshake after 10 s.
+const BACKLOG_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The tokens of running tasks, oldest first. A task cancels its own token when it ends.
 #[derive(Default)]
@@ -65,20 +74,21 @@ pub async fn serve(
     shutdown: CancellationToken,
     tasks: Tasks,
 ) -> io::Result<()> {
-    let handler = ConnectionHandler { tls, is_encrypted: false, routes, limits, shutdown, tasks };
+    let scheduler = Arc::new(Scheduler::new(limits.connections().clone()));
+    let handler = ConnectionHandler { tls, is_encrypted: false, routes, limits, scheduler, shutdown, tasks };
     let ConnectionHandler { limits, shutdown, tasks, .. } = &handler;
-    let connections = limits.connections();
+    let mut full_since = None;
     loop {
         let accepted = async {
-            let (stream, remote) = loop {
-                let (stream, remote) = listener.accept().await?;
-                if !exceeds_fd_budget(&stream, limits.settings().descriptors_max) {
-                    break (stream, remote);
+            let (stream, remote) = match listener.accept().now_or_never() {
+                Some(accepted) => accepted?,
+                None => {
+                    full_since = None;
+                    listener.accept().await?
                 }
-                // Drop this connection, and evict an idle one so that the next attempt succeeds.
-                connections.evict_longest_idle();
             };
-            Ok::<_, io::Error>((stream, remote.ip(), connections.acquire().await))
+            let permit = wait_for_room(&stream, limits, &mut full_since).await;
+            Ok::<_, io::Error>((stream, remote.ip(), permit))
         };
         let Some(accepted) = shutdown.run_until_cancelled(accepted).await else { return Ok(()) };
         match accepted {
@@ -97,13 +107,40 @@ pub async fn serve(
     }
 }
 
+/// Waits until the limits allow another connection, and closes idle ones meanwhile. `full_since` is when connections
+/// began to wait, and is reset once the accept queue is empty.
+///
+/// Nobody knows whose connections are in that queue. If it does not drain, the busiest tenant loses its queued requests,
+/// so that it cannot keep the others out.
+async fn wait_for_room(stream: &TcpStream, limits: &Limits, full_since: &mut Option<Instant>) -> ConnectionPermit {
+    let connections = limits.connections();
+    loop {
+        if has_free_descriptor(stream, limits.settings().descriptors_max)
+            && let Some(permit) = connections.try_acquire()
+        {
+            return permit;
+        }
+        let waited = full_since.get_or_insert_with(clock::now).elapsed();
+        if !connections.evict_longest_idle() && waited >= BACKLOG_TIME_MAX {
+            limits.pools().shed(connections.eviction_batch());
+        }
+        connections.wait_for_close().await;
+    }
+}
+
+/// Whether the socket is within the descriptor budget, or a descriptor within it has been freed since.
+fn has_free_descriptor(stream: &TcpStream, descriptors_max: u64) -> bool {
+    !exceeds_fd_budget(stream, descriptors_max)
+        || rustix::io::fcntl_dupfd_cloexec(stream, 0).is_ok_and(|lowest| !exceeds_fd_budget(&lowest, descriptors_max))
+}
+
 /// Whether an accept error concerns only one connection rather than the listener.
 fn is_connection_error(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset | ErrorKind::ConnectionRefused)
 }
 
 /// Whether the socket uses a descriptor reserved for work in progress. The OS always assigns the lowest free number.
-pub(crate) fn exceeds_fd_budget(stream: &TcpStream, descriptors_max: u64) -> bool {
+pub(crate) fn exceeds_fd_budget(stream: &impl AsRawFd, descriptors_max: u64) -> bool {
     u64::try_from(stream.as_raw_fd()).is_ok_and(|number| number >= descriptors_max)
 }
 
@@ -194,11 +231,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connection_over_fd_budget_is_closed() {
-        let (address, tasks) =
-            start_listener(Limits::new(Settings { descriptors_max: 0, ..Settings::default() })).await;
-        let mut refused = TcpStream::connect(address).await.expect("connected");
-        assert_eq!(send(&mut refused, REQUEST).await, "", "closed without a response");
+    async fn connection_over_fd_budget_waits_for_a_descriptor() {
+        let limits = Limits::new(Settings { descriptors_max: 0, ..Settings::default() });
+        let (address, tasks) = start_listener(limits.clone()).await;
+        let mut waiting = TcpStream::connect(address).await.expect("connected");
+        assert!(tokio::time::timeout(Duration::from_millis(300), send(&mut waiting, REQUEST)).await.is_err());
+        limits.set(Settings::default());
+        assert!(send(&mut waiting, b"").await.contains(" 200 "));
         tasks.cancel();
         assert!(tasks.drain(Duration::from_secs(10)).await);
     }

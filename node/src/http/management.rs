@@ -14,7 +14,7 @@ use super::body::{CollectError, RequestBody};
 use super::error::{ApiError, Code, HttpResult, Overload};
 use super::fair_share::{Account, Holder};
 use super::limits::Limits;
-use super::pools::Pool;
+use super::pools::{Pool, Priority};
 use super::request_source::{self, RequestSource};
 use super::routes::Routes;
 use super::surface::Surface;
@@ -70,7 +70,8 @@ impl Management {
             Ok(viewer) => Holder::new(viewer.client(), request.client.clone()),
             Err(_) => Holder { account: Account::Anonymous, address: request.client.clone() },
         };
-        let permit = self.limits.pools().acquire(Pool::for_method(&method), holder.clone()).await?;
+        // These requests are few, and an operator may need them most during an overload.
+        let permit = self.limits.pools().acquire(&method, holder.clone(), Priority::Continued, Duration::ZERO).await?;
         let serving = async {
             match surface {
                 Surface::Api => Box::pin(api::serve(&self.backend, request)).await,
@@ -91,12 +92,13 @@ impl Management {
     /// Reads the body first, so that a slow body cannot outlast the credentials.
     async fn authenticate(&self, parts: Parts, body: RequestBody) -> Result<api::Request, ApiError> {
         let (client, origin) = (request_source::client(&parts.extensions), access::origin(&parts));
+        let body_bytes = body.buffered_bytes_max(BODY_BYTES_MAX);
         let authenticating = async {
             let body = read_body(body).await?;
             let session = api::session_cookie(&parts.headers, &origin);
             Ok((body, self.backend.authorizer.viewer(&access::caller(&parts, &client), session.as_deref()).await))
         };
-        let (body, viewer) = self.limits.unauthenticated().run(&client, authenticating).await?;
+        let (body, viewer) = self.limits.unauthenticated().run(&client, body_bytes, authenticating).await?;
         let source = parts.extensions.get::<RequestSource>();
         let address = source.map(|source| source.address.to_string()).unwrap_or_default();
         Ok(api::Request { parts, body, address, client, origin, viewer })

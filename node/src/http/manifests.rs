@@ -179,13 +179,14 @@ mod tests {
     use domain::Digest;
     use domain::fair_share::Client;
 
-    use super::super::Settings;
-    use super::super::pools::{Pool, Pools};
+    use super::super::pools::Pool;
+    use super::super::{Limits, Settings};
     use super::*;
 
     #[test]
     fn waiting_manifests_use_at_most_half_the_budget() {
-        let pools = Pools::new(&Settings { pushes_max: 1, waiters_max: 1, ..Settings::default() });
+        let limits = Limits::new(Settings { pushes_max: 1, waiters_max: 1, ..Settings::default() });
+        let pools = limits.pools();
         let permit = pools.try_acquire(Pool::Pushes, Client::from_address([127, 0, 0, 1].into())).expect("free");
         let budget = Semaphore::new(100);
         let (held, _others) = (budget.try_acquire_many(30).expect("free"), budget.try_acquire_many(50).expect("free"));

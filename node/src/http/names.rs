@@ -46,7 +46,7 @@ impl Mapping {
                     let find = |newer: Namespaces| newer.by_ns(ns).map(to_local);
                     names.confirmed().await.and_then(find).ok_or_else(|| unknown_namespace(ns))
                 };
-                local = Some(Box::pin(shared.limits.unauthenticated().run(address, confirm)).await?);
+                local = Some(Box::pin(shared.limits.unauthenticated().run(address, 0, confirm)).await?);
             }
             self.ns = local.is_some().then(|| ns.to_owned());
         }

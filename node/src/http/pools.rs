@@ -1,23 +1,28 @@
 //! Concurrency limits for authorized requests. Each kind of request has its own pool of permits, so that it cannot
 //! starve the others.
+//!
+//! A request without a permit is queued, because Docker and containerd ignore `Retry-After` and would fail on a 429.
 
-use std::collections::VecDeque;
+mod queue;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use domain::fair_share::Client;
-use http::Method;
+use http::{Method, header};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::SLOW_REQUEST_THRESHOLD;
+use super::connection_limit::ConnectionLimiter;
 use super::error::{ApiError, Overload};
 use super::fair_share::{Holder, Shares};
 use super::settings::Settings;
+pub(super) use queue::Priority;
+use queue::{FairQueue, Ticket};
 
-/// How long a request queues for a permit. containerd ignores `Retry-After`, and would otherwise use its five attempts
-/// within milliseconds.
-const QUEUE_TIME_MAX: Duration = Duration::from_secs(2);
+/// The descriptors that an upload can need beside its socket: its data, its record, and a directory being synced.
+const FILES_PER_PUSH: u64 = 3;
 /// The pools' names in metrics, in the order of [`Pool`].
 const NAMES: [&str; 6] = ["pulls", "pushes", "waiters", "events", "anonymous_events", "queue"];
 
@@ -33,7 +38,7 @@ pub(super) enum Pool {
     Events,
     /// Anonymous readers of the event feed, when login is enabled.
     AnonymousEvents,
-    /// Requests waiting for a permit from another pool.
+    /// Requests waiting for a permit from another pool, or for a rate limit.
     Queue,
 }
 
@@ -43,21 +48,56 @@ impl Pool {
     }
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Pools(Mutex<State>);
+#[derive(Debug)]
+pub(super) struct Pools {
+    state: Mutex<State>,
+    connections: ConnectionLimiter,
+}
 
 #[derive(Debug, Default)]
 struct State {
+    settings: Settings,
     shares: [Shares; NAMES.len()],
-    /// Oldest first, and bounded by [`Pool::Queue`].
-    queue: VecDeque<QueuedRequest>,
+    /// The permits of all pools but the queue. Sharing these keeps an account from occupying every connection with a
+    /// mix of requests.
+    active: Shares,
+    /// The requests that wait for a pull permit, and for a push permit. Bounded by [`Pool::Queue`].
+    queues: [FairQueue<QueuedRequest>; QUEUED_POOLS.len()],
 }
+
+/// The pools that have a queue, in the order of [`Pool`].
+const QUEUED_POOLS: [Pool; 2] = [Pool::Pulls, Pool::Pushes];
 
 #[derive(Debug)]
 struct QueuedRequest {
-    pool: Pool,
     holder: Holder,
     sender: oneshot::Sender<Arc<RequestPermit>>,
+}
+
+/// Removes a request from its queue when dropped.
+struct QueueGuard<'a> {
+    pools: &'a Pools,
+    pool: Pool,
+    ticket: Ticket,
+}
+
+impl Drop for QueueGuard<'_> {
+    fn drop(&mut self) {
+        self.pools.state.lock().queues[self.pool as usize].remove(&self.ticket);
+    }
+}
+
+impl State {
+    fn admits(&self, pool: Pool, holder: &Holder) -> bool {
+        self.shares[pool as usize].admits(holder) && (pool == Pool::Queue || self.active.admits(holder))
+    }
+
+    /// Pushes can only open their files with the descriptors that connections leave free.
+    fn limit_pushes(&mut self, open_connections: usize) {
+        let free = self.settings.descriptors_max.saturating_sub(open_connections as u64);
+        let pushes = usize::try_from(free / FILES_PER_PUSH).unwrap_or(usize::MAX);
+        self.shares[Pool::Pushes as usize].max = self.settings.pushes_max.min(pushes.max(1));
+    }
 }
 
 /// Released when dropped.
@@ -70,73 +110,120 @@ pub(super) struct RequestPermit {
 }
 
 impl Pools {
-    pub(super) fn new(settings: &Settings) -> Arc<Self> {
-        let pools = Pools::default();
+    pub(super) fn new(settings: &Settings, connections: ConnectionLimiter) -> Arc<Self> {
+        let pools = Arc::new(Pools { state: Mutex::default(), connections });
         pools.resize(settings);
-        Arc::new(pools)
+        pools
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        state.limit_pushes(self.connections.open_count());
+        state
     }
 
     /// Changes the pool sizes. Issued permits stay valid.
-    pub(super) fn resize(&self, settings: &Settings) {
+    pub(super) fn resize(self: &Arc<Self>, settings: &Settings) {
         let Settings { pulls_max, pushes_max, waiters_max, connections_max, .. } = *settings;
         let events_max = waiters_max.min(connections_max.div_ceil(4));
-        let sizes =
-            [pulls_max, pushes_max, waiters_max, events_max, events_max.div_ceil(8), connections_max.div_ceil(8)];
-        for (shares, max) in self.0.lock().shares.iter_mut().zip(sizes) {
+        let sizes = [pulls_max, pushes_max, waiters_max, events_max, events_max.div_ceil(8), connections_max];
+        let mut state = self.state.lock();
+        for (shares, max) in state.shares.iter_mut().zip(sizes) {
             shares.max = max;
         }
+        state.active.max = connections_max;
+        state.settings = settings.clone();
+        drop(state);
+        self.admit_queued(self.lock());
     }
 
     /// Returns `None` if the pool is full, or its remaining permits are reserved for other clients.
     pub(super) fn try_acquire(self: &Arc<Self>, pool: Pool, holder: impl Into<Holder>) -> Option<Arc<RequestPermit>> {
-        self.take(&mut self.0.lock(), pool, &holder.into())
+        self.take(&mut self.lock(), pool, &holder.into())
     }
 
-    /// Like [`Pools::try_acquire`], but queues briefly for a permit.
-    pub(super) async fn acquire(self: &Arc<Self>, pool: Pool, holder: Holder) -> Result<Arc<RequestPermit>, ApiError> {
-        let busy = || ApiError::too_many(Overload::Requests, "too many requests are in flight in this region");
-        let (_queued, receiver) = {
-            let mut state = self.0.lock();
+    /// Takes a permit for a pull or a push, and queues for it if necessary. `waited` counts against the time that a
+    /// request may be queued.
+    pub(super) async fn acquire(
+        self: &Arc<Self>,
+        method: &Method,
+        holder: Holder,
+        priority: Priority,
+        waited: Duration,
+    ) -> Result<Arc<RequestPermit>, ApiError> {
+        let pool = Pool::for_method(method);
+        let (sender, receiver, timeout, _queue_permit, _guard);
+        {
+            let mut state = self.lock();
             if let Some(permit) = self.take(&mut state, pool, &holder) {
                 return Ok(permit);
             }
-            let queued = self.take(&mut state, Pool::Queue, &holder).ok_or_else(busy)?;
-            let (sender, receiver) = oneshot::channel();
-            state.queue.push_back(QueuedRequest { pool, holder, sender });
-            (queued, receiver)
-        };
-        tokio::time::timeout(QUEUE_TIME_MAX, receiver).await.ok().and_then(Result::ok).ok_or_else(busy)
+            _queue_permit = self.take(&mut state, Pool::Queue, &holder).ok_or_else(overloaded)?;
+            (sender, receiver) = oneshot::channel();
+            let ticket = state.queues[pool as usize].push(holder.tenant(), priority, QueuedRequest { holder, sender });
+            _guard = QueueGuard { pools: self, pool, ticket };
+            timeout = state.settings.queue_time_max.saturating_sub(waited);
+        }
+        tokio::time::timeout(timeout, receiver).await.ok().and_then(Result::ok).ok_or_else(overloaded)
+    }
+
+    /// Keeps a request in the queue for `delay`.
+    pub(super) async fn delay(self: &Arc<Self>, holder: &Holder, delay: Duration) -> Result<(), ApiError> {
+        let _permit = self.try_acquire(Pool::Queue, holder.clone()).ok_or_else(overloaded)?;
+        tokio::time::sleep(delay).await;
+        Ok(())
+    }
+
+    /// Refuses up to `count` queued requests of the tenant that has the most, which frees their connections.
+    pub(super) fn shed(&self, count: usize) {
+        if let Some(queue) = self.state.lock().queues.iter_mut().max_by_key(|queue| queue.longest_len()) {
+            queue.shed(count);
+        }
     }
 
     fn take(self: &Arc<Self>, state: &mut State, pool: Pool, holder: &Holder) -> Option<Arc<RequestPermit>> {
-        let shares = &mut state.shares[pool as usize];
-        shares.admits(holder).then(|| {
-            shares.take(holder);
+        state.admits(pool, holder).then(|| {
+            state.shares[pool as usize].take(holder);
+            if pool != Pool::Queue {
+                state.active.take(holder);
+            }
             let (pools, holder) = (self.clone(), holder.clone());
             Arc::new(RequestPermit { pools, holder, original_pool: pool, current_pool: Mutex::new(pool) })
         })
     }
 
-    /// Frees a permit, and passes it to the oldest queued request whose share allows it.
-    fn release(self: &Arc<Self>, mut state: MutexGuard<'_, State>, pool: Pool, holder: &Holder) {
-        let State { shares, queue } = &mut *state;
-        let shares = &mut shares[pool as usize];
-        shares.release(holder);
-        queue.retain(|queued| !queued.sender.is_closed());
-        let next = queue.iter().position(|queued| queued.pool == pool && shares.admits(&queued.holder));
-        if let Some(next) = next.and_then(|index| queue.remove(index))
-            && let Some(permit) = self.take(&mut state, pool, &next.holder)
-        {
-            // Unlock first. If the request was just cancelled, dropping its permit takes the lock again.
-            drop(state);
-            drop(next.sender.send(permit));
+    /// Passes free permits to the queued requests whose shares allow it.
+    fn admit_queued(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        let mut admitted = Vec::new();
+        for pool in QUEUED_POOLS {
+            loop {
+                let State { shares, active, queues, .. } = &mut *state;
+                let shares = &shares[pool as usize];
+                if shares.is_full() || active.is_full() {
+                    break;
+                }
+                let admits = |request: &QueuedRequest| shares.admits(&request.holder) && active.admits(&request.holder);
+                let Some(request) = queues[pool as usize].pop(admits) else { break };
+                admitted.extend(self.take(&mut state, pool, &request.holder).map(|permit| (request.sender, permit)));
+            }
+        }
+        // Unlock first. If a request was just cancelled, dropping its permit takes the lock again.
+        drop(state);
+        for (sender, permit) in admitted {
+            drop(sender.send(permit));
         }
     }
 
     /// Permits in use and capacity, by pool.
-    pub(super) fn usage(&self) -> impl Iterator<Item = (&'static str, (usize, usize))> {
-        NAMES.into_iter().zip(self.0.lock().shares.each_ref().map(|shares| (shares.taken(), shares.max)))
+    pub(super) fn usage(&self) -> impl Iterator<Item = (&'static str, (usize, usize))> + use<> {
+        NAMES.into_iter().zip(self.lock().shares.each_ref().map(|shares| (shares.taken(), shares.max)))
     }
+}
+
+/// The connection is closed, because other clients may be waiting for one.
+fn overloaded() -> ApiError {
+    ApiError::too_many(Overload::Requests, "too many requests are in flight in this region")
+        .with_header(header::CONNECTION, "close")
 }
 
 impl RequestPermit {
@@ -176,77 +263,29 @@ impl RequestPermit {
         if *current_pool == next {
             return true;
         }
-        let mut state = self.pools.0.lock();
+        let mut state = self.pools.lock();
         if !state.shares[next as usize].admits(&self.holder) {
             return false;
         }
         state.shares[next as usize].take(&self.holder);
-        self.pools.release(state, *current_pool, &self.holder);
+        state.shares[*current_pool as usize].release(&self.holder);
         *current_pool = next;
+        self.pools.admit_queued(state);
         true
     }
 }
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        let current_pool = *self.current_pool.lock();
-        self.pools.release(self.pools.0.lock(), current_pool, &self.holder);
+        let pool = *self.current_pool.get_mut();
+        let mut state = self.pools.lock();
+        state.shares[pool as usize].release(&self.holder);
+        if pool != Pool::Queue {
+            state.active.release(&self.holder);
+            self.pools.admit_queued(state);
+        }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn waiter_releases_its_original_permit() {
-        let pools = Pools::new(&Settings { pulls_max: 2, pushes_max: 1, waiters_max: 1, ..Settings::default() });
-        let client = Client::from_address([127, 0, 0, 1].into());
-        let enter = |pool| pools.try_acquire(pool, client.clone());
-        let taken = || [0, 1, 2].map(|pool| pools.0.lock().shares[pool].taken());
-        let (first, second) = (enter(Pool::Pulls).expect("free"), enter(Pool::Pulls).expect("free"));
-        let push = enter(Pool::Pushes).expect("pushes have their own pool");
-        assert!(enter(Pool::Pulls).is_none() && enter(Pool::Pushes).is_none());
-        assert!(first.start_waiting() && first.start_waiting());
-        assert!(!second.start_waiting() && !push.start_waiting(), "the waiters pool has one permit");
-        assert_eq!(taken(), [1, 1, 1]);
-        let third = enter(Pool::Pulls).expect("the waiter freed its pull permit");
-        first.stop_waiting();
-        assert_eq!(taken(), [2, 1, 1], "the waiter stays while its original pool is full");
-        drop(third);
-        first.stop_waiting();
-        assert_eq!(taken(), [2, 1, 0]);
-        drop((first, second, push));
-        assert_eq!(taken(), [0, 0, 0]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn slow_write_releases_push_permit() {
-        let pools = Pools::new(&Settings { pushes_max: 1, waiters_max: 1, ..Settings::default() });
-        let client = Client::from_address([127, 0, 0, 1].into());
-        let permit = pools.try_acquire(Pool::Pushes, client.clone()).expect("free");
-        assert_eq!(permit.run_write(async { pools.0.lock().shares[Pool::Pushes as usize].taken() }).await, 1);
-        let write = async {
-            while pools.try_acquire(Pool::Pushes, client.clone()).is_none() {
-                tokio::time::sleep(SLOW_REQUEST_THRESHOLD / 20).await;
-            }
-        };
-        let written = tokio::time::timeout(SLOW_REQUEST_THRESHOLD * 20, permit.run_write(write)).await;
-        assert!(written.is_ok(), "the slow write did not release its push permit");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn request_waits_for_permit_in_bounded_queue() {
-        let pools = Pools::new(&Settings { pulls_max: 1, connections_max: 16, ..Settings::default() });
-        let start = runtime::clock::now();
-        let request = async || {
-            let permit = pools.acquire(Pool::Pulls, Client::from_address([127, 0, 0, 1].into()).into()).await;
-            let waited_ms = start.elapsed().as_millis();
-            tokio::time::sleep(Duration::from_millis(1500)).await;
-            (permit.is_ok(), waited_ms)
-        };
-        let outcomes = futures_util::future::join_all((0..4).map(|_| request())).await;
-        assert_eq!(outcomes, [(true, 0), (true, 1500), (false, 2000), (false, 0)]);
-        assert!(pools.usage().all(|(_, (taken, _))| taken == 0) && pools.0.lock().queue.is_empty());
-    }
-}
+mod tests;

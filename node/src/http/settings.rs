@@ -9,15 +9,16 @@ use ipnet::IpNet;
 pub struct Settings {
     /// Further connections wait in the kernel's accept queue, which costs the node nothing.
     pub connections_max: usize,
-    /// A connection with a descriptor number at or above this is closed. The remaining descriptors are reserved for
-    /// work in progress.
+    /// The descriptors that connections and uploads may use. The remaining ones are reserved for the node's own work.
     pub descriptors_max: u64,
-    /// Concurrent pulls. Further ones get 429.
+    /// Concurrent pulls. Further ones are queued.
     pub pulls_max: usize,
-    /// Concurrent pushes. Further ones get 429.
+    /// Concurrent pushes. Further ones are queued.
     pub pushes_max: usize,
     /// Waiting requests, in addition to pulls and pushes.
     pub waiters_max: usize,
+    /// How long a request is queued before it gets 429.
+    pub queue_time_max: Duration,
     /// Total size of the manifests being received. Further requests wait briefly and then get 429.
     pub manifest_bytes_max: usize,
     /// Idle timeout for request bodies.
@@ -48,6 +49,7 @@ impl Default for Settings {
             pulls_max: 1024,
             pushes_max: 512,
             waiters_max: 1024,
+            queue_time_max: Duration::from_secs(15),
             manifest_bytes_max: 64 * 1024 * 1024,
             body_idle_max: Duration::from_mins(1),
             write_stall_max: Duration::from_mins(1),

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::body::RequestBody;
 use super::error::{ApiError, Code, HttpResult};
+use super::rate_limit::Charge;
 use super::{RequestContext, header_names, headers, parse_digest};
 
 /// `POST /v2/NAME/blobs/uploads/`.
@@ -149,7 +150,11 @@ fn new_session_response(request: &RequestContext, name: &RepositoryName, session
 }
 
 fn revocable_upload(request: &RequestContext, name: &RepositoryName, body: RequestBody) -> UploadBody {
-    Box::pin(request.authorizer().abort_on_revocation(&request.client, name, auth::PUSH, body, BodyError::from_client))
+    let body = request.authorizer().abort_on_revocation(&request.client, name, auth::PUSH, body, BodyError::from_client);
+    match request.rate_limit.clone() {
+        Some(limiter) => Box::pin(limiter.pace(Charge::Upload, body)),
+        None => Box::pin(body),
+    }
 }
 
 fn non_empty_body(request: &RequestContext, name: &RepositoryName, body: RequestBody) -> Option<UploadBody> {

@@ -6,25 +6,37 @@ use consensus::{Profile, SealKeys, bootstrap};
 use domain::{ClusterId, StoreIdentity};
 use tokio::sync::Semaphore;
 
+use crate::capacity::Capacity;
 use crate::config::value::{Count, Span};
 use crate::config::{Config, Dns, ReadLease, StaleHead};
-use crate::{dns, fd_limit, http};
+use crate::{dns, http};
 
 const DISK_SCRUB_INTERVAL: Span = Span(Duration::from_hours(30 * 24));
 /// Object stores check their own disks, and bill every read.
 const BUCKET_SCRUB_INTERVAL: Span = Span(Duration::from_hours(180 * 24));
+/// The part of `writes.response_max` that is left for a request after its longest wait in the queue.
+const TIME_AFTER_QUEUE: Duration = Duration::from_secs(4);
 
-pub(super) fn blobs_config(node_config: &Config, cluster: ClusterId) -> blobs::Config {
+pub(super) fn blobs_config(node_config: &Config, cluster: ClusterId, capacity: Capacity) -> blobs::Config {
     let storage = &node_config.storage;
     let mut config = blobs::Config::new(node_config.blobs_directory(), cluster, storage.data.join("index"));
     config.bucket = node_config.bucket();
     config.bucket_cached = storage.bucket_cached;
     config.index_cache_bytes = storage.index_cache_bytes.0;
-    config.chunk_cache_bytes_max = usize::try_from(storage.hot_bytes.0).unwrap_or(usize::MAX);
+    config.chunk_cache_bytes_max = permits(storage.hot_bytes.map_or(capacity.default_hot_bytes(), |size| size.0));
+    config.client_read_bytes_max = permits(capacity.scale(config.client_read_bytes_max as u64));
     config.pull_cache_bytes_max = storage.cache_bytes.0;
-    config.uploads_open_max = usize::try_from(node_config.upload.open_max.0).unwrap_or(usize::MAX);
+    config.uploads_open_max = uploads_open_max(node_config, capacity);
     config.reserve = node_config.reserve();
     config
+}
+
+pub(super) fn uploads_open_max(config: &Config, capacity: Capacity) -> usize {
+    permits(config.upload.open_max.map_or(capacity.default_open_uploads(), |count| count.0))
+}
+
+fn permits(count: u64) -> usize {
+    usize::try_from(count).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS)
 }
 
 /// The name server advertises `dns.server_addresses`, falling back to its listen address and then to the registry's
@@ -127,27 +139,36 @@ pub fn consensus_config(config: &Config, seal_keys: SealKeys) -> consensus::Conf
     }
 }
 
-/// HTTP settings, reduced to fit the file descriptor limit.
-pub(super) fn listener_settings(config: &Config) -> http::Settings {
-    let mut config = config.clone();
-    config.http.connections_max.0 = fd_limit::cap_connections(config.http.connections_max.0);
-    http::Settings { descriptors_max: fd_limit::for_connections(fd_limit::soft_limit()), ..http_settings(&config) }
+/// The configured number of connections, or the default. Warns if the descriptors allow fewer than are configured.
+fn connections_max(config: &Config, capacity: Capacity) -> u64 {
+    let Some(Count(wanted)) = config.http.connections_max else { return capacity.default_connections() };
+    let connections_max = wanted.min(capacity.connections_max());
+    if connections_max < wanted {
+        tracing::warn!(
+            code = "connection_limit_reduced",
+            descriptors = capacity.descriptors,
+            connections_max,
+            wanted,
+            "connection limit reduced below the configured value; raise the open file limit"
+        );
+    }
+    connections_max
 }
 
 /// Caps each pool at the connection limit. A larger pool would never fill, so its fair-share reserve would have no
 /// effect.
-fn http_settings(config: &Config) -> http::Settings {
-    let permits = |count: Count| usize::try_from(count.0).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+pub(super) fn http_settings(config: &Config, capacity: Capacity) -> http::Settings {
     let http = &config.http;
-    let connections_max = permits(http.connections_max);
-    let pool = |count: Count| permits(count).min(connections_max);
+    let connections_max = connections_max(config, capacity);
+    let pool = |count: Option<Count>, default: u64| permits(count.map_or(default, |count| count.0).min(connections_max));
     http::Settings {
-        connections_max,
-        descriptors_max: u64::MAX,
-        pulls_max: pool(http.pulls_max),
-        pushes_max: pool(http.pushes_max),
-        waiters_max: pool(http.waiters_max),
-        manifest_bytes_max: permits(Count(http.manifests_bytes_max.0)),
+        connections_max: permits(connections_max),
+        descriptors_max: capacity.client_descriptors(),
+        pulls_max: pool(http.pulls_max, connections_max),
+        pushes_max: pool(http.pushes_max, capacity.default_pushes()),
+        waiters_max: pool(http.waiters_max, connections_max),
+        queue_time_max: config.writes.response_max.0.saturating_sub(TIME_AFTER_QUEUE),
+        manifest_bytes_max: permits(http.manifests_bytes_max.0),
         body_idle_max: http.body_idle_max.0,
         write_stall_max: http.write_stall_max.0,
         chunk_bytes_min: config.upload.chunk_bytes_min.map(|size| size.0),
@@ -189,7 +210,18 @@ mod tests {
     #[test]
     fn http_settings_follow_config() {
         let parse = |text: &str| Config::parse("node.toml", text, &[], false, false).expect("valid config").config;
-        assert_eq!(http_settings(&parse("")), http::Settings::default());
+        let capacity = Capacity { memory_bytes: 1 << 30, descriptors: 20_000 };
+        let http_settings = |config: &Config| http_settings(config, capacity);
+        let derived = http::Settings {
+            connections_max: 17_790,
+            descriptors_max: 18_976,
+            pulls_max: 17_790,
+            pushes_max: 4096,
+            waiters_max: 17_790,
+            ..http::Settings::default()
+        };
+        assert_eq!(http_settings(&parse("")), derived);
+        assert_eq!(http_settings(&parse("[http]\nconnections_max = 50000")), derived, "descriptors cap the limit");
         let set = "[http]\nconnections_max = 7\npulls_max = 5\npushes_max = 4\nwaiters_max = 3\n\
                    manifests_bytes_max = \"4MiB\"\n\
                    body_idle_max = \"2s\"\nwrite_stall_max = \"3s\"\ntrusted_proxies = [\"10.0.0.0/8\"]\n\
@@ -197,10 +229,11 @@ mod tests {
                    [storage]\nbucket_redirect = [\"192.0.2.0/24\"]";
         let expected = http::Settings {
             connections_max: 7,
-            descriptors_max: u64::MAX,
+            descriptors_max: 18_976,
             pulls_max: 5,
             pushes_max: 4,
             waiters_max: 3,
+            queue_time_max: Duration::from_secs(15),
             manifest_bytes_max: 4 << 20,
             body_idle_max: Duration::from_secs(2),
             write_stall_max: Duration::from_secs(3),

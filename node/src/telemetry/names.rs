@@ -174,6 +174,8 @@ metrics! {
     HTTP_PERMITS Gauge "longshore_http_places_taken"
         "Connection and request permits in use on the registry listener, by pool";
     HTTP_PERMITS_MAX Gauge "longshore_http_places" "Connection and request limits of the registry listener, by pool";
+    RATE_LIMITED Counter "longshore_rate_limited"
+        "Requests and transfers above a rate limit, by the limit's subject and outcome: delayed, refused, observed";
     PROCESS_START Gauge "process_start_time_seconds" "Start time of the process, as a Unix timestamp";
     PROCESS_CPU Counter "process_cpu_seconds" "User and system CPU time in seconds";
     PROCESS_FILES Gauge "process_open_fds" "Number of open file descriptors";

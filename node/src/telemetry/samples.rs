@@ -251,7 +251,11 @@ fn http_samples(limits: &Limits) -> Vec<(Metric, Value)> {
     let usage = limits.usage();
     let taken = labelled("pool", usage.iter().map(|(pool, (taken, _))| (pool, *taken as u64)));
     let max = labelled("pool", usage.iter().map(|(pool, (_, max))| (pool, *max as u64)));
-    vec![(names::HTTP_PERMITS, taken), (names::HTTP_PERMITS_MAX, max)]
+    let series = |(subject, outcome, count): (String, &str, u64)| {
+        (vec![("limit", subject), ("outcome", outcome.to_owned())], Number::Integer(count))
+    };
+    let limited = Value::Series(limits.rate_limited().into_iter().map(series).collect());
+    vec![(names::HTTP_PERMITS, taken), (names::HTTP_PERMITS_MAX, max), (names::RATE_LIMITED, limited)]
 }
 
 fn process_samples() -> Vec<(Metric, Value)> {

@@ -153,7 +153,7 @@ async fn push_limit(cluster: &TestCluster) {
     let mut held = occupy_push_slots(cluster).await;
     cluster.request("POST", "/v2/e/many2/blobs/uploads/").send().await.error(429, "TOOMANYREQUESTS");
     // Pulls have their own pool.
-    cluster.get("/v2/").await.expect(200);
+    cluster.get("/v2/_catalog").await.expect(200);
     for stream in &mut held {
         let response = exchange(stream, "0123456789", "\r\n\r\n").await;
         assert!(response.starts_with("HTTP/1.1 202 "), "{response}");
@@ -194,7 +194,7 @@ pub(crate) async fn waiters(cluster: &TestCluster) {
     };
     refused.error(503, "UNAVAILABLE");
     read_at(cluster.applied(0) + 100).send().await.error(429, "TOOMANYREQUESTS");
-    cluster.request_to(0, "GET", "/v2/").send().await.expect(200);
+    cluster.request_to(0, "GET", "/v2/_catalog").send().await.expect(200);
     cluster.pause_rpcs(0, "");
     cluster.pause_rpcs(1, "");
     waits.await.expect(201);

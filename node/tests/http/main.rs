@@ -93,7 +93,12 @@ async fn orphaned_replicas_are_swept_repeatedly() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_are_enforced() {
-    let settings = Settings { pushes_max: 2, body_idle_max: Duration::from_hours(1), ..Settings::default() };
+    let settings = Settings {
+        pushes_max: 2,
+        queue_time_max: Duration::from_secs(2),
+        body_idle_max: Duration::from_hours(1),
+        ..Settings::default()
+    };
     let cluster = TestCluster::start_with(1, settings).await;
     limits::all(&cluster).await;
     cluster.stop().await;

@@ -13,9 +13,13 @@ use crate::harness::{ALGORITHMS, OCTET_STREAM, ResponseAssertions, cases};
 /// The limit on concurrent pushes.
 const PUSHES_MAX: usize = 4;
 
-/// A low push limit and a short upload expiry.
+/// A low push limit, a short time in the queue, and a short upload expiry.
 pub(crate) fn options() -> Options {
-    let settings = vec![("http.pushes_max", PUSHES_MAX.to_string()), ("upload.expiry", "\"1s\"".to_owned())];
+    let settings = vec![
+        ("http.pushes_max", PUSHES_MAX.to_string()),
+        ("writes.response_max", "\"8s\"".to_owned()),
+        ("upload.expiry", "\"1s\"".to_owned()),
+    ];
     Options { settings, ..Options::default() }
 }
 
@@ -43,7 +47,7 @@ cases! {
             if response.status == 202 { Err("a permit is still free".to_owned()) } else { Ok(response) }
         })
         .await;
-        env.get("/v2/").await.is(200);
+        env.get("/v2/_catalog").await.is(200);
         let response = response.refused(429, "TOOMANYREQUESTS");
         let seconds: u64 = response.header("retry-after").parse().expect("Retry-After is a number of seconds");
         assert!(seconds > 0);

@@ -390,7 +390,7 @@ async fn login_flood_uses_bounded_memory_and_admits_valid_logins() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn anonymous_slow_requests_do_not_block_other_clients() {
     let limits =
-        [("http.connections_max", "128"), ("http.pulls_max", "8"), ("http.pushes_max", "8"), ("http.waiters_max", "8")];
+        [("http.connections_max", "48"), ("http.pulls_max", "8"), ("http.pushes_max", "8"), ("http.waiters_max", "8")];
     let (cluster, _) = start_with_defaults(&limits).await;
     let (ada, anonymous) = (create_ada(&cluster), token(&cluster.at(0), None, &["registry:catalog:*"]).await);
     let events = format!("authorization: {anonymous}\r\naccept: text/event-stream");
@@ -419,7 +419,7 @@ async fn anonymous_slow_requests_do_not_block_other_clients() {
         [permits_in_use("pushes").await, permits_in_use("waiters").await, permits_in_use("events").await],
         [0; 3]
     );
-    assert!(permits_in_use("unauthenticated").await <= 16);
+    assert!(permits_in_use("unauthenticated").await <= 24);
 
     assert_eq!(status(&cluster, &ada, get_from("192.0.2.1", "/token")).await, 200, "login from a flooding address");
     let (registry, image) = (cluster.at(0).with_authorization(&ada), Image::new(scale::seed("anonymous"), &[1000]));

@@ -168,6 +168,7 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("serde_urlencoded", &["web", "tests"]),
     ("shlex", &["api", "web"]),
     ("sled", &["kv"]),
+    ("socket2", &["node"]),
     ("tappers", &["jepsen"]),
     ("tar", &["archive", "cluster-cli", "tests"]),
     ("thread-priority", &["runtime"]),

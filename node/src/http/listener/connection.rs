@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -23,14 +24,16 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use super::TLS_HANDSHAKE_BYTE;
+use super::backpressure::Backpressure;
 use super::parse_errors::{ErrorRewriter, ResponseTracker};
-use super::write_timeout::WriteTimeout;
+use super::socket::ClientSocket;
 use crate::http::body::{self, ObservedBody};
 use crate::http::connection_limit::ConnectionPermit;
 use crate::http::limits::Limits;
 use crate::http::log_path::log_context;
 use crate::http::request_source::{REQUEST_ID, RequestSource};
 use crate::http::routes::Routes;
+use crate::http::scheduler::{Flow, Scheduler};
 use crate::http::tls_required_routes;
 
 /// Timeout for reading request headers, including the idle time before them.
@@ -47,6 +50,9 @@ const PING_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control windows, in bytes.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 2 * 1024 * 1024;
+/// A busy node buffers up to a window for each uploading client. Beyond this many connections, windows start at 64 KiB,
+/// and grow only for a client whose link needs it.
+const FIXED_WINDOW_CONNECTIONS_MAX: usize = 64;
 /// The maximum frame size advertised to clients. Large frames reduce the per-frame overhead.
 const FRAME_BYTES_MAX: u32 = 256 * 1024;
 
@@ -59,42 +65,56 @@ pub(super) struct ConnectionHandler {
     pub(super) is_encrypted: bool,
     pub(super) routes: Routes,
     pub(super) limits: Limits,
+    pub(super) scheduler: Arc<Scheduler>,
     /// Cancelled when connections should close after their current requests.
     pub(super) shutdown: CancellationToken,
     pub(super) tasks: Tasks,
 }
 
+/// One accepted connection.
+struct Connection {
+    remote: IpAddr,
+    permit: ConnectionPermit,
+    backpressure: Arc<Backpressure>,
+    flow: Arc<Flow>,
+}
+
 impl ConnectionHandler {
     /// Serves the connection until either side closes it.
+    ///
+    /// Each phase is boxed. Otherwise every connection would keep memory for the largest of them.
     pub(super) async fn serve(mut self, stream: TcpStream, remote: IpAddr, permit: ConnectionPermit) {
-        let write_stall_max = self.limits.settings().write_stall_max;
-        let Some(tls) = self.tls.take() else {
-            return self.http1(WriteTimeout::new(stream, write_stall_max), remote, &permit).await;
-        };
-        let handshake = async {
-            let mut first = [0];
-            let is_plain = stream.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE_BYTE;
-            let stream = WriteTimeout::new(stream, write_stall_max);
-            Ok::<_, std::io::Error>(if is_plain { Err(stream) } else { Ok(tls.accept(stream).await?) })
-        };
+        let connection = Connection { remote, permit, backpressure: Arc::default(), flow: Arc::default() };
+        let stall_max = self.limits.settings().write_stall_max;
+        let socket = ClientSocket::new(stream, stall_max, connection.backpressure.clone(), connection.flow.clone());
+        socket.limit_unsent_bytes(self.scheduler.is_crowded());
+        let Some(tls) = self.tls.take() else { return Box::pin(self.http1(socket, &connection)).await };
+        let handshake = Box::pin(async {
+            let is_plain = socket.peek().await?.is_some_and(|first| first != TLS_HANDSHAKE_BYTE);
+            if is_plain {
+                return Ok::<_, std::io::Error>(Err(socket));
+            }
+            let (stream, protocol) = tls.accept(socket).await?;
+            Ok(Ok((Box::new(stream), protocol)))
+        });
         let result = tokio::select! {
             result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake) => result,
-            () = self.close_requested(&permit) => return,
+            () = self.close_requested(&connection.permit) => return,
         };
         match result {
             Ok(Ok(Ok((stream, protocol)))) => {
                 self.is_encrypted = true;
                 match protocol {
-                    Protocol::Http1 => self.http1(stream, remote, &permit).await,
-                    Protocol::Http2 => self.http2(stream, remote, &permit).await,
+                    Protocol::Http1 => Box::pin(self.http1(stream, &connection)).await,
+                    Protocol::Http2 => Box::pin(self.http2(stream, &connection)).await,
                 }
             }
-            Ok(Ok(Err(stream))) => {
+            Ok(Ok(Err(socket))) => {
                 // Security control: tls-listener-refuses-plain-http
                 if !self.limits.settings().plain {
                     self.routes = tls_required_routes(self.limits.clone(), self.tasks.clone());
                 }
-                self.http1(stream, remote, &permit).await;
+                Box::pin(self.http1(socket, &connection)).await;
             }
             Ok(Err(error)) => tracing::debug!(%error, client = %remote, "TLS handshake failed"),
             Err(_) => tracing::debug!(client = %remote, "TLS handshake timed out"),
@@ -109,47 +129,53 @@ impl ConnectionHandler {
         }
     }
 
-    async fn http1(&self, stream: impl AsyncRead + AsyncWrite + Unpin, remote: IpAddr, permit: &ConnectionPermit) {
-        let activity = permit.activity();
+    async fn http1(&self, stream: impl AsyncRead + AsyncWrite + Unpin, connection: &Connection) {
+        let activity = connection.permit.activity();
         let responses = ResponseTracker::new(activity.clone());
         let stream = ErrorRewriter::new(stream, responses.clone());
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
         builder.max_buf_size(REQUEST_HEAD_BYTES_MAX).max_header_size(REQUEST_HEAD_BYTES_MAX);
-        let service = self.service(remote, move || responses.begin());
+        let service = self.service(connection, move || responses.begin());
         let serving = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
         let idle = std::future::pending();
-        self.drive(serving, http1::Connection::graceful_shutdown, permit, idle, activity.idle_after(HTTP1_CLOSE_GRACE))
+        self.drive(serving, http1::Connection::graceful_shutdown, connection, idle, activity.idle_after(HTTP1_CLOSE_GRACE))
             .await;
     }
 
     async fn http2(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        remote: IpAddr,
-        permit: &ConnectionPermit,
+        connection: &Connection,
     ) {
-        let activity = permit.activity();
+        let activity = connection.permit.activity();
         let mut builder = http2::Builder::new(StreamExecutor(self.tasks.clone()));
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(REQUEST_HEAD_BYTES_MAX as u32);
-        builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
+        if self.limits.connections().open_count() <= FIXED_WINDOW_CONNECTIONS_MAX {
+            builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
+        } else {
+            builder.adaptive_window(true);
+        }
         builder.max_frame_size(FRAME_BYTES_MAX);
         let stream_activity = activity.clone();
-        let service = self.service(remote, move || stream_activity.begin_stream());
+        let service = self.service(connection, move || stream_activity.begin_stream());
         let serving = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
         let (idle, grace) = (activity.idle_for(HEADER_TIMEOUT), activity.idle_after(HTTP2_CLOSE_GRACE));
-        self.drive(serving, http2::Connection::graceful_shutdown, permit, idle, grace).await;
+        self.drive(serving, http2::Connection::graceful_shutdown, connection, idle, grace).await;
     }
 
     /// Builds the request service. The guard that `begin` returns is held until the response body has been sent.
     fn service<W: Send + 'static + body::BodyObserver, B: Fn() -> W>(
         &self,
-        remote: IpAddr,
+        connection: &Connection,
         begin: B,
     ) -> impl HttpService<Incoming, ResBody = ObservedBody<W>, Error = Infallible, Future: Send + 'static> + use<W, B>
     {
         let (routes, limits, is_encrypted) = (self.routes.clone(), self.limits.clone(), self.is_encrypted);
+        let remote = connection.remote;
+        let backpressure = connection.backpressure.clone();
+        let flow = connection.flow.clone();
         service_fn(move |request: Request<Incoming>| {
             // hyper strips the body of a HEAD response only for HTTP/1.
             let has_no_body = request.method() == Method::HEAD && request.version() == Version::HTTP_2;
@@ -158,6 +184,8 @@ impl ConnectionHandler {
             let header = source.id_header();
             let current = correlation::Request { id: source.id.clone(), details: Some(log_context(&request)) };
             request.extensions_mut().insert(source);
+            request.extensions_mut().insert(flow.clone());
+            let backpressure = backpressure.clone();
             let (guard, pending) = (begin(), correlation::scope(current, routes.handle(request)));
             async move {
                 let mut response: Response<Body> = pending.await;
@@ -167,7 +195,7 @@ impl ConnectionHandler {
                 if has_no_body {
                     response = without_body(response);
                 }
-                Ok(response.map(|body| ObservedBody { body, observer: guard }))
+                Ok(response.map(|body| ObservedBody { body: backpressure.apply(body), observer: guard }))
             }
         })
     }
@@ -178,17 +206,20 @@ impl ConnectionHandler {
         &self,
         mut serving: Pin<&mut C>,
         start_close: fn(Pin<&mut C>),
-        permit: &ConnectionPermit,
+        connection: &Connection,
         idle: impl Future<Output = ()>,
         grace: impl Future<Output = ()>,
     ) {
+        let Connection { permit, backpressure, flow, .. } = connection;
+        let activity = permit.activity();
+        let is_transferring = || (flow.take_has_transferred() || backpressure.is_blocked()) && !activity.is_idle();
         // `FuturesUnordered` gives these futures their own waker. Otherwise every request would poll them, contending
         // on state shared by all connections.
         let mut should_close = FuturesUnordered::from_iter([async {
             tokio::select! { () = self.close_requested(permit) => {}, () = idle => {} }
         }]);
         let result = tokio::select! {
-            result = serving.as_mut() => result,
+            result = self.scheduler.run(flow, is_transferring, serving.as_mut()) => result,
             _ = should_close.next() => {
                 start_close(serving.as_mut());
                 tokio::select! {

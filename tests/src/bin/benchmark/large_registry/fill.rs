@@ -5,11 +5,11 @@ use std::sync::LazyLock;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::Method;
-use tests::client::{Client, HttpRequest, Payload};
-use tests::cluster::WAIT_TIMEOUT;
-use tests::content::sha256;
-use tests::image::MANIFEST;
-use tests::wait;
+use ::tests::client::{Client, HttpRequest, Payload};
+use ::tests::cluster::WAIT_TIMEOUT;
+use ::tests::content::sha256;
+use ::tests::image::MANIFEST;
+use ::tests::wait;
 use tokio::time::Instant;
 
 use crate::report::number;
