@@ -25,6 +25,8 @@ pub(super) fn blobs_config(node_config: &Config, cluster: ClusterId, capacity: C
     config.index_cache_bytes = storage.index_cache_bytes.0;
     config.chunk_cache_bytes_max = permits(storage.hot_bytes.map_or(capacity.default_hot_bytes(), |size| size.0));
     config.client_read_bytes_max = permits(capacity.scale(config.client_read_bytes_max as u64));
+    let spare_descriptors = capacity.descriptors.saturating_sub(capacity.client_descriptors());
+    config.read_files_max = config.read_files_max.min(permits(spare_descriptors / 4));
     config.pull_cache_bytes_max = storage.cache_bytes.0;
     config.uploads_open_max = uploads_open_max(node_config, capacity);
     config.reserve = node_config.reserve();

@@ -124,6 +124,7 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("clap_mangen", &["node", "cluster-cli"]),
     ("comfy-table", &["cluster-cli"]),
     ("cookie", &["api", "web"]),
+    ("crc-fast", &["blobs"]),
     ("data-encoding", &["domain", "registry"]),
     ("dns-wire", &["dns", "cluster-cli", "tests"]),
     ("flate2", &["node", "cluster-cli", "tests"]),

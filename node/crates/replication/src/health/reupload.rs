@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use domain::{Digest, NodeId};
+use domain::{Digest, NodeId, ReplicaId};
 use futures_util::future::join_all;
 
 use super::ReplicaHealth;
@@ -26,6 +26,15 @@ impl ReplicaHealth {
             return network::check(&self.context, node, digests, options).await.map_err(|error| error.to_string());
         }
         self.check_all(digests, options).await.map_err(|error| error.to_string())
+    }
+
+    /// False if this node knows of nothing wrong with its own replica. Reads no metadata and no file.
+    pub fn may_be_damaged(&self, digest: Digest, replica: ReplicaId) -> bool {
+        let is_bad = self.state.lock().bad.contains_key(&digest);
+        is_bad
+            || self.is_suspect(replica)
+            || self.context.blobs.is_suspect(digest, replica)
+            || self.known_damage(digest, replica).is_some()
     }
 
     /// The holders of a blob, if the replica of each is corrupt or missing. A local replica without known damage costs

@@ -20,11 +20,8 @@ pub struct Config {
     pub first_byte_ms_max: u64,
     /// Timeout for a running transfer that makes no progress.
     pub progress_ms_max: u64,
-    /// Chunks per request of a direct read, as far as [`Config::direct_ahead_max`] allows.
+    /// Chunks per request of a direct read.
     pub direct_chunks: u64,
-    /// Total read-ahead of all direct reads, in chunks. A stalled client's read-ahead occupies the shared HTTP/2
-    /// window, so this must be less than half of that window.
-    pub direct_ahead_max: usize,
     /// How long to wait for a relay to receive a small blob before fetching it from a holder.
     pub relay_timeout_ms: u64,
     /// Scrub bandwidth in bytes per second. `None` disables periodic scrubs.
@@ -59,7 +56,6 @@ impl Default for Config {
             first_byte_ms_max: 2_000,
             progress_ms_max: 10_000,
             direct_chunks: 2,
-            direct_ahead_max: 3,
             relay_timeout_ms: 3_000,
             scrub_bandwidth: None,
             scrub_every_ms: 30 * 24 * 3_600_000,
@@ -77,8 +73,7 @@ impl Default for Config {
 impl Config {
     /// Settings that follow the measured round trips.
     pub fn adaptive() -> Self {
-        let wan = Config::wan();
-        Config { direct_ahead_max: wan.direct_ahead_max, wide_area: Some(Box::new(wan)), ..Config::default() }
+        Config { wide_area: Some(Box::new(Config::wan())), ..Config::default() }
     }
 
     /// Settings for round trips of 50–250 ms.
@@ -87,7 +82,6 @@ impl Config {
             first_byte_ms_max: 5_000,
             progress_ms_max: 20_000,
             direct_chunks: 8,
-            direct_ahead_max: 28,
             relay_timeout_ms: 10_000,
             durability_stall_ms: 30_000,
             ..Config::default()

@@ -58,8 +58,8 @@ async fn stalled_clients_stay_within_memory_budget() {
         buffered += piece.len();
         stalled.push((start, piece, body));
     }
-    // 128 MiB of full chunks, plus one small slice for each remaining client.
-    assert!((100 * MIB..160 * MIB).contains(&buffered), "{buffered} bytes are buffered");
+    // 64 MiB of large pieces, plus one small slice for each remaining client.
+    assert!(buffered <= 64 * MIB + CLIENTS * 32 * 1024, "{buffered} bytes are buffered");
     until("the transfer is measured", || received(&b, a.id.0) == bytes.len() as u64).await;
     let (start, piece, body) = stalled.pop().unwrap();
     assert!(collect(body).await.unwrap() == bytes[start + piece.len()..], "a stalled client can resume");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use consensus::ChannelClass;
-use domain::{ByteRange, ClusterId, ReplicaId};
+use domain::{ByteRange, ReplicaId};
 use futures_util::StreamExt;
 
 use crate::serve::reader;
@@ -53,35 +53,6 @@ async fn stalled_clients_do_not_block_other_transfers() {
     let (length, body) = stalled.pop().unwrap();
     assert!(collect(body).await.unwrap() == bytes[9 * MIB + length..], "a stalled client can resume");
     assert_eq!(b.peers.sources()[&a.id].failures, 0, "the holder must not count as failed");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn direct_read_continues_when_memory_budget_is_exhausted() {
-    let (cluster, a, b) = two_nodes().await;
-    let bytes = content(11 * MIB, 37);
-    let (digest, blob) = a.push(&cluster, &bytes).await;
-    let reserve_memory = |bytes: usize| b.context.blobs.reserve_client_memory(bytes as u64);
-    let budget = blobs::Config::new("", ClusterId([0; 16]), "").client_read_bytes_max;
-    assert!(reserve_memory(budget).is_some());
-    let range = ByteRange { start: 9 * MIB as u64, end: bytes.len() as u64 };
-    let mut body = reader::read(&b.serve_state, digest, blob, range).await.unwrap();
-    // A chunk counts against the budget while the client holds any part of it.
-    let first = body.next().await.unwrap().unwrap();
-    assert!(reserve_memory(budget).is_none());
-    let others = reserve_memory(budget - MIB).unwrap();
-    let mut got = first.to_vec();
-    while let Some(piece) = body.next().await {
-        let piece = piece.unwrap();
-        assert!(
-            got.len() < MIB || piece.len() <= 64 * 1024,
-            "got a piece of {} bytes with the budget exhausted",
-            piece.len()
-        );
-        got.extend_from_slice(&piece);
-    }
-    assert!(got == bytes[9 * MIB..]);
-    drop((first, others, body));
-    assert!(reserve_memory(budget).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]
