@@ -184,6 +184,11 @@ impl Config {
         self.bootstrap.peers.0.iter().map(|peer| peer.0.as_str()).filter(|peer| *peer != own).collect()
     }
 
+    /// `writes.response_max`, or its default.
+    pub fn response_max(&self) -> std::time::Duration {
+        self.writes.response_max.map_or(registry::Config::default().response_max, |span| span.0)
+    }
+
     pub fn blobs_directory(&self) -> PathBuf {
         self.storage.blobs.clone().unwrap_or_else(|| self.storage.data.join("blobs"))
     }

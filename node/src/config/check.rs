@@ -29,8 +29,8 @@ pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
         let problem = format!("{} ms is too short for a client to read a response", http.write_stall_max.as_ms());
         report("http.write_stall_max", problem, "set at least 1 s");
     }
-    if config.writes.response_max.as_ms() < 5_000 {
-        let problem = format!("{} ms leaves no time for a commit", config.writes.response_max.as_ms());
+    if config.response_max().as_millis() < 5_000 {
+        let problem = format!("{} ms leaves no time for a commit", config.response_max().as_millis());
         report("writes.response_max", problem, "set at least 5 s");
     }
     let window_ms = config.raft.leader_placement_window.as_ms();

@@ -380,11 +380,14 @@ sections! {
 
     /// Pushes.
     Writes in writes {
-        /// How long the blobs of a pushed manifest are replicated with priority while they are not durable.
+        /// How long the blobs of a pushed manifest are replicated with priority while they are not durable. Also
+        /// the longest that a push waits beyond the default of `response_max`.
         durability_wait_max: Span = Set("\"15min\""), alias "writes.durability_wait_ms_max";
         /// Longest time from the last byte of a registry request to its response, at least 5 s. Docker 29 and
-        /// containerd 2.3 give up after 30 s. Raise it only if all clients wait longer, and some of them do not retry.
-        response_max: Span = Set("\"19s\""), alias "writes.response_ms_max";
+        /// containerd 2.3 give up after 30 s. Raise it only if all clients wait longer. Unset: 19 s, but a push that
+        /// makes progress may wait longer if it comes from dockerd's classic image store, or is part of a burst
+        /// (docs/operating/replication.md).
+        response_max: Option<Span> = Unset("\"19s\""), alias "writes.response_ms_max";
     }
 
     /// Upload sessions.

@@ -86,7 +86,8 @@ pub(super) fn registry_config(node_config: &Config) -> registry::Config {
     let Config { reads, writes, .. } = node_config;
     registry::Config {
         durability_wait_max: writes.durability_wait_max.0,
-        response_max: writes.response_max.0,
+        response_max: node_config.response_max(),
+        allows_overtime: writes.response_max.is_none(),
         serve_stale_head: reads.stale_head == StaleHead::Serve,
         pull_count_interval: reads.pull_count_interval.0,
         ..registry::Config::default()
@@ -169,7 +170,7 @@ pub(super) fn http_settings(config: &Config, capacity: Capacity) -> http::Settin
         pulls_max: pool(http.pulls_max, connections_max),
         pushes_max: pool(http.pushes_max, capacity.default_pushes()),
         waiters_max: pool(http.waiters_max, connections_max),
-        queue_time_max: config.writes.response_max.0.saturating_sub(TIME_AFTER_QUEUE),
+        queue_time_max: config.response_max().saturating_sub(TIME_AFTER_QUEUE),
         manifest_bytes_max: permits(http.manifests_bytes_max.0),
         body_idle_max: http.body_idle_max.0,
         write_stall_max: http.write_stall_max.0,

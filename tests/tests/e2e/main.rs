@@ -90,6 +90,7 @@ mod trash;
 mod unattended_bootstrap;
 mod upload_crashes;
 mod upload_forwarding;
+mod upload_limit;
 mod user_text;
 mod wan_latency;
 mod webhook_outage;

@@ -187,6 +187,10 @@ impl Handle {
         let work = async move { upload::create(&uploads, session, repository, client).await };
         self.store.run_to_completion("upload create", work).await.map_err(|error| self.with_space_details(error))
     }
+    /// Resolves when a session has ended. Each one wakes a single caller, the one that has waited longest.
+    pub async fn upload_ended(&self) {
+        self.uploads.sessions.ended.notified().await;
+    }
     /// All open sessions, most recently used first.
     pub async fn uploads(&self) -> Vec<OpenUpload> {
         upload::list(&self.uploads).await

@@ -16,6 +16,7 @@ use crate::fault::ReadFault;
 use crate::ingest::Ingester;
 use crate::logins::FailedLogins;
 use crate::manifest::Manifests;
+use crate::overtime::PushTracker;
 use crate::pull_counts::{PullCounter, PullKind};
 use crate::pulls::PullTracker;
 use crate::read::{MetadataClient, Revisions};
@@ -28,6 +29,8 @@ pub struct Config {
     pub durability_wait_max: Duration,
     /// Longest time from a request's last byte to its response.
     pub response_max: Duration,
+    /// Lets some pushes wait beyond `response_max`. See [`crate::overtime`].
+    pub allows_overtime: bool,
     /// Timeout for the first response from the node that owns an upload session.
     pub owner_wait_max: Duration,
     /// Without quorum, serve a manifest HEAD from local state with a stale warning instead of failing it.
@@ -41,6 +44,7 @@ impl Default for Config {
         Config {
             durability_wait_max: Duration::from_mins(15),
             response_max: Duration::from_secs(19),
+            allows_overtime: true,
             owner_wait_max: Duration::from_secs(2),
             serve_stale_head: true,
             pull_count_interval: Some(Duration::from_mins(1)),
@@ -61,6 +65,7 @@ struct Inner {
     manifests: Arc<Manifests>,
     ingester: Ingester,
     uploads: Uploads,
+    pushes: Arc<PushTracker>,
     logins: FailedLogins,
     pull_counts: Arc<PullCounter>,
 }
@@ -76,9 +81,10 @@ impl Handle {
         tasks: Tasks,
         requests: Tasks,
     ) -> Self {
-        let Config { durability_wait_max, response_max, owner_wait_max, serve_stale_head, pull_count_interval } =
+        let Config { durability_wait_max, response_max, allows_overtime, owner_wait_max, serve_stale_head, pull_count_interval } =
             config;
         let metadata = MetadataClient::new(metadata, response_max);
+        let pushes = PushTracker::new(allows_overtime.then_some(durability_wait_max));
         let logins = FailedLogins::default();
         tasks.supervise("failed logins", {
             let (logins, metadata, tasks) = (logins.clone(), metadata.clone(), tasks.clone());
@@ -111,7 +117,7 @@ impl Handle {
         };
         let blobs = Blobs::new(metadata.clone(), blobs, replication.clone());
         Handle {
-            inner: Arc::new(Inner { metadata, replication, blobs, manifests, ingester, uploads, logins, pull_counts }),
+            inner: Arc::new(Inner { metadata, replication, blobs, manifests, ingester, uploads, pushes, logins, pull_counts }),
         }
     }
 
@@ -126,6 +132,10 @@ impl Handle {
 
     pub fn uploads(&self) -> &Uploads {
         &self.inner.uploads
+    }
+
+    pub fn pushes(&self) -> &Arc<PushTracker> {
+        &self.inner.pushes
     }
 
     pub fn manifests(&self) -> &Manifests {

@@ -19,6 +19,7 @@
 //! read                            metadata reads and their consistency rules
 //! residency                       the regions that serve a placed repository
 //! condition, fault, bounded_map   conditional requests, shared errors, a size-limited map
+//! overtime                        which pushes may wait beyond the response deadline
 //! schema1                         signs schema 1 manifests
 //! ```
 
@@ -33,6 +34,7 @@ pub mod ingest;
 pub mod listing;
 mod logins;
 pub mod manifest;
+pub mod overtime;
 pub mod permissions;
 mod pull_counts;
 mod pulls;

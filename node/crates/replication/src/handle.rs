@@ -19,6 +19,7 @@ use crate::backlog_stats::{self, BacklogStats};
 use crate::context::Context;
 use crate::context::cluster::Cluster;
 use crate::durability::DurabilityWaiter;
+pub use crate::durability::ResponseDeadline;
 pub use crate::eager::{EagerUpload, EagerUploads, RunningPush, UploadRequest};
 use crate::fetch::backlog;
 pub use crate::fetch::deferred::DeferredFetch;
@@ -279,9 +280,10 @@ impl Handle {
         &self,
         digests: &[Digest],
         requirement: DurabilityRequirement,
-        respond_by: Instant,
+        respond_by: impl Into<ResponseDeadline>,
         deadline: Instant,
     ) -> DurabilityStatus {
+        let respond_by = respond_by.into();
         self.services.durability.wait_until(digests, requirement, respond_by, deadline).await
     }
 

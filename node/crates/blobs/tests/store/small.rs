@@ -27,7 +27,7 @@ async fn small_blob_skips_staging_and_can_be_retried_after_crash() {
         let session = store.create().await;
         assert_eq!(store.staging(), Vec::<String>::new(), "an empty session has no files");
         let (committed, pin) = finalize(&store, session, &bytes).await.unwrap();
-        assert_eq!(store.staging().is_empty(), size <= BLOCK);
+        assert_eq!(store.staging(), Vec::<String>::new());
         assert_eq!((committed.size, committed.root), (size as u64, reference_hashes(&bytes).0));
         assert!(store.read_all(&committed).await.unwrap() == bytes);
         // A retry after a lost response does not read the body.
@@ -38,7 +38,7 @@ async fn small_blob_skips_staging_and_can_be_retried_after_crash() {
 
         store = store.reopen().await;
         let (after, pin) = finalize(&store, session, &bytes).await.unwrap();
-        assert_eq!(after.copy == committed.copy, size > BLOCK, "only the normal path remembers the first attempt");
+        assert_ne!(after.copy, committed.copy, "no record remembers the first attempt");
         assert!(store.read_all(&after).await.unwrap() == bytes);
         store.handle.finish_upload(session).await;
         drop(pin);

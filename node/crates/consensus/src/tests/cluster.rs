@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 
 use crate::tests::support::network::{PeerClient, ProposeResponse, vote_request};
 use crate::tests::support::{TIMEOUT, TestNode, cluster, leader, origin, until};
-use crate::{AppliedProposal, DivergenceStatus, ProposeError, ReadConsistency, ReadError, TransferError};
+use crate::{AppliedProposal, DivergenceStatus, ReadConsistency, ReadError, TransferError};
 
 fn put(number: u64, tag: &str, body: usize) -> Command {
     let mut raw = [0; 32];
@@ -151,19 +151,16 @@ async fn quorum_wait_fails_fast_after_long_outage() {
 
 /// The load exceeds the per-node limit but not the leader's limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn proposals_over_node_limit_are_refused_as_busy() {
+async fn proposals_over_node_limit_wait() {
     let root = tempfile::tempdir().unwrap();
     let nodes = cluster(root.path(), 1).await;
     let handle = nodes[0].handle().clone();
-    let writes = (0..12_u64).map(|number| {
+    let writes = (0..5_u64).map(|number| {
         let handle = handle.clone();
         async move { handle.propose(origin(), put(number, "latest", 4 * 1024 * 1024 - 1024)).await }
     });
     let results = futures_util::future::join_all(writes).await;
-    let busy = results.iter().filter(|result| matches!(result, Err(ProposeError::Busy))).count();
-    let done = results.iter().filter(|result| result.is_ok()).count();
-    assert_eq!(busy + done, 12, "{results:?}");
-    assert!(busy > 0 && done >= 3, "{busy} busy, {done} done");
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
 }
 
 /// Each command looks up thousands of children, so forwarded proposals arrive faster than the leader applies them.

@@ -173,7 +173,8 @@ impl RemoteBatch {
 pub(crate) async fn prioritize(context: &Context, node: NodeId, digests: &[Digest]) -> Result<FetchProgress> {
     let limit = Duration::from_millis(context.link_config().first_byte_ms_max);
     let request = wire::UrgeRequest { digests: digests.iter().map(digest_to_wire).collect() };
-    let mut client = client(context, node, ChannelClass::Bulk)?;
+    // On a slow link, the response would wait behind the blobs on a bulk connection.
+    let mut client = client(context, node, ChannelClass::Forward)?;
     let reply = within(limit, "priority request", client.urge(request)).await?;
     super::wire::decode_progress(digests, reply.into_inner()).map_err(SourceError::from)
 }
