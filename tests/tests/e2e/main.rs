@@ -64,6 +64,7 @@ mod push_round_trips;
 mod quorum;
 mod quota_and_retention;
 mod quoted_commands;
+mod rate_limits;
 mod read_leases;
 mod recover_and_restore;
 mod remote_connections;

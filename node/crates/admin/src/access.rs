@@ -198,10 +198,6 @@ pub async fn set_grant(
 /// Warnings for a grant that probably does not do what the operator intended.
 fn warnings(access: &AccessControl, prefix: &str, grantee: &str, grant: &Grant) -> Vec<String> {
     let principals = access.principals();
-    let is_group = |name: &str| {
-        let mut mapped = access.issuers.values().flat_map(|issuer| &issuer.group_mappings);
-        principals.iter().any(|principal| principal.groups.contains(name)) || mapped.any(|(_, group)| group == name)
-    };
     let is_principal = |name: &str| principals.iter().any(|principal| principal.name == name);
     let unknown = match grantee.strip_prefix(GROUP_PREFIX) {
         _ if grantee == ALL_CLIENTS || grant.actions.is_empty() => None,
@@ -209,10 +205,10 @@ fn warnings(access: &AccessControl, prefix: &str, grantee: &str, grant: &Grant) 
             let public = access.readable_prefixes(None).into_iter().find(|public| covers(public, prefix));
             public.map(|public| format!("the grant to * on `{public}` still allows pulls from every network"))
         }
-        Some(group) if is_group(group) => None,
+        Some(group) if access.has_group(group) => None,
         Some(group) => Some(format!("the group `{group}` has no members; anyone who is added to it gets this grant")),
         None if is_principal(grantee) => None,
-        None if is_group(grantee) => {
+        None if access.has_group(grantee) => {
             Some(format!("there is no user or robot `{grantee}`; for the group, write `@{grantee}`"))
         }
         None => Some(format!("there is no user or robot `{grantee}`; anyone who gets that name gets this grant")),

@@ -7,7 +7,7 @@ use crate::phase::Services;
 use crate::types::change_webhook_request::Change;
 use crate::types::check_setting_request::Setting;
 use crate::types::{CheckSettingRequest, CheckSettingResponse};
-use crate::{access, events, policy};
+use crate::{access, events, policy, rate_limits};
 
 /// The response confirms a guess of a webhook's secrets, so the caller must have the right to replace them.
 pub async fn check(
@@ -25,6 +25,7 @@ pub async fn check(
         Setting::Grant(request) => {
             response.warnings = access::set_grant(services, origin, is_owner, request).await?.warnings;
         }
+        Setting::RateLimit(request) => response.warnings = rate_limits::set(services, origin, request).await?.warnings,
         Setting::Webhook(request) => {
             match &request.change {
                 Some(Change::Add(add)) => {

@@ -17,6 +17,8 @@ pub enum Resource {
         grantee: String,
     },
     Webhook(String),
+    /// By subject.
+    RateLimit(String),
     /// Whether a region is cordoned or paused.
     Region(RegionId),
     Repository(RepositoryName),

@@ -50,6 +50,7 @@ pub(super) const CLUSTER_SPACES: &[Space] = &[
     Space::SsoIssuers,
     Space::SsoUsers,
     Space::EndedSessions,
+    Space::RateLimits,
     Space::LoginRequired,
     Space::SigningKey,
     Space::Consensus,

@@ -2,6 +2,7 @@
 
 use super::access::PrincipalRow;
 use super::cluster::RegionRow;
+use super::identity::named;
 use super::read::ReadState;
 use super::remote::{ReadRemotes as _, schema1_key};
 use super::space::{self, Space};
@@ -42,6 +43,7 @@ fn parts(state: &impl ReadState, resource: &Resource) -> Result<Parts, Error> {
             let webhook = state.row::<Webhook>(&events::webhook_key(name))?;
             vec![webhook.map(|row| [&row.changed.0.to_be_bytes()[..], &[row.is_paused.into()]].concat())]
         }
+        Resource::RateLimit(subject) => vec![state.value(&named(Space::RateLimits, subject))?],
         Resource::Region(region) => {
             let row = state.row::<RegionRow>(&space::region(*region))?;
             vec![row.map(|row| vec![row.cordoned.into()]), state.value(&space::paused(*region))?]

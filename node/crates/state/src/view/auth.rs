@@ -68,13 +68,14 @@ impl View {
         Ok(self.rows.all(Space::SsoIssuers)?)
     }
 
-    /// Loads all principals and grants.
+    /// Loads all principals, grants and rate limits.
     pub fn access(&self) -> Result<AccessControl, Error> {
         let mut access = AccessControl {
             is_login_required: self.rows.contains_key(&space::root(Space::LoginRequired))?,
             now_ms: self.cluster_time_ms()?,
             roles: self.rows.all(Space::Roles)?.into_iter().map(|(grantee, RoleRow(role))| (grantee, role)).collect(),
             issuers: self.sso_issuers()?.into_iter().collect(),
+            rate_limits: self.rows.all(Space::RateLimits)?.into_iter().collect(),
             ended_sessions: self.rows.all(Space::EndedSessions)?.into_iter().collect(),
             ..AccessControl::default()
         };
