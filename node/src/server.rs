@@ -218,7 +218,8 @@ impl Server {
                 Ok(())
             }
             consensus::OpenOutcome::Member(handle) => {
-                tokio::join!(handle.verify_state(), handle.check_for_recovery());
+                handle.schedule_state_check();
+                handle.check_for_recovery().await;
                 self.start_services(handle).await
             }
         }

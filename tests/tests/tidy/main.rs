@@ -181,6 +181,7 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("tower", &["node"]),
     ("tower-service", &["tls"]),
     ("tracing-subscriber", &["node"]),
+    ("twox-hash", &["kv"]),
     ("uuid", &["domain"]),
     ("x509-parser", &["tls"]),
     ("zeroize", &["tls"]),

@@ -42,5 +42,5 @@ pub use level::{
 };
 pub use outcome::Outcome;
 pub use table::journal::{ContentKey, Journal};
-pub use table::{Batch, ChangeSummary, Divergence, Error, StateHasher, TABLE};
+pub use table::{Batch, ChangeSummary, Divergence, Error, StateHasher, TABLE, probe_cluster_rows};
 pub use view::View;

@@ -19,6 +19,7 @@ pub(crate) mod identity;
 pub(crate) mod journal;
 pub(crate) mod placement;
 mod policy;
+mod probe;
 pub(crate) mod pulls;
 pub(crate) mod read;
 mod recovery;
@@ -32,6 +33,7 @@ pub(crate) mod version;
 
 pub use batch::{Batch, ChangeSummary, Divergence};
 pub use hash::StateHasher;
+pub use probe::probe_cluster_rows;
 
 use crate::level::FORMAT_LEVEL;
 
