@@ -5,6 +5,7 @@
 //! cache                           the section on the pull-through cache
 //! import                          the section on imports
 //! rollout                         the section on thousands of clients at once
+//! large_registry                  the section on the size of a registry
 //! servers                         Longshore and the servers that it is compared with
 //! load                            load from `cluster-cli bench`
 //! tools                           builds, finds and runs programs
@@ -14,6 +15,7 @@
 mod cache;
 mod console;
 mod import;
+mod large_registry;
 mod load;
 mod one_region;
 mod options;
@@ -86,6 +88,9 @@ async fn run(options: &Options) -> Result<(), String> {
     }
     if let Some(tools) = import_tools {
         import::measure(options, &tools).await?;
+    }
+    if has(Section::LargeRegistry) {
+        large_registry::measure(options).await?;
     }
     if has(Section::Console) {
         console::measure(options).await?;

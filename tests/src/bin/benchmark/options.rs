@@ -19,6 +19,8 @@ pub(crate) enum Section {
     Tls,
     /// Only the part of one-region with plain HTTP
     Plain,
+    /// Restarts, listings and scans with many images. Always one round
+    LargeRegistry,
     /// Cold and warm pulls through the pull-through cache
     Cache,
     /// An import beside `skopeo sync`, and at ten times the size. Always one round
@@ -42,6 +44,21 @@ pub(crate) enum Situation {
     Cache,
     /// CNCF Distribution with plain HTTP, for comparison
     Distribution,
+}
+
+/// A part of the large-registry section that follows the restarts and listings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Part {
+    /// The console's main pages
+    Console,
+    /// A second region joins
+    Join,
+    /// `cluster-cli verify`
+    Verify,
+    /// The first region leaves. Includes the join
+    Leave,
+    /// A retention rule, and garbage collection
+    Retention,
 }
 
 /// Runs the benchmarks of docs/benchmarks.md on loopback. Prints Markdown tables to stdout, and progress to stderr.
@@ -70,6 +87,19 @@ pub(crate) struct Options {
     /// Repositories in the console section, from 1000 to 1000000. Default: 100000, or 1000 with --quick
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1000..=1_000_000))]
     repositories: Option<u64>,
+    /// Images in the large-registry section, from 100 to 100000000. Default: 30000, or 1000 with --quick
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(100..=100_000_000))]
+    images: Option<u64>,
+    /// Images in each repository of the large-registry section
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = value_parser!(u64).range(1..))]
+    pub(crate) images_per_repository: u64,
+    /// The parts of the large-registry section, separated by commas
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    #[arg(default_values = ["console", "join", "verify", "leave", "retention"])]
+    pub(crate) parts: Vec<Part>,
+    /// Keep a copy of the filled node of the large-registry section here, and start from it if it exists
+    #[arg(long, value_name = "DIR")]
+    pub(crate) keep: Option<PathBuf>,
     /// The situations of the rollout section, separated by commas
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     #[arg(default_values = ["plain", "tls", "bucket", "region", "cache", "distribution"])]
@@ -88,6 +118,10 @@ pub(crate) struct Options {
 impl Options {
     pub(crate) fn rounds(&self) -> usize {
         self.rounds.map_or(if self.quick { 1 } else { 3 }, usize::from)
+    }
+
+    pub(crate) fn images(&self) -> u64 {
+        self.images.unwrap_or(if self.quick { 1000 } else { 30_000 })
     }
 
     pub(crate) fn repositories(&self) -> u64 {

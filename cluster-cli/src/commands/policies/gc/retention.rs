@@ -1,13 +1,17 @@
 //! Lists what retention rules would delete.
 
+use std::time::Duration;
+
 use proto::admin::{ExpiringRepository, Retention, SurveyRetentionRequest, SurveyRetentionResponse};
 use serde::Serialize;
 
-use crate::client::{Client, Endpoints, READ};
+use crate::client::{CallOptions, Client, Endpoints};
 use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::units;
 
+/// One batch reads at least a whole repository, and everything under a size limit.
+const SURVEY: CallOptions = CallOptions { deadline: Duration::from_mins(10), is_write: false };
 /// Maximum number of tags, and of manifests, listed per repository in text output.
 const LISTED_MAX: usize = 20;
 
@@ -77,7 +81,7 @@ pub(crate) async fn preview_retention(
     let progress = Progress::stderr();
     loop {
         let SurveyRetentionResponse { revision, repositories, looked_at, next, next_retention_ms } =
-            endpoints.call(READ, &request, Client::survey_retention).await?;
+            endpoints.call(SURVEY, &request, Client::survey_retention).await?;
         preview.revision = revision;
         preview.next_retention_ms = preview.next_retention_ms.or(next_retention_ms);
         preview.looked_at += looked_at;

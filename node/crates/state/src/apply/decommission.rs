@@ -9,6 +9,9 @@
 //! - a store opens or closes, or
 //! - a region becomes unreachable.
 //!
+//! A long scan would never end under steady pushes. In a registry of more than one page, a single blob is therefore
+//! deferred instead, up to a page of them. Each step checks those again, and the last step waits for them.
+//!
 //! At a last replica, the cursor waits for a reachable target region to fetch the blob. If there is no such region, the
 //! decommission aborts.
 
@@ -16,13 +19,13 @@ use domain::injected::{Bug, is_active};
 use domain::{Digest, Durability, RegionId};
 
 use super::{ApplyContext, ApplyResult};
-use crate::level::PLACEMENT_LEVEL;
+use crate::level::{PLACEMENT_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{InvalidCommand, Outcome, Refusal};
 use crate::rows::{Blob, Decommission, Holder};
 use crate::table::Error;
-use crate::table::cluster::RegionRow;
+use crate::table::cluster::{DeferredBlobsRow, RegionRow};
 use crate::table::read::ReadState;
-use crate::table::space;
+use crate::table::space::{self, Space};
 
 impl ApplyContext<'_> {
     /// Starts a decommission. Only one runs at a time, because two regions could each rely on the other's replicas.
@@ -90,7 +93,8 @@ impl ApplyContext<'_> {
             digests.truncate(self.rules.last_replicas_listed_max);
             return self.abort_decommission(region, Refusal::LastReplicas { count, bytes, digests });
         }
-        let next = blocker.or(next);
+        let last = page.last().map(|(digest, _)| digest).or(from).copied();
+        let next = self.check_deferred_blobs(region, &decommission.unreachable, blocker.or(next), last)?;
         if next.is_some() {
             self.state.put(space::decommission(region), &Decommission { next, ..decommission })?;
             return Ok(Outcome::Done);
@@ -102,25 +106,85 @@ impl ApplyContext<'_> {
         Ok(Outcome::Done)
     }
 
+    /// Forgets the deferred blobs that are no longer last replicas. Returns the new cursor, given the one that the page
+    /// leads to. While some blobs remain, the cursor does not pass `last`, the last blob.
+    fn check_deferred_blobs(
+        &mut self,
+        region: RegionId,
+        unreachable: &[RegionId],
+        mut next: Option<Digest>,
+        last: Option<Digest>,
+    ) -> Result<Option<Digest>, Error> {
+        let mut remaining = Vec::new();
+        for digest in deferred_blobs(self.state)? {
+            let Some(blob) = self.state.blob(&digest)? else { continue };
+            if has_last_replica(self.state, region, unreachable, &digest, &blob)? {
+                remaining.push(digest);
+                next = next.or(last).or(Some(digest));
+                if !has_other_target(self.state, region, unreachable, &digest)? {
+                    // The next step finds the blob and aborts.
+                    next = next.min(Some(digest));
+                }
+            }
+        }
+        self.set_deferred_blobs(remaining)?;
+        Ok(next)
+    }
+
+    fn set_deferred_blobs(&mut self, digests: Vec<Digest>) -> Result<(), Error> {
+        if deferred_blobs(self.state)? == digests {
+            return Ok(());
+        }
+        let row = (!digests.is_empty()).then_some(DeferredBlobsRow(digests));
+        self.state.set(space::root(Space::DeferredBlobs), row.as_ref())
+    }
+
+    /// Returns false if the cursor has to rewind instead.
+    fn defer_blob(&mut self, digest: &Digest) -> Result<bool, Error> {
+        let page_size = self.rules.decommission_blobs_max;
+        if self.meta.format_level < SAFETY_LEVEL || self.state.totals()?.blobs <= page_size as u64 {
+            return Ok(false);
+        }
+        let mut digests = deferred_blobs(self.state)?;
+        if !digests.contains(digest) {
+            digests.push(*digest);
+        }
+        if digests.len() > page_size {
+            return Ok(false);
+        }
+        self.set_deferred_blobs(digests)?;
+        Ok(true)
+    }
+
+    /// Deletes the rows of the region's decommission, if it has one.
+    pub(super) fn end_decommission(&mut self, region: RegionId) -> Result<(), Error> {
+        if self.state.decommission(region)?.is_some() {
+            self.set_deferred_blobs(Vec::new())?;
+        }
+        self.state.delete(space::decommission(region))
+    }
+
     pub(super) fn cancel_decommission(&mut self, region: RegionId) -> ApplyResult {
         self.state.decommission(region)?.ok_or(InvalidCommand::NotLeaving(region))?;
-        self.state.delete(space::decommission(region))?;
+        self.end_decommission(region)?;
         Ok(Outcome::Done)
     }
 
     fn abort_decommission(&mut self, region: RegionId, reason: Refusal) -> ApplyResult {
-        self.state.delete(space::decommission(region))?;
+        self.end_decommission(region)?;
         Ok(Outcome::DecommissionAborted(reason))
     }
 
-    /// Rewinds the cursor to `digest` if the leaving region now holds its last replica.
+    /// Defers `digest`, or rewinds the cursor to it, if the leaving region now holds its last replica.
     pub(super) fn rewind_decommission(&mut self, digest: &Digest) -> Result<(), Error> {
         let Some((region, decommission)) = self.state.active_decommission()? else { return Ok(()) };
         if decommission.next.is_none_or(|next| *digest >= next) {
             return Ok(());
         }
         let Some(blob) = self.state.blob(digest)? else { return Ok(()) };
-        if has_last_replica(self.state, region, &decommission.unreachable, digest, &blob)? {
+        if has_last_replica(self.state, region, &decommission.unreachable, digest, &blob)?
+            && !self.defer_blob(digest)?
+        {
             self.state.put(space::decommission(region), &Decommission { next: Some(*digest), ..decommission })?;
         }
         Ok(())
@@ -135,6 +199,10 @@ impl ApplyContext<'_> {
             None => Ok(()),
         }
     }
+}
+
+fn deferred_blobs(state: &impl ReadState) -> Result<Vec<Digest>, Error> {
+    Ok(state.row::<DeferredBlobsRow>(&space::root(Space::DeferredBlobs))?.unwrap_or_default().0)
 }
 
 /// True if the blob is referenced, the region holds it, and no other reachable region does.
@@ -180,8 +248,23 @@ pub(crate) fn decommission_blocker(
     else {
         return Ok(None);
     };
-    let Some(blob) = state.blob(&next)? else { return Ok(None) };
-    let is_blocked = has_last_replica(state, region, &decommission.unreachable, &next, &blob)?
-        && has_other_target(state, region, &decommission.unreachable, &next)?;
-    Ok(is_blocked.then_some(next))
+    let awaits_fetch = |digest: &Digest| -> Result<bool, Error> {
+        let Some(blob) = state.blob(digest)? else { return Ok(false) };
+        Ok(has_last_replica(state, region, &decommission.unreachable, digest, &blob)?
+            && has_other_target(state, region, &decommission.unreachable, digest)?)
+    };
+    if awaits_fetch(&next)? {
+        return Ok(Some(next));
+    }
+    if !state.blob_rows(Some(&next), 1)?.is_empty() {
+        return Ok(None);
+    }
+    // At the last blob, a step can only forget deferred blobs.
+    let deferred = deferred_blobs(state)?;
+    for digest in &deferred {
+        if !awaits_fetch(digest)? {
+            return Ok(None);
+        }
+    }
+    Ok(deferred.first().copied())
 }

@@ -164,7 +164,7 @@ impl ApplyContext<'_> {
             }
         }
         for (region, row) in self.state.regions()? {
-            self.state.delete(space::decommission(region))?;
+            self.end_decommission(region)?;
             if region != survivor.region && row.state != RegionState::Leaving {
                 self.reset_joining_region(region, RegionRow { state: RegionState::Joining, ..row })?;
             }
@@ -257,7 +257,7 @@ impl ApplyContext<'_> {
 
     /// Marks a region as leaving, removes its nodes and closes their stores. Later commands delete the rows.
     pub(super) fn evict_region(&mut self, region: RegionId) -> Result<(), Error> {
-        self.state.delete(space::decommission(region))?;
+        self.end_decommission(region)?;
         self.remove_from_consensus(region)?;
         if let Some(mut row) = self.state.region(region)? {
             row.state = RegionState::Leaving;

@@ -26,6 +26,7 @@ mod recovery;
 mod remote;
 mod retention;
 mod safeguards;
+mod scale;
 mod scope;
 mod shared_bucket;
 mod tags;

@@ -397,6 +397,7 @@ fn inheritance_and_undo_rows(lines: &mut GoldenLines) {
     lines.row("restored", &restored_key(&name, &image), &restored);
     let eviction = RemovalRow { number: 7, at_ms: 8, removed: Vec::new(), is_eviction: true };
     lines.row("eviction", &space::removal(Revision(9)), &eviction);
+    lines.row("deferred-blobs", &space::root(Space::DeferredBlobs), &super::cluster::DeferredBlobsRow(vec![image]));
 }
 
 /// Since format level 14.

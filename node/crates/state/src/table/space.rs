@@ -229,6 +229,8 @@ pub(crate) enum Space {
     RestoringImports = 0xb2,
     /// `store ‖ digest` → empty. Present while the store's replica serves no target region.
     Surplus = 0xa8,
+    /// One row: the blobs that the running decommission must check again.
+    DeferredBlobs = 0xa9,
 }
 
 pub(crate) struct KeyBuilder(Vec<u8>);

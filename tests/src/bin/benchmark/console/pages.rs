@@ -63,7 +63,7 @@ pub(crate) async fn measure(options: &Options, cluster: &Cluster, results: &mut 
     let secret = cli.run("robot create tenant").await;
     cli.run("grant tenant pull team-0").await;
     let tenant = Registry::at(format!("tenant:{}@{}", secret.trim(), cluster.regions[0].http));
-    let (idle_mb, (first_ms, _)) = (memory_mb(cluster), fetch(&operator, "/api/v1/repositories").await);
+    let (idle_mb, (first_ms, _)) = (memory_mb(cluster), fetch(&operator, "/api/v1/usage").await);
     let first = format!("{:.1} s and {:.0} MB", first_ms / 1e3, memory_mb(cluster) - idle_mb);
     results.rows.push(Row::new("First listing, which builds the inventory index", first, "–"));
     eprintln!("{:<50} {:<8} {:>7} {:>7} {:>7}", "PAGE", "VIEWER", "P50 MS", "P95 MS", "GZIP KB");

@@ -157,7 +157,7 @@ fn forecast_lists_what_a_change_deletes_now_and_later() {
     let retention = Retention { untagged_ms: Some(60_000), size_bytes: Some(2_500), ..last(1) };
     let change = Command::SetPolicy(SetPolicy { retention: Some(retention), ..policy("") });
     let after = fixture.view().after(std::slice::from_ref(&change)).unwrap().unwrap();
-    let forecast = after.forecast_deletions("r", 99).unwrap();
+    let forecast = after.forecast_deletions("r", 99, &|| true).unwrap();
     let listed: Vec<_> = forecast.items.iter().map(|item| (item.digest.raw()[0], item.cause, item.is_due)).collect();
     let expected = [
         (101, DeletionCause::Retention, true),
@@ -167,7 +167,7 @@ fn forecast_lists_what_a_change_deletes_now_and_later() {
     ];
     assert_eq!(listed, expected);
     assert!(forecast.is_complete && forecast.items.iter().all(|item| item.outcome == DeletionOutcome::Trash));
-    assert!(!after.forecast_deletions("r", 3).unwrap().is_complete);
+    assert!(!after.forecast_deletions("r", 3, &|| true).unwrap().is_complete);
     assert_eq!(run_rules(&mut fixture), ["v1", "v2", "v3"], "a forecast changes nothing");
     fixture.run_ok(change);
     assert_eq!(run_rules(&mut fixture), ["v3"]);
