@@ -20,7 +20,9 @@ use tokio::sync::Mutex;
 
 pub use self::settings::consensus_config;
 pub(crate) use self::settings::format_store;
-use self::settings::{blobs_config, dns_settings, http_settings, registry_config, replication_config, uploads_open_max};
+use self::settings::{
+    blobs_config, dns_settings, http_settings, registry_config, replication_config, uploads_open_max,
+};
 use crate::capacity::Capacity;
 use crate::certificate::Certificate;
 use crate::config::{Config, ConfigChanges, ConfigErrors, LoadMode, Source};

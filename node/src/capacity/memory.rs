@@ -24,7 +24,9 @@ fn cgroup_limit(mount: &Path, line: &str) -> Option<u64> {
     let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
     let (hierarchy, files) = match controllers {
         "" => (mount.to_owned(), &["memory.max", "memory.high"][..]),
-        _ if controllers.split(',').any(|name| name == "memory") => (mount.join("memory"), &["memory.limit_in_bytes"][..]),
+        _ if controllers.split(',').any(|name| name == "memory") => {
+            (mount.join("memory"), &["memory.limit_in_bytes"][..])
+        }
         _ => return None,
     };
     let cgroups = Path::new(path.trim_start_matches('/')).ancestors().map(|cgroup| hierarchy.join(cgroup));
@@ -54,7 +56,10 @@ mod tests {
     fn lowest_limit_applies() {
         assert_eq!(limit_with("0::/a/b\n", &[("a/b/memory.max", "max\n")]), Some(4_096_000));
         assert_eq!(limit_with("0::/a/b\n", &[("a/b/memory.max", "900\n"), ("a/memory.high", "700\n")]), Some(700));
-        assert_eq!(limit_with("0::/a\n", &[("other/memory.max", "1\n"), ("a/memory.max", "9000000\n")]), Some(4_096_000));
+        assert_eq!(
+            limit_with("0::/a\n", &[("other/memory.max", "1\n"), ("a/memory.max", "9000000\n")]),
+            Some(4_096_000)
+        );
     }
 
     #[test]

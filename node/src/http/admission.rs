@@ -45,7 +45,8 @@ pub(super) async fn admit(
             Box::pin(limits.pools().delay(&holder, delay)).await?;
         }
     }
-    let permit = limits.pools().acquire(&parts.method, holder, priority(&parts.method, resource), start.elapsed()).await?;
+    let permit =
+        limits.pools().acquire(&parts.method, holder, priority(&parts.method, resource), start.elapsed()).await?;
     Ok((permit, limiter))
 }
 

@@ -42,7 +42,9 @@ pub(super) async fn serve(request: &RequestContext, name: RepositoryName, digest
 
 /// Applies the client's bandwidth limit, if it has one.
 fn paced_download(request: &RequestContext, response: Response<Body>) -> Response<Body> {
-    let Some(limiter) = request.rate_limit.clone().filter(|_| !response.body().is_end_stream()) else { return response };
+    let Some(limiter) = request.rate_limit.clone().filter(|_| !response.body().is_end_stream()) else {
+        return response;
+    };
     response.map(|body| Body::from_stream(limiter.pace(Charge::Download, body.into_data_stream())))
 }
 

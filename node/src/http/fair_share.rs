@@ -140,7 +140,8 @@ mod tests {
     #[test]
     fn one_address_can_use_most_of_a_large_pool() {
         let accounts = [Account::Open, Account::Anonymous, Account::Named("ada".into())];
-        let taken = accounts.map(|account| fill(&mut Shares { max: 17_000, ..Shares::default() }, &holder(&account, 1)));
+        let taken =
+            accounts.map(|account| fill(&mut Shares { max: 17_000, ..Shares::default() }, &holder(&account, 1)));
         assert_eq!(taken, [16_488, 15_976, 16_232]);
     }
 

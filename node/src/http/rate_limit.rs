@@ -46,7 +46,9 @@ impl Charge {
         match (resource, method) {
             (Resource::Manifest(_), &Method::PUT) => Some(Charge::ManifestPush),
             (Resource::Manifest(_), &Method::GET | &Method::HEAD)
-            | (Resource::Catalog | Resource::Tags | Resource::Referrers(_) | Resource::Uploads, _) => Some(Charge::Request),
+            | (Resource::Catalog | Resource::Tags | Resource::Referrers(_) | Resource::Uploads, _) => {
+                Some(Charge::Request)
+            }
             _ => None,
         }
     }
@@ -61,7 +63,13 @@ struct Bucket {
 impl Bucket {
     /// Takes tokens that need `cost` to accrue from a bucket that needs `burst` to fill, and returns the wait for them.
     /// If that exceeds `delay_max`, takes nothing and returns it as the error.
-    fn take(&mut self, now: Instant, cost: Duration, burst: Duration, delay_max: Duration) -> Result<Duration, Duration> {
+    fn take(
+        &mut self,
+        now: Instant,
+        cost: Duration,
+        burst: Duration,
+        delay_max: Duration,
+    ) -> Result<Duration, Duration> {
         let full_at = self.full_at.max(now) + cost;
         let delay = (full_at - now).saturating_sub(burst);
         if delay > delay_max {
@@ -219,7 +227,8 @@ impl TenantLimiter {
         // Nothing holds back an observed transfer, so its debt would grow without bound.
         let delay_max = if self.limit.is_observed { DELAY_MAX } else { Duration::MAX };
         let bucket = &mut self.buckets.lock()[direction as usize];
-        let (Ok(delay) | Err(delay)) = bucket.take(clock::now(), Duration::from_nanos(nanos), BANDWIDTH_BURST, delay_max);
+        let (Ok(delay) | Err(delay)) =
+            bucket.take(clock::now(), Duration::from_nanos(nanos), BANDWIDTH_BURST, delay_max);
         delay
     }
 

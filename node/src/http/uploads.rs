@@ -150,7 +150,8 @@ fn new_session_response(request: &RequestContext, name: &RepositoryName, session
 }
 
 fn revocable_upload(request: &RequestContext, name: &RepositoryName, body: RequestBody) -> UploadBody {
-    let body = request.authorizer().abort_on_revocation(&request.client, name, auth::PUSH, body, BodyError::from_client);
+    let body =
+        request.authorizer().abort_on_revocation(&request.client, name, auth::PUSH, body, BodyError::from_client);
     match request.rate_limit.clone() {
         Some(limiter) => Box::pin(limiter.pace(Charge::Upload, body)),
         None => Box::pin(body),

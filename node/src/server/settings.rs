@@ -163,7 +163,8 @@ fn connections_max(config: &Config, capacity: Capacity) -> u64 {
 pub(super) fn http_settings(config: &Config, capacity: Capacity) -> http::Settings {
     let http = &config.http;
     let connections_max = connections_max(config, capacity);
-    let pool = |count: Option<Count>, default: u64| permits(count.map_or(default, |count| count.0).min(connections_max));
+    let pool =
+        |count: Option<Count>, default: u64| permits(count.map_or(default, |count| count.0).min(connections_max));
     http::Settings {
         connections_max: permits(connections_max),
         descriptors_max: capacity.client_descriptors(),

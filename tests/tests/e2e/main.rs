@@ -74,6 +74,7 @@ mod residency;
 mod revocation;
 mod roles;
 mod rolling_restarts;
+mod rollout;
 mod runbooks;
 mod safeguards;
 mod scheduled_backups;

@@ -81,8 +81,14 @@ impl Handle {
         tasks: Tasks,
         requests: Tasks,
     ) -> Self {
-        let Config { durability_wait_max, response_max, allows_overtime, owner_wait_max, serve_stale_head, pull_count_interval } =
-            config;
+        let Config {
+            durability_wait_max,
+            response_max,
+            allows_overtime,
+            owner_wait_max,
+            serve_stale_head,
+            pull_count_interval,
+        } = config;
         let metadata = MetadataClient::new(metadata, response_max);
         let pushes = PushTracker::new(allows_overtime.then_some(durability_wait_max));
         let logins = FailedLogins::default();
@@ -117,7 +123,17 @@ impl Handle {
         };
         let blobs = Blobs::new(metadata.clone(), blobs, replication.clone());
         Handle {
-            inner: Arc::new(Inner { metadata, replication, blobs, manifests, ingester, uploads, pushes, logins, pull_counts }),
+            inner: Arc::new(Inner {
+                metadata,
+                replication,
+                blobs,
+                manifests,
+                ingester,
+                uploads,
+                pushes,
+                logins,
+                pull_counts,
+            }),
         }
     }
 

@@ -139,15 +139,17 @@ impl ConnectionHandler {
         let service = self.service(connection, move || responses.begin());
         let serving = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
         let idle = std::future::pending();
-        self.drive(serving, http1::Connection::graceful_shutdown, connection, idle, activity.idle_after(HTTP1_CLOSE_GRACE))
-            .await;
+        self.drive(
+            serving,
+            http1::Connection::graceful_shutdown,
+            connection,
+            idle,
+            activity.idle_after(HTTP1_CLOSE_GRACE),
+        )
+        .await;
     }
 
-    async fn http2(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        connection: &Connection,
-    ) {
+    async fn http2(&self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, connection: &Connection) {
         let activity = connection.permit.activity();
         let mut builder = http2::Builder::new(StreamExecutor(self.tasks.clone()));
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);

@@ -35,7 +35,12 @@ pub(super) struct ClientSocket {
 
 impl ClientSocket {
     /// Writes fail after being blocked for `stall_max`.
-    pub(super) fn new(stream: TcpStream, stall_max: Duration, backpressure: Arc<Backpressure>, flow: Arc<Flow>) -> Self {
+    pub(super) fn new(
+        stream: TcpStream,
+        stall_max: Duration,
+        backpressure: Arc<Backpressure>,
+        flow: Arc<Flow>,
+    ) -> Self {
         ClientSocket { stream, stall_max, stall: None, unchecked_bytes: 0, backpressure, flow }
     }
 

@@ -3,13 +3,13 @@
 use std::cell::Cell;
 use std::sync::LazyLock;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use http::Method;
 use ::tests::client::{Client, HttpRequest, Payload};
 use ::tests::cluster::WAIT_TIMEOUT;
 use ::tests::content::sha256;
 use ::tests::image::MANIFEST;
 use ::tests::wait;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use http::Method;
 use tokio::time::Instant;
 
 use crate::report::number;
