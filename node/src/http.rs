@@ -290,7 +290,7 @@ async fn handle_request(shared: &Arc<HttpState>, parts: Parts, body: RequestBody
         _ => {}
     }
     let applicant = admission::Applicant { client: &client, address, permissions: &permissions, start };
-    let (permit, rate_limit) = admission::admit(&shared.limits, applicant, &parts, &resource).await?;
+    let (permit, rate_limit) = Box::pin(admission::admit(&shared.limits, applicant, &parts, &resource)).await?;
     // A read is authorized again once its response is ready. Writes are rechecked in `apply`.
     let authorized_read = access::is_read(&parts.method, &resource).then(|| (name.as_ref().ok().cloned(), permissions));
     let request = RequestContext {

@@ -42,7 +42,7 @@ pub(super) async fn admit(
     if let Some(limiter) = &limiter {
         let delay = limiter.charge(&parts.method, resource, limits.settings().queue_time_max)?;
         if !delay.is_zero() {
-            Box::pin(limits.pools().delay(&holder, delay)).await?;
+            limits.pools().delay(&holder, delay).await?;
         }
     }
     let permit =

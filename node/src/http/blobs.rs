@@ -34,7 +34,7 @@ pub(super) async fn serve(request: &RequestContext, name: RepositoryName, digest
         Method::DELETE => {
             let condition = headers::condition(&request.headers)?;
             let deleting = request.registry().blobs().delete(&name, digest, condition, request.origin());
-            request.accepted(request.permit.run_write(deleting).await?)
+            request.accepted(Box::pin(request.permit.run_write(deleting)).await?)
         }
         _ => Ok(revocable_download(request, &name, paced_download(request, get(request, &name, digest).await?))),
     }
@@ -61,11 +61,11 @@ fn revocable_download(request: &RequestContext, name: &RepositoryName, response:
     })
 }
 
-/// Serves GET and HEAD.
+/// Serves GET and HEAD. Each large step is boxed, because thousands of requests may wait for their first bytes.
 async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) -> HttpResult {
     let found = match request.method {
-        Method::HEAD => request.registry().blobs().head(name, digest, request.read_options).await,
-        _ => request.registry().blobs().find(name, digest, request.read_options).await,
+        Method::HEAD => Box::pin(request.registry().blobs().head(name, digest, request.read_options)).await,
+        _ => Box::pin(request.registry().blobs().find(name, digest, request.read_options)).await,
     };
     // The lookup comes first, because it brings the local policies up to date.
     if !request.is_head()
@@ -87,7 +87,7 @@ async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) ->
         return full_response(request, name, response, digest, blob).await;
     }
     if should_redirect(request, size)
-        && let Some(address) = request.registry().replication().presigned_url(digest).await
+        && let Some(address) = Box::pin(request.registry().replication().presigned_url(digest)).await
     {
         return redirect(request, digest, &blob, address);
     }
@@ -103,7 +103,7 @@ async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) ->
             headers::finish(response, body)
         }
         RangeSelection::Many(ranges) => match MultipartLayout::new(&digest, size, &ranges) {
-            Some(layout) => multipart_response(request, name, response, digest, blob, layout).await,
+            Some(layout) => Box::pin(multipart_response(request, name, response, digest, blob, layout)).await,
             None => full_response(request, name, response, digest, blob).await,
         },
         RangeSelection::Unsatisfiable => unsatisfiable(request, blob.as_of, size),

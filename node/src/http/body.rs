@@ -17,6 +17,7 @@ use runtime::{TaskKind, Tasks};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 
+use super::connection_limit::StreamGuard;
 use super::deadline::ResponseTimer;
 use super::error::{ApiError, Code};
 use super::pools::RequestPermit;
@@ -217,6 +218,7 @@ pub(crate) trait BodyObserver: Unpin {
 
 /// Holds a request's permit while its response streams.
 impl BodyObserver for Arc<RequestPermit> {}
+impl BodyObserver for StreamGuard {}
 
 /// A body with an observer, which is dropped together with the body however the transfer ends.
 pub(crate) struct ObservedBody<W> {

@@ -12,8 +12,6 @@ use runtime::clock::{self, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::body::BodyObserver;
-
 /// How long to wait for an evicted connection to close before evicting another.
 const EVICTION_WAIT: Duration = Duration::from_millis(100);
 /// The client of a connection that has been idle for less time is probably about to send a request, which would fail.
@@ -47,8 +45,8 @@ struct OpenConnections {
 #[derive(Debug)]
 pub(super) struct ConnectionActivity {
     epoch: Instant,
-    /// When the connection became idle, as returned by `millis_since`, or 0 while a request is active. Partially received
-    /// headers count as idle.
+    /// When the connection became idle, as returned by `millis_since`, or 0 while a request is active. Partially
+    /// received headers count as idle.
     idle_since: AtomicU64,
     /// Number of active HTTP/2 streams.
     streams: Mutex<usize>,
@@ -196,8 +194,6 @@ impl ConnectionActivity {
         self.idle_since.store(millis_since(self.epoch), Ordering::Relaxed);
     }
 }
-
-impl BodyObserver for StreamGuard {}
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {

@@ -105,14 +105,19 @@ impl ResponseTimer {
         }
     }
 
+    /// How long the client has waited for this node to read its body, such as in a queue.
+    pub(super) fn waited(&self) -> Duration {
+        self.with_reading(|reading| reading.waited)
+    }
+
     /// Completes once the client has waited for `limit`, and may not wait longer.
     pub(super) async fn expired(&self, limit: Duration) {
         if let Some(body) = &self.body {
             body.ended.cancelled().await;
         }
-        let waited = self.with_reading(|reading| reading.waited);
-        tokio::time::sleep(limit.saturating_sub(waited).max(AFTER_BODY_MIN)).await;
+        tokio::time::sleep(limit.saturating_sub(self.waited()).max(AFTER_BODY_MIN)).await;
         let Some(push) = self.push.get() else { return };
+        tokio::time::sleep(push.grace()).await;
         let due = clock::now();
         while push.may_wait_longer() && due.elapsed() < push.overtime_max() {
             tokio::time::sleep(OVERTIME_POLL).await;
@@ -152,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_dockerd_with_the_classic_store_outlasts_the_deadline_of_a_manifest() {
+    async fn deadline_of_a_manifest_depends_on_its_client() {
         let tracker = PushTracker::new(Some(Duration::from_secs(100)));
         for (user_agent, seconds) in [
             ("docker/20.10.24 go/go1.19.8 os/linux arch/amd64 UpstreamClient(Docker-Client/20.10.24)", 119),

@@ -79,12 +79,21 @@ impl Shares {
         self.taken >= self.max
     }
 
+    /// Whether anonymous clients have used up their common share, whatever their addresses.
+    pub(super) fn is_closed_to_anonymous(&self) -> bool {
+        self.available_to_anonymous() == 0
+    }
+
+    fn available_to_anonymous(&self) -> usize {
+        available(self.max.saturating_sub(self.taken), self.accounts.get(&Account::Anonymous), 4, ADDRESS_RESERVE_MAX)
+    }
+
     pub(super) fn admits(&self, holder: &Holder) -> bool {
         let free = self.max.saturating_sub(self.taken);
         let by_account = || self.accounts.get(&holder.account);
         let (for_account, address_leaves_one_in) = match holder.account {
             Account::Open => (free, 8),
-            Account::Anonymous => (available(free, by_account(), 4, ADDRESS_RESERVE_MAX), 4),
+            Account::Anonymous => (self.available_to_anonymous(), 4),
             Account::Named(_) => (available(free, by_account(), 16, ACCOUNT_RESERVE_MAX), 8),
         };
         available(for_account, self.holders.get(holder), address_leaves_one_in, ADDRESS_RESERVE_MAX) > 0

@@ -3,6 +3,7 @@
 mod backpressure;
 mod connection;
 mod parse_errors;
+mod read_limit;
 mod socket;
 
 use std::collections::VecDeque;
@@ -110,8 +111,8 @@ pub async fn serve(
 /// Waits until the limits allow another connection, and closes idle ones meanwhile. `full_since` is when connections
 /// began to wait, and is reset once the accept queue is empty.
 ///
-/// Nobody knows whose connections are in that queue. If it does not drain, the busiest tenant loses its queued requests,
-/// so that it cannot keep the others out.
+/// Nobody knows whose connections are in that queue. If it does not drain, the busiest tenant loses its queued
+/// requests, so that it cannot keep the others out.
 async fn wait_for_room(stream: &TcpStream, limits: &Limits, full_since: &mut Option<Instant>) -> ConnectionPermit {
     let connections = limits.connections();
     loop {

@@ -83,13 +83,14 @@ async fn put(request: &RequestContext, name: RepositoryName, reference: Referenc
     let condition = headers::condition(&request.headers)?;
     let content_type = request.headers.get(header::CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let content_type = content_type.map(std::borrow::Cow::into_owned);
-    let push = body.timer.begin_push(request.registry().pushes(), PushKind::Manifest, &request.headers);
+    let timer = body.timer.clone();
+    let push = timer.begin_push(request.registry().pushes(), PushKind::Manifest, &request.headers);
     let (body, permits) = read_body(request, body).await?;
     let location = format!("/v2/{name}/manifests/");
     let (origin, permit) = (request.origin(), request.permit.clone());
     let (budget, held) = (request.shared.limits.manifest_bytes(), body.len());
     let budget_max = request.shared.limits.settings().manifest_bytes_max;
-    let wait_policy = WaitPolicy::new(push, move || may_wait(&budget, budget_max, held, &permit));
+    let wait_policy = WaitPolicy::new(push, timer.waited(), move || may_wait(&budget, budget_max, held, &permit));
     let put = PutRequest { repository: name, reference, tags, body, content_type, condition, origin, wait_policy };
     let stored = request.permit.run_write(request.cache().manifest_put(put)).await?;
     drop(permits);

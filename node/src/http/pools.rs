@@ -203,7 +203,8 @@ impl Pools {
                     break;
                 }
                 let admits = |request: &QueuedRequest| shares.admits(&request.holder) && active.admits(&request.holder);
-                let Some(request) = queues[pool as usize].pop(admits) else { break };
+                let skips_addresses = shares.is_closed_to_anonymous() || active.is_closed_to_anonymous();
+                let Some(request) = queues[pool as usize].pop(skips_addresses, admits) else { break };
                 admitted.extend(self.take(&mut state, pool, &request.holder).map(|permit| (request.sender, permit)));
             }
         }

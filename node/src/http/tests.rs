@@ -126,7 +126,6 @@ fn limit_table() -> String {
         ("Ranges per blob GET", domain::range::RANGES_MAX, "", "The whole blob is sent"),
         ("Request line and headers", limits::REQUEST_HEAD_BYTES_MAX >> 10, " KiB", "414 or 431"),
         ("Concurrent requests per HTTP/2 connection", limits::STREAMS_MAX as usize, "", "The client waits"),
-        ("Open uploads per node", limits::UPLOADS_OPEN_MAX, "", "429"),
         ("`Longshore-Min-Revision` beyond the latest revision", limits::REVISIONS_AHEAD_MAX as usize, "", "400"),
     ];
     let rows = rows.map(|(limit, value, unit, result)| format!("| {limit} | {value}{unit} | {result} |\n"));

@@ -57,8 +57,8 @@ impl UnauthenticatedPool {
         (requests.slots_taken, requests.slots_max)
     }
 
-    /// Runs `work`, which buffers up to `body_bytes` and must be safe to cancel. Work that never waits, such as checking
-    /// a token, does not enter the pool.
+    /// Runs `work`, which buffers up to `body_bytes` and must be safe to cancel. Work that never waits, such as
+    /// checking a token, does not enter the pool.
     pub(super) async fn run<T>(
         &self,
         address: &Client,

@@ -185,7 +185,7 @@ metrics! {
         "Registry requests, by method, route and code; 499 means that the client disconnected before the response";
     HTTP_REFUSED Counter "longshore_http_too_many_requests"
         "Requests rejected with 429, by cause: requests, waiters, manifests, uploads, writes, fetches, logins, \
-         replication";
+         replication, rate_limit";
     HTTP_RECEIVED Counter "longshore_http_received_bytes" "Request body bytes received by the registry";
     HTTP_SENT Counter "longshore_http_sent_bytes" "Response body bytes sent by the registry";
     DNS_ANSWERS Counter "longshore_dns_answers" "DNS responses, by code; dropped means that the query was rate limited";

@@ -1,6 +1,7 @@
 //! The steps of a job that pushes an image of its own.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
@@ -14,6 +15,8 @@ use crate::content::{Content, Sha256, sha256};
 use crate::image::{MANIFEST, config_and_manifest};
 use crate::registry::with_digest;
 
+/// A manifest waits until its layers are durable. dockerd, which does not retry it, has no timeout for that.
+const MANIFEST_TIMEOUT: Duration = Duration::from_mins(5);
 /// A layer ends with its number.
 const SUFFIX_BYTES: u64 = size_of::<u64>() as u64;
 
@@ -64,6 +67,7 @@ pub(super) async fn run(progress: Arc<Progress>, builds: Arc<Builds>, job: usize
     let digest = sha256(&config);
     let location = start_upload(&mut session, repository, &digest).await?;
     put(&mut session, "config PUT", with_digest(&location, &digest), OCTET_STREAM, config).await?;
+    session.extend_timeout(MANIFEST_TIMEOUT);
     put(&mut session, "manifest PUT", format!("/v2/{repository}/manifests/job-{job}"), MANIFEST, manifest.body).await
 }
 

@@ -89,6 +89,11 @@ impl Session {
         Ok(last.expect("an image has layers"))
     }
 
+    /// Lets each further step take `timeout`, if that is longer than the fleet's.
+    pub(super) fn extend_timeout(&mut self, timeout: Duration) {
+        self.step.timeout = self.step.timeout.max(timeout);
+    }
+
     fn fork(&self) -> Session {
         Session {
             progress: self.progress.clone(),

@@ -79,6 +79,8 @@ struct ManifestPage {
     count: u64,
     /// The manifests whose body does not match their digest.
     suspects: Vec<Digest>,
+    /// The manifests whose rows cannot be read, each with the error.
+    unreadable: Vec<(Digest, StateError)>,
     tags: u64,
     partial: u64,
     /// Pairs of a manifest and a child that the repository should have and does not.
@@ -241,22 +243,35 @@ fn read_manifests(view: &View, repository: &RepositoryName, digests: &[Digest]) 
     let mut checker = Checker::new(view, &conditions, repository)?;
     let mut page = ManifestPage { count: digests.len() as u64, ..ManifestPage::default() };
     for digest in digests {
-        if view.manifest_body(repository, digest)?.is_none_or(|body| digest_of(digest.algorithm(), &body) != *digest) {
-            page.suspects.push(*digest);
+        if let Err(error) = read_manifest(view, &mut checker, repository, digest, &mut page) {
+            page.unreadable.push((*digest, error));
         }
-        page.tags += view.tags_of(repository, digest, usize::MAX)?.len() as u64;
-        let mut is_partial = view.is_partly_fetched(repository, digest)?;
-        for child in view.children(repository, digest)? {
-            match checker.child(*digest, child)? {
-                ImageState::MissingLayers => page.absent.push((*digest, child.digest)),
-                ImageState::PartlyCached | ImageState::Sparse => is_partial = true,
-                // The check of the blobs reports each lost one once.
-                ImageState::Available | ImageState::Unavailable => {}
-            }
-        }
-        page.partial += u64::from(is_partial);
     }
     Ok(page)
+}
+
+fn read_manifest(
+    view: &View,
+    checker: &mut Checker<'_>,
+    repository: &RepositoryName,
+    digest: &Digest,
+    page: &mut ManifestPage,
+) -> Result<(), StateError> {
+    page.tags += view.tags_of(repository, digest, usize::MAX)?.len() as u64;
+    if view.manifest_body(repository, digest)?.is_none_or(|body| digest_of(digest.algorithm(), &body) != *digest) {
+        page.suspects.push(*digest);
+    }
+    let mut is_partial = view.is_partly_fetched(repository, digest)?;
+    for child in view.children(repository, digest)? {
+        match checker.child(*digest, child)? {
+            ImageState::MissingLayers => page.absent.push((*digest, child.digest)),
+            ImageState::PartlyCached | ImageState::Sparse => is_partial = true,
+            // The check of the blobs reports each lost one once.
+            ImageState::Available | ImageState::Unavailable => {}
+        }
+    }
+    page.partial += u64::from(is_partial);
+    Ok(())
 }
 
 fn read_blobs<'a>(view: &View, digests: impl Iterator<Item = &'a Digest>) -> Result<BlobPage, StateError> {
@@ -306,7 +321,7 @@ impl Batch<'_> {
 
     /// Checks that each manifest matches its digest and that its blobs exist.
     async fn check_manifests(&mut self, repository: &RepositoryName, rows: ManifestPage) {
-        let ManifestPage { count, suspects, tags, partial, absent } = rows;
+        let ManifestPage { count, suspects, unreadable, tags, partial, absent } = rows;
         self.response.manifests += count;
         self.response.tags += tags;
         self.response.partial += partial;
@@ -321,6 +336,9 @@ impl Batch<'_> {
                     &format!("references {child}, which the repository lacks"),
                 );
             }
+        }
+        for (digest, error) in unreadable {
+            self.report_problem(repository, &digest, "", &format!("manifest is unreadable: {error}"));
         }
         // A pull of a corrupt manifest makes the node repair its state. Other manifests are not pulled, because
         // retention and eviction would count that as a use.

@@ -18,8 +18,9 @@ const SYNC_BYTES: u64 = 32 * 1024 * 1024;
 /// The unsynced bytes that concurrent writers share. Without a limit, the kernel would write gigabytes at once, and a
 /// sync of the Raft log would wait behind them.
 const SHARED_UNSYNCED_BYTES: u64 = 256 * 1024 * 1024;
-/// The smallest share. Smaller syncs would spend the disk's time on metadata.
-const SHARE_BYTES_MIN: u64 = 512 * 1024;
+/// The smallest share. Smaller syncs would spend the disk's time on metadata. With larger ones, a writer among
+/// thousands would pause for too long while the others sync.
+const SHARE_BYTES_MIN: u64 = 256 * 1024;
 
 /// Runs at most one background sync of a file at a time.
 pub(crate) struct Writeback {

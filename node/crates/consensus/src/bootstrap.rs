@@ -69,7 +69,7 @@ pub enum Error {
     /// A storage operation failed.
     #[error("{detail}")]
     Storage { detail: String },
-    /// A storage thread panicked during this start, probably on a corrupt log or state. Exit code 75.
+    /// During this start, a storage thread panicked or a write needed a corrupt page. Exit code 75.
     #[error(
         "crashed while accessing the Raft log or state ({detail}); the next start will check both files for corruption"
     )]

@@ -111,17 +111,19 @@ pub struct WaitPolicy {
     may_wait: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The client's request, which may outlast the response deadline.
     push: Option<Arc<ActivePush>>,
+    /// The part of the response deadline that passed before the put began.
+    waited: Duration,
 }
 
 impl WaitPolicy {
     /// `may_wait` is called before each wait.
-    pub fn new(push: Arc<ActivePush>, may_wait: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        WaitPolicy { may_wait: Arc::new(may_wait), push: Some(push) }
+    pub fn new(push: Arc<ActivePush>, waited: Duration, may_wait: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        WaitPolicy { may_wait: Arc::new(may_wait), push: Some(push), waited }
     }
 
     /// Waits until the response deadline.
     pub fn always() -> Self {
-        WaitPolicy { may_wait: Arc::new(|| true), push: None }
+        WaitPolicy { may_wait: Arc::new(|| true), push: None, waited: Duration::ZERO }
     }
 
     fn may_wait(&self) -> bool {

@@ -4,7 +4,7 @@
 //! push that would have succeeded. The same holds for most clients in a burst of pushes, where a retry would join the
 //! end of the same queue.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -59,6 +59,7 @@ pub struct ActivePush {
     kind: PushKind,
     client: ClientTimeout,
     started: Instant,
+    grace: OnceLock<Duration>,
 }
 
 impl PushTracker {
@@ -68,7 +69,7 @@ impl PushTracker {
 
     pub fn begin(self: &Arc<Self>, kind: PushKind, client: ClientTimeout) -> Arc<ActivePush> {
         self.load.lock().active += 1;
-        Arc::new(ActivePush { tracker: Arc::clone(self), kind, client, started: clock::now() })
+        Arc::new(ActivePush { tracker: Arc::clone(self), kind, client, started: clock::now(), grace: OnceLock::new() })
     }
 }
 
@@ -91,6 +92,22 @@ impl ActivePush {
             (PushKind::Manifest, ClientTimeout::Unknown) => is_in_burst,
         };
         is_worth_waiting && self.tracker.overtime_max.is_some()
+    }
+
+    /// True if a manifest may still wait for replication, although that wait was `due` to end. An unknown client may
+    /// never retry, and on a slow link the end of its last layer is still replicating.
+    pub fn claim_grace(&self, due: Instant) -> bool {
+        let grace = self.overtime_max().min(SHORT_OVERTIME_MAX);
+        let is_granted = self.client == ClientTimeout::Unknown && (due..due + grace).contains(&clock::now());
+        if is_granted {
+            self.grace.get_or_init(|| grace);
+        }
+        is_granted
+    }
+
+    /// The time that [`ActivePush::claim_grace`] has added to the deadline.
+    pub fn grace(&self) -> Duration {
+        self.grace.get().copied().unwrap_or_default()
     }
 
     /// The longest wait beyond the deadline.
@@ -138,6 +155,17 @@ mod tests {
         tracker.begin(PushKind::Blob, ClientTimeout::Unknown).record_upload();
         assert_eq!(may_wait_longer(&tracker, PushKind::Manifest), [true, false, false]);
         assert_eq!(may_wait_longer(&tracker, PushKind::Blob), [false; 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unknown_client_gets_a_short_grace_for_replication() {
+        let tracker = PushTracker::new(Some(OVERTIME_MAX));
+        let pushes = CLIENTS.map(|client| tracker.begin(PushKind::Manifest, client));
+        let due = clock::now();
+        assert_eq!(pushes.each_ref().map(|push| push.claim_grace(due)), [false, false, true]);
+        assert_eq!(pushes.each_ref().map(|push| push.grace().as_secs()), [0, 0, 8]);
+        advance(SHORT_OVERTIME_MAX).await;
+        assert!(!pushes[2].claim_grace(due));
     }
 
     #[tokio::test(start_paused = true)]

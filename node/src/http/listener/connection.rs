@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use super::TLS_HANDSHAKE_BYTE;
 use super::backpressure::Backpressure;
 use super::parse_errors::{ErrorRewriter, ResponseTracker};
+use super::read_limit::ReadLimit;
 use super::socket::ClientSocket;
 use crate::http::body::{self, ObservedBody};
 use crate::http::connection_limit::ConnectionPermit;
@@ -44,6 +45,8 @@ const HTTP1_CLOSE_GRACE: Duration = Duration::from_secs(1);
 const HTTP2_CLOSE_GRACE: Duration = Duration::from_secs(30);
 // Security control: registry-handshake-timeout
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// In a burst of thousands of connections, the node and its clients both fall behind with their handshakes.
+const CROWDED_HANDSHAKE_OVERTIME: Duration = Duration::from_secs(50);
 /// HTTP/2 keepalive.
 const PING_INTERVAL: Duration = Duration::from_mins(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -98,26 +101,33 @@ impl ConnectionHandler {
             Ok(Ok((Box::new(stream), protocol)))
         });
         let result = tokio::select! {
-            result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake) => result,
+            result = handshake => result,
+            () = self.handshake_expired() => return tracing::debug!(client = %remote, "TLS handshake timed out"),
             () = self.close_requested(&connection.permit) => return,
         };
         match result {
-            Ok(Ok(Ok((stream, protocol)))) => {
+            Ok(Ok((stream, protocol))) => {
                 self.is_encrypted = true;
                 match protocol {
                     Protocol::Http1 => Box::pin(self.http1(stream, &connection)).await,
                     Protocol::Http2 => Box::pin(self.http2(stream, &connection)).await,
                 }
             }
-            Ok(Ok(Err(socket))) => {
+            Ok(Err(socket)) => {
                 // Security control: tls-listener-refuses-plain-http
                 if !self.limits.settings().plain {
                     self.routes = tls_required_routes(self.limits.clone(), self.tasks.clone());
                 }
                 Box::pin(self.http1(socket, &connection)).await;
             }
-            Ok(Err(error)) => tracing::debug!(%error, client = %remote, "TLS handshake failed"),
-            Err(_) => tracing::debug!(client = %remote, "TLS handshake timed out"),
+            Err(error) => tracing::debug!(%error, client = %remote, "TLS handshake failed"),
+        }
+    }
+
+    async fn handshake_expired(&self) {
+        tokio::time::sleep(HANDSHAKE_TIMEOUT).await;
+        if self.scheduler.is_crowded() {
+            tokio::time::sleep(CROWDED_HANDSHAKE_OVERTIME).await;
         }
     }
 
@@ -132,7 +142,7 @@ impl ConnectionHandler {
     async fn http1(&self, stream: impl AsyncRead + AsyncWrite + Unpin, connection: &Connection) {
         let activity = connection.permit.activity();
         let responses = ResponseTracker::new(activity.clone());
-        let stream = ErrorRewriter::new(stream, responses.clone());
+        let stream = ErrorRewriter::new(ReadLimit::new(stream, self.scheduler.clone()), responses.clone());
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
         builder.max_buf_size(REQUEST_HEAD_BYTES_MAX).max_header_size(REQUEST_HEAD_BYTES_MAX);

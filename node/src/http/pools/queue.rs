@@ -62,8 +62,10 @@ impl<T> FairQueue<T> {
     }
 
     /// Removes the first item of the next tenant for which it is admissible. That tenant then has the last turn.
-    pub(super) fn pop(&mut self, is_admissible: impl Fn(&T) -> bool) -> Option<T> {
-        let ticket = self.rotation.values().find_map(|tenant| {
+    /// `skips_addresses` leaves out the tenants without an account, of which thousands may be waiting.
+    pub(super) fn pop(&mut self, skips_addresses: bool, is_admissible: impl Fn(&T) -> bool) -> Option<T> {
+        let is_candidate = |tenant: &&Tenant| !skips_addresses || matches!(tenant, Tenant::Account(_));
+        let ticket = self.rotation.values().filter(is_candidate).find_map(|tenant| {
             let (position, item) = self.tenants.get(tenant)?.items.first_key_value()?;
             is_admissible(item).then(|| Ticket(tenant.clone(), *position))
         })?;

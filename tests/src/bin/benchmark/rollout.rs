@@ -73,10 +73,10 @@ pub(crate) async fn subjects(options: &Options) -> Result<Vec<(&'static str, Sub
             Situation::Http2 => ("HTTP/2 and login", longshore(Origin::Disk, HttpTransport::Http2)),
             Situation::Bucket => {
                 let minio = announce("The rollout's bucket, MinIO", minio());
-                ("Bucket", minio.and(longshore(Origin::Bucket, HttpTransport::Plain)))
+                ("Bucket", minio.and(longshore(Origin::Bucket, HttpTransport::Https)))
             }
-            Situation::Region => ("Three regions", longshore(Origin::OtherRegion, HttpTransport::Plain)),
-            Situation::Cache => ("Cold cache", longshore(Origin::Upstream, HttpTransport::Plain)),
+            Situation::Region => ("Three regions", longshore(Origin::OtherRegion, HttpTransport::Https)),
+            Situation::Cache => ("Cold cache", longshore(Origin::Upstream, HttpTransport::Https)),
             Situation::Distribution => {
                 let program = announce("The rollout's peer, Distribution", tools::DISTRIBUTION.install(options).await);
                 ("Distribution, plain HTTP", program.map(Product::Distribution).map(Subject::Distribution))

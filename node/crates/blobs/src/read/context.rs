@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use domain::limits::HASH_CHUNK_BYTES;
-use runtime::{Tasks, ThreadPool};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use futures_util::FutureExt as _;
+use runtime::threads::JobHandle;
+use runtime::{TaskKind, Tasks, ThreadPool};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::buffers::{Block, BufferPool, with_permit};
 use crate::chunk_cache::ChunkCache;
@@ -149,6 +151,8 @@ impl ReadContext {
     }
 
     /// Waits for a job's turn. `scratch_bytes` is the memory that the job uses beyond the budget.
+    ///
+    /// Only a task that no client controls may wait here. A waiter is given its slots even if it is not being polled.
     pub(super) async fn enter(&self, queue: Queue, scratch_bytes: usize) -> Result<OwnedSemaphorePermit, ReadError> {
         let queue = match queue {
             Queue::Disk => &self.disk_queue,
@@ -159,17 +163,47 @@ impl ReadContext {
     }
 
     /// Runs blocking work when its turn comes. A waiting caller occupies no thread.
-    pub(super) async fn run<T, F>(&self, queue: Queue, work: F) -> Result<T, ReadError>
+    pub(super) async fn run<T, F>(self: &Arc<Self>, queue: Queue, work: F) -> Result<T, ReadError>
     where
         T: Send + 'static,
         F: FnOnce() -> Result<T, ReadError> + Send + 'static,
     {
-        let permit = self.enter(queue, 0).await?;
-        // The job owns the permit, because it outlives a caller that gives up on a hung disk.
-        let job = self.threads.start(move || {
+        let entered = self.enter(queue, 0).now_or_never();
+        let job = match entered {
+            Some(permit) => self.start(permit?, work),
+            None => self.start_in_turn(queue, work).await.map_err(ReadError::storage)??,
+        };
+        job.await.map_err(ReadError::storage)?
+    }
+
+    /// Waits in a task of its own, because a response is not polled while its socket is full. Dropping the receiver
+    /// leaves the queue.
+    fn start_in_turn<T: Send + 'static>(
+        self: &Arc<Self>,
+        queue: Queue,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> oneshot::Receiver<Result<JobHandle<T>, ReadError>> {
+        let (mut sender, started) = oneshot::channel();
+        let context = Arc::clone(self);
+        drop(self.tasks.spawn(TaskKind::Transfer, "queued read", async move {
+            let entered = tokio::select! {
+                entered = context.enter(queue, 0) => entered,
+                () = sender.closed() => return,
+            };
+            drop(sender.send(entered.map(|permit| context.start(permit, work))));
+        }));
+        started
+    }
+
+    /// The job owns the permit, because it outlives a caller that gives up on a hung disk.
+    fn start<T: Send + 'static>(
+        &self,
+        permit: OwnedSemaphorePermit,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> JobHandle<T> {
+        self.threads.start(move || {
             let _permit = permit;
             work()
-        });
-        job.await.map_err(ReadError::storage)?
+        })
     }
 }

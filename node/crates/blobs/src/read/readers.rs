@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use domain::limits::HASH_CHUNK_BYTES;
 use domain::{Blake3Root, ByteRange, Digest, ReplicaId};
-use futures_util::{StreamExt as _, stream};
+use futures_util::future::{BoxFuture, Shared};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
 
 use super::blob::OpenBlob;
 use super::bucket_cache;
@@ -44,17 +44,19 @@ pub(super) struct Key {
     pub(super) location: Location,
 }
 
+#[derive(Clone)]
 pub(super) enum Opened {
     /// A local blob of one slice, which is read while it is opened, because a thread handoff costs more than the read.
     Small(Bytes),
     Blob(Arc<OpenBlob>),
 }
 
-/// One opening of a blob. Only readers hold it, so a load that outlives them does not keep it listed.
-type Opening = OnceCell<Result<Opened, ReadError>>;
+/// One opening of a blob. Only readers hold it, so a load that outlives them does not keep it listed. Any of
+/// them drives it, because the first one may not be polled.
+type Opening = Shared<BoxFuture<'static, Result<Opened, ReadError>>>;
 
 fn is_joinable(opening: &Opening) -> bool {
-    match opening.get() {
+    match opening.peek() {
         None | Some(Ok(Opened::Small(_))) => true,
         Some(Ok(Opened::Blob(blob))) => !blob.has_failed.load(Ordering::Relaxed),
         Some(Err(_)) => false,
@@ -149,25 +151,28 @@ impl Readers {
         range: ByteRange,
         source: Box<dyn RemoteSource>,
     ) -> Result<BlobReader, ReadError> {
-        let opening = self.join(Key { digest, size, root, location: Location::Remote });
-        let open = || async move {
-            let spill = Some(Spill::temporary(&self.store));
+        let store = Arc::clone(&self.store);
+        let context = Arc::clone(&self.context);
+        let open = async move {
+            let spill = Some(Spill::temporary(&store));
             // There is no replica, so the chunks are cached under an id of their own.
             let cache_key = Some(runtime::random::copy_id());
-            Ok(Opened::Blob(OpenBlob::new(&self.context, size, Origin::Remote(source), spill, cache_key)))
+            Ok(Opened::Blob(OpenBlob::new(&context, size, Origin::Remote(source), spill, cache_key)))
         };
-        match opening.get_or_init(open).await {
+        let opening = self.join(Key { digest, size, root, location: Location::Remote }, open);
+        let opened = Opening::clone(&opening).await;
+        match &opened {
             Ok(Opened::Blob(blob)) => Ok(BlobReader::new(&opening, blob, range.start..range.end.min(size))),
             Ok(Opened::Small(_)) | Err(_) => Err(ReadError::storage("the remote blob could not be opened")),
         }
     }
 
-    fn join(&self, key: Key) -> Arc<Opening> {
+    fn join(&self, key: Key, open: impl Future<Output = Result<Opened, ReadError>> + Send + 'static) -> Arc<Opening> {
         let mut openings = self.openings.lock();
         if let Some(opening) = openings.get(&key).filter(|opening| is_joinable(opening)) {
             return opening;
         }
-        let opening = Arc::new(Opening::new());
+        let opening = Arc::new(open.boxed().shared());
         openings.insert(key, &opening);
         opening
     }
@@ -181,9 +186,11 @@ impl Readers {
         open: impl FnOnce(&Store) -> Result<Opened, ReadError> + Send + 'static,
     ) -> Result<ByteStream<ReadError>, ReadError> {
         let wanted = range.start..range.end.min(key.size);
-        let opening = self.join(key);
-        let opened = opening.get_or_init(|| Box::pin(self.run(queue, open))).await;
-        let mut reader = match opened {
+        let store = Arc::clone(&self.store);
+        let context = Arc::clone(&self.context);
+        let opening = self.join(key, async move { context.run(queue, move || open(&store)).await });
+        let opened = Opening::clone(&opening).await;
+        let mut reader = match &opened {
             Err(error) => return Err(error.clone()),
             Ok(_) if wanted.is_empty() => return Ok(stream::empty().boxed()),
             Ok(Opened::Small(bytes)) => return Ok(stream::iter([Ok(self.context.share(0, bytes, &wanted))]).boxed()),

@@ -5,14 +5,15 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use domain::{ByteRange, ClusterId, Digest, ReplicaId};
-use futures_util::TryStreamExt as _;
 use futures_util::future::join_all;
+use futures_util::{FutureExt as _, TryStreamExt as _};
 use runtime::{Tasks, ThreadPool};
 
 use super::origin::{BucketObject, Origin};
@@ -258,6 +259,34 @@ async fn stalled_readers_stay_within_the_budget_and_block_nobody() {
     blob.check(stream, position).await;
     drop(stalled);
     until("the file is closed", || fixture.open_files("data").is_empty()).await;
+}
+
+#[tokio::test]
+async fn queued_reader_that_is_not_polled_keeps_no_slot() {
+    let fixture = Fixture::new(|_| {});
+    let context = &fixture.readers.context;
+    let all_slots = context.enter(Queue::Disk, usize::MAX).await.unwrap();
+    let mut stalled = pin!(context.run(Queue::Disk, || Ok(())));
+    assert!(stalled.as_mut().now_or_never().is_none());
+    tokio::task::yield_now().await;
+    drop(all_slots);
+    let all_slots = tokio::time::timeout(Duration::from_secs(60), context.enter(Queue::Disk, usize::MAX)).await;
+    drop(all_slots.expect("the stalled reader holds a slot"));
+    stalled.await.unwrap();
+}
+
+#[tokio::test]
+async fn first_reader_that_is_not_polled_blocks_no_other() {
+    let fixture = Fixture::new(|_| {});
+    let blob = TestBlob::new(3 * SLICE_BYTES, 11);
+    fixture.put(&blob);
+    let all_slots = fixture.readers.context.enter(Queue::Disk, usize::MAX).await.unwrap();
+    let mut stalled = pin!(fixture.read(&blob, 0));
+    assert!(stalled.as_mut().now_or_never().is_none());
+    drop(all_slots);
+    let other = tokio::time::timeout(Duration::from_secs(60), fixture.read(&blob, 0)).await;
+    blob.check(other.expect("the stalled reader blocks the opening"), 0).await;
+    blob.check(stalled.await, 0).await;
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Appends a request body to an upload. The body is split into batches, which are hashed and written in parallel. Then
 //! the file is synced, and the session record is updated.
 
+use std::fs::{self, File};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -97,10 +98,10 @@ pub(super) fn check_offset(state: &SessionState, offset: Option<u64>) -> Result<
     Ok(current)
 }
 
-/// A body that is durable, but not yet in the session record.
+/// A body that is durable, but not yet in the session record. Its file is closed, because thousands of uploads may wait
+/// for their commits.
 pub(crate) struct ReceivedBody {
     pub(crate) guard: SessionGuard,
-    pub(crate) file: Arc<OpenFile>,
     pub(crate) bytes: u64,
     /// The running hashes, including this body.
     pub(crate) hash: Option<HashState>,
@@ -126,9 +127,9 @@ pub(crate) async fn receive<E: BodyFault>(
     let checkpoint = hash.as_ref().map(|hash| (hash.sha256.clone(), hash.chunks.checkpoint()));
     let announced = guard.session.announced_bytes.load(Ordering::Relaxed);
     let (store, copy) = (Arc::clone(&uploads.store), guard.state()?.copy);
-    let ahead = UploadAhead { store, copy, file: Arc::clone(&file), written: current, announced };
+    let ahead = UploadAhead { store, copy, file, written: current, announced };
     let PumpResult { end, bytes, hash, synced } = pump(uploads, ahead, hash, length, (prefetched, body)).await;
-    let received = ReceivedBody { guard, file, bytes, hash, checkpoint };
+    let received = ReceivedBody { guard, bytes, hash, checkpoint };
     resolve_outcome(uploads, received, length, end, synced).await
 }
 
@@ -344,7 +345,7 @@ impl ReceivedBody {
     /// Restores the session to its state before this body, and returns `reason`.
     pub(crate) async fn roll_back(mut self, uploads: &Arc<Uploads>, reason: UploadError) -> UploadError {
         self.roll_back_hashes();
-        let ReceivedBody { mut guard, file, .. } = self;
+        let ReceivedBody { mut guard, .. } = self;
         let offset = match guard.state() {
             Ok(state) => {
                 // A retry may send different data, so discard the parts that were uploaded ahead.
@@ -354,8 +355,10 @@ impl ReceivedBody {
             }
             Err(unknown) => return unknown,
         };
+        let path = uploads.store.layout.upload(guard.session.key);
         // If truncation fails, the next request truncates the file.
-        if let Err(error) = uploads.store.run_io(move |_| file.set_len(offset)).await {
+        if let Err(error) = uploads.store.run_io(move |_| File::options().write(true).open(path)?.set_len(offset)).await
+        {
             tracing::debug!(upload_id = %guard.session.key, %error, "failed to truncate an upload's staging file");
         }
         reason
@@ -370,7 +373,7 @@ async fn advance(uploads: &Arc<Uploads>, mut received: ReceivedBody) -> Result<u
     if bytes > 0 {
         // The sync must have covered the file's length, or the recorded range could read as a hole after a crash.
         debug_assert!(
-            received.file.metadata().is_ok_and(|metadata| metadata.len() >= offset),
+            fs::metadata(uploads.store.layout.upload(key)).ok().is_none_or(|metadata| metadata.len() >= offset),
             "synced bytes are in the file"
         );
         let record = SessionRecord { offset, ..state.record.next(uploads.now_ms()) };

@@ -8,6 +8,7 @@
 //! acknowledged data. After a crash the session is empty, and a staging file or replica that remains is an orphan. A
 //! bucket needs the record, because it protects the parts of an interrupted commit from cleanup.
 
+use std::fs::File;
 use std::sync::Arc;
 
 use domain::{Algorithm, Digest, ReplicaId};
@@ -40,13 +41,12 @@ pub(crate) async fn complete(
         return small::complete(uploads, guard, Batch::default(), expected).await;
     }
     let size = state.record.offset;
-    let Some(file) = sessions::reopen(uploads, &mut guard, None).await? else {
+    if sessions::reopen(uploads, &mut guard, None).await?.is_none() {
         sessions::delete(uploads, guard).await;
         return Err(UploadError::Unknown);
-    };
+    }
     let state = guard.state()?;
-    let verification =
-        prepare_replica(uploads, &Arc::new(file), size, state.hash.as_ref(), (state.copy, expected)).await;
+    let verification = prepare_replica(uploads, key, size, state.hash.as_ref(), (state.copy, expected)).await;
     commit(uploads, guard, verification?, expected).await
 }
 
@@ -72,7 +72,7 @@ pub(crate) async fn append_and_complete<E: BodyFault>(
     let mut received = append::receive(uploads, guard, request).await?;
     let state = received.guard.state()?;
     let (size, copy) = (state.record.offset + received.bytes, state.copy);
-    match prepare_replica(uploads, &received.file, size, received.hash.as_ref(), (copy, expected)).await {
+    match prepare_replica(uploads, key, size, received.hash.as_ref(), (copy, expected)).await {
         Ok(verification) => commit(uploads, received.guard, verification, expected).await,
         Err(error) => Err(received.roll_back(uploads, error).await),
     }
@@ -88,7 +88,7 @@ enum Verification {
 /// Verifies the staged data, pins a new replica, and writes its chunk hashes. A failure leaves the session unchanged.
 async fn prepare_replica(
     uploads: &Arc<Uploads>,
-    file: &Arc<OpenFile>,
+    key: SessionKey,
     size: u64,
     hash: Option<&HashState>,
     (ahead_copy, expected): (ReplicaId, Digest),
@@ -98,7 +98,8 @@ async fn prepare_replica(
     let (actual, (root, hashes)) = match running {
         Some(running) => (algorithm.finish(running.sha256.clone()), running.chunks.finish()),
         None => {
-            let file: Arc<dyn Source> = file.clone();
+            let file = uploads.store.run_io(move |store| File::open(store.layout.upload(key))).await?;
+            let file: Arc<dyn Source> = Arc::new(OpenFile::from(file));
             let (digest, chunks) = rehash(&uploads.store, &file, size, algorithm).await?;
             (digest, chunks.finish())
         }
@@ -175,5 +176,58 @@ async fn handle_retry(
             sessions::delete(uploads, guard).await;
             Err(UploadError::Unknown)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use domain::{ClusterId, RepositoryName};
+    use futures_util::{StreamExt as _, stream};
+    use runtime::{Tasks, ThreadPool};
+
+    use super::*;
+    use crate::buffers::BLOCK_BYTES;
+    use crate::disk::Reserve;
+    use crate::disk::format::format;
+    use crate::store::{Config, Store};
+
+    fn is_open(path: &Path) -> bool {
+        let mut targets = fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
+        targets.any(|target| target == path)
+    }
+
+    #[tokio::test]
+    async fn upload_holds_no_descriptor_while_it_waits_for_its_commit() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().canonicalize().unwrap();
+        let cluster = ClusterId([7; 16]);
+        let mut config = Config::new(root.join("blobs"), cluster, root.join("index"));
+        config.reserve = Reserve::Bytes(0);
+        format(&config.root, cluster, false).unwrap();
+        let store = Arc::new(Store::open(&config, Tasks::new(), ThreadPool::new("test", 8)).unwrap());
+        let uploads = Arc::new(Uploads::open(&store, &config).unwrap());
+        let repository = RepositoryName::parse("a").unwrap();
+        let key = sessions::create(&uploads, SessionKey([1; 16]), repository, None).await.unwrap();
+        let bytes = Bytes::from(vec![1; 2 * BLOCK_BYTES]);
+        let mut hasher = Algorithm::Sha256.hasher();
+        hasher.update(&bytes);
+        let request = AppendRequest::new(None, None, stream::iter([Ok::<_, String>(bytes)]).boxed());
+        let permits = uploads.jobs.commits.forget_permits(usize::MAX);
+        let release_once_closed = async {
+            let path = store.layout.upload(key);
+            while !path.exists() || is_open(&path) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            uploads.jobs.commits.add_permits(permits);
+        };
+        let completing = append_and_complete(&uploads, key, request, Algorithm::Sha256.finish(hasher));
+        let both = async { tokio::join!(completing, release_once_closed).0 };
+        let completed = tokio::time::timeout(Duration::from_secs(30), both).await;
+        assert!(completed.expect("the staging file is closed").is_ok());
     }
 }

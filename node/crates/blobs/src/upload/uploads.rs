@@ -29,8 +29,8 @@ impl Default for JobLimits {
     fn default() -> Self {
         JobLimits {
             opens: Semaphore::new(16),
-            background_syncs: Arc::new(Semaphore::new(16)),
-            syncs: Semaphore::new(32),
+            background_syncs: Arc::new(Semaphore::new(8)),
+            syncs: Semaphore::new(16),
             commits: Arc::new(Semaphore::new(32)),
             small_commits: Semaphore::new(32),
         }

@@ -22,9 +22,13 @@ const CACHE_BYTES: usize = 1 << 20;
 /// may abort.
 pub fn record_panic(data: &Path) {
     if std::thread::current().name().is_some_and(|name| name.starts_with(THREAD_PREFIX)) {
-        // Best effort: a panic hook cannot handle the error.
-        std::fs::write(data.join(FILE_NAME), b"").ok();
+        create(data);
     }
+}
+
+pub(super) fn create(data: &Path) {
+    // Best effort: the process is already failing.
+    std::fs::write(data.join(FILE_NAME), b"").ok();
 }
 
 pub(super) fn exists(data: &Path) -> bool {

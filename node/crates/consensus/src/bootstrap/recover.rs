@@ -150,7 +150,14 @@ fn apply_log(
     if let Some(error) = failed {
         return Err(storage_error(error));
     }
-    state.apply(&batch).and_then(|_| state.sync()).map_err(storage_error)?;
+    state.apply(&batch).map_err(storage_error)?;
+    // The recovery resets the log, which has the only copy of the skipped entries.
+    if state.is_suspended() {
+        let detail = "this node's state is corrupt, so its log cannot be applied; recover from another node, or \
+                      restore a backup";
+        return Err(Error::Identity { detail: detail.to_owned() });
+    }
+    state.sync().map_err(storage_error)?;
     Ok((next.saturating_sub(first.max(committed + 1)), first_corrupt))
 }
 

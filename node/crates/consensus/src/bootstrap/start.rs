@@ -124,7 +124,12 @@ async fn open_member(
     let file = Arc::new(file);
     let spools = Arc::new(SpoolManager::new(file.clone(), config.data.join("snapshots")));
     check_format(&file, config.format_level_max)?;
-    let (raft, log) = start_raft::start(&config, &identity, log, &spools, &peers, is_received).await?;
+    let started = start_raft::start(&config, &identity, log, &spools, &peers, is_received).await;
+    // Raft flushes the replayed rows as it starts. If that needs a corrupt page, the next start must replace the state.
+    if matches!(started, Err(Error::Storage { .. })) && file.database().corruption().is_some() {
+        crash_marker::create(&config.data);
+    }
+    let (raft, log) = started?;
     let IdentityFile { cluster, incarnation, node, region, region_name, store } = identity;
     let identity = Identity { node, region, region_name, cluster, store };
     let member = Member::new(Context {

@@ -1,7 +1,7 @@
 //! Decodes the checksums and links in redb's pages. Performs no I/O.
 //!
 //! A redb file is a Merkle tree: the header holds the checksums of the root pages, and each page holds those of its
-//! children. Source: redb's `docs/design.md`, and `table_tree_base.rs` for table definitions.
+//! children. Source: redb's design document, and `table_tree_base.rs` for table definitions.
 
 use twox_hash::XxHash3_128;
 

@@ -19,6 +19,13 @@ const BACKOFF_INITIAL: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Maximum retries of an `If-Match: *` put whose tag moves concurrently.
 const TAG_MOVE_RETRIES_MAX: u32 = 32;
+/// A put may wait this long for replication, however long it was queued. The HTTP layer leaves it 3 s.
+const REPLICATION_WAIT_MIN: Duration = Duration::from_secs(2);
+
+/// The wait must end before the HTTP deadline, so that the client gets a 429 that it retries, and not a 504.
+fn replication_wait(wait_max: Duration, waited: Duration) -> Duration {
+    wait_max.saturating_sub(waited).max(REPLICATION_WAIT_MIN).min(wait_max)
+}
 
 impl Manifests {
     pub(super) async fn propose_put(
@@ -105,9 +112,10 @@ impl Manifests {
     }
 
     fn response_deadline(&self, wait_policy: &WaitPolicy) -> ResponseDeadline {
+        let due = clock::now() + replication_wait(self.metadata.wait_max(), wait_policy.waited);
         let push = wait_policy.push.clone();
-        let is_extended = move || push.as_ref().is_some_and(|push| push.may_wait_longer());
-        ResponseDeadline::extended_while(clock::now() + self.metadata.wait_max(), is_extended)
+        let is_extended = move || push.as_ref().is_some_and(|push| push.may_wait_longer() || push.claim_grace(due));
+        ResponseDeadline::extended_while(due, is_extended)
     }
 
     /// Never waits. A put that would only have to wait for replication passes.
@@ -177,5 +185,17 @@ impl Manifests {
         let required_region =
             (policy.durability == Durability::Local && placement.includes(local_region)).then_some(local_region);
         Ok(DurabilityRequirement { need, required_region, placement })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_in_a_queue_shortens_the_wait_for_replication() {
+        let seconds = |wait_max, waited| replication_wait(Duration::from_secs(wait_max), Duration::from_secs(waited));
+        assert_eq!([0, 10, 15].map(|waited| seconds(15, waited).as_secs()), [15, 5, 2]);
+        assert_eq!(seconds(1, 0).as_secs(), 1);
     }
 }

@@ -153,6 +153,21 @@ async fn sole_node_that_cannot_apply_refuses_writes_and_serves_intact_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recover_refuses_to_skip_entries_that_need_a_corrupt_page() {
+    let root = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(root.path(), 1).await;
+    let delete = restart_with_corrupt_manifest(&mut nodes, 0).await;
+    let handle = nodes[0].handle();
+    tokio::select! {
+        outcome = handle.propose(origin(), delete) => panic!("the deletion ended with {:?}", outcome.map(drop)),
+        () = until("applying is suspended", async || handle.member().state_file.is_suspended()) => {}
+    }
+    nodes[0].stop().await;
+    let refused = crate::bootstrap::recover(&nodes[0].config, &mut |_, _| Ok(())).unwrap_err().to_string();
+    assert!(refused.contains("its log cannot be applied"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn start_reads_a_small_part_of_the_state() {
     let root = tempfile::tempdir().unwrap();
     let mut nodes = cluster(root.path(), 1).await;
