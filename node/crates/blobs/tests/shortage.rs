@@ -7,11 +7,14 @@ mod store {
     pub(crate) mod common;
 }
 
+use std::convert::Infallible;
 use std::fs::File;
 use std::os::fd::AsRawFd;
+use std::task::Poll;
 use std::time::Duration;
 
-use blobs::handle::UploadError;
+use blobs::handle::{ByteStream, UploadError};
+use futures_util::{StreamExt as _, stream};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use store::common::{TestStore, body, content, sha256};
 
@@ -38,6 +41,15 @@ impl Drop for DescriptorLimit {
     }
 }
 
+/// A body after whose end no file can be opened.
+fn exhausting_body(bytes: &[u8]) -> ByteStream<Infallible> {
+    let end = stream::poll_fn(|_| {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(0), ..getrlimit(Resource::Nofile) }).unwrap();
+        Poll::Ready(None)
+    });
+    body(bytes, 100).chain(end).boxed()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_data_survives_descriptor_exhaustion() {
     let store = TestStore::new().await;
@@ -50,12 +62,14 @@ async fn acknowledged_data_survives_descriptor_exhaustion() {
     let bytes = content(3_000, 1);
     let session = store.create().await;
     store.append(session, &bytes[..1_000]).await.unwrap();
-    // With one descriptor, the data can be written but not the record. With none, neither can.
+    // With one descriptor, the data can be written, but nothing after the body has ended. With none, nothing can.
     for free in [1, 0, 1] {
         let limit = DescriptorLimit::leaving_free(free);
-        let refused = store.append(session, &bytes[1_000..2_000]).await;
+        let refused = store.handle.append(session, None, None, exhausting_body(&bytes[1_000..2_000])).await;
         assert!(matches!(refused, Err(UploadError::Storage { .. })), "{refused:?}");
-        let last = body(&bytes[1_000..], 100);
+        drop(limit);
+        let limit = DescriptorLimit::leaving_free(free);
+        let last = exhausting_body(&bytes[1_000..]);
         let closed = store.handle.append_and_complete(session, None, None, last, sha256(&bytes)).await;
         assert!(matches!(closed, Err(UploadError::Storage { .. })), "{closed:?}");
         drop(limit);
