@@ -17,6 +17,10 @@ use super::{Grant, LEASE_MAX, shorten_for_drift};
 use crate::model::{LeaseState, MemberLease};
 use crate::raft::types::{LeaderId, LogId};
 
+/// openraft's longest pause after a failed append stream. It also delays each request that the new stream takes before
+/// its first reply.
+const REPLICATION_BACKOFF_MAX: Duration = Duration::from_secs(1);
+
 /// The inputs from Raft and the replicated state. They may be out of date: a holder checks the membership itself.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct GrantPolicy {
@@ -55,6 +59,10 @@ struct Follower {
     round_trip: Option<Duration>,
     /// When its acknowledgement last waited for another node. openraft may send it nothing during that wait.
     gated_at: Option<Instant>,
+    /// Its append stream replaced a failed one, and has no acknowledgement yet.
+    is_stream_reopened: bool,
+    /// Until when a request on that stream may still be paused.
+    backoff_until: Option<Instant>,
 }
 
 impl Follower {
@@ -113,6 +121,9 @@ impl Grantor {
 
     /// Records an append stream, which counts as open until the result is dropped.
     pub(super) fn open_stream(&mut self, node: NodeId) -> Arc<()> {
+        if let Some(follower) = self.term.followers.get_mut(&node) {
+            follower.is_stream_reopened = follower.matched > 0;
+        }
         let stream = Arc::new(());
         self.streams.insert(node, Arc::downgrade(&stream));
         stream
@@ -250,8 +261,8 @@ impl Grantor {
             Some(LeaseState::Suspended { remaining })
         } else {
             // Heartbeats reach a restarted node before appends do. With a new lease, it would delay writes until then.
-            let is_reconnecting =
-                !follower.is_holder(now) && self.streams.get(&node).is_some_and(|stream| stream.strong_count() == 0);
+            let is_closed = self.streams.get(&node).is_some_and(|stream| stream.strong_count() == 0);
+            let is_reconnecting = !follower.is_holder(now) && (is_closed || follower.backoff_until > Some(now));
             (follower.matched == 0 || is_reconnecting || term.is_lagging(follower, now)).then_some(LeaseState::Lagging)
         }
     }
@@ -269,6 +280,9 @@ impl Grantor {
                 suspension.record_delay(follower.at_fault_since(since), follower.round_trip.unwrap_or(LEASE_MAX), now);
             }
             follower.matched = follower.matched.max(entry.index);
+            if std::mem::take(&mut follower.is_stream_reopened) {
+                follower.backoff_until = Some(now + REPLICATION_BACKOFF_MAX);
+            }
         }
     }
 

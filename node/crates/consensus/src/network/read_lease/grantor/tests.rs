@@ -75,6 +75,17 @@ fn entry_commits_once_every_holder_has_it() {
 }
 
 #[test]
+fn new_lease_waits_until_a_reopened_stream_cannot_be_paused() {
+    let mut fixture = Fixture::with_holder();
+    drop(fixture.grantor.open_stream(FAR));
+    assert!(fixture.renew(2000).is_none(), "the stream is closed");
+    let _stream = fixture.grantor.open_stream(FAR);
+    assert_eq!(fixture.ack(FAR, 10, 2100), Ok(()));
+    assert!(fixture.renew(3000).is_none());
+    assert!(fixture.renew(3100).is_some());
+}
+
+#[test]
 fn stalled_holder_that_keeps_renewing_delays_a_write_by_one_lease() {
     let mut fixture = Fixture::with_holder();
     for ms in (100..1100).step_by(100) {
