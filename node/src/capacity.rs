@@ -10,7 +10,7 @@ const GIB: u64 = 1024 * MIB;
 
 /// The memory to allow for a connection with TLS and a slow download, with its part of the shared buffers.
 const CONNECTION_BYTES: u64 = 56 * KIB;
-/// Beyond the first GiB there is room for the worst case: full header buffers, and full socket buffers.
+/// Beyond the first GiB there is memory for the worst case: full header buffers, and full socket buffers.
 const FURTHER_CONNECTION_BYTES: u64 = 256 * KIB;
 const PUSH_BYTES: u64 = 256 * KIB;
 /// A push needs its socket and three files.

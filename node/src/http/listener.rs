@@ -38,7 +38,7 @@ pub(crate) const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 
 /// Length of the accept queue. The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: u32 = 65_535;
-/// How long connections may wait in the accept queue before queued requests are refused to make room for them. Go
+/// How long connections may wait in the accept queue before queued requests are refused to free connections. Go
 /// clients give up on a TLS handshake after 10 s.
 const BACKLOG_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -88,7 +88,7 @@ pub async fn serve(
                     listener.accept().await?
                 }
             };
-            let permit = wait_for_room(&stream, limits, &mut full_since).await;
+            let permit = wait_for_capacity(&stream, limits, &mut full_since).await;
             Ok::<_, io::Error>((stream, remote.ip(), permit))
         };
         let Some(accepted) = shutdown.run_until_cancelled(accepted).await else { return Ok(()) };
@@ -113,7 +113,7 @@ pub async fn serve(
 ///
 /// Nobody knows whose connections are in that queue. If it does not drain, the busiest tenant loses its queued
 /// requests, so that it cannot keep the others out.
-async fn wait_for_room(stream: &TcpStream, limits: &Limits, full_since: &mut Option<Instant>) -> ConnectionPermit {
+async fn wait_for_capacity(stream: &TcpStream, limits: &Limits, full_since: &mut Option<Instant>) -> ConnectionPermit {
     let connections = limits.connections();
     loop {
         if has_free_descriptor(stream, limits.settings().descriptors_max)

@@ -1,4 +1,4 @@
-//! Polls a streamed response only when its connection can send the next piece at once. hyper would otherwise buffer
+//! Polls a streamed response only when its connection can send the next piece immediately. hyper would otherwise buffer
 //! several pieces for each slow client.
 
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 /// Tells the responses of one connection whether its socket is full.
 #[derive(Debug, Default)]
 pub(super) struct Backpressure {
-    /// The responses that wait for room. `None` while the socket has room.
+    /// The responses that wait for the socket. `None` while the socket is writable.
     blocked: Mutex<Option<Vec<Waker>>>,
 }
 
@@ -33,7 +33,7 @@ impl Backpressure {
         waiting.into_iter().flatten().for_each(Waker::wake);
     }
 
-    fn poll_room(&self, cx: &Context<'_>) -> Poll<()> {
+    fn poll_writable(&self, cx: &Context<'_>) -> Poll<()> {
         let mut blocked = self.blocked.lock();
         let Some(waiting) = &mut *blocked else { return Poll::Ready(()) };
         if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
@@ -92,7 +92,7 @@ impl http_body::Body for GatedBody {
                 return Poll::Pending;
             }
         }
-        ready!(self.connection.poll_room(cx));
+        ready!(self.connection.poll_writable(cx));
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         let track = |data| {
             self.last_piece.is_unsent.store(true, Ordering::Release);
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn next_piece_waits_until_the_last_is_sent_and_the_socket_has_room() {
+    fn next_piece_waits_until_the_last_is_sent_and_the_socket_check_writable() {
         let connection = Arc::new(Backpressure::default());
         let pieces = stream::repeat_with(|| Ok::<_, std::io::Error>("piece"));
         let mut body = connection.clone().apply(Body::from_stream(pieces)).into_data_stream();

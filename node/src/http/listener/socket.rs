@@ -19,7 +19,7 @@ use crate::http::scheduler::Flow;
 /// client would hold megabytes. Bytes in flight do not count, so distant clients stay fast.
 const UNSENT_BYTES_MAX: u32 = 512 * 1024;
 const UNSENT_BYTES_CROWDED_MAX: u32 = 64 * 1024;
-/// After this many written bytes, a flush waits until the socket has room for more.
+/// After this many written bytes, a flush waits until the socket is writable again.
 const CHECK_AFTER_BYTES: usize = 16 * 1024;
 
 pub(super) struct ClientSocket {
@@ -27,7 +27,7 @@ pub(super) struct ClientSocket {
     stall_max: Duration,
     /// Set while a write or a flush is blocked.
     stall: Option<Pin<Box<Sleep>>>,
-    /// Bytes written since the socket was last known to have room.
+    /// Bytes written since the socket was last known to be writable.
     unchecked_bytes: usize,
     backpressure: Arc<Backpressure>,
     flow: Arc<Flow>,
@@ -58,8 +58,8 @@ impl ClientSocket {
     }
 
     /// tokio only knows that the last write succeeded, so this asks the kernel.
-    fn poll_room(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let has_room = || {
+    fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let check_writable = || {
             let mut socket = [PollFd::new(&self.stream, PollFlags::OUT)];
             match rustix::event::poll(&mut socket, Some(&Timespec::default())) {
                 Ok(0) => Err(ErrorKind::WouldBlock.into()),
@@ -69,7 +69,7 @@ impl ClientSocket {
         };
         loop {
             ready!(self.stream.poll_write_ready(cx))?;
-            if self.stream.try_io(Interest::WRITABLE, has_room).is_ok() {
+            if self.stream.try_io(Interest::WRITABLE, check_writable).is_ok() {
                 return Poll::Ready(Ok(()));
             }
         }
@@ -125,8 +125,8 @@ impl AsyncWrite for ClientSocket {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.unchecked_bytes >= CHECK_AFTER_BYTES {
-            let room = self.poll_room(cx);
-            ready!(self.check_stall(cx, room))?;
+            let writable = self.poll_writable(cx);
+            ready!(self.check_stall(cx, writable))?;
             self.unchecked_bytes = 0;
         }
         self.backpressure.unblock();
@@ -154,7 +154,7 @@ mod tests {
         socket.limit_unsent_bytes(true);
         let mut sent = 0;
         let error = loop {
-            sent += socket.write(&[7; CHECK_AFTER_BYTES]).await.expect("after a flush, the socket has room");
+            sent += socket.write(&[7; CHECK_AFTER_BYTES]).await.expect("after a flush, the socket is writable");
             assert!(sent < 2 << 20, "the kernel buffers too much");
             if let Err(error) = socket.flush().await {
                 break error;
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         assert!(socket.backpressure.is_blocked());
         client.read_exact(&mut vec![0; sent]).await.expect("read the sent bytes");
-        socket.stream.writable().await.expect("the socket has room again");
+        socket.stream.writable().await.expect("the socket is writable again");
         socket.flush().await.expect("flushed");
         assert!(socket.stall.is_none() && !socket.backpressure.is_blocked());
     }

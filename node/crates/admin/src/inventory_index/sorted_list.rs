@@ -27,7 +27,7 @@ impl<'a, T> IntoIterator for &'a SortedList<T> {
 }
 
 /// Most repositories are small, and the default growth starts with four entries.
-fn make_room<T>(entries: &mut Vec<T>) {
+fn reserve_entry<T>(entries: &mut Vec<T>) {
     if entries.len() == entries.capacity() {
         entries.reserve_exact(entries.len() / 4 + 1);
     }
@@ -64,7 +64,7 @@ impl<T> SortedList<T> {
                 Some(old)
             }
             (Err(at), Some(entry)) => {
-                make_room(chunk);
+                reserve_entry(chunk);
                 chunk.insert(at, entry);
                 if chunk.len() > CHUNK_ENTRIES_MAX {
                     let second_half = chunk.split_off(CHUNK_ENTRIES_MAX / 2);
@@ -79,10 +79,10 @@ impl<T> SortedList<T> {
 
     fn push(&mut self, entry: T) {
         if let Some(chunk) = self.chunks.last_mut().filter(|chunk| chunk.len() < CHUNK_ENTRIES_MAX) {
-            make_room(chunk);
+            reserve_entry(chunk);
             chunk.push(entry);
         } else {
-            make_room(&mut self.chunks);
+            reserve_entry(&mut self.chunks);
             self.chunks.push(vec![entry]);
         }
     }
