@@ -31,7 +31,7 @@ const PAGE_SIZE: usize = 100;
 /// Blobs per page when their contents are read.
 const DEEP_PAGE_SIZE: usize = 10;
 /// A round reads pages until they have this many blobs, or this many manifests and pages. It then asks each region
-/// about all of them at once, so that small repositories do not cost a round trip each.
+/// about all of them together, so that small repositories do not cost a round trip each.
 const ROUND_BLOBS: u64 = 500;
 const ROUND_READS: usize = 2_000;
 /// Maximum number of problems listed per response.

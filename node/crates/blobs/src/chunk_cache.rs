@@ -104,7 +104,7 @@ impl ChunkCache {
     }
 
     /// Records that a reader has reached a chunk that is not cached. Returns true if the chunk should be cached, and
-    /// there is room for it.
+    /// it fits.
     pub(crate) fn record_read(&self, copy: ReplicaId, index: u64, length: usize) -> bool {
         if !self.is_cacheable(length) {
             return false;
@@ -127,7 +127,7 @@ impl ChunkCache {
         self.state.lock().chunks.retain(|_, chunk| chunk.expires_at > now);
     }
 
-    /// Caches a verified chunk of `length` bytes, and returns it as [`ChunkCache::get`] does. None if there is no room.
+    /// Caches a verified chunk of `length` bytes, and returns it as [`ChunkCache::get`] does. None if it does not fit.
     pub(crate) fn insert(
         &self,
         copy: ReplicaId,
@@ -135,7 +135,7 @@ impl ChunkCache {
         length: usize,
         bytes: impl FnOnce() -> Bytes,
     ) -> Option<Bytes> {
-        let permit = Arc::new(self.make_room(length)?);
+        let permit = Arc::new(self.evict_for(length)?);
         let bytes = bytes();
         let mut state = self.state.lock();
         state.uses += 1;
@@ -146,7 +146,7 @@ impl ChunkCache {
     }
 
     /// Evicts the least recently used chunks until one of `length` bytes fits.
-    fn make_room(&self, length: usize) -> Option<OwnedSemaphorePermit> {
+    fn evict_for(&self, length: usize) -> Option<OwnedSemaphorePermit> {
         let bytes = u32::try_from(memory_use(length)).ok().filter(|_| self.is_cacheable(length))?;
         let mut state = self.state.lock();
         loop {

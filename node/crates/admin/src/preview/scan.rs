@@ -49,8 +49,8 @@ impl Findings {
     }
 
     /// Call this only while work remains: without room or time, it marks the preview as incomplete.
-    pub(super) fn may_continue(&mut self, has_room: bool) -> bool {
-        let may_continue = has_room && self.has_time();
+    pub(super) fn may_continue(&mut self, is_within_limit: bool) -> bool {
+        let may_continue = is_within_limit && self.has_time();
         self.is_complete &= may_continue;
         may_continue
     }

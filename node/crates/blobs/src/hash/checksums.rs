@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::chunks::{ChunkHashes, HASH_BYTES};
 
-/// The smallest unit that can be verified. A writable socket accepts this much at once.
+/// The smallest unit that can be verified. A writable socket accepts this much in one write.
 pub(crate) const SLICE_BYTES: usize = 32 * 1024;
 const SLICES_PER_CHUNK: usize = HASH_CHUNK_BYTES / SLICE_BYTES;
 /// Each of the table's two generations covers 28 GiB of blobs, and fills a hash map of 5 MiB.

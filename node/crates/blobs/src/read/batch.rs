@@ -1,6 +1,6 @@
 //! Loads consecutive chunks with one request, and hands each to its readers.
 //!
-//! A batch runs in its own task, so a reader that stalls or leaves delays nobody.
+//! A batch runs in its own task, so a reader that stalls or leaves delays no other.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -26,7 +26,7 @@ const CONNECTION_BUFFER_BYTES: usize = 64 * 1024;
 /// Concurrent jobs in each queue. Those for the disk and the bucket each occupy a thread.
 const DISK_JOBS_MAX: u32 = 32;
 const BUCKET_REQUESTS_MAX: u32 = 64;
-/// Half of the reads that a holder serves at once.
+/// Half of the reads that a holder serves concurrently.
 const PEER_REQUESTS_MAX: u32 = 32;
 /// The least memory that a queue has for loads beyond the budget.
 const SCRATCH_BYTES_MIN: usize = 8 * MIB;
@@ -195,7 +195,7 @@ impl ReadContext {
         started
     }
 
-    /// The job owns the permit, because it outlives a caller that gives up on a hung disk.
+    /// The job owns the permit, because it outlives a caller that times out on a hung disk.
     fn start<T: Send + 'static>(
         &self,
         permit: OwnedSemaphorePermit,
