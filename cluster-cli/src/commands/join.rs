@@ -8,6 +8,7 @@ use clap::Args;
 use domain::{Coordinates, MemberName, Token};
 use health::cluster::member_options;
 use proto::admin::{JoinRequest, JoinResponse};
+use tokio::net::UnixStream;
 
 use self::watch::watch_join;
 use crate::client::wire::node_from_wire;
@@ -33,7 +34,8 @@ Examples:
   cluster-cli join 10.1.0.4:7000 --attach --region tokyo                     watch a join in progress
 
 Run this command on the new node's machine, with a token from `cluster-cli token create --join`. The command is safe to
-repeat after a crash. After Ctrl-C, the join continues in the background.
+repeat after a crash. It waits until the node is ready if you are root, the node's user or an operator. After Ctrl-C,
+the join continues in the background.
 
 With --member, the node joins a region beside its other members. They must all use disks, or all share one bucket
 prefix. A member keeps its name when its node is replaced, so pass the same --member with --replace.")]
@@ -94,14 +96,20 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
         let request =
             JoinOptions { new_member: &new_member, coordinates: location, replace, witness, token: token.as_ref() };
         let (joined, socket) = join_node(&node, &address, request).await?;
-        if token.is_some() && !socket.is_empty() {
-            // The user may hold only a join token and no operator key, so poll the new node's local socket.
+        // The user may hold only a join token and no operator key, so poll the new node's local socket.
+        let has_socket = token.is_some() && UnixStream::connect(&socket).await.is_ok();
+        if has_socket {
             endpoints = Endpoints::new(vec![format!("unix:{socket}")]).quiet();
         }
-        print_join_started(&joined, &endpoints).await;
+        let status = endpoints.cluster().await.ok();
+        print_join_started(&joined, status.as_ref());
         warn_if_keys_unencrypted(&joined);
         new_node = Some(joined.node);
         if no_wait {
+            return Ok(());
+        }
+        if token.is_some() && !has_socket && status.is_none() {
+            warn_of_hidden_progress(&address, &new_member);
             return Ok(());
         }
     }
@@ -138,17 +146,19 @@ fn check_replacement(cluster: &Cluster, new_member: &NewMemberArgs, old: u64, ye
     Err(Failure::refused(message, hint))
 }
 
-async fn print_join_started(new_node: &Node, endpoints: &Endpoints) {
-    let details = match endpoints.cluster().await {
-        // The response came from the new node, which has no metadata yet.
-        Ok(cluster) if cluster.regions.is_empty() => String::new(),
-        Ok(cluster) => {
-            let region_count = units::count(cluster.regions.len() as u64, "region");
-            format!(" ({region_count}, revision {})", units::thousands(cluster.revision))
-        }
-        // The details are optional.
-        Err(_) => String::new(),
-    };
+/// The join has started, so this is no error.
+fn warn_of_hidden_progress(address: &str, new_member: &NewMemberArgs) {
+    let name = new_member.name();
+    errln!("warning: not waiting until {name} is ready: you have no operator key, and cannot open its admin socket");
+    errln!("         the join continues; an operator can watch it with: {}", attach_command(address, new_member));
+}
+
+fn print_join_started(new_node: &Node, status: Option<&Cluster>) {
+    // The new node's own status has no regions until it has metadata.
+    let details = status.filter(|cluster| !cluster.regions.is_empty()).map_or_else(String::new, |cluster| {
+        let region_count = units::count(cluster.regions.len() as u64, "region");
+        format!(" ({region_count}, revision {})", units::thousands(cluster.revision))
+    });
     let Node { member, cluster, node, .. } = new_node;
     outln!("joining {member} to cluster {}{details} as node {node}", short_cluster_id(cluster));
 }

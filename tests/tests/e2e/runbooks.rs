@@ -105,3 +105,27 @@ async fn runbooks_deploy_replace_and_decommission_regions() {
     .await;
     drill.cluster.finish().await;
 }
+
+/// Under systemd, only root and the node's user can open the admin socket.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn join_succeeds_without_the_admin_socket() {
+    let mut drill = Drill { cluster: Cluster::uninitialized(3, Options::default()).await, last_output: String::new() };
+    drill.follow_section(DEPLOYMENT, "Bootstrap three regions").await;
+    // Only the user in paris has an operator key.
+    for (index, machine, expected) in [(1, "virginia", "the join continues"), (2, "paris", "tokyo is ready")] {
+        drill.start(index).await;
+        let region = &drill.cluster.regions[index];
+        let socket = region.data().join("admin.sock");
+        let options = format!("--node {} --region {}", region.peer, region.name);
+        std::fs::create_dir_all(region.data()).unwrap();
+        wait::until("the admin socket", WAIT_TIMEOUT, || async {
+            std::fs::remove_file(&socket).map_err(|error| error.to_string())
+        })
+        .await;
+        drill.run("paris", "cluster-cli token create --join --endpoint 10.1.0.4:7000").await;
+        let printed = drill.run(machine, &format!("cluster-cli join 10.1.0.4:7000 {options} --token TOKEN 2>&1")).await;
+        assert!(printed.contains(expected), "{printed}");
+    }
+    drill.run("paris", "cluster-cli join 10.1.0.4:7000 --attach --region virginia").await;
+    drill.cluster.finish().await;
+}
