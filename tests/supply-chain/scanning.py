@@ -68,7 +68,9 @@ def report(arguments: str) -> Any:
 def start_worker(node: int = 2, *options: str) -> None:
     login = ("--username=scanner", "--password-file=scanner.secret")
     registry = f"--registry=http://127.0.0.{node}:5000"
-    start("worker", "cluster-cli", "scan", "worker", registry, *login, "--trivy=./wrapper", *options)
+    # As under the systemd unit, the worker's files are on a nosuid mount.
+    nosuid = ("unshare", "--mount", "sh", "-c", 'mount --bind -o nosuid "$TMPDIR" "$TMPDIR" && exec "$@"', "sh")
+    start("worker", *nosuid, "cluster-cli", "scan", "worker", registry, *login, "--trivy=./wrapper", *options)
 
 
 def catalogs(content: Artifact) -> int:

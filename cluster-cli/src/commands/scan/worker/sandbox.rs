@@ -21,10 +21,13 @@ const QUOTE_BYTES_MAX: usize = 300;
 const UNSHARE_OPTIONS: [&str; 7] = ["--user", "--map-root-user", "--net", "--mount", "--pid", "--fork", "--kill-child"];
 
 /// The second user namespace takes away the capabilities with which the program could undo the mounts.
+///
+/// Unlike `mount --bind -o ro`, a separate remount keeps flags such as `nosuid`, which a user namespace cannot clear.
 const SETUP_SCRIPT: &str = r#"set -e
 ulimit -d "$1"
 mount --bind /dev/null "$2"
-mount --bind -o ro "$3" "$3"
+mount --bind "$3" "$3"
+mount -o remount,bind,ro "$3"
 shift 3
 exec unshare --user "$@""#;
 
