@@ -22,6 +22,8 @@ use tokio::time::Instant;
 const PIECE_BYTES: usize = 64 * 1024;
 /// Queue length per connection and direction. It holds 64 MiB, which is more than half a second at 1 Gbit/s.
 const PIECES_MAX: usize = 1024;
+/// Nodes keep dialling the proxies of spare node ids, so connections that waited for ever would use up the descriptors.
+const TARGET_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The link's current settings.
 #[derive(Clone, Debug, Default)]
@@ -88,7 +90,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Listens on a free loopback port. Connections wait until there is a target.
+    /// Listens on a free loopback port. Connections wait up to a minute for a target.
     pub async fn listen() -> io::Result<Proxy> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
@@ -180,8 +182,11 @@ async fn handle_connection(client: TcpStream, state: watch::Receiver<State>) {
 }
 
 async fn forward(client: TcpStream, mut state: watch::Receiver<State>) {
+    if tokio::time::timeout(TARGET_TIMEOUT, state.wait_for(|state| state.target.is_some())).await.is_err() {
+        return;
+    }
     // The kernel has already completed the TCP handshake, so add its round trip here.
-    let (target, one_way) = match state.wait_for(|state| !state.is_partitioned && state.target.is_some()).await {
+    let (target, one_way) = match state.wait_for(|state| !state.is_partitioned).await {
         Ok(open) => (open.target.clone().unwrap_or_default(), open.one_way),
         Err(_) => return,
     };
@@ -394,6 +399,13 @@ mod tests {
         proxy.heal();
         assert_eq!(read_bytes(&mut new, 3).await, b"new");
         assert_eq!(read_bytes(&mut old, 3).await, b"two");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_without_a_target_is_closed() {
+        let proxy = Proxy::listen().await.expect("a loopback port is free");
+        let mut stream = TcpStream::connect(proxy.address()).await.expect("the proxy is listening");
+        assert_eq!(stream.read(&mut [0]).await.expect("the proxy closes the connection"), 0);
     }
 
     #[tokio::test]

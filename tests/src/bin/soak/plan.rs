@@ -14,7 +14,7 @@ pub(crate) const LAYOUT: [Member; 5] = [
 ];
 pub(crate) const REGIONS: usize = 3;
 pub(crate) const BUCKET_REGION: &str = "virginia";
-/// The only nodes that restart after the first third of a run. The others run long enough to show a leak.
+/// The only nodes that restart after the first fifth of a run. The others run long enough to show a leak.
 pub(crate) const RESTARTABLE: [usize; 2] = [2, 4];
 
 /// Each has one writer.

@@ -25,7 +25,7 @@ pub(crate) struct Resource {
 
 /// In the order of [`Sample::values`].
 pub(crate) const RESOURCES: [Resource; 5] = [
-    Resource { name: "Memory (MiB)", margin: 4.0, is_freed_by_restart: true },
+    Resource { name: "Memory without code (MiB)", margin: 4.0, is_freed_by_restart: true },
     Resource { name: "File descriptors", margin: 8.0, is_freed_by_restart: true },
     Resource { name: "Threads", margin: 4.0, is_freed_by_restart: true },
     Resource { name: "Metadata on disk (MiB)", margin: 4.0, is_freed_by_restart: false },
@@ -43,8 +43,10 @@ impl Sample {
     pub(crate) fn take(region: &Region, minute: f64) -> Sample {
         let pid = region.process().id();
         let threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+        // The kernel drops and reloads the program's code as it likes, which could hide a leak.
+        let memory = region.process().resident().saturating_sub(region.process().resident_code());
         let values = [
-            region.process().resident() as f64 / MIB,
+            memory as f64 / MIB,
             open_descriptors(pid) as f64,
             threads as f64,
             allocated_bytes(&region.data()) as f64 / MIB,

@@ -107,7 +107,7 @@ impl Schedule<'_> {
         let position = random_index(&mut self.random, self.round.len());
         let joined = self.load.joined();
         let node = if self.random.below(2) == 0 { leader } else { random_index(&mut self.random, joined) };
-        let is_late = joined == LAYOUT.len() && self.load.journal.started.elapsed() > self.plan.duration() / 3;
+        let is_late = joined == LAYOUT.len() && self.load.journal.started.elapsed() > self.plan.duration() / 5;
         let restartable = if is_late && !RESTARTABLE.contains(&node) {
             RESTARTABLE[random_index(&mut self.random, RESTARTABLE.len())]
         } else {
@@ -200,10 +200,11 @@ impl Schedule<'_> {
         let retryable: u64 = totals.operations.values().map(|counts| counts.retryable).sum();
         let violations: u64 = totals.violations.values().sum();
         let latest = self.history.samples.iter().filter_map(|samples| samples.last());
-        let memory = Vec::from_iter(latest.map(|sample| sample.values[0]));
+        let [memory, descriptors, threads] =
+            [0, 1, 2].map(|resource| Vec::from_iter(latest.clone().map(|sample| sample.values[resource])));
         journal.log(&format!(
             "{checked} checked ({rate:.0}/s), {retryable} retryable errors, {violations} violations, \
-             memory {memory:.0?} MiB"
+             memory {memory:.0?} MiB, descriptors {descriptors:.0?}, threads {threads:.0?}"
         ));
     }
 }
