@@ -117,6 +117,11 @@ impl Handle {
         &self.writes.proposer.raft_node
     }
 
+    #[cfg(test)]
+    pub(crate) fn proposer(&self) -> &crate::propose::Proposer {
+        &self.writes.proposer
+    }
+
     /// Term and index of the last log entry. The node with the greater pair has the more up-to-date log.
     pub fn log_end(&self) -> (u64, Revision) {
         self.raft_node().log.last().map_or((0, Revision(0)), |id| (id.committed_leader_id().term, Revision(id.index)))

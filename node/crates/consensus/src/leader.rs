@@ -31,6 +31,7 @@ pub(crate) use self::plan::{RaftMembership, choose_voters};
 use self::plan::{level_to_raise, plan, plan_policy_work, protect_stores_in_handover};
 use crate::key_sharing;
 use crate::model::{Origin, ProposeError};
+use crate::network::responses::ProposeAttempt;
 use crate::propose::{Proposer, TickMark, next_gate_expiry_in_ms};
 use crate::raft::types::RaftMetrics;
 use crate::raft_node::RaftNode;
@@ -183,7 +184,9 @@ impl Reconciler {
         let raft_node = &proposer.raft_node;
         let view = raft_node.local_view()?;
         let Some(meta) = view.meta()? else { return Ok(false) };
-        self.tick(proposer).await?;
+        if !self.tick(proposer).await {
+            return Ok(false);
+        }
         let raft = self.observe_membership(raft_node);
         // A voter that was elected during its own demotion keeps leading as a learner.
         if raft.learners.contains(&raft_node.identity.node) && raft_node.transfer.start(None).await {
@@ -237,8 +240,8 @@ impl Reconciler {
         }
     }
 
-    /// Advances cluster time from the monotonic clock.
-    async fn tick(&mut self, proposer: &Proposer) -> Result<(), Error> {
+    /// Advances cluster time from the monotonic clock. Returns false if a tick failed, as when leadership was lost.
+    async fn tick(&mut self, proposer: &Proposer) -> bool {
         let raft_node = &proposer.raft_node;
         let mut mark = proposer.tick_mark.lock().await;
         let now = clock::now();
@@ -247,23 +250,21 @@ impl Reconciler {
         let Some((TickMark { at, .. }, index)) = (*mark).filter(|mark| mark.term == term).zip(self.last_tick) else {
             *mark = Some(TickMark { term, at: now });
             self.last_tick = Some(applied);
-            return Ok(());
+            return true;
         };
         let elapsed = if is_active(Bug::AgeByWallClock) { elapsed_by_wall(at) } else { now.duration_since(at) };
         let due = if applied > index { self.next_tick } else { TICK_IDLE };
         let due = next_gate_expiry_in_ms(raft_node).map_or(due, |remaining| due.min(Duration::from_millis(remaining)));
         if elapsed < TICK_FIRST || elapsed < due.min(retention_tick(raft_node)) {
-            return Ok(());
+            return true;
         }
-        let (hash_index, hash) = raft_node.state_file.last_tick().unwrap_or((Revision(0), [0; 32]));
-        let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         // Restart the interval even if the proposal fails. It may still be applied, and cluster time must never run
         // ahead.
         *mark = Some(TickMark { term, at: now });
         self.next_tick = (2 * self.next_tick).min(TICK_BUSY);
-        let applied = proposer.propose(Origin::system(), Command::Tick { elapsed_ms, hash_index, hash }).await?;
-        self.last_tick = Some(applied.revision);
-        Ok(())
+        let ProposeAttempt::Applied { revision, .. } = proposer.append_tick(elapsed).await else { return false };
+        self.last_tick = Some(revision);
+        true
     }
 
     fn observe_membership(&mut self, raft_node: &RaftNode) -> RaftMembership {

@@ -251,6 +251,10 @@ impl Proposer {
         if self.is_suspended(command.is_maintenance()) {
             return ProposeAttempt::NotLeader(None);
         }
+        if matches!(command, Command::Tick { elapsed_ms: 0, .. }) {
+            // Ages count from the next tick. After an empty one, earlier entries would age by the whole interval.
+            return self.tick_from(&mut *self.tick_mark.lock().await).await;
+        }
         let lag_ms_max = if command.may_move_tag() {
             next_gate_expiry_in_ms(&self.raft_node).filter(|remaining_ms| *remaining_ms <= EXPIRY_HORIZON_MS)
         } else {
@@ -268,11 +272,19 @@ impl Proposer {
     /// last periodic tick, up to a minute ago. Returns false if the tick may not have been applied.
     async fn update_cluster_time(&self, lag_max: Duration) -> bool {
         let requested = clock::now();
-        let mut guard = self.tick_mark.lock().await;
+        let mut mark = self.tick_mark.lock().await;
+        mark.is_some_and(|mark| self.is_current(mark) && requested <= mark.at + lag_max)
+            || matches!(self.tick_from(&mut mark).await, ProposeAttempt::Applied { .. })
+    }
+
+    fn is_current(&self, mark: TickMark) -> bool {
         let status = self.raft_node.quorum.status();
-        let mark = guard.as_mut().filter(|mark| status.is_leader && mark.term == status.term);
-        let elapsed = match mark {
-            Some(mark) if requested <= mark.at + lag_max => return true,
+        status.is_leader && mark.term == status.term
+    }
+
+    /// Appends a tick for the time since `mark`, and moves the mark.
+    async fn tick_from(&self, mark: &mut Option<TickMark>) -> ProposeAttempt {
+        let elapsed = match mark.as_mut().filter(|mark| self.is_current(**mark)) {
             Some(mark) => {
                 let now = clock::now();
                 now.duration_since(std::mem::replace(&mut mark.at, now))
@@ -280,10 +292,26 @@ impl Proposer {
             // Cluster time has not resumed in this term. The tick still resets what the nodes have added locally.
             None => Duration::ZERO,
         };
+        // Unboxed, this would nest the futures of callers beyond the compiler's recursion limit.
+        Box::pin(self.append_tick(elapsed)).await
+    }
+
+    /// Appends a tick to this node's own log. It is never retried or forwarded: behind newer entries, it would age them
+    /// by time that passed before they were written.
+    pub(crate) async fn append_tick(&self, elapsed: Duration) -> ProposeAttempt {
+        if self.raft_node.is_out_of_service() {
+            return ProposeAttempt::NotLeader(None);
+        }
         let (hash_index, hash) = self.raft_node.state_file.last_tick().unwrap_or_default();
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         let tick = self.proposal(Origin::system(), Command::Tick { elapsed_ms, hash_index, hash });
-        matches!(self.append(wire::encode_proposal(&tick)).await, ProposeAttempt::Applied { .. })
+        let started = clock::now();
+        let appended = tokio::time::timeout(PROPOSAL_TIMEOUT, self.append(wire::encode_proposal(&tick))).await;
+        let attempt = appended.unwrap_or(ProposeAttempt::Unknown);
+        if matches!(attempt, ProposeAttempt::Applied { .. }) {
+            self.commit_latency.record(started.elapsed());
+        }
+        attempt
     }
 
     async fn append(&self, proposal: Bytes) -> ProposeAttempt {

@@ -37,7 +37,7 @@ impl Write {
 
 pub(crate) struct TagModel {
     /// The age from which retention may delete the tag.
-    lifetime: Option<Duration>,
+    pub(crate) lifetime: Option<Duration>,
     /// How long readers may still get a value that was replaced.
     lag: Duration,
     writes: Vec<Write>,

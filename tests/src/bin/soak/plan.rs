@@ -31,6 +31,8 @@ pub(crate) const GC_GRACE: Duration = Duration::from_secs(30);
 pub(crate) const UPLOAD_EXPIRY: &str = "1min";
 /// The age from which retention may delete a tag that does not start with `v`.
 pub(crate) const TAG_LIFETIME: Duration = Duration::from_secs(20);
+/// Until the upgrade. After a failover, the previous release can count one tick interval of 4 s twice.
+pub(crate) const OLD_TAG_LIFETIME: Duration = Duration::from_secs(15);
 /// How far the cache may be behind its upstream: its TTL, and a fault that delays the result of a check.
 pub(crate) const CACHE_LAG: Duration = Duration::from_secs(30);
 pub(crate) const CACHE_FLAGS: &str = "--ttl 2s --size 256KiB --unused 1min";

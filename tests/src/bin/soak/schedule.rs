@@ -10,8 +10,9 @@ use tests::wait;
 use tokio::time::Instant;
 
 use crate::load::{Load, random_index};
-use crate::plan::{LAYOUT, Plan, REGIONS, RESTARTABLE};
+use crate::plan::{LAYOUT, Plan, REGIONS, RESTARTABLE, TAG_LIFETIME};
 use crate::resources::Sample;
+use crate::tag::Kind;
 use crate::testbed::{Fault, Testbed};
 
 /// Faults are drawn without replacement, so a round has every kind.
@@ -148,6 +149,9 @@ impl Schedule<'_> {
             cluster.await_ready().await;
             self.load.add_node();
             self.load.journal.log(&format!("{} joined", member.name));
+        }
+        for tag in self.load.tags.iter().filter(|tag| tag.kind == Kind::Expiring) {
+            tag.model().lifetime = Some(TAG_LIFETIME);
         }
     }
 

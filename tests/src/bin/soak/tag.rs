@@ -11,7 +11,7 @@ use tests::registry::{Registry, RegistryError, check_status};
 use tokio::time::Instant;
 
 use crate::model::{Outcome, TagModel};
-use crate::plan::{CACHE_LAG, STEP_TIMEOUT, TAG_LIFETIME};
+use crate::plan::{CACHE_LAG, OLD_TAG_LIFETIME, STEP_TIMEOUT};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -38,7 +38,7 @@ pub(crate) struct Tag {
 
 impl Tag {
     pub(crate) fn new(repository: &'static str, name: String, kind: Kind) -> Tag {
-        let lifetime = (kind == Kind::Expiring).then_some(TAG_LIFETIME);
+        let lifetime = (kind == Kind::Expiring).then_some(OLD_TAG_LIFETIME);
         let lag = if kind == Kind::Cached { CACHE_LAG } else { Duration::ZERO };
         Tag { repository, name, kind, model: Mutex::new(TagModel::new(lifetime, lag, Instant::now())) }
     }

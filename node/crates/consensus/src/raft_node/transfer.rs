@@ -118,6 +118,12 @@ impl LeadershipTransfer {
         drop(self.preparing.read().await);
     }
 
+    /// Holds back proposals as a transfer does, until the guard is dropped.
+    #[cfg(test)]
+    pub(crate) async fn hold_proposals(&self) -> tokio::sync::RwLockWriteGuard<'_, ()> {
+        self.preparing.write().await
+    }
+
     async fn prepare_and_start(&self, candidates: Vec<NodeId>) -> Result<NodeId, TransferError> {
         let silent =
             if let [node] = candidates[..] { TransferError::Unreachable(node) } else { TransferError::NoCandidate };

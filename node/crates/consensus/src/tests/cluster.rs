@@ -9,6 +9,7 @@ mod no_majority;
 mod random_commands;
 mod recover;
 mod siblings;
+mod ticks;
 mod timing;
 mod upgrades;
 
