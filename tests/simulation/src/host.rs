@@ -11,19 +11,19 @@ use consensus::bootstrap::applied_index;
 use consensus::simulated::Dial;
 use consensus::{AppliedProposal, Config, Handle, LeaseMode, OpenOutcome, Origin, Profile, ProposeError};
 use domain::{AvailabilityZone, Coordinates, Durability, MemberName, NodeId, RegionName, StorageKind, StoreId};
-use futures_util::StreamExt;
 use hyper_util::rt::TokioIo;
 use kv::database::{CommitMode, Database, Entry};
 use runtime::{TaskKind, Tasks};
 use state::command::{Command, NewNode};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 use tonic::transport::Endpoint;
 
 use crate::disk::{DirectoryImage, Disks};
 use crate::machine::Machine;
-use crate::network::{self, Network, Stream};
+use crate::network::{self, Network};
 use crate::plan::{HostSettings, Site};
 use crate::rng::SeededRng;
+use crate::server::serve_peers;
 use crate::trace::Trace;
 
 const PORT: u16 = 7000;
@@ -177,6 +177,8 @@ impl Host {
             // Ports below `PORT` map to host 0, which does not exist.
             let to = endpoint.uri().port_u16().unwrap_or_default().saturating_sub(PORT);
             let (network, alive) = (network.clone(), alive.clone());
+            // h2 forgets a reset stream after a second of real time, which would make runs depend on the host's load.
+            let endpoint = endpoint.clone().http2_reset_stream_duration(Duration::MAX);
             endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
                 let (network, alive) = (network.clone(), alive.clone());
                 async move { network.connect(from, to, &alive).await.map(TokioIo::new) }
@@ -352,17 +354,4 @@ fn stop_process(NodeProcess { handle, tasks, alive }: NodeProcess) {
     Tasks::new().spawn(TaskKind::Request, "end", async move {
         drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, handle.shutdown()).await);
     });
-}
-
-/// Serves the peer gRPC API. The `Date` header is fixed, because the real date would make runs nondeterministic.
-async fn serve_peers(routes: tonic::service::RoutesBuilder, listener: mpsc::Receiver<std::io::Result<Stream>>) {
-    let fixed_date = tower::util::MapResponseLayer::new(|mut response: http::Response<_>| {
-        let date = http::HeaderValue::from_static("Fri, 15 Jan 2027 08:00:00 GMT");
-        response.headers_mut().insert(http::header::DATE, date);
-        response
-    });
-    let incoming =
-        futures_util::stream::unfold(listener, async |mut listener| listener.recv().await.map(|next| (next, listener)));
-    let server = tonic::transport::Server::builder().layer(fixed_date).add_routes(routes.routes());
-    drop(server.serve_with_incoming(incoming.boxed()).await);
 }

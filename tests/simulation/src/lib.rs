@@ -7,7 +7,7 @@
 //! faults                  executes the events of a plan
 //! run                     one run: start a cluster, inject faults, heal, check convergence
 //! clients, invariants     the workload and its consistency checks; continuous invariant checks
-//! host                    a host whose node can crash and restart
+//! host, server            a host whose node can crash and restart; its gRPC server
 //! plan                    the fault schedule: random events and scenarios
 //! scheduler               runs all machines in steps of true time
 //! machine, network, disk  the simulated environment, with separate clocks for each host
@@ -36,5 +36,6 @@ pub mod plan;
 pub mod rng;
 pub mod run;
 mod scheduler;
+mod server;
 pub mod trace;
 pub mod verdict;
