@@ -164,12 +164,18 @@ async fn dry_runs_work_from_the_moment_that_the_leader_fails() {
     let survivor = Api(fixture.cluster.at(1 - leader));
     survivor.expect(200, request("GET /whoami", &Null).header("longshore-consistency", "strict")).await;
     fixture.cluster.kill(leader);
-    let changes = operations.iter().filter(|operation| !operation.needs_scanning()).filter(|operation| {
-        !operation.request.method.is_safe() && !["planImport", "changePassword"].contains(&operation.id.as_str())
-    });
-    let answers =
-        join_all(changes.map(async |change| (&change.id, survivor.send(change.dry_run()).await.status))).await;
-    assert_eq!(Vec::from_iter(answers.into_iter().filter(|(_, status)| *status != 200)), []);
+    let failures = async || {
+        let changes = operations.iter().filter(|operation| !operation.needs_scanning()).filter(|operation| {
+            !operation.request.method.is_safe() && !["planImport", "changePassword"].contains(&operation.id.as_str())
+        });
+        let answers = changes.map(async |change| (&change.id, survivor.send(change.dry_run()).await.status));
+        Vec::from_iter(join_all(answers).await.into_iter().filter(|(_, status)| *status != 200))
+    };
+    assert_eq!(failures().await, []);
+    let is_stale =
+        async || (survivor.get("/whoami").await["as_of"]["stale"] == true).then_some(()).ok_or(String::new());
+    wait::until("the lease to end", WAIT_TIMEOUT, is_stale).await;
+    assert_eq!(failures().await, [], "without a lease");
 }
 
 #[tokio::test]

@@ -200,7 +200,11 @@ pub async fn retry(
     request: RetryScansRequest,
 ) -> Result<RetryScansResponse, Error> {
     let (change, queued) = {
-        let view = services.metadata.view(ReadConsistency::Linearizable, None).await?;
+        // A dry run needs no quorum.
+        if !origin.is_dry_run {
+            services.metadata.view(ReadConsistency::Linearizable, None).await?;
+        }
+        let view = services.metadata.local_view()?;
         runtime::spawn_blocking(move || plan_retry(&view, request)).await??
     };
     let revision = if queued == 0 { 0 } else { propose(services, origin, change).await?.0 };
