@@ -57,7 +57,7 @@ fn inspect_once(stores: &[PathBuf], observations: &mut Observations) -> bool {
 /// The digests and sizes in a store that `sharers` members use. All of them but the first have a directory with their
 /// member id. Only the highest ids are in use, and the others belong to members that have left.
 fn list_blobs(store: &Path, sharers: usize) -> BTreeMap<Name, u64> {
-    let mut blobs = BTreeMap::new();
+    let mut blobs = BTreeMap::<Name, u64>::new();
     let mut parts: Vec<PathBuf> =
         fs::read_dir(store.join("shared")).into_iter().flatten().flatten().map(|part| part.path()).collect();
     parts.sort_by_key(|part| -> Option<u32> { part.file_name()?.to_str()?.parse().ok() });
@@ -69,7 +69,9 @@ fn list_blobs(store: &Path, sharers: usize) -> BTreeMap<Name, u64> {
             // A `.groups` file holds the chunk hashes of a large blob.
             if let Some((hex, _)) = name.split_once('-').filter(|_| !name.ends_with(".groups")) {
                 let len = file.metadata().map_or(0, |metadata| metadata.len());
-                blobs.insert(Name::from(format!("sha256:{hex}")), len);
+                // A crash while a blob is uploaded again can leave a shorter orphan beside the replica.
+                let longest = blobs.entry(Name::from(format!("sha256:{hex}"))).or_default();
+                *longest = len.max(*longest);
             }
         }
     }
@@ -117,6 +119,20 @@ mod test {
         assert_eq!(observations.not_on_disk, [(1, "sha256:abce".into()), (1, "sha256:abcf".into())]);
         assert_eq!(observations.on_disk, 4);
         assert_eq!(observations.left_on_disk, [(0, "sha256:abcf".into())], "a collected blob is still on disk");
+    }
+
+    #[test]
+    fn truncated_orphan_does_not_hide_the_replica() {
+        let store = tempfile::tempdir().expect("a temporary directory");
+        let folder = store.path().join("data/sha256/abc");
+        fs::create_dir_all(&folder).expect("the directory is writable");
+        // One of the two orders lists the orphan last.
+        for contents in [["whole", ""], ["", "whole"]] {
+            for (name, content) in ["abcd-c0", "abcd-c1"].into_iter().zip(contents) {
+                fs::write(folder.join(name), content).expect("the directory is writable");
+            }
+            assert_eq!(Vec::from_iter(list_blobs(store.path(), 1).into_values()), [5]);
+        }
     }
 
     #[test]
