@@ -71,7 +71,8 @@ fn storage_cases() -> Vec<Case> {
     [blobs::cases(), uploads::cases(), mounts::cases(), ranges::cases()].concat()
 }
 
-/// Long read timeouts, so that a busy test machine does not cause stale reads.
+/// Long read timeouts, so that a busy test machine does not cause stale reads. A single node needs them too: its reads
+/// wait while it applies another case's 4 MiB manifest.
 fn linearizable_options() -> Options {
     let settings = ["reads.strict_wait_ms_max", "reads.failover_wait_ms_max"].map(|key| (key, "\"30s\"".to_owned()));
     Options { profile: "wan", settings: settings.to_vec(), ..Options::default() }
@@ -89,11 +90,11 @@ fn sibling_options() -> Options {
 
 /// Clients send Basic credentials with every request.
 fn https_options() -> Options {
-    Options { transport: HttpTransport::Https, login: true, ..Options::default() }
+    Options { transport: HttpTransport::Https, login: true, ..linearizable_options() }
 }
 
 fn http2_options() -> Options {
-    Options { transport: HttpTransport::Http2, ..Options::default() }
+    Options { transport: HttpTransport::Http2, ..linearizable_options() }
 }
 
 /// A cluster configuration and the cases that run against it.
@@ -109,7 +110,7 @@ struct Suite {
 }
 
 const SUITES: [Suite; 9] = [
-    Suite::new("one_region", 1, Options::default, common_cases),
+    Suite::new("one_region", 1, linearizable_options, common_cases),
     Suite::new("https", 1, https_options, authenticated_cases),
     Suite::new("http2", 1, http2_options, common_cases),
     Suite::new("three_regions", 3, token_options, authenticated_cases),
