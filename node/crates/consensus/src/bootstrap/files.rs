@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use domain::injected::{Bug, is_active};
 use identity::Keys;
 use kv::database::{self, CommitMode, Database};
 
@@ -39,7 +40,9 @@ pub(super) fn open_log(config: &Config) -> Result<Database, Error> {
 
 fn try_open_state(config: &Config) -> Result<Database, database::Error> {
     let on_full_disk = if FreeSpace::is_low(&config.data) { FULL_DISK_CACHE_BYTES } else { 0 };
-    Database::open_verified(&state_path(config), config.state_cache_bytes.max(on_full_disk), state_machine::TABLES)
+    // Verified pages would hide this bug from the checks.
+    let open = if is_active(Bug::TrustState) { Database::open } else { Database::open_verified };
+    open(&state_path(config), config.state_cache_bytes.max(on_full_disk), state_machine::TABLES)
 }
 
 pub(super) fn file_error(path: &Path, error: impl std::fmt::Display) -> Error {

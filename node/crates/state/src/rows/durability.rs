@@ -93,6 +93,11 @@ impl FailureDomains {
         if is_active(Bug::CountOneCopy) {
             requirement.need = 1;
         }
+        if let Some(origin) = origin.filter(|_| is_active(Bug::CountReaders)) {
+            let readers = requirement.members().filter(|member| self.shares_bucket(origin, *member));
+            let regions = count_distinct(readers.map(|member| self.region_of(member)));
+            requirement.need = requirement.need.saturating_sub(regions.saturating_sub(1)).max(1);
+        }
         requirement
     }
 
@@ -157,13 +162,7 @@ impl FailureDomains {
     }
 
     fn replica_domain(&self, member: MemberId) -> Domain {
-        if is_active(Bug::CountSiblings) {
-            Domain::Member(member)
-        } else if is_active(Bug::CountReaders) {
-            self.region_domain(member)
-        } else {
-            self.storage_domain(member)
-        }
+        if is_active(Bug::CountSiblings) { Domain::Member(member) } else { self.storage_domain(member) }
     }
 }
 
