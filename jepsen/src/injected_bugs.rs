@@ -88,7 +88,6 @@ fn strategy_for(bug: Bug) -> Option<Strategy> {
         Bug::DeleteOnNews => ("long-cuts", &[FaultSpec::Kill]),
         Bug::AgeByWallClock => ("clocks", &[FaultSpec::ClockSkew]),
         Bug::KeepOldMembers => ("members", &[FaultSpec::Replace, FaultSpec::Kill]),
-        Bug::LoseRow => ("members", &[FaultSpec::Replace]),
         Bug::CountOneCopy => ("destroyed", &[FaultSpec::Destroy]),
         Bug::CountSiblings | Bug::CountSiblingLogs => ("two-regions", &[FaultSpec::PartitionWithDurabilityTwo]),
         Bug::TrustHungDisk => ("trials", &[FaultSpec::StallLeaderDisk]),
@@ -101,7 +100,7 @@ fn strategy_for(bug: Bug) -> Option<Strategy> {
         Bug::ReadAppliedIndex => ("leases", &[FaultSpec::TransferLeader]),
         Bug::CountNoCopies => ("trials", &[FaultSpec::PartitionWithDurabilityAll]),
         Bug::LeaveWhileNeeded => ("trials", &[FaultSpec::RemoveNeededVoter]),
-        Bug::JumpHole => ("trials", &[FaultSpec::RestoreOldState]),
+        Bug::JumpHole | Bug::LoseRow => ("trials", &[FaultSpec::RestoreOldState]),
         Bug::LeaveWithLast => ("moves", &[FaultSpec::LeaveWithLastReplica]),
         Bug::DropEarly => ("moves", &[FaultSpec::ChangePlacement]),
         Bug::TrustNames => ("moves", &[FaultSpec::LostFilesThenSync]),
@@ -134,6 +133,8 @@ fn strategy_for(bug: Bug) -> Option<Strategy> {
         Bug::ForgetMount | Bug::DeleteOnNews => 200,
         // The leader runs garbage collection every 22 s.
         Bug::CollectAtOnce | Bug::AgeByWallClock => 45,
+        // A tag must move between a retention scan and its deletions.
+        Bug::TrustLook => 60,
         _ => RUN_SECONDS,
     };
     Some(Strategy { scenario, kinds, seconds })

@@ -23,6 +23,8 @@ use crate::workload::{self, MemberEndpoints, Webhooks};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The codes with which a node logs that blobs are missing from its store.
 const MISSING_COPIES_CODES: [&str; 2] = ["copies_missing", "too_many_missing_copies"];
+/// The code with which a node logs that its state failed verification.
+const CORRUPT_STATE_CODE: &str = "state_rows_corrupt";
 /// How Rust's standard library begins the report of a panic. That report is not a log event, and has no code.
 const PANIC_MARKER: &str = "panicked at";
 
@@ -119,7 +121,13 @@ fn log_violations(member: &Member, scenario: &Scenario) -> Vec<(Invariant, Strin
             format!("{missing} recorded blobs were missing from disk, although no fault deletes files"),
         )
     });
-    panics.chain(lost).collect()
+    // Members compare their stored hashes. Only a node's own verification shows that its rows differ from its hash.
+    let corrupt = if has_corrupt_metadata { Vec::new() } else { member.log_events(&[CORRUPT_STATE_CODE]) };
+    let corrupt = corrupt.iter().map(|line| {
+        let reason = &line["reason"];
+        (Invariant::StateAgreement, format!("the state is corrupt, although no fault changed its file: {reason}"))
+    });
+    panics.chain(lost).chain(corrupt).collect()
 }
 
 /// Returns the location and message of each panic in a log whose first line passes `is_relevant`.

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -26,6 +27,8 @@ const QUEUED_READS: usize = 8;
 const SEND_DELAY: Duration = Duration::from_millis(50);
 /// After this many entries, a node with the short log settings of [`crate::scenario`] has purged its log.
 const ENTRIES_UNTIL_PURGE: u64 = 700;
+/// A node starts to verify its state 10 s after it starts.
+const VERIFICATION_TIME: Duration = Duration::from_secs(13);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Locks all victims and rotates the list by a random amount.
@@ -108,7 +111,14 @@ pub(super) async fn restore_old_state(context: &FaultContext<'_>) -> InjectionRe
         Ok(true) => {
             node.process = None;
             // Rejoin, as the node's error message advises.
-            wipe_and_rejoin(context, member, &mut node).await
+            let joined = wipe_and_rejoin(context, member, &mut node).await?;
+            if joined == Injection::Done {
+                // The purged log forced a snapshot. After a restart, the node verifies the rows that it received.
+                node.kill();
+                member.start(&mut node)?;
+                tokio::time::sleep(VERIFICATION_TIME).await;
+            }
+            Ok(joined)
         }
         Ok(false) => Ok(Injection::Skipped("the log still covered the old state".to_owned())),
         Err(error) => {
@@ -204,6 +214,7 @@ pub(super) async fn corrupt_manifest(context: &FaultContext<'_>) -> InjectionRes
     let Some((member, mut node)) = nodes.pop() else { return Ok(Injection::Skipped("there is no member".to_owned())) };
     process::stop(context.testbed, member, &mut node).await;
     let state = node.log.data().join("state.redb");
+    member.has_corrupt_metadata.store(true, Ordering::Relaxed);
     let corrupted = corrupt_occurrences(&state, context.canary.manifest_marker().as_bytes())
         .map_err(|error| format!("{}: {error}", state.display()))?;
     member.start(&mut node)?;

@@ -131,6 +131,8 @@ impl Member {
             config: common.folder.join(format!("{name}.toml")),
             log: common.folder.join(format!("{name}.log")),
         };
+        // The checks read the log, so it must hold nothing of an earlier run in the same folder.
+        fs::write(&member.log, "").map_err(|error| format!("{}: {error}", member.log.display()))?;
         Ok((member, device))
     }
 

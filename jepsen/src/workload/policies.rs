@@ -58,13 +58,16 @@ pub(super) async fn run(
     let (mut newest, mut counted) = (Vec::<Name>::new(), Vec::new());
     while !connections[0].is_stopped() {
         let connection = &connections[usize::try_from(random.below(connections.len() as u64)).unwrap_or(0)];
-        let (tag, moved) = (Name::from(format!("t{}", random.below(TAGS))), manifest(&mut random));
+        // Half of the updates race with retention for the tag that expired last.
+        let expired = newest.get(RETAINED_TAGS as usize).filter(|_| random.below(2) == 0).cloned();
+        let tag = expired.unwrap_or_else(|| Name::from(format!("t{}", random.below(TAGS))));
+        let moved = manifest(&mut random);
         let reply = connection.send(put(RETENTION_REPOSITORY, &tag, &moved)).await;
         steps.push(PolicyStep { attempt: reply.attempt, step: PolicyAction::Moved(tag.clone()) });
         newest.retain(|other| *other != tag);
         newest.insert(0, tag);
-        newest.truncate(RETAINED_TAGS as usize);
-        let tag = newest[usize::try_from(random.below(newest.len() as u64)).unwrap_or(0)].clone();
+        let retained = newest.len().min(RETAINED_TAGS as usize);
+        let tag = newest[usize::try_from(random.below(retained as u64)).unwrap_or(0)].clone();
         steps.push(read_tag(connection, tag).await);
         exercise_quota(connection, &mut random, &mut counted, &mut steps).await;
         count_policies(&connection.progress, &steps);
