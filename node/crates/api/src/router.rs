@@ -118,4 +118,24 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn names_of_teams_are_accepted_up_to_the_length_that_their_schema_states() {
+        use crate::schema::{properties, validate};
+        use crate::syntax::{ACCOUNT, GRANTEE, GROUP, ROBOT};
+
+        let name = |length: u64| format!("{}/b", "a".repeat(usize::try_from(length).unwrap() - 2)).into();
+        let mut checked = 0;
+        for (id, field) in ROUTES.iter().flat_map(|route| properties(&route.input).map(|(_, field)| (route.id, field)))
+        {
+            let schema = field.get("items").unwrap_or(field);
+            if [ACCOUNT, GRANTEE, GROUP, ROBOT].iter().any(|syntax| schema["pattern"] == syntax.pattern) {
+                let length = schema["maxLength"].as_u64().unwrap_or_else(|| panic!("{id} states no length"));
+                assert!(validate(schema, &name(length), id).is_ok(), "{id}");
+                assert!(validate(schema, &name(length + 1), id).is_err(), "{id}");
+                checked += 1;
+            }
+        }
+        assert!(checked >= 4);
+    }
 }

@@ -82,8 +82,10 @@ fn common_field(name: &str, is_in_path: bool) -> Value {
         _ => return json!({}),
     };
     let mut field = json!({ "pattern": pattern, "description": format!("Must be {expected}.") });
-    if matches!(name, "repository" | "webhook" | "namespace" | "prefix") {
-        field["maxLength"] = REPOSITORY_NAME_BYTES_MAX.into();
+    match name {
+        "repository" | "webhook" | "namespace" | "prefix" => field["maxLength"] = REPOSITORY_NAME_BYTES_MAX.into(),
+        "grantee" => field["maxLength"] = syntax::GRANTEE_CHARS_MAX.into(),
+        _ => {}
     }
     field
 }

@@ -1,6 +1,7 @@
 //! The syntax of names. Each has a pattern for the OpenAPI document, and a parser that accepts the same texts.
 
 use domain::event::Position;
+use domain::limits::REPOSITORY_NAME_BYTES_MAX;
 use domain::role::{TEAM_NAME_RULE, USER_NAME_RULE, is_operator_name, is_user_name, is_user_robot_name, team_name};
 use domain::{Digest, MemberName, RegionName, RepositoryName, Tag};
 
@@ -112,9 +113,9 @@ macro_rules! or_team {
     };
 }
 
-/// True for the form `NAMESPACE/NAME`. Like the pattern, this does not limit the length of NAME.
+/// True for the form `NAMESPACE/NAME`. Like the pattern, this accepts a name that is too long for a robot or group.
 fn is_team_form(text: &str) -> bool {
-    text.contains('/') && RepositoryName::parse(text).is_ok()
+    text.rsplit_once('/').is_some_and(|parts| <[&str; 2]>::from(parts).into_iter().all(REPOSITORY.is_valid))
 }
 
 /// The namespace of a team's robot or group. `None` for a name without a slash.
@@ -145,6 +146,8 @@ pub(crate) const ACCOUNT: Syntax = Syntax {
     expected: "the name of a user or robot",
     is_valid: |text| is_user_name(text) || is_user_robot_name(text) || is_team_form(text),
 };
+/// `@` and the longest name of a team's group.
+pub(crate) const GRANTEE_CHARS_MAX: usize = 1 + REPOSITORY_NAME_BYTES_MAX;
 pub(crate) const GRANTEE: Syntax = Syntax {
     pattern: or_team!(
         or_user!(

@@ -72,7 +72,7 @@ pub struct PutGroup {
     pub group: String,
     /// All members, which must exist. This does not affect the members that come from single sign-on. A team
     /// group can have users, and the team robots of its namespace.
-    #[schemars(inner(pattern(ACCOUNT.pattern)))]
+    #[schemars(inner(pattern(ACCOUNT.pattern), length(max = REPOSITORY_NAME_BYTES_MAX)))]
     pub members: Vec<String>,
 }
 

@@ -17,7 +17,7 @@ use crate::paging::{Listing, Page};
 use crate::resources::grants::{self, PutGrant};
 use crate::resources::inventory;
 use crate::route::{Access, Route};
-use crate::syntax::{GRANTEE, REPOSITORY};
+use crate::syntax::{GRANTEE, GRANTEE_CHARS_MAX, REPOSITORY};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -63,7 +63,7 @@ pub struct Namespace {
 pub struct CreateNamespace {
     pub namespace: String,
     /// The user or `@GROUP` that gets `admin`.
-    #[schemars(pattern(GRANTEE.pattern))]
+    #[schemars(pattern(GRANTEE.pattern), length(max = GRANTEE_CHARS_MAX))]
     pub admin: String,
     /// Absent keeps the prefix's quota, if it has one.
     pub quota: Option<QuotaLimits>,
