@@ -20,6 +20,7 @@ use crate::config::{self, Settings};
 use crate::layout::Member;
 use crate::logs;
 use crate::mesh::Mesh;
+use crate::operator::Operator;
 use crate::process::Process;
 pub use crate::region::{HttpTransport, Region};
 use crate::registry::Registry;
@@ -370,6 +371,21 @@ impl Cluster {
             }
         }
         Err(last_error)
+    }
+
+    /// Waits until the cluster has the highest format level that its first node supports, and returns that level.
+    pub async fn await_newest_level(&self) -> u64 {
+        let operator = Operator(self.regions[0].endpoint());
+        wait::until("the newest format level", WAIT_TIMEOUT, || async {
+            let status: serde_json::Value =
+                serde_json::from_str(&operator.try_run("status --json").await?).expect("JSON");
+            let node = &status["regions"][0]["nodes"][0]["status"];
+            match status["format_level"].as_u64() {
+                Some(level) if node["format_level_max"] == level => Ok(level),
+                _ => Err(status.to_string()),
+            }
+        })
+        .await
     }
 
     /// Waits for a leader and returns its index. If several regions claim leadership, the highest term wins.

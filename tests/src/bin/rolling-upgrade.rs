@@ -21,6 +21,8 @@ use tokio::process::Command;
 const PUSHES_PER_STEP: usize = 10;
 /// The first format level with read leases.
 const LEASE_LEVEL: u32 = 12;
+/// The first format level with several members in a region.
+const MEMBERS_LEVEL: u32 = 14;
 const LEASED_READS: &str = r#"longshore_linearizable_reads_total{path="lease"}"#;
 /// The nodes 3 and 4 of the layout.
 const SIBLINGS: [Member; 2] = [Member::new("paris", "paris-2"), Member::new("paris", "paris-3")];
@@ -65,8 +67,7 @@ impl Load {
     }
 }
 
-async fn upgrade(cluster: &mut Cluster, load: &Load) {
-    let old_level = cluster.cluster_status().await.expect("a status").format_level;
+async fn upgrade(cluster: &mut Cluster, load: &Load, old_level: u32) {
     load.await_progress().await;
     for index in 0..3 {
         assert_eq!(cluster.cluster_status().await.expect("a status").format_level, old_level, "an old node still runs");
@@ -87,15 +88,11 @@ async fn upgrade(cluster: &mut Cluster, load: &Load) {
             .await;
             load.await_progress().await;
         }
-        if index == 1 {
+        if index == 1 && old_level < MEMBERS_LEVEL {
             check_members_need_the_upgrade(cluster).await;
         }
     }
-    wait::until("the format level to rise", WAIT_TIMEOUT, || async {
-        let level = cluster.cluster_status().await?.format_level;
-        if level > old_level { Ok(()) } else { Err(format!("level {level}")) }
-    })
-    .await;
+    cluster.await_newest_level().await;
     wait::until("both followers to read under a lease", WAIT_TIMEOUT, || async {
         let counts = join_all(cluster.regions.iter().map(|region| metric(region, LEASED_READS))).await;
         let readers = counts.iter().flatten().filter(|count| **count > 0).count();
@@ -145,10 +142,12 @@ async fn run_old_cli(programs: &Path, cluster: &Cluster, arguments: &[&str]) -> 
     cli.output().await.expect("the old cluster-cli runs")
 }
 
-/// The old CLI sees a region with three nodes, and cannot remove it.
-async fn check_old_cli(programs: &Path, cluster: &Cluster) {
-    let leave = run_old_cli(programs, cluster, &["leave", "paris", "--yes"]).await;
-    assert_eq!(leave.status.code(), Some(4), "{leave:?}");
+/// The old CLI sees a region with three nodes. If it knows no members, it cannot remove that region.
+async fn check_old_cli(programs: &Path, cluster: &Cluster, old_level: u32) {
+    if old_level < MEMBERS_LEVEL {
+        let leave = run_old_cli(programs, cluster, &["leave", "paris", "--yes"]).await;
+        assert_eq!(leave.status.code(), Some(4), "{leave:?}");
+    }
     let status = run_old_cli(programs, cluster, &["status", "--json"]).await;
     let status: Value = serde_json::from_slice(&status.stdout).expect("the old CLI prints the status");
     let regions = status["regions"].as_array().expect("a list");
@@ -167,15 +166,16 @@ async fn main() {
     let layout = NAMES[..3].iter().copied().map(Member::plain).chain(SIBLINGS).collect();
     let options = Options { layout, first_binary, login: true, ..Options::default() };
     let mut cluster = Cluster::start_with_spare(3, SIBLINGS.len(), options).await;
+    let old_level = cluster.cluster_status().await.expect("a status").format_level;
     let regions = (0..3).map(|index| cluster.at(index)).collect();
     let load = Load { regions, stopped: Cell::default(), is_over: Cell::default(), acknowledged: RefCell::default() };
     let steps = async {
-        upgrade(&mut cluster, &load).await;
+        upgrade(&mut cluster, &load, old_level).await;
         add_siblings(&mut cluster, &load).await;
         load.is_over.set(true);
     };
     tokio::join!(steps, join_all((0..3).map(|index| load.run_client(index))));
-    check_old_cli(&programs, &cluster).await;
+    check_old_cli(&programs, &cluster, old_level).await;
 
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     let nodes: Vec<Registry> = (0..cluster.regions.len()).map(|index| cluster.at(index)).collect();

@@ -80,7 +80,7 @@ async fn check_content(testbed: &Testbed, history: &History) {
     // Garbage collection has now had its chance to delete too much.
     pull_everywhere(load, &tagged).await;
     journal.guard("verify", operator.run("verify --deep")).await;
-    journal.guard("mirror", check_mirror(testbed, &tagged, history.level_raised)).await;
+    journal.guard("mirror", check_mirror(testbed, &tagged)).await;
     journal.guard("webhook", check_webhook(testbed)).await;
     journal.guard("state hashes", cluster.assert_same_state(WAIT_TIMEOUT)).await;
 }
@@ -148,7 +148,7 @@ async fn check_tag_lists(load: &Load, tagged: &[Tagged<'_>]) {
 async fn check_deleted(load: &Load, tagged: &[Tagged<'_>]) {
     let nodes = nodes(load);
     for tag in load.tags.iter().filter(|tag| tag.kind != Kind::Cached) {
-        let mut digests = Vec::from_iter(tag.model().written.keys().cloned());
+        let mut digests = Vec::from_iter(tag.model().written.iter().cloned());
         digests.retain(|digest| tagged.iter().all(|tagged| tagged.image.manifest.digest != *digest));
         for (digest, (name, node)) in digests.iter().zip(nodes.iter().cycle()) {
             converge(&format!("an untagged image to disappear at {name}"), || async {
@@ -189,7 +189,7 @@ async fn pull_everywhere(load: &Load, tagged: &[Tagged<'_>]) {
     }
 }
 
-async fn check_mirror(testbed: &Testbed, tagged: &[Tagged<'_>], level_raised: Option<Instant>) {
+async fn check_mirror(testbed: &Testbed, tagged: &[Tagged<'_>]) {
     let target = &testbed.mirror_target;
     for tag in testbed.load.tags.iter().filter(|tag| tag.repository == MIRRORED) {
         let found = tagged.iter().find(|tagged| tagged.tag.repository == MIRRORED && tagged.tag.name == tag.name);
@@ -199,10 +199,7 @@ async fn check_mirror(testbed: &Testbed, tagged: &[Tagged<'_>], level_raised: Op
                 return pulled.map(drop).map_err(|error| format!("{error:?}"));
             }
             let Some(digest) = target.digest(MIRRORED, &tag.name).await else { return Ok(()) };
-            // A mirror does not delete what it sent before format level 14.
-            let written = tag.model().written.get(&digest).copied();
-            let may_stay = written.is_some_and(|written| level_raised.is_none_or(|raised| written < raised));
-            if may_stay { Ok(()) } else { Err(format!("it was deleted, but is {digest} at the target")) }
+            Err(format!("it was deleted, but is {digest} at the target"))
         })
         .await;
     }

@@ -1,6 +1,6 @@
 //! The values that a read of one tag may return. The tag has one writer. Does no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tests::image::Image;
@@ -37,26 +37,26 @@ impl Write {
 
 pub(crate) struct TagModel {
     /// The age from which retention may delete the tag.
-    pub(crate) lifetime: Option<Duration>,
+    lifetime: Option<Duration>,
     /// How long readers may still get a value that was replaced.
     lag: Duration,
     writes: Vec<Write>,
-    /// Every digest that was ever written, with the start of its first write.
-    pub(crate) written: BTreeMap<String, Instant>,
+    /// Every digest that was ever written.
+    pub(crate) written: BTreeSet<String>,
 }
 
 impl TagModel {
     /// A tag that does not exist yet.
     pub(crate) fn new(lifetime: Option<Duration>, lag: Duration, now: Instant) -> TagModel {
         let absent = Write { image: None, began: now, settled: now, replaced: None };
-        TagModel { lifetime, lag, writes: vec![absent], written: BTreeMap::new() }
+        TagModel { lifetime, lag, writes: vec![absent], written: BTreeSet::new() }
     }
 
     /// Call this before a write is sent. `None` deletes the tag.
     pub(crate) fn begin(&mut self, image: Option<&Image>, now: Instant) {
         self.writes.retain(|write| write.replaced.is_none_or(|replaced| now < replaced + READ_DURATION_MAX));
         if let Some(image) = image {
-            self.written.entry(image.manifest.digest.clone()).or_insert(now);
+            self.written.insert(image.manifest.digest.clone());
         }
         self.writes.push(Write { image: image.cloned(), began: now, settled: now + LATE_WRITE_MAX, replaced: None });
     }

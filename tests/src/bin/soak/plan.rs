@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tests::layout::Member;
 
-/// The first `REGIONS` nodes start on the previous release, which has no siblings.
+/// The first `REGIONS` nodes start on the previous release. The others join after the upgrade.
 pub(crate) const LAYOUT: [Member; 5] = [
     Member::plain("paris"),
     Member::plain(BUCKET_REGION),
@@ -31,8 +31,6 @@ pub(crate) const GC_GRACE: Duration = Duration::from_secs(30);
 pub(crate) const UPLOAD_EXPIRY: &str = "1min";
 /// The age from which retention may delete a tag that does not start with `v`.
 pub(crate) const TAG_LIFETIME: Duration = Duration::from_secs(20);
-/// Until the upgrade. After a failover, the previous release can count one tick interval of 4 s twice.
-pub(crate) const OLD_TAG_LIFETIME: Duration = Duration::from_secs(15);
 /// How far the cache may be behind its upstream: its TTL, and a fault that delays the result of a check.
 pub(crate) const CACHE_LAG: Duration = Duration::from_secs(30);
 pub(crate) const CACHE_FLAGS: &str = "--ttl 2s --size 256KiB --unused 1min";

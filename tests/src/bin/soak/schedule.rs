@@ -4,15 +4,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tests::cluster::WAIT_TIMEOUT;
 use tests::content::Random;
-use tests::wait;
 use tokio::time::Instant;
 
 use crate::load::{Load, random_index};
-use crate::plan::{LAYOUT, Plan, REGIONS, RESTARTABLE, TAG_LIFETIME};
+use crate::plan::{LAYOUT, Plan, REGIONS, RESTARTABLE};
 use crate::resources::Sample;
-use crate::tag::Kind;
 use crate::testbed::{Fault, Testbed};
 
 /// Faults are drawn without replacement, so a round has every kind.
@@ -27,8 +24,6 @@ pub(crate) struct History {
     pub(crate) faults: Vec<(Fault, Range<f64>)>,
     /// From the first restart until the last sibling had joined.
     pub(crate) upgrade: Range<f64>,
-    /// When the new format level was first seen.
-    pub(crate) level_raised: Option<Instant>,
     /// For each node of the layout.
     pub(crate) samples: [Vec<Sample>; LAYOUT.len()],
     /// When the load stopped.
@@ -129,7 +124,6 @@ impl Schedule<'_> {
 
     /// Upgrades one node after the other, with a fault in between, and then adds the siblings.
     async fn upgrade(&mut self) {
-        let old_level = self.await_level_above(0).await;
         for (node, member) in LAYOUT[..REGIONS].iter().enumerate() {
             if node > 0 {
                 self.inject().await;
@@ -139,9 +133,8 @@ impl Schedule<'_> {
             self.testbed.old_nodes = node + 1..REGIONS;
             self.testbed.heal(Fault::Restart(node)).await;
         }
-        let level = self.await_level_above(old_level).await;
-        self.history.level_raised = Some(Instant::now());
-        self.load.journal.log(&format!("the format level rose from {old_level} to {level}"));
+        let level = self.testbed.cluster.await_newest_level().await;
+        self.load.journal.log(&format!("the format level is {level}"));
         for (node, member) in LAYOUT.iter().enumerate().skip(REGIONS) {
             let cluster = &mut self.testbed.cluster;
             cluster.restart(node);
@@ -150,18 +143,6 @@ impl Schedule<'_> {
             self.load.add_node();
             self.load.journal.log(&format!("{} joined", member.name));
         }
-        for tag in self.load.tags.iter().filter(|tag| tag.kind == Kind::Expiring) {
-            tag.model().lifetime = Some(TAG_LIFETIME);
-        }
-    }
-
-    async fn await_level_above(&self, old_level: u32) -> u32 {
-        let cluster = &self.testbed.cluster;
-        wait::until(&format!("a format level above {old_level}"), WAIT_TIMEOUT, || async {
-            let level = cluster.cluster_status().await?.format_level;
-            if level > old_level { Ok(level) } else { Err(format!("it is {level}")) }
-        })
-        .await
     }
 
     /// Contacts no node, because one may be frozen.

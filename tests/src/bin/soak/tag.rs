@@ -11,7 +11,7 @@ use tests::registry::{Registry, RegistryError, check_status};
 use tokio::time::Instant;
 
 use crate::model::{Outcome, TagModel};
-use crate::plan::{CACHE_LAG, OLD_TAG_LIFETIME, STEP_TIMEOUT};
+use crate::plan::{CACHE_LAG, STEP_TIMEOUT, TAG_LIFETIME};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -38,7 +38,7 @@ pub(crate) struct Tag {
 
 impl Tag {
     pub(crate) fn new(repository: &'static str, name: String, kind: Kind) -> Tag {
-        let lifetime = (kind == Kind::Expiring).then_some(OLD_TAG_LIFETIME);
+        let lifetime = (kind == Kind::Expiring).then_some(TAG_LIFETIME);
         let lag = if kind == Kind::Cached { CACHE_LAG } else { Duration::ZERO };
         Tag { repository, name, kind, model: Mutex::new(TagModel::new(lifetime, lag, Instant::now())) }
     }
@@ -78,7 +78,7 @@ impl Tag {
         }
         let model = self.model();
         if reading.is_stale {
-            let was_written = digest.is_some_and(|digest| model.written.contains_key(digest));
+            let was_written = digest.is_some_and(|digest| model.written.contains(digest));
             return (!was_written).then(|| "an image that the tag once pointed to".to_owned());
         }
         (!model.allows(digest, began, Instant::now())).then(|| model.describe(began))
