@@ -18,7 +18,7 @@ use tests::wait;
 
 use crate::fields::has_fields;
 use crate::interface::{assert_same_interface, cli_json};
-use crate::release::{self, FIRST, Interface, LATEST, SECOND, assert_serves};
+use crate::release::{self, FIRST, Interface, LATEST, SECOND, THIRD, assert_serves};
 
 /// True if `new` equals `old`, apart from added fields. Quota usage is left out: from format level 10 on, it includes
 /// manifests.
@@ -67,6 +67,11 @@ async fn cluster_of_6ee22d1_keeps_its_data_and_interface() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_of_36cb10a3_keeps_its_data_and_interface() {
+    opens_and_answers_as_before(THIRD).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_of_8b98c12d_keeps_its_data_and_interface() {
     opens_and_answers_as_before(LATEST).await;
 }
 
@@ -74,12 +79,11 @@ async fn cluster_of_36cb10a3_keeps_its_data_and_interface() {
 const REGION_COMMANDS: [&str; 7] =
     ["status", "regions", "lease list", "timing show", "dns show", "image status team/app:v1", "verify"];
 
-#[tokio::test(flavor = "multi_thread")]
-async fn region_of_36cb10a3_gains_a_member_and_keeps_its_json() {
+async fn region_gains_a_member(commit: &str) {
     let sibling = Member::new("paris", "paris-2").in_zone("b");
     let layout = NAMES[..3].iter().copied().map(Member::plain).chain([sibling]).collect();
     let options = Options { layout, transport: HttpTransport::Https, ..Options::default() };
-    let mut cluster = release::stopped_cluster(LATEST, options).await;
+    let mut cluster = release::stopped_cluster(commit, options).await;
     release::start(&mut cluster).await;
     cluster.regions[3].login = cluster.regions[0].login.clone();
     cluster.restart(3);
@@ -94,10 +98,10 @@ async fn region_of_36cb10a3_gains_a_member_and_keeps_its_json() {
     })
     .await;
     cluster.await_ready().await;
-    assert_serves(LATEST, &cluster.at(3)).await;
+    assert_serves(commit, &cluster.at(3)).await;
 
-    let unpacked = release::unpack(LATEST);
-    let mut recorded = Interface::of(LATEST).fields;
+    let unpacked = release::unpack(commit);
+    let mut recorded = Interface::of(commit).fields;
     recorded.retain(|(command, _)| REGION_COMMANDS.contains(&command.as_str()));
     assert_eq!(recorded.len(), REGION_COMMANDS.len());
     for (command, old) in &recorded {
@@ -111,6 +115,16 @@ async fn region_of_36cb10a3_gains_a_member_and_keeps_its_json() {
     assert_eq!(regions[0]["nodes"][1]["member"], sibling.name, "{regions}");
     cluster.assert_same_state(WAIT_TIMEOUT).await;
     cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn region_of_36cb10a3_gains_a_member_and_keeps_its_json() {
+    region_gains_a_member(THIRD).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn region_of_8b98c12d_gains_a_member_and_keeps_its_json() {
+    region_gains_a_member(LATEST).await;
 }
 
 async fn backup_restores(commit: &str) {
@@ -134,6 +148,11 @@ async fn backup_of_6ee22d1_restores() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_36cb10a3_restores() {
+    backup_restores(THIRD).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_8b98c12d_restores() {
     backup_restores(LATEST).await;
 }
 
@@ -200,5 +219,10 @@ async fn dev_continues_on_the_directory_of_6ee22d1() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dev_continues_on_the_directory_of_36cb10a3() {
+    dev_continues_with_another_region(THIRD).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_continues_on_the_directory_of_8b98c12d() {
     dev_continues_with_another_region(LATEST).await;
 }

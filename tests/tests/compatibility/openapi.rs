@@ -1,4 +1,4 @@
-//! The OpenAPI document keeps every promise of the released one. Schemas may be renamed, and descriptions may change.
+//! The OpenAPI document keeps every promise of the released ones. Schemas may be renamed, and descriptions may change.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tests::client::HttpRequest;
 use tests::cluster::{Cluster, Options};
 
-use crate::release::{LATEST, directory};
+use crate::release::{LATEST, THIRD, directory};
 
 /// Ends the expansion of recursive schemas.
 const REFERENCES_MAX: usize = 8;
@@ -73,8 +73,8 @@ fn breaks(old: &Value, new: &Value) -> Vec<String> {
     found
 }
 
-fn released() -> Value {
-    let text = fs::read(directory().join("releases").join(LATEST).join("openapi.json")).expect("a recorded release");
+fn released(commit: &str) -> Value {
+    let text = fs::read(directory().join("releases").join(commit).join("openapi.json")).expect("a recorded release");
     serde_json::from_slice(&text).expect("a valid recording")
 }
 
@@ -82,13 +82,16 @@ fn released() -> Value {
 async fn released_operations_and_schemas_are_kept() {
     let cluster = Cluster::start(1, Options::default()).await;
     let response = cluster.at(0).send(HttpRequest::new(Method::GET, "/api/v1/openapi.json")).await.unwrap();
-    let found = breaks(&released(), &serde_json::from_slice(&response.body).unwrap());
-    assert!(found.is_empty(), "{found:#?}");
+    let current: Value = serde_json::from_slice(&response.body).unwrap();
+    for commit in [THIRD, LATEST] {
+        let found = breaks(&released(commit), &current);
+        assert!(found.is_empty(), "{commit}: {found:#?}");
+    }
 }
 
 #[test]
 fn removals_and_new_demands_are_breaks() {
-    let old = released();
+    let old = released(LATEST);
     for (pointer, value) in [
         ("/paths/~1api~1v1~1whoami", json!({})),
         ("/paths/~1api~1v1~1audit/get/x-longshore-access", json!("operate")),

@@ -19,8 +19,9 @@ use crate::fields::has_fields;
 
 pub(crate) const FIRST: &str = "cc11a46";
 pub(crate) const SECOND: &str = "6ee22d1";
-pub(crate) const LATEST: &str = "36cb10a3";
-pub(crate) const ALL: [&str; 3] = [FIRST, SECOND, LATEST];
+pub(crate) const THIRD: &str = "36cb10a3";
+pub(crate) const LATEST: &str = "8b98c12d";
+pub(crate) const ALL: [&str; 4] = [FIRST, SECOND, THIRD, LATEST];
 
 /// The contents of `interface.json`.
 #[derive(Deserialize)]
@@ -148,16 +149,5 @@ pub(crate) async fn start(cluster: &mut Cluster) {
         if (901..=903).any(|port| status.contains(&format!("127.0.0.1:{port}\""))) { Err(status) } else { Ok(()) }
     })
     .await;
-    await_newest_level(cluster).await;
-}
-
-/// Waits until the cluster has the highest format level of this build.
-async fn await_newest_level(cluster: &Cluster) {
-    let operator = Operator(cluster.regions[0].endpoint());
-    wait::until("the format level to rise", WAIT_TIMEOUT, || async {
-        let status: Value = serde_json::from_str(&operator.try_run("status --json").await?).expect("JSON");
-        let node = &status["regions"][0]["nodes"][0]["status"];
-        if status["format_level"] == node["format_level_max"] { Ok(()) } else { Err(status.to_string()) }
-    })
-    .await;
+    cluster.await_newest_level().await;
 }

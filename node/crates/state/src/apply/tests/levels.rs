@@ -47,7 +47,7 @@ const RECORDINGS: [Recording; 13] = [
 ];
 
 /// The highest level of any release.
-const RELEASED_LEVEL_MAX: u32 = 13;
+const RELEASED_LEVEL_MAX: u32 = 14;
 
 /// Decodes a sequence of length-prefixed proposals.
 fn read_log(mut raw: Bytes) -> Vec<Proposal> {
