@@ -46,6 +46,8 @@ const TICK_IDLE: Duration = Duration::from_secs(60);
 
 /// How often the loop runs when nothing wakes it.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause after a step of a join, in which the new node can catch up for the next step.
+const JOIN_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between the pages of a long action, so that other proposals are not starved.
 const PAGE_PAUSE: Duration = Duration::from_millis(10);
 /// How long a learner must keep up with a busy log before it is promoted. A lagging voter would slow down commits.
@@ -82,7 +84,7 @@ pub(crate) async fn run(proposer: Proposer) {
             () = token.cancelled() => return,
         };
         match result {
-            Ok(more) => pause = if more { PAGE_PAUSE } else { RECONCILE_INTERVAL },
+            Ok(next) => pause = next,
             // A proposal may fail from the shutdown before this loop sees the cancellation.
             Err(_) if token.is_cancelled() => return,
             // The loss of quorum has already been logged as a warning.
@@ -179,18 +181,18 @@ impl Reconciler {
         }
     }
 
-    /// Performs the next action. Returns true if another page of it may follow immediately.
-    async fn step(&mut self, proposer: &Proposer) -> Result<bool, Error> {
+    /// Performs the next action. Returns the pause before the next step.
+    async fn step(&mut self, proposer: &Proposer) -> Result<Duration, Error> {
         let raft_node = &proposer.raft_node;
         let view = raft_node.local_view()?;
-        let Some(meta) = view.meta()? else { return Ok(false) };
+        let Some(meta) = view.meta()? else { return Ok(RECONCILE_INTERVAL) };
         if !self.tick(proposer).await {
-            return Ok(false);
+            return Ok(RECONCILE_INTERVAL);
         }
         let raft = self.observe_membership(raft_node);
         // A voter that was elected during its own demotion keeps leading as a learner.
         if raft.learners.contains(&raft_node.identity.node) && raft_node.transfer.start(None).await {
-            return Ok(false);
+            return Ok(RECONCILE_INTERVAL);
         }
         let nodes = view.nodes()?;
         let is_removed = |id: &NodeId| nodes.iter().any(|node| node.id == *id && node.removed);
@@ -200,7 +202,7 @@ impl Reconciler {
             let is_recorded =
                 |node: &rows::Node| node.id == raft_node.identity.node && contains_key(&node.certificate, keys.id());
             if raft_node.incarnation.0 > meta.incarnation && !nodes.iter().any(is_recorded) {
-                return Ok(false);
+                return Ok(RECONCILE_INTERVAL);
             }
             let all: BTreeSet<NodeId> = raft.voters.union(&raft.learners).copied().collect();
             let has_removed_node = all.iter().any(is_removed);
@@ -229,14 +231,16 @@ impl Reconciler {
         };
         let description = action.as_ref().map(|action| action.describe(&view));
         drop(view);
-        if let Some(new) = description.as_ref().filter(|_| self.last_logged != description) {
+        let is_new = self.last_logged != description;
+        if let Some(new) = description.as_ref().filter(|_| is_new) {
             new.log();
         }
         self.last_logged = description;
-        let Some(action) = action else { return Ok(false) };
+        let Some(action) = action else { return Ok(RECONCILE_INTERVAL) };
+        let pause = pause_after(&action, is_new);
         match action.command() {
-            Some(command) => propose_action(proposer, &action, command).await,
-            None => membership::perform(raft_node, action).await.map(|()| false).map_err(Error::Membership),
+            Some(command) => propose_action(proposer, &action, command, pause).await,
+            None => membership::perform(raft_node, action).await.map(|()| pause).map_err(Error::Membership),
         }
     }
 
@@ -319,13 +323,39 @@ fn lag(metrics: &RaftMetrics, node: NodeId) -> Option<u64> {
     Some(metrics.last_log_index.unwrap_or(0).saturating_sub(matched.index))
 }
 
-/// Proposes the action's command. Returns true if more pages may follow.
-async fn propose_action(proposer: &Proposer, action: &Action, command: Command) -> Result<bool, Error> {
+/// An action that is not new has been deferred, and would only be deferred again.
+fn pause_after(action: &Action, is_new: bool) -> Duration {
+    match action {
+        _ if action.is_paged() => PAGE_PAUSE,
+        Action::AddLearner(..) | Action::ChangeVoters(_) | Action::Backfill(_) if is_new => JOIN_PAUSE,
+        _ => RECONCILE_INTERVAL,
+    }
+}
+
+/// Returns `pause`, unless the action was refused and has to wait.
+async fn propose_action(
+    proposer: &Proposer,
+    action: &Action,
+    command: Command,
+    pause: Duration,
+) -> Result<Duration, Error> {
     match (proposer.propose(Origin::system(), command).await, action) {
         (Err(ProposeError::Refused(refusal)), Action::ApplyPlacement(_)) => {
             tracing::debug!(error = %refusal, "placement step refused");
-            Ok(false)
+            Ok(RECONCILE_INTERVAL)
         }
-        (proposed, _) => proposed.map(|_| action.is_paged()).map_err(Error::from),
+        (proposed, _) => proposed.map(|_| pause).map_err(Error::from),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn join_continues_early_unless_its_step_was_deferred() {
+        let promotion = Action::ChangeVoters([NodeId(1), NodeId(2)].into());
+        assert_eq!(pause_after(&promotion, true), JOIN_PAUSE);
+        assert_eq!(pause_after(&promotion, false), RECONCILE_INTERVAL);
     }
 }
