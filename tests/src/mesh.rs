@@ -5,13 +5,20 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
+
+use tokio::runtime::Runtime;
 
 use crate::layout::Member;
 use crate::proxy::{Flow, Proxy};
 
 /// Extra node ids that get proxies in advance, because a wiped member rejoins with a new id.
 const SPARE_NODES: u64 = 4;
+
+/// The proxies carry Raft's heartbeats, so they need their own threads. On those of a test, they would stop whenever
+/// the test hashes a blob or waits for a process, and the cluster would lose its quorum.
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("threads can start"));
 
 /// Links from each index to each node id.
 #[derive(Debug)]
@@ -32,7 +39,8 @@ impl Mesh {
         let mut links = BTreeMap::new();
         for index in 0..members.len() {
             for node in 1..=members.len() as u64 + SPARE_NODES {
-                let proxy = Proxy::listen().await.expect("loopback ports are free");
+                let proxy = RUNTIME.spawn(Proxy::listen()).await.expect("listening does not panic");
+                let proxy = proxy.expect("loopback ports are free");
                 links.insert((index, node), proxy);
             }
         }
@@ -146,5 +154,27 @@ impl Mesh {
     /// Closes every connection between `index` and the others.
     pub fn reset(&self, index: usize) {
         self.links_of(index).for_each(Proxy::reset);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::{TcpListener, TcpStream};
+
+    use super::{Member, Mesh};
+    use crate::cluster::WAIT_TIMEOUT;
+
+    #[tokio::test]
+    async fn links_carry_bytes_while_the_test_blocks_its_runtime() {
+        let peer = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut mesh = Mesh::start(&[Member::plain("paris"), Member::plain("tokyo")]).await;
+        mesh.register_node(2, 1, peer.local_addr().unwrap());
+        std::thread::spawn(move || peer.accept().unwrap().0.write_all(b"beat"));
+        let mut link = TcpStream::connect(mesh.via(0)[&2]).unwrap();
+        link.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        let mut received = [0; 4];
+        link.read_exact(&mut received).unwrap();
+        assert_eq!(&received, b"beat");
     }
 }

@@ -31,13 +31,13 @@ pub struct SecurityControl {
     pub test_file: PathBuf,
 }
 
-/// Reads all Rust files under `root`, except build output and hidden directories.
+/// Reads all Rust files under `root`, except build output, the data of `dev` and hidden directories.
 pub fn read_sources(root: &Path) -> Sources {
     let (mut sources, mut directories) = (Sources::new(), vec![PathBuf::new()]);
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(root.join(&directory)).expect("the source tree is readable").flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name.starts_with('.') || name == "target" {
+            if name.starts_with('.') || name == "target" || name == "longshore-dev" {
                 continue;
             }
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {

@@ -26,6 +26,10 @@ fn collect_fields(value: &Value, path: &str, fields: &mut BTreeSet<String>) {
 pub(crate) fn has_fields(value: &Value, recorded: &[String]) -> Result<(), String> {
     let mut fields = BTreeSet::new();
     collect_fields(value, "", &mut fields);
+    // The list of unused images has a warning only until the recorded cluster is 90 days old.
+    if value.get("warning").is_some_and(Value::is_null) {
+        fields.insert(".warning string".to_owned());
+    }
     none_missing(recorded, |field| fields.contains(field))
 }
 

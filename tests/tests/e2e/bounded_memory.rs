@@ -156,7 +156,10 @@ async fn upload_via_other_region(owner: Registry, forwarder: Registry, content: 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn uploads_forwarded_over_slow_link() {
     let seed = scale::seed("bounded memory passed on");
-    let mut cluster = Cluster::start(3, Options::meshed()).await;
+    // The link alone needs 16 s of the default response deadline of 19 s.
+    let settings = vec![("writes.response_max", tests::config::quoted("5min"))];
+    // `lan` discards a heartbeat after 100 ms, which a busy machine exceeds. `auto` is the product's default.
+    let mut cluster = Cluster::start(3, Options { profile: "auto", settings, ..Options::meshed() }).await;
     for region in 0..2 {
         let first = Blob::Generated(Content::new(seed + region as u64, PIECE_BYTES));
         cluster.at(region).push_blob("team/app", &first).await.expect("the blob is accepted");

@@ -31,7 +31,10 @@ async fn stop_during_a_push(cluster: &mut Cluster, region: usize, content: Conte
     let mut process = cluster.take_process(region);
     let sending = async {
         let (most, rest) = (content.slice(0..content.len() - 1), content.slice(content.len() - 1..content.len()));
-        pieces.send(most).await.expect("the body is read");
+        // The buffers on the way hold only a few pieces, so the node has begun the request when this loop ends.
+        for piece in most.chunks(PIECE_BYTES as usize) {
+            pieces.send(most.slice_ref(piece)).await.expect("the body is read");
+        }
         process.terminate();
         wait::until("the region to stop accepting connections", WAIT_TIMEOUT, || async {
             match TcpStream::connect(address).await {
