@@ -101,6 +101,13 @@ impl Options {
         Options { meshed: true, ..Options::default() }
     }
 
+    /// For a test that takes the quorum away: requests then fail after one second, instead of three or more.
+    #[must_use]
+    pub fn with_short_failover_wait(mut self) -> Options {
+        self.settings.push(("reads.failover_wait_max", config::quoted("1s")));
+        self
+    }
+
     /// Stores the blobs of each region of the layout in `bucket`, under the region's name. Witnesses get no bucket.
     #[must_use]
     pub fn with_bucket(mut self, server: &MinioServer, bucket: &str) -> Options {

@@ -6,6 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A poll costs the nodes processor time, so a long wait polls less often.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// Polls `condition` until it returns `Ok`. After `timeout`, panics with `description` and the last error.
 ///
@@ -26,7 +28,8 @@ where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T, String>>,
 {
-    let deadline = Instant::now() + timeout;
+    let started = Instant::now();
+    let deadline = started + timeout;
     let mut last_error = "no poll completed".to_owned();
     loop {
         match tokio::time::timeout_at(deadline, condition()).await {
@@ -37,7 +40,7 @@ where
         if Instant::now() >= deadline {
             return Err(format!("after {timeout:?}: {last_error}"));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep((started.elapsed() / 8).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
     }
 }
 

@@ -181,6 +181,8 @@ async fn regions_respond_as_one_registry() {
         client.round(number, &mut random).await;
     }
     println!("{rounds} rounds in {:?}", started.elapsed());
+    conflicting_pushes_of_one_tag_have_one_winner_everywhere(&cluster).await;
+    exactly_one_concurrent_conditional_push_wins(&cluster).await;
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     cluster.assert_same_state(WAIT_TIMEOUT).await;
     cluster.finish().await;
@@ -222,10 +224,8 @@ async fn leader_crashes_cause_only_retryable_errors() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn conflicting_pushes_of_one_tag_have_one_winner_everywhere() {
+async fn conflicting_pushes_of_one_tag_have_one_winner_everywhere(cluster: &Cluster) {
     let seed = scale::seed("cross region consistency conflicts");
-    let cluster = Cluster::start(3, Options::default()).await;
     let images: Vec<Image> = (0..3).map(|number| Image::new(seed + number, &[100])).collect();
     for (region, image) in images.iter().enumerate() {
         cluster.at(region).push_image("race/app", &format!("base-{region}"), image).await.expect("pushed");
@@ -245,13 +245,10 @@ async fn conflicting_pushes_of_one_tag_have_one_winner_everywhere() {
         }
     }
     cluster.assert_same_state(WAIT_TIMEOUT).await;
-    cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exactly_one_concurrent_conditional_push_wins() {
+async fn exactly_one_concurrent_conditional_push_wins(cluster: &Cluster) {
     let seed = scale::seed("cross region consistency conditions");
-    let cluster = Cluster::start(3, Options::default()).await;
     let images: Vec<Image> = (0..3).map(|number| Image::new(seed + number, &[100])).collect();
     for (region, image) in images.iter().enumerate() {
         cluster.at(region).push_image("race/app", &format!("base-{region}"), image).await.expect("pushed");
@@ -279,5 +276,4 @@ async fn exactly_one_concurrent_conditional_push_wins() {
         !matches!(stale, Err(RegistryError::Unexpected(_))),
         "repeating the winning PUT must not conflict: {stale:?}"
     );
-    cluster.finish().await;
 }

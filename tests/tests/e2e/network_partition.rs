@@ -38,7 +38,7 @@ async fn assert_misses_are_503(region: &Registry) {
 async fn check_partition(isolate_leader: bool) {
     let seed = scale::seed("network partition");
     let image = Image::new(seed, &[PIECE_BYTES + 9, 100]);
-    let cluster = Cluster::start(3, Options::meshed()).await;
+    let cluster = Cluster::start(3, Options::meshed().with_short_failover_wait()).await;
     cluster.at(0).push_image("team/app", "v1", &image).await.expect("the push succeeds");
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     let victim = if isolate_leader { cluster.leader().await } else { cluster.follower().await };

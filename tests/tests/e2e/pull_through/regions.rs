@@ -35,7 +35,7 @@ async fn only_the_via_region_contacts_the_upstream() {
 
 #[tokio::test]
 async fn region_without_quorum_fetches_for_itself() {
-    let mut fixture = Fixture::start(3, Options::default()).await;
+    let mut fixture = Fixture::start(3, Options::default().with_short_failover_wait()).await;
     fixture.configure("--ttl 0s").await;
     fixture.cluster.kill(1);
     fixture.cluster.kill(2);

@@ -83,18 +83,29 @@ async fn every_read_reflects_the_preceding_write() {
     cluster.finish().await;
 }
 
-/// A response with a revision below an acknowledged write has not waited for that write.
 #[tokio::test]
-async fn reads_skip_writes_to_other_repositories_unless_they_ask_for_the_revision() {
+async fn reads_wait_for_exactly_the_writes_that_affect_them() {
     let (cluster, far, image) = start().await;
+    reads_skip_writes_to_other_repositories_unless_they_ask_for_the_revision(&cluster, &far, &image).await;
+    write_seen_before_its_acknowledgement_is_visible_everywhere(&cluster, &far).await;
+    reads_are_routed_by_the_latest_upstream_settings(&cluster, &far).await;
+    cluster.finish().await;
+}
+
+/// A response with a revision below an acknowledged write has not waited for that write.
+async fn reads_skip_writes_to_other_repositories_unless_they_ask_for_the_revision(
+    cluster: &Cluster,
+    far: &Client,
+    image: &Image,
+) {
     let (writer, number) = (cluster.at(LEADER), Cell::new(0));
     let write = async || {
         let manifest = Manifest::padded_index(number.replace(number.get() + 1), 300);
         revision(&writer.put_manifest("other", "v1", &manifest).await.expect("a put"))
     };
-    for (method, path, status) in repository_reads(&image) {
+    for (method, path, status) in repository_reads(image) {
         wait::until(&format!("{method} {path} to overtake a write"), WAIT_TIMEOUT, || async {
-            let (written, response) = (write().await, read(&far, method.clone(), &path).await);
+            let (written, response) = (write().await, read(far, method.clone(), &path).await);
             assert_eq!(response.status, status, "{method} {path}");
             if revision(&response) < written { Ok(()) } else { Err(format!("it reflects revision {written}")) }
         })
@@ -103,12 +114,9 @@ async fn reads_skip_writes_to_other_repositories_unless_they_ask_for_the_revisio
     let written = write().await;
     let request = HttpRequest::new(Method::GET, TAG).header("longshore-min-revision", written.to_string());
     assert!(revision(&far.send(request).await.expect("a response")) >= written);
-    cluster.finish().await;
 }
 
-#[tokio::test]
-async fn write_seen_before_its_acknowledgement_is_visible_everywhere() {
-    let (cluster, far, _) = start().await;
+async fn write_seen_before_its_acknowledgement_is_visible_everywhere(cluster: &Cluster, far: &Client) {
     let near = Client::new(cluster.regions[NEAR].registry());
     for (number, path, header) in [
         (1, TAG, "longshore-consistency"),
@@ -124,20 +132,18 @@ async fn write_seen_before_its_acknowledgement_is_visible_everywhere() {
                 let seen = near.send(HttpRequest::new(Method::GET, path).header(header, &value)).await;
                 let seen = seen.expect("a response");
                 if seen.header("docker-content-digest") == digest || seen.text().contains(&digest) {
-                    return read(&far, Method::GET, TAG).await;
+                    return read(far, Method::GET, TAG).await;
                 }
             }
         };
         let (_, response) =
-            tokio::join!(move_tag(&cluster, LEADER, number), tokio::time::timeout(WAIT_TIMEOUT, observe));
+            tokio::join!(move_tag(cluster, LEADER, number), tokio::time::timeout(WAIT_TIMEOUT, observe));
         assert_eq!(response.expect("the write").header("docker-content-digest"), digest, "{path} with {header}");
     }
-    cluster.finish().await;
 }
 
-#[tokio::test]
-async fn reads_are_routed_by_the_latest_upstream_settings() {
-    let ((cluster, far, _), source) = tokio::join!(start(), SourceRegistry::start());
+async fn reads_are_routed_by_the_latest_upstream_settings(cluster: &Cluster, far: &Client) {
+    let source = SourceRegistry::start().await;
     let remote = Image::new(2, &[100]);
     source.push_image("app", "v1", &remote).await;
     // The far region learns of a commit later than the command takes to exit.
@@ -145,13 +151,12 @@ async fn reads_are_routed_by_the_latest_upstream_settings() {
     let operator = Operator(cluster.regions[LEADER].endpoint());
     let add = format!("upstream add hub --replace --url {} {} --timeout 10s", source.url(), source.allow_flags());
     operator.run(&add).await;
-    let mirrored = read(&far, Method::GET, &format!("{TAG}?ns=hub")).await;
+    let mirrored = read(far, Method::GET, &format!("{TAG}?ns=hub")).await;
     assert_eq!(mirrored.header("docker-content-digest"), remote.manifest.digest, "the local `app` is another image");
     for path in ["/v2/hub/app/manifests/v1", "/v2/hub/app/tags/list"] {
         for (filter, status) in [(" --deny app", 404), ("", 200)] {
             operator.run(&format!("{add}{filter}")).await;
-            assert_eq!(read(&far, Method::GET, path).await.status, status, "{path} after `{filter}`");
+            assert_eq!(read(far, Method::GET, path).await.status, status, "{path} after `{filter}`");
         }
     }
-    cluster.finish().await;
 }
