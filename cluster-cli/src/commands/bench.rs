@@ -3,13 +3,13 @@
 
 pub(crate) mod args;
 mod blob_generator;
-mod http;
+pub(super) mod http;
 mod login;
 mod machine;
 mod report;
-mod requests;
+pub(super) mod requests;
 mod server_cpu;
-mod target;
+pub(super) mod target;
 mod workers;
 
 use std::ops::Range;

@@ -6,6 +6,7 @@
 pub(crate) mod args;
 mod binary;
 mod bootstrap;
+mod demo;
 mod login;
 mod plan;
 mod process;
@@ -110,6 +111,9 @@ async fn run_session(
     let mut session =
         Session { options, data, binary, members: Vec::new(), screen: Screen::new(), password_file: None, _lock: lock };
     outln!("{}", session.headline());
+    if cfg!(debug_assertions) {
+        outln!("This is a trial build. For full speed, use: cargo run --release -- dev");
+    }
     let mut worker = None;
     let outcome = tokio::select! {
         outcome = session.start_and_supervise(plans, &mut worker) => outcome,
@@ -145,10 +149,30 @@ impl Session {
                 Err(failure) => errln!("warning: images are not scanned: {}\nnext: {}", failure.message, failure.hint),
             }
         }
-        self.await_ready().await?;
+        let cluster = self.await_ready().await?;
+        if self.options.demo {
+            self.run_demo().await;
+        }
+        if !self.screen.is_terminal() {
+            self.screen.draw(&self.hints(), &self.member_rows(), Some(&cluster));
+            outln!("{}", screen::render_hints(&self.hints()).trim_end());
+            outln!("ready");
+        }
         tokio::select! {
             outcome = self.supervise() => outcome,
             () = scan::serve(worker.as_mut()) => Ok(()),
+        }
+    }
+
+    /// A failure leaves the cluster running. The cause may be a policy, which only a running cluster can change.
+    async fn run_demo(&self) {
+        let plans: Vec<&MemberPlan> = self.members.iter().map(|member| &member.plan).collect();
+        if let Err(failure) = demo::run(&plans, self.password_file.as_deref()).await {
+            errln!("warning: the demo stopped, but the cluster keeps running: {}", failure.message);
+            for detail in &failure.details {
+                errln!("  {detail}");
+            }
+            errln!("next: check `cluster-cli status` and `cluster-cli policy show demo`, or omit --demo");
         }
     }
 
@@ -212,7 +236,7 @@ impl Session {
     }
 
     /// Waits until every member is ready, so that the printed example commands work immediately.
-    async fn await_ready(&mut self) -> Result<(), Failure> {
+    async fn await_ready(&mut self) -> Result<Cluster, Failure> {
         let started = tokio::time::Instant::now();
         let mut states = String::new();
         let mut notice_printed = false;
@@ -232,12 +256,7 @@ impl Session {
                     member.is_some_and(|member| member.state == RegionState::Ready)
                 };
                 if self.members.iter().all(is_ready) && cluster.writes_ok && !cluster.is_vote_pending() {
-                    if !self.screen.is_terminal() {
-                        self.screen.draw(&self.hints(), &self.member_rows(), Some(&cluster));
-                        outln!("{}", screen::render_hints(&self.hints()).trim_end());
-                        outln!("ready");
-                    }
-                    return Ok(());
+                    return Ok(cluster);
                 }
                 if let Some(removed) = self.members.iter().find(|member| find(&member.plan).is_none()) {
                     let message = format!("{} has left this cluster", removed.plan.name);

@@ -28,15 +28,15 @@ struct DevCluster {
 }
 
 impl DevCluster {
-    /// `size` has the flags for the number of regions and members, which give at most three nodes.
-    async fn start(directory: &Path, ports: (u16, u16), size: &str) -> DevCluster {
+    /// `flags` must give at most three nodes.
+    async fn start(directory: &Path, ports: (u16, u16), flags: &str) -> DevCluster {
         let log = directory.join("dev.log");
         let out = File::create(&log).expect("a temporary directory is writable");
         let err = out.try_clone().expect("a file can be shared");
         let (http, peer) = ports;
         let child = binaries::cli()
             .arg("dev")
-            .args(size.split(' '))
+            .args(flags.split(' '))
             .arg("--data")
             .arg(directory.join("data"))
             .arg("--node-binary")
@@ -165,6 +165,43 @@ async fn dev_starts_stops_and_resumes_three_regions() {
     let nodes = dev.node_pids();
     dev.signal(Signal::KILL);
     dev.await_exit(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn demo_pushes_to_each_region_and_pulls_from_the_others() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let ports = Ports::reserve(6);
+    let dev = DevCluster::start(directory.path(), (ports.port(0), ports.port(3)), "--demo").await;
+    let output = dev.output();
+    for (index, region) in (0..).zip(["paris", "virginia", "tokyo"]) {
+        let count = |text: &str| output.matches(&format!("{text} {region} in ")).count();
+        assert_eq!((count(") to"), count("pulled it from")), (1, 2), "{output}");
+        for repository in ["demo/web", "demo/api", "demo/worker"] {
+            assert_eq!(dev.region(index).tags(repository).await.expect("a tag list"), ["v1"]);
+        }
+    }
+    assert!(output.contains(&format!("http://127.0.0.1:{}/console", dev.http)), "{output}");
+    assert_eq!(output.contains("trial build"), cfg!(debug_assertions), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_demo_leaves_the_cluster_running() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let reserved = Ports::reserve(6);
+    let ports = (reserved.port(0), reserved.port(3));
+    let mut dev = DevCluster::start(directory.path(), ports, "--regions 1").await;
+    let image = Image::new(1, &[100]);
+    dev.region(0).push_image("demo/api", "v1", &image).await.expect("a push");
+    let endpoint = format!("127.0.0.1:{}", dev.peer);
+    assert!(cli(&["policy", "set", "demo", "--immutable-tags", "v*", "--endpoint", &endpoint]).status.success());
+    dev.signal(Signal::TERM);
+    dev.await_exit(&[]).await;
+
+    let dev = DevCluster::start(directory.path(), ports, "--regions 1 --demo").await;
+    let output = dev.output();
+    assert!(output.contains("pulled it from paris") && output.contains("warning: the demo stopped"), "{output}");
+    assert!(!output.contains("Every pull"), "{output}");
+    dev.region(0).pull_image("demo/api", "v1", &image).await.expect("the tag is unchanged");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

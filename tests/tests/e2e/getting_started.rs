@@ -33,7 +33,7 @@ async fn getting_started_works_as_printed() {
     let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
 
     // The first command uses the programs that are already built, and free ports.
-    let first = blocks.next().and_then(|block| block.trim().strip_prefix("cargo run --release --bin cluster-cli -- "));
+    let first = blocks.next().and_then(|block| block.trim().strip_prefix("cargo run -- "));
     let (arguments, node) = (first.expect("the page starts cluster-cli"), binaries().node.display());
     let options = format!("--node-binary '{node}' --http-port {} --peer-port {}", ports.port(0), ports.port(3));
     let _dev = shell(&format!("exec cluster-cli {arguments} {options} >dev.log 2>&1")).spawn().expect("a shell");

@@ -32,6 +32,7 @@ impl Profile {
 #[command(after_help = "\
 Examples:
   cluster-cli dev                            start or resume three regions, with data in ./longshore-dev
+  cluster-cli dev --demo                     also push three images, and pull them from the other regions
   cluster-cli dev --regions 5                start five regions
   cluster-cli dev --regions 1 --members 3    start one region with the members paris-1, paris-2 and paris-3
   cluster-cli dev --ephemeral                delete all data on exit
@@ -63,6 +64,9 @@ pub(crate) struct Dev {
     /// Regions that must store a push before it is acknowledged: local, majority, all or a number
     #[arg(long, value_name = "LEVEL", default_value = "majority", value_parser = durability)]
     pub(crate) durability: Durability,
+    /// Push generated images under demo/ to different regions, and pull them from the others
+    #[arg(long)]
+    pub(crate) demo: bool,
     /// Allow anonymous pushes and pulls
     #[arg(long)]
     pub(crate) open: bool,
