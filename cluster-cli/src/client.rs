@@ -7,13 +7,13 @@ pub(crate) mod operators;
 mod placement;
 pub(crate) mod wire;
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use clap::Args;
-use proto::admin::admin_client::AdminClient;
-use proto::admin::{ClusterStatusRequest, NodeStatusRequest};
-use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use futures_util::future::LocalBoxFuture;
+use proto::admin::{AdminClient, ClusterStatusRequest, NodeStatusRequest};
+use tonic::{Code, Status};
 
 use self::connect::connect;
 use self::wire::{cluster_from_wire, node_from_wire};
@@ -25,7 +25,7 @@ use crate::value_parsers::host_port;
 /// Peer addresses of the cluster that `cluster-cli dev` starts. Used when no endpoint is given.
 pub(crate) const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
 
-pub(crate) type Client = AdminClient<Channel>;
+pub(crate) type Client = AdminClient;
 
 const WRITE_DEADLINE: Duration = Duration::from_secs(40);
 pub(crate) const READ: CallOptions = CallOptions { deadline: Duration::from_secs(5), is_write: false };
@@ -74,8 +74,9 @@ impl Endpoints {
 
     /// Returns the cluster status from the first node that responds.
     pub(crate) async fn cluster(&self) -> Result<Cluster, Failure> {
-        let (mut response, authenticated) =
-            self.call_with_identity(READ, &ClusterStatusRequest {}, Client::cluster_status).await?;
+        let slot = Cell::new(None);
+        let authenticated = self.send(READ, &attempt(&ClusterStatusRequest {}, &Client::cluster_status, &slot)).await?;
+        let mut response = slot.into_inner().expect("a successful attempt stores its response");
         // The CA may have been rotated, or nodes may have joined, since the membership was stored.
         if let Some(identity) = authenticated.filter(|identity| identity.cluster == response.cluster) {
             membership::apply_report(&identity, response.believed.take()).await;
@@ -88,31 +89,34 @@ impl Endpoints {
         &self,
         options: CallOptions,
         request: &Q,
-        rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+        rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
     ) -> Result<T, Failure> {
-        let (response, identity) = self.call_with_identity(options, request, rpc).await?;
-        if let Some(identity) = identity.filter(|_| options.is_write) {
-            // The write may change the membership. Refresh the stored copy so that later commands still recognize the
-            // nodes.
-            membership::refresh(&identity.endpoint).await;
-        }
-        Ok(response)
+        let slot = Cell::new(None);
+        self.send(options, &attempt(request, &rpc, &slot)).await?;
+        Ok(slot.into_inner().expect("a successful attempt stores its response"))
     }
 
-    /// Runs a call with failover, and also returns the node's identity if it was authenticated.
-    async fn call_with_identity<Q: Clone, T>(
+    /// Runs a call with failover, and returns the node's identity if it was authenticated. Every command uses this, so
+    /// it must not become generic over the messages.
+    async fn send<'a>(
         &self,
         options: CallOptions,
-        request: &Q,
-        rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
-    ) -> Result<(T, Option<connect::AuthenticatedNode>), Failure> {
+        attempt: &dyn Fn(Client) -> Attempt<'a>,
+    ) -> Result<Option<connect::AuthenticatedNode>, Failure> {
         let mut failures = Vec::new();
         for (position, endpoint) in self.list.iter().enumerate() {
             let status = match connect::connect_with_identity(endpoint).await {
                 Err(reason) => connect::unavailable_status(reason),
-                Ok((mut client, authenticated)) => {
-                    match tokio::time::timeout(options.deadline, rpc(&mut client, request.clone())).await {
-                        Ok(Ok(response)) => return Ok((response.into_inner(), authenticated)),
+                Ok((client, authenticated)) => {
+                    match tokio::time::timeout(options.deadline, attempt(client)).await {
+                        Ok(Ok(())) => {
+                            if let Some(identity) = authenticated.as_ref().filter(|_| options.is_write) {
+                                // The write may change the membership. Refresh the stored copy so that later commands
+                                // still recognize the nodes.
+                                membership::refresh(&identity.endpoint).await;
+                            }
+                            return Ok(authenticated);
+                        }
                         Ok(Err(status)) if is_transport_error(&status) && !options.is_write => {
                             Status::unavailable(CONNECTION_CLOSED)
                         }
@@ -150,22 +154,39 @@ impl Endpoints {
     }
 }
 
+/// One try of a call at one node.
+type Attempt<'a> = LocalBoxFuture<'a, Result<(), Status>>;
+
+/// Hides the types of a call from [`Endpoints::send`]. The response goes into `slot`.
+fn attempt<'a, Q: Clone, T>(
+    request: &'a Q,
+    rpc: &'a impl AsyncFn(&Client, Q) -> Result<T, Status>,
+    slot: &'a Cell<Option<T>>,
+) -> impl Fn(Client) -> Attempt<'a> {
+    move |client| {
+        Box::pin(async move {
+            slot.set(Some(rpc(&client, request.clone()).await?));
+            Ok(())
+        })
+    }
+}
+
 /// Returns the status of one node, without failover.
 pub(crate) async fn node_status(endpoint: &str, deadline: Duration) -> Result<Node, Failure> {
     let rpc = async {
-        let mut client = connect(endpoint).await.map_err(connect::unavailable_status)?;
+        let client = connect(endpoint).await.map_err(connect::unavailable_status)?;
         client.node_status(NodeStatusRequest {}).await
     };
     let timed_out = |_| Err(Status::unavailable(format!("request timed out after {} ms", deadline.as_millis())));
     let response = tokio::time::timeout(deadline, rpc).await.unwrap_or_else(timed_out);
-    Ok(node_from_wire(response.map_err(|status| endpoint_failure(endpoint, &status))?.into_inner()))
+    Ok(node_from_wire(response.map_err(|status| endpoint_failure(endpoint, &status))?))
 }
 
 /// Calls one specific node, without failover.
 pub(crate) async fn call_node<Q, T>(
     endpoint: &str,
     request: Q,
-    rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+    rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
 ) -> Result<T, Failure> {
     call_with_deadline(endpoint, connect(endpoint).await, request, rpc).await
 }
@@ -175,7 +196,7 @@ pub(crate) async fn call_node<Q, T>(
 pub(crate) async fn call_uninitialized_node<Q, T>(
     endpoint: &str,
     request: Q,
-    rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+    rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
 ) -> Result<T, Failure> {
     if !connect::is_plaintext_allowed(endpoint) {
         let message = format!("{endpoint} is on another machine, and the request would be sent unencrypted");
@@ -189,16 +210,16 @@ async fn call_with_deadline<Q, T>(
     endpoint: &str,
     client: Result<Client, String>,
     request: Q,
-    rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+    rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
 ) -> Result<T, Failure> {
-    let mut client = client.map_err(|reason| {
+    let client = client.map_err(|reason| {
         let start_hint = "start the node with `longshore-node --config FILE`, or pass its peer address with --node";
         let hint =
             hint_from_status(&connect::unavailable_status(reason.clone())).unwrap_or_else(|| start_hint.to_owned());
         Failure::unavailable(format!("cannot connect to the node at {endpoint}: {reason}"), hint)
     })?;
-    match tokio::time::timeout(WRITE_DEADLINE, rpc(&mut client, request)).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
+    match tokio::time::timeout(WRITE_DEADLINE, rpc(&client, request)).await {
+        Ok(Ok(response)) => Ok(response),
         Ok(Err(status)) if is_transport_error(&status) => Err(endpoint_failure(endpoint, &status)),
         Ok(Err(status)) => Err(failure_from_status(&status)),
         Err(_) => {

@@ -114,7 +114,7 @@ impl Certificate {
     }
 
     /// Reloads from the paths that were configured at startup, and reports a failure as an error in the config `file`.
-    pub async fn reload_for_config(&self, file: &Path) -> Result<(), ConfigErrors> {
+    pub(crate) async fn reload_for_config(&self, file: &Path) -> Result<(), ConfigErrors> {
         let certificate = self.clone();
         let reloaded = runtime::spawn_blocking(move || certificate.reload()).await;
         let reloaded = reloaded.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
@@ -127,7 +127,7 @@ impl Certificate {
     }
 
     /// Polls the files until `shutdown`. A repeated error is logged only once.
-    pub async fn watch_files(self, shutdown: CancellationToken) {
+    pub(crate) async fn watch_files(self, shutdown: CancellationToken) {
         let mut last_error = String::new();
         while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
             let certificate = self.clone();

@@ -8,4 +8,3 @@ mod routes;
 mod service;
 
 pub(crate) use routes::admin_routes;
-pub use service::AdminService;

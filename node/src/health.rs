@@ -7,9 +7,9 @@ use axum::extract::{RawQuery, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use http::{HeaderValue, Method, StatusCode, header};
+use node_http::{HEALTH_PATHS, METRICS_PATH, RETRY_AFTER_S, Routes};
 use serde_json::json;
 
-use crate::http::{RETRY_AFTER_S, Routes};
 use crate::swappable::Swappable;
 use crate::telemetry::Metrics;
 
@@ -19,16 +19,13 @@ struct HealthState {
     metrics: Metrics,
 }
 
-pub(crate) const PATHS: [&str; 3] = ["/healthz", "/readyz", METRICS];
-const METRICS: &str = "/metrics";
-
 pub fn router(phase: PhaseCell, metrics: Metrics) -> Router {
-    let [liveness_path, readiness_path, metrics_path] = PATHS;
+    let [liveness_path, readiness_path, metrics_path] = HEALTH_PATHS;
     Router::new()
         .route(liveness_path, get(async || "alive\n"))
         .route(readiness_path, get(readyz))
         .route(metrics_path, get(show_metrics))
-        .method_not_allowed_fallback(async |method: Method| crate::http::method_not_allowed(&method))
+        .method_not_allowed_fallback(async |method: Method| node_http::method_not_allowed(&method))
         .with_state(HealthState { phase, metrics })
 }
 
@@ -46,7 +43,7 @@ pub fn merge_with_registry(registry: Swappable<Routes>, health: Router, phase: P
     Routes::new(move |request| {
         let path = request.uri().path();
         // Security control: metrics-not-public
-        let is_health_path = PATHS.contains(&path) && (path != METRICS || !is_login_required(&phase));
+        let is_health_path = HEALTH_PATHS.contains(&path) && (path != METRICS_PATH || !is_login_required(&phase));
         let routes = if is_health_path { health.clone() } else { registry.get() };
         let (handling, phase) = (routes.handle(request), phase.clone());
         async move {
@@ -123,7 +120,7 @@ mod tests {
     #[tokio::test]
     async fn readyz_lists_problems_with_codes() {
         let phase = PhaseCell::default();
-        let metrics = Metrics::new(phase.clone(), crate::http::Limits::new(crate::http::Settings::default()), None);
+        let metrics = Metrics::new(phase.clone(), node_http::Limits::new(node_http::Settings::default()), None);
         let response = readyz(State(HealthState { phase, metrics }), RawQuery(None)).await;
         let body = axum::body::to_bytes(response.into_body(), 10_000).await.unwrap();
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
@@ -133,10 +130,8 @@ mod tests {
     #[tokio::test]
     async fn wrong_method_gets_oci_error() {
         let phase = PhaseCell::default();
-        let mut routes = router(
-            phase.clone(),
-            Metrics::new(phase, crate::http::Limits::new(crate::http::Settings::default()), None),
-        );
+        let mut routes =
+            router(phase.clone(), Metrics::new(phase, node_http::Limits::new(node_http::Settings::default()), None));
         let request = Request::builder().method("POST").uri("/healthz").body(Body::empty()).unwrap();
         let response = routes.call(request).await.unwrap();
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Layer 11: the `longshore-node` server. It has the HTTP and gRPC listeners, configuration and telemetry, and wires
+//! Layer 12: the `longshore-node` server. It has the gRPC and DNS listeners, configuration and telemetry, and wires
 //! the lower crates together.
 //!
 //! Registry semantics live in those crates. This one starts them in order, routes requests to them and shuts them down
@@ -23,16 +23,12 @@
 //! capacity                         default limits from the memory and descriptors of the process
 //! fd_limit                         file descriptor budget
 //! certificate, seal                the registry's TLS certificate; the key for encryption at rest
-//! http                             the OCI distribution API, and the adapter of the management API and console
 //! peer_probe                       asks another node whether it has a cluster
 //! file_modes                       permissions of stored files
 //! arguments                        the command line
 //! config, swappable                configuration; values replaced at runtime
 //! log_dump, injected_bug           Raft log dump; bug injection for tests
 //! ```
-
-// Proving that the request handler is `Send` descends through every future that it awaits.
-#![recursion_limit = "256"]
 
 pub mod arguments;
 mod backup;
@@ -48,7 +44,6 @@ mod file_modes;
 pub mod grpc;
 mod handover;
 pub mod health;
-pub mod http;
 #[cfg(feature = "planted")]
 mod injected_bug;
 mod log_dump;

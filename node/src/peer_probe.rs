@@ -5,18 +5,17 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::admin::admin_client::AdminClient;
-use proto::admin::{HelloRequest, HelloResponse, NodeStatusRequest};
+use proto::admin::{AdminClient, HelloRequest, HelloResponse, NodeStatusRequest};
 use tls::{HandshakeFailure, PeerDialer};
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Response, Status};
+use tonic::transport::Endpoint;
+use tonic::{Code, Status};
 
 /// The deadline for connecting, and for a request that needs no further network call.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(4);
 /// The longest DNS name, a colon and a port.
 const ADDRESS_BYTES_MAX: usize = 253 + 6;
 
-pub(crate) type Client = AdminClient<Channel>;
+pub(crate) type Client = AdminClient;
 
 /// Never contains bytes that a server of another protocol sent.
 #[derive(Debug, derive_more::Display)]
@@ -51,7 +50,7 @@ pub(crate) fn instance_id() -> Bytes {
 /// True only if the node at `address` says that it belongs to no cluster, and false if it has joined one. Needs no
 /// credentials, so the answer is not authenticated. Takes at most three times [`TIMEOUT`].
 pub(crate) async fn is_uninitialized(address: &str) -> Result<bool, String> {
-    let mut client = connect(address, None).await.map_err(|error| error.to_string())?;
+    let client = connect(address, None).await.map_err(|error| error.to_string())?;
     match call(TIMEOUT, client.hello(HelloRequest { instance: instance_id() })).await {
         Ok(HelloResponse { is_same_instance: true, .. }) => Err("the address leads to this node itself".to_owned()),
         Ok(HelloResponse { is_member: Some(is_member), .. }) => Ok(!is_member),
@@ -88,10 +87,10 @@ pub(crate) async fn connect(address: &str, dialer: Option<PeerDialer>) -> Result
 
 pub(crate) async fn call<T>(
     timeout: Duration,
-    request: impl Future<Output = Result<Response<T>, Status>>,
+    request: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, ProbeError> {
     match tokio::time::timeout(timeout, request).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Ok(response)) => Ok(response),
         Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(classify(&status)),
         // A registry port speaks HTTP/2 too, and tonic derives a gRPC code from its HTTP status.
         Ok(Err(status)) if status.metadata().get("content-type").is_none_or(|kind| kind != "application/grpc") => {

@@ -20,14 +20,14 @@ use crate::arguments::{Arguments, NodeCommand, RunOptions};
 use crate::certificate::Certificate;
 use crate::config::{self, Config, ConfigChanges, LoadMode, Source};
 use crate::dns::Sockets;
+use crate::grpc::admin_routes;
 use crate::grpc::auth::{self, with_authorization};
 use crate::grpc::connections::{self, Acceptor, Connections};
-use crate::grpc::{AdminService, admin_routes};
 use crate::node_admin::status::{monitor_cluster, watch_regions};
 use crate::output::{CommandResult, fail};
 use crate::server::Server;
 use crate::telemetry::{self, Logs};
-use crate::{commands, fd_limit, file_modes, health, http, seal, systemd, unattended};
+use crate::{commands, fd_limit, file_modes, health, seal, systemd, unattended};
 
 const METRICS_CONNECTIONS_MAX: usize = 64;
 /// Exit code that asks the supervisor to restart the node (`EX_TEMPFAIL` in sysexits).
@@ -194,14 +194,14 @@ fn on_runtime<T>(runtime: &Handle, create: impl FnOnce() -> T) -> T {
 }
 
 fn bind(address: SocketAddr, key: &str) -> CommandResult<TcpListener> {
-    http::listener::bind(address).map_err(|error| report_bind_error(address, key, &error))
+    node_http::listener::bind(address).map_err(|error| report_bind_error(address, key, &error))
 }
 
 /// Falls back to a free port if the default is taken. Configurations from the first release have no `metrics.listen`,
 /// and several such nodes may share a machine.
 fn bind_metrics(configured: Option<SocketAddr>, key: &str) -> CommandResult<TcpListener> {
     let address = configured.unwrap_or(([127, 0, 0, 1], 5100).into());
-    match http::listener::bind(address) {
+    match node_http::listener::bind(address) {
         Err(error) if configured.is_none() && error.kind() == std::io::ErrorKind::AddrInUse => {
             tracing::warn!(
                 code = "operator_port_in_use",
@@ -229,7 +229,7 @@ fn start_listeners(server: &Arc<Server>, groups: &TaskGroups, listeners: Listene
     let health = health::router(server.phase.clone(), server.metrics.clone());
     serve_metrics(groups, metrics, health.clone());
     let routes = health::merge_with_registry(server.registry_routes.clone(), health, server.phase.clone());
-    let routes = if server.config().http.management { routes } else { http::without_management(routes) };
+    let routes = if server.config().http.management { routes } else { node_http::without_management(routes) };
     let routes = telemetry::instrument(routes, &server.metrics, server.logs.clone());
     let routes = telemetry::trace_requests(routes, &server.config().tracing);
     let (shutdown, tasks) = (groups.requests.token(), groups.requests.clone());
@@ -237,7 +237,7 @@ fn start_listeners(server: &Arc<Server>, groups: &TaskGroups, listeners: Listene
     if let Some(certificate) = server.certificate.clone() {
         groups.services.spawn(TaskKind::Worker, "certificate", certificate.watch_files(groups.services.token()));
     }
-    let serving = http::serve(http, tls, routes, server.limits.clone(), shutdown, tasks);
+    let serving = node_http::serve(http, tls, routes, server.limits.clone(), shutdown, tasks);
     on_runtime(clients, || drop(groups.requests.spawn_fallible(TaskKind::Listener, "http listener", serving)));
     serve_peers(server, groups, peers);
     if let Some(dns) = dns {
@@ -247,19 +247,21 @@ fn start_listeners(server: &Arc<Server>, groups: &TaskGroups, listeners: Listene
 
 /// This listener keeps serving while client requests drain.
 fn serve_metrics(groups: &TaskGroups, metrics: TcpListener, routes: Router) {
-    let limits =
-        http::Limits::new(http::Settings { connections_max: METRICS_CONNECTIONS_MAX, ..http::Settings::default() });
+    let limits = node_http::Limits::new(node_http::Settings {
+        connections_max: METRICS_CONNECTIONS_MAX,
+        ..node_http::Settings::default()
+    });
     if let Ok(address) = metrics.local_addr() {
         tracing::info!(%address, "metrics listener started");
     }
-    let serving = http::serve(metrics, None, routes.into(), limits, groups.peers.clone(), groups.services.clone());
+    let serving = node_http::serve(metrics, None, routes.into(), limits, groups.peers.clone(), groups.services.clone());
     groups.services.spawn_fallible(TaskKind::Listener, "metrics listener", serving);
 }
 
 fn serve_peers(server: &Arc<Server>, groups: &TaskGroups, peers: TcpListener) {
     let (stream_window, connection_window) = server.config().raft.profile.windows();
-    let admin = admin_routes(AdminService(Arc::clone(server)));
-    let routes = http::propagate_request_id(admin.fallback_service(server.peer_routes.clone()));
+    let admin = admin_routes(Arc::clone(server));
+    let routes = node_http::propagate_request_id(admin.fallback_service(server.peer_routes.clone()));
     let routes = telemetry::trace_peer_calls(routes);
     let routes = with_authorization(routes, Arc::clone(server));
     let shutdown = groups.peers.clone();

@@ -10,6 +10,7 @@ use admin::phase::{Phase, PhaseCell, Services};
 use admin::trust::IdTokenVerifier;
 use auth::oidc::OidcVerifier;
 use axum::Router;
+use boxed::boxed;
 use consensus::{Keys, SealKeys, WatchTopic, bootstrap};
 use credentials::Federation;
 use domain::{Durability, NodeId, StorageKind, Token};
@@ -29,7 +30,7 @@ use crate::config::{Config, ConfigChanges, ConfigErrors, LoadMode, Source};
 use crate::dns::DnsServer;
 use crate::swappable::Swappable;
 use crate::telemetry::{Logs, Metrics};
-use crate::{backup, blob_disk, cluster_cert, handover, http};
+use crate::{backup, blob_disk, cluster_cert, handover};
 
 /// How often `replication.bandwidth_hours` is re-evaluated.
 const BANDWIDTH_SCHEDULE_INTERVAL: Duration = Duration::from_secs(10);
@@ -58,7 +59,7 @@ pub struct Server {
     pub(crate) backups: Arc<backup::Status>,
     pub(crate) monitor: Arc<admin::overview::Monitor>,
     /// Concurrency limits of the registry listener.
-    pub(crate) limits: http::Limits,
+    pub(crate) limits: node_http::Limits,
     /// The registry's TLS certificate. `None` if it serves only plain HTTP.
     pub(crate) certificate: Option<Certificate>,
     /// Keys that encrypt the node's secrets at rest.
@@ -74,7 +75,7 @@ pub struct Server {
     /// Routes of the peer listener, excluding the admin API.
     pub peer_routes: Swappable<Router>,
     /// Routes of the registry listener, excluding health checks and metrics.
-    pub registry_routes: Swappable<http::Routes>,
+    pub registry_routes: Swappable<node_http::Routes>,
     pub(crate) started: Instant,
     /// Serializes `open`, `init` and `join`.
     bootstrap_lock: Mutex<()>,
@@ -104,9 +105,12 @@ impl Server {
         seals: SealKeys,
     ) -> Arc<Self> {
         let phase = PhaseCell::default();
-        let limits = http::Limits::new(http_settings(&config, Capacity::detect()));
-        let registry_routes =
-            Swappable::new(http::unavailable_routes(limits.clone(), requests.clone(), http::NOT_STARTED_MESSAGE));
+        let limits = node_http::Limits::new(http_settings(&config, Capacity::detect()));
+        let registry_routes = Swappable::new(node_http::unavailable_routes(
+            limits.clone(),
+            requests.clone(),
+            node_http::NOT_STARTED_MESSAGE,
+        ));
         let metrics = Metrics::new(phase.clone(), limits.clone(), certificate.clone());
         let backups = Arc::<backup::Status>::default();
         let status = Arc::clone(&backups);
@@ -147,6 +151,7 @@ impl Server {
     }
 
     /// Rereads the configuration and applies the reloadable keys. An invalid configuration changes nothing.
+    #[boxed]
     pub async fn reload(&self) -> Result<ConfigChanges, ConfigErrors> {
         let _lock = self.reload_lock.lock().await;
         let source = self.source.clone();
@@ -209,6 +214,7 @@ impl Server {
     }
 
     /// Starts the services if the node is a cluster member. A node without an identity waits for `init` or `join`.
+    #[boxed]
     pub async fn open(self: &Arc<Self>) -> Result<(), bootstrap::Error> {
         let _lock = self.bootstrap_lock.lock().await;
         if self.phase.get().services().is_some() {
@@ -239,6 +245,7 @@ impl Server {
     ///
     /// Like [`Server::join`], this runs to completion even if the caller is cancelled, so the node is never left half
     /// initialized.
+    #[boxed]
     pub async fn init(
         self: &Arc<Self>,
         node: NewNode,
@@ -253,6 +260,7 @@ impl Server {
     }
 
     /// Joins the cluster through the existing node at address `peer`. Sets `node.storage` from the configuration.
+    #[boxed]
     pub async fn join(
         self: &Arc<Self>,
         peer: String,
@@ -295,6 +303,7 @@ impl Server {
     }
 
     /// Waits up to `limit` for other members to fetch the blobs that only this one holds. Returns the unused time.
+    #[boxed]
     pub async fn wait_for_blob_handover(&self, limit: Duration) -> Duration {
         let started = runtime::clock::now();
         if !limit.is_zero()
@@ -306,6 +315,7 @@ impl Server {
     }
 
     /// Waits up to `limit` until writes can continue without this node's vote. Returns the time that it took.
+    #[boxed]
     pub async fn wait_for_other_voters(&self, limit: Duration) -> Duration {
         let started = runtime::clock::now();
         if let Some(services) = self.phase.get().services()
@@ -321,6 +331,7 @@ impl Server {
     }
 
     /// Moves open uploads to other nodes, for at most `limit`.
+    #[boxed]
     pub async fn hand_over_uploads(&self, limit: Duration) {
         if !limit.is_zero()
             && let Some(services) = self.phase.get().services()
@@ -331,6 +342,7 @@ impl Server {
     }
 
     /// Transfers leadership before shutdown, which interrupts writes for less time than an election.
+    #[boxed]
     pub async fn transfer_leadership(&self, limit: Duration) {
         let Some(services) = self.phase.get().services().filter(|services| services.metadata.quorum().is_leader) else {
             return;
@@ -344,6 +356,7 @@ impl Server {
     }
 
     /// Commits the state durably and stops Raft. The caller drains requests first.
+    #[boxed]
     pub async fn close(&self, limit: Duration) {
         let Some(services) = self.phase.get().services() else { return };
         if tokio::time::timeout(limit, services.metadata.shutdown()).await.is_err() {
@@ -469,17 +482,17 @@ impl Server {
         // The configuration may have been reloaded while the services were starting.
         self.apply_limits();
         let url = self.config().public_url();
-        let http::Settings { connections_max, pushes_max, .. } = *self.limits.settings();
+        let node_http::Settings { connections_max, pushes_max, .. } = *self.limits.settings();
         tracing::info!(cluster = %identity.cluster, url, connections_max, pushes_max, "node started as a cluster member");
         Ok(())
     }
 
     /// The registry, the management API and the console. They share one authorizer, and so its limits on logins.
-    fn client_routes(&self, services: &Arc<Services>) -> http::Routes {
+    fn client_routes(&self, services: &Arc<Services>) -> node_http::Routes {
         let (registry, limits, requests) = (&services.registry, &self.limits, &self.requests);
         let stale_max = limits.settings().stale_permissions_max;
         let authorizer = Arc::new(auth::Authorizer::new(registry, self.oidc.clone(), stale_max));
-        let routes = http::routes(
+        let routes = node_http::routes(
             registry.clone(),
             services.cache.clone(),
             &services.events,
@@ -496,7 +509,7 @@ impl Server {
             monitor: self.monitor.clone(),
             shutdown: requests.token(),
         };
-        http::with_management(routes, Arc::new(backend), limits.clone(), requests.clone())
+        node_http::with_management(routes, Arc::new(backend), limits.clone(), requests.clone())
     }
 
     fn set_log_identity(&self, metadata: &consensus::Handle) {
@@ -529,8 +542,8 @@ impl Server {
         self.registry_routes.set(self.unavailable_routes(&reason));
     }
 
-    fn unavailable_routes(&self, reason: &str) -> http::Routes {
-        http::unavailable_routes(self.limits.clone(), self.requests.clone(), reason)
+    fn unavailable_routes(&self, reason: &str) -> node_http::Routes {
+        node_http::unavailable_routes(self.limits.clone(), self.requests.clone(), reason)
     }
 
     fn consensus_config(&self) -> consensus::Config {
@@ -542,6 +555,7 @@ impl Server {
     }
 }
 
+#[boxed]
 impl IdTokenVerifier for Server {
     fn admit_login(&self, name: &str) -> bool {
         self.oidc.login_limiter().try_acquire(name.to_owned())

@@ -19,6 +19,7 @@ pub use tonic_prost::ProstCodec as Codec;
 #[cfg(feature = "services")]
 pub mod admin {
     tonic::include_proto!("longshore.admin.v1");
+    pub use crate::rpc::AdminClient;
 
     /// Metadata key of the UTF-8 hint that tells the operator what to do after an error.
     pub const HINT_KEY: &str = "longshore-next-bin";
@@ -52,4 +53,4 @@ pub mod sessions {
     tonic::include_proto!("longshore.sessions.v1");
 }
 #[cfg(feature = "services")]
-pub mod unary;
+pub mod rpc;

@@ -4,17 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use domain::{KeyId, Token, TokenKind};
-use proto::admin::admin_client::AdminClient;
 use proto::admin::{
-    Actions, ClusterStatusRequest, FollowerLease, Globs, InitRequest, InviteRequest, JoinRequest, LeaveRequest,
-    MemberRef, MemberStatus, NewMember, NodeStatusRequest, NodeStatusResponse, Phase, Places, Quota, RegionMember,
-    RegionState, RegionStatus, RequireLoginRequest, Retention, SetGrantRequest, SetPolicyRequest, SetPrincipalRequest,
-    ShowAccessRequest, ShowTrustRequest, SyncRequest, TransferLeaderRequest,
+    Actions, AdminClient, ClusterStatusRequest, FollowerLease, Globs, InitRequest, InviteRequest, JoinRequest,
+    LeaveRequest, MemberRef, MemberStatus, NewMember, NodeStatusRequest, NodeStatusResponse, Phase, Places, Quota,
+    RegionMember, RegionState, RegionStatus, RequireLoginRequest, Retention, SetGrantRequest, SetPolicyRequest,
+    SetPrincipalRequest, ShowAccessRequest, ShowTrustRequest, SyncRequest, TransferLeaderRequest,
 };
 use ring::rand::{SecureRandom as _, SystemRandom};
 use tls::token_id_from_secret;
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
 use crate::layout::Member;
 
@@ -159,7 +158,7 @@ impl ClusterStatus {
 /// An admin API client of one node.
 #[derive(Clone, Debug)]
 pub struct Admin {
-    client: AdminClient<Channel>,
+    client: AdminClient,
     status_timeout: Duration,
 }
 
@@ -174,7 +173,12 @@ impl Admin {
         let endpoint = Endpoint::from_shared(address).map_err(|error| error.to_string())?;
         let channel =
             endpoint.connect_timeout(QUERY_TIMEOUT).connect().await.map_err(|error| format!("{peer}: {error:?}"))?;
-        Ok(Admin { client: AdminClient::new(channel), status_timeout: QUERY_TIMEOUT })
+        Ok(Admin { client: AdminClient::new(channel).with_timeout(COMMAND_TIMEOUT), status_timeout: QUERY_TIMEOUT })
+    }
+
+    /// For the RPCs that have no method here.
+    pub fn client(&self) -> &AdminClient {
+        &self.client
     }
 
     /// Waits this long for a status. The default is short, for callers that expect frozen nodes.
@@ -183,14 +187,24 @@ impl Admin {
     }
 
     pub async fn node_status(&mut self) -> Result<NodeStatus, String> {
-        let request = with_timeout(NodeStatusRequest {}, self.status_timeout);
-        let response = self.client.node_status(request).await.map_err(|status| format_status(&status))?;
-        Ok(response.into_inner().into())
+        let request = NodeStatusRequest {};
+        let response = self
+            .client
+            .with_timeout(self.status_timeout)
+            .node_status(request)
+            .await
+            .map_err(|status| format_status(&status))?;
+        Ok(response.into())
     }
 
     pub async fn cluster_status(&mut self) -> Result<ClusterStatus, String> {
-        let request = with_timeout(ClusterStatusRequest {}, self.status_timeout * 2);
-        let response = self.client.cluster_status(request).await.map_err(|status| format_status(&status))?.into_inner();
+        let request = ClusterStatusRequest {};
+        let response = self
+            .client
+            .with_timeout(self.status_timeout * 2)
+            .cluster_status(request)
+            .await
+            .map_err(|status| format_status(&status))?;
         let unreachable = |member: MemberStatus| member.status.is_none().then_some((member.node, member.unreachable));
         let voters = response.members.iter().filter(|member| member.votes).map(|member| member.node).collect();
         Ok(ClusterStatus {
@@ -206,8 +220,8 @@ impl Admin {
 
     /// Requires registry clients to authenticate. Returns the revision.
     pub async fn require_login(&mut self) -> Result<u64, String> {
-        let request = with_timeout(RequireLoginRequest { required: true }, COMMAND_TIMEOUT);
-        Ok(self.client.require_login(request).await.map_err(|status| format_status(&status))?.into_inner().revision)
+        let request = RequireLoginRequest { required: true };
+        Ok(self.client.require_login(request).await.map_err(|status| format_status(&status))?.revision)
     }
 
     /// Creates a robot. Returns the revision, or 0 if the robot already exists.
@@ -218,43 +232,33 @@ impl Admin {
             is_new: true,
             ..SetPrincipalRequest::default()
         };
-        match self.client.set_principal(with_timeout(request, COMMAND_TIMEOUT)).await {
-            Ok(response) => Ok(response.into_inner().revision),
+        match self.client.set_principal(request).await {
+            Ok(response) => Ok(response.revision),
             Err(status) if status.code() == Code::FailedPrecondition && self.has_principal(name).await? => Ok(0),
             Err(status) => Err(format_status(&status)),
         }
     }
 
     async fn has_principal(&mut self, name: &str) -> Result<bool, String> {
-        let request = with_timeout(ShowAccessRequest::default(), COMMAND_TIMEOUT);
-        let access = self.client.show_access(request).await.map_err(|status| format_status(&status))?.into_inner();
+        let request = ShowAccessRequest::default();
+        let access = self.client.show_access(request).await.map_err(|status| format_status(&status))?;
         Ok(access.principals.iter().any(|principal| principal.name == name))
     }
 
     async fn has_certificates(&mut self) -> Result<bool, String> {
-        let trust = self
-            .client
-            .show_trust(with_timeout(ShowTrustRequest {}, COMMAND_TIMEOUT))
-            .await
-            .map_err(|status| format_status(&status))?;
-        Ok(trust.into_inner().has_certificates)
+        let trust = self.client.show_trust(ShowTrustRequest {}).await.map_err(|status| format_status(&status))?;
+        Ok(trust.has_certificates)
     }
 
     /// Replaces a robot's secret. Returns the revision.
     pub async fn renew_robot(&mut self, name: &str, secret_hash: &str) -> Result<u64, String> {
         let request = SetPrincipalRequest { name: name.to_owned(), kept: secret_hash.to_owned(), ..Default::default() };
-        Ok(self
-            .client
-            .set_principal(with_timeout(request, COMMAND_TIMEOUT))
-            .await
-            .map_err(|status| format_status(&status))?
-            .into_inner()
-            .revision)
+        Ok(self.client.set_principal(request).await.map_err(|status| format_status(&status))?.revision)
     }
 
     /// Rotates the CA, the cluster key and the token signing key.
     pub async fn rotate_keys(&mut self) -> Result<(), String> {
-        let request = with_timeout(proto::admin::RenewSecretsRequest {}, COMMAND_TIMEOUT);
+        let request = proto::admin::RenewSecretsRequest {};
         self.client.renew_secrets(request).await.map(drop).map_err(|status| format_status(&status))
     }
 
@@ -263,13 +267,7 @@ impl Admin {
         let actions = Some(Actions { pull: is_granted, push: is_granted, delete: is_granted, ..Actions::default() });
         let (prefix, grantee) = (prefix.to_owned(), grantee.to_owned());
         let request = SetGrantRequest { prefix, grantee, actions, tags: Vec::new() };
-        Ok(self
-            .client
-            .set_grant(with_timeout(request, COMMAND_TIMEOUT))
-            .await
-            .map_err(|status| format_status(&status))?
-            .into_inner()
-            .revision)
+        Ok(self.client.set_grant(request).await.map_err(|status| format_status(&status))?.revision)
     }
 
     /// Bootstraps a cluster on this node. Returns the node id.
@@ -290,9 +288,8 @@ impl Admin {
     }
 
     async fn send_init(&mut self, request: InitRequest) -> Result<u64, String> {
-        let response =
-            self.client.init(with_timeout(request, COMMAND_TIMEOUT)).await.map_err(|status| format_status(&status))?;
-        Ok(response.into_inner().node.map_or(0, |node| node.node))
+        let response = self.client.init(request).await.map_err(|status| format_status(&status))?;
+        Ok(response.node.map_or(0, |node| node.node))
     }
 
     /// Creates a single-use join token for `region`. Returns an empty string if the cluster has no mTLS.
@@ -302,9 +299,9 @@ impl Admin {
         let invitation = token_id_from_secret(&token.secret).as_bytes().to_vec().into();
         let request =
             InviteRequest { invitation, ttl_ms: 600_000, name: region.to_owned(), ..InviteRequest::default() };
-        match self.client.invite(with_timeout(request, COMMAND_TIMEOUT)).await {
+        match self.client.invite(request).await {
             Ok(response) => {
-                let ca_key_id = KeyId::from_slice(&response.into_inner().authority).ok_or("invalid CA key id")?;
+                let ca_key_id = KeyId::from_slice(&response.authority).ok_or("invalid CA key id")?;
                 Ok(Token { ca_key_id, ..token }.reveal())
             }
             Err(status) if status.code() == Code::FailedPrecondition && !self.has_certificates().await? => {
@@ -333,9 +330,8 @@ impl Admin {
     }
 
     async fn send_join(&mut self, request: JoinRequest) -> Result<u64, String> {
-        let response =
-            self.client.join(with_timeout(request, COMMAND_TIMEOUT)).await.map_err(|status| format_status(&status))?;
-        Ok(response.into_inner().node.map_or(0, |node| node.node))
+        let response = self.client.join(request).await.map_err(|status| format_status(&status))?;
+        Ok(response.node.map_or(0, |node| node.node))
     }
 
     /// Decommissions a region of one member and waits for completion. Fails while it holds the last replica of a blob.
@@ -351,12 +347,7 @@ impl Admin {
 
     async fn decommission(&mut self, mut request: LeaveRequest) -> Result<(), String> {
         loop {
-            let response = self
-                .client
-                .leave(with_timeout(request.clone(), COMMAND_TIMEOUT))
-                .await
-                .map_err(|status| format_status(&status))?;
-            let progress = response.into_inner();
+            let progress = self.client.leave(request.clone()).await.map_err(|status| format_status(&status))?;
             if !progress.under_way {
                 return Ok(());
             }
@@ -379,8 +370,8 @@ impl Admin {
 
     /// Starts anti-entropy: the node compares its store with the metadata and with other stores.
     pub async fn start_sync(&mut self) -> Result<(), String> {
-        let request = with_timeout(SyncRequest::default(), QUERY_TIMEOUT);
-        self.client.sync(request).await.map(drop).map_err(|status| format_status(&status))
+        let request = SyncRequest::default();
+        self.client.with_timeout(QUERY_TIMEOUT).sync(request).await.map(drop).map_err(|status| format_status(&status))
     }
 
     /// Sets whether a prefix accepts manifests with missing children.
@@ -424,35 +415,21 @@ impl Admin {
         use futures_util::{StreamExt as _, TryStreamExt as _};
         let actions = Some(proto::admin::Actions { push: true, ..Default::default() });
         let calls = futures_util::stream::iter(grants).map(|(prefix, tags)| {
-            let (mut client, grantee) = (self.client.clone(), grantee.to_owned());
+            let (client, grantee) = (self.client.clone(), grantee.to_owned());
             let request = proto::admin::SetGrantRequest { prefix, grantee, actions, tags };
-            async move {
-                client
-                    .set_grant(with_timeout(request, COMMAND_TIMEOUT))
-                    .await
-                    .map(drop)
-                    .map_err(|status| format_status(&status))
-            }
+            async move { client.set_grant(request).await.map(drop).map_err(|status| format_status(&status)) }
         });
         calls.buffer_unordered(16).try_collect().await
     }
 
     async fn set_policy(&mut self, request: SetPolicyRequest) -> Result<(), String> {
-        self.client
-            .set_policy(with_timeout(request, COMMAND_TIMEOUT))
-            .await
-            .map(drop)
-            .map_err(|status| format_status(&status))
+        self.client.set_policy(request).await.map(drop).map_err(|status| format_status(&status))
     }
 
     /// Transfers leadership to the region or member `to`, or to the most up-to-date voter if it is empty.
     pub async fn transfer_leader(&mut self, to: &str) -> Result<(), String> {
         let request = TransferLeaderRequest { to: to.to_owned() };
-        self.client
-            .transfer_leader(with_timeout(request, COMMAND_TIMEOUT))
-            .await
-            .map(drop)
-            .map_err(|status| format_status(&status))
+        self.client.transfer_leader(request).await.map(drop).map_err(|status| format_status(&status))
     }
 }
 
@@ -475,12 +452,6 @@ fn random_secret() -> [u8; 32] {
     let mut bytes = [0; 32];
     SystemRandom::new().fill(&mut bytes).expect("the system RNG works");
     bytes
-}
-
-fn with_timeout<T>(message: T, deadline: Duration) -> tonic::Request<T> {
-    let mut request = tonic::Request::new(message);
-    request.set_timeout(deadline);
-    request
 }
 
 fn format_status(status: &tonic::Status) -> String {

@@ -112,7 +112,8 @@ fn cargo_build(arguments: &[&str], target: &Path, profile: &Path) {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.current_dir(repository()).arg("build").args(arguments).arg("--target-dir").arg(target);
-    remove_package_variables(&mut command);
+    // `.ci/time-tests` sets this variable, which would also rerun build scripts.
+    remove_package_variables(&mut command).env_remove("RUSTC_BOOTSTRAP");
     // The directory is named after the profile, except that `dev` uses `debug`.
     if !profile.ends_with("debug") {
         command.arg("--profile").arg(profile.file_name().expect("a profile has a name"));

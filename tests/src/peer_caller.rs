@@ -5,8 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use proto::admin::admin_client::AdminClient;
-use proto::admin::{ClusterStatusRequest, NodeStatusRequest, ShowTrustRequest};
+use proto::admin::{AdminClient, ClusterStatusRequest, NodeStatusRequest, ShowTrustRequest};
 use proto::blobs::blobs_client::BlobsClient;
 use proto::blobs::read_many_reply::Outcome;
 use proto::blobs::{CheckRequest, ReadManyRequest, ReadRequest};
@@ -58,7 +57,7 @@ impl Caller {
         let mut ping = tonic::Request::new(PingRequest {});
         let cluster_header = format!("{}.{}.{}", target.cluster, target.incarnation, target.node);
         ping.metadata_mut().insert("longshore-cluster", cluster_header.parse().expect("ASCII"));
-        let mut admin = AdminClient::new(self.0.clone());
+        let admin = AdminClient::new(self.0.clone());
         [
             code(MetadataClient::new(self.0.clone()).ping(ping).await),
             code(BlobsClient::new(self.0.clone()).check(CheckRequest::default()).await),

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use domain::KeyId;
-use proto::admin::admin_client::AdminClient;
+use proto::admin::AdminClient;
 use tls::PeerClient;
 use tonic::Status;
 use tonic::metadata::MetadataValue;

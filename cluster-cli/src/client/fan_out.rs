@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use health::cluster::member_name;
 use itertools::Itertools as _;
-use tonic::{Response, Status};
+use tonic::Status;
 
 use super::{CallOptions, Client, Endpoints, READ, node_status};
 use crate::cluster::{Cluster, Member, Node};
@@ -96,7 +96,7 @@ impl Target {
         &self,
         deadline: Duration,
         request: Q,
-        rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+        rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
     ) -> Result<Option<T>, Failure> {
         let hint = "start that node or reconnect it; if it is running, repeat this command on its machine";
         let (endpoint, status) = self.route.as_ref().map_err(|cause| {

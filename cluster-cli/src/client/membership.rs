@@ -128,8 +128,8 @@ pub(crate) async fn refresh(endpoint: &str) {
 
 async fn fetch_membership(endpoint: &str) -> Option<(AuthenticatedNode, WireMembership)> {
     let request = async {
-        let (mut client, node) = connect_with_identity(endpoint).await.ok()?;
-        Some((node?, client.show_trust(ShowTrustRequest {}).await.ok()?.into_inner().believed?))
+        let (client, node) = connect_with_identity(endpoint).await.ok()?;
+        Some((node?, client.show_trust(ShowTrustRequest {}).await.ok()?.believed?))
     };
     tokio::time::timeout(READ.deadline, request).await.ok()?
 }

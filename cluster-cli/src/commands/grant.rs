@@ -99,7 +99,7 @@ pub(crate) async fn set_grant(
 ) -> Result<u64, Failure> {
     let actions = Some(permissions);
     let request = SetGrantRequest { prefix: prefix.to_owned(), grantee: grantee.to_owned(), actions, tags };
-    let send = async |client: &mut Client, request: SetGrantRequest| {
+    let send = async |client: &Client, request: SetGrantRequest| {
         if permissions.scan || permissions.bypass {
             // An older node would ignore these permissions and report success, but it rejects this call.
             client.show_scan_database(ShowScanDatabaseRequest {}).await?;

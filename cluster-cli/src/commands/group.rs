@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use domain::role::team_name;
 use proto::admin::{SetGroupRequest, SetGroupResponse};
-use tonic::{Code, Response};
+use tonic::Code;
 
 use crate::client::{Client, Endpoints, WRITE};
 use crate::commands::access::rpc::{AccountInfo, access_for, fetch_access};
@@ -108,11 +108,11 @@ async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(
     groups.extend(is_member.then(|| group.clone()));
     let (add, remove) = if is_member { (vec![name.clone()], vec![]) } else { (vec![], vec![name.clone()]) };
     let request = SetGroupRequest { group, replace: false, add, remove };
-    let send = async |client: &mut Client, request| match client.set_group(request).await {
+    let send = async |client: &Client, request| match client.set_group(request).await {
         Err(status) if !is_team_group && matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
-            Ok(Response::new(None))
+            Ok(None)
         }
-        response => response.map(|response| response.map(Some)),
+        response => response.map(Some),
     };
     // Until all nodes are upgraded, the only way is to write back the account's list of groups.
     let Some(response) = endpoints.call(WRITE, &request, send).await? else {

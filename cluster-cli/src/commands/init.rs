@@ -115,9 +115,9 @@ async fn source_address(member: &str) -> Option<IpAddr> {
 async fn find_node(candidates: [&str; 2]) -> &str {
     let mut listening = None;
     for endpoint in candidates {
-        let Ok(mut client) = connect::connect_plaintext(endpoint).await else { continue };
+        let Ok(client) = connect::connect_plaintext(endpoint).await else { continue };
         let status = tokio::time::timeout(READ.deadline, client.node_status(NodeStatusRequest {})).await;
-        if matches!(status, Ok(Ok(status)) if status.get_ref().node == 0) {
+        if matches!(status, Ok(Ok(status)) if status.node == 0) {
             return endpoint;
         }
         listening.get_or_insert(endpoint);

@@ -4,7 +4,7 @@ use clap::Args;
 use health::images::ImageState;
 use proto::admin::{self, ContentSize, ImageSummary, QuotaUsage};
 use serde::Serialize;
-use tonic::{Response, Status};
+use tonic::Status;
 
 use crate::client::{CallOptions, Client, Endpoints, READ};
 use crate::failure::Failure;
@@ -63,7 +63,7 @@ impl ListOptions {
     pub(super) async fn print<Q: Clone, T: Paged>(
         &self,
         request: impl Fn(String, u32) -> Q,
-        rpc: impl AsyncFn(&mut Client, Q) -> Result<Response<T>, Status>,
+        rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
         render: impl FnOnce(&T, bool) -> String,
     ) -> Result<(), Failure> {
         let page_size = |count| self.limit.unwrap_or(u32::MAX).saturating_sub(count as u32).min(PAGE_ITEMS);

@@ -151,13 +151,12 @@ async fn renew_oidc_login(home: &ConfigDirectory, member: &str) -> Result<LoginR
     let oidc_login =
         oidc_login.ok_or_else(|| Failure::usage("no OIDC login is saved for this cluster", TOKEN_REQUIRED_HINT))?;
     let id_token = fetch_id_token(&oidc_login).await?;
-    let (mut admin, reconnected) = connect::connect_with_identity(member).await.map_err(connect_failure)?;
+    let (admin, reconnected) = connect::connect_with_identity(member).await.map_err(connect_failure)?;
     let identity =
         reconnected.filter(|reconnected| identity.is_some_and(|identity| identity.cluster == reconnected.cluster));
     let identity =
         identity.ok_or_else(|| connect_failure("the address now belongs to a different cluster".to_owned()))?;
-    let (login, membership) =
-        send_enroll(member, &mut admin, oidc_enroll_request(home, &oidc_login, id_token)?).await?;
+    let (login, membership) = send_enroll(member, &admin, oidc_enroll_request(home, &oidc_login, id_token)?).await?;
     // The server could be a removed node, so check its membership report against the other nodes.
     apply_report(&identity, membership).await;
     home.select_cluster(Some(&identity.cluster))?;
@@ -184,22 +183,22 @@ async fn connect_to_cluster(home: &ConfigDirectory, member: &str, trust_anchors:
 async fn enroll(
     home: &ConfigDirectory,
     member: &str,
-    mut admin: Client,
+    admin: Client,
     request: EnrolRequest,
 ) -> Result<LoginResult, Failure> {
-    let (login, membership) = send_enroll(member, &mut admin, request).await?;
+    let (login, membership) = send_enroll(member, &admin, request).await?;
     save_and_select_cluster(home, &login.cluster, member, membership)?;
     Ok(login)
 }
 
 async fn send_enroll(
     member: &str,
-    admin: &mut Client,
+    admin: &Client,
     request: EnrolRequest,
 ) -> Result<(LoginResult, Option<WireMembership>), Failure> {
     let response = tokio::time::timeout(WRITE.deadline, admin.enrol(request)).await;
     let response = response.map_err(|_| endpoint_failure(member, &Status::deadline_exceeded("request timed out")))?;
     let EnrolResponse { name, role, believed: membership, cluster, left_ms, .. } =
-        response.map_err(|status| failure_from_status(&status))?.into_inner();
+        response.map_err(|status| failure_from_status(&status))?;
     Ok((LoginResult { name, role, cluster, left_ms }, membership))
 }

@@ -78,7 +78,7 @@ async fn invariants_hold_while_nodes_are_killed() {
 
     let verdicts = check_all(&journal, &observations);
     if let Some(folder) = std::env::var_os("JEPSEN_REPORT") {
-        crate::report::write(folder.as_ref(), &journal, &observations, &verdicts, "cargo test -p jepsen")
+        crate::report::write(folder.as_ref(), &journal, &observations, &verdicts, "cargo test --bin jepsen")
             .expect("the report is written");
     }
     for verdict in &verdicts {

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use dns::Transport;
+use node_http::listener::{self, ACCEPT_RETRY_DELAY, EvictionQueue};
 use runtime::{TaskKind, Tasks, clock};
 use rustix::net::{RecvFlags, recvfrom};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -13,7 +14,6 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::DnsServer;
-use crate::http::listener::{self, ACCEPT_RETRY_DELAY, EvictionQueue};
 
 /// Bounds how long the UDP thread takes to notice shutdown.
 const SOCKET_TIMEOUT: Duration = Duration::from_millis(100);

@@ -7,8 +7,7 @@ use admin::phase::Services;
 use consensus::ChannelClass;
 use domain::{MemberId, NodeId, RegionId};
 use futures_util::future::join_all;
-use proto::admin::admin_client::AdminClient;
-use proto::admin::{LookAroundRequest, LookAroundResponse};
+use proto::admin::{AdminClient, LookAroundRequest, LookAroundResponse};
 use state::view::Error;
 use tokio::time::timeout;
 
@@ -68,9 +67,9 @@ pub(crate) async fn query_node(
     time_limit: Duration,
 ) -> Option<LookAroundResponse> {
     let channel = services.metadata.channel(node, ChannelClass::Forward)?;
-    let mut client = AdminClient::new(channel);
+    let client = AdminClient::new(channel);
     let result = timeout(time_limit, client.look_around(request)).await;
-    result.ok()?.ok().map(tonic::Response::into_inner)
+    result.ok()?.ok()
 }
 
 async fn check_node(services: &Services, Target { node, region, member }: &Target, name: Option<&str>) -> Observation {

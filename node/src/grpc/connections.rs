@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use node_http::listener::{self, ACCEPT_RETRY_DELAY, EvictionQueue, TLS_HANDSHAKE_BYTE};
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::{TaskKind, Tasks};
@@ -28,8 +29,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
-
-use crate::http::listener::{self, ACCEPT_RETRY_DELAY, EvictionQueue, TLS_HANDSHAKE_BYTE};
 
 // Security control: peer-handshake-timeout
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

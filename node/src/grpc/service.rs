@@ -4,17 +4,19 @@ use std::sync::Arc;
 
 use admin::error::Error;
 use admin::export::{self, ExportPart, ExportRequest};
+use admin::phase::Services;
 use admin::{
     access, audit, backup, events, image, inventory, leader, policy, regions, retention, status, sync, tags, trust,
     types, uploads, verify,
 };
+use axum::extract::Request;
 use consensus::{CallerIdentity, Origin};
 use domain::Role;
 use futures_util::TryStreamExt as _;
 use futures_util::stream::BoxStream;
-use proto::admin::FORWARDED_KEY;
-use proto::admin::admin_server::Admin;
-use tonic::{Request, Response, Status};
+use proto::admin::{Admin, FORWARDED_KEY};
+use proto::rpc::Reply;
+use tonic::{Status, Streaming};
 
 use super::connections::{ConnectionInfo, wait_for_admin_socket};
 use super::errors::to_status;
@@ -23,11 +25,16 @@ use crate::node_admin::status::node_status;
 use crate::node_admin::{bootstrap, cert, debug_info, dns, doctor, forward};
 use crate::server::Server;
 
-/// Administration of one node and, through it, of its cluster.
-#[derive(Clone)]
-pub struct AdminService(pub Arc<Server>);
+/// Serves one request to administer this node or, through it, its cluster.
+pub(super) struct AdminService {
+    server: Arc<Server>,
+    /// An error until the node is a member.
+    services: Result<Arc<Services>, Error>,
+    caller: Caller,
+}
 
 /// Who sent a request.
+#[derive(Clone)]
 struct Caller {
     /// The name and address, for the audit log.
     origin: Origin,
@@ -39,7 +46,7 @@ struct Caller {
 }
 
 impl Caller {
-    fn of<T>(request: &Request<T>) -> Caller {
+    fn of(request: &Request) -> Caller {
         let (name, is_owner) = match request.extensions().get() {
             Some(CallerIdentity::Operator { name, role }) => (name.as_str(), *role == Role::Own),
             _ => ("operator", false),
@@ -53,7 +60,7 @@ impl Caller {
                 request.extensions().get(),
                 Some(CallerIdentity::Operator { role, .. }) if *role >= admin::operation::Operation::Export.role()
             ),
-            is_forwarded: request.metadata().contains_key(FORWARDED_KEY),
+            is_forwarded: request.headers().contains_key(FORWARDED_KEY),
             credentials: request.extensions().get().cloned(),
         }
     }
@@ -67,52 +74,55 @@ async fn join(server: &Arc<Server>, request: types::JoinRequest) -> Result<types
     Ok(types::JoinResponse { node: Some(node_status(server)), socket })
 }
 
-fn explain(server: &Server, error: Error) -> Status {
-    let is_named = server.phase.get().services().is_some_and(|services| !services.metadata.own_member().is_plain);
-    to_status(if is_named { error.with_voting_nodes() } else { error })
+type Parts<T> = BoxStream<'static, Result<T, Status>>;
+
+impl AdminService {
+    pub(super) fn new(server: Arc<Server>, request: &Request) -> Self {
+        AdminService { services: server.phase.get().require_services(), server, caller: Caller::of(request) }
+    }
+
+    pub(super) async fn export(&self, requests: Streaming<ExportRequest>) -> Result<Parts<ExportPart>, Status> {
+        let services = self.services.clone().map_err(to_status)?;
+        let requests = requests.map_err(|status| Error::invalid(status.message(), "retry"));
+        let options = export::Options::read(Box::pin(requests)).await.map_err(to_status)?;
+        let parts = export::export(&services, self.caller.origin.clone(), options).await;
+        Ok(Box::pin(parts.map_err(to_status)?.map_err(to_status)))
+    }
+
+    pub(super) async fn backup(&self, request: types::BackupRequest) -> Result<Parts<types::BackupPart>, Status> {
+        let services = self.services.clone().map_err(to_status)?;
+        let parts = backup::backup(&services, self.caller.origin.clone(), request).await;
+        Ok(Box::pin(parts.map_err(to_status)?.map_err(to_status)))
+    }
+
+    fn services(&self) -> Result<&Services, Status> {
+        self.services.as_deref().map_err(|error| to_status(error.clone()))
+    }
+
+    fn explain(&self, error: Error) -> Status {
+        let services = self.server.phase.get().services();
+        let is_named = services.is_some_and(|services| !services.metadata.own_member().is_plain);
+        to_status(if is_named { error.with_voting_nodes() } else { error })
+    }
 }
 
 /// Implements the service from a table of its unary methods. The first line names the variables that each operation can
-/// use. `services` is an error until the node is a member.
+/// use.
 macro_rules! admin_methods {
     (
         |$server:ident, $services:ident, $caller:ident, $request:ident|
         $($method:ident($input:ident) -> $output:ident = $operation:expr;)*
     ) => {
-        #[tonic::async_trait]
         #[allow(unused_variables, reason = "each operation uses only some of the variables")]
         impl Admin for AdminService {
-            $(async fn $method(&self, request: Request<types::$input>) -> Result<Response<types::$output>, Status> {
-                let ($server, $caller, $request) = (&self.0, Caller::of(&request), request.into_inner());
-                let services = $server.phase.get().require_services();
-                let $services = services.as_deref().map_err(|error| to_status(error.clone()));
-                $operation.map(Response::new).map_err(|error| explain($server, error))
+            $(fn $method(&self, $request: types::$input) -> Reply<'_, types::$output> {
+                Box::pin(async move {
+                    let $server = &self.server;
+                    let $services = self.services();
+                    let $caller = self.caller.clone();
+                    $operation.map_err(|error| self.explain(error))
+                })
             })*
-
-            type ExportStream = BoxStream<'static, Result<ExportPart, Status>>;
-
-            async fn export(
-                &self,
-                request: Request<tonic::Streaming<ExportRequest>>,
-            ) -> Result<Response<Self::ExportStream>, Status> {
-                let services = self.0.phase.get().require_services().map_err(to_status)?;
-                let origin = Caller::of(&request).origin;
-                let requests = request.into_inner().map_err(|status| Error::invalid(status.message(), "retry"));
-                let options = export::Options::read(Box::pin(requests)).await.map_err(to_status)?;
-                let parts = export::export(&services, origin, options).await;
-                Ok(Response::new(Box::pin(parts.map_err(to_status)?.map_err(to_status))))
-            }
-
-            type BackupStream = BoxStream<'static, Result<types::BackupPart, Status>>;
-
-            async fn backup(
-                &self,
-                request: Request<types::BackupRequest>,
-            ) -> Result<Response<Self::BackupStream>, Status> {
-                let services = self.0.phase.get().require_services().map_err(to_status)?;
-                let parts = backup::backup(&services, Caller::of(&request).origin, request.into_inner()).await;
-                Ok(Response::new(Box::pin(parts.map_err(to_status)?.map_err(to_status))))
-            }
         }
     };
 }

@@ -16,8 +16,8 @@ const EVENTS_BYTES_MAX: usize = 1 << 20;
 const CONFIG_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) async fn collect(server: &Server, request: DebugInfoRequest) -> Result<DebugInfoResponse, Error> {
-    if let Some(mut client) = forward::client_for(server, request.node)? {
-        return forward::response(FORWARD_TIMEOUT, client.debug_info(forward::request(request))).await;
+    if let Some(client) = forward::client_for(server, request.node)? {
+        return forward::response(FORWARD_TIMEOUT, client.debug_info(request)).await;
     }
     let events = async { admin::events::recent(&*server.phase.get().require_services()?).await };
     let events = match tokio::time::timeout(EVENTS_TIMEOUT, events).await {

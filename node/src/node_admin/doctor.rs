@@ -22,8 +22,8 @@ use crate::peer_probe::{ProbeError, TIMEOUT, call, connect};
 use crate::server::Server;
 
 pub(crate) async fn diagnose(server: &Server, request: DiagnoseRequest) -> Result<DiagnoseResponse, Error> {
-    if let Some(mut client) = forward::client_for(server, request.node)? {
-        return forward::response(store::TIMEOUT + TIMEOUT, client.diagnose(forward::request(request))).await;
+    if let Some(client) = forward::client_for(server, request.node)? {
+        return forward::response(store::TIMEOUT + TIMEOUT, client.diagnose(request)).await;
     }
     let (config, services) = (server.config(), server.phase.get().services());
     let (mut peers, mut dns_name) = (Vec::new(), None);

@@ -5,9 +5,7 @@ use std::time::Duration;
 use admin::error::{Error, ErrorKind};
 use consensus::ChannelClass;
 use domain::NodeId;
-use proto::admin::FORWARDED_KEY;
-use tonic::metadata::AsciiMetadataValue;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use crate::peer_probe::{Client, call};
 use crate::server::Server;
@@ -21,7 +19,7 @@ pub(super) fn client_for(server: &Server, node: u64) -> Result<Option<Client>, E
     }
     let channel = server.phase.get().require_services()?.metadata.channel(NodeId(node), ChannelClass::Forward);
     let channel = channel.ok_or_else(|| Error::invalid(format!("node {node} is not a member"), HINT))?;
-    Ok(Some(Client::new(channel)))
+    Ok(Some(Client::forwarding(channel)))
 }
 
 /// Refuses a second hop. Without mTLS, a wrong peer address could otherwise make a request circle forever.
@@ -36,15 +34,9 @@ fn is_local(server: &Server, node: u64) -> bool {
     node == 0 || server.phase.get().services().is_some_and(|services| services.metadata.identity().node.0 == node)
 }
 
-pub(super) fn request<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert(FORWARDED_KEY, AsciiMetadataValue::from_static("1"));
-    request
-}
-
 pub(super) async fn response<T>(
     timeout: Duration,
-    request: impl Future<Output = Result<Response<T>, Status>>,
+    request: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Error> {
     call(timeout, request).await.map_err(|error| Error::new(ErrorKind::Unavailable, error, HINT))
 }

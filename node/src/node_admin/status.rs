@@ -56,7 +56,7 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
 pub(crate) async fn watch_regions(server: Arc<Server>) {
     let token = server.tasks.token();
     if let Some(services) = token.run_until_cancelled(server.phase.wait_for_services()).await.flatten() {
-        token.run_until_cancelled(admin::residency::watch_regions(&services, || server.config().public_url())).await;
+        token.run_until_cancelled(admin::residency::watch_regions(&services, &|| server.config().public_url())).await;
     }
 }
 
@@ -68,6 +68,6 @@ pub(crate) async fn monitor_cluster(server: Arc<Server>) {
         phase.get().services().and_then(|services| admin::secrets::lost(&services).ok()).map_or(0, |lost| lost.len())
     });
     if let Some(services) = token.run_until_cancelled(server.phase.wait_for_services()).await.flatten() {
-        Arc::clone(&server.monitor).run(services, move || node_status(&server), token).await;
+        Arc::clone(&server.monitor).run(services, Arc::new(move || node_status(&server)), token).await;
     }
 }

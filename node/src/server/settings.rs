@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use crate::capacity::Capacity;
 use crate::config::value::{Count, Span};
 use crate::config::{Config, Dns, ReadLease, StaleHead};
-use crate::{dns, http};
+use crate::dns;
 
 const DISK_SCRUB_INTERVAL: Span = Span(Duration::from_hours(30 * 24));
 /// Object stores check their own disks, and bill every read.
@@ -160,12 +160,12 @@ fn connections_max(config: &Config, capacity: Capacity) -> u64 {
 
 /// Caps each pool at the connection limit. A larger pool would never fill, so its fair-share reserve would have no
 /// effect.
-pub(super) fn http_settings(config: &Config, capacity: Capacity) -> http::Settings {
+pub(super) fn http_settings(config: &Config, capacity: Capacity) -> node_http::Settings {
     let http = &config.http;
     let connections_max = connections_max(config, capacity);
     let pool =
         |count: Option<Count>, default: u64| permits(count.map_or(default, |count| count.0).min(connections_max));
-    http::Settings {
+    node_http::Settings {
         connections_max: permits(connections_max),
         descriptors_max: capacity.client_descriptors(),
         pulls_max: pool(http.pulls_max, connections_max),
@@ -238,13 +238,13 @@ mod tests {
         let parse = |text: &str| Config::parse("node.toml", text, &[], false, false).expect("valid config").config;
         let capacity = Capacity { memory_bytes: 1 << 30, descriptors: 20_000 };
         let http_settings = |config: &Config| http_settings(config, capacity);
-        let derived = http::Settings {
+        let derived = node_http::Settings {
             connections_max: 17_790,
             descriptors_max: 18_976,
             pulls_max: 17_790,
             pushes_max: 4096,
             waiters_max: 17_790,
-            ..http::Settings::default()
+            ..node_http::Settings::default()
         };
         assert_eq!(http_settings(&parse("")), derived);
         assert_eq!(http_settings(&parse("[http]\nconnections_max = 50000")), derived, "descriptors cap the limit");
@@ -253,7 +253,7 @@ mod tests {
                    body_idle_max = \"2s\"\nwrite_stall_max = \"3s\"\ntrusted_proxies = [\"10.0.0.0/8\"]\n\
                    stale_permissions_max = \"1h\"\n[upload]\nchunk_bytes_min = \"5MiB\"\n\
                    [storage]\nbucket_redirect = [\"192.0.2.0/24\"]";
-        let expected = http::Settings {
+        let expected = node_http::Settings {
             connections_max: 7,
             descriptors_max: 18_976,
             pulls_max: 5,

@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::extract::Request;
 use http::header;
+use node_http::{AuthenticatedName, BodyObserver, RequestSource, redacted_path};
 use prometheus_client::metrics::counter::Counter;
 use runtime::clock::{self, Instant};
 use runtime::trace::{self, SpanContext};
-
-use crate::http::{AuthenticatedName, BodyObserver, RequestSource, redacted_path};
 
 /// Maximum logged length of the method and the user agent.
 const FIELD_CHARS_MAX: usize = 300;

@@ -94,6 +94,8 @@ const DEFAULT_FILTER: &str = "access=info,openraft=off,sled=error,h2=error,hyper
 
 /// A directive in `level` replaces the default for the same target.
 fn filter(level: &str) -> EnvFilter {
+    // `node::http` is an alias of the HTTP server's target. `node` matches that target as a prefix.
+    let level = level.replace("node::http", "node_http");
     EnvFilter::try_new(format!("{DEFAULT_FILTER},{level}"))
         .unwrap_or_else(|_| EnvFilter::new(format!("{DEFAULT_FILTER},info")))
 }
@@ -267,7 +269,7 @@ mod tests {
     fn log_in_request() {
         let id = domain::CorrelationId::parse("r-1").unwrap();
         let http_request = http::Request::put("/v2/a/blobs/uploads/0b5c.1.c2VjcmV0").body(()).unwrap();
-        let request = Request { id, details: Some(crate::http::log_context(&http_request)) };
+        let request = Request { id, details: Some(node_http::log_context(&http_request)) };
         correlation::scope(request, async { log_event() }).now_or_never().unwrap();
     }
 
@@ -314,6 +316,18 @@ mod tests {
         };
         assert_eq!(["error", "warn", "info", "debug", "trace"].map(lines), [1; 5]);
         assert_eq!(["debug,openraft=info", "info,object_store=info"].map(lines), [2; 2]);
+    }
+
+    #[test]
+    fn directives_for_the_node_apply_to_its_http_server() {
+        let is_enabled = |level| {
+            let subscriber = tracing_subscriber::registry().with(filter(level));
+            tracing::subscriber::with_default(
+                subscriber,
+                || tracing::enabled!(target: "node_http::listener", tracing::Level::DEBUG),
+            )
+        };
+        assert_eq!(["info,node=debug", "info,node::http=debug", "info"].map(is_enabled), [true, true, false]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::phase::PhaseCell;
+use node_http::Limits;
 use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text};
@@ -17,7 +18,6 @@ use runtime::histogram::HistogramSnapshot;
 use super::names::{self, Metric};
 use super::samples::{Number, Value, samples};
 use crate::certificate::Certificate;
-use crate::http::Limits;
 
 /// The metrics of a node. Cheap to clone.
 #[derive(Clone)]
@@ -109,8 +109,8 @@ fn encode_number(line: MetricEncoder<'_>, kind: MetricType, number: Number) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::Settings;
     use crate::telemetry::names::METRICS;
+    use node_http::Settings;
 
     #[test]
     fn unjoined_node_reports_not_ready() {

@@ -9,6 +9,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::header;
 use http_body::Body as _;
+use node_http::{ObservedBody, Overload, Routes, Surface};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -19,7 +20,6 @@ use super::access_log::{AccessLogEntry, RequestObserver, ResponseObserver};
 use super::logs::Logs;
 use super::metrics::Metrics;
 use super::names::{HTTP_RECEIVED, HTTP_REFUSED, HTTP_REQUEST_SECONDS, HTTP_REQUESTS, HTTP_SENT};
-use crate::http::{ObservedBody, Overload, Routes, Surface};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct StatusLabels {
@@ -187,8 +187,8 @@ mod tests {
     use axum::{Extension, Router};
 
     use super::*;
-    use crate::http::{Limits, Settings};
     use admin::phase::PhaseCell;
+    use node_http::{Limits, Settings};
 
     #[test]
     fn paths_map_to_route_labels() {

@@ -14,6 +14,7 @@ use admin::readiness::{HealthSnapshot, Traffic};
 use consensus::DivergenceStatus;
 use events::WebhookStatus;
 use itertools::Itertools as _;
+use node_http::Limits;
 use runtime::histogram::HistogramSnapshot;
 use state::view;
 
@@ -21,7 +22,6 @@ use self::members::Members;
 use super::names::{self, Metric};
 use crate::certificate::Certificate;
 use crate::fd_limit;
-use crate::http::Limits;
 
 /// Label names and values.
 type Labels = Vec<(&'static str, String)>;

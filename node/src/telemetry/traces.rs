@@ -66,7 +66,7 @@ impl Traces {
     }
 
     /// Exports the queued spans, for at most two seconds.
-    pub async fn flush(self) {
+    pub(crate) async fn flush(self) {
         let Some(provider) = self.0 else { return };
         let flushing = runtime::spawn_blocking(move || provider.shutdown_with_timeout(FLUSH_TIMEOUT));
         // The SDK's own timeout does not cover the wait for its thread to exit.

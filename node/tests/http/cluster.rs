@@ -9,7 +9,7 @@ use std::time::Duration;
 use consensus::{Origin, Profile, bootstrap};
 use domain::{Coordinates, Durability, MemberName, RegionName, StorageKind};
 use futures_util::{Stream, TryStreamExt as _};
-use node::http::Settings;
+use node_http::Settings;
 use runtime::{TaskKind, Tasks};
 use state::command::{Command, NewNode, SetPolicy};
 use test_support::ports::Ports;
@@ -296,10 +296,10 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
             .unwrap();
     });
     let authorizer = auth::Authorizer::new(&registry, oidc_verifier(&tasks), settings.stale_permissions_max);
-    let limits = node::http::Limits::new(settings);
+    let limits = node_http::Limits::new(settings);
     let remotes = registry::remote::Remotes::new(&metadata, upstream::NodeSettings::default());
     let cache = cache::Handle::start(&metadata, registry.clone(), blobs.clone(), remotes, &tasks);
-    let routes = node::http::routes(
+    let routes = node_http::routes(
         registry,
         cache,
         &events::Handle::start(events::Metadata::from(&metadata), &tasks),
@@ -307,7 +307,7 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
         limits.clone(),
         tasks.clone(),
     );
-    let serving = node::http::serve(http_listener, None, routes, limits, tasks.token(), tasks.clone());
+    let serving = node_http::serve(http_listener, None, routes, limits, tasks.token(), tasks.clone());
     tasks.spawn_fallible(TaskKind::Listener, "http listener", serving);
     Node { http_address, peer, metadata, blobs, paused_rpcs, tasks, _ports: ports }
 }

@@ -18,7 +18,7 @@ mod uploads;
 use std::time::Duration;
 
 use cluster::{ClusterOptions, TestCluster};
-use node::http::Settings;
+use node_http::Settings;
 
 async fn run_conformance_cases(cluster: &TestCluster) {
     blob_api::all(cluster).await;

@@ -337,7 +337,7 @@ async fn tokens_per_second(cluster: &Cluster, login: &str, duration: Duration) -
     f64::from(join_all((0..16).map(client)).await.iter().sum::<u32>()) / started.elapsed().as_secs_f64()
 }
 
-/// For measurements, run `LONGSHORE_TEST_SCALE=100 cargo test --release --test e2e login_flood -- --nocapture`.
+/// To measure: `LONGSHORE_TEST_SCALE=100 cargo test --release --test e2e login_flood -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn login_flood_uses_bounded_memory_and_admits_valid_logins() {
     const MIB: u64 = 1024 * 1024;

@@ -6,7 +6,6 @@ mod streaming;
 
 use http::{Method, StatusCode};
 use proto::admin::SurveyPolicyRequest;
-use proto::admin::admin_client::AdminClient;
 use tests::client::{HttpRequest, HttpResponse, StreamingResponse};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::content::{Content, Sha256};
@@ -96,10 +95,9 @@ impl Fixture {
 
     async fn held(&self, region: usize) -> Result<u64, String> {
         let region = &self.cluster.regions[region];
-        let mut admin =
-            AdminClient::connect(region.endpoint().replace("unix:", "unix://")).await.expect("the node runs");
+        let admin = region.admin().await.expect("the node runs");
         let request = SurveyPolicyRequest { prefix: "hub".to_owned(), below: true, ..Default::default() };
-        let survey = admin.survey_policy(request).await.map_err(|error| error.to_string())?.into_inner();
+        let survey = admin.client().survey_policy(request).await.map_err(|error| error.to_string())?;
         Ok(survey.regions.iter().filter(|row| row.region == region.name).map(|row| row.held_blobs).sum())
     }
 }

@@ -4,8 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use proto::admin::admin_client::AdminClient;
-use proto::admin::{HelloRequest, ProbeJoinRequest};
+use proto::admin::{AdminClient, HelloRequest, ProbeJoinRequest};
 use serde_json::Value;
 use tests::cluster::{Cluster, HttpTransport, Options, WAIT_TIMEOUT};
 use tests::config::quoted;
@@ -162,7 +161,7 @@ async fn member_dials_only_for_the_holder_of_a_join_token() {
     let tls =
         PeerClient::new(&PeerCredentials::from_key(&key), PeerTrust::CaFingerprint(enrollment.ca_key_id)).unwrap();
     let endpoint = Endpoint::from_shared(format!("http://{}", member.peer)).unwrap().timeout(WAIT_TIMEOUT);
-    let mut client = AdminClient::new(endpoint.connect_with_connector_lazy(tls.dialer(None)));
+    let client = AdminClient::new(endpoint.connect_with_connector_lazy(tls.dialer(None)));
     for proof in [Vec::new(), sign_token_proof(&[7; 32], key.id()), sign_token_proof(&enrollment.secret, key.id())] {
         let (proof, instance) = (proof.into(), vec![0; 16].into());
         let request = ProbeJoinRequest { proof, dial_back: target.clone(), instance, confirm_leader: false };
@@ -180,8 +179,8 @@ async fn hello_reports_membership_without_credentials() {
     restart(&mut cluster, 1, &[]).await;
     for (region, expected) in cluster.regions.iter().zip([true, false]) {
         let is_member = wait::until("an answer", WAIT_TIMEOUT, || async {
-            let mut client = AdminClient::connect(format!("http://{}", region.peer)).await.unwrap();
-            client.hello(HelloRequest::default()).await.unwrap().into_inner().is_member.ok_or("starting".to_owned())
+            let admin = tests::admin::Admin::connect(&region.peer.to_string()).await.unwrap();
+            admin.client().hello(HelloRequest::default()).await.unwrap().is_member.ok_or("starting".to_owned())
         });
         assert_eq!(is_member.await, expected);
     }
@@ -197,7 +196,7 @@ async fn slow_path_is_reported_with_its_direction() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_names_the_stopped_node_without_quorum() {
-    let mut cluster = Cluster::start(2, tolerant(Options::default())).await;
+    let mut cluster = Cluster::start(2, tolerant(Options::default()).with_short_failover_wait()).await;
     cluster.kill(1);
     let report = doctor(&cluster).await;
     report.assert(1, "wrote, read and deleted");

@@ -10,6 +10,7 @@ use std::process::Command;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
+mod futures;
 mod links;
 mod module_graph;
 
@@ -17,6 +18,7 @@ mod module_graph;
 const LAYERS: &[(&str, u8)] = &[
     ("domain", 0),
     ("atomic-file", 0),
+    ("boxed", 0),
     ("runtime", 1),
     ("kv", 1),
     ("tls", 1),
@@ -44,7 +46,8 @@ const LAYERS: &[(&str, u8)] = &[
     ("version", 8),
     ("api", 9),
     ("web", 10),
-    ("node", 11),
+    ("node-http", 11),
+    ("node", 12),
 ];
 
 /// The lowest layer that may use a wire protocol.
@@ -59,7 +62,7 @@ const IMPURE_DEPENDENCIES: &[&str] =
 
 /// Crates outside the layers, and the workspace crates that each may import.
 const UNLAYERED_CRATES: &[(&str, &[&str])] = &[
-    ("proto", &[]),
+    ("proto", &["boxed"]),
     (
         "cluster-cli",
         &["proto", "health", "policy", "domain", "tls", "credentials", "archive", "scans", "atomic-file", "version"],
@@ -69,6 +72,7 @@ const UNLAYERED_CRATES: &[(&str, &[&str])] = &[
         &["proto", "signatures", "domain", "dns", "tls", "archive", "credentials", "scans", "upstream", TEST_SUPPORT],
     ),
     ("jepsen", &["proto", "domain", "tests", TEST_SUPPORT]),
+    ("test-tools", &["domain", "scans", "tests", TEST_SUPPORT]),
     (TEST_SUPPORT, &[]),
 ];
 
@@ -101,7 +105,7 @@ const COMMON_LIBRARIES: &[&str] = &[
 const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("anstyle", &["cluster-cli"]),
     ("argon2", &["credentials"]),
-    ("axum", &["api", "web", "node"]),
+    ("axum", &["api", "web", "node-http", "node"]),
     ("base64", &["api", "blobs", "credentials", "tests", "proto"]),
     (
         "blake3",
@@ -124,7 +128,7 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("bcrypt", &["credentials"]),
     ("bytesize", &["domain"]),
     ("cargo_metadata", &["tests"]),
-    ("clap", &["node", "cluster-cli", "jepsen", "tests"]),
+    ("clap", &["node", "cluster-cli", "jepsen", "tests", "test-tools"]),
     ("clap_complete", &["node", "cluster-cli"]),
     ("clap_mangen", &["node", "cluster-cli"]),
     ("comfy-table", &["cluster-cli"]),
@@ -132,17 +136,17 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("crc-fast", &["blobs"]),
     ("data-encoding", &["domain", "registry"]),
     ("dns-wire", &["dns", "cluster-cli", "tests"]),
-    ("flate2", &["scans", "archive", "node", "cluster-cli", "tests"]),
+    ("flate2", &["scans", "archive", "node-http", "cluster-cli", "tests", "test-tools"]),
     ("ruzstd", &["archive"]),
     ("getrandom", &["runtime"]),
     ("httparse", &["tests"]),
     ("httpdate", &["tls"]),
     ("humantime", &["scans", "domain", "node"]),
-    ("hyper", &["node", "tests"]),
-    ("hyper-util", &["tls", "node", "tests"]),
+    ("hyper", &["node-http", "node", "tests"]),
+    ("hyper-util", &["tls", "node-http", "node", "tests"]),
     ("indicatif", &["cluster-cli"]),
     ("instant-acme", &["node"]),
-    ("ipnet", &["node", "domain"]),
+    ("ipnet", &["node-http", "node", "domain"]),
     ("libmimalloc-sys", &["allocator"]),
     ("libtest-mimic", &["tests"]),
     ("lz4_flex", &["consensus"]),
@@ -159,7 +163,8 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("prometheus-client", &["node"]),
     ("prost", &["proto", "state", "consensus", "replication", "node", "tests"]),
     ("protox", &["proto"]),
-    ("heck", &["proto"]),
+    ("prost-build", &["proto"]),
+    ("quote", &["boxed"]),
     ("pulldown-cmark", &["web"]),
     ("quick-xml", &["blobs"]),
     ("rcgen", &["tls", "tests"]),
@@ -190,7 +195,8 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("shlex", &["api", "web"]),
     ("sigstore-verify", &["signatures"]),
     ("sled", &["kv"]),
-    ("socket2", &["node", "tests"]),
+    ("socket2", &["node-http", "tests"]),
+    ("syn", &["boxed"]),
     ("tappers", &["jepsen"]),
     ("tar", &["archive", "cluster-cli", "tests"]),
     ("thread-priority", &["runtime"]),
@@ -199,7 +205,7 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("tonic", &["proto", "consensus", "replication", "registry", "cache", "node", "cluster-cli", "tests", "admin"]),
     ("tonic-prost", &["proto"]),
     ("tonic-prost-build", &["proto"]),
-    ("tower", &["node"]),
+    ("tower", &["node-http", "node"]),
     ("tower-service", &["tls"]),
     ("tracing-subscriber", &["node"]),
     ("twox-hash", &["kv"]),
@@ -215,11 +221,11 @@ const RESTRICTED_PATHS: &[(&str, &[&str])] = &[
     ("redb::", &["node/crates/kv/src/database"]),
     ("sled::", &["node/crates/kv/src/cache"]),
     ("object_store::", &["node/crates/blobs/"]),
-    ("axum::", &["node/crates/api/", "node/crates/web/", "node/src/", "node/tests/"]),
+    ("axum::", &["node/crates/api/", "node/crates/web/", "node/crates/node-http/", "node/src/", "node/tests/"]),
     (
         "hyper::server",
         &[
-            "node/src/",
+            "node/crates/node-http/",
             "tests/src/balancer",
             "tests/src/bucket/",
             "tests/src/receiver",
@@ -228,7 +234,7 @@ const RESTRICTED_PATHS: &[(&str, &[&str])] = &[
             "tests/tests/e2e/traces/",
         ],
     ),
-    ("hyper_util::server", &["node/src/"]),
+    ("hyper_util::server", &["node/crates/node-http/"]),
     ("instant_acme::", &["node/src/cluster_cert/acme.rs"]),
     ("prometheus_client::", &["node/src/"]),
     ("tracing_subscriber::", &["node/src/"]),

@@ -57,8 +57,7 @@ impl Download {
     pub(super) async fn run(&self, mut destination: Option<&mut Destination>) -> Result<Received, Failure> {
         let (mut attempts, mut files_before) = (0, 0);
         loop {
-            let rpc = async |client: &mut Client, requests: Vec<_>| client.export(tokio_stream::iter(requests)).await;
-            let parts = self.endpoints.call(START, &self.requests(destination.as_deref()), rpc).await;
+            let parts = self.endpoints.call(START, &self.requests(destination.as_deref()), Client::export).await;
             let mut parts = parts.map_err(|mut failure| {
                 failure.details.extend((attempts > 0).then(|| format!("the export is unfinished; {RESUME_HINT}")));
                 failure

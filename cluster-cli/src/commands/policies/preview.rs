@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use itertools::Itertools as _;
 use proto::admin::{ChangeRemoteResponse, PreviewChangeRequest, PreviewChangeResponse};
-use tonic::{Code, Response};
+use tonic::Code;
 
 use crate::client::{CallOptions, Client, Endpoints};
 use crate::commands::remote::print_change;
@@ -85,11 +85,11 @@ pub(crate) async fn fetch(
     endpoints: &Endpoints,
     request: &PreviewChangeRequest,
 ) -> Result<PreviewChangeResponse, Failure> {
-    let send = async |client: &mut Client, request| match client.preview_change(request).await {
+    let send = async |client: &Client, request| match client.preview_change(request).await {
         Err(status) if status.code() == Code::Unimplemented => {
             let warning = "the node runs an earlier release and cannot preview everything that this change deletes";
             let warnings = vec![warning.to_owned()];
-            Ok(Response::new(PreviewChangeResponse { warnings, ..Default::default() }))
+            Ok(PreviewChangeResponse { warnings, ..Default::default() })
         }
         response => response,
     };

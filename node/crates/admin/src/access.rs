@@ -4,6 +4,7 @@ mod groups;
 pub mod issuers;
 mod warnings;
 
+use boxed::boxed;
 use consensus::Origin;
 use credentials::{Federation, StoredCredential};
 use domain::role::{RESERVED_NAMES, USER_NAME_RULE, is_operator_name, is_user_name, is_user_robot_name};
@@ -31,6 +32,7 @@ use crate::types::{
 };
 
 /// Turns authentication for the registry on or off.
+#[boxed]
 pub async fn require_login(
     services: &Services,
     origin: Origin,
@@ -58,6 +60,7 @@ fn require_format_level(services: &Services, needed: u32) -> Result<(), Error> {
     if active >= needed { Ok(()) } else { Err(Refusal::LevelNotActive { needed, active }.into()) }
 }
 
+#[boxed]
 pub async fn set_principal(
     services: &Services,
     mut origin: Origin,
@@ -137,6 +140,7 @@ fn check_identity(access: &AccessControl, name: &str, credential: Option<&str>, 
     Err(Error::precondition(format!("`{name}` is {kind}"), &format!("cluster-cli {command} {}", shell_word(name))))
 }
 
+#[boxed]
 pub async fn remove_principal(
     services: &Services,
     origin: Origin,
@@ -146,6 +150,7 @@ pub async fn remove_principal(
     Ok(RemovePrincipalResponse { revision: services.change_auth(origin, AuthChange::RemovePrincipal { name }).await? })
 }
 
+#[boxed]
 pub async fn set_grant(
     services: &Services,
     origin: Origin,

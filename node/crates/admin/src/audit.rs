@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency, WatchTopic};
 use domain::Revision;
 use domain::audit::Record;
@@ -109,6 +110,7 @@ fn record_to_api(AuditEntry { record, link }: AuditEntry) -> AuditRecord {
     AuditRecord { revision: revision.0, at_ms, actor, region, address, request, action, target, details, link }
 }
 
+#[boxed]
 pub async fn show(services: &Services, request: AuditRequest) -> Result<AuditResponse, Error> {
     let AuditRequest { after, before, actor, action, target, wait_ms } = request;
     let mut from = after.map_or(ScanStart::Before(before.map(Revision)), |after| ScanStart::After(Revision(after)));
@@ -157,6 +159,7 @@ pub async fn show(services: &Services, request: AuditRequest) -> Result<AuditRes
 
 /// Audits an action that does not change the replicated state. Without quorum the action still proceeds, and is only
 /// written to this node's log.
+#[boxed]
 pub async fn record_action(services: &Services, origin: Origin, action: &'static str, target: String) {
     let Origin { actor, address, .. } = origin.clone();
     // Wait for quorum contact, because leadership may just have moved.
@@ -175,6 +178,7 @@ pub async fn record_action(services: &Services, origin: Origin, action: &'static
     }
 }
 
+#[boxed]
 pub async fn set_retention(
     services: &Services,
     origin: Origin,

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use boxed::boxed;
 use bytes::Bytes;
 use consensus::{Origin, ReadConsistency};
 use futures_util::{Stream, stream};
@@ -18,6 +19,7 @@ fn from_io(error: &std::io::Error) -> Error {
     Error::unavailable(format!("failed to write the state snapshot: {error}"), "select another region with --endpoint")
 }
 
+#[boxed]
 pub async fn backup(services: &Services, origin: Origin, request: BackupRequest) -> Result<BackupStream, Error> {
     let BackupRequest { with_keys } = request;
     // A backup exposes all metadata, so write the audit record before sending any data.

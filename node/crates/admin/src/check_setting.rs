@@ -1,5 +1,6 @@
 //! Dry runs of changes to settings, so that `cluster-cli apply` can validate a whole file before it changes anything.
 
+use boxed::boxed;
 use consensus::Origin;
 use state::rows::RemoteKind;
 
@@ -12,6 +13,7 @@ use crate::types::{CheckSettingRequest, CheckSettingResponse, SetPrincipalReques
 use crate::{access, events, gates, policy, rate_limits, remotes, roles, scan, signers};
 
 /// The response confirms a guess of a resource's secrets, so the caller must have the right to replace them.
+#[boxed]
 pub async fn check(
     services: &Services,
     origin: Origin,

@@ -1,5 +1,6 @@
 //! The description of a repository.
 
+use boxed::boxed;
 use consensus::Origin;
 use state::command::{Command, TeamChange};
 use state::rows::Description;
@@ -16,6 +17,7 @@ pub fn normalize(text: &str) -> &str {
     if text.trim().is_empty() { "" } else { text }
 }
 
+#[boxed]
 pub async fn set(
     services: &Services,
     origin: Origin,

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::event::{Kind, Kinds, Position};
 use domain::{RegionId, Revision};
@@ -48,6 +49,7 @@ fn from_events(services: &Services, error: events::Error) -> Error {
 }
 
 /// The latest events in the local state, as lines of JSON. Needs no quorum.
+#[boxed]
 pub async fn recent(services: &Services) -> Result<String, Error> {
     let (feed, start) = (services.events.feed(), recent_start(&services.metadata.local_view()?)?);
     let page = feed.page(&start, ReadConsistency::Local).await.map_err(|error| Error::unavailable(error, "retry"))?;
@@ -69,6 +71,7 @@ fn recent_start(view: &View) -> Result<FeedStart, view::Error> {
 }
 
 /// The next page of events.
+#[boxed]
 pub async fn page(services: &Services, request: EventsRequest) -> Result<EventsResponse, Error> {
     let EventsRequest { start, kinds, prefix, wait_ms } = request;
     let (feed, kinds) = (services.events.feed(), parse_all::<Kind>(&kinds)?);
@@ -94,6 +97,7 @@ pub async fn page(services: &Services, request: EventsRequest) -> Result<EventsR
 }
 
 /// Updates event retention and the webhook egress rules, and returns the resulting settings.
+#[boxed]
 pub async fn set(services: &Services, origin: Origin, request: SetEventsRequest) -> Result<SetEventsResponse, Error> {
     let SetEventsRequest { events_max, age_ms_max, record, egress: requested_egress, forbid } = request;
     let read = async || {
@@ -154,6 +158,7 @@ fn new_webhook(services: &Services, add: AddWebhook) -> Result<NewWebhook, Error
 }
 
 /// Changes a webhook, or pings its receiver.
+#[boxed]
 pub async fn change(
     services: &Services,
     origin: Origin,
@@ -179,6 +184,7 @@ pub async fn change(
 }
 
 /// Fails with [`ErrorKind::Aborted`] if the receiver does not accept the ping.
+#[boxed]
 pub async fn ping(services: &Services, name: &str) -> Result<ChangeWebhookResponse, Error> {
     let started = runtime::clock::now();
     let DeliveryOutcome { status: response, detail, retry_after_ms: _ } =
@@ -194,6 +200,7 @@ pub async fn ping(services: &Services, name: &str) -> Result<ChangeWebhookRespon
     Err(Error::new(ErrorKind::Aborted, message, hint))
 }
 
+#[boxed]
 pub async fn show(services: &Services) -> Result<ShowWebhooksResponse, Error> {
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
     let all = move || {

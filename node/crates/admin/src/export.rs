@@ -14,6 +14,7 @@ mod tar;
 
 use std::sync::Arc;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use futures_util::stream::{self, BoxStream};
 pub use proto::admin::{ExportPart, ExportRequest};
@@ -35,6 +36,7 @@ const QUEUED_PARTS_MAX: usize = 8;
 
 pub type ExportStream = BoxStream<'static, Result<ExportPart, Error>>;
 
+#[boxed]
 pub async fn export(services: &Services, origin: Origin, options: Options) -> Result<ExportStream, Error> {
     if !options.prefix.is_empty() {
         parse_repository(&options.prefix)?;

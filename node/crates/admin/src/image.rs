@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use boxed::boxed;
 use consensus::ReadConsistency;
 use domain::{Digest, MemberId, Reference, RepositoryName};
 use futures_util::future::join_all;
@@ -28,6 +29,7 @@ struct ImageTree {
     blobs: BTreeSet<Digest>,
 }
 
+#[boxed]
 pub async fn status(services: &Services, request: ImageStatusRequest) -> Result<ImageStatusResponse, Error> {
     let ImageStatusRequest { repository, reference } = request;
     let repository = parse_repository(&repository)?;

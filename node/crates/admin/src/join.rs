@@ -1,5 +1,6 @@
 //! Makes `join` idempotent: a member accepts a repeat of its own join and rejects any other.
 
+use boxed::boxed;
 use consensus::{Identity, bootstrap};
 use domain::{MemberName, RegionName};
 
@@ -9,6 +10,7 @@ use crate::phase::Services;
 use crate::readiness;
 
 /// Succeeds if the request names this node's region and member, and `address` belongs to a node of its cluster.
+#[boxed]
 pub async fn check_repeated(
     services: &Services,
     address: &str,

@@ -1,5 +1,6 @@
 //! Reports the files that the deletion gate keeps, and confirms a restore so that they may be deleted.
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::units::format_size;
 use domain::{Digest, NodeId};
@@ -32,6 +33,7 @@ pub(crate) fn warnings(kept: &KeptFiles) -> Vec<Problem> {
     deferred.into_iter().chain(unconfirmed).collect()
 }
 
+#[boxed]
 pub async fn confirm_restore(
     services: &Services,
     origin: Origin,

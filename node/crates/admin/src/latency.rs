@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{LeaseMode, LeaseState, LeaseStatus, MemberLease, Origin, ReadConsistency, Timing};
 use proto::admin::set_consensus_request::Change;
 use proto::admin::{ConsensusSettings, FollowerLease, NodeLeases, NodeTiming};
@@ -14,6 +15,7 @@ use crate::members::{Selection, Selector};
 use crate::phase::Services;
 use crate::types::{MemberRef, SetConsensusRequest, SetConsensusResponse};
 
+#[boxed]
 pub async fn set(
     services: &Services,
     origin: Origin,

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, TransferError};
 use domain::{NodeId, RegionId};
 use futures_util::future::join_all;
@@ -19,6 +20,7 @@ use crate::types::{TransferLeaderRequest, TransferLeaderResponse};
 const PIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `is_forwarded` is true if another node sent the request. That node writes the pin and the audit record.
+#[boxed]
 pub async fn transfer(
     services: &Services,
     origin: Origin,

@@ -1,5 +1,6 @@
 //! Makes the members of one region members of another.
 
+use boxed::boxed;
 use consensus::{Origin, ProposeError, ReadConsistency};
 use state::command::Command;
 use state::outcome::{GroupingRefusal, InvalidCommand, Refusal};
@@ -12,6 +13,7 @@ use crate::phase::Services;
 use crate::protections::lost_protections;
 use crate::types::{MergeRegionRequest, MergeRegionResponse};
 
+#[boxed]
 pub async fn merge(
     services: &Services,
     mut origin: Origin,

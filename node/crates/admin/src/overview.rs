@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::NodeId;
+use futures_util::future::BoxFuture;
 use health::aggregate::summarize_regions;
 use health::cluster::Cluster;
 use health::verdict::{Verdict, assess};
@@ -61,11 +63,11 @@ impl Monitor {
     pub fn run(
         self: Arc<Self>,
         services: Arc<Services>,
-        local_status: impl Fn() -> NodeStatusResponse + Send + Sync + 'static,
+        local_status: Arc<dyn Fn() -> NodeStatusResponse + Send + Sync>,
         shutdown: CancellationToken,
-    ) -> impl Future<Output = ()> + Send {
-        *self.local_status.lock() = Some(Arc::new(local_status));
-        async move {
+    ) -> BoxFuture<'static, ()> {
+        *self.local_status.lock() = Some(local_status);
+        Box::pin(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
                 () = self.poller.run(&services) => {}
@@ -74,7 +76,7 @@ impl Monitor {
             }
             // The function may own the server, which owns this monitor.
             *self.local_status.lock() = None;
-        }
+        })
     }
 
     pub fn overview(&self, services: &Arc<Services>, view: &View) -> Result<Arc<Overview>, StateError> {
@@ -97,6 +99,7 @@ impl Monitor {
     }
 
     /// What each region's loss would cost, or `None` until the first scan ends. A call keeps the scans running.
+    #[boxed]
     pub async fn at_risk(&self) -> Option<Arc<Report>> {
         self.scanner.report().await
     }

@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use consensus::ChannelClass;
 use domain::{ClusterId, NodeId};
-use proto::admin::admin_client::AdminClient;
-use proto::admin::{FORWARDED_KEY, HINT_KEY};
-use tonic::metadata::AsciiMetadataValue;
+use proto::admin::{AdminClient, HINT_KEY};
 use tonic::transport::Endpoint;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 use crate::error::{Error, ErrorKind, LEADER_HINT};
 use crate::phase::Services;
@@ -39,7 +37,7 @@ async fn request_status(services: &Services, node: NodeId) -> Result<NodeStatusR
     let response =
         tokio::time::timeout(NODE_TIMEOUT, AdminClient::new(channel).node_status(NodeStatusRequest {})).await;
     let response = response.map_err(|_| format!("no response within {} s", NODE_TIMEOUT.as_secs()))?;
-    let response = response.map_err(|status| root_cause(&status))?.into_inner();
+    let response = response.map_err(|status| root_cause(&status))?;
     // Another process may have taken over the address.
     if response.node == node.0 { Ok(response) } else { Err("a different node is listening at its address".to_owned()) }
 }
@@ -55,7 +53,7 @@ pub(crate) async fn forward_confirmation(
     let channel = services.metadata.channel(node, ChannelClass::Forward).ok_or("its address is unknown")?;
     let request = ConfirmRestoreRequest { dry_run, nodes: vec![node.0] };
     match tokio::time::timeout(CONFIRM_TIMEOUT, AdminClient::new(channel).confirm_restore(request)).await {
-        Ok(Ok(response)) => response.into_inner().stores.pop().ok_or_else(|| "it is not a member".to_owned()),
+        Ok(Ok(mut response)) => response.stores.pop().ok_or_else(|| "it is not a member".to_owned()),
         Ok(Err(status)) => Err(root_cause(&status)),
         Err(_) => Err(format!("no response within {} s", CONFIRM_TIMEOUT.as_secs())),
     }
@@ -80,11 +78,11 @@ pub(crate) async fn fetch_cluster_id(services: &Services, member: &str) -> Resul
         Some(keys) => endpoint.connect_with_connector_lazy(keys.client().dialer(None)),
         None => endpoint.connect_lazy(),
     };
-    let mut client = AdminClient::new(channel);
+    let client = AdminClient::new(channel);
     let response = tokio::time::timeout(MEMBER_TIMEOUT, client.node_status(NodeStatusRequest {})).await;
     let response =
         response.map_err(|_| unreachable("timed out"))?.map_err(|status| unreachable(&root_cause(&status)))?;
-    let cluster = ClusterId::from_hex(&response.into_inner().cluster);
+    let cluster = ClusterId::from_hex(&response.cluster);
     cluster.ok_or_else(|| Error::unavailable(format!("{member} is not in a cluster yet"), hint))
 }
 
@@ -97,11 +95,10 @@ pub(crate) async fn forward_transfer(
         |cause: &str| Error::unavailable(format!("cannot reach the leader, node {leader}: {cause}"), LEADER_HINT);
     let channel = services.metadata.channel(leader, ChannelClass::Forward);
     let channel = channel.ok_or_else(|| unreachable("its address is unknown"))?;
-    let mut request = Request::new(TransferLeaderRequest { to: to.map_or(String::new(), |node| node.to_string()) });
-    request.metadata_mut().insert(FORWARDED_KEY, AsciiMetadataValue::from_static("1"));
+    let request = TransferLeaderRequest { to: to.map_or(String::new(), |node| node.to_string()) };
     let limit = services.metadata.failover_wait() + NODE_TIMEOUT;
-    match tokio::time::timeout(limit, AdminClient::new(channel).transfer_leader(request)).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
+    match tokio::time::timeout(limit, AdminClient::forwarding(channel).transfer_leader(request)).await {
+        Ok(Ok(response)) => Ok(response),
         Ok(Err(status)) if status.source().is_some() => Err(unreachable(&root_cause(&status))),
         // The leader rejected the request. Keep its message and hint.
         Ok(Err(status)) => Err(transfer_error(&status)),

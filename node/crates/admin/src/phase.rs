@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ProposeError};
 use state::command::{AuthChange, Command};
 use tokio::sync::watch;
@@ -45,6 +46,7 @@ pub struct Services {
 
 impl Services {
     /// Proposes an operator's command, and returns its revision.
+    #[boxed]
     pub async fn execute(&self, origin: Origin, command: Command) -> Result<u64, Error> {
         let applied = self.metadata.propose(origin, command).await;
         Ok(applied.map_err(|error| self.explain(error))?.revision.0)
@@ -101,6 +103,7 @@ impl PhaseCell {
     }
 
     /// Waits until the node is a member.
+    #[boxed]
     pub async fn wait_for_services(&self) -> Option<Arc<Services>> {
         self.0.subscribe().wait_for(|phase| phase.services().is_some()).await.ok()?.services()
     }

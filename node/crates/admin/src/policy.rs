@@ -6,6 +6,7 @@ pub mod team;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use boxed::boxed;
 use consensus::{Origin, ProposeError, ReadConsistency};
 use domain::{RegionId, RepositoryName};
 use policy::Setting;
@@ -40,6 +41,7 @@ fn region_names(regions: &[Region], placement: &Placement) -> Vec<String> {
     assigned.iter().map(name).collect()
 }
 
+#[boxed]
 pub async fn set(services: &Services, origin: Origin, request: SetPolicyRequest) -> Result<SetPolicyResponse, Error> {
     if !origin.is_dry_run && (request.remove || request.strict_residency == Some(true) || !request.inherit.is_empty()) {
         // These depend on other settings, which may just have changed in another region.
@@ -107,6 +109,7 @@ fn single_replica_warnings(view: &View) -> Result<Vec<String>, StateError> {
     Ok(view.placements()?.into_iter().filter_map(warning).collect())
 }
 
+#[boxed]
 pub async fn show(services: &Services, request: ShowPoliciesRequest) -> Result<ShowPoliciesResponse, Error> {
     let ShowPoliciesRequest { repository, from } = request;
     let name = (!repository.is_empty()).then(|| parse_repository(&repository)).transpose()?;

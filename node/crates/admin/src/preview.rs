@@ -13,6 +13,7 @@ mod wording;
 
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::ReadConsistency;
 use futures_util::future::join_all;
 use policy::TeamSettings;
@@ -40,12 +41,14 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(20);
 static TEAM_PREVIEWS: Semaphore = Semaphore::const_new(2);
 
 /// Catches up with the leader if there is one, and previews the change.
+#[boxed]
 pub async fn current(services: &Services, request: PreviewChangeRequest) -> Result<PreviewChangeResponse, Error> {
     services.metadata.view(ReadConsistency::Pull, None).await?;
     local(services, request).await
 }
 
 /// Previews a change on this node's state. The caller needs a role, because any repository may be named.
+#[boxed]
 pub async fn local(services: &Services, request: PreviewChangeRequest) -> Result<PreviewChangeResponse, Error> {
     if request.policies.len() > POLICY_CHANGES_MAX {
         let message = format!("cannot preview more than {POLICY_CHANGES_MAX} changes of policies");
@@ -71,6 +74,7 @@ pub async fn local(services: &Services, request: PreviewChangeRequest) -> Result
 }
 
 /// Previews a change of a team's policy on this node's state. Names only repositories in `visibility`.
+#[boxed]
 pub async fn team_policy(
     services: &Services,
     namespace: &str,
@@ -114,6 +118,7 @@ async fn collect_pulls(services: &Services) -> Result<(), Error> {
 }
 
 /// Writes this node's unreported pulls to the log, if that is possible in time.
+#[boxed]
 pub async fn report_pulls(services: &Services) -> ReportPullsResponse {
     let _elapsed = tokio::time::timeout(REPORT_TIMEOUT, services.registry.report_pulls()).await;
     ReportPullsResponse {}

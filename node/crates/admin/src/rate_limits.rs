@@ -1,5 +1,6 @@
 //! Admin operations for the rate limits of registry clients.
 
+use boxed::boxed;
 use consensus::Origin;
 use domain::rate_limit::{ANONYMOUS, DEFAULT, RateLimit, is_account, parse_subject};
 use policy::rate_limits::{from_message, to_message};
@@ -14,6 +15,7 @@ use crate::types::{ListRateLimitsRequest, ListRateLimitsResponse, SetRateLimitRe
 
 const RULE_HINT: &str = "correct the rule; see docs/operating/rate-limits.md";
 
+#[boxed]
 pub async fn set(
     services: &Services,
     origin: Origin,

@@ -4,6 +4,7 @@ mod allowlist;
 pub mod report;
 pub mod stored;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use futures_util::future::join_all;
 use registry::remote::OperationError;
@@ -70,6 +71,7 @@ fn selection(name: &str) -> Option<&str> {
     (!name.is_empty()).then_some(name)
 }
 
+#[boxed]
 pub async fn add_upstream(
     services: &Services,
     origin: Origin,
@@ -81,6 +83,7 @@ pub async fn add_upstream(
     previewed(services, "upstream", preview, Box::pin(services.cache.add(origin, request))).await
 }
 
+#[boxed]
 pub async fn remove_upstream(
     services: &Services,
     origin: Origin,
@@ -90,6 +93,7 @@ pub async fn remove_upstream(
     previewed(services, "upstream", preview, services.cache.remove(origin, request)).await
 }
 
+#[boxed]
 pub async fn warm(
     services: &Services,
     origin: Origin,
@@ -99,6 +103,7 @@ pub async fn warm(
 }
 
 /// Asks every node for its activity.
+#[boxed]
 pub async fn upstreams(services: &Services, request: ShowUpstreamsRequest) -> Result<ShowUpstreamsResponse, Error> {
     // Catch up first, so that the sizes include the latest pull.
     drop(current_view(services).await?);
@@ -121,6 +126,7 @@ pub async fn upstreams(services: &Services, request: ShowUpstreamsRequest) -> Re
     Ok(ShowUpstreamsResponse { upstreams, unreachable })
 }
 
+#[boxed]
 pub async fn start_import(
     services: &Services,
     origin: Origin,
@@ -131,6 +137,7 @@ pub async fn start_import(
     Box::pin(services.imports.start(origin, request)).await.map_err(|error| explain(services, "import", error))
 }
 
+#[boxed]
 pub async fn plan_import(
     services: &Services,
     is_owner: bool,
@@ -165,6 +172,7 @@ async fn authorize_address(services: &Services, name: &str, url: &str) -> Result
     allowlist::check_reuse(&view.egress()?, remote)
 }
 
+#[boxed]
 pub async fn change_import(
     services: &Services,
     origin: Origin,
@@ -179,11 +187,13 @@ pub async fn change_import(
     previewed(services, "import", preview, Box::pin(services.imports.change(origin, request))).await
 }
 
+#[boxed]
 pub async fn imports(services: &Services, request: ShowImportsRequest) -> Result<ShowImportsResponse, Error> {
     let view = current_view(services).await?;
     Ok(ShowImportsResponse { imports: services.imports.statuses(&view, selection(&request.name))? })
 }
 
+#[boxed]
 pub async fn add_mirror(
     services: &Services,
     origin: Origin,
@@ -194,6 +204,7 @@ pub async fn add_mirror(
     Box::pin(services.mirrors.add(origin, request)).await.map_err(|error| explain(services, "mirror", error))
 }
 
+#[boxed]
 pub async fn change_mirror(
     services: &Services,
     origin: Origin,
@@ -202,6 +213,7 @@ pub async fn change_mirror(
     services.mirrors.change(origin, request).await.map_err(|error| explain(services, "mirror", error))
 }
 
+#[boxed]
 pub async fn mirrors(services: &Services, request: ShowMirrorsRequest) -> Result<ShowMirrorsResponse, Error> {
     let view = current_view(services).await?;
     Ok(ShowMirrorsResponse { mirrors: services.mirrors.statuses(&view, selection(&request.name))? })

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, WatchTopic};
 use state::command::{Command, RemoteChange};
 use tokio_util::sync::CancellationToken;
@@ -13,6 +14,7 @@ use crate::phase::Services;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs until shutdown.
+#[boxed]
 pub async fn remote_secrets(services: Arc<Services>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(reseal_on_change(&services.metadata)).await;
 }

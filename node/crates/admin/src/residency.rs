@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::{NodeId, RegionId};
 use futures_util::future::join_all;
 use registry::residency::RegionReport;
@@ -36,6 +37,7 @@ fn occupied_zones<'a>(view: &View, zones: &'a Zones, prefix: &str) -> Result<Vec
 }
 
 /// The nodes that should transfer the blobs under a prefix.
+#[boxed]
 pub async fn locate(services: &Services, request: LocateRequest) -> Result<LocateResponse, Error> {
     if !request.prefix.is_empty() {
         parse_repository(&request.prefix)?;
@@ -143,7 +145,8 @@ pub fn warnings(services: &Services) -> Result<Vec<Problem>, StateError> {
 }
 
 /// Tracks which regions run and their current URLs, while a redirect or a job depends on that. Never returns.
-pub async fn watch_regions(services: &Services, own_url: impl Fn() -> String) {
+#[boxed]
+pub async fn watch_regions(services: &Services, own_url: &(dyn Fn() -> String + Sync)) {
     let mut reports: BTreeMap<RegionId, RegionReport> = BTreeMap::new();
     let mut failures: BTreeMap<RegionId, u32> = BTreeMap::new();
     loop {

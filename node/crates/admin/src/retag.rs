@@ -1,5 +1,6 @@
 //! The admin operation that retags or promotes an image, and the wording of its results and errors.
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::{Reference, Tag};
 use health::images::image_name;
@@ -18,6 +19,7 @@ const CLIENT_HINT: &str = "pull the image with a registry client, and push it to
 const REPEAT_HINT: &str = "the tag is unchanged; repeat the request, which skips what was already copied";
 
 /// For a registry account, the caller must have checked the permission to pull from the source.
+#[boxed]
 pub async fn retag(
     services: &Services,
     origin: Origin,

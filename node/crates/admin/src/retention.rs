@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ProposeError, ReadConsistency};
 use domain::{Digest, RepositoryName, Revision};
 use runtime::clock;
@@ -34,6 +35,7 @@ const REMOVALS_PAGE_SIZE: usize = 50;
 const RUN_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Runs garbage collection and retention now, and reports what was deleted meanwhile.
+#[boxed]
 pub async fn run(services: &Services, origin: Origin) -> Result<RunGcResponse, Error> {
     let since = services.metadata.view(ReadConsistency::Linearizable, None).await?.revision();
     record_action(services, origin, "gc.run", "*".to_owned()).await;
@@ -101,6 +103,7 @@ pub(crate) fn rule_to_api(retention: Retention) -> ApiRetention {
     ApiRetention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }
 }
 
+#[boxed]
 pub async fn dry_run(services: &Services, request: PreviewRetentionRequest) -> Result<PreviewRetentionResponse, Error> {
     let PreviewRetentionRequest { prefix, below, retention, after } = request;
     if !prefix.is_empty() || !below {
@@ -166,6 +169,7 @@ fn expiring_to_api(
     Ok(found)
 }
 
+#[boxed]
 pub async fn removals(services: &Services, request: RemovalsRequest) -> Result<RemovalsResponse, Error> {
     let RemovalsRequest { prefix, before } = request;
     if !prefix.is_empty() {

@@ -1,5 +1,6 @@
 //! Admin operations for the roles of registry accounts, which apply in the management API and the console.
 
+use boxed::boxed;
 use consensus::Origin;
 use domain::Role;
 use state::access::{ALL_CLIENTS, AccessControl};
@@ -9,6 +10,7 @@ use crate::error::Error;
 use crate::phase::Services;
 use crate::types::{ListRolesResponse, RoleAssignment, SetRoleRequest, SetRoleResponse};
 
+#[boxed]
 pub async fn set(services: &Services, origin: Origin, request: SetRoleRequest) -> Result<SetRoleResponse, Error> {
     let SetRoleRequest { grantee, role } = request;
     let role = match Role::parse(&role) {

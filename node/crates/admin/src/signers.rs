@@ -1,5 +1,6 @@
 //! Signers: the keys and keyless identities whose signatures gates accept.
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::actor::{self, Actor};
 use domain::role::is_operator_name;
@@ -71,6 +72,7 @@ pub fn describe(signer: rows::Signer, gates: &[(String, GateRow)], with_trust: b
     }
 }
 
+#[boxed]
 pub async fn list(services: &Services, request: ListSignersRequest) -> Result<ListSignersResponse, Error> {
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
     let read = move || -> Result<ListSignersResponse, Error> {
@@ -88,6 +90,7 @@ pub(crate) async fn view_for_change(services: &Services, origin: &Origin) -> Res
     Ok(services.metadata.view(consistency, None).await?)
 }
 
+#[boxed]
 pub async fn set(services: &Services, origin: Origin, request: SetSignerRequest) -> Result<SetSignerResponse, Error> {
     let SetSignerRequest { name, trust, replace, remove, dry_run } = request;
     if !is_operator_name(&name) {

@@ -1,5 +1,6 @@
 //! Lists edge sites with their lag, and removes retired ones.
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::limits::PAGE_ROWS_MAX;
 use domain::site::{SiteId, SiteState};
@@ -14,6 +15,7 @@ use crate::types::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest, Remov
 const PAGE_ROWS_DEFAULT: usize = 100;
 const ACCOUNTS_SHOWN_MAX: usize = 10;
 
+#[boxed]
 pub async fn list(services: &Services, request: ListSitesRequest) -> Result<ListSitesResponse, Error> {
     let sites = services.events.sites().list().await?;
     Ok(runtime::spawn_blocking(move || page(&sites, &request, runtime::clock::wall_ms())).await?)
@@ -52,6 +54,7 @@ fn describe(site: &SiteLag, now_ms: u64) -> SiteStatus {
     }
 }
 
+#[boxed]
 pub async fn remove(
     services: &Services,
     origin: Origin,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use auth::oidc::OidcVerifier;
 use auth::sso::{CALLBACK_PATH, Settings, check_issuer, sealing_context};
+use boxed::boxed;
 use consensus::{Origin, WatchTopic};
 use domain::text::is_unprintable;
 use state::access::AccessControl;
@@ -32,6 +33,7 @@ const LIST_ITEMS_MAX: usize = 64;
 const RESEAL_RETRY_DELAY: Duration = Duration::from_secs(5);
 const HELP_HINT: &str = "see `cluster-cli sso add --help`";
 
+#[boxed]
 pub async fn change(
     services: &Services,
     verifier: &OidcVerifier,
@@ -210,6 +212,7 @@ fn next_reseal(services: &Services) -> Option<IdentityChange> {
 }
 
 /// Reseals client secrets after each key rotation, because nodes discard old cluster keys.
+#[boxed]
 pub async fn reseal_secrets(services: Arc<Services>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(reseal_on_change(&services)).await;
 }

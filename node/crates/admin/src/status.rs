@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use boxed::boxed;
 use domain::{Digest, NodeId};
 use futures_util::future::join_all;
 use health::aggregate::summarize_regions;
@@ -128,6 +129,7 @@ fn fill_replication(status: &mut NodeStatusResponse, services: &Services) {
 }
 
 /// Combines this node's replicated state with the status that each node reports for itself. `local` is this node's.
+#[boxed]
 pub async fn cluster_status(phase: &PhaseCell, local: &NodeStatusResponse) -> Result<ClusterStatusResponse, Error> {
     let services = &*phase.get().require_services()?;
     let (mut response, nodes, domains) = {

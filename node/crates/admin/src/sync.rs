@@ -1,6 +1,7 @@
 //! Admin operations that start an anti-entropy run and report its result. A run compares the local store with the
 //! metadata and with other members.
 
+use boxed::boxed;
 use consensus::Origin;
 use replication::handle::{PeerComparison, ReconcileReport};
 use state::rows::Member;
@@ -11,6 +12,7 @@ use crate::phase::Services;
 use crate::status::scrub_to_api;
 use crate::types::{ComparisonResponse, RegionComparison, SyncRequest, SyncResponse};
 
+#[boxed]
 pub async fn start(services: &Services, origin: Origin, request: SyncRequest) -> SyncResponse {
     let SyncRequest { confirm_loss, read_again } = request;
     let needed_confirmation = services.replication.progress().confirm_loss;

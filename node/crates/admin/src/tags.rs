@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::actor::Actor;
 use domain::limits::TAG_HISTORY_MAX;
@@ -31,6 +32,7 @@ fn history_limit(requested: u32) -> usize {
     if requested == 0 { TAG_HISTORY_MAX } else { TAG_HISTORY_MAX.min(requested as usize) }
 }
 
+#[boxed]
 pub async fn history(services: &Services, request: TagHistoryRequest) -> Result<TagHistoryResponse, Error> {
     let TagHistoryRequest { repository, tag, limit } = request;
     let (repository, tag) = (parse_repository(&repository)?, parse_tag(&tag)?);
@@ -72,6 +74,7 @@ fn describe(view: &View, moves: Vec<HistoryEntry>) -> Result<Vec<TagChange>, Err
     Ok(moves.into_iter().map(to_api).collect())
 }
 
+#[boxed]
 pub async fn rollback(
     services: &Services,
     origin: Origin,
@@ -82,6 +85,7 @@ pub async fn rollback(
 }
 
 /// A method of its own, because a node of an older release would ignore a dry run flag and move the tag.
+#[boxed]
 pub async fn preview_rollback(
     services: &Services,
     origin: Origin,
@@ -92,6 +96,7 @@ pub async fn preview_rollback(
 }
 
 /// Like [`rollback`], for a caller that must keep some refusals, such as a quota's usage, from its client.
+#[boxed]
 pub async fn restore(
     services: &Services,
     origin: Origin,

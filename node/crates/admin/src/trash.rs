@@ -6,6 +6,7 @@ mod wording;
 
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ProposeError, ReadConsistency};
 use domain::{Digest, Reference, RepositoryName, Revision};
 use itertools::Itertools as _;
@@ -34,6 +35,7 @@ pub const TAGS_MAX: usize = 100;
 
 type OperationResult = Result<TrashOperation, Error>;
 
+#[boxed]
 pub async fn delete_repository(
     services: &Services,
     origin: Origin,
@@ -43,6 +45,7 @@ pub async fn delete_repository(
     run(services, with_dry_run(origin, request.dry_run), &target, target.change(None)).await
 }
 
+#[boxed]
 pub async fn delete_image(services: &Services, origin: Origin, request: DeleteImageRequest) -> OperationResult {
     let target = parse_target(TrashAction::Delete, &request.repository, Some(&request.reference))?;
     let origin = with_dry_run(origin, request.dry_run);
@@ -50,6 +53,7 @@ pub async fn delete_image(services: &Services, origin: Origin, request: DeleteIm
     run(services, origin, &target, target.change(None)).await
 }
 
+#[boxed]
 pub async fn delete_tags(services: &Services, origin: Origin, request: DeleteTagsRequest) -> OperationResult {
     if !(1..=TAGS_MAX).contains(&request.tags.len()) {
         let message = format!("cannot delete {} tags in one request", request.tags.len());
@@ -99,6 +103,7 @@ async fn fetch_from_source(services: &Services, origin: &Origin, target: &Target
     Ok(())
 }
 
+#[boxed]
 pub async fn restore(services: &Services, origin: Origin, request: RestoreTrashRequest) -> OperationResult {
     let RestoreTrashRequest { repository, reference, since, dry_run, earlier } = request;
     if reference.is_some() && since.is_some() {
@@ -136,16 +141,19 @@ async fn run_with_warnings(
     Ok(operation)
 }
 
+#[boxed]
 pub async fn purge(services: &Services, origin: Origin, request: PurgeTrashRequest) -> OperationResult {
     let target = parse_target(TrashAction::Purge, &request.repository, request.reference.as_deref())?;
     run(services, with_dry_run(origin, request.dry_run), &target, target.change(None)).await
 }
 
+#[boxed]
 pub async fn list(services: &Services, request: ListTrashRequest) -> Result<ListTrashResponse, Error> {
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
     runtime::spawn_blocking(move || page(&view, &Visibility::all(), &request)).await?
 }
 
+#[boxed]
 pub async fn show_operation(services: &Services, request: ShowTrashOperationRequest) -> OperationResult {
     let view = services.metadata.view(ReadConsistency::Linearizable, None).await?;
     operation(&view, &parse_repository(&request.repository)?, request.revision)

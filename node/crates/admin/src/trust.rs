@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::Bytes;
 use consensus::{Origin, ReadConsistency};
 use credentials::Federation;
@@ -27,17 +28,12 @@ const SESSION_MS: u64 = 12 * 3_600_000;
 const ROTATION_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Verifies the ID tokens with which operators log in.
-pub trait IdTokenVerifier {
+#[boxed]
+pub trait IdTokenVerifier: Sync {
     /// Counts a login attempt. Returns `false` if `name` has made too many.
     fn admit_login(&self, name: &str) -> bool;
     /// Whether `token` satisfies `login`. Fails if the issuer's keys are unavailable.
-    fn verify_token(
-        &self,
-        name: &str,
-        login: &Federation,
-        audience: &str,
-        token: &str,
-    ) -> impl Future<Output = Result<bool, String>> + Send;
+    async fn verify_token(&self, name: &str, login: &Federation, audience: &str, token: &str) -> Result<bool, String>;
 }
 
 fn mtls_required() -> Error {
@@ -50,6 +46,7 @@ fn parse_role(text: &str) -> Result<Role, Error> {
 }
 
 /// Registers a join or enrollment token by its id. Only the caller knows the secret.
+#[boxed]
 pub async fn create_token(
     services: &Services,
     origin: Origin,
@@ -99,6 +96,7 @@ async fn wait_for_ca_rotation(services: &Services) {
 }
 
 /// Revokes the token identified by a unique id prefix.
+#[boxed]
 pub async fn revoke_token(
     services: &Services,
     origin: Origin,
@@ -118,9 +116,10 @@ pub async fn revoke_token(
 }
 
 /// Registers the caller's key as an operator, using an enrollment token or an OIDC login.
+#[boxed]
 pub async fn enrol(
     services: &Services,
-    oidc: &impl IdTokenVerifier,
+    oidc: &dyn IdTokenVerifier,
     caller: Option<Caller>,
     request: EnrolRequest,
 ) -> Result<EnrolResponse, Error> {
@@ -162,7 +161,7 @@ async fn enrol_with_token(services: &Services, proof: &[u8], key: KeyId) -> Resu
 /// the binding's secret. A stolen ID token therefore cannot register another key.
 async fn enrol_with_oidc(
     services: &Services,
-    oidc: &impl IdTokenVerifier,
+    oidc: &dyn IdTokenVerifier,
     name: String,
     proof: &[u8],
     token: &str,
@@ -186,6 +185,7 @@ async fn enrol_with_oidc(
 }
 
 /// Binds an OIDC identity to an operator name and role.
+#[boxed]
 pub async fn bind_oidc(
     services: &Services,
     origin: Origin,
@@ -219,6 +219,7 @@ pub(crate) fn trust_anchors(services: &Services, view: &View) -> Result<TrustAnc
 }
 
 /// Makes the caller of `init` the owner of the new cluster.
+#[boxed]
 pub async fn add_first_operator(services: &Services, name: &str, key: &[u8]) -> Result<TrustAnchors, Error> {
     if services.metadata.keys().is_none() {
         return Ok(TrustAnchors::default());
@@ -231,6 +232,7 @@ pub async fn add_first_operator(services: &Services, name: &str, key: &[u8]) -> 
     trust_anchors(services, &view).map_err(Error::from)
 }
 
+#[boxed]
 pub async fn remove_operator(
     services: &Services,
     origin: Origin,
@@ -288,6 +290,7 @@ pub fn show(services: &Services) -> Result<ShowTrustResponse, Error> {
 }
 
 /// Rotates the CA, the cluster key and the token signing secret.
+#[boxed]
 pub async fn rotate_secrets(services: &Services, origin: Origin) -> Result<RotateSecretsResponse, Error> {
     Ok(RotateSecretsResponse { revision: services.change_auth(origin, AuthChange::RotateSecrets).await? })
 }

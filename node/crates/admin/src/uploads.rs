@@ -1,6 +1,7 @@
 //! Admin operations that list and cancel upload sessions.
 
 use blobs::handle::OpenUpload;
+use boxed::boxed;
 use consensus::Origin;
 use domain::upload_id::uuid;
 
@@ -10,6 +11,7 @@ use crate::paging::keep_page;
 use crate::phase::Services;
 use crate::types::{CancelUploadsRequest, CancelUploadsResponse, ListUploadsRequest, ListUploadsResponse, Upload};
 
+#[boxed]
 pub async fn list(services: &Services, request: ListUploadsRequest) -> ListUploadsResponse {
     let to_api = |OpenUpload { session, status, client, idle }: OpenUpload| Upload {
         uuid: uuid(&session.0),
@@ -30,6 +32,7 @@ pub async fn list(services: &Services, request: ListUploadsRequest) -> ListUploa
     }
 }
 
+#[boxed]
 pub async fn cancel(
     services: &Services,
     origin: Origin,

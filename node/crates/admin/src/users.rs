@@ -1,5 +1,6 @@
 //! Admin operations that disable a user, and with which users change their own password.
 
+use boxed::boxed;
 use consensus::Origin;
 use state::command::{Command, TeamChange};
 use state::rows::Principal;
@@ -8,6 +9,7 @@ use crate::error::Error;
 use crate::phase::Services;
 use crate::types::{SetUserDisabledRequest, SetUserDisabledResponse};
 
+#[boxed]
 pub async fn set_disabled(
     services: &Services,
     origin: Origin,
@@ -19,6 +21,7 @@ pub async fn set_disabled(
 }
 
 /// Stores the hash `after`, unless the password has changed since `user` was read. Returns the revision.
+#[boxed]
 pub async fn change_password(
     services: &Services,
     origin: Origin,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::manifest::digest_of;
 use domain::{Digest, NodeId, Reference, RepositoryName};
 use health::images::ImageState;
@@ -113,6 +114,7 @@ struct Batch<'a> {
     response: VerifyResponse,
 }
 
+#[boxed]
 pub async fn verify(services: &Services, request: VerifyRequest) -> Result<VerifyResponse, Error> {
     let VerifyRequest { prefix, deep, repair, after } = request;
     let mut cursor: Cursor = decode_cursor(&after)?;

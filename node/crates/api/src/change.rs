@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::Role;
 use schemars::JsonSchema;
@@ -80,6 +81,7 @@ pub struct Write {
 
 impl Context {
     /// Starts a change. Authorize first, because a failed precondition reveals whether `resource` exists.
+    #[boxed]
     pub async fn begin(&self, resource: Option<Resource>) -> Result<Write, Error> {
         self.catch_up().await?;
         let context = self.refreshed()?;

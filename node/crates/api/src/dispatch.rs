@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use axum::body::Body;
+use boxed::boxed;
 use consensus::ReadConsistency;
 use domain::Revision;
 use http::{HeaderMap, Method, Response, StatusCode, Uri};
@@ -28,6 +29,7 @@ const URL_BYTES_MAX: usize = 8192;
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| encode(&openapi::document(&ROUTES)));
 
 /// Serves `/api/*`, `/v1/search` and `/v1/_ping`.
+#[boxed]
 pub async fn serve(backend: &Arc<Backend>, request: Request) -> Response<Body> {
     respond(backend, &request).await.unwrap_or_else(|error| {
         if error.code == Code::Internal {

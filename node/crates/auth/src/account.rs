@@ -1,6 +1,7 @@
 //! Self-service for users. A user manages their own robots, which never have more permissions than the user. The admin
 //! of a prefix manages the grants under it. `apply` authorizes each change again.
 
+use boxed::boxed;
 use consensus::Origin;
 use credentials::new_robot_secret;
 use domain::Revision;
@@ -104,6 +105,7 @@ impl User {
 
 impl Authorizer {
     /// Bearer tokens are rejected, because they are only for pushes and pulls.
+    #[boxed]
     pub async fn authenticate_user(&self, caller: &Caller<'_>) -> Result<User, Error> {
         let access = &*self.local_permissions().await?;
         if !access.is_login_required {
@@ -146,7 +148,8 @@ pub struct AccountChange<'a> {
 }
 
 impl AccountChange<'_> {
-    pub async fn set_grant(self, entry: GrantEntry) -> Result<Revision, Error> {
+    #[boxed]
+    pub async fn set_grant(&self, entry: GrantEntry) -> Result<Revision, Error> {
         let grant = Some(entry.parse()?).filter(|grant| !grant.actions.is_empty());
         let change = AuthChange::Grant { prefix: entry.below, grantee: entry.to, grant };
         self.propose(change).await.map_err(|error| match error {
@@ -156,7 +159,8 @@ impl AccountChange<'_> {
     }
 
     /// Creates a robot, or replaces its secret.
-    pub async fn set_robot(self, robot: &str, ttl_s: Option<u64>) -> Result<Robot, Error> {
+    #[boxed]
+    pub async fn set_robot(&self, robot: &str, ttl_s: Option<u64>) -> Result<Robot, Error> {
         let name = format!("{}+{robot}", self.user.name());
         let ttl_s = ttl_s.unwrap_or(ROBOT_TTL_S);
         if !(1..=ROBOT_TTL_S_MAX).contains(&ttl_s) {
@@ -169,14 +173,16 @@ impl AccountChange<'_> {
         Ok(Robot { name, ttl_s: Some(ttl_s), secret: Some(secret) })
     }
 
-    pub async fn remove_robot(self, robot: &str) -> Result<Revision, Error> {
+    #[boxed]
+    pub async fn remove_robot(&self, robot: &str) -> Result<Revision, Error> {
         let name = format!("{}+{robot}", self.user.name());
         self.propose(AuthChange::RemovePrincipal { name }).await
     }
 
-    async fn propose(self, change: AuthChange) -> Result<Revision, Error> {
+    async fn propose(&self, change: AuthChange) -> Result<Revision, Error> {
         let client = self.user.client();
-        let origin = Origin { address: self.address, generation: client.generation(), ..Origin::new(client.actor()) };
+        let origin =
+            Origin { address: self.address.clone(), generation: client.generation(), ..Origin::new(client.actor()) };
         self.registry.metadata().change_permissions(origin, change).await.map_err(|error| match error {
             permissions::Error::Invalid(_) => Error::InvalidRequest(error.to_string()),
             permissions::Error::LimitReached { .. } => Error::Denied(error.to_string()),

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use credentials::Signer;
 use domain::{Digest, RepositoryName, fair_share};
 use registry::{Handle, ReadFault};
@@ -95,6 +96,7 @@ impl Authorizer {
     }
 
     /// Authenticates and authorizes a request. Returns the client and the permissions used.
+    #[boxed]
     pub async fn authorize(
         &self,
         caller: &Caller<'_>,
@@ -253,6 +255,7 @@ impl Authorizer {
 
     /// Finds a repository from which this client may mount a blob into `to`. `Some(None)` allows any repository, and
     /// `None` means that there is none. Fails if the token lacks pull scope for the source.
+    #[boxed]
     pub async fn find_mount_source(
         &self,
         client: &Client,

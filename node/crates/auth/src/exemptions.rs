@@ -2,6 +2,7 @@
 //!
 //! No token carries these permissions. They follow the account's current grants, even where login is not required.
 
+use boxed::boxed;
 use domain::RepositoryName;
 use registry::ReadFault;
 
@@ -25,6 +26,7 @@ impl Authorizer {
 
     /// Where login is not required, authorization ignores credentials. This verifies them if they can exempt the
     /// caller. Wrong ones leave it anonymous.
+    #[boxed]
     pub async fn identify_reader(&self, caller: &Caller<'_>, repository: &RepositoryName) -> Option<Client> {
         let access = self.registry.access().ok()?;
         // Checking a password is expensive, and a wrong one is recorded.

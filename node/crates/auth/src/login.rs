@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use credentials::Federation;
 use domain::fair_share;
 use state::rows::Principal;
@@ -16,6 +17,7 @@ const SESSION_TTL_MS: u64 = 12 * 3_600_000;
 
 impl Authorizer {
     /// Exchanges a password or a robot secret for a console session.
+    #[boxed]
     pub async fn log_in(&self, caller: &Caller<'_>) -> Result<CookieValue, Error> {
         let viewer = self.viewer(caller, None).await?;
         let account = viewer.name().and_then(|name| viewer.access().principal(name));
@@ -31,6 +33,7 @@ impl Authorizer {
     }
 
     /// Fails unless `password` is that of `user`, who is logged in already.
+    #[boxed]
     pub async fn confirm_password(
         &self,
         user: &Principal,
@@ -51,6 +54,7 @@ impl Authorizer {
     }
 
     /// Ends a session, so that a copy of the cookie is useless too.
+    #[boxed]
     pub async fn log_out(&self, cookie: &str) {
         let sessions = &self.authenticator.sessions;
         if let Some(session) = sessions.decode(SessionKind::Console, cookie) {

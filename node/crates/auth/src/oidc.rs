@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use credentials::Federation;
 use credentials::oidc::{self, DiscoveryDocument, IdTokenError, KeySet, Validation};
 use parking_lot::Mutex;
@@ -143,6 +144,7 @@ impl OidcVerifier {
 
     /// Whether `token` satisfies `federation`. `service` is the default audience. Fails if the issuer's keys are
     /// unavailable.
+    #[boxed]
     pub async fn check(
         &self,
         name: &str,
@@ -154,6 +156,7 @@ impl OidcVerifier {
     }
 
     /// Like [`OidcVerifier::check`], but distinguishes an expired token from an invalid one.
+    #[boxed]
     pub async fn verify(
         &self,
         name: &str,

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use boxed::boxed;
 use credentials::Signer;
 use domain::{RepositoryName, Revision};
 use runtime::clock;
@@ -52,6 +53,7 @@ impl Authorizer {
     }
 
     /// Authorizes a blob download against the current grants. `None` leaves the decision to the request's credentials.
+    #[boxed]
     pub async fn redeem_ticket(
         &self,
         caller: &Caller<'_>,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use boxed::boxed;
 use credentials::Federation;
 use domain::RepositoryName;
 use runtime::clock;
@@ -41,6 +42,7 @@ pub struct IssuedTokens {
 }
 
 impl Authorizer {
+    #[boxed]
     pub async fn issue_tokens(&self, caller: &Caller<'_>, request: &TokenRequest<'_>) -> Result<IssuedTokens, Error> {
         let access = self.local_permissions().await?;
         let is_helper = matches!(&caller.credentials, Credentials::Secret { secret, .. } if is_helper_secret(secret));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::Origin;
 use domain::{RepositoryName, Role};
 use state::access::AccessControl;
@@ -94,6 +95,7 @@ impl Viewer {
 impl Authorizer {
     /// Identifies a caller by their credentials or, if there are none, by a session cookie. A visitor whose session has
     /// ended is anonymous.
+    #[boxed]
     pub async fn viewer(&self, caller: &Caller<'_>, cookie: Option<&str>) -> Result<Viewer, Error> {
         let viewer = match &caller.credentials {
             Credentials::Absent => self.session_viewer(cookie).await?,
@@ -150,6 +152,7 @@ impl Authorizer {
     }
 
     /// The same viewer with the current permissions, for long responses. Fails once their login has ended.
+    #[boxed]
     pub async fn refresh_viewer(&self, viewer: &Viewer) -> Result<Viewer, Error> {
         self.local_permissions().await?;
         self.recheck(viewer)

@@ -7,11 +7,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::fair_share::Client;
 use domain::injected::{Bug, is_active};
 use domain::{Blake3Root, ByteRange, Digest, ReplicaId, RepositoryName, StoreId};
-use runtime::{Tasks, ThreadPool};
+use runtime::{OpaqueArc, Tasks, ThreadPool};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::disk::{DiskMonitor, Reclaimable, ReplicaEntry, if_exists};
@@ -39,8 +40,10 @@ const SKETCH_PAGE: usize = 2_000;
 
 /// A handle to an open blob store. Cheap to clone.
 #[derive(Clone, derive_more::Debug)]
-#[debug("Handle {{ store: {:?}, .. }}", store.identity.store)]
-pub struct Handle {
+#[debug("Handle {{ store: {:?}, .. }}", _0.store.identity.store)]
+pub struct Handle(OpaqueArc<Components>);
+
+struct Components {
     store: Arc<Store>,
     uploads: Arc<Uploads>,
     transfers: Arc<Transfers>,
@@ -55,6 +58,7 @@ fn weak<T: Reclaimable + 'static>(reclaimable: &Arc<T>) -> Weak<dyn Reclaimable>
 impl Handle {
     /// Opens a formatted store. Scans `staging/` but not `data/`. A background task opens the inventory cache,
     /// reconciles it with the disk, and flushes it when `tasks` is cancelled.
+    #[boxed]
     pub async fn open(config: Config, tasks: Tasks) -> Result<Self, OpenError> {
         let (root, open_config, owner) = (config.root.clone(), config.clone(), tasks.clone());
         let threads = ThreadPool::batched("blob disk", THREADS_MAX);
@@ -72,7 +76,7 @@ impl Handle {
         maintenance::spawn(&transfers, &config, &tasks);
         let client_reads = Readers::new(&store, &config, Audience::Clients);
         let peer_reads = Readers::new(&store, &config, Audience::Peers);
-        Ok(Handle { store, uploads, transfers, client_reads, peer_reads })
+        Ok(Handle(OpaqueArc::new(Components { store, uploads, transfers, client_reads, peer_reads })))
     }
     /// Fills in the free space and reserve, which an ENOSPC error does not carry.
     fn with_space_details(&self, error: UploadError) -> UploadError {
@@ -86,29 +90,29 @@ impl Handle {
     }
     /// Advances the cluster time by which upload sessions expire.
     pub fn set_cluster_time(&self, now_ms: u64) {
-        self.uploads.clock_ms.fetch_max(now_ms, Ordering::Relaxed);
+        self.0.uploads.clock_ms.fetch_max(now_ms, Ordering::Relaxed);
     }
     /// Sets how much disk space blobs must leave free.
     pub fn set_reserve(&self, reserve: crate::Reserve) {
-        self.store.disk.set_reserve(reserve);
+        self.0.store.disk.set_reserve(reserve);
     }
     /// The number of open upload sessions.
     pub fn uploads_open(&self) -> usize {
-        self.uploads.sessions.open_count()
+        self.0.uploads.sessions.open_count()
     }
     pub fn uploads_open_max(&self) -> usize {
-        self.uploads.sessions.open_max.load(Ordering::Relaxed)
+        self.0.uploads.sessions.open_max.load(Ordering::Relaxed)
     }
     /// Lowering the limit does not close existing sessions.
     pub fn set_uploads_open_max(&self, limit: usize) {
-        self.uploads.sessions.open_max.store(limit, Ordering::Relaxed);
+        self.0.uploads.sessions.open_max.store(limit, Ordering::Relaxed);
     }
     pub fn store(&self) -> StoreId {
-        self.store.identity.store
+        self.0.store.identity.store
     }
     /// The last measured disk space. Triggers a background refresh at most once a second.
     pub fn space(&self) -> DiskSpace {
-        let (space, permit) = self.store.disk.space();
+        let (space, permit) = self.0.store.disk.space();
         self.spawn_refresh(permit, DiskMonitor::measure);
         space
     }
@@ -116,15 +120,15 @@ impl Handle {
     /// Recently counted bytes that can be freed when the disk is full, by category: interrupted fetches, pull cache,
     /// quarantine and idle uploads.
     pub fn reclaimable(&self) -> Vec<(&'static str, u64)> {
-        let (report, permit) = self.store.disk.report();
+        let (report, permit) = self.0.store.disk.report();
         self.spawn_refresh(permit, DiskMonitor::refresh_report);
         report
     }
 
     fn spawn_refresh<T: Send + 'static>(&self, permit: Option<OwnedSemaphorePermit>, job: fn(&DiskMonitor) -> T) {
         let Some(permit) = permit else { return };
-        let store = Arc::clone(&self.store);
-        drop(self.store.threads.start(move || {
+        let store = Arc::clone(&self.0.store);
+        drop(self.0.store.threads.start(move || {
             let _permit = permit;
             job(&store.disk)
         }));
@@ -134,41 +138,44 @@ impl Handle {
     /// rest of the node keeps running and uses this value to detect the stall. It excludes the time allowed for large
     /// operations, and time in which other syncs or deletions completed.
     pub fn stalled_for(&self) -> Duration {
-        self.store.threads.stalled_for()
+        self.0.store.threads.stalled_for()
     }
 
     /// True if the replicas take space on the disk that [`Handle::space`] measures.
     pub fn is_on_disk(&self) -> bool {
-        self.store.bucket.is_none()
+        self.0.store.bucket.is_none()
     }
 
     /// The error of the last bucket read, if it failed. The bucket is read at least every 30 s. None for a disk.
     pub fn bucket_read_error(&self) -> Option<String> {
-        self.store.backend.read_error()
+        self.0.store.backend.read_error()
     }
     /// Why the bucket rejects writes, if it does. None for a disk.
     pub fn bucket_write_error(&self) -> Option<String> {
-        self.store.bucket.as_ref()?.write_error()
+        self.0.store.bucket.as_ref()?.write_error()
     }
 
     /// Reconciles the inventory with storage, and returns the number of corrections. Also runs at startup.
+    #[boxed]
     pub async fn rescan(&self) -> Result<u64, ReadError> {
-        Ok(maintenance::reconcile_inventory(&self.store).await?)
+        Ok(maintenance::reconcile_inventory(&self.0.store).await?)
     }
     /// Whether [`Handle::inventory`] uses its cache. Otherwise it walks the directories.
     pub fn inventory_is_cached(&self) -> bool {
-        self.store.inventory.is_ready()
+        self.0.store.inventory.is_ready()
     }
     /// Whether [`Handle::inventory`] needs no bucket listing, and so is fast enough for a client request.
     pub fn inventory_is_local(&self) -> bool {
-        self.store.bucket.is_none() || self.inventory_is_cached()
+        self.0.store.bucket.is_none() || self.inventory_is_cached()
     }
 
     /// Opens an upload session. It becomes durable with its first acknowledged byte.
+    #[boxed]
     pub async fn create_upload(&self, repository: RepositoryName) -> Result<SessionKey, UploadError> {
         self.create_upload_for_client(repository, None).await
     }
     /// Like [`Handle::create_upload`], but counts against the client's fair share of the session limit.
+    #[boxed]
     pub async fn create_upload_for_client(
         &self,
         repository: RepositoryName,
@@ -180,6 +187,7 @@ impl Handle {
     }
     /// Opens an empty session under a key that another node chose. `Busy` if it exists. Calls for one key must not
     /// overlap.
+    #[boxed]
     pub async fn create_upload_with_key(
         &self,
         session: SessionKey,
@@ -187,34 +195,38 @@ impl Handle {
         client: Option<Client>,
         tenant: TenantId,
     ) -> Result<SessionKey, UploadError> {
-        let uploads = Arc::clone(&self.uploads);
+        let uploads = Arc::clone(&self.0.uploads);
         let work = async move { upload::create(&uploads, session, repository, client, tenant).await };
-        self.store.run_to_completion("upload create", work).await.map_err(|error| self.with_space_details(error))
+        self.0.store.run_to_completion("upload create", work).await.map_err(|error| self.with_space_details(error))
     }
     /// Resolves when a session has ended. Each one wakes a single caller, the one that has waited longest.
+    #[boxed]
     pub async fn upload_ended(&self) {
-        self.uploads.sessions.ended.notified().await;
+        self.0.uploads.sessions.ended.notified().await;
     }
     /// All open sessions, most recently used first.
+    #[boxed]
     pub async fn uploads(&self) -> Vec<OpenUpload> {
-        upload::list(&self.uploads).await
+        upload::list(&self.0.uploads).await
     }
     /// Hints at the size that an upload will have after the next request. Only used to size multipart uploads.
     pub fn announce_upload_size(&self, session: SessionKey, bytes: u64) {
-        upload::announce_size(&self.uploads, session, bytes);
+        upload::announce_size(&self.0.uploads, session, bytes);
     }
     /// The tenant that opened a session. Unknown after a restart.
     pub fn upload_tenant(&self, session: SessionKey) -> TenantId {
-        upload::tenant(&self.uploads, session)
+        upload::tenant(&self.0.uploads, session)
     }
+    #[boxed]
     pub async fn upload_status(&self, session: SessionKey) -> Result<SessionStatus, UploadError> {
-        upload::status(&self.uploads, session).await
+        upload::status(&self.0.uploads, session).await
     }
     /// Appends a body at `offset`, or at the end if it is None. Returns the new durable offset.
     ///
     /// `length` comes from Content-Range or Content-Length. A body of another length fails with `Length` and leaves the
     /// offset unchanged. If a body without a declared range is interrupted, the received bytes are kept durably, unless
     /// its error says otherwise.
+    #[boxed]
     pub async fn append<E: BodyFault>(
         &self,
         session: SessionKey,
@@ -222,19 +234,21 @@ impl Handle {
         length: Option<u64>,
         body: ByteStream<E>,
     ) -> Result<u64, UploadError> {
-        let uploads = Arc::clone(&self.uploads);
+        let uploads = Arc::clone(&self.0.uploads);
         let work = async move { upload::append(&uploads, session, AppendRequest::new(offset, length, body)).await };
-        self.store.run_to_completion("upload append", work).await.map_err(|error| self.with_space_details(error))
+        self.0.store.run_to_completion("upload append", work).await.map_err(|error| self.with_space_details(error))
     }
     /// Verifies the digest, commits the data durably under a new copy id, and marks the session complete. Idempotent.
     /// The caller must hold the pin until its Raft proposal is applied locally, rejected or fenced.
+    #[boxed]
     pub async fn complete(&self, session: SessionKey, digest: Digest) -> Result<(CommittedBlob, Pin), UploadError> {
-        let uploads = Arc::clone(&self.uploads);
+        let uploads = Arc::clone(&self.0.uploads);
         let work = async move { upload::complete(&uploads, session, digest).await };
-        self.store.run_to_completion("upload complete", work).await.map_err(|error| self.with_space_details(error))
+        self.0.store.run_to_completion("upload complete", work).await.map_err(|error| self.with_space_details(error))
     }
     /// Combines [`Handle::append`] and [`Handle::complete`]. Either the replica is committed, or the session keeps its
     /// previous offset. The exception is an interrupted body, which is handled as in `append`.
+    #[boxed]
     pub async fn append_and_complete<E: BodyFault>(
         &self,
         session: SessionKey,
@@ -243,74 +257,87 @@ impl Handle {
         body: ByteStream<E>,
         digest: Digest,
     ) -> Result<(CommittedBlob, Pin), UploadError> {
-        let uploads = Arc::clone(&self.uploads);
+        let uploads = Arc::clone(&self.0.uploads);
         let part = AppendRequest::new(offset, length, body);
         let work = async move { upload::append_and_complete(&uploads, session, part, digest).await };
-        let committed = self.store.run_to_completion("upload append and complete", work).await;
+        let committed = self.0.store.run_to_completion("upload append and complete", work).await;
         committed.map_err(|error| self.with_space_details(error))
     }
     /// Deletes a completed session after its Raft proposal was applied.
+    #[boxed]
     pub async fn finish_upload(&self, session: SessionKey) {
-        upload::finish(&self.uploads, session).await;
+        upload::finish(&self.0.uploads, session).await;
     }
     /// Deletes a session and its staged data. Returns false if the session does not exist.
+    #[boxed]
     pub async fn cancel_upload(&self, session: SessionKey) -> Result<bool, UploadError> {
-        let uploads = Arc::clone(&self.uploads);
+        let uploads = Arc::clone(&self.0.uploads);
         let work = async move { upload::cancel(&uploads, session).await };
-        self.store.run_to_completion("upload cancel", work).await
+        self.0.store.run_to_completion("upload cancel", work).await
     }
     /// Deletes a session that another node has taken over, and remembers the handover for a day.
+    #[boxed]
     pub async fn mark_upload_moved(&self, session: SessionKey) -> Result<(), UploadError> {
-        upload::mark_moved(&self.uploads, session).await
+        upload::mark_moved(&self.0.uploads, session).await
     }
     /// Whether [`Handle::mark_upload_moved`] was called for this session.
+    #[boxed]
     pub async fn was_upload_moved(&self, session: SessionKey) -> bool {
-        self.store.run(move |store| store.layout.moved(session).exists()).await.unwrap_or(false)
+        self.0.store.run(move |store| store.layout.moved(session).exists()).await.unwrap_or(false)
     }
     /// Opens a session's staged data for reading. None if it has no staging file.
+    #[boxed]
     pub async fn read_upload(&self, session: SessionKey) -> Result<Option<UploadReader>, UploadError> {
-        Ok(UploadReader::open(&self.store, session).await?)
+        Ok(UploadReader::open(&self.0.store, session).await?)
     }
     /// Creates a file for the bytes of an upload that is running in another member.
+    #[boxed]
     pub async fn stage_replica(&self) -> Result<StagedReplica, UploadError> {
-        StagedReplica::create(&self.transfers, None).await
+        StagedReplica::create(&self.0.transfers, None).await
     }
     /// Creates a file for a blob from another registry, if the disk has space for `size` bytes.
+    #[boxed]
     pub async fn spool(&self, digest: Digest, size: u64) -> Result<Spool, UploadError> {
-        Spool::create(&self.transfers, digest, size).await.map_err(|error| self.with_space_details(error))
+        Spool::create(&self.0.transfers, digest, size).await.map_err(|error| self.with_space_details(error))
     }
     /// Reads the start of a written range, as [`Handle::read_for_client`] would, and checks that the disk returns what
     /// was written.
+    #[boxed]
     pub async fn read_spool(&self, reader: &SpoolReader, range: ByteRange) -> Result<Bytes, ReadError> {
-        reader.read_piece(&self.client_reads.context, range).await
+        reader.read_piece(&self.0.client_reads.context, range).await
     }
     /// Whether [`Handle::ingest`] would find bytes of this blob to resume from.
+    #[boxed]
     pub async fn has_partial_transfer(&self, digest: Digest) -> bool {
-        let length = self.store.run_io(move |store| Ok(std::fs::metadata(store.layout.fetch(&digest))?.len()));
+        let length = self.0.store.run_io(move |store| Ok(std::fs::metadata(store.layout.fetch(&digest))?.len()));
         length.await.is_ok_and(|length| length > 0)
     }
     /// Deletes sessions older than `expiry_ms` in cluster time, and returns their number.
+    #[boxed]
     pub async fn expire_uploads(&self, now_ms: u64, expiry_ms: u64) -> usize {
-        upload::expire(&self.uploads, now_ms, expiry_ms).await
+        upload::expire(&self.0.uploads, now_ms, expiry_ms).await
     }
 
     /// Streams a range to a peer, verifying each piece before sending it. The first piece is verified before this
     /// returns, so corruption there is an `Err`. Later corruption ends the stream with an error.
     ///
     /// Readers may stall, so they share a memory budget. Within it a piece is up to one chunk; beyond it, 32 KiB.
+    #[boxed]
     pub async fn read(&self, replica: ReplicaDescriptor, range: ByteRange) -> Result<ByteStream<ReadError>, ReadError> {
-        self.peer_reads.read_replica(replica, range).await
+        self.0.peer_reads.read_replica(replica, range).await
     }
     /// Like [`Handle::read`], with the separate memory budget and queues for clients.
+    #[boxed]
     pub async fn read_for_client(
         &self,
         replica: ReplicaDescriptor,
         range: ByteRange,
     ) -> Result<ByteStream<ReadError>, ReadError> {
-        self.client_reads.read_replica(replica, range).await
+        self.0.client_reads.read_replica(replica, range).await
     }
     /// Reads a blob from other members without storing it, within the client memory budget. Concurrent readers share
     /// the `source` of the first, and download each chunk about once.
+    #[boxed]
     pub async fn read_remote(
         &self,
         digest: Digest,
@@ -319,10 +346,11 @@ impl Handle {
         range: ByteRange,
         source: Box<dyn RemoteSource>,
     ) -> Result<BlobReader, ReadError> {
-        self.client_reads.read_remote(digest, size, root, range, source).await
+        self.0.client_reads.read_remote(digest, size, root, range, source).await
     }
     /// Reads a blob from the pull cache, within the client memory budget. None if it is not cached or is corrupt. See
     /// [`Ingest::move_to_cache`].
+    #[boxed]
     pub async fn read_cached(
         &self,
         digest: Digest,
@@ -330,33 +358,37 @@ impl Handle {
         root: Blake3Root,
         range: ByteRange,
     ) -> Option<ByteStream<ReadError>> {
-        self.client_reads.read_cached(digest, size, root, range).await.ok()
+        self.0.client_reads.read_cached(digest, size, root, range).await.ok()
     }
     /// A presigned URL for a replica. None if the replica is on a disk, is suspect, or cannot be read now.
+    #[boxed]
     pub async fn presigned_url(&self, replica: ReplicaDescriptor, validity: Duration) -> Option<String> {
-        if self.store.suspects.may_contain(replica.digest, replica.copy) {
+        if self.0.store.suspects.may_contain(replica.digest, replica.copy) {
             return None;
         }
         let sign = move |store: &Store| Ok(store.backend_for(&replica)?.presigned_url(&replica, validity));
-        self.client_reads.run(Queue::Bucket, sign).await.ok().flatten()
+        self.0.client_reads.run(Queue::Bucket, sign).await.ok().flatten()
     }
     /// Whether the pull cache has a file of this blob. Does not verify it.
+    #[boxed]
     pub async fn is_cached(&self, digest: Digest) -> bool {
-        self.store.run(move |store| store.layout.cached_blob(&digest).exists()).await.unwrap_or(false)
+        self.0.store.run(move |store| store.layout.cached_blob(&digest).exists()).await.unwrap_or(false)
     }
     /// Removes a blob from the pull cache, if present.
+    #[boxed]
     pub async fn evict_cached(&self, digest: Digest) -> Result<(), ReadError> {
-        self.client_reads.run(Queue::Disk, move |store| Ok(store.pull_cache.remove(&digest)?)).await
+        self.0.client_reads.run(Queue::Disk, move |store| Ok(store.pull_cache.remove(&digest)?)).await
     }
     /// Lists the pull cache.
+    #[boxed]
     pub async fn cached_blobs(&self) -> Result<Vec<CachedBlob>, ReadError> {
-        Ok(self.store.run_io(|store| store.pull_cache.list()).await?)
+        Ok(self.0.store.run_io(|store| store.pull_cache.list()).await?)
     }
     /// Sets the size limit of the pull cache, and evicts in the background if needed.
     pub fn set_cache_bytes_max(&self, bytes_max: u64) {
-        if self.store.pull_cache.set_bytes_max(bytes_max) {
-            let cache = Arc::clone(&self.store.pull_cache);
-            drop(self.store.threads.start(move || {
+        if self.0.store.pull_cache.set_bytes_max(bytes_max) {
+            let cache = Arc::clone(&self.0.store.pull_cache);
+            drop(self.0.store.threads.start(move || {
                 if let Err(error) = cache.trim() {
                     tracing::warn!(
                         code = "pull_cache_cleanup_failed",
@@ -368,29 +400,32 @@ impl Handle {
         }
     }
     /// Reads the start of a staged range, as [`Handle::read_for_client`] would. `Missing` if it is not written yet.
+    #[boxed]
     pub async fn read_staged(&self, reader: &StagedReader, range: ByteRange) -> Result<Bytes, ReadError> {
-        reader.read_piece(&self.client_reads.context, range).await
+        reader.read_piece(&self.0.client_reads.context, range).await
     }
     /// A replica's chunk hashes (32 bytes each), verified against its root. Peers need them to fetch the blob.
+    #[boxed]
     pub async fn chunk_hashes(&self, replica: ReplicaDescriptor) -> Result<Bytes, ReadError> {
-        let hashes = self.store.run(move |store| read::load_chunk_hashes(store, replica));
+        let hashes = self.0.store.run(move |store| read::load_chunk_hashes(store, replica));
         Ok(hashes.await??.as_bytes().clone())
     }
     /// Verifies the chunk hashes of a local or remote blob, and caches them for [`Handle::cached_chunk_hashes`]. None
     /// if they do not match the root.
     pub fn verify_chunk_hashes(&self, size: u64, root: &Blake3Root, chunk_hashes: Bytes) -> Option<ChunkHashes> {
         let hashes = ChunkHashes::from_untrusted(size, root, chunk_hashes)?;
-        self.store.hash_cache.put(*root, &hashes);
+        self.0.store.hash_cache.put(*root, &hashes);
         Some(hashes)
     }
     /// Recently verified chunk hashes of a local, cached or remote blob.
     pub fn cached_chunk_hashes(&self, size: u64, root: &Blake3Root) -> Option<ChunkHashes> {
-        self.store.hash_cache.get(size, root)
+        self.0.store.hash_cache.get(size, root)
     }
     /// Rehashes a replica and rewrites its `.groups` file. Fails with `Corrupt` on a hash mismatch, and `Unreadable` on
     /// a medium error.
+    #[boxed]
     pub async fn rebuild_chunk_hashes(&self, replica: ReplicaDescriptor) -> Result<(), ReadError> {
-        replicas::rebuild_chunk_hashes(&self.store, replica).await
+        replicas::rebuild_chunk_hashes(&self.0.store, replica).await
     }
     /// Verifies a replica, bypassing the page cache. Fails with `Corrupt` on a hash mismatch, and `Unreadable` on a
     /// medium error. Awaits `throttle` with the size of each read.
@@ -399,22 +434,25 @@ impl Handle {
         replica: ReplicaDescriptor,
         throttle: impl FnMut(u64) -> F + Send,
     ) -> Result<(), ReadError> {
-        replicas::scrub(&self.store, replica, throttle).await
+        replicas::scrub(&self.0.store, replica, throttle).await
     }
     /// The value last passed to [`Handle::save_scrub_progress`], or an empty string.
+    #[boxed]
     pub async fn scrub_progress(&self) -> Result<String, ReadError> {
-        let progress = self.store.run_io(|store| if_exists(std::fs::read_to_string(store.layout.scrub()))).await?;
+        let progress = self.0.store.run_io(|store| if_exists(std::fs::read_to_string(store.layout.scrub()))).await?;
         Ok(progress.unwrap_or_default())
     }
     /// Not synced: losing the progress only causes replicas to be scrubbed again.
+    #[boxed]
     pub async fn save_scrub_progress(&self, progress: String) -> Result<(), ReadError> {
-        Ok(self.store.run_io(move |store| std::fs::write(store.layout.scrub(), progress)).await?)
+        Ok(self.0.store.run_io(move |store| std::fs::write(store.layout.scrub(), progress)).await?)
     }
     /// An incrementally updated sketch of all stored digests. None until the inventory has been reconciled once.
     pub fn sketch(&self) -> Option<Sketch> {
-        self.store.inventory.sketch()
+        self.0.store.inventory.sketch()
     }
     /// Builds a sketch of any size by scanning the whole inventory.
+    #[boxed]
     pub async fn wide_sketch(&self, cells: usize) -> Result<Sketch, ReadError> {
         let (mut sketch, mut last) = (Sketch::new(cells), None);
         loop {
@@ -432,21 +470,25 @@ impl Handle {
     }
     /// Returns the given replicas that the inventory lacks or lists with another size, as candidates for
     /// [`Handle::probe`]. Returns all of them while the inventory is not cached.
+    #[boxed]
     pub async fn missing_from_inventory(&self, replicas: Vec<ReplicaEntry>) -> Result<Vec<ReplicaEntry>, ReadError> {
-        Ok(self.store.run_io(move |store| Ok(store.inventory.filter_missing(replicas))).await?)
+        Ok(self.0.store.run_io(move |store| Ok(store.inventory.filter_missing(replicas))).await?)
     }
     /// Whether a replica exists with the given size. Reads no data.
+    #[boxed]
     pub async fn probe(&self, digest: Digest, copy: ReplicaId, size: u64) -> Result<bool, ReadError> {
-        Ok(is_active(Bug::TrustNames) || replicas::probe(&self.store, digest, copy, size).await?)
+        Ok(is_active(Bug::TrustNames) || replicas::probe(&self.0.store, digest, copy, size).await?)
     }
     /// Like [`Handle::probe`], for a replica in another member's part of a shared bucket.
+    #[boxed]
     pub async fn probe_shared(&self, replica: ReplicaDescriptor) -> Result<bool, ReadError> {
         let ReplicaDescriptor { digest, copy, size, .. } = replica;
-        let length = self.store.run_io(move |store| store.backend_for(&replica)?.length(&digest, copy, Some(size)));
+        let length = self.0.store.run_io(move |store| store.backend_for(&replica)?.length(&digest, copy, Some(size)));
         Ok(length.await.map_err(ReadError::storage)? == Some(size))
     }
     /// Starts a verified transfer into staging, after checking `chunk_hashes` (32 bytes each) against `root`. Resumes
     /// an interrupted transfer of the same digest if its staged data remains.
+    #[boxed]
     pub async fn ingest(
         &self,
         digest: Digest,
@@ -454,10 +496,11 @@ impl Handle {
         root: Blake3Root,
         chunk_hashes: Bytes,
     ) -> Result<Ingest, UploadError> {
-        transfer::begin(&self.transfers, digest, size, root, chunk_hashes).await
+        transfer::begin(&self.0.transfers, digest, size, root, chunk_hashes).await
     }
     /// Deletes a replica and its chunk hashes, if present. Returns false if it is pinned. After a power failure it may
     /// reappear in the inventory as an orphan.
+    #[boxed]
     pub async fn delete_replica(&self, digest: Digest, copy: ReplicaId) -> Result<bool, ReadError> {
         let Some(removal) = self.claim_removal(digest, copy) else { return Ok(false) };
         self.delete_claimed(removal).await.map(|()| true)
@@ -465,18 +508,20 @@ impl Handle {
     /// Reserves a replica for removal. While the claim exists, the replica cannot be pinned, so no Raft proposal can
     /// refer to it. None if it is pinned or already claimed.
     pub fn claim_removal(&self, digest: Digest, copy: ReplicaId) -> Option<RemovalClaim> {
-        self.store.pins.claim_removal(digest, copy)
+        self.0.store.pins.claim_removal(digest, copy)
     }
     /// Like [`Handle::delete_replica`], for a replica that the caller has claimed from this store.
+    #[boxed]
     pub async fn delete_claimed(&self, removal: RemovalClaim) -> Result<(), ReadError> {
-        self.store.run(move |store| replicas::delete_now(store, &removal)).await?
+        self.0.store.run(move |store| replicas::delete_now(store, &removal)).await?
     }
     /// Moves a corrupt replica to quarantine, or returns false if it is pinned. The quarantine keeps the newest 1,000
     /// replicas, up to 10 GiB, and is emptied when the disk is full.
     ///
     /// The caller must know that another open store holds the blob. For the last replica, use [`Handle::mark_suspect`].
+    #[boxed]
     pub async fn quarantine(&self, digest: Digest, copy: ReplicaId) -> Result<bool, ReadError> {
-        replicas::quarantine(&self.store, digest, copy).await
+        replicas::quarantine(&self.0.store, digest, copy).await
     }
     /// Marks the last replica of a blob as corrupt, and leaves it in place. Reads still serve intact chunks, and fail
     /// at a corrupt one. The marker is durable, and is cleared when the replica is removed or
@@ -487,23 +532,25 @@ impl Handle {
     ///
     /// `Missing` if the replica does not exist. `Storage` if the marker file could not be written; the replica then
     /// stays marked until a restart, and the next call retries.
+    #[boxed]
     pub async fn mark_suspect(&self, digest: Digest, copy: ReplicaId) -> Result<bool, ReadError> {
-        replicas::mark_suspect(&self.store, digest, copy).await
+        replicas::mark_suspect(&self.0.store, digest, copy).await
     }
     /// Up to 10,000 replicas marked by [`Handle::mark_suspect`], in key order. A suspect can be quarantined once
     /// another open store holds its blob.
     pub fn suspects(&self) -> Vec<(Digest, ReplicaId)> {
-        self.store.suspects.list()
+        self.0.store.suspects.list()
     }
     pub fn is_suspect(&self, digest: Digest, copy: ReplicaId) -> bool {
-        self.store.suspects.contains(digest, copy)
+        self.0.store.suspects.contains(digest, copy)
     }
     /// A page of stored replicas after `last`, as digest, copy id and size.
+    #[boxed]
     pub async fn inventory(
         &self,
         last: Option<(Digest, ReplicaId)>,
         limit: usize,
     ) -> Result<Vec<ReplicaEntry>, ReadError> {
-        Ok(self.store.run_io(move |store| store.inventory.page(last, limit)).await?)
+        Ok(self.0.store.run_io(move |store| store.inventory.page(last, limit)).await?)
     }
 }

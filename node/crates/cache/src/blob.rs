@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::handle::ByteStream;
+use boxed::boxed;
 use domain::{ByteRange, Digest, ReplicaId, RepositoryName};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use proto::cache::flights_server::FlightsServer;
@@ -74,11 +75,13 @@ impl Blobs {
     }
 
     /// Joins or starts the fetch of a blob that the repository lacks. The fetch outlives its clients.
+    #[boxed]
     pub async fn open(&self, source: &Source, digest: Digest) -> Result<ColdBlob, Error> {
         ColdBlob::open(&self.0, source, digest, Vec::new()).await
     }
 
     /// Returns a blob's size once it is recorded in the repository.
+    #[boxed]
     pub async fn ensure(&self, source: &Source, digest: Digest) -> Result<u64, Error> {
         if let Some(size) = self.0.registry.ingest().blob_size(&source.repository, &digest).map_err(Error::storage)? {
             return Ok(size);
@@ -89,6 +92,7 @@ impl Blobs {
     }
 
     /// The size of a blob that a local HEAD did not find. Starts no download.
+    #[boxed]
     pub async fn head(&self, source: &Source, digest: Digest) -> Result<u64, Error> {
         let flight = self.0.flights.find(source, digest);
         if let Some(Ok((_, size))) = flight.and_then(|flight| flight.content().now_or_never()) {
@@ -113,6 +117,7 @@ impl Blobs {
 
     /// Reads a recorded blob of any repository. If no member can supply it and the repository has a source, the blob is
     /// fetched again, even in the middle of the response.
+    #[boxed]
     pub async fn read(
         &self,
         repository: &RepositoryName,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{ReadConsistency, Reads, WatchTopic};
 use parking_lot::RwLock;
 use state::view::{Error, View};
@@ -120,6 +121,7 @@ impl Names {
     }
 
     /// Includes an upstream that another region has just added. `None` if no quorum answers promptly.
+    #[boxed]
     pub async fn confirmed(&self) -> Option<Namespaces> {
         let view = tokio::time::timeout(CONFIRMATION_WAIT_MAX, self.reads.view(ReadConsistency::Pull, None)).await;
         Namespaces::read(&view.ok()?.ok()?).ok()

@@ -10,6 +10,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use credentials::Signer;
 use domain::{Durability, NodeId, Revision, StoreIdentity};
 use identity::{Keys, Sealer};
@@ -78,6 +79,7 @@ impl From<RunningNode> for Handle {
 
 impl Handle {
     /// Starts the node in the data directory, if there is one. `store` describes the blob store found on disk.
+    #[boxed]
     pub async fn open(
         config: Config,
         store: Option<StoreIdentity>,
@@ -88,6 +90,7 @@ impl Handle {
     }
 
     /// Creates a cluster with this node as node 1 of member 1. Safe to retry after a crash.
+    #[boxed]
     pub async fn init(
         config: Config,
         node: NewNode,
@@ -102,6 +105,7 @@ impl Handle {
     ///
     /// Returns once the node is admitted and Raft is running. The backfill continues in the background, after a
     /// promotion if the node is to vote.
+    #[boxed]
     pub async fn join(
         config: Config,
         peer: String,
@@ -128,6 +132,7 @@ impl Handle {
     }
 
     /// Starts a backup of the locally applied state.
+    #[boxed]
     pub async fn back_up(&self) -> std::io::Result<Backup> {
         Backup::begin(self.raft_node()).await
     }
@@ -152,6 +157,7 @@ impl Handle {
     }
 
     /// Asks the leader to poll all nodes, and returns the voters and reachable nodes. Waits for the slowest node.
+    #[boxed]
     pub async fn reachability(&self) -> Result<Reachability, ReadError> {
         let detail = || self.raft_node().quorum.loss_reason();
         self.raft_node().leader_check.reachability().await.ok_or_else(|| ReadError::Unavailable { detail: detail() })
@@ -176,11 +182,13 @@ impl Handle {
 
     /// Asks the peers whether the cluster was recovered without this node, which then counts as removed. Call it before
     /// serving clients. Unreachable peers delay it by at most an election timeout.
+    #[boxed]
     pub async fn check_for_recovery(&self) {
         fencing::check(self.raft_node(), self.raft_node().timing().election_max).await;
     }
 
     /// Repeats [`Handle::check_for_recovery`] until the node stops.
+    #[boxed]
     pub async fn watch_for_recovery(self) {
         fencing::run(self.raft_node().clone()).await;
     }
@@ -298,6 +306,7 @@ impl Handle {
     /// Transfers leadership to `to`, or to the best voter that responds: a sibling, or else the most up-to-date one.
     /// Waits for the new leader and returns it. Fails on a follower. If a write is waiting for a failed lease holder,
     /// the transfer waits too.
+    #[boxed]
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         self.raft_node().transfer.run(to).await
     }
@@ -306,17 +315,20 @@ impl Handle {
     /// node, and returns false if they did not. From then on, they neither count on it nor make it their leader.
     ///
     /// Does not wait on a learner, if no region has siblings, or if waiting cannot keep writes going.
+    #[boxed]
     pub async fn wait_for_other_voters(&self, limit: Duration) -> bool {
         self.raft_node().stop_check.wait(limit).await
     }
 
     /// Declines read leases until the next start, so that writes do not wait for a stopped node. Waits until a
     /// heartbeat reply has told the leader, or the lease has expired.
+    #[boxed]
     pub async fn return_read_lease(&self) {
         self.raft_node().return_read_lease().await;
     }
 
     /// Transfers leadership, stops Raft and makes the state durable.
+    #[boxed]
     pub async fn shutdown(&self) {
         self.raft_node().shutdown().await;
     }
@@ -324,6 +336,7 @@ impl Handle {
 
 /// Shorthands for the narrow handles.
 impl Handle {
+    #[boxed]
     pub async fn propose(&self, origin: Origin, command: Command) -> Result<AppliedProposal, ProposeError> {
         self.writes.propose(origin, command).await
     }
@@ -332,6 +345,7 @@ impl Handle {
         self.writes.claim()
     }
 
+    #[boxed]
     pub async fn wait_for_claim(&self) -> StoreClaim {
         self.writes.wait_for_claim().await
     }

@@ -24,6 +24,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use runtime::OpaqueArc;
 use state::command::StoreClaim;
 use tokio::sync::watch;
 
@@ -44,7 +45,7 @@ use self::vote_lease::VoteLease;
 
 /// A running node. Cheap to clone. Dereferences to its [`Components`], and through them to its [`Context`].
 #[derive(Clone)]
-pub(crate) struct RaftNode(Arc<Components>);
+pub(crate) struct RaftNode(OpaqueArc<Components>);
 
 pub(crate) struct Components {
     context: Arc<Context>,
@@ -91,7 +92,7 @@ impl RaftNode {
         let leader_check = LeaderCheck { context: context.clone(), quorum: quorum.clone(), metrics };
         let topology = Arc::new(TopologyCache::new(context.clone()));
         let access = Arc::new(AccessCache::new(context.state_file.clone(), context.peers.keys().cloned()));
-        RaftNode(Arc::new(Components {
+        RaftNode(OpaqueArc::new(Components {
             transfer: LeadershipTransfer::new(context.clone(), disks.clone(), quorum.clone()),
             stop_check: StopCheck::new(context.clone(), disks.clone(), quorum.clone(), topology.clone()),
             log_replicas: LogReplicas { context: context.clone(), quorum: quorum.clone(), topology: topology.clone() },

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use consensus::{ChannelClass, PeerChannels};
 use domain::{MemberId, NodeId};
-use proto::admin::admin_client::AdminClient;
-use proto::admin::{NodeStatusRequest, NodeStatusResponse, Phase};
+use proto::admin::{AdminClient, NodeStatusRequest, NodeStatusResponse, Phase};
 use runtime::clock::{self, Instant};
 use state::rows::{Node, Region};
 use state::view::ownership::worker_in;
@@ -124,9 +123,9 @@ impl Assigner {
 }
 
 async fn request_status(peers: &PeerChannels, node: NodeId) -> Option<NodeStatusResponse> {
-    let mut client = AdminClient::new(peers.channel(node, ChannelClass::Forward)?);
+    let client = AdminClient::new(peers.channel(node, ChannelClass::Forward)?);
     let response = tokio::time::timeout(CHECK_TIMEOUT, client.node_status(NodeStatusRequest {})).await;
-    Some(response.ok()?.ok()?.into_inner())
+    response.ok()?.ok()
 }
 
 /// `failures` counts a node's failed checks in a row, and is `None` before its first result. The owner keeps the work

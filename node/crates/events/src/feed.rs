@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use boxed::boxed;
 use consensus::{ReadConsistency, ReadError, WatchTopic};
 use domain::event::Position;
 use domain::{ClusterId, Revision};
@@ -87,6 +88,7 @@ impl Feed {
     }
 
     /// Reads one page, which may be empty.
+    #[boxed]
     pub async fn page(&self, start: &FeedStart, consistency: ReadConsistency) -> Result<Page, FeedError> {
         let (view, cluster) = (self.reads.view(consistency, None).await?, self.cluster());
         let log = view.event_log().map_err(ReadError::from)?;
@@ -122,6 +124,7 @@ impl Feed {
 
     /// Waits until there are events after `page`, or the state is unreadable. Cancel-safe. The caller must apply a
     /// timeout.
+    #[boxed]
     pub async fn wait_for_events(&self, page: &Page) {
         let mut applied = self.reads.watch(WatchTopic::Applied);
         let newest = || Ok::<_, view::Error>(self.reads.local_view()?.event_log()?.newest);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ProposeError, ReadConsistency, ReadError};
 use credentials::WebhookKey;
 use domain::Revision;
@@ -167,6 +168,7 @@ impl Handle {
 
     /// Adds a webhook. Returns the revision, and the signing secret if one was generated. The secret is never shown
     /// again.
+    #[boxed]
     pub async fn add(&self, origin: Origin, name: &str, new: NewWebhook) -> Result<(Revision, Option<String>), Error> {
         let NewWebhook { url, headers, ca_bundle, subscription, replace } = new;
         validate(&subscription).map_err(Error::InvalidRequest)?;
@@ -218,6 +220,7 @@ impl Handle {
 
     /// Generates and returns a signing secret. Requests are signed with both the old and the new secret until a call
     /// with `finish` removes the old one.
+    #[boxed]
     pub async fn rotate(&self, origin: Origin, name: &str, finish: bool) -> Result<(Revision, Option<String>), Error> {
         let (Webhook { subscription, changed, .. }, _) = self.find(name, consistency_for(&origin)).await?;
         let secrets = Secrets::unseal(&self.metadata.security, name, &subscription.sealed);
@@ -247,6 +250,7 @@ impl Handle {
 
     /// Queues events for redelivery. Each must pass the webhook's filters. An empty list means all dead-lettered
     /// events.
+    #[boxed]
     pub async fn redeliver(&self, origin: Origin, name: &str, events: Vec<Position>) -> Result<Revision, Error> {
         let ((Webhook { subscription, .. }, view), positions) =
             (self.find(name, consistency_for(&origin)).await?, events.clone());
@@ -270,12 +274,14 @@ impl Handle {
         self.change(origin, name, WebhookChange::Redeliver(events)).await
     }
 
+    #[boxed]
     pub async fn change(&self, origin: Origin, name: &str, change: WebhookChange) -> Result<Revision, Error> {
         let command = Command::Events(EventsChange::Webhook(name.to_owned(), change));
         Ok(self.metadata.writes.propose(origin, command).await?.revision)
     }
 
     /// Sends a ping from this node, even if the webhook is paused.
+    #[boxed]
     pub async fn ping(&self, name: &str) -> Result<DeliveryOutcome, Error> {
         let (Webhook { subscription, .. }, view) = self.find(name, ReadConsistency::Pull).await?;
         let message =

@@ -10,6 +10,7 @@ mod waiters;
 
 use std::sync::Arc;
 
+use boxed::boxed;
 use consensus::{ReadConsistency, ReadError};
 use domain::event::{Kind, Kinds};
 use domain::site::{SiteId, SiteState};
@@ -79,6 +80,7 @@ impl Sites {
     }
 
     /// Reads one page of all events. Filter it with a [`Scope`] that is at least as new.
+    #[boxed]
     pub async fn page(&self, start: &FeedStart, consistency: ReadConsistency) -> Result<Page, FeedError> {
         self.feed.page(start, consistency).await
     }
@@ -118,11 +120,13 @@ impl Sites {
     }
 
     /// Reports the remaining polls before shutdown. Takes at most two seconds.
+    #[boxed]
     pub async fn flush(&self) {
         self.reporter.finish().await;
     }
 
     /// All sites according to the local state, sorted by id.
+    #[boxed]
     pub async fn list(&self) -> Result<Arc<[SiteLag]>, ReadError> {
         Ok(self.lag.refresh(&self.reads).await?)
     }

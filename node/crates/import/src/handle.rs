@@ -6,6 +6,7 @@ mod start;
 
 use std::sync::Arc;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use futures_util::FutureExt as _;
 use proto::admin::change_import_request::Change;
@@ -80,6 +81,7 @@ impl Handle {
         rows.into_iter().map(|row| status::describe(view, &Job::decode(row)?, name.is_some())).collect()
     }
 
+    #[boxed]
     pub async fn change(
         &self,
         origin: Origin,

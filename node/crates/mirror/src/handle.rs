@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use events::assignment::Assigner;
 use futures_util::FutureExt as _;
@@ -56,6 +57,7 @@ impl Handle {
         Handle { context }
     }
 
+    #[boxed]
     pub async fn add(&self, origin: Origin, request: AddMirrorRequest) -> Result<ChangeRemoteResponse, OperationError> {
         let AddMirrorRequest { name, connection, settings, replace } = request;
         let MirrorSettings { prefix, deletes, via, strip_prefix } = settings.unwrap_or_default();
@@ -94,6 +96,7 @@ impl Handle {
         Ok(ChangeRemoteResponse { revision, warnings })
     }
 
+    #[boxed]
     pub async fn change(
         &self,
         mut origin: Origin,

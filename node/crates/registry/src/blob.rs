@@ -1,6 +1,7 @@
 //! Blob operations: HEAD, GET and DELETE.
 
 use blobs::handle::ByteStream;
+use boxed::boxed;
 use consensus::Origin;
 use domain::{ByteRange, Digest, Reference, ReplicaId, RepositoryName, Revision, StoreId};
 use replication::handle::FetchError;
@@ -129,6 +130,7 @@ impl Blobs {
     }
 
     /// Succeeds only if the client may skip uploading the blob.
+    #[boxed]
     pub async fn head(
         &self,
         repository: &RepositoryName,
@@ -175,6 +177,7 @@ impl Blobs {
 
     /// Looks up a blob for a GET. A linked blob with a local replica needs no read index, provided that this node has
     /// completed a linearizable read since it started.
+    #[boxed]
     pub async fn find(
         &self,
         repository: &RepositoryName,
@@ -210,6 +213,7 @@ impl Blobs {
     }
 
     /// Streams a verified range of a blob, from the local store or by fetch-through.
+    #[boxed]
     pub async fn read(
         &self,
         digest: Digest,
@@ -221,6 +225,7 @@ impl Blobs {
     }
 
     /// Unlinks a blob from a repository if the condition holds.
+    #[boxed]
     pub async fn delete(
         &self,
         repository: &RepositoryName,

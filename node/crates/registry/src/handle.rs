@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{ReadConsistency, WatchTopic};
 use credentials::Signer;
 use domain::{Digest, NodeId, RegionName, RepositoryName};
 use runtime::histogram::HistogramSnapshot;
-use runtime::{TaskKind, Tasks};
+use runtime::{OpaqueArc, TaskKind, Tasks};
 use state::access::AccessControl;
 use state::scope::ReadTarget;
 
@@ -57,7 +58,7 @@ impl Default for Config {
 /// A handle to the registry. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
-    inner: Arc<Inner>,
+    inner: OpaqueArc<Inner>,
 }
 
 struct Inner {
@@ -128,7 +129,7 @@ impl Handle {
         };
         let blobs = Blobs::new(metadata.clone(), blobs, replication.clone());
         Handle {
-            inner: Arc::new(Inner {
+            inner: OpaqueArc::new(Inner {
                 metadata,
                 replication,
                 blobs,
@@ -216,6 +217,7 @@ impl Handle {
 
     /// Waits until the local state includes this node's own membership. Returns `false` on timeout. A joining node
     /// first replays old state, whose permissions may be outdated.
+    #[boxed]
     pub async fn wait_until_caught_up(&self, limit: Duration) -> bool {
         let metadata = &self.inner.metadata;
         if metadata.reads.has_applied_own_join() {
@@ -244,11 +246,13 @@ impl Handle {
     }
 
     /// True if this node is known to have had quorum contact within `max_age`.
+    #[boxed]
     pub async fn had_quorum_within(&self, max_age: Duration) -> bool {
         self.inner.metadata.reads.had_quorum_within(max_age).await
     }
 
     /// Accounts and permissions after a linearizable read. `None` if that read fails.
+    #[boxed]
     pub async fn access_linearizable(&self) -> Option<Arc<AccessControl>> {
         self.inner.metadata.view_of(ReadTarget::Settings, ReadConsistency::Linearizable, None).await.ok()?;
         self.access().ok()
@@ -275,6 +279,7 @@ impl Handle {
 
     /// Like `token_signer`, but waits for the key, which is generated shortly after bootstrap and after each node
     /// removal.
+    #[boxed]
     pub async fn wait_for_token_signer(&self, limit: Duration) -> Result<Signer, ReadFault> {
         let mut changes = self.inner.metadata.reads.watch(WatchTopic::Cluster);
         let available = async { while self.token_signer().is_err() && changes.changed().await.is_ok() {} };
@@ -322,6 +327,7 @@ impl Handle {
     }
 
     /// Reports the buffered pulls now. What fails stays buffered for the next periodic report.
+    #[boxed]
     pub async fn report_pulls(&self) {
         let inner = self.inner.clone();
         let report = async move {
@@ -333,6 +339,7 @@ impl Handle {
     }
 
     /// Reports the remaining pull counts before shutdown. Takes at most two seconds.
+    #[boxed]
     pub async fn flush_pull_counts(&self) {
         self.inner.pull_counts.finish().await;
     }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use boxed::boxed;
 use consensus::Origin;
 use domain::limits::TAG_HISTORY_MAX;
 use domain::{Digest, Reference, RepositoryName, Revision, Tag};
@@ -80,6 +81,7 @@ fn rollback_target(newest_first: &[TagMove], at: Option<Revision>) -> Result<Dig
 
 impl MetadataClient {
     /// Returns a tag's history, newest first. Deleted tags keep their history.
+    #[boxed]
     pub async fn tag_history(
         &self,
         repository: &RepositoryName,
@@ -112,6 +114,7 @@ impl MetadataClient {
 
 impl Manifests {
     /// Restores a tag to its manifest at revision `at`, or by default to its previous manifest.
+    #[boxed]
     pub async fn roll_back_tag(
         &self,
         repository: &RepositoryName,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use blobs::handle::{ByteStream, CommittedBlob, SessionKey, Spool, UploadError, VerifiedSpool};
+use boxed::boxed;
 use bytes::Bytes;
 use consensus::{Origin, ProposeError};
 use domain::{Digest, Reference, RepositoryName, Revision, Tag};
@@ -114,6 +115,7 @@ impl Ingester {
     }
 
     /// Verifies, stores and records a blob, and returns its size. `body` continues a `partial` download.
+    #[boxed]
     pub async fn store_blob(
         &self,
         origin: Origin,
@@ -141,6 +143,7 @@ impl Ingester {
     }
 
     /// Stores and records verified bytes. Completes even if the caller is cancelled, so that no pin is lost.
+    #[boxed]
     pub async fn record_blob(
         &self,
         origin: Origin,
@@ -201,6 +204,7 @@ impl Ingester {
 
     /// Links a blob that the cluster holds. Returns false if it must be downloaded instead. The caller must know that
     /// the source has these bytes, or a source could expose any blob by naming its digest.
+    #[boxed]
     pub async fn link_blob(
         &self,
         origin: Origin,
@@ -226,6 +230,7 @@ impl Ingester {
     }
 
     /// Verifies and stores a manifest. Waits for its blobs to be durable for as long as a push would.
+    #[boxed]
     pub async fn put_manifest(&self, origin: Origin, manifest: Manifest) -> Result<Revision, Error> {
         let Manifest { repository, digest, body, content_type, tags, condition } = manifest;
         let (parsed, actual, body) = manifest::parse_and_hash(body, content_type, digest.algorithm()).await?;
@@ -239,6 +244,7 @@ impl Ingester {
     }
 
     /// Deletes a tag or a manifest. Returns false if it does not exist.
+    #[boxed]
     pub async fn delete(
         &self,
         origin: Origin,

@@ -1,6 +1,6 @@
 //! Layer 6: the OCI semantics of push, pull, mount, delete, listings and referrers.
 //!
-//! This crate implements the distribution specification independently of HTTP. `node/src/http` turns requests into
+//! This crate implements the distribution specification independently of HTTP. `node-http` turns requests into
 //! calls on [`Handle`] and errors into status codes. The crate keeps only in-memory state, such as recent upload
 //! sessions and deletions. `consensus` stores the metadata, `blobs` stores the data, and `replication` copies it
 //! between members.

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
+use boxed::boxed;
 use domain::limits::PAGE_ROWS_MAX;
 use domain::{RepositoryName, Revision};
 use state::View;
@@ -69,6 +70,7 @@ pub fn truncate_page<T>(mut rows: Vec<T>, limit: usize) -> (Vec<T>, bool) {
 }
 
 impl MetadataClient {
+    #[boxed]
     pub async fn tags(
         &self,
         repository: &RepositoryName,
@@ -92,6 +94,7 @@ impl MetadataClient {
     }
 
     /// Lists all repositories, or only those under `prefixes`.
+    #[boxed]
     pub async fn catalog(
         &self,
         prefixes: Option<BTreeSet<String>>,

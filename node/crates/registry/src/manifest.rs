@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::Bytes;
 use consensus::Origin;
 use domain::digest::Algorithm;
@@ -220,6 +221,7 @@ impl Manifests {
     }
 
     /// Stores a manifest and moves its tags.
+    #[boxed]
     pub async fn put(&self, put: PutRequest) -> Result<PutOutcome, PutError> {
         let PutRequest { repository, reference, tags, body, content_type, condition, origin, wait_policy } = put;
         if origin.ingest.is_none() {
@@ -280,6 +282,7 @@ impl Manifests {
     }
 
     /// Deletes a tag, or a manifest with all its tags, if the condition holds.
+    #[boxed]
     pub async fn delete(
         &self,
         repository: &RepositoryName,

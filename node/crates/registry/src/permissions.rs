@@ -1,5 +1,6 @@
 //! Self-service permission changes: users manage their own robots, and the grants under prefixes that they administer.
 
+use boxed::boxed;
 use consensus::Origin;
 use domain::Revision;
 use state::command::{AuthChange, Command};
@@ -22,6 +23,7 @@ pub enum Error {
 
 impl MetadataClient {
     /// Proposes a change. The state machine checks that `origin` is authorized to make it.
+    #[boxed]
     pub async fn change_permissions(&self, origin: Origin, change: AuthChange) -> Result<Revision, Error> {
         let refusal = match self.writes.propose(origin, Command::Auth(change)).await {
             Ok(applied) => return Ok(applied.revision),

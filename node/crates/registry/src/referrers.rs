@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use boxed::boxed;
 use domain::limits::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use domain::{Digest, RepositoryName, manifest};
 use state::rows::Referrer;
@@ -51,6 +52,7 @@ pub struct Page {
 
 impl MetadataClient {
     /// Lists one page, bounded in rows and bytes. An empty result is confirmed by a linearizable read.
+    #[boxed]
     pub async fn referrers(&self, query: ReferrersQuery, options: ReadOptions) -> Result<Page, ReadFault> {
         let repository = query.repository.clone();
         let find = move |view: &View| {

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{ProposeError, ReadError};
 use parking_lot::Mutex;
 use proto::admin::{RemoteConnection, RemoteSummary};
@@ -175,6 +176,7 @@ impl Remotes {
     }
 
     /// Validates the settings, records the token realm, checks the login and seals the secrets.
+    #[boxed]
     pub async fn prepare(&self, context: &str, spec: RemoteSpec) -> Result<Remote, OperationError> {
         let should_check = !spec.skip_check;
         let (mut row, secrets) = spec.validate()?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use boxed::boxed;
 use domain::{Digest, RegionId, RepositoryName};
 use parking_lot::Mutex;
 use state::rows::{MemberState, Region};
@@ -86,6 +87,7 @@ impl Residency {
     }
 
     /// See [`state::View::may_link`].
+    #[boxed]
     pub async fn may_link(&self, repository: &RepositoryName, digest: Digest) -> Result<bool, Error> {
         let zones = self.reads.zones()?;
         if !zones.has_strict() {

@@ -9,6 +9,7 @@ mod signatures;
 
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::{Digest, MemberId, Reference, RepositoryName, Revision, Tag};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -90,6 +91,7 @@ impl From<state::view::Error> for Error {
 
 impl Manifests {
     /// The caller must be allowed to pull from the source: `apply` checks that for blobs, but not for manifests.
+    #[boxed]
     pub async fn retag(&self, request: &Request, origin: &Origin) -> Result<Report, Error> {
         let started = clock::now();
         let view = if origin.is_dry_run {

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::{ByteRange, Digest, RepositoryName};
 use futures_util::TryStreamExt as _;
@@ -91,12 +92,14 @@ impl ScanDocuments {
     }
 
     /// The stored bytes, from this region or another one, within `wait`.
+    #[boxed]
     pub async fn bytes(&self, repository: &RepositoryName, digest: Digest, wait: Duration) -> Result<Bytes, Error> {
         let blob = self.locate(repository, &digest)?;
         tokio::time::timeout(wait, self.download(digest, blob)).await.map_err(|_| unreachable())?
     }
 
     /// Like [`ScanDocuments::bytes`], but parsed and cached.
+    #[boxed]
     pub async fn findings(
         &self,
         repository: &RepositoryName,

@@ -21,6 +21,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use blobs::handle::{OpenUpload, SessionKey, UploadError, Uploader};
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::{Digest, NodeId, RepositoryName};
 use runtime::{TaskKind, Tasks, clock};
@@ -137,6 +138,7 @@ impl Uploads {
     }
 
     /// Opens a session on this node. Session slots are shared fairly between clients.
+    #[boxed]
     pub async fn create(&self, repository: &RepositoryName, uploader: &Uploader) -> Result<Session, Error> {
         self.metadata.check_writable(repository).await?;
         self.check_resident(repository).await?;
@@ -163,6 +165,7 @@ impl Uploads {
     }
 
     /// Uploads a blob in a single request.
+    #[boxed]
     pub async fn upload_monolithic(
         &self,
         repository: &RepositoryName,
@@ -190,11 +193,13 @@ impl Uploads {
     }
 
     /// This node's sessions, most recently used first.
+    #[boxed]
     pub async fn list_local(&self) -> Vec<OpenUpload> {
         self.blobs.uploads().await
     }
 
     /// Cancels one of this node's sessions. Returns `false` if it does not exist.
+    #[boxed]
     pub async fn cancel_local(&self, uuid: &str) -> Result<bool, Error> {
         let open = self.blobs.uploads().await.into_iter();
         let mut found = open.map(|open| (SessionId { key: open.session, node: self.node() }, open.status.repository));
@@ -203,6 +208,7 @@ impl Uploads {
     }
 
     /// Mounts a blob from another repository. Falls back to opening an upload session.
+    #[boxed]
     pub async fn mount(
         &self,
         repository: &RepositoryName,
@@ -232,6 +238,7 @@ impl Uploads {
     }
 
     /// Searches the first `MOUNT_SOURCES_MAX` repositories under `prefixes` for one that contains the blob.
+    #[boxed]
     pub async fn find_mount_source(
         &self,
         digest: Digest,

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::handle::{ByteStream, CommittedBlob, SessionKey, TenantId};
+use boxed::boxed;
 use domain::fair_share::FairSharePool;
 use domain::{Digest, NodeId, RepositoryName};
 use futures_util::{StreamExt as _, stream};
@@ -109,6 +110,7 @@ impl EagerUploads {
     }
 
     /// Begins or continues to replicate a session. Requests of one session must not overlap.
+    #[boxed]
     pub async fn begin(&self, request: UploadRequest) -> EagerUpload {
         let mut throttle = Throttle {
             uploads: self.clone(),
@@ -172,6 +174,7 @@ impl EagerUpload {
     }
 
     /// Waits until the receivers have every byte, for as long as the client can still wait for its response.
+    #[boxed]
     pub async fn catch_up(&self) {
         let mut throttle = self.0.lock().await;
         let length = throttle.length;

@@ -5,11 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use blobs::handle::{ByteStream, ReplicaDescriptor, TenantId};
+use boxed::boxed;
 use domain::{ByteRange, Digest, MemberId, NodeId};
 use parking_lot::Mutex;
-use runtime::Tasks;
 use runtime::clock::{self, Instant};
 use runtime::histogram::HistogramSnapshot;
+use runtime::{OpaqueArc, Tasks};
 use state::rows;
 use tokio::sync::Notify;
 use tracing::warn;
@@ -146,8 +147,8 @@ where
 /// A handle to replication. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
-    services: Arc<Services>,
-    gate: Arc<Gate>,
+    services: OpaqueArc<Services>,
+    gate: OpaqueArc<Gate>,
 }
 
 impl Handle {
@@ -196,7 +197,7 @@ impl Handle {
         supervise(tasks, "inventory", (reconciler, comparer.clone()), |(local, remote)| local.run(remote));
         supervise(tasks, "anti-entropy", comparer, reconcile::anti_entropy::run);
         supervise(tasks, "scrub", services.scrubber.clone(), Scrubber::run);
-        Handle { services, gate }
+        Handle { services: services.into(), gate: gate.into() }
     }
 
     /// Registers the blob gRPC service for the node's peer listener.
@@ -207,6 +208,7 @@ impl Handle {
     /// Streams a verified range from the local replica, or by fetch-through from the best holder. If the local replica
     /// is corrupt at any offset, the stream continues from another member and the replica is repaired. The stream fails
     /// only if no member has the remaining bytes.
+    #[boxed]
     pub async fn read(
         &self,
         digest: Digest,
@@ -218,6 +220,7 @@ impl Handle {
 
     /// Like [`Handle::read`], for an export or a mirror. Leaves no copy in a region outside the blob's placement, and
     /// fails there under strict residency.
+    #[boxed]
     pub async fn read_for_job(
         &self,
         digest: Digest,
@@ -228,6 +231,7 @@ impl Handle {
     }
 
     /// True unless strict residency is known to permit the blob in this region.
+    #[boxed]
     pub async fn is_barred(&self, digest: Digest) -> bool {
         self.services.context.check_permitted(digest).await.is_err()
     }
@@ -237,6 +241,7 @@ impl Handle {
     }
 
     /// How many of `digests` are in the pull cache of a node, possibly this one. `None` if it does not say.
+    #[boxed]
     pub async fn count_cached(&self, node: NodeId, digests: &[Digest]) -> Option<u64> {
         let context = &self.services.context;
         if node == context.cluster.node() {
@@ -251,6 +256,7 @@ impl Handle {
     }
 
     /// A presigned URL for the blob in this region's bucket, if its replica was scrubbed recently.
+    #[boxed]
     pub async fn presigned_url(&self, digest: Digest) -> Option<String> {
         presign::url(&self.services.serve_state, digest).await
     }
@@ -260,12 +266,13 @@ impl Handle {
     ///
     /// A replica counts once its report is in this node's log, because a command that is proposed next is applied after
     /// that report. Only the outcome of that command proves durability.
+    #[boxed]
     pub async fn await_durable(
         &self,
         tenant: TenantId,
         digests: &[Digest],
         requirement: DurabilityRequirement,
-        respond_by: impl Into<ResponseDeadline>,
+        respond_by: impl Into<ResponseDeadline> + Send + 'static,
         deadline: Instant,
     ) -> DurabilityStatus {
         let respond_by = respond_by.into();
@@ -339,6 +346,7 @@ impl Handle {
     }
 
     /// Lets this node delete the files that it found after a restore, recovery or join. Returns what it had kept.
+    #[boxed]
     pub async fn confirm_restore(&self, dry_run: bool) -> Result<KeptFiles, String> {
         self.gate.confirm_restore(dry_run).await.map_err(|error| error.to_string())
     }
@@ -357,6 +365,7 @@ impl Handle {
     }
 
     /// True if every replica of a blob is known to be corrupt or missing, so that only a new push can restore it.
+    #[boxed]
     pub async fn is_last_replica_corrupt(&self, digest: Digest) -> bool {
         self.services.health.damaged_holders(digest).await.is_some()
     }
@@ -382,7 +391,7 @@ impl Handle {
     }
 
     pub fn progress(&self) -> Progress {
-        let Services { context, peers, health, fetcher, .. } = self.services.as_ref();
+        let Services { context, peers, health, fetcher, .. } = &*self.services;
         let counters = &fetcher.counters;
         let others: Vec<NodeId> = context.cluster.peers().unwrap_or_default().iter().map(|peer| peer.node).collect();
         peers.refresh(&others);

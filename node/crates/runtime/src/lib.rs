@@ -9,7 +9,7 @@
 //! correlation             the request id of the current task
 //! trace                   the spans of sampled requests
 //! backoff, threads        retry delays; thread pools with stall detection
-//! histogram               latency histograms
+//! histogram, opaque       latency histograms; the pointer inside handles
 //! clock, random           time; secure random bytes and ids
 //! simulated               hooks for deterministic simulation
 //! ```
@@ -19,6 +19,7 @@ mod blocking;
 pub mod clock;
 pub mod correlation;
 pub mod histogram;
+mod opaque;
 pub mod random;
 #[cfg(feature = "simulated")]
 pub mod simulated;
@@ -29,5 +30,6 @@ pub mod trace;
 pub use backoff::Backoff;
 pub use blocking::spawn_blocking;
 pub use histogram::DurationHistogram;
+pub use opaque::OpaqueArc;
 pub use tasks::{TaskKind, Tasks};
 pub use threads::ThreadPool;

@@ -7,6 +7,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::query::escape;
 use http::header::{ACCEPT, AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, USER_AGENT};
 use http::uri::Scheme;
@@ -95,16 +96,19 @@ impl HttpsClient {
     }
 
     /// Fetches a JSON document.
+    #[boxed]
     pub async fn get(&self, url: &str, limits: HttpsLimits) -> Result<HttpsResponse, HttpsError> {
         self.send(url, JSON, None, limits).await
     }
 
     /// Fetches a JSON Web Key Set.
+    #[boxed]
     pub async fn get_key_set(&self, url: &str, limits: HttpsLimits) -> Result<HttpsResponse, HttpsError> {
         self.send(url, KEY_SET, None, limits).await
     }
 
     /// Posts a URL-encoded form. After an error, the server may still have processed it.
+    #[boxed]
     pub async fn post_form(
         &self,
         url: &str,

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::{Buf as _, Bytes};
 use domain::{Digest, RepositoryName};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
@@ -38,6 +39,7 @@ pub struct Blob {
 
 impl Client {
     /// The size of a blob. Success also proves that the registry serves the blob in this repository.
+    #[boxed]
     pub async fn head_blob(&self, name: &RepositoryName, digest: &Digest) -> Result<u64, Error> {
         let mut is_refused = false;
         match self.size_by_head(name, digest).await {
@@ -55,6 +57,7 @@ impl Client {
     }
 
     /// Whether an upload can be skipped. In doubt it cannot. Fails only if no other request can succeed now.
+    #[boxed]
     pub async fn has_blob(&self, name: &RepositoryName, digest: &Digest, size: u64) -> Result<bool, Error> {
         let is_announced = match self.size_by_head(name, digest).await {
             Ok(announced) => announced == Some(size),
@@ -103,6 +106,7 @@ impl Client {
     }
 
     /// Streams a blob. The last bytes are withheld unless the whole blob matches its digest.
+    #[boxed]
     pub async fn get_blob(&self, name: &RepositoryName, digest: &Digest, size: Option<u64>) -> Result<Blob, Error> {
         let Blob { size, body } = self.get_blob_unverified(name, digest, size, 0).await?;
         let (client, hasher) = (self.clone(), Some(digest.algorithm().hasher()));
@@ -112,6 +116,7 @@ impl Client {
     }
 
     /// Streams a blob from `offset`, and checks only its size. For callers that hash the bytes themselves.
+    #[boxed]
     pub async fn get_blob_unverified(
         &self,
         name: &RepositoryName,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::RepositoryName;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
@@ -109,6 +110,7 @@ impl Client {
     }
 
     /// Checks that the URL is a registry, and returns its token realm if it has one. Sends no credentials.
+    #[boxed]
     pub async fn probe(&self) -> Result<Option<String>, Error> {
         self.throttled(Class::Other, "", self.retry_window(), || self.probe_once()).await
     }
@@ -139,6 +141,7 @@ impl Client {
     }
 
     /// Checks that the registry answers and accepts the login.
+    #[boxed]
     pub async fn ping(&self) -> Result<(), Error> {
         // Some realms issue anonymous tokens only for a repository.
         if self.0.auth.login.is_anonymous() && self.probe().await?.is_some() {
@@ -158,6 +161,7 @@ impl Client {
 
     /// Shows whether a failure concerns the whole registry. Unlike [`Client::ping`], it accepts a registry that does
     /// not serve `/v2/` itself.
+    #[boxed]
     pub async fn check_health(&self) -> Result<(), Error> {
         match self.ping().await {
             Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Rejected | ErrorKind::Invalid) => {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::event::Kind;
 use domain::site::SiteState;
 use domain::{Digest, RepositoryName, Tag};
@@ -97,6 +98,7 @@ fn parse_page(body: &[u8], namespace: &str, is_first: bool) -> Option<FeedPage> 
 
 impl Client {
     /// Waits for the next events. It is one request, unless an anonymous client needs a new token.
+    #[boxed]
     pub async fn poll_feed(&self, poll: &FeedPoll) -> Result<FeedPage, Error> {
         let Shared { transport, registry, .. } = &*self.0;
         let timeout = poll.wait + transport.timeout / 2;

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::hash::BuildHasher as _;
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::RepositoryName;
 use domain::query::escape;
 use http::Method;
@@ -169,6 +170,7 @@ impl Pages {
     }
 
     /// All remaining names, sorted.
+    #[boxed]
     pub async fn collect(mut self) -> Result<Vec<String>, Error> {
         let mut all = Vec::new();
         while let Some(names) = self.next().await? {
@@ -179,6 +181,7 @@ impl Pages {
     }
 
     /// The next names, or `None` at the end. After an error, another call asks for the same page.
+    #[boxed]
     pub async fn next(&mut self) -> Result<Option<Vec<String>>, Error> {
         while let Some(page) = self.pending.as_ref().map_err(Error::clone)?.last().cloned() {
             let start = clock::now();

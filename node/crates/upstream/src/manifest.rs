@@ -1,5 +1,6 @@
 //! Looks up and downloads manifests.
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::limits::{MANIFEST_BYTES_MAX, MEDIA_TYPE_BYTES_MAX};
 use domain::manifest::{digest_of, essence};
@@ -44,6 +45,7 @@ pub struct Manifest {
 
 impl Client {
     /// Downloads the manifest only if HEAD fails or does not report its digest.
+    #[boxed]
     pub async fn head_manifest(&self, name: &RepositoryName, reference: &Reference) -> Result<ManifestHead, Error> {
         self.count(|counters| counters.manifest_heads += 1);
         let scope = self.scope(name, "pull");
@@ -68,12 +70,14 @@ impl Client {
         }
     }
 
+    #[boxed]
     pub async fn get_manifest(&self, name: &RepositoryName, reference: &Reference) -> Result<Manifest, Error> {
         let request = self.manifest_request(Method::GET, name, reference);
         self.download_manifest(request, &self.scope(name, "pull"), reference).await
     }
 
     /// Updates [`Client::budget`] with a HEAD, which costs no pull. A failure leaves the budget as it is.
+    #[boxed]
     pub async fn refresh_budget(&self, name: &RepositoryName, reference: &Reference) {
         self.count(|counters| counters.manifest_heads += 1);
         let request = Request { waits_for_limit: false, ..self.manifest_request(Method::HEAD, name, reference) };

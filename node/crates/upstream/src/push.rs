@@ -1,5 +1,6 @@
 //! Stores and deletes manifests at a remote registry.
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::manifest::digest_of;
 use domain::{Reference, RepositoryName};
@@ -11,6 +12,7 @@ use crate::transport::Request;
 
 impl Client {
     /// Fails if the registry reports that it stored other bytes.
+    #[boxed]
     pub async fn put_manifest(
         &self,
         name: &RepositoryName,
@@ -29,6 +31,7 @@ impl Client {
     }
 
     /// Deletes a tag or a manifest. Succeeds if it is already gone.
+    #[boxed]
     pub async fn delete_manifest(&self, name: &RepositoryName, reference: &Reference) -> Result<(), Error> {
         let request = Request::new(Method::DELETE, self.repository_url(name, &format!("manifests/{reference}")));
         let error = match self.send(request, &self.scope(name, "delete")).await {

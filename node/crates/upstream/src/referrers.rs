@@ -4,6 +4,7 @@
 
 use std::collections::HashSet;
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::limits::MANIFEST_BYTES_MAX;
 use domain::media_type::OCI_INDEX;
@@ -35,6 +36,7 @@ pub fn referrers_tag(subject: &Digest) -> Tag {
 
 impl Client {
     /// Uses the referrers API, or else the referrers tag.
+    #[boxed]
     pub async fn referrers(&self, name: &RepositoryName, subject: &Digest) -> Result<Vec<Descriptor>, Error> {
         if let Some(descriptors) = self.referrers_api(name, subject).await? {
             return Ok(descriptors);
@@ -45,6 +47,7 @@ impl Client {
 
     /// Like [`Client::referrers`], but an existing referrers tag also replaces an API that answers 5xx and has never
     /// worked. The list may then be incomplete, so no deletion may depend on it.
+    #[boxed]
     pub async fn referrers_best_effort(
         &self,
         name: &RepositoryName,
@@ -70,6 +73,7 @@ impl Client {
     }
 
     /// The body of the referrers tag.
+    #[boxed]
     pub async fn referrers_index(&self, name: &RepositoryName, subject: &Digest) -> Result<Option<Bytes>, Error> {
         match self.get_manifest(name, &Reference::Tag(referrers_tag(subject))).await {
             // GitLab reads the tag as a digest, and answers with the subject.
@@ -81,6 +85,7 @@ impl Client {
 
     /// Reads all pages. Returns `None` if the registry has no referrers API for this repository. A failure that may
     /// pass is an error, so that it is not mistaken for an unsigned image.
+    #[boxed]
     pub async fn referrers_api(
         &self,
         name: &RepositoryName,
@@ -152,6 +157,7 @@ impl Client {
     }
 
     /// Reads and rewrites the tag, so the caller must not change one subject concurrently.
+    #[boxed]
     pub async fn add_to_referrers_tag(
         &self,
         name: &RepositoryName,
@@ -161,6 +167,7 @@ impl Client {
         self.update_referrers_tag(name, subject, &referrer.digest, Some(referrer.to_json())).await
     }
 
+    #[boxed]
     pub async fn remove_from_referrers_tag(
         &self,
         name: &RepositoryName,

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::{Digest, RepositoryName};
 use futures_util::future::BoxFuture;
@@ -54,6 +55,7 @@ pub struct Upload {
 
 impl Client {
     /// Returns `None` if the blob was mounted. A mount that fails or has no effect becomes an upload.
+    #[boxed]
     pub async fn start_upload(
         &self,
         name: &RepositoryName,
@@ -98,6 +100,7 @@ impl Client {
 
     /// Sends the whole blob, and updates `limit` if the registry refuses requests of some size. After an error, start
     /// another upload.
+    #[boxed]
     pub async fn finish_upload(
         &self,
         mut upload: Upload,

@@ -1,5 +1,6 @@
 //! Reads a product's own API beside `/v2/`, such as Harbor's list of projects.
 
+use boxed::boxed;
 use http::Method;
 use serde_json::Value;
 
@@ -18,6 +19,7 @@ const SCOPE: &str = "vendor API";
 impl Client {
     /// Gets a JSON document from the registry's own origin. `target` is a path with an optional query. The password is
     /// sent as Basic authentication if the catalog may receive it, and otherwise the request is anonymous.
+    #[boxed]
     pub async fn get_json(&self, target: &str) -> Result<Value, Error> {
         let Shared { transport, auth, registry, .. } = &*self.0;
         let (path, query) = target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::Code;
 use axum::body::Body;
+use boxed::boxed;
 use http::{HeaderValue, Method, Response, header};
 use itertools::Itertools;
 use maud::html;
@@ -43,6 +44,7 @@ impl Console {
     }
 
     /// Answers a request for `/`, for `/console` or a path below it, or for a short link.
+    #[boxed]
     pub async fn serve(&self, request: api::Request) -> Response<Body> {
         let (uri, is_https) = (request.parts.uri.clone(), request.origin.starts_with("https://"));
         let mut response = match self.dispatch(request).await {

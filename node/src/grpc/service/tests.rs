@@ -10,18 +10,18 @@ use super::*;
 use crate::server::tests::new_server;
 
 async fn new_member(directory: &tempfile::TempDir) -> AdminService {
-    let service = AdminService(new_server(directory.path()).0);
-    service.init(Request::new(types::InitRequest { region: "paris".into(), ..Default::default() })).await.unwrap();
-    service
+    let service = AdminService::new(new_server(directory.path()).0, &Request::default());
+    service.init(types::InitRequest { region: "paris".into(), ..Default::default() }).await.unwrap();
+    AdminService::new(service.server, &Request::default())
 }
 
 #[tokio::test]
 async fn unjoined_node_reports_code_and_hint() {
     let directory = tempfile::tempdir().unwrap();
-    let service = AdminService(new_server(directory.path()).0);
-    let status = node_status(&service.0);
+    let service = AdminService::new(new_server(directory.path()).0, &Request::default());
+    let status = node_status(&service.server);
     assert_eq!(status.problems, [types::Problem { code: "node_unjoined".into(), message: status.impaired[0].clone() }]);
-    let error = service.run_gc(Request::new(types::RunGcRequest {})).await.unwrap_err();
+    let error = service.run_gc(types::RunGcRequest {}).await.unwrap_err();
     assert_eq!(error.code(), Code::Unavailable);
     assert!(error.metadata().get_bin(proto::admin::HINT_KEY).is_some());
 }
@@ -30,9 +30,9 @@ async fn unjoined_node_reports_code_and_hint() {
 async fn gc_run_reports_deletions_and_is_audited() {
     let directory = tempfile::tempdir().unwrap();
     let service = new_member(&directory).await;
-    let services = service.0.phase.get().services().unwrap();
+    let services = service.server.phase.get().services().unwrap();
     let execute = async |command| services.execute(Origin::system(), command).await.unwrap();
-    let run = async || service.run_gc(Request::new(types::RunGcRequest {})).await.unwrap().into_inner();
+    let run = async || service.run_gc(types::RunGcRequest {}).await.unwrap();
     execute(Command::RecordBlob {
         repository: RepositoryName::parse("app").unwrap(),
         digest: Digest::Sha256([1; 32]),
@@ -59,7 +59,7 @@ async fn gc_run_reports_deletions_and_is_audited() {
     assert_eq!(audited.unwrap().records.len(), 4);
     assert!(policy::show(&services, Default::default()).await.unwrap().next_retention_ms.is_some());
     assert!(retention::removals(&services, Default::default()).await.unwrap().next_retention_ms.is_some());
-    service.0.close(Duration::from_secs(10)).await;
+    service.server.close(Duration::from_secs(10)).await;
 }
 
 #[tokio::test]
@@ -67,13 +67,13 @@ async fn refusals_name_their_subject() {
     let directory = tempfile::tempdir().unwrap();
     let service = new_member(&directory).await;
     let leave = types::LeaveRequest { region: "paris".into(), ..Default::default() };
-    let error = service.leave(Request::new(leave)).await.unwrap_err();
+    let error = service.leave(leave).await.unwrap_err();
     assert!(error.message().contains("region paris"), "{error}");
     let policy = serde_json::json!({
         "immutable_tags": { "globs": ["v*"] },
         "retention": { "last": 1, "matching": ["stable", "a b"] },
     });
-    let error = service.set_policy(Request::new(serde_json::from_value(policy).unwrap())).await.unwrap_err();
+    let error = service.set_policy(serde_json::from_value(policy).unwrap()).await.unwrap_err();
     assert!(error.code() == Code::InvalidArgument && error.message().ends_with(": `a b`"), "{error}");
-    service.0.close(Duration::from_secs(10)).await;
+    service.server.close(Duration::from_secs(10)).await;
 }

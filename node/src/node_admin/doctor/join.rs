@@ -58,7 +58,7 @@ pub(crate) async fn check(server: &Server, request: CheckJoinRequest) -> Result<
     let config = server.config();
     let credentials = Credentials::new(&config, &request.token)?;
     let contacted = async {
-        let mut client = connect(&request.member, credentials.dialer.clone()).await?;
+        let client = connect(&request.member, credentials.dialer.clone()).await?;
         let probe = ProbeJoinRequest { confirm_leader: true, ..credentials.request() };
         call(MEMBER_TIMEOUT, client.probe_join(probe)).await
     };
@@ -198,7 +198,7 @@ async fn check_peer(config: &Config, credentials: &Credentials, peer: &JoinPeer,
     both.map(|finding| Finding { blocks_join: finding.blocks_join && is_leader, ..finding }).collect()
 }
 
-async fn check_return_path(config: &Config, credentials: &Credentials, mut client: Client) -> Finding {
+async fn check_return_path(config: &Config, credentials: &Credentials, client: Client) -> Finding {
     let request =
         ProbeJoinRequest { dial_back: config.peer_address(), instance: instance_id(), ..credentials.request() };
     match call(MEMBER_TIMEOUT, client.probe_join(request)).await {

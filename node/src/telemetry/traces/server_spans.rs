@@ -12,11 +12,11 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, header};
 use http_body::{Frame, SizeHint};
+use node_http::{RequestSource, Routes, redacted_path, route_template};
 use runtime::trace::{self, Span, SpanContext, SpanKind};
 use tonic::Code;
 
 use crate::config::keys::Tracing;
-use crate::http::{RequestSource, Routes, redacted_path, route_template};
 
 const KNOWN_METHODS: [&str; 9] = ["CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE"];
 /// The admin service is left out: `init` and `join` start workers, which would stay in the caller's trace forever.

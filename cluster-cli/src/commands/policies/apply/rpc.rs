@@ -166,10 +166,10 @@ pub(crate) async fn is_owner(endpoints: &Endpoints) -> Result<bool, Failure> {
 
 /// The node looks at the operator's role before it refuses the empty request.
 async fn is_permitted(endpoints: &Endpoints, setting: Option<Request>) -> Result<bool, Failure> {
-    let probe = async |client: &mut Client, request| match client.check_setting(request).await {
-        Err(status) if status.code() == Code::PermissionDenied => Ok(false.into()),
+    let probe = async |client: &Client, request| match client.check_setting(request).await {
+        Err(status) if status.code() == Code::PermissionDenied => Ok(false),
         Err(status) if status.code() != Code::InvalidArgument => Err(status),
-        _ => Ok(true.into()),
+        _ => Ok(true),
     };
     endpoints.call(READ, &CheckSettingRequest { setting, compare_only: true }, probe).await
 }

@@ -89,7 +89,7 @@ fn attach_teams(policies: &mut [Policy], teams: Vec<TeamPolicy>) {
 
 /// Applies a partial policy update and returns the revision.
 pub(crate) async fn set_policy(endpoints: &Endpoints, request: &SetPolicyRequest) -> Result<u64, Failure> {
-    let send = async |client: &mut Client, request: SetPolicyRequest| {
+    let send = async |client: &Client, request: SetPolicyRequest| {
         if request.trash_ms.is_some() || !request.inherit.is_empty() {
             // An older node would ignore these fields and report success, but it rejects this call.
             client.list_trash(ListTrashRequest { limit: 1, ..Default::default() }).await?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::role::{TEAM_NAME_RULE, is_operator_name, team_name};
 use state::access::{AccessControl, GROUP_PREFIX};
@@ -21,6 +22,7 @@ const GROUP_MEMBERS_MAX: usize = 10_000;
 const RETRIES_MAX: usize = 10;
 
 /// Changes a group's members in one step. Members that an issuer gives are not affected.
+#[boxed]
 pub async fn set_group(
     services: &Services,
     origin: Origin,

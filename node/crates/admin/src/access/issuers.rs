@@ -1,6 +1,7 @@
 //! The OIDC issuers that operators have approved for the CI identities of teams. Nodes fetch an issuer's keys, so only
 //! an approval lets a team name one.
 
+use boxed::boxed;
 use consensus::Origin;
 use state::access::{AccessControl, covers};
 use state::command::{Command, TeamChange};
@@ -12,6 +13,7 @@ use crate::types::{ApproveIssuerRequest, ApproveIssuerResponse, ApprovedIssuer, 
 const ROBOTS_NAMED_MAX: usize = 20;
 
 /// Approves an issuer, or withdraws an approval.
+#[boxed]
 pub async fn approve(
     services: &Services,
     origin: Origin,

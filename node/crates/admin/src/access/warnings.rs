@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use boxed::boxed;
 use domain::RepositoryName;
 use health::units::count;
 use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, NETWORK_PREFIX, covers, is_anonymous_grantee};
@@ -18,6 +19,7 @@ const NAMESPACES_MAX: usize = 100;
 
 /// Describes the effects of a grant. Call it before the change, and show the result only if the change is allowed: it
 /// counts the repositories under `prefix`. An empty grant is a revocation.
+#[boxed]
 pub async fn grant_warnings(
     metadata: &consensus::Handle,
     prefix: &str,

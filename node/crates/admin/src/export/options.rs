@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use archive::layout::ITEMS_MAX;
+use boxed::boxed;
 use domain::Digest;
 use futures_util::TryStreamExt as _;
 use futures_util::stream::BoxStream;
@@ -29,6 +30,7 @@ pub struct Options {
 }
 
 impl Options {
+    #[boxed]
     pub async fn read(mut requests: BoxStream<'_, Result<ExportRequest, Error>>) -> Result<Options, Error> {
         let reading = async {
             let first = requests.try_next().await?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::ReadConsistency;
 use domain::{Digest, Reference, RepositoryName};
 use registry::gate::{Explanation, SignatureCheck};
@@ -20,12 +21,14 @@ const WAIT: Duration = Duration::from_secs(5);
 /// For each gate. An index can have a cause for each of its children.
 const CAUSES_MAX: usize = 50;
 
+#[boxed]
 pub async fn check_as_operator(services: &Services, request: CheckGateRequest) -> Result<CheckGateResponse, Error> {
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
     check(services, &view, request).await
 }
 
 /// The caller must have checked that the repository is visible.
+#[boxed]
 pub async fn check(services: &Services, view: &View, request: CheckGateRequest) -> Result<CheckGateResponse, Error> {
     let repository = parse_repository(&request.repository)?;
     let tag = (!request.tag.is_empty()).then(|| parse_tag(&request.tag)).transpose()?;

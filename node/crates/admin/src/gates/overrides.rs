@@ -1,5 +1,6 @@
 //! Overrides, with which an operator lets one digest pass every gate for a limited time.
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::{Digest, RepositoryName};
 use state::View;
@@ -54,6 +55,7 @@ pub fn under(view: &View, prefix: &str) -> Result<Vec<GateOverride>, Error> {
     Ok(items)
 }
 
+#[boxed]
 pub async fn list(services: &Services, request: ListGateOverridesRequest) -> Result<ListGateOverridesResponse, Error> {
     let prefix = parse_prefix(&request.prefix)?;
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
@@ -62,6 +64,7 @@ pub async fn list(services: &Services, request: ListGateOverridesRequest) -> Res
     Ok(ListGateOverridesResponse { items, next })
 }
 
+#[boxed]
 pub async fn set(
     services: &Services,
     origin: Origin,

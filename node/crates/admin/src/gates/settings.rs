@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use policy::describe_prefix;
 use policy::gates::{normalize_gate, parse_deny};
@@ -72,6 +73,7 @@ pub fn cursor(prefix: &str) -> String {
     format!("/{prefix}")
 }
 
+#[boxed]
 pub async fn list(services: &Services, request: ListGatesRequest) -> Result<ListGatesResponse, Error> {
     let scope = Visibility::under(&[parse_prefix(&request.prefix)?].into());
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
@@ -85,6 +87,7 @@ pub async fn list(services: &Services, request: ListGatesRequest) -> Result<List
     runtime::spawn_blocking(read).await?
 }
 
+#[boxed]
 pub async fn set(services: &Services, origin: Origin, request: SetGateRequest) -> Result<SetGateResponse, Error> {
     let SetGateRequest { prefix, settings, remove, dry_run } = request;
     let prefix = parse_prefix(&prefix)?;

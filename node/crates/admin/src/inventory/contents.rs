@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::{ByteRange, Digest, RepositoryName};
 use futures_util::stream::BoxStream;
@@ -54,6 +55,7 @@ pub(super) fn select(contents: &mut ImageContents, manifest: &ImageManifest) -> 
 }
 
 /// Adds the config or the chart. If the blob is not read within `wait`, the state says so, and the read continues.
+#[boxed]
 pub async fn add_contents(services: &Services, shown: &mut ShowImageResponse, wait: Duration) -> Result<(), Error> {
     let repository = parse_repository(&shown.repository)?;
     let Some(contents) = &mut shown.contents else { return Ok(()) };
@@ -186,6 +188,7 @@ fn parse(kind: Kind, body: &[u8]) -> Result<Content, &'static str> {
 }
 
 /// The size and the verified bytes of a blob. A dry run reads nothing.
+#[boxed]
 pub async fn download_blob(
     services: &Services,
     repository: &RepositoryName,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use boxed::boxed;
 use domain::{Digest, Reference};
 use proto::admin::{
     ImageAnnotation, ImageAttachment, ImageContents, ImageLayer, ImageManifest, ImageSbom, ShowImageRequest,
@@ -35,6 +36,7 @@ const ITEMS_MAX: usize = 100;
 const ANNOTATION_CHARS_MAX: usize = 2048;
 
 /// Like [`image`], for an operator. It includes the config or the chart if they may read blobs.
+#[boxed]
 pub async fn image_as_operator(
     services: &Services,
     may_read_blobs: bool,
@@ -49,6 +51,7 @@ pub async fn image_as_operator(
 }
 
 /// Shows nothing of a blob except the platform. See [`contents::add_contents`].
+#[boxed]
 pub async fn image(
     services: &Services,
     visibility: &Visibility,

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use boxed::boxed;
 use domain::{Digest, Tag};
 use itertools::Itertools as _;
 use proto::admin::{
@@ -26,6 +27,7 @@ const PAGE_READS_MAX: u64 = 200_000;
 /// The values of `sort` for tags.
 pub const TAG_ORDERS: [&str; 3] = ["name", "pushed", "version"];
 
+#[boxed]
 pub async fn tags(
     services: &Services,
     visibility: &Visibility,
@@ -120,6 +122,7 @@ fn describe_tags(
     Ok(())
 }
 
+#[boxed]
 pub async fn images(
     services: &Services,
     visibility: &Visibility,

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use boxed::boxed;
 use consensus::ReadConsistency;
 use domain::RepositoryName;
 use proto::admin::{PullTotals, QuotaUsage};
@@ -80,6 +81,7 @@ pub async fn as_operator<'a, Q, T, F: Future<Output = Result<T, Error>>>(
 }
 
 /// Keeps the index current between queries, and drops it when they stop.
+#[boxed]
 pub async fn maintain(services: Arc<Services>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(services.inventory.maintain(&services.metadata)).await;
 }

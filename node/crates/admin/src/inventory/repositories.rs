@@ -1,5 +1,6 @@
 //! Lists and describes repositories.
 
+use boxed::boxed;
 use domain::RepositoryName;
 use proto::admin::{
     ListRepositoriesRequest, ListRepositoriesResponse, PullsOnDay, RepositorySummary, ShowRepositoryRequest,
@@ -22,6 +23,7 @@ use crate::visibility::Visibility;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
+#[boxed]
 pub async fn repositories(
     services: &Services,
     visibility: &Visibility,
@@ -59,6 +61,7 @@ fn select_first_page(prefix: String, text: String, limit: usize) -> Select {
     })
 }
 
+#[boxed]
 pub async fn repository(
     services: &Services,
     visibility: &Visibility,

@@ -1,5 +1,6 @@
 //! Searches repository names, tags and digests.
 
+use boxed::boxed;
 use domain::Algorithm;
 use proto::admin::{SearchRequest, SearchResponse, SearchResult};
 use state::View;
@@ -97,6 +98,7 @@ enum Hit<'a> {
     Blob,
 }
 
+#[boxed]
 pub async fn search(
     services: &Services,
     visibility: &Visibility,

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use boxed::boxed;
 use domain::calendar::format_utc;
 use domain::units::parse_duration_ms;
 use domain::{Digest, Revision};
@@ -38,6 +39,7 @@ struct Window {
     revision: Revision,
 }
 
+#[boxed]
 pub async fn unused(
     services: &Services,
     visibility: &Visibility,

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use boxed::boxed;
 use itertools::Itertools as _;
 use proto::admin::{PrefixUsage, ShowUsageRequest, ShowUsageResponse};
 
@@ -13,6 +14,7 @@ use crate::inventory_index::sizes::Sizer;
 use crate::phase::Services;
 use crate::visibility::Visibility;
 
+#[boxed]
 pub async fn usage(
     services: &Services,
     visibility: &Visibility,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::{Digest, Durability, MemberId, RegionId, RepositoryName};
 use runtime::clock::{self, Instant};
 use serde::{Deserialize, Serialize};
@@ -66,6 +67,7 @@ impl Scope {
     }
 }
 
+#[boxed]
 pub async fn dry_run(services: &Services, request: PreviewPolicyRequest) -> Result<PreviewPolicyResponse, Error> {
     let PreviewPolicyRequest { prefix, below, placement: requested, durability, after } = request;
     if !prefix.is_empty() || !below {

@@ -1,5 +1,6 @@
 //! Reads and sets the policy of a team, and explains where other policies overrule it.
 
+use boxed::boxed;
 use consensus::Origin;
 use domain::units::exact_duration;
 use policy::{PolicySettings, Setting, TeamSettings, describe_prefix, is_within};
@@ -191,6 +192,7 @@ pub(crate) fn to_command(namespace: &str, settings: TeamSettings) -> Command {
 }
 
 /// Returns the revision. Call [`check`] first.
+#[boxed]
 pub async fn set(services: &Services, origin: Origin, namespace: &str, settings: TeamSettings) -> Result<u64, Error> {
     let applied = services.metadata.propose(origin, to_command(namespace, settings)).await;
     Ok(applied.map_err(|error| services.explain(error))?.revision.0)

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ProposeError, Reachability, ReadConsistency, WatchTopic};
 use domain::{Digest, MemberId, NodeId, Revision};
 use runtime::clock;
@@ -27,6 +28,7 @@ const FIRST_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Time budget for counting sole replicas when explaining why a member was not removed.
 const EXPLAIN_SCAN_DURATION: Duration = Duration::from_secs(5);
 
+#[boxed]
 pub async fn cancel_leave(
     services: &Services,
     origin: Origin,
@@ -44,6 +46,7 @@ pub async fn cancel_leave(
 }
 
 /// A region with several members can only be previewed or followed.
+#[boxed]
 pub async fn leave(services: &Services, origin: Origin, request: LeaveRequest) -> Result<LeaveResponse, Error> {
     let LeaveRequest { region, force, dry_run, follow, after, member } = request;
     let selector = Selector::parse(&region, member.as_ref())?;

@@ -2,6 +2,7 @@
 //!
 //! The tag's digest is a *candidate* until a worker has checked it. `apply` then activates or rejects it.
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::{Digest, Reference, RepositoryName};
 use itertools::Itertools as _;
@@ -123,6 +124,7 @@ pub(super) fn offer(view: &View) -> Result<protocol::Claim, StateError> {
 }
 
 /// Activates or rejects the candidate that a worker has checked.
+#[boxed]
 pub async fn check(services: &Services, worker: &Worker, report: protocol::DatabaseCheck) -> Result<(), Error> {
     let checked = DatabaseCandidate {
         advisories: parse_digest(&report.digest)?,
@@ -164,6 +166,7 @@ fn parse_source(settings: &ScanDatabaseSettings) -> Result<DatabaseSource, Strin
     })
 }
 
+#[boxed]
 pub async fn set(
     services: &Services,
     origin: Origin,
@@ -182,6 +185,7 @@ pub async fn set(
     Ok(SetScanDatabaseResponse { revision, warnings })
 }
 
+#[boxed]
 pub async fn show(services: &Services) -> Result<ShowScanDatabaseResponse, Error> {
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
     Ok(ShowScanDatabaseResponse { database: describe(&view)?, warnings: warnings(services, &view)? })

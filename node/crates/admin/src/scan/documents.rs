@@ -1,6 +1,7 @@
 //! Stores the documents of a scan, and serves them and the databases to workers.
 
 use blobs::handle::TenantId;
+use boxed::boxed;
 use bytes::Bytes;
 use consensus::Origin;
 use domain::{Algorithm, ByteRange, Digest, RepositoryName};
@@ -108,6 +109,7 @@ fn is_database(view: &View, repository: &RepositoryName, digest: Digest) -> Resu
 }
 
 /// The size and the verified bytes of a document or a database. A dry run reads nothing.
+#[boxed]
 pub async fn download(
     services: &Services,
     worker: &Worker,

@@ -4,6 +4,7 @@ mod vex;
 
 use std::collections::BTreeMap;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::Digest;
 use domain::actor::{self, Actor};
@@ -120,6 +121,7 @@ fn parse_new(new: NewScanException, now_ms: u64) -> Result<NewException, Error> 
 }
 
 /// Validates everything first. A change that is too large for one log entry takes several, and can stop halfway.
+#[boxed]
 pub async fn set(
     services: &Services,
     origin: Origin,
@@ -171,6 +173,7 @@ fn unmatched_scopes(view: &View, set: &[NewException]) -> Result<Vec<String>, Er
     Ok(warnings)
 }
 
+#[boxed]
 pub async fn import(
     services: &Services,
     origin: Origin,
@@ -200,6 +203,7 @@ pub async fn import(
 }
 
 /// Lists all exceptions, for an operator.
+#[boxed]
 pub async fn list(
     services: &Services,
     request: ListScanExceptionsRequest,

@@ -16,6 +16,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::ReadConsistency;
 use domain::{Digest, RepositoryName};
 use itertools::Itertools as _;
@@ -48,12 +49,14 @@ struct Pass {
     page_bytes: usize,
 }
 
+#[boxed]
 pub async fn find_as_operator(services: &Services, request: FindImagesRequest) -> Result<FindImagesResponse, Error> {
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
     find(services, Arc::new(view), &Visibility::all(), request, REQUEST_WAIT).await
 }
 
 /// Waits up to `wait` for documents that are not in the index yet.
+#[boxed]
 pub async fn find(
     services: &Services,
     view: Arc<View>,

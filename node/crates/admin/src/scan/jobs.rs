@@ -1,5 +1,6 @@
 //! Hands out scan jobs and extends their leases. A lease that has expired can be claimed again.
 
+use boxed::boxed;
 use domain::{Digest, RepositoryName, Revision};
 use scans::document::printable;
 use scans::protocol::{CatalogJob, Claim, ClaimRequest, Extension, NAME_BYTES_MAX, RescanJob};
@@ -21,6 +22,7 @@ const JOBS_MAX: usize = 100;
 const ROUNDS_MAX: usize = 4;
 
 /// Proposes nothing while the worker is known and there is no work for it.
+#[boxed]
 pub async fn claim(services: &Services, worker: &Worker, request: ClaimRequest) -> Result<Claim, Error> {
     let is_dry_run = worker.origin.is_dry_run;
     if !is_dry_run {
@@ -119,6 +121,7 @@ fn find_job(view: &View, repository: RepositoryName, digest: Digest) -> Result<S
     Ok(if view.scan_job(&job)?.is_some() { job } else { ScanJobId { kind: ScanJobKind::Catalog, ..job } })
 }
 
+#[boxed]
 pub async fn extend(services: &Services, worker: &Worker, extension: Extension) -> Result<(), Error> {
     let repository = worker.authorize(&extension.repository)?;
     let fence = Revision(extension.lease);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::Origin;
 use runtime::clock::{self, Instant};
 use state::command::ScanChange;
@@ -23,6 +24,7 @@ const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(5);
 const REFRESH_INTERVAL_MAX: Duration = Duration::from_hours(1);
 
 /// Runs until shutdown.
+#[boxed]
 pub async fn run(services: Arc<Services>, shutdown: CancellationToken) {
     let work = async { tokio::join!(advance_backfills(&services), refresh_databases(&services)) };
     shutdown.run_until_cancelled(work).await;

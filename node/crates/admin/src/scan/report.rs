@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::Bytes;
 use consensus::ReadConsistency;
 use domain::{Digest, Reference, RepositoryName, Severity};
@@ -88,12 +89,14 @@ async fn resolve(
     Ok((digest, runtime::spawn_blocking(move || status::platforms(&view, &repository, digest)).await??))
 }
 
+#[boxed]
 pub async fn show_as_operator(services: &Services, request: ShowScanRequest) -> Result<ShowScanResponse, Error> {
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
     show(services, Arc::new(view), request, REQUEST_WAIT).await
 }
 
 /// Waits up to `wait` for the findings. The caller must have checked that the repository is visible.
+#[boxed]
 pub async fn show(
     services: &Services,
     view: Arc<View>,
@@ -194,6 +197,7 @@ async fn read_sbom(
 }
 
 /// An image's runnable manifest, and its SBOM as JSON. The caller must have checked the permission to pull.
+#[boxed]
 pub async fn sbom(
     services: &Services,
     view: Arc<View>,
@@ -207,6 +211,7 @@ pub async fn sbom(
 }
 
 /// One part of a compressed SBOM, for an operator.
+#[boxed]
 pub async fn sbom_part(services: &Services, request: ReadScanSbomRequest) -> Result<ReadScanSbomResponse, Error> {
     let repository = parse_repository(&request.repository)?;
     let view = Arc::new(services.metadata.view(ReadConsistency::Pull, None).await?);

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::{Digest, RepositoryName, Revision};
 use futures_util::future::try_join_all;
@@ -145,6 +146,7 @@ fn keep_running(services: &Services, generation: u64, results: Vec<Validated>) -
 }
 
 /// `body` is a compressed [`Submission`]. The local state must include the worker's claims.
+#[boxed]
 pub async fn submit(services: &Services, worker: &Worker, body: Bytes) -> Result<(), Error> {
     let Batch { scanner, generation, results } = {
         let _permit = services.scan_activity.decodes.acquire().await;

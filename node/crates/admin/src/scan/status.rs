@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::{Reference, RegionId, RepositoryName};
 use futures_util::future::join_all;
@@ -150,6 +151,7 @@ pub fn queue_age_ms(view: &View) -> Result<u64, StateError> {
 }
 
 /// Reads the local state, so it also works without a quorum.
+#[boxed]
 pub async fn show(services: &Services) -> Result<ScanStatusResponse, Error> {
     let workers = workers(services).await?;
     let access = services.metadata.access()?;
@@ -194,6 +196,7 @@ pub(crate) fn problems(view: &View) -> Result<Vec<Problem>, StateError> {
     Ok(problems)
 }
 
+#[boxed]
 pub async fn retry(
     services: &Services,
     origin: Origin,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use admin::audit::AuditFilter;
 use admin::operation::Operation;
+use boxed::boxed;
 use domain::Revision;
 use domain::audit::Record;
 use schemars::JsonSchema;
@@ -58,6 +59,7 @@ fn describe(AuditEntry { record, link }: AuditEntry) -> AuditRecord {
 }
 
 /// A request examines a bounded number of records, so a filtered page may be short although there is a next one.
+#[boxed]
 pub async fn list(context: &Context, input: ListAudit) -> Result<Page<AuditRecord>, Error> {
     context.authorize(Operation::Audit)?;
     let [actor, action, target] = [input.actor, input.action, input.target].map(Option::unwrap_or_default);

@@ -2,6 +2,7 @@
 
 use admin::operation::Operation;
 use admin::types::{ApproveIssuerRequest, ApprovedIssuer};
+use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -43,15 +44,18 @@ pub(super) fn page(context: &Context, listing: &Listing, is_wanted: impl Fn(&str
     listing.page(issuers.into_iter().filter(|issuer| is_wanted(&issuer.prefix)), cursor)
 }
 
+#[boxed]
 pub async fn list(context: &Context, listing: Listing) -> Result<Page<ApprovedIssuer>, Error> {
     context.authorize(Operation::ListApprovedIssuers)?;
     Ok(page(context, &listing, |_| true))
 }
 
+#[boxed]
 pub async fn approve(context: &Context, approval: Approval) -> Result<Change, Error> {
     set(context, approval, true).await
 }
 
+#[boxed]
 pub async fn withdraw(context: &Context, approval: Approval) -> Result<Change, Error> {
     set(context, approval, false).await
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use admin::inventory::{REQUEST_WAIT, add_contents, download_blob};
 use admin::types::{ShowImageRequest, ShowImageResponse};
 use axum::body::Body;
+use boxed::boxed;
 use bytes::Bytes;
 use domain::{Digest, Reference, RepositoryName};
 use schemars::JsonSchema;
@@ -41,6 +42,7 @@ pub(super) fn authorize_pull(context: &Context, repository: &str) -> Result<Repo
 }
 
 /// Describes an image, and waits up to `wait` for its config or chart.
+#[boxed]
 pub async fn image(context: &Context, request: ShowImageRequest, wait: Duration) -> Result<ShowImageResponse, Error> {
     let mut shown = inventory::image(context, request).await?;
     // The query has read a newer state than `context`.
@@ -57,6 +59,7 @@ async fn get_image(context: &Context, request: ShowImageRequest) -> Result<ShowI
 }
 
 /// The digest and the bytes of a manifest, which may embed blobs.
+#[boxed]
 pub async fn manifest(context: &Context, request: ShowImageRequest) -> Result<(Digest, Bytes), Error> {
     let reference =
         Reference::parse(&request.reference).map_err(|error| Error::invalid(error, "use a tag or a digest"))?;

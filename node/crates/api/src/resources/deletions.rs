@@ -2,6 +2,7 @@
 
 use admin::operation::Operation;
 use admin::trash::{self, DeleteImageRequest, DeleteRepositoryRequest, DeleteTagsRequest, TrashOperation};
+use boxed::boxed;
 use domain::{RepositoryName, Tag};
 use health::images::image_name;
 use registry::WriteFault;
@@ -120,6 +121,7 @@ async fn begin(
     if write.view().repository(&name)?.is_some() { Ok(write) } else { Err(Error::unknown_repository(name)) }
 }
 
+#[boxed]
 pub async fn delete_repository(context: &Context, RepositoryInput { repository }: RepositoryInput) -> ChangeResult {
     let write = begin(context, Operation::DeleteRepository, &repository, None).await?;
     let command = CliCommand::new("repo delete").arg(&repository).flag("--yes");
@@ -128,6 +130,7 @@ pub async fn delete_repository(context: &Context, RepositoryInput { repository }
     report(&write, result.map_err(|error| explain(&write, &repository, Actions::DELETE, error))?, command)
 }
 
+#[boxed]
 pub async fn delete_image(context: &Context, ImageInput { repository, reference }: ImageInput) -> ChangeResult {
     let write = begin(context, Operation::DeleteImage, &repository, Some(&reference)).await?;
     let command = CliCommand::new("image delete").arg(target(&repository, Some(&reference))).flag("--yes");
@@ -136,6 +139,7 @@ pub async fn delete_image(context: &Context, ImageInput { repository, reference 
     report(&write, result.map_err(|error| explain(&write, &repository, Actions::DELETE, error))?, command)
 }
 
+#[boxed]
 pub async fn delete_tag(context: &Context, TagInput { repository, tag }: TagInput) -> ChangeResult {
     let write = begin(context, Operation::DeleteTags, &repository, Some(&tag)).await?;
     let command = CliCommand::new("tags delete").arg(&repository).arg(&tag);
@@ -144,6 +148,7 @@ pub async fn delete_tag(context: &Context, TagInput { repository, tag }: TagInpu
     report(&write, result.map_err(|error| explain(&write, &repository, Actions::DELETE, error))?, command)
 }
 
+#[boxed]
 pub async fn delete_tags(context: &Context, TagsInput { repository, tags }: TagsInput) -> ChangeResult {
     let write = begin(context, Operation::DeleteTags, &repository, None).await?;
     let command = tags.iter().fold(CliCommand::new("tags delete").arg(&repository), CliCommand::arg);

@@ -3,6 +3,7 @@
 use admin::description::{normalize, summary};
 use admin::operation::Operation;
 use admin::types::SetDescriptionRequest;
+use boxed::boxed;
 use domain::RepositoryName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,7 @@ fn existing_repository(context: &Context, name: &str) -> Result<RepositoryName, 
     if context.view().repository(&name)?.is_some() { Ok(name) } else { Err(Error::unknown_repository(name)) }
 }
 
+#[boxed]
 pub async fn get(context: &Context, input: DescriptionName) -> Result<RepositoryDescription, Error> {
     let name = existing_repository(context, &input.repository)?;
     let row = context.view().description(&name)?;
@@ -65,6 +67,7 @@ pub async fn get(context: &Context, input: DescriptionName) -> Result<Repository
     })
 }
 
+#[boxed]
 pub async fn put(context: &Context, input: PutDescription) -> Result<Change, Error> {
     let name = context.visible_repository(&input.repository)?;
     if !context.may(Operation::SetDescription) && !context.viewer().permissions(&name).actions.push {

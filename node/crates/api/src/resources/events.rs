@@ -1,5 +1,6 @@
 //! The event feed, oldest event first.
 
+use boxed::boxed;
 use consensus::ReadConsistency;
 use domain::event::Kind;
 use domain::{ClusterId, Revision};
@@ -58,6 +59,7 @@ fn describe(context: &Context, notice: &Notice, cluster: ClusterId) -> Result<Ev
 
 /// Reads until the page is full, because a cursor at a hidden event would reveal it. The feed's retention bounds the
 /// work.
+#[boxed]
 pub async fn list(context: &Context, input: ListEvents) -> Result<Page<Event>, Error> {
     let (feed, visibility) = (context.services().events.feed(), context.visibility());
     // A client that may pull nothing must not be able to make the node read the whole feed.

@@ -6,6 +6,7 @@ use admin::export::{Options, export, to_tar};
 use admin::operation::Operation;
 use admin::visibility::Visibility;
 use axum::body::Body;
+use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -26,6 +27,7 @@ pub struct ExportImages {
     pub allow_incomplete: Option<bool>,
 }
 
+#[boxed]
 pub async fn download(context: &Context, input: ExportImages) -> Result<Download, Error> {
     context.authorize(Operation::Export)?;
     let (viewer, prefix) = (context.viewer(), input.prefix.unwrap_or_default());

@@ -5,6 +5,7 @@ pub mod overrides;
 use admin::gates::{check, settings};
 use admin::operation::Operation;
 use admin::types::{CheckGateRequest, CheckGateResponse, GatePreview, GateSettings, SetGateRequest, SetGateResponse};
+use boxed::boxed;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
@@ -123,6 +124,7 @@ fn describe(context: &Context, prefix: String, row: GateRow) -> Result<Gate, Err
     Ok(Gate { prefix: gate.prefix, rules, state: gate.state, missing_signers: gate.missing_signers, etag })
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Gate>, Error> {
     let scan = move |context: &Context| {
         let mut gates = context.view().gates()?;
@@ -133,6 +135,7 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Gate>, Error
     context.blocking(scan).await
 }
 
+#[boxed]
 pub async fn get(context: &Context, GateName { prefix }: GateName) -> Result<Gate, Error> {
     let row = find(context, &prefix)?;
     describe(context, prefix, row)
@@ -161,6 +164,7 @@ async fn store(write: &Write, prefix: &str, gate: Option<GateSettings>) -> Resul
     settings::set(write.services(), write.origin(), request).await.map_err(|error| write.refused(error))
 }
 
+#[boxed]
 pub async fn put(context: &Context, PutGate { prefix, rules }: PutGate) -> Result<Change<GateEffect>, Error> {
     let write = begin(context, &prefix).await?;
     let new = policy::gates::normalize_gate(rules.into()).map_err(admin::error::Error::invalid_with_advice)?;
@@ -176,6 +180,7 @@ pub async fn put(context: &Context, PutGate { prefix, rules }: PutGate) -> Resul
     Ok(change.with_result(GateEffect { preview }))
 }
 
+#[boxed]
 pub async fn delete(context: &Context, GateName { prefix }: GateName) -> Result<Change, Error> {
     let write = begin(context, &prefix).await?;
     find(&write, &prefix)?;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use admin::operation::Operation;
 use admin::types::SetGrantRequest;
+use boxed::boxed;
 use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -205,6 +206,7 @@ impl GrantName {
     }
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: ListGrants) -> Result<Page<Grant>, Error> {
     let scan = move |context: &Context| {
         let scope = Scope::of(context)?;
@@ -238,6 +240,7 @@ pub(super) fn members(context: &Context, namespace: &str, listing: &Listing) -> 
     })
 }
 
+#[boxed]
 pub async fn get(context: &Context, name: GrantName) -> Result<Grant, Error> {
     let scope = Scope::of(context)?;
     let row = name.find(context).and_then(|row| scope.visible(row)).ok_or_else(|| name.unknown())?;
@@ -259,6 +262,7 @@ fn parse_permissions(names: &[String]) -> Result<Actions, Error> {
     actions.ok_or_else(|| Error::invalid("the permissions are invalid", hint))
 }
 
+#[boxed]
 pub async fn put(
     context: &Context,
     PutGrant { prefix, grantee, permissions, tags }: PutGrant,
@@ -278,6 +282,7 @@ pub async fn put(
     Ok(write.stored(revision, &name.subject(), command)?.with_details(details).with_warnings(warnings))
 }
 
+#[boxed]
 pub async fn delete(context: &Context, name: GrantName) -> Result<Change, Error> {
     let write = name.begin(context).await?;
     name.find(&write).ok_or_else(|| name.unknown())?;

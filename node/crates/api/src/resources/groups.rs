@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use admin::operation::Operation;
 use admin::types::SetGroupRequest;
+use boxed::boxed;
 use domain::limits::REPOSITORY_NAME_BYTES_MAX;
 use domain::role::team_name;
 use schemars::JsonSchema;
@@ -129,6 +130,7 @@ fn unknown(name: &str) -> Error {
     Error::not_found(format!("there is no group `{name}`"), "list the groups to check the name")
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Group>, Error> {
     context.authorize(Operation::ShowAccess)?;
     let scan = move |context: &Context| {
@@ -147,11 +149,13 @@ pub(super) fn page_in(context: &Context, namespace: &str, listing: &Listing) -> 
     listing.page(groups.map(|(name, members)| team_group(name, members)), |group| group.name.clone())
 }
 
+#[boxed]
 pub async fn get(context: &Context, GroupName { group }: GroupName) -> Result<Group, Error> {
     authorize(context, &group, Operation::ShowAccess)?;
     find(context, &group).await?.ok_or_else(|| unknown(&group))
 }
 
+#[boxed]
 pub async fn put(context: &Context, PutGroup { group, members }: PutGroup) -> Result<Change, Error> {
     authorize(context, &group, Operation::SetGroup)?;
     let write = context.begin(Some(resource(&group))).await?;
@@ -169,6 +173,7 @@ pub async fn put(context: &Context, PutGroup { group, members }: PutGroup) -> Re
     replace(&write, Group { name: group, ..before.unwrap_or_default() }, members).await
 }
 
+#[boxed]
 pub async fn delete(context: &Context, GroupName { group }: GroupName) -> Result<Change, Error> {
     authorize(context, &group, Operation::SetGroup)?;
     let write = context.begin(Some(resource(&group))).await?;

@@ -2,6 +2,7 @@
 
 use admin::operation::Operation;
 use admin::types::{RoleAssignment, SsoIssuer};
+use boxed::boxed;
 
 use crate::context::Context;
 use crate::error::Error;
@@ -15,12 +16,14 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
+#[boxed]
 pub async fn roles(context: &Context, input: Listing) -> Result<Page<RoleAssignment>, Error> {
     context.authorize(Operation::ListRoles)?;
     let roles = admin::roles::list(context.viewer().access()).roles;
     Ok(input.page(roles, |role| role.grantee.clone()))
 }
 
+#[boxed]
 pub async fn issuers(context: &Context, input: Listing) -> Result<Page<SsoIssuer>, Error> {
     context.authorize(Operation::ListSsoIssuers)?;
     let issuers = admin::sso::list(context.viewer().access()).issuers;

@@ -5,6 +5,7 @@ mod history;
 
 use admin::inventory::{self, QUERY_CHARS_MAX, SEARCH_KINDS, TAG_ORDERS};
 use admin::types;
+use boxed::boxed;
 use serde_json::{Value, json};
 
 pub(crate) use docker_search::refuse_anonymous_podman;
@@ -57,6 +58,7 @@ pub(super) fn constrain<const N: usize>(mut route: Route, limits: [(&str, &str, 
 /// repeated if the caller's permissions have changed.
 macro_rules! queries {
     ($($name:ident($request:ident) -> $response:ident;)*) => {$(
+        #[boxed]
         pub async fn $name(context: &Context, request: types::$request) -> Result<types::$response, Error> {
             let mut visibility = context.visibility().clone();
             for _ in 0..ATTEMPTS_MAX {

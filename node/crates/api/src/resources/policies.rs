@@ -6,6 +6,7 @@ use admin::error::ErrorKind;
 use admin::operation::Operation;
 use admin::preview::{PreviewChangeRequest, PreviewChangeResponse};
 use admin::types::SetPolicyRequest;
+use boxed::boxed;
 use policy::{Policies, Setting};
 pub use policy::{PolicySettings, QuotaLimits, RetentionRules};
 use schemars::JsonSchema;
@@ -48,6 +49,7 @@ pub struct PutPolicy {
     pub inherited: Option<InheritedValues>,
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Policy>, Error> {
     context.authorize(Operation::ShowPolicies)?;
     let scan = move |context: &Context| {
@@ -60,6 +62,7 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Policy>, Err
     context.blocking(scan).await
 }
 
+#[boxed]
 pub async fn get(context: &Context, PolicyName { prefix }: PolicyName) -> Result<Policy, Error> {
     authorize(context, &prefix, Operation::ShowPolicies)?;
     context.blocking(move |context| PolicyRows::read(context.view())?.describe(context, &prefix)).await
@@ -121,6 +124,7 @@ fn replaced(current: &Policies, prefix: &str, mut settings: PolicySettings) -> P
 }
 
 /// True if the settings bring new retention rules, or take a region out of the placement.
+#[boxed]
 pub async fn removes_data(context: &Context, prefix: &str, settings: PolicySettings) -> Result<bool, Error> {
     context.authorize(Operation::PreviewChange)?;
     if PREFIX.check(prefix).is_err() {
@@ -132,6 +136,7 @@ pub async fn removes_data(context: &Context, prefix: &str, settings: PolicySetti
     Ok(old.is_stored_outside(&new) || ![old.retention, RetentionRules::default()].contains(&new.retention))
 }
 
+#[boxed]
 pub async fn put(context: &Context, PutPolicy { prefix, settings, inherited }: PutPolicy) -> Result<Change, Error> {
     let (write, PolicyRows { policies: current, .. }) = begin(context, &prefix).await?;
     let wanted = replaced(&current, &prefix, inherited.unwrap_or_default().remove_from(settings));
@@ -147,6 +152,7 @@ pub async fn put(context: &Context, PutPolicy { prefix, settings, inherited }: P
     Ok(write.stored(revision, &subject, command)?.with_details(details).with_warnings(preview.warnings))
 }
 
+#[boxed]
 pub async fn delete(context: &Context, PolicyName { prefix }: PolicyName) -> Result<Change, Error> {
     let (write, rows) = begin(context, &prefix).await?;
     if prefix.is_empty() {

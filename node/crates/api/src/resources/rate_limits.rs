@@ -2,6 +2,7 @@
 
 use admin::operation::Operation;
 use admin::types::SetRateLimitResponse;
+use boxed::boxed;
 use domain::rate_limit::{BANDWIDTH_MAX, BANDWIDTH_MIN, BURST_MAX, PER_HOUR_MAX, Rate, RateLimit, parse_subject};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -110,6 +111,7 @@ fn settings(limit: RateLimit) -> Settings {
     values.with_flag("observe", limit.is_observed).with_flag("unlimited", limit.is_unlimited())
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<RateLimitRule>, Error> {
     context.authorize(Operation::ListRateLimits)?;
     let scan = move |context: &Context| {
@@ -119,6 +121,7 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<RateLimitRul
     context.blocking(scan).await
 }
 
+#[boxed]
 pub async fn get(context: &Context, RateLimitName { subject }: RateLimitName) -> Result<RateLimitRule, Error> {
     context.authorize(Operation::ListRateLimits)?;
     describe(context, &subject, find(context, &subject).ok_or_else(|| unknown(&subject))?)
@@ -137,6 +140,7 @@ async fn store(write: &Write, subject: &str, limit: Option<RateLimit>) -> Result
     admin::rate_limits::set(write.services(), write.origin(), request).await.map_err(|error| write.refused(error))
 }
 
+#[boxed]
 pub async fn put(context: &Context, PutRateLimit { subject, limits }: PutRateLimit) -> Result<Change, Error> {
     let write = begin(context, &subject).await?;
     let limit = RateLimit::from(limits);
@@ -150,6 +154,7 @@ pub async fn put(context: &Context, PutRateLimit { subject, limits }: PutRateLim
     Ok(write.stored(revision, &name, command)?.with_details(details).with_warnings(warnings))
 }
 
+#[boxed]
 pub async fn delete(context: &Context, RateLimitName { subject }: RateLimitName) -> Result<Change, Error> {
     let write = begin(context, &subject).await?;
     find(&write, &subject).ok_or_else(|| unknown(&subject))?;

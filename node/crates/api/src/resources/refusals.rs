@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use admin::operation::Operation;
+use boxed::boxed;
 use domain::RepositoryName;
 use domain::actor::ActorType;
 use domain::event::Position;
@@ -148,6 +149,7 @@ fn page_of<T>(mut items: Vec<(Position, T)>, limit: usize) -> Page<(Position, T)
     Page { items, next }
 }
 
+#[boxed]
 pub async fn list_in_namespace(context: &Context, input: ListNamespaceRefusals) -> Result<Page<Refusal>, Error> {
     let ListNamespaceRefusals { namespace, after, limit } = input;
     context.authorize_namespace(&namespace, Operation::Audit)?;
@@ -212,6 +214,7 @@ fn describe_own(context: &Context, position: Position, push: RefusedPush) -> Own
 }
 
 /// A user also sees the refused pushes of their own robots.
+#[boxed]
 pub async fn list_own(context: &Context, input: ListOwnRefusals) -> Result<Page<OwnRefusal>, Error> {
     let ListOwnRefusals { repository, after, limit } = input;
     let account = context.require_account()?.to_owned();
@@ -226,6 +229,7 @@ pub async fn list_own(context: &Context, input: ListOwnRefusals) -> Result<Page<
 }
 
 /// The caller's latest refusal of the last day, unless the same account has pushed to that repository since.
+#[boxed]
 pub async fn latest_unresolved(context: &Context, repository: Option<&str>) -> Result<Option<OwnRefusal>, Error> {
     let Some(account) = context.viewer().name().map(str::to_owned) else { return Ok(None) };
     let repository = repository.map(str::to_owned);

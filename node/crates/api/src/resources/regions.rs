@@ -5,6 +5,7 @@ mod target;
 use admin::operation::Operation;
 use admin::overview::at_risk::Loss;
 use admin::types::{CordonRequest, PauseRequest};
+use boxed::boxed;
 use domain::{MemberName, RegionName};
 use health::fault_tolerance::has_quorum_without;
 use itertools::Itertools as _;
@@ -135,17 +136,20 @@ fn select(region: &rows::Region, target: &Target) -> Result<Vec<rows::Member>, E
     found.map(|member| vec![member.clone()]).ok_or_else(|| unknown_member(&target.region, name, names))
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: ListRegions) -> Result<Page<Region>, Error> {
     let mut regions = status::get(context, NoInput {}).await?.regions;
     regions.sort_by(|left, right| left.name.cmp(&right.name));
     Ok(Page::of(regions, input.after.as_deref(), input.limit, |region| region.name.clone()))
 }
 
+#[boxed]
 pub async fn get(context: &Context, input: GetRegion) -> Result<Region, Error> {
     let regions = status::get(context, NoInput {}).await?.regions;
     regions.into_iter().find(|region| region.name == input.region).ok_or_else(|| unknown_region(&input.region))
 }
 
+#[boxed]
 pub async fn at_risk(context: &Context, input: GetRegion) -> Result<AtRisk, Error> {
     if !status::may_see_figures(context) {
         context.authorize(Operation::ClusterStatus)?;
@@ -169,10 +173,12 @@ async fn begin(context: &Context, operation: Operation, target: &Target) -> Resu
     Ok((write, members))
 }
 
+#[boxed]
 pub async fn set_cordoned(context: &Context, SetCordoned { region, cordoned }: SetCordoned) -> Result<Change, Error> {
     cordon(context, Target { region, member: None }, cordoned).await
 }
 
+#[boxed]
 pub async fn set_member_cordoned(context: &Context, input: SetMemberCordoned) -> Result<Change, Error> {
     cordon(context, Target { region: input.region, member: Some(input.member) }, input.cordoned).await
 }
@@ -196,10 +202,12 @@ async fn cordon(context: &Context, target: Target, cordoned: bool) -> Result<Cha
     Ok(write.changed(done.revision, summary, command)?.with_details(details).with_warnings(warnings))
 }
 
+#[boxed]
 pub async fn set_paused(context: &Context, SetPaused { region, paused }: SetPaused) -> Result<Change, Error> {
     pause(context, Target { region, member: None }, paused).await
 }
 
+#[boxed]
 pub async fn set_member_paused(context: &Context, input: SetMemberPaused) -> Result<Change, Error> {
     pause(context, Target { region: input.region, member: Some(input.member) }, input.paused).await
 }

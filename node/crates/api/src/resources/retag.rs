@@ -3,6 +3,7 @@
 use admin::operation::Operation;
 use admin::parse::{parse_repository, parse_tag};
 use admin::types::{RetagImageRequest, RetagImageResponse};
+use boxed::boxed;
 use consensus::Origin;
 use domain::RepositoryName;
 use domain::limits::REPOSITORY_NAME_BYTES_MAX;
@@ -60,6 +61,7 @@ fn authorize(context: &Context, source: &RepositoryName, target: &RepositoryName
     Ok(())
 }
 
+#[boxed]
 pub async fn retag(context: &Context, input: RetagInput) -> Result<Change<RetagImageResponse>, Error> {
     let RetagInput { repository, reference, tag, target_repository } = input;
     let source = parse_repository(&repository)?;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use admin::operation::Operation;
 use auth::account::{ROBOT_TTL_S, ROBOT_TTL_S_MAX};
+use boxed::boxed;
 use credentials::new_robot_secret;
 use domain::limits::REPOSITORY_NAME_BYTES_MAX;
 use domain::role::{robot_owner, team_name};
@@ -180,6 +181,7 @@ fn find<'a>(context: &'a Context, name: &str) -> Result<&'a Principal, Error> {
     robot.ok_or_else(|| Error::not_found(format!("there is no robot `{name}`"), "list the robots to check the name"))
 }
 
+#[boxed]
 pub async fn list(context: &Context, ListRobots { owner, listing }: ListRobots) -> Result<Page<Robot>, Error> {
     context.require_account()?;
     let scan = move |context: &Context| {
@@ -197,6 +199,7 @@ pub(super) fn page_in(context: &Context, namespace: &str, listing: &Listing) -> 
     listing.page(robots, |robot| robot.name.clone()).try_map(|robot| describe(context, robot))
 }
 
+#[boxed]
 pub async fn get(context: &Context, RobotName { robot }: RobotName) -> Result<Robot, Error> {
     context.require_account()?;
     describe(context, find(context, &robot)?)
@@ -250,6 +253,7 @@ fn login_settings(federation: Option<&Federation>) -> Settings {
         .with("claim", claims)
 }
 
+#[boxed]
 pub async fn put(context: &Context, input: PutRobot) -> Result<Change<RobotLogin>, Error> {
     let write = begin(context, Operation::SetPrincipal, &input.robot).await?;
     input.groups.iter().flatten().try_for_each(|group| NAME.check(group))?;
@@ -317,6 +321,7 @@ async fn update(write: &Write, before: Robot, input: PutRobot) -> Result<Change<
 }
 
 /// A robot with a federation only gets a new lifetime.
+#[boxed]
 pub async fn renew(context: &Context, RenewRobot { robot, ttl_ms }: RenewRobot) -> Result<Change<RobotLogin>, Error> {
     let write = begin(context, Operation::SetPrincipal, &robot).await?;
     let (federation, ttl_ms) = (Federation::of(find(&write, &robot)?), lifetime_ms(&write, &robot, ttl_ms)?);
@@ -329,6 +334,7 @@ pub async fn renew(context: &Context, RenewRobot { robot, ttl_ms }: RenewRobot) 
     Ok(change.with_details(details).with_result(robot_login(&write, &robot, secret, federation)))
 }
 
+#[boxed]
 pub async fn delete(context: &Context, RobotName { robot }: RobotName) -> Result<Change, Error> {
     let write = begin(context, Operation::RemovePrincipal, &robot).await?;
     find(&write, &robot)?;

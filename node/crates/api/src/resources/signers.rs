@@ -3,6 +3,7 @@
 use admin::operation::Operation;
 use admin::signers;
 use admin::types::{self, SetSignerRequest, SetSignerResponse, SignerTrust};
+use boxed::boxed;
 use domain::Algorithm;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -97,6 +98,7 @@ fn describe(context: &Context, signer: types::Signer) -> Result<Signer, Error> {
     })
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Signer>, Error> {
     context.authorize(Operation::ListSigners)?;
     let scan = move |context: &Context| {
@@ -107,6 +109,7 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Signer>, Err
     context.blocking(scan).await
 }
 
+#[boxed]
 pub async fn get(context: &Context, SignerName { signer }: SignerName) -> Result<Signer, Error> {
     context.authorize(Operation::ListSigners)?;
     let stored = find(context, &signer)?;
@@ -149,6 +152,7 @@ async fn store(write: &Write, name: &str, trust: Option<SignerTrust>) -> Result<
     signers::set(write.services(), write.origin(), request).await.map_err(|error| write.refused(error))
 }
 
+#[boxed]
 pub async fn put(context: &Context, input: PutSigner) -> Result<Change, Error> {
     let PutSigner { signer, key, issuer, identity, trusted_root } = input;
     let write = begin(context, &signer).await?;
@@ -169,6 +173,7 @@ pub async fn put(context: &Context, input: PutSigner) -> Result<Change, Error> {
     Ok(write.stored(revision, &subject, command)?.with_details(details).with_warnings(warnings))
 }
 
+#[boxed]
 pub async fn delete(context: &Context, SignerName { signer }: SignerName) -> Result<Change, Error> {
     let write = begin(context, &signer).await?;
     find(&write, &signer)?;

@@ -2,6 +2,7 @@
 
 use admin::operation::Operation;
 use admin::types::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest};
+use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -29,11 +30,13 @@ pub struct SiteName {
     pub site: String,
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: ListSitesRequest) -> Result<ListSitesResponse, Error> {
     context.authorize(Operation::ListSites)?;
     Ok(admin::sites::list(context.services(), input).await?)
 }
 
+#[boxed]
 pub async fn delete(context: &Context, SiteName { account, site }: SiteName) -> Result<Change, Error> {
     context.authorize(Operation::RemoveSite)?;
     let write = context.begin(None).await?;

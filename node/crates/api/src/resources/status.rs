@@ -4,6 +4,7 @@ mod model;
 mod reachability;
 
 use admin::overview::{Outage, Overview};
+use boxed::boxed;
 use domain::{Coordinates, RegionId, Role};
 use health::fault_tolerance::FaultTolerance;
 use health::verdict::{Verdict, is_join_progress};
@@ -54,6 +55,7 @@ pub(crate) fn may_see_figures(context: &Context) -> bool {
     context.has_role(Role::View) || context.viewer().is_registry_open()
 }
 
+#[boxed]
 pub async fn get(context: &Context, _: NoInput) -> Result<Status, Error> {
     if !may_see_figures(context) {
         context.require_account()?;

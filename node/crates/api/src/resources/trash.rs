@@ -4,6 +4,7 @@ use admin::operation::Operation;
 use admin::trash::{
     self, ListTrashRequest, ListTrashResponse, PurgeTrashRequest, RestoreTrashRequest, TrashItem, TrashOperation,
 };
+use boxed::boxed;
 use domain::Reference;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -53,6 +54,7 @@ pub struct OperationInput {
     pub revision: u64,
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: ListTrashRequest) -> Result<ListTrashResponse, Error> {
     context.blocking(move |context| Ok(trash::page(context.view(), context.visibility(), &input)?)).await
 }
@@ -64,10 +66,12 @@ pub fn find(context: &Context, repository: &str, reference: &str) -> Result<Opti
     Ok(trash::find(context.view(), &repository, &reference)?)
 }
 
+#[boxed]
 pub async fn operation(context: &Context, input: OperationInput) -> Result<TrashOperation, Error> {
     Ok(trash::operation(context.view(), &context.visible_repository(&input.repository)?, input.revision)?)
 }
 
+#[boxed]
 pub async fn restore(context: &Context, RestoreInput { repository, reference, since }: RestoreInput) -> ChangeResult {
     authorize(context, Operation::RestoreTrash, &repository)?;
     if reference.is_some() && since.is_some() {
@@ -87,6 +91,7 @@ pub async fn restore(context: &Context, RestoreInput { repository, reference, si
     report(&write, operation, command.options("--since", since))
 }
 
+#[boxed]
 pub async fn purge(context: &Context, PurgeInput { repository, reference }: PurgeInput) -> ChangeResult {
     authorize(context, Operation::PurgeTrash, &repository)?;
     let write = context.begin(None).await?;

@@ -7,6 +7,7 @@ use admin::error::ErrorKind;
 use admin::operation::Operation;
 use admin::types::SetUserDisabledRequest;
 use auth::rate_limit::RateLimiter;
+use boxed::boxed;
 use credentials::{StoredCredential, hash_password};
 use domain::fair_share;
 use schemars::JsonSchema;
@@ -110,6 +111,7 @@ fn find<'a>(context: &'a Context, name: &str) -> Result<&'a Principal, Error> {
     user.ok_or_else(|| Error::not_found(format!("there is no user `{name}`"), "list the users to check the name"))
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<User>, Error> {
     context.authorize(Operation::ShowAccess)?;
     let scan = move |context: &Context| {
@@ -120,6 +122,7 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<User>, Error
 }
 
 /// Without a role, users see only themselves.
+#[boxed]
 pub async fn get(context: &Context, UserName { user }: UserName) -> Result<User, Error> {
     if context.require_account()? != user {
         context.authorize(Operation::ShowAccess)?;
@@ -127,6 +130,7 @@ pub async fn get(context: &Context, UserName { user }: UserName) -> Result<User,
     describe(context, find(context, &user)?)
 }
 
+#[boxed]
 pub async fn put(context: &Context, PutUser { user, password, groups, disabled }: PutUser) -> Result<Change, Error> {
     context.authorize(Operation::SetPrincipal)?;
     USER.check(&user)?;
@@ -213,6 +217,7 @@ pub fn has_password(account: &Principal) -> bool {
 }
 
 /// Ends all sessions and tokens of the caller. Their robots keep working.
+#[boxed]
 pub async fn change_password(context: &Context, input: ChangePassword) -> Result<Change, Error> {
     let name = context.require_account()?;
     let from = fair_share::Client::from_address(context.address.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()));
@@ -265,6 +270,7 @@ async fn hash_if_changed(user: Option<Principal>, password: String) -> Result<Op
     Ok(runtime::spawn_blocking(hash).await?)
 }
 
+#[boxed]
 pub async fn delete(context: &Context, UserName { user }: UserName) -> Result<Change, Error> {
     context.authorize(Operation::RemovePrincipal)?;
     USER.check(&user)?;

@@ -9,6 +9,7 @@ use admin::error::ErrorKind;
 use admin::operation::Operation;
 use admin::types::change_webhook_request::Change as Action;
 use admin::types::{AddWebhook, ChangeWebhookRequest, RedeliverEvents};
+use boxed::boxed;
 use domain::event::Position;
 use domain::role::team_name;
 use domain::text::without_cli_steps;
@@ -134,6 +135,7 @@ pub(super) fn describe(context: &Context, name: &str) -> Result<Webhook, Error> 
     Ok(Webhook::new(find(context, name)?, context.etag(&Resource::Webhook(name.to_owned()))?))
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Webhook>, Error> {
     context.authorize(Operation::ShowWebhooks)?;
     let scan = move |context: &Context| {
@@ -142,12 +144,14 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Webhook>, Er
     context.blocking(scan).await
 }
 
+#[boxed]
 pub async fn get(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Webhook, Error> {
     authorize(context, &webhook, Operation::ShowWebhooks)?;
     describe(context, &webhook)
 }
 
 /// Newest first. The state keeps so few attempts that they always fit on one page.
+#[boxed]
 pub async fn deliveries(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Page<Delivery>, Error> {
     authorize(context, &webhook, Operation::ShowWebhooks)?;
     Ok(Page { items: find(context, &webhook)?.attempts.into_iter().rev().collect(), next: None })
@@ -216,6 +220,7 @@ fn confine(
     Ok(settings)
 }
 
+#[boxed]
 pub async fn put(context: &Context, input: PutWebhook) -> Result<Change<Secret>, Error> {
     let PutWebhook { webhook, url, headers, ca_bundle, settings, for_team } = input;
     let (write, url) = (begin(context, &webhook).await?, url.unwrap_or_default());
@@ -271,28 +276,34 @@ async fn act(context: &Context, name: &str, action: Action, verb: &str, command:
     write.changed(store(&write, name, action).await?.0, format!("{verb} {subject}"), command)
 }
 
+#[boxed]
 pub async fn delete(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
     act(context, &webhook, Action::Remove(true), "Delete", command("remove", &webhook)).await
 }
 
+#[boxed]
 pub async fn pause(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
     act(context, &webhook, Action::Pause(true), "Pause", command("pause", &webhook)).await
 }
 
+#[boxed]
 pub async fn resume(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
     act(context, &webhook, Action::Pause(false), "Resume", command("resume", &webhook)).await
 }
 
+#[boxed]
 pub async fn discard(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
     let verb = "Clear the dead-lettered events and gaps of";
     act(context, &webhook, Action::Discard(true), verb, command("discard", &webhook)).await
 }
 
+#[boxed]
 pub async fn replay(context: &Context, Replay { webhook, from }: Replay) -> Result<Change, Error> {
     let verb = format!("Send the events since revision {from} to");
     act(context, &webhook, Action::ReplayFrom(from), &verb, command("replay", &webhook).option("--from", from)).await
 }
 
+#[boxed]
 pub async fn redeliver(context: &Context, Redeliver { webhook, events }: Redeliver) -> Result<Change, Error> {
     let verb = match events.as_slice() {
         [] => "Redeliver all dead-lettered events to".to_owned(),
@@ -304,6 +315,7 @@ pub async fn redeliver(context: &Context, Redeliver { webhook, events }: Redeliv
     act(context, &webhook, Action::Redeliver(RedeliverEvents { events }), &verb, command).await
 }
 
+#[boxed]
 pub async fn rotate(context: &Context, Rotate { webhook, finish }: Rotate) -> Result<Change<Secret>, Error> {
     let write = begin(context, &webhook).await?;
     find(&write, &webhook)?;
@@ -314,6 +326,7 @@ pub async fn rotate(context: &Context, Rotate { webhook, finish }: Rotate) -> Re
 }
 
 /// A receiver that fails is a result of the test, not an error.
+#[boxed]
 pub async fn test(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change<TestResult>, Error> {
     let write = begin(context, &webhook).await?;
     let summary = format!("Send a test request to {}", find(&write, &webhook)?.receiver);

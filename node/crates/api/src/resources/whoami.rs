@@ -1,5 +1,6 @@
 //! The caller's own identity and rights.
 
+use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -29,6 +30,7 @@ pub struct Identity {
     pub login_required: bool,
 }
 
+#[boxed]
 pub async fn get(context: &Context, _: NoInput) -> Result<Identity, Error> {
     let viewer = context.viewer();
     let (name, access) = (viewer.name(), viewer.access());

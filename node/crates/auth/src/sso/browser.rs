@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use credentials::Pkce;
 use domain::digest::encode_hex;
 use runtime::{clock, random};
@@ -61,6 +62,7 @@ pub enum Completion {
 
 impl Authorizer {
     /// Returns the URL to send the browser to, and the cookie that it must bring back to `origin`.
+    #[boxed]
     pub async fn begin_sso_login(
         &self,
         caller: &Caller<'_>,
@@ -89,6 +91,7 @@ impl Authorizer {
     }
 
     /// The login that a callback answers, if this browser started it.
+    #[boxed]
     pub async fn pending_sso_login(&self, cookie: &str, callback: &Callback) -> Result<PendingLogin, SsoError> {
         let pending: Option<PendingLogin> = self.authenticator.sessions.signer().await?.open(COOKIE_PREFIX, cookie);
         pending.filter(|pending| pending.state == callback.state && clock::wall_ms() < pending.expires_ms).ok_or_else(
@@ -96,6 +99,7 @@ impl Authorizer {
         )
     }
 
+    #[boxed]
     pub async fn finish_sso_login(
         &self,
         caller: &Caller<'_>,

@@ -1,6 +1,7 @@
 //! The server side of `docker-credential-longshore`. The registry is the issuer's only client: the helper gets a login
 //! code through the browser, and exchanges it for a secret and a refresh token that only the cluster can decrypt.
 
+use boxed::boxed;
 use credentials::{Pkce, Signer};
 use domain::Revision;
 use runtime::clock;
@@ -102,6 +103,7 @@ fn ended() -> SsoError {
 }
 
 impl Authorizer {
+    #[boxed]
     pub async fn redeem_login_code(
         &self,
         caller: &Caller<'_>,
@@ -124,6 +126,7 @@ impl Authorizer {
     }
 
     /// Asks the issuer about the user again, updates their groups, and extends the session.
+    #[boxed]
     pub async fn renew_login(
         &self,
         caller: &Caller<'_>,
@@ -155,6 +158,7 @@ impl Authorizer {
     }
 
     /// Ends the login that a secret or a refresh token belongs to. Unknown tokens are ignored, as in RFC 7009.
+    #[boxed]
     pub async fn revoke_login(&self, caller: &Caller<'_>, token: &str) -> Result<(), SsoError> {
         self.admit_sso_step(caller).await?;
         let sessions = &self.authenticator.sessions;

@@ -1,5 +1,6 @@
 //! Requests to an issuer. Logins are rare, so each fetches the current endpoints and keys. Pulls never come here.
 
+use boxed::boxed;
 use credentials::basic_auth_header;
 use credentials::oidc::{self, Claims, DiscoveryDocument, IdTokenError, KeySet, Validation};
 use domain::query::escape;
@@ -56,6 +57,7 @@ pub(super) struct Provider<'a> {
 }
 
 /// Returns a warning for the operator if logins through this issuer are likely to fail.
+#[boxed]
 pub async fn check_issuer(verifier: &OidcVerifier, row: &SsoIssuer, settings: &Settings) -> Option<String> {
     match discover(verifier, row, settings).await {
         Ok((_, discovery)) => settings.username_warning(&discovery.claims_supported.unwrap_or_default()),

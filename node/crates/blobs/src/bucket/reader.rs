@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt as _};
@@ -30,6 +31,7 @@ impl BucketReader {
     }
 
     /// The names of the common prefixes directly under `path`.
+    #[boxed]
     pub async fn subdirectories(&self, path: &str) -> io::Result<Vec<String>> {
         let key = self.key(path)?;
         let listing = tokio::time::timeout(LISTING_MAX, self.objects.list_with_delimiter(Some(&key))).await?;
@@ -38,6 +40,7 @@ impl BucketReader {
     }
 
     /// The names of at most `limit` objects directly under `path`.
+    #[boxed]
     pub async fn files(&self, path: &str, limit: usize) -> io::Result<Vec<String>> {
         let key = self.key(path)?;
         let listing = tokio::time::timeout(LISTING_MAX, self.objects.list_with_delimiter(Some(&key))).await?;
@@ -46,11 +49,13 @@ impl BucketReader {
     }
 
     /// An object's size, and the Unix time of its last change in milliseconds.
+    #[boxed]
     pub async fn stat(&self, path: &str) -> io::Result<(u64, Option<u64>)> {
         let object = self.objects.head(&self.key(path)?).await.map_err(|error| convert(&error))?;
         Ok((object.size, object.last_modified.timestamp_millis().try_into().ok()))
     }
 
+    #[boxed]
     pub async fn read(&self, path: &str, range: Range<u64>) -> io::Result<Bytes> {
         self.objects.get_range(&self.key(path)?, range).await.map_err(|error| convert(&error))
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io};
 
+use boxed::boxed;
 use domain::Digest;
 
 use super::Handle;
@@ -27,15 +28,17 @@ fn quarantined(store: &Store) -> io::Result<Vec<(Digest, PathBuf)>> {
 
 impl Handle {
     /// The blobs that have a partial transfer or a quarantined replica.
+    #[boxed]
     pub async fn leftovers(&self) -> Result<Vec<Digest>, ReadError> {
-        let files = self.store.run_io(|store| Ok([list(store.layout.staging(), parse_fetch)?, quarantined(store)?]));
+        let files = self.0.store.run_io(|store| Ok([list(store.layout.staging(), parse_fetch)?, quarantined(store)?]));
         Ok(files.await?.into_iter().flatten().map(|(digest, _)| digest).collect())
     }
 
     /// Returns false if a transfer of the blob is still running.
+    #[boxed]
     pub async fn discard_leftovers(&self, digest: Digest) -> Result<bool, ReadError> {
-        let transfers = Arc::clone(&self.transfers);
-        let discarding = self.store.run_io(move |store| {
+        let transfers = Arc::clone(&self.0.transfers);
+        let discarding = self.0.store.run_io(move |store| {
             for (_, path) in quarantined(store)?.into_iter().filter(|(other, _)| *other == digest) {
                 if_exists(fs::remove_file(path))?;
             }

@@ -10,6 +10,7 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::{Blake3Root, Digest};
 use ring::digest::Context;
@@ -117,6 +118,7 @@ impl Ingest {
     ///
     /// `Corrupt` if the bytes are not the next chunk, or the blob is already complete. `Storage` if the disk failed or
     /// is full.
+    #[boxed]
     pub async fn write_chunk(&mut self, bytes: Bytes) -> Result<(), ReadError> {
         let (staged, index, chunk) = (Arc::clone(&self.staged), self.next, bytes.clone());
         let length = bytes.len() as u64;
@@ -172,6 +174,7 @@ impl Ingest {
     ///
     /// `DigestMismatch` if the chunks match the root but not the digest, which means that the root is wrong; the staged
     /// data is deleted. `Length` if chunks are missing; the staged data is kept.
+    #[boxed]
     pub async fn finish(self) -> Result<(CommittedBlob, Pin), UploadError> {
         let store = Arc::clone(&self.store);
         store.run_to_completion("ingest finish", self.finish_inner()).await
@@ -212,6 +215,7 @@ impl Ingest {
 
     /// Moves the blob into the pull cache instead of committing a replica. Deletes it if it is incomplete or too large.
     /// See [`crate::Handle::read_cached`].
+    #[boxed]
     pub async fn move_to_cache(mut self) {
         let (digest, hashes) = (self.digest, self.staged.hashes.clone());
         // Check for a failed sync now. It is reported only once, and the cached file may later become a replica.
@@ -237,6 +241,7 @@ impl Ingest {
     }
 
     /// Aborts the transfer and deletes the staged data.
+    #[boxed]
     pub async fn discard(self) {
         self.remove().await;
     }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::Digest;
 
@@ -109,6 +110,7 @@ impl StagedReplica {
     }
 
     /// Appends bytes, and returns the new length. After an error the replica must be dropped.
+    #[boxed]
     pub async fn append(&mut self, bytes: Bytes) -> Result<u64, UploadError> {
         let (file, offset, length) = (Arc::clone(&self.file), self.length, bytes.len() as u64);
         let written = self.transfers.store.run(move |store| {
@@ -122,6 +124,7 @@ impl StagedReplica {
     }
 
     /// Hands the data to the next transfer of `digest`, unless a transfer is running or has already staged more.
+    #[boxed]
     pub async fn keep_for(self, digest: Digest) -> io::Result<()> {
         let StagedReplica { transfers, name, file: _file, writeback, length } = self;
         // A failed sync is reported only once, so the transfer would not learn of it.

@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::limits::HASH_CHUNK_BYTES;
 use domain::{ByteRange, Digest};
@@ -69,6 +70,7 @@ impl Spool {
     }
 
     /// Fails if the disk has no space for the spool to reach `size`.
+    #[boxed]
     pub async fn admit(&mut self, size: u64) -> Result<(), UploadError> {
         let missing = size.saturating_sub(self.length());
         Ok(self.staged.transfers.store.admit(missing).await?)
@@ -167,6 +169,7 @@ impl Spool {
     }
 
     /// Compares the bytes with the digest. Does not wait for a sync.
+    #[boxed]
     pub async fn verify(self) -> Result<VerifiedSpool, UploadError> {
         let Spool { mut staged, digest, hashing, writing, checksums, is_resumed, .. } = self;
         let ((context, hashed), (hasher, written)) = tokio::join!(hashing.finish(), writing.finish());
@@ -210,6 +213,7 @@ impl VerifiedSpool {
     }
 
     /// Makes the bytes a durable replica. The caller must hold the pin until its Raft proposal is resolved.
+    #[boxed]
     pub async fn commit(self) -> Result<Pin, UploadError> {
         let VerifiedSpool { staged: StagedReplica { transfers, mut name, writeback, .. }, blob, hashes } = self;
         let store = &transfers.store;
@@ -221,6 +225,7 @@ impl VerifiedSpool {
     }
 
     /// Hands the bytes to replication, which then need not fetch them from another member.
+    #[boxed]
     pub async fn keep_for_transfer(self) -> io::Result<()> {
         self.staged.keep_for(self.blob.digest).await
     }
@@ -236,6 +241,7 @@ pub struct SpoolReader {
 
 impl SpoolReader {
     /// Waits until the file is longer than `offset`, and returns its length. None if it stopped growing before that.
+    #[boxed]
     pub async fn wait_beyond(&mut self, offset: u64) -> Option<u64> {
         self.written.wait_for(|written| *written > offset).await.map(|written| *written).ok()
     }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::limits::HASH_CHUNK_BYTES;
 use domain::{ByteRange, Digest};
@@ -85,6 +86,7 @@ impl StagedReader {
     /// # Errors
     ///
     /// `Missing` if the range is not written yet. `Corrupt` if it fails verification.
+    #[boxed]
     pub async fn read(&self, range: ByteRange) -> Result<Bytes, ReadError> {
         if range.start >= range.end {
             return Ok(Bytes::new());

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
+use boxed::boxed;
 use bytes::Bytes;
 
 use crate::disk::{OpenFile, if_exists};
@@ -26,6 +27,7 @@ impl UploadReader {
     }
 
     /// Reads at most `bytes_max` bytes. The result is empty at the current end of the file.
+    #[boxed]
     pub async fn read(&self, offset: u64, bytes_max: usize) -> io::Result<Bytes> {
         let file = Arc::clone(&self.file);
         // Allocated here, or each of the pool's threads would keep freed buffers of its own.

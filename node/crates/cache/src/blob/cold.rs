@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use blobs::handle::ByteStream;
+use boxed::boxed;
 use domain::{ByteRange, Digest, ReplicaId};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use runtime::clock::{self, Instant};
@@ -61,6 +62,7 @@ impl ColdBlob {
 
     /// The whole blob streams as it arrives, and ends with an error unless it matches its digest. A client cannot
     /// verify a part, so a part waits for the check unless the upstream's settings say otherwise.
+    #[boxed]
     pub async fn read(self, range: ByteRange) -> Result<ByteStream<Error>, Error> {
         let may_relay = self.flight.source.remote.settings.unverified_ranges;
         self.stream(range, may_relay).await

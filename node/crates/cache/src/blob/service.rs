@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::Bytes;
 use consensus::CallerIdentity;
 use domain::{ByteRange, Digest, RepositoryName};
@@ -40,7 +41,7 @@ impl Service {
     }
 }
 
-#[tonic::async_trait]
+#[boxed]
 impl Flights for Service {
     type FollowStream = BoxStream<'static, Result<FlightEvent, Status>>;
 

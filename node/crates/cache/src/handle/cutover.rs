@@ -1,5 +1,6 @@
 //! Manifest reads, pushes and deletions while the old registry is still in use. Local writes take precedence over it.
 
+use boxed::boxed;
 use consensus::Origin;
 use domain::{Reference, RepositoryName};
 use registry::manifest::{DeleteError, PutError, PutOutcome, PutRequest, StoredManifest};
@@ -66,6 +67,7 @@ impl Handle {
     }
 
     /// Stores a client's manifest. During a cut-over, the client may have sent its children to the source.
+    #[boxed]
     pub async fn manifest_put(&self, put: PutRequest) -> Result<PutOutcome, Error> {
         // A read-only repository may have had its cut-over. If that cannot be confirmed, the push itself fails.
         if matches!(self.reads.local_view().and_then(|view| view.push_refusal(&put.repository)), Ok(Some(_))) {
@@ -90,6 +92,7 @@ impl Handle {
 
     /// Deletes a tag or manifest. One that exists only at the source of a cut-over is stored first, so that its
     /// deletion is checked like any other and leaves a tombstone.
+    #[boxed]
     pub async fn manifest_delete(
         &self,
         repository: &RepositoryName,
@@ -107,6 +110,7 @@ impl Handle {
     }
 
     /// Stores a tag or manifest from the source of a cut-over. Returns false if there is nothing to store.
+    #[boxed]
     pub async fn store_for_deletion(&self, repository: &RepositoryName, reference: &Reference) -> Result<bool, Error> {
         let Some(source) = self.fallback(repository)? else { return Ok(false) };
         if self.is_overridden(&source, reference)? {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::{Reference, RepositoryName, Tag};
 use registry::listing::{self, Page, PageRequest};
 use registry::read::blocking;
@@ -22,6 +23,7 @@ const PAGING_GRACE: Duration = Duration::from_mins(1);
 const FIRST_LIST_TIMEOUTS: u32 = 3;
 
 impl Handle {
+    #[boxed]
     pub async fn tags(
         &self,
         repository: &RepositoryName,
@@ -59,6 +61,7 @@ impl Handle {
         Ok(Served { value, warning })
     }
 
+    #[boxed]
     pub async fn referrers(
         &self,
         query: ReferrersQuery,

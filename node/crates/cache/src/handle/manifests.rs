@@ -1,5 +1,6 @@
 //! Serves manifests through the cache. A cached digest or a recently checked tag needs only local state.
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::{Reference, RepositoryName, Revision};
 use registry::gate::Clearance;
@@ -23,6 +24,7 @@ pub struct ManifestRequest<'a> {
 }
 
 impl Handle {
+    #[boxed]
     pub async fn manifest(&self, request: ManifestRequest<'_>) -> Result<Served<StoredManifest>, Error> {
         if self.confirmed_source(request.repository).await?.is_none() {
             let result = self.read_confirmed(request).await;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use boxed::boxed;
 use proto::admin::{UpstreamActivity, UpstreamStatus};
 use runtime::Tasks;
 use state::rows::Upstream;
@@ -54,6 +55,7 @@ impl Handle {
     }
 
     /// Brings the sizes up to date for a request. If that takes too long, the previous sizes stay for now.
+    #[boxed]
     pub async fn refresh_usage(&self) {
         tokio::time::timeout(REFRESH_WAIT_MAX, self.measure_usage()).await.ok();
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency, WatchTopic};
 use domain::text::escape;
 use domain::{RegionName, RepositoryName};
@@ -23,6 +24,7 @@ impl Handle {
         build_row(view, request.name, &request.settings.unwrap_or_default(), request.replace)
     }
 
+    #[boxed]
     pub async fn add(
         &self,
         origin: Origin,
@@ -52,6 +54,7 @@ impl Handle {
         Ok(ChangeRemoteResponse { revision, warnings: warning.into_iter().collect() })
     }
 
+    #[boxed]
     pub async fn remove(
         &self,
         origin: Origin,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::manifest::Child;
 use domain::manifest::walk::{Limits, Parts, Visit, Walk};
@@ -93,6 +94,7 @@ impl Plan {
 
 impl Handle {
     /// A dry run only validates the request.
+    #[boxed]
     pub async fn warm(
         &self,
         origin: Origin,

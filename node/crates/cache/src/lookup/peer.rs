@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{ChannelClass, ReadConsistency, RequestIdInterceptor};
 use domain::{NodeId, Revision};
 use proto::cache::lookups_client::LookupsClient;
@@ -75,7 +76,7 @@ struct Server {
     sources: Sources,
 }
 
-#[tonic::async_trait]
+#[boxed]
 impl lookups_server::Lookups for Server {
     async fn lookup(&self, request: Request<LookupRequest>) -> Result<Response<LookupReply>, Status> {
         if request.get_ref().query.is_none() {

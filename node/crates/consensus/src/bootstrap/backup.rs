@@ -2,6 +2,7 @@
 
 use std::io;
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::Revision;
 
@@ -40,6 +41,7 @@ impl Backup {
     }
 
     /// Returns the next chunk, or `None` at the end.
+    #[boxed]
     pub async fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
         let (offset, snapshot_bytes) = (self.offset, self.spool.file.bytes);
         if offset > snapshot_bytes {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::{RegionId, RegionName, Revision};
 use state::scope::ReadScope;
 use state::view::{self, View, Zones};
@@ -23,12 +24,14 @@ pub struct Reads {
 
 impl Reads {
     /// Returns a view of the state with the requested consistency, at `min_revision` or later.
+    #[boxed]
     pub async fn view(&self, consistency: ReadConsistency, min_revision: Option<Revision>) -> Result<View, ReadError> {
         self.reader.view(consistency, min_revision).await
     }
 
     /// Like [`Reads::view`], but the view may lack committed writes outside `scope`. Under a read lease, it therefore
     /// does not wait for writes to other repositories.
+    #[boxed]
     pub async fn scoped_view(
         &self,
         consistency: ReadConsistency,
@@ -139,6 +142,7 @@ impl Reads {
 
     /// True if the node had quorum within `max_age`. Contact before a restart does not count, because the wall clock is
     /// not trusted. A node that has just started waits for quorum as it would during a failover.
+    #[boxed]
     pub async fn had_quorum_within(&self, max_age: Duration) -> bool {
         self.reader.raft_node.quorum.had_quorum_within(max_age).await
     }
@@ -150,6 +154,7 @@ impl Reads {
 
     /// Waits for quorum until `failover_wait` has passed since contact was lost. Returns false immediately if that time
     /// is over, or if only a restart can restore contact.
+    #[boxed]
     pub async fn wait_for_quorum(&self) -> bool {
         self.reader.raft_node.quorum.wait().await
     }
@@ -190,6 +195,7 @@ impl Reads {
     }
 
     /// Waits until [`Reads::removal`] is set.
+    #[boxed]
     pub async fn wait_for_removal(&self) -> Removal {
         let mut removals = self.reader.raft_node.state_file.removal.subscribe();
         loop {

@@ -1,5 +1,6 @@
 //! The handle for changing the replicated state.
 
+use boxed::boxed;
 use domain::{RepositoryName, Revision};
 use runtime::clock::Instant;
 use runtime::trace::{Span, SpanKind};
@@ -21,6 +22,7 @@ impl Writes {
     ///
     /// Forwards it to the leader, and retries across leader changes under one request id. Returns `Unknown` if the
     /// outcome is still open after 30 s.
+    #[boxed]
     pub async fn propose(&self, origin: Origin, command: Command) -> Result<AppliedProposal, ProposeError> {
         let span = Span::child("raft propose", SpanKind::Internal);
         span.run(self.proposer.propose(origin, command), |result| match result {
@@ -44,6 +46,7 @@ impl Writes {
     }
 
     /// Waits until [`Writes::claim`] is available.
+    #[boxed]
     pub async fn wait_for_claim(&self) -> StoreClaim {
         let mut claims = self.proposer.raft_node.claims.subscribe();
         loop {
@@ -64,6 +67,7 @@ impl Writes {
     }
 
     /// Waits until a log entry is durable in `required` regions. At the deadline, fails with the last known count.
+    #[boxed]
     pub async fn wait_for_log_replicas(&self, index: Revision, required: u32, deadline: Instant) -> Result<(), u32> {
         self.proposer.raft_node.log_replicas.wait_for(index, required, deadline).await
     }

@@ -10,6 +10,7 @@ use domain::{ClusterId, Incarnation, KeyId, NodeId};
 use identity::Keys;
 use parking_lot::{Mutex, RwLock};
 use proto::raft::metadata_client::MetadataClient;
+use runtime::OpaqueArc;
 use runtime::clock::{self, Instant};
 use tls::{NodeName, PeerClient};
 use tokio::runtime::Handle;
@@ -41,7 +42,7 @@ pub(crate) type Client = MetadataClient<ClusterChannel>;
 
 /// The pool of peer connections. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Peers(Arc<Inner>);
+pub(crate) struct Peers(OpaqueArc<Inner>);
 
 struct Inner {
     cluster: ClusterId,
@@ -100,7 +101,7 @@ impl Peers {
             addresses: initial().map(|(node, peer)| (*node, peer.address.clone())).collect(),
             ..PoolState::default()
         };
-        Peers(Arc::new(Inner {
+        Peers(OpaqueArc::new(Inner {
             cluster,
             incarnation,
             via,

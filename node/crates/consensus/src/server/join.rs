@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::{InvitationId, JoinAttemptId, KeyId, MemberId, NodeId, Revision};
 use identity::{InitialPeer, Keys, contains_key};
@@ -114,7 +115,7 @@ impl Service {
     }
 }
 
-#[tonic::async_trait]
+#[boxed]
 impl JoinService for Service {
     async fn mint(&self, request: Request<AdmitRequest>) -> Result<Response<AdmitReply>, Status> {
         let holder = request.extensions().get::<Caller>().and_then(|caller| caller.public_key.clone());

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::{NodeId, Revision};
 use futures_util::{Stream, StreamExt as _};
@@ -61,7 +62,7 @@ type Replies = Pin<Box<dyn Stream<Item = Result<pb::AppendReply, Status>> + Send
 /// How long a key exchange waits for this node to reach the sender's revision.
 const SHARE_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 
-#[tonic::async_trait]
+#[boxed]
 impl Metadata for Service {
     type AppendStream = Replies;
 

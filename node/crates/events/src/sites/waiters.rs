@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::WatchTopic;
 use domain::event::Position;
 use parking_lot::Mutex;
@@ -157,6 +158,7 @@ impl Watch {
     }
 
     /// Waits until there may be an event in the scope, or permissions may have changed. Cancel-safe.
+    #[boxed]
     pub async fn woken(&self) {
         self.signal.notify.notified().await;
     }

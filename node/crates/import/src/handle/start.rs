@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::Origin;
 use parking_lot::Mutex;
 use proto::admin::{
@@ -65,6 +66,7 @@ fn may_change_images(view: &View, job: &Job) -> Result<bool, view::Error> {
 
 impl Handle {
     /// Creates or changes a job, and requests a pass.
+    #[boxed]
     pub async fn start(
         &self,
         origin: Origin,
@@ -97,6 +99,7 @@ impl Handle {
     }
 
     /// Reads the source's listings and manifests, and changes nothing.
+    #[boxed]
     pub async fn plan(&self, request: StartImportRequest) -> Result<PlanImportResponse, OperationError> {
         let busy = |_| OperationError::Conflict(format!("this node already runs {DRY_RUNS_MAX} dry runs; retry later"));
         let _permit = self.dry_runs.try_acquire().map_err(busy)?;

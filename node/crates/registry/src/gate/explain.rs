@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::{Digest, RepositoryName, Tag};
 use runtime::clock;
 use state::command::Evidence;
@@ -27,6 +28,7 @@ pub struct Explanation {
 impl Gates {
     /// Verifies signatures and assesses findings now, within `wait`. Without `tag`, every gate counts as guarding it.
     /// The caller must have authorized the read.
+    #[boxed]
     pub async fn explain(
         &self,
         view: &View,
@@ -68,6 +70,7 @@ impl Gates {
 
     /// The verdict on a stored image if `gate` were the only gate. Also returns false if some facts could not be
     /// gathered within `wait`.
+    #[boxed]
     pub async fn preview(
         &self,
         view: &View,

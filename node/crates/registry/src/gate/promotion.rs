@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, WatchTopic};
 use domain::{Digest, RepositoryName, Tag};
 use runtime::clock::{self, Instant};
@@ -142,6 +143,7 @@ impl Gates {
     }
 
     /// The facts that pointing `tag` to a stored image needs, as far as they can be gathered before `deadline`.
+    #[boxed]
     pub async fn evidence_for_tag(
         &self,
         repository: &RepositoryName,

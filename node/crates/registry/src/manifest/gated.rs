@@ -1,5 +1,6 @@
 //! Takes puts through the promotion gate, and reads through the pull gate.
 
+use boxed::boxed;
 use domain::{Reference, RepositoryName, Revision, Tag};
 use runtime::clock::{self, Instant};
 use state::command::{Evidence, PutManifest};
@@ -79,6 +80,7 @@ impl Manifests {
     }
 
     /// Returns the reason if the pull gate refuses a client's GET. `may_bypass` skips the gate.
+    #[boxed]
     pub async fn check_pull(
         &self,
         repository: &RepositoryName,
@@ -116,6 +118,7 @@ impl Manifests {
     }
 
     /// Returns the reason if the promotion gate would keep `tag` from pointing to a manifest of another registry.
+    #[boxed]
     pub async fn check_unstored_tag(
         &self,
         repository: &RepositoryName,

@@ -1,5 +1,6 @@
 //! Reads a manifest's metadata and body from the same view of the state.
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::{Digest, Reference, RepositoryName, Revision};
 use state::View;
@@ -39,6 +40,7 @@ pub struct StoredManifest {
 impl Manifests {
     /// Looks up a manifest by tag or digest. With `is_head` the body is not read. Clients act on a tag's digest from
     /// HEAD, so operators can disable stale responses to it. The read does not count as a pull, and no gate applies.
+    #[boxed]
     pub async fn get(
         &self,
         repository: &RepositoryName,
@@ -61,6 +63,7 @@ impl Manifests {
     }
 
     /// Like [`Manifests::get`], but a miss is not confirmed with a quorum, and so must not be reported as 404.
+    #[boxed]
     pub async fn get_if_stored(
         &self,
         repository: &RepositoryName,
@@ -75,6 +78,7 @@ impl Manifests {
     }
 
     /// A view in which the repository's manifests and tags have the requested consistency.
+    #[boxed]
     pub async fn view(&self, repository: &RepositoryName, options: ReadOptions) -> Result<View, ReadFault> {
         Ok(self.metadata.lookup_with_view(ReadTarget::Manifests(repository), options, |_| Ok(Some(()))).await?.1)
     }

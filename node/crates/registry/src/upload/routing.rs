@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use blobs::handle::Uploader;
+use boxed::boxed;
 use consensus::ReadConsistency;
 use domain::{Digest, NodeId, RepositoryName};
 use futures_util::StreamExt as _;
@@ -53,6 +54,7 @@ fn rank_successors(mut nodes: Vec<Successor>) -> Vec<NodeId> {
 
 impl Uploads {
     /// A session's durable offset.
+    #[boxed]
     pub async fn status(&self, repository: &RepositoryName, id: &str) -> Result<Session, Error> {
         let (id, _) = self.verify(id, repository)?;
         let (id, offset) = match self.status_at(id, repository).await {
@@ -68,6 +70,7 @@ impl Uploads {
     }
 
     /// Appends a chunk.
+    #[boxed]
     pub async fn append(
         &self,
         repository: &RepositoryName,
@@ -100,6 +103,7 @@ impl Uploads {
     }
 
     /// Completes an upload. A retry after success also succeeds, on any node and even if the owner is down.
+    #[boxed]
     pub async fn close(
         &self,
         repository: &RepositoryName,
@@ -153,6 +157,7 @@ impl Uploads {
     }
 
     /// Cancels a session and deletes its staged data.
+    #[boxed]
     pub async fn cancel(&self, repository: &RepositoryName, id: &str) -> Result<(), Error> {
         let (id, _) = self.verify(id, repository)?;
         let existed = match self.cancel_at(id, repository).await {
@@ -165,6 +170,7 @@ impl Uploads {
     }
 
     /// Moves active sessions to other nodes before shutdown, siblings first. Sessions that cannot be moved stay here.
+    #[boxed]
     pub async fn hand_over(&self) {
         let metadata = &self.metadata;
         let Ok(view) = metadata.reads.local_view() else { return };

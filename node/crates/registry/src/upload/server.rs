@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use bytes::Bytes;
 use domain::limits;
 use futures_util::stream::{self, BoxStream};
@@ -55,7 +56,7 @@ impl Server {
 /// Credits or a request for the body, followed by the result.
 type Replies = BoxStream<'static, Result<SessionReply, Status>>;
 
-#[tonic::async_trait]
+#[boxed]
 impl Service for Server {
     type AppendStream = Replies;
     type CloseStream = Replies;

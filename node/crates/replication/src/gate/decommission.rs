@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::Origin;
 use domain::injected::{Bug, is_active};
 use domain::limits::DECOMMISSION_BLOBS_MAX;
@@ -125,6 +126,7 @@ pub(crate) async fn run(gate: Arc<Gate>) {
 
 impl Gate {
     /// Lists the members outside `skipped` whose replicas cannot be relied on, each with the cause.
+    #[boxed]
     pub async fn unhealthy_members(&self, skipped: &[MemberId]) -> Result<Vec<(MemberId, String)>, Error> {
         let mut members: Vec<MemberId> =
             self.metadata.reads.local_view()?.members()?.iter().map(|row| row.id).collect();
@@ -148,6 +150,7 @@ impl Gate {
     }
 
     /// Returns those of the blobs that `leaving` provides and no other member confirms. Changes nothing.
+    #[boxed]
     pub async fn sole_replicas(
         &self,
         leaving: MemberId,

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::{Origin, WatchTopic};
 use domain::injected::{Bug, is_active};
 use parking_lot::Mutex;
@@ -55,6 +56,7 @@ impl GcSchedule {
     ///
     /// This is safe on a follower: it sees ticks later than the leader, which only lengthens the grace period, and the
     /// state machine checks each deletion again.
+    #[boxed]
     pub async fn run_now(&self) -> Result<(), String> {
         let (sender, result) = oneshot::channel();
         self.requests.lock().retain(|request| !request.is_closed());

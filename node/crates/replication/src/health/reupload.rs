@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::{Digest, NodeId, ReplicaId};
 use futures_util::future::join_all;
 
@@ -16,6 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ReplicaHealth {
     /// Makes a node, possibly this one, check its replicas of `digests`.
+    #[boxed]
     pub async fn check_at(
         self: &Arc<Self>,
         node: NodeId,
@@ -78,6 +80,7 @@ impl ReplicaHealth {
 
     /// True if every replica is damaged. Their members then mark them as lost, within their loss budgets.
     /// Call it before a new replica is recorded, so that they fetch that one and do not count towards its durability.
+    #[boxed]
     pub async fn prepare_repair(self: &Arc<Self>, digest: Digest) -> bool {
         let Some(mut holders) = self.damaged_holders(digest).await else { return false };
         // The upload replaces the local replica.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor};
+use boxed::boxed;
 use bytes::{Bytes, BytesMut};
 use consensus::CallerIdentity;
 use domain::{ByteRange, Digest, limits};
@@ -190,7 +191,7 @@ async fn send_replica(
     }
 }
 
-#[tonic::async_trait]
+#[boxed]
 impl Blobs for Server {
     type ReadStream = Replies<wire::ReadReply>;
     type ReadManyStream = Replies<wire::ReadManyReply>;

@@ -3,6 +3,7 @@
 use admin::gates::overrides;
 use admin::operation::Operation;
 use admin::types::{GateOverride, SetGateOverrideRequest, SetGateOverrideResponse};
+use boxed::boxed;
 use domain::units::exact_duration;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -45,6 +46,7 @@ pub struct PutOverride {
     pub ttl_ms: u64,
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<GateOverride>, Error> {
     context.authorize(Operation::ListGateOverrides)?;
     context.blocking(move |context| Ok(input.page(overrides::under(context.view(), "")?, overrides::cursor))).await
@@ -60,6 +62,7 @@ async fn store(write: &Write, request: SetGateOverrideRequest) -> Result<SetGate
     overrides::set(write.services(), write.origin(), request).await.map_err(|error| write.refused(error))
 }
 
+#[boxed]
 pub async fn put(context: &Context, input: PutOverride) -> Result<Change, Error> {
     let PutOverride { repository, digest, reason, ttl_ms } = input;
     let write = begin(context, &repository, &digest).await?;
@@ -73,6 +76,7 @@ pub async fn put(context: &Context, input: PutOverride) -> Result<Change, Error>
     Ok(change.with_details(details).with_warnings(warnings))
 }
 
+#[boxed]
 pub async fn delete(context: &Context, OverrideName { repository, digest }: OverrideName) -> Result<Change, Error> {
     let write = begin(context, &repository, &digest).await?;
     let image = format!("{repository}@{digest}");

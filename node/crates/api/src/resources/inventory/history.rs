@@ -2,6 +2,7 @@
 
 use admin::operation::Operation;
 use admin::types::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagHistoryResponse};
+use boxed::boxed;
 use domain::{RepositoryName, Tag};
 use registry::manifest::PutError;
 use schemars::JsonSchema;
@@ -45,6 +46,7 @@ fn unknown_tag(context: &Context, repository: &RepositoryName, tag: &Tag) -> Err
     }
 }
 
+#[boxed]
 pub async fn tag(context: &Context, input: TagInput) -> Result<TagTarget, Error> {
     let (repository, tag) = parse(context, &input.repository, &input.tag)?;
     let read = move |context: &Context| {
@@ -65,6 +67,7 @@ pub async fn tag(context: &Context, input: TagInput) -> Result<TagTarget, Error>
     context.blocking(read).await
 }
 
+#[boxed]
 pub async fn history(context: &Context, request: TagHistoryRequest) -> Result<TagHistoryResponse, Error> {
     let (repository, tag) = parse(context, &request.repository, &request.tag)?;
     let read = move |context: &Context| {
@@ -74,6 +77,7 @@ pub async fn history(context: &Context, request: TagHistoryRequest) -> Result<Ta
     context.blocking(read).await
 }
 
+#[boxed]
 pub async fn rollback(context: &Context, request: RollbackTagRequest) -> Result<Change<RollbackTagResponse>, Error> {
     let (repository, tag) = parse(context, &request.repository, &request.tag)?;
     // `apply` also checks the tag against the globs of the grants.

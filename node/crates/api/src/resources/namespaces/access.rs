@@ -2,6 +2,7 @@
 
 use admin::operation::Operation;
 use admin::types::ApprovedIssuer;
+use boxed::boxed;
 use state::access::covers;
 
 use super::NamespaceListing;
@@ -26,6 +27,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// The grants on the namespace's parents, on the namespace and under it.
+#[boxed]
 pub async fn members(context: &Context, input: NamespaceListing) -> Result<Page<Grant>, Error> {
     let NamespaceListing { namespace, listing } = input;
     context.authorize_namespace(&namespace, Operation::ShowAccess)?;
@@ -33,6 +35,7 @@ pub async fn members(context: &Context, input: NamespaceListing) -> Result<Page<
 }
 
 /// The team groups of the namespace and of those under it.
+#[boxed]
 pub async fn groups(context: &Context, input: NamespaceListing) -> Result<Page<Group>, Error> {
     let NamespaceListing { namespace, listing } = input;
     context.authorize_namespace(&namespace, Operation::ShowAccess)?;
@@ -40,6 +43,7 @@ pub async fn groups(context: &Context, input: NamespaceListing) -> Result<Page<G
 }
 
 /// The team robots of the namespace and of those under it.
+#[boxed]
 pub async fn robots(context: &Context, input: NamespaceListing) -> Result<Page<Robot>, Error> {
     let NamespaceListing { namespace, listing } = input;
     context.authorize_namespace(&namespace, Operation::ShowAccess)?;
@@ -47,6 +51,7 @@ pub async fn robots(context: &Context, input: NamespaceListing) -> Result<Page<R
 }
 
 /// The approvals that cover the namespace.
+#[boxed]
 pub async fn issuers(context: &Context, input: NamespaceListing) -> Result<Page<ApprovedIssuer>, Error> {
     let NamespaceListing { namespace, listing } = input;
     context.authorize_namespace(&namespace, Operation::ListApprovedIssuers)?;

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use admin::operation::Operation;
+use boxed::boxed;
 use domain::actor::{Actor, ActorType};
 use domain::audit::Record;
 use domain::event::Position;
@@ -169,6 +170,7 @@ fn scan(context: &Context, input: &ListActivity) -> Result<Page<Activity>, Error
 }
 
 /// A request examines a bounded number of records, so a filtered page may be short although there is a next one.
+#[boxed]
 pub async fn list(context: &Context, input: ListActivity) -> Result<Page<Activity>, Error> {
     context.authorize_namespace(&input.namespace, Operation::Audit)?;
     context.blocking(move |context| scan(context, &input)).await

@@ -2,6 +2,7 @@
 
 use admin::operation::Operation;
 use admin::types::{QuotaUsage, ShowUsageRequest};
+use boxed::boxed;
 use itertools::Itertools as _;
 use policy::{PolicySettings, QuotaLimits};
 use schemars::JsonSchema;
@@ -91,6 +92,7 @@ fn summaries(access: &AccessControl, is_wanted: impl Fn(&str) -> bool) -> Vec<Na
     summaries.collect()
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<NamespaceSummary>, Error> {
     context.require_account()?;
     let scan = move |context: &Context| {
@@ -101,6 +103,7 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<NamespaceSum
 }
 
 /// Every prefix that the caller may read has an overview, also one without admins or images.
+#[boxed]
 pub async fn get(context: &Context, NamespaceName { namespace }: NamespaceName) -> Result<Namespace, Error> {
     context.authorize_namespace(&namespace, Operation::ShowPolicies)?;
     let query = ShowUsageRequest { prefix: namespace.clone(), sort: "name".to_owned(), limit: 1, ..Default::default() };
@@ -134,6 +137,7 @@ pub async fn get(context: &Context, NamespaceName { namespace }: NamespaceName) 
 
 /// The quota comes first, so that the admin never has the namespace without it. After a failure in between, the request
 /// can be repeated.
+#[boxed]
 pub async fn create(context: &Context, input: CreateNamespace) -> Result<Change, Error> {
     let CreateNamespace { namespace, admin, quota } = input;
     context.authorize(Operation::SetPolicy)?;

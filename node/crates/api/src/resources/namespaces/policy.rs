@@ -3,6 +3,7 @@
 use admin::operation::Operation;
 use admin::policy::team;
 use admin::visibility::Visibility;
+use boxed::boxed;
 pub use policy::TeamSettings;
 use policy::{PolicySettings, QuotaLimits};
 use schemars::JsonSchema;
@@ -73,6 +74,7 @@ pub struct PutTeamPolicy {
     pub settings: TeamSettings,
 }
 
+#[boxed]
 pub async fn get(context: &Context, NamespaceName { namespace }: NamespaceName) -> Result<TeamPolicy, Error> {
     context.authorize_namespace(&namespace, Operation::ShowPolicies)?;
     context.blocking(move |context| describe(context, namespace)).await
@@ -118,11 +120,13 @@ fn applied_quota(visibility: &Visibility, prefix: String, row: &QuotaRow) -> App
     AppliedQuota { prefix, limits: Some(limits), usage: Some(PolicyUsage::from(row)) }
 }
 
+#[boxed]
 pub async fn put(context: &Context, PutTeamPolicy { namespace, settings }: PutTeamPolicy) -> Result<Change, Error> {
     let write = begin(context, &namespace).await?;
     replace(&write, &namespace, settings).await
 }
 
+#[boxed]
 pub async fn delete(context: &Context, NamespaceName { namespace }: NamespaceName) -> Result<Change, Error> {
     let write = begin(context, &namespace).await?;
     if write.view().team_policy(&namespace)?.is_none() {

@@ -1,6 +1,7 @@
 //! Lists a namespace's webhooks. They are changed under `/webhooks/{webhook}`, by their full name.
 
 use admin::operation::Operation;
+use boxed::boxed;
 
 use super::NamespaceListing;
 use crate::context::Context;
@@ -14,6 +15,7 @@ pub(super) fn routes() -> Vec<Route> {
     vec![Route::get(path, "listNamespaceWebhooks", "List a namespace's webhooks", list).needs(Access::Account)]
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: NamespaceListing) -> Result<Page<Webhook>, Error> {
     let NamespaceListing { namespace, listing } = input;
     context.authorize_namespace(&namespace, Operation::ShowWebhooks)?;

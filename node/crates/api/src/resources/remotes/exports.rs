@@ -2,6 +2,7 @@
 
 use admin::operation::Operation;
 use admin::types::ExportRun;
+use boxed::boxed;
 use health::cluster::member_name;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -26,6 +27,7 @@ pub struct Export {
 }
 
 /// Newest first, on one page.
+#[boxed]
 pub async fn list(context: &Context, _: NoInput) -> Result<Page<Export>, Error> {
     context.authorize(Operation::ClusterStatus)?;
     let own = context.services().metadata.own_member();

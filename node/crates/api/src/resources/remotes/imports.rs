@@ -6,6 +6,7 @@ use admin::types::{
     ChangeImportRequest, CutoverImport, FinishImport, ImportSettings, ImportStatus, PlanImportResponse,
     RemoteConnection, StartImportRequest,
 };
+use boxed::boxed;
 use domain::units::exact_duration;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -87,12 +88,14 @@ fn find(context: &Context, name: &str) -> Result<Option<ImportStatus>, Error> {
     Ok(context.services().imports.statuses(context.view(), Some(name))?.pop())
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Versioned<ImportStatus>>, Error> {
     context.authorize(Operation::ShowImports)?;
     let page = input.page(context.services().imports.statuses(context.view(), None)?, |status| status.name.clone());
     page.try_map(|status| Subject(Import, &status.name.clone()).found(context, Some(status)))
 }
 
+#[boxed]
 pub async fn get(context: &Context, ImportName { import }: ImportName) -> Result<Versioned<ImportStatus>, Error> {
     let subject = Subject(Import, &import);
     subject.authorize(context, Operation::ShowImports)?;
@@ -145,6 +148,7 @@ async fn prepare(
     Ok((write, put, request))
 }
 
+#[boxed]
 pub async fn put(context: &Context, input: PutImport) -> Result<Change, Error> {
     let name = input.import.clone();
     let subject = Subject(Import, &name);
@@ -163,6 +167,7 @@ async fn plan(context: &Context, input: PutImport) -> Result<Change<PlanImportRe
     Ok(write.unchanged(summary, command).with_result(plan))
 }
 
+#[boxed]
 pub async fn act(context: &Context, name: &str, action: Action) -> Result<Change, Error> {
     let subject = Subject(Import, name);
     let write = subject.begin(context, Operation::ChangeImport).await?;

@@ -3,6 +3,7 @@
 use admin::operation::Operation;
 use admin::types::change_mirror_request::Change as Action;
 use admin::types::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, MirrorStatus, RemoteConnection};
+use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use state::rows::RemoteKind::Mirror;
@@ -51,12 +52,14 @@ fn find(context: &Context, name: &str) -> Result<Option<MirrorStatus>, Error> {
     Ok(context.services().mirrors.statuses(context.view(), Some(name))?.pop())
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Versioned<MirrorStatus>>, Error> {
     context.authorize(Operation::ShowMirrors)?;
     let page = input.page(context.services().mirrors.statuses(context.view(), None)?, |status| status.name.clone());
     page.try_map(|status| Subject(Mirror, &status.name.clone()).found(context, Some(status)))
 }
 
+#[boxed]
 pub async fn get(context: &Context, MirrorName { mirror }: MirrorName) -> Result<Versioned<MirrorStatus>, Error> {
     let subject = Subject(Mirror, &mirror);
     subject.authorize(context, Operation::ShowMirrors)?;
@@ -71,6 +74,7 @@ fn options(settings: &MirrorSettings) -> Settings {
         .with("via", non_empty(&settings.via))
 }
 
+#[boxed]
 pub async fn put(context: &Context, input: PutMirror) -> Result<Change, Error> {
     let PutMirror { mirror: name, connection, settings } = input;
     let subject = Subject(Mirror, &name);
@@ -88,6 +92,7 @@ pub async fn put(context: &Context, input: PutMirror) -> Result<Change, Error> {
     subject.stored(&write, result, put)
 }
 
+#[boxed]
 pub async fn act(context: &Context, name: &str, action: Action) -> Result<Change, Error> {
     let subject = Subject(Mirror, name);
     let write = subject.begin(context, Operation::ChangeMirror).await?;

@@ -5,6 +5,7 @@ use admin::types::{
     AddUpstreamRequest, RemoteConnection, RemoveUpstreamRequest, UpstreamSettings, UpstreamStatus, WarmUpstreamRequest,
     WarmUpstreamResponse,
 };
+use boxed::boxed;
 use domain::units::{exact_duration, exact_size};
 use health::images::image_name;
 use schemars::JsonSchema;
@@ -78,12 +79,14 @@ async fn statuses(context: &Context, name: Option<&str>) -> Result<Vec<UpstreamS
     Ok(upstreams)
 }
 
+#[boxed]
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Versioned<UpstreamStatus>>, Error> {
     context.authorize(Operation::ShowUpstreams)?;
     let page = input.page(statuses(context, None).await?, |status| status.name.clone());
     page.try_map(|status| Subject(Upstream, &status.name.clone()).found(context, Some(status)))
 }
 
+#[boxed]
 pub async fn get(context: &Context, input: UpstreamName) -> Result<Versioned<UpstreamStatus>, Error> {
     let subject = Subject(Upstream, &input.upstream);
     subject.authorize(context, Operation::ShowUpstreams)?;
@@ -108,6 +111,7 @@ fn options(settings: &UpstreamSettings) -> Settings {
         .with_flag("unverified-ranges", settings.unverified_ranges)
 }
 
+#[boxed]
 pub async fn put(context: &Context, input: PutUpstream) -> Result<Change, Error> {
     let PutUpstream { upstream: name, connection, mut settings } = input;
     let subject = Subject(Upstream, &name);
@@ -128,6 +132,7 @@ pub async fn put(context: &Context, input: PutUpstream) -> Result<Change, Error>
     subject.stored(&write, result, put)
 }
 
+#[boxed]
 pub async fn delete(
     context: &Context,
     DeleteUpstream { upstream, keep_images }: DeleteUpstream,
@@ -144,6 +149,7 @@ pub async fn delete(
 }
 
 /// A dry run does not contact the upstream.
+#[boxed]
 pub async fn warm(context: &Context, input: Warm) -> Result<Change<WarmUpstreamResponse>, Error> {
     let Warm { upstream, repository, reference, platforms } = input;
     let subject = Subject(Upstream, &upstream);

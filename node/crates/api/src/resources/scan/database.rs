@@ -2,6 +2,7 @@
 
 use admin::operation::Operation;
 use admin::types::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, SetScanDatabaseResponse};
+use boxed::boxed;
 use domain::units::exact_duration;
 use policy::scanning::{MAX_AGE_DEFAULT_MS, MAX_AGE_MS_MAX, MAX_AGE_MS_MIN};
 use schemars::JsonSchema;
@@ -74,6 +75,7 @@ fn options(settings: &ScanDatabaseSettings) -> Settings {
         .with("max-age", [exact_duration(settings.max_age_ms)])
 }
 
+#[boxed]
 pub async fn get(context: &Context, _: NoInput) -> Result<Database, Error> {
     context.authorize(Operation::ShowScanDatabase)?;
     let ScanDatabase { settings, digest, generation, built_ms, stale, candidate, rejection, .. } = find(context)?;
@@ -102,6 +104,7 @@ async fn store(write: &Write, settings: Option<ScanDatabaseSettings>) -> Result<
     admin::scan::database::set(write.services(), write.origin(), request).await.map_err(|error| write.refused(error))
 }
 
+#[boxed]
 pub async fn put(context: &Context, PutDatabase { artifact, java, max_age_ms }: PutDatabase) -> Result<Change, Error> {
     let write = begin(context).await?;
     let max_age_ms = max_age_ms.unwrap_or(MAX_AGE_DEFAULT_MS);
@@ -117,6 +120,7 @@ pub async fn put(context: &Context, PutDatabase { artifact, java, max_age_ms }: 
     Ok(Change { created: old.is_none(), details, warnings, ..change })
 }
 
+#[boxed]
 pub async fn delete(context: &Context, _: NoInput) -> Result<Change, Error> {
     let write = begin(context).await?;
     find(&write)?;

@@ -6,6 +6,7 @@ use admin::types::{
     ImportScanExceptionsRequest, ListScanExceptionsRequest, ListScanExceptionsResponse, NewScanException,
     ScanExceptionKey, SetScanExceptionsRequest,
 };
+use boxed::boxed;
 use domain::units::exact_duration;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -72,6 +73,7 @@ pub struct ImportExceptions {
     pub ttl_ms: u64,
 }
 
+#[boxed]
 pub async fn list(context: &Context, request: ListScanExceptionsRequest) -> Result<ListScanExceptionsResponse, Error> {
     context.blocking(move |context| Ok(exceptions::page(context.view(), context.visibility(), &request)?)).await
 }
@@ -97,6 +99,7 @@ async fn store(
     Ok(write.changed(stored.revision, summary, command)?.with_warnings(stored.warnings))
 }
 
+#[boxed]
 pub async fn add(context: &Context, AddException { name, reason, ttl_ms }: AddException) -> Result<Change, Error> {
     context.authorize(Operation::SetScanExceptions)?;
     let write = context.begin(None).await?;
@@ -109,6 +112,7 @@ pub async fn add(context: &Context, AddException { name, reason, ttl_ms }: AddEx
     store(&write, SetScanExceptionsRequest { set, remove: Vec::new() }, summary, command).await
 }
 
+#[boxed]
 pub async fn remove(context: &Context, name: ExceptionName) -> Result<Change, Error> {
     context.authorize(Operation::SetScanExceptions)?;
     let write = context.begin(None).await?;
@@ -118,6 +122,7 @@ pub async fn remove(context: &Context, name: ExceptionName) -> Result<Change, Er
     store(&write, SetScanExceptionsRequest { set: Vec::new(), remove: vec![key] }, summary, command).await
 }
 
+#[boxed]
 pub async fn import(context: &Context, input: ImportExceptions) -> Result<Change, Error> {
     context.authorize(Operation::ImportScanExceptions)?;
     let write = context.begin(None).await?;

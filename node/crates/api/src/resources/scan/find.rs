@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use admin::scan::find::{self, REQUEST_WAIT, TERM_CHARS_MAX};
 use admin::types::{FindImagesRequest, FindImagesResponse};
+use boxed::boxed;
 use serde_json::json;
 
 use crate::context::Context;
@@ -23,6 +24,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Waits up to `wait` for the index. The coverage counts the images that it still lacks.
+#[boxed]
 pub async fn search(
     context: &Context,
     request: FindImagesRequest,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use admin::scan::report::{self, Overview, REQUEST_WAIT};
 use admin::types::{ShowScanRequest, ShowScanResponse};
+use boxed::boxed;
 use domain::Digest;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -24,6 +25,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Waits up to `wait` for the findings. If they are not read by then, a warning says so.
+#[boxed]
 pub async fn show(context: &Context, request: ShowScanRequest, wait: Duration) -> Result<ShowScanResponse, Error> {
     // Security control: scan-report-visibility
     context.visible_repository(&request.repository)?;
@@ -38,6 +40,7 @@ async fn get(context: &Context, request: ShowScanRequest) -> Result<ShowScanResp
 pub type Overviews = HashMap<String, Overview>;
 
 /// What the state says about each image, without reading a document.
+#[boxed]
 pub async fn overviews(context: &Context, repository: &str, digests: HashSet<String>) -> Result<Overviews, Error> {
     let repository = context.visible_repository(repository)?;
     let read = move |context: &Context| {

@@ -2,6 +2,7 @@
 
 use admin::operation::Operation;
 use admin::types::{RetryScansRequest, RetryScansResponse, ScanStatusResponse};
+use boxed::boxed;
 use health::images::image_name;
 use health::units::count;
 use schemars::JsonSchema;
@@ -32,11 +33,13 @@ pub struct RetryScans {
     pub all: bool,
 }
 
+#[boxed]
 pub async fn get(context: &Context, _: NoInput) -> Result<ScanStatusResponse, Error> {
     context.authorize(Operation::ScanStatus)?;
     Ok(admin::scan::status::show(context.services()).await?)
 }
 
+#[boxed]
 pub async fn retry(context: &Context, RetryScans { repository, reference, all }: RetryScans) -> Result<Change, Error> {
     context.authorize(Operation::RetryScans)?;
     let write = context.begin(None).await?;

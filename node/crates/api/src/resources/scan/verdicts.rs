@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use admin::operation::Operation;
+use boxed::boxed;
 use domain::{Digest, RepositoryName};
 pub use registry::gate::Explanation;
 use state::access::covers;
@@ -12,6 +13,7 @@ use crate::context::Context;
 use crate::error::Error;
 
 /// `None` unless a gate covers the repository. What cannot be examined within `wait` is among the problems.
+#[boxed]
 pub async fn explain(
     context: &Context,
     repository: &RepositoryName,
@@ -26,6 +28,7 @@ pub async fn explain(
 }
 
 /// The gates on a namespace, on its parents and under it, sorted by prefix.
+#[boxed]
 pub async fn gates_in(context: &Context, namespace: &str) -> Result<Vec<(String, GateRow)>, Error> {
     context.authorize_namespace(namespace, Operation::ShowAccess)?;
     let mut gates = context.blocking(|context| Ok(context.view().gates()?)).await?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::{ClusterId, Incarnation, NodeId};
 use futures_util::{Stream, StreamExt};
 use openraft::errors::RPCError;
@@ -33,7 +34,7 @@ struct MockPeer {
 
 type Replies = Pin<Box<dyn Stream<Item = Result<pb::AppendReply, Status>> + Send>>;
 
-#[tonic::async_trait]
+#[boxed]
 impl Metadata for MockPeer {
     type AppendStream = Replies;
 

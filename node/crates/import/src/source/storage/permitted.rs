@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blobs::{BucketConfig, BucketReader};
+use boxed::boxed;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -134,6 +135,7 @@ impl NodeSources {
     }
 
     /// `default_repository` receives the entries of a layout that name no repository.
+    #[boxed]
     pub async fn open(&self, location: &str, default_repository: Option<&str>) -> Result<Arc<dyn Source>, SourceError> {
         let permitted = self.permitted.lock().clone();
         let unpacked = self.unpacked.clone();

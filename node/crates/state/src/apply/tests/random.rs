@@ -1,7 +1,7 @@
 //! Applies seeded random logs. Checks the invariants, and that batching, restarts and snapshots do not change the
 //! state.
 //!
-//! To use another seed: `LONGSHORE_SEED=7 cargo test -p state random_`.
+//! To use another seed: `LONGSHORE_SEED=7 cargo test -p state random_ -- --include-ignored`.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ const COMMAND_KINDS: usize = 43;
 
 fn seed() -> u64 {
     let seed = std::env::var("LONGSHORE_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(20_240);
-    println!("seed {seed}; replay: LONGSHORE_SEED={seed} cargo test -p state random_ -- --nocapture");
+    println!("seed {seed}; replay: LONGSHORE_SEED={seed} cargo test -p state random_ -- --include-ignored");
     seed
 }
 

@@ -1,0 +1,72 @@
+//! GET and HEAD of a blob that must come from an upstream, or from the source of a cut-over.
+
+use axum::body::Body;
+use cache::blob::Error;
+use domain::range::RangeSelection;
+use domain::{ByteRange, Digest, RepositoryName};
+use http::{StatusCode, header};
+use registry::blob::ReadError;
+use registry::{AsOf, Consistency};
+
+use super::{blob_headers, requested_ranges, unsatisfiable};
+use crate::byteranges::content_range;
+use crate::error::{ApiError, Code, HttpResult, Overload};
+use crate::{RequestContext, headers};
+
+/// Answers with `miss`, the error of the local lookup, unless a source has the blob.
+pub(super) async fn get(
+    request: &RequestContext,
+    name: &RepositoryName,
+    digest: Digest,
+    miss: ReadError,
+) -> HttpResult {
+    let options = request.read_options;
+    let needs_quorum = options.consistency == Some(Consistency::Strict) || options.min_revision.is_some();
+    let as_of = match miss {
+        ReadError::Unknown { revision, .. } => AsOf::at(revision),
+        _ if needs_quorum => return Err(miss.into()),
+        _ => AsOf { revision: request.registry().revisions().applied, stale: true },
+    };
+    let Some(source) = request.cache().sources().resolve(name)? else { return Err(miss.into()) };
+    let failed = |error: Error| if error == Error::NotFound { ApiError::from(miss.clone()) } else { error.into() };
+    let (blobs, response) = (request.cache().blobs(), blob_headers(request, digest, as_of));
+    let is_not_modified = headers::if_none_match(&request.headers, &headers::etag(&digest));
+    let condition = headers::if_match(&request.headers, &digest);
+    if request.is_head() || is_not_modified || condition.is_err() {
+        let size = blobs.head(&source, digest).await.map_err(failed)?;
+        condition?;
+        if is_not_modified {
+            return headers::not_modified(response);
+        }
+        let response = response.header(header::CONTENT_TYPE, "application/octet-stream");
+        return headers::finish(response.header(header::CONTENT_LENGTH, size), Body::empty());
+    }
+    let blob = blobs.open(&source, digest).await.map_err(failed)?;
+    let (size, response) = (blob.size(), response.header(header::CONTENT_TYPE, "application/octet-stream"));
+    let (response, range) = match requested_ranges(request, &digest, size) {
+        RangeSelection::Unsatisfiable => return unsatisfiable(request, as_of, size),
+        RangeSelection::One(range) if blob.supports_ranges() => {
+            let response = response.status(StatusCode::PARTIAL_CONTENT);
+            (response.header(header::CONTENT_RANGE, content_range(range, size)), range)
+        }
+        // A server may ignore `Range` (RFC 9110 §14.2).
+        _ => (response, ByteRange { start: 0, end: size }),
+    };
+    let body = blob.read(range).await.map_err(failed)?;
+    headers::finish(response.header(header::CONTENT_LENGTH, range.bytes()), Body::from_stream(body))
+}
+
+impl From<Error> for ApiError {
+    fn from(error: Error) -> Self {
+        match &error {
+            Error::NotFound => ApiError::new(StatusCode::NOT_FOUND, Code::BlobUnknown, &error),
+            Error::RateLimited { retry_after, .. } => {
+                let seconds = retry_after.map_or(1, |wait| wait.as_secs().max(1));
+                ApiError::too_many(Overload::Fetches, &error).with_header(header::RETRY_AFTER, &seconds.to_string())
+            }
+            Error::Unavailable { .. } | Error::Invalid { .. } | Error::Storage { .. } | Error::NotKept { .. } => {
+                ApiError::unavailable(&error)
+            }
+        }
+    }
+}

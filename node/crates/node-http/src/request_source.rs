@@ -1,0 +1,167 @@
+//! Determines a request's client address and request id, once, at the connection level.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::middleware::{Next, from_fn};
+use domain::CorrelationId;
+use domain::fair_share::Client;
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue};
+use ipnet::IpNet;
+use runtime::correlation;
+
+use super::forwarded;
+use super::settings::Settings;
+
+/// Set by the client or a proxy, or else generated here.
+pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
+/// Where a request came from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestSource {
+    /// The client's address, resolved through trusted proxies.
+    pub address: IpAddr,
+    pub id: CorrelationId,
+    /// The client used TLS, to this node or to a trusted proxy.
+    pub is_encrypted: bool,
+    /// The connection is from a trusted proxy.
+    pub(super) is_proxied: bool,
+    /// `http.public_url`, if it is an HTTPS URL and this request may have arrived unencrypted.
+    pub(super) secure_url: Option<Arc<str>>,
+}
+
+impl RequestSource {
+    /// Forwarding headers are honoured only if `remote` is a trusted proxy.
+    pub(super) fn new(remote: IpAddr, is_encrypted: bool, headers: &HeaderMap, settings: &Settings) -> Self {
+        let trusted = &settings.trusted_proxies;
+        let is_trusted = trusted.iter().any(|network| network.contains(&remote.to_canonical()));
+        let is_encrypted = is_encrypted || is_trusted && forwarded::is_https(headers);
+        let secure_url = settings.public_url.as_ref().filter(|url| !is_encrypted && url.starts_with("https://"));
+        RequestSource {
+            address: client_address(remote, headers, trusted),
+            id: request_id(headers).unwrap_or_else(correlation::new_id),
+            is_encrypted,
+            is_proxied: is_trusted,
+            secure_url: secure_url.cloned(),
+        }
+    }
+
+    /// The request id as a response header.
+    pub(super) fn id_header(&self) -> Option<HeaderValue> {
+        HeaderValue::from_str(self.id.as_str()).ok()
+    }
+}
+
+fn request_id(headers: &HeaderMap) -> Option<CorrelationId> {
+    CorrelationId::parse(headers.get(REQUEST_ID)?.to_str().ok()?)
+}
+
+/// The nearest hop that is not a trusted proxy. Hops beyond it could be forged.
+fn client_address(remote: IpAddr, headers: &HeaderMap, trusted: &[IpNet]) -> IpAddr {
+    let is_trusted = |address: &IpAddr| trusted.iter().any(|network| network.contains(address));
+    let mut nearest = remote.to_canonical();
+    if !is_trusted(&nearest) {
+        return nearest;
+    }
+    for hop in forwarded::hops(headers) {
+        if !is_trusted(&nearest) {
+            break;
+        }
+        // If a proxy hides its client, use the proxy's address.
+        let Some(hop) = hop else { break };
+        nearest = hop;
+    }
+    nearest
+}
+
+/// The client address used for fair sharing and rate limits.
+pub(super) fn client(extensions: &Extensions) -> Client {
+    // Only a request that did not arrive over a connection lacks an address.
+    let address = extensions.get::<RequestSource>().map_or(Ipv4Addr::UNSPECIFIED.into(), |source| source.address);
+    Client::from_address(address)
+}
+
+/// Middleware for peer routes. Work done for a client is logged and forwarded under that client's request id.
+pub fn propagate_request_id(routes: Router) -> Router {
+    routes.layer(from_fn(async |request: Request, next: Next| match request_id(request.headers()) {
+        Some(id) => correlation::scope(id, next.run(request)).await,
+        None => next.run(request).await,
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn peer_request_inherits_client_request_id() {
+        let current_id = async || correlation::current().map_or("none".to_owned(), |id| id.to_string());
+        let mut routes = propagate_request_id(Router::new().fallback(current_id));
+        for (header, expected) in [(Some("r-1"), "r-1"), (Some("two words"), "none"), (None, "none")] {
+            let mut request = Request::new(axum::body::Body::empty());
+            if let Some(id) = header {
+                request.headers_mut().insert(REQUEST_ID, HeaderValue::from_static(id));
+            }
+            let response = tower::Service::call(&mut routes, request).await.expect("infallible");
+            let body = axum::body::to_bytes(response.into_body(), 100).await.expect("read body");
+            assert_eq!(body, expected);
+        }
+    }
+
+    #[test]
+    fn only_trusted_proxies_can_set_client_address() {
+        let trusted: Vec<IpNet> =
+            ["10.0.0.0/8", "fd00::/8"].map(|network| network.parse().expect("valid network")).into();
+        let client = |remote: &str, lines: &[&'static str]| {
+            let mut headers = HeaderMap::new();
+            for line in lines {
+                headers.append(
+                    "x-forwarded-for",
+                    HeaderValue::from_bytes(line.as_bytes()).expect("no control characters"),
+                );
+            }
+            client_address(remote.parse().expect("valid address"), &headers, &trusted).to_string()
+        };
+        assert_eq!(client("192.0.2.1", &["203.0.113.9"]), "192.0.2.1", "an untrusted peer's header is ignored");
+        assert_eq!(client("10.0.0.1", &["203.0.113.9"]), "203.0.113.9");
+        assert_eq!(client("::ffff:10.0.0.1", &["::ffff:203.0.113.9"]), "203.0.113.9");
+        assert_eq!(
+            client("10.0.0.1", &["198.51.100.7, 203.0.113.9, 10.0.0.2"]),
+            "203.0.113.9",
+            "the first hop is unverified"
+        );
+        assert_eq!(client("10.0.0.1", &["198.51.100.7", "203.0.113.9", "10.0.0.2"]), "203.0.113.9");
+        assert_eq!(client("fd00::1", &["203.0.113.9:4711"]), "203.0.113.9");
+        assert_eq!(client("fd00::1", &["[2001:db8::9]:4711"]), "2001:db8::9");
+        assert_eq!(
+            client("10.0.0.1", &["\u{e9}, 203.0.113.9"]),
+            "203.0.113.9",
+            "non-ASCII input cannot hide the client"
+        );
+        assert_eq!(client("10.0.0.1", &["10.0.0.3, 10.0.0.2"]), "10.0.0.3", "all hops are trusted");
+        for hidden in [&[][..], &[""], &["203.0.113.9, unknown"]] {
+            assert_eq!(client("10.0.0.1", hidden), "10.0.0.1");
+        }
+    }
+
+    #[test]
+    fn forwarded_header_names_the_client_unless_x_forwarded_for_does() {
+        let trusted = ["10.0.0.0/8".parse().expect("valid network")];
+        let client = |headers: &HeaderMap| client_address([10, 0, 0, 1].into(), headers, &trusted).to_string();
+        for (value, expected) in [
+            ("for=198.51.100.7, proto=https; For=203.0.113.9, for=10.0.0.2", "203.0.113.9"),
+            (r#"for="[2001:db8::9]:4711";by=10.0.0.1"#, "2001:db8::9"),
+            (r#"for="[2001:db8::9]""#, "2001:db8::9"),
+            (r#"for=198.51.100.7;x=", for="203.0.113.9:_port""#, "203.0.113.9"),
+            ("for=198.51.100.7, for=_hidden", "10.0.0.1"),
+            ("for=198.51.100.7, proto=https", "10.0.0.1"),
+        ] {
+            let mut headers = HeaderMap::from_iter([(http::header::FORWARDED, HeaderValue::from_static(value))]);
+            assert_eq!(client(&headers), expected, "{value}");
+            headers.insert("x-forwarded-for", HeaderValue::from_static("10.0.0.3"));
+            assert_eq!(client(&headers), "10.0.0.3", "{value}");
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Sends and serves admin RPCs as encoded messages, so that each side compiles tonic's request path only once.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use prost::Message;
+use prost::bytes::{Buf as _, BufMut as _, Bytes};
+use tonic::client::Grpc;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::Channel;
+use tonic::{Request, Status, Streaming};
+
+use crate::admin::{Admin, FORWARDED_KEY};
+
+/// The response that a server is preparing.
+pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 'a>>;
+/// The response that a client waits for. The request is sent when this is first polled.
+pub type Call<T> = Reply<'static, T>;
+
+/// A client of the admin service, with one generated method for each RPC. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct AdminClient {
+    grpc: Grpc<Channel>,
+    is_forwarding: bool,
+    timeout: Option<Duration>,
+}
+
+impl AdminClient {
+    pub fn new(channel: Channel) -> Self {
+        AdminClient { grpc: Grpc::new(channel), is_forwarding: false, timeout: None }
+    }
+
+    /// Marks every request as forwarded, so that the receiver does not forward it again.
+    pub fn forwarding(channel: Channel) -> Self {
+        AdminClient { is_forwarding: true, ..AdminClient::new(channel) }
+    }
+
+    /// A client on the same connection whose requests carry a gRPC deadline.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        AdminClient { timeout: Some(timeout), ..self.clone() }
+    }
+
+    #[must_use]
+    pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+        AdminClient { grpc: self.grpc.max_decoding_message_size(bytes), ..self }
+    }
+
+    pub(crate) fn unary(&self, path: &'static str, message: Bytes) -> Call<Bytes> {
+        let mut client = self.clone();
+        Box::pin(async move {
+            let request = client.prepare(message).await?;
+            Ok(client.grpc.unary(request, PathAndQuery::from_static(path), BytesCodec::raw()).await?.into_inner())
+        })
+    }
+
+    pub(crate) fn streaming<T>(&self, path: &'static str, messages: Vec<Bytes>) -> Call<Streaming<T>>
+    where
+        T: Message + Default + 'static,
+    {
+        let mut client = self.clone();
+        Box::pin(async move {
+            let request = client.prepare(tonic::codegen::tokio_stream::iter(messages)).await?;
+            Ok(client.grpc.streaming(request, PathAndQuery::from_static(path), BytesCodec(decode)).await?.into_inner())
+        })
+    }
+
+    async fn prepare<T>(&mut self, body: T) -> Result<Request<T>, Status> {
+        self.grpc.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
+        let mut request = Request::new(body);
+        if self.is_forwarding {
+            request.metadata_mut().insert(FORWARDED_KEY, AsciiMetadataValue::from_static("1"));
+        }
+        if let Some(timeout) = self.timeout {
+            request.set_timeout(timeout);
+        }
+        Ok(request)
+    }
+}
+
+// The next four functions are compiled for each message, so they avoid `async`, `?` and combinators.
+
+pub(crate) fn encode(message: &impl Message) -> Bytes {
+    message.encode_to_vec().into()
+}
+
+fn decode<T: Message + Default>(bytes: Bytes) -> Result<T, Status> {
+    match T::decode(bytes) {
+        Ok(message) => Ok(message),
+        Err(error) => Err(Status::internal(error.to_string())),
+    }
+}
+
+pub(crate) fn decode_response<T: Message + Default>(mut call: Call<Bytes>) -> Call<T> {
+    Box::pin(poll_fn(move |context| match ready!(call.as_mut().poll(context)) {
+        Ok(bytes) => Poll::Ready(decode(bytes)),
+        Err(status) => Poll::Ready(Err(status)),
+    }))
+}
+
+pub(crate) fn handle<'a, Q: Message + Default, T: Message + 'a>(
+    service: &'a dyn Admin,
+    request: Bytes,
+    method: fn(&'a (dyn Admin + 'a), Q) -> Reply<'a, T>,
+) -> Reply<'a, Bytes> {
+    let mut reply = match decode(request) {
+        Ok(request) => method(service, request),
+        Err(status) => return fail(status),
+    };
+    Box::pin(poll_fn(move |context| match ready!(reply.as_mut().poll(context)) {
+        Ok(message) => Poll::Ready(Ok(encode(&message))),
+        Err(status) => Poll::Ready(Err(status)),
+    }))
+}
+
+pub(crate) fn fail(status: Status) -> Call<Bytes> {
+    Box::pin(std::future::ready(Err(status)))
+}
+
+/// Sends messages that are already encoded, and passes each received message to a function.
+pub struct BytesCodec<T>(fn(Bytes) -> Result<T, Status>);
+
+impl BytesCodec<Bytes> {
+    /// Leaves received messages encoded.
+    pub fn raw() -> Self {
+        BytesCodec(Ok)
+    }
+}
+
+impl<T: Send + 'static> Codec for BytesCodec<T> {
+    type Encode = Bytes;
+    type Decode = T;
+    type Encoder = BytesCodec<Bytes>;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        BytesCodec::raw()
+    }
+
+    fn decoder(&mut self) -> Self {
+        BytesCodec(self.0)
+    }
+}
+
+impl Encoder for BytesCodec<Bytes> {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put(message);
+        Ok(())
+    }
+}
+
+impl<T> Decoder for BytesCodec<T> {
+    type Item = T;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<T>, Status> {
+        (self.0)(buffer.copy_to_bytes(buffer.remaining())).map(Some)
+    }
+}
