@@ -28,6 +28,7 @@ fn run(seed: u64, steps: u64, features: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn policies_delete_only_what_they_announce() {
     run(1, 20, "trash,retention,protection");
 }
@@ -38,36 +39,43 @@ fn promotions_copy_signatures_and_spare_immutable_tags() {
 }
 
 #[test]
+#[ignore = "long"]
 fn team_policies_add_to_the_protections_of_operators() {
     run(6, 15, "teams,trash,retention");
 }
 
 #[test]
+#[ignore = "long"]
 fn caches_and_mirrors_harm_neither_registry() {
     run(4, 20, "caches,mirrors,quotas,retention,exports");
 }
 
 #[test]
+#[ignore = "long"]
 fn failing_and_leaving_regions_lose_no_other_replicas() {
     run(3, 12, "placement,faults,membership");
 }
 
 #[test]
+#[ignore = "long"]
 fn siblings_are_killed_replaced_cordoned_and_removed_without_loss() {
     run(111_198, 6, "siblings,trash");
 }
 
 #[test]
+#[ignore = "long"]
 fn restored_cluster_keeps_its_files() {
     run(740, 10, "placement,restores,hours,mirrors");
 }
 
 #[test]
+#[ignore = "long"]
 fn generous_rate_limits_change_nothing_and_survive_a_restore() {
     run(5556, 3, "limits,restores");
 }
 
 #[test]
+#[ignore = "long"]
 fn scan_documents_follow_the_trash_and_stay_inside_a_residency() {
     run(8, 8, "scans,trash,residency");
 }

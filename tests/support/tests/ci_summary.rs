@@ -49,6 +49,7 @@ fn unlisted_skip_fails_and_is_named() {
         ("skips", "SKIPPED: [minio] culprit: not installed\n"),
         ("faults.log", "culprit  SKIPPED: it is not installed\n"),
         ("tests.log", "test culprit ... ignored, too slow\n"),
+        ("faults.log", "test culprit ... ignored, long\n"),
     ] {
         let (has_passed, summary) = summarize(&[FAULTS_PASSED, (file, text)]);
         assert!(!has_passed && summary.contains("culprit"), "{summary}");
@@ -68,4 +69,16 @@ fn failure_message_is_repeated() {
     let log = "noise\nfailures:\n\nthread 'culprit' panicked at a.rs:1:1:\nthe tag is stale\ntest result: FAILED.\n";
     let (_, text) = summarize(&[FAULTS_PASSED, ("tests.result", "101 5\n"), ("tests.log", log)]);
     assert!(text.contains("the tag is stale") && !text.contains("noise"), "{text}");
+}
+
+#[test]
+fn long_test_is_no_skip_of_the_quick_tier() {
+    assert!(summarize(&[FAULTS_PASSED, ("tests.log", "test variant ... ignored, long\n")]).0);
+}
+
+#[test]
+fn slowest_test_is_listed_first() {
+    let log = "test quick ... ok <9.000s>\ntest slow ... ok <10.500s>\n";
+    let (_, text) = summarize(&[FAULTS_PASSED, ("tests.log", log)]);
+    assert!(text.contains("slowest in tests:\n   10.5 s  slow\n    9.0 s  quick\n"), "{text}");
 }

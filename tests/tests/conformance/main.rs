@@ -107,27 +107,33 @@ struct Suite {
     has_bucket: bool,
     /// True if the cases would interfere with each other when run in parallel.
     is_serial: bool,
+    /// True if the suite runs only with `--ignored` or `--include-ignored`, like a test marked `#[ignore = "long"]`.
+    is_long: bool,
 }
 
 const SUITES: [Suite; 9] = [
-    Suite::new("one_region", 1, linearizable_options, common_cases),
-    Suite::new("https", 1, https_options, authenticated_cases),
-    Suite::new("http2", 1, http2_options, common_cases),
+    Suite::new("one_region", 1, linearizable_options, common_cases).long(),
+    Suite::new("https", 1, https_options, authenticated_cases).long(),
+    Suite::new("http2", 1, http2_options, common_cases).long(),
     Suite::new("three_regions", 3, token_options, authenticated_cases),
-    Suite::new("siblings", 3, sibling_options, common_cases),
-    Suite::new("chunk_minimum", 3, chunk_minimum::options, chunk_minimum::all_cases),
-    Suite { has_bucket: true, ..Suite::new("siblings_in_bucket", 3, sibling_options, storage_cases) },
-    Suite { is_serial: true, ..Suite::new("small_limits", 1, limits::options, limits::cases) },
-    Suite { is_serial: true, ..Suite::new("restarts", 3, restarts::options, restarts::cases) },
+    Suite::new("siblings", 3, sibling_options, common_cases).long(),
+    Suite::new("chunk_minimum", 3, chunk_minimum::options, chunk_minimum::all_cases).long(),
+    Suite { has_bucket: true, ..Suite::new("siblings_in_bucket", 3, sibling_options, storage_cases) }.long(),
+    Suite { is_serial: true, ..Suite::new("small_limits", 1, limits::options, limits::cases) }.long(),
+    Suite { is_serial: true, ..Suite::new("restarts", 3, restarts::options, restarts::cases) }.long(),
 ];
 
 /// Needs short timeouts to detect its partitions, so it runs alone: the load of the other suites would exceed them.
 const BROKEN_LINKS: Suite =
-    Suite { is_serial: true, ..Suite::new("broken_links", 3, Options::meshed, partitions::cases) };
+    Suite { is_serial: true, ..Suite::new("broken_links", 3, Options::meshed, partitions::cases) }.long();
 
 impl Suite {
     const fn new(name: &'static str, nodes: usize, options: fn() -> Options, cases: fn() -> Vec<Case>) -> Suite {
-        Suite { name, nodes, options, cases, has_bucket: false, is_serial: false }
+        Suite { name, nodes, options, cases, has_bucket: false, is_serial: false, is_long: false }
+    }
+
+    const fn long(self) -> Suite {
+        Suite { is_long: true, ..self }
     }
 
     /// Wraps the cases as tests. Without a cluster, the tests can be listed but not run.
@@ -139,6 +145,7 @@ impl Suite {
                 runtime.block_on(async { run(Arc::new(TestEnv::new(cluster, name).await)).await });
                 Ok(())
             })
+            .with_ignored_flag(self.is_long)
         };
         (self.cases)().into_iter().map(trial).collect()
     }
@@ -154,7 +161,8 @@ impl Suite {
                 |text: &String| if arguments.exact { trial.name() == text } else { trial.name().contains(text) };
             arguments.filter.as_ref().is_none_or(is_match) && !arguments.skip.iter().any(is_match)
         };
-        if !listed.iter().any(is_selected) {
+        let is_in_tier = arguments.include_ignored || arguments.ignored == self.is_long;
+        if !is_in_tier || !listed.iter().any(is_selected) {
             return false;
         }
         let mut arguments = arguments.clone();

@@ -214,6 +214,7 @@ async fn secret_rotation_rejects_in_flight_blob() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn revoked_access_stays_revoked() {
     let (cluster, _) = start_with_defaults(&[]).await;
     let (owner, ada) = (create_owner(&cluster), create_ada(&cluster));
@@ -268,6 +269,7 @@ async fn revoked_access_stays_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn secrets_do_not_leak_into_logs_or_output() {
     let (cluster, _) = start_with_defaults(&[("log.access", "true"), ("log.level", "\"debug\"")]).await;
     let (region, ada, robot) = (&cluster.regions[0], create_ada(&cluster), cli(&cluster, &["robot", "create", "ci"]));
@@ -339,6 +341,7 @@ async fn tokens_per_second(cluster: &Cluster, login: &str, duration: Duration) -
 
 /// To measure: `LONGSHORE_TEST_SCALE=100 cargo test --release --test e2e login_flood -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn login_flood_uses_bounded_memory_and_admits_valid_logins() {
     const MIB: u64 = 1024 * 1024;
     let (cluster, _) = start_with_defaults(&[]).await;

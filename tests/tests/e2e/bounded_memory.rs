@@ -67,6 +67,7 @@ async fn measure_large_blob(options: Options) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn large_blob_on_lan() {
     assert_bounded(&measure_large_blob(Options::default()).await, "lan");
 }
@@ -102,16 +103,19 @@ async fn measure_concurrent_uploads(options: Options) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn concurrent_uploads_on_lan() {
     assert_bounded(&measure_concurrent_uploads(Options::default()).await, "64 concurrent uploads");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn concurrent_uploads_on_wan() {
     assert_bounded(&measure_concurrent_uploads(wan_options()).await, "64 concurrent uploads, wan");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn fetch_through_with_slow_reader() {
     let seed = scale::seed("bounded memory slow");
     let content = Content::new(seed, scale::scaled(120, 512) * PIECE_BYTES);
@@ -154,6 +158,7 @@ async fn upload_via_other_region(owner: Registry, forwarder: Registry, content: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn uploads_forwarded_over_slow_link() {
     let seed = scale::seed("bounded memory passed on");
     // The link alone needs 16 s of the default response deadline of 19 s.
@@ -197,6 +202,7 @@ async fn uploads_forwarded_over_slow_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn large_blob_on_wan() {
     assert_bounded(&measure_large_blob(wan_options()).await, "wan");
 }

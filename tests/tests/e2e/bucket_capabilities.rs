@@ -19,6 +19,7 @@ use crate::bucket::{ALLOWED_LOG_CODES, LAYER_SIZES, config_path, run_store_comma
 const BURST_REQUESTS: u64 = 100;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn node_adapts_to_bucket_capabilities() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["only"]) else { return };
@@ -91,6 +92,7 @@ async fn node_adapts_to_bucket_capabilities() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn closing_put_continues_after_the_response_deadline() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["only"]) else { return };

@@ -77,6 +77,7 @@ async fn file_of_the_first_release_starts_a_node_and_sets_the_grace_period() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn steps_that_store_format_prints_replace_the_node() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     cluster.stop(2).await;

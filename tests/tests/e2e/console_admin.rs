@@ -120,6 +120,7 @@ const ACTIONS: &[(&str, &str, &str)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn printed_commands_have_the_same_effect_as_the_actions() {
     let (clicked, typed) = tokio::join!(Site::start(), Site::start());
     tokio::join!(clicked.fill_trash(), typed.fill_trash());
@@ -259,6 +260,7 @@ const REMOTE_ACTIONS: &[(&str, &str, &str)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn printed_commands_for_other_registries_have_the_same_effect_as_the_actions() {
     let (clicked, typed, source) = tokio::join!(Site::start(), Site::start(), source_with_image());
     let connection = format!("url={}&plain=on&allow_networks=127.0.0.1", source.url());

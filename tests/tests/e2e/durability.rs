@@ -192,12 +192,14 @@ async fn assert_nothing_is_lost(registry: &Registry, journal: &Journal) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn power_cut_loses_no_acknowledged_write() {
     cut_power(None, scale::scaled(3, 30)).await;
 }
 
 /// With a bucket, the disk holds only staged uploads and multipart markers instead of the blobs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn power_cut_loses_no_acknowledged_write_with_bucket() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(server) = MinioServer::start_or_skip(directory.path(), &["only"]) else { return };

@@ -138,6 +138,7 @@ fn assert_linearizable(record: &Recorder, fixtures: &Fixtures) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn concurrent_workload_is_linearizable() {
     let seed = scale::seed("crowd");
     let fixtures = Arc::new(Fixtures::new(seed));

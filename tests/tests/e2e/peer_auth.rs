@@ -181,6 +181,7 @@ fn check_no_secrets_in_files(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn peer_listener_requires_known_key() {
     let cluster = Cluster::start(2, Options::default()).await;
     check_unknown_peers_are_rejected(&cluster).await;
@@ -328,6 +329,7 @@ async fn check_ca_rotation(cluster: &mut Cluster, before: &TrustAnchor, old_toke
 /// A node that was down during a join and a CA rotation knows neither the new leader nor the new CA. It must still
 /// catch up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn node_catches_up_after_missing_join_and_ca_rotation() {
     let mut cluster = Cluster::start_with_spare(3, 1, Options::default()).await;
     cluster.kill(2);
@@ -371,6 +373,7 @@ async fn node_catches_up_after_missing_join_and_ca_rotation() {
 /// removed and its keys stolen. Until the new node applies its own admission, it trusts the members listed in the join
 /// response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn replaced_first_node_is_no_longer_trusted() {
     let mut cluster = Cluster::start_with_spare(3, 1, Options::default()).await;
     let image = Image::new(scale::seed("first node"), &[50_000]);

@@ -81,6 +81,7 @@ async fn start_with_dead_follower(seed: u64, slots: usize) -> (Cluster, usize, I
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn node_replaced_while_down_refuses_to_serve() {
     let (mut cluster, victim, image) = start_with_dead_follower(scale::seed("replaced node"), 4).await;
     let leader = cluster.leader().await;
@@ -138,6 +139,7 @@ async fn node_replaced_while_down_refuses_to_serve() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn node_removed_while_down_refuses_to_serve() {
     let (mut cluster, victim, _) = start_with_dead_follower(scale::seed("removed node"), 3).await;
     let leader = cluster.leader().await;
@@ -166,6 +168,7 @@ async fn node_removed_while_down_refuses_to_serve() {
 
 /// Peers keep dialling the old address, so the node must announce its new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn node_reconnects_after_address_change() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let moved = cluster.follower().await;

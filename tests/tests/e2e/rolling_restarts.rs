@@ -20,6 +20,7 @@ async fn stream(registry: &Registry, location: &str, content: &Content) -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn upload_without_bytes_continues_after_its_node_is_killed() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let owner = cluster.follower().await;
@@ -101,6 +102,7 @@ async fn upload_until(registry: Registry, client: u64, is_finished: &AtomicBool)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn rolling_restarts_behind_a_balancer_fail_no_upload() {
     let restarts = scale::scaled(3, 100);
     let settings = vec![("shutdown.lame_duck_ms", "1500".to_owned())];

@@ -86,6 +86,7 @@ async fn directory_import_copies_all_intact_manifests_and_names_broken_blobs() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn bucket_import_copies_all_intact_manifests_and_names_broken_blobs() {
     let (directory, storage) = (tempfile::tempdir().unwrap(), Storage::new());
     let Some(minio) = MinioServer::start_or_skip(directory.path(), &["old"]) else { return };

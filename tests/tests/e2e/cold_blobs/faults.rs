@@ -22,6 +22,7 @@ async fn cut_download_resumes_within_the_same_response() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn wrong_bytes_yield_no_complete_body_and_no_row() {
     let fixture = Fixture::start(2).await;
     let short = |body: &'static str| Fault::Respond { status: 200, headers: Vec::new(), body: body.into() };
@@ -45,6 +46,7 @@ async fn wrong_bytes_yield_no_complete_body_and_no_row() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn upstream_failure_is_never_reported_as_a_missing_blob() {
     let fixture = Fixture::start(1).await;
     for (upstream, expected) in [(500, 503), (429, 429)] {
@@ -56,6 +58,7 @@ async fn upstream_failure_is_never_reported_as_a_missing_blob() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn followers_resume_with_one_request_after_losing_a_fetcher_that_also_led() {
     let mut fixture = Fixture::start(3).await;
     let (leader, gate) = (fixture.cluster.leader().await, fixture.hold());
@@ -73,6 +76,7 @@ async fn followers_resume_with_one_request_after_losing_a_fetcher_that_also_led(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn follower_takes_over_the_lease_of_a_killed_fetcher() {
     let mut fixture = Fixture::start(3).await;
     let (fetcher, gate) = (fixture.cluster.follower().await, fixture.hold());
@@ -85,6 +89,7 @@ async fn follower_takes_over_the_lease_of_a_killed_fetcher() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn blob_whose_only_holder_is_down_is_fetched_again() {
     let mut fixture = Fixture::start(3).await;
     let holder = fixture.cluster.follower().await;
@@ -113,6 +118,7 @@ async fn response_continues_from_the_upstream_when_the_only_replica_is_corrupt()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn region_without_a_quorum_serves_a_cold_blob_and_records_nothing() {
     let mut fixture = Fixture::start(3).await;
     (1..3).for_each(|region| fixture.cluster.kill(region));

@@ -88,6 +88,7 @@ async fn sparse_manifest_reveals_no_blob_of_another_repository() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn each_region_reports_what_it_still_lacks() {
     let test = Fixture::start(3, Options { durability: "local", ..Options::default() }).await;
     let await_complete = async |tag| {

@@ -86,6 +86,7 @@ async fn stored_password_cannot_be_read_or_sent_elsewhere() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn failing_registry_is_a_warning_and_a_metric() {
     let (fixture, source) = start_with_remotes(1).await;
     source.inject(Match::any(), Fault::Status(503));
@@ -105,6 +106,7 @@ async fn failing_registry_is_a_warning_and_a_metric() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn activity_of_other_regions_is_included() {
     let (fixture, _source) = start_with_remotes(2).await;
     let other = fixture.cluster.at(1);

@@ -240,6 +240,7 @@ async fn only_a_good_newer_database_replaces_the_active_one() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn job_stays_inside_its_placement_and_outlives_the_leader() {
     let mut fixture = Fixture::start(3).await;
     let workers = add_workers(&fixture).await;

@@ -280,6 +280,7 @@ async fn description_is_set_by_those_who_may_push_and_shown_as_safe_markdown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn contents_follow_replication_placement_and_residency() {
     let cluster = Cluster::start(2, Options { durability: "local", ..Options::default() }).await;
     let cli = Operator(cluster.regions[0].endpoint());

@@ -146,6 +146,7 @@ async fn read_in_pages(api: &Api, path: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn developer_and_lead_see_why_a_push_was_refused() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "payments").await;

@@ -143,6 +143,7 @@ fn run_plan(mut view: View, edits: BTreeMap<&str, Option<PolicySettings>>) -> Vi
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     #[test]
+    #[ignore = "long"]
     fn plans_reach_their_goal_in_the_state_machine_without_mixing_rules(
         level in select(vec![SAFETY_LEVEL - 1, SAFETY_LEVEL, SAFETY_LEVEL]),
         rounds in vec(vec((select(PREFIXES), weighted(0.75, any_settings())), 1..6), 3),

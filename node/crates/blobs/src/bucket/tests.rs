@@ -122,6 +122,7 @@ fn disk_satisfies_backend_contract() {
 }
 
 #[test]
+#[ignore = "long"]
 fn in_memory_bucket_satisfies_backend_contract() {
     let objects = Arc::new(InMemory::new());
     let bucket = Bucket::new(objects.clone(), "some/where").unwrap();
@@ -157,6 +158,7 @@ fn check_upload_ahead(bucket: &Bucket, staging: &FsPath) {
 }
 
 #[test]
+#[ignore = "long"]
 fn parts_are_sent_while_the_rest_arrives() {
     let (objects, staging) = (Arc::new(InMemory::new()), staging());
     check_upload_ahead(

@@ -7,6 +7,7 @@ use consensus::ChannelClass;
 use crate::tests::fetch::{MIB, content, read, two_nodes};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn distant_large_blob_uses_several_connections() {
     let (cluster, a, b) = two_nodes().await;
     cluster.change(|rows| {

@@ -165,6 +165,7 @@ fn random_log_replays_to_identical_state() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_log_with_reopened_stores_keeps_invariants() {
     let seed = seed().wrapping_add(1);
     let (fixture, log) = run(seed, true);

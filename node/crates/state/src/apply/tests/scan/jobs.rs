@@ -247,6 +247,7 @@ fn image_is_incomplete_while_the_database_lacks_its_release() {
 }
 
 #[test]
+#[ignore = "long"]
 fn claim_passes_a_result_on_to_the_repositories_that_it_has_not_reached() {
     let mut scans = Scans::new();
     for number in 0..503 {
