@@ -1,4 +1,4 @@
-//! The OpenAPI document keeps every promise of the released ones. Schemas may be renamed, and descriptions may change.
+//! The OpenAPI document is compatible with the released ones. Schemas may be renamed, and descriptions may change.
 
 use std::collections::BTreeSet;
 use std::fs;
