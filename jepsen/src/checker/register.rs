@@ -194,15 +194,15 @@ impl Search<'_> {
                 Some(observed) if needs(observed) || is_last_chance(&self.operations[*last], observed) => {
                     prefixes.push((vec![*last], observed));
                 }
-                Some(_) => {}
-                // Another unknown operation may have satisfied its precondition.
-                None => {
+                Some(_) if !matches!(self.operations[*last].effect, Effect::Clear(old) if old != value) => {}
+                // Another unknown operation may have satisfied its precondition, or written the value that it deletes.
+                _ => {
                     for first in unknown.iter().filter(|first| *first != last) {
                         let between = self.operations[*first].after(value);
                         let observed = between.and_then(|between| self.operations[*last].after(between));
                         prefixes.extend(
                             observed
-                                .filter(|observed| needs(*observed))
+                                .filter(|observed| Some(*observed) != between && needs(*observed))
                                 .map(|observed| (vec![*first, *last], observed)),
                         );
                     }
@@ -272,6 +272,14 @@ mod test {
             matches!(linearize(&[put(0, 1, 7), delete, late, read(8, 9, 8)]), Linearization::Impossible(..)),
             "the put started after its expected value was deleted"
         );
+    }
+
+    #[test]
+    fn unknown_delete_may_clear_the_value_of_an_unknown_put() {
+        let delete = |value| at(3, None, Precondition::Any, Effect::Clear(value));
+        let history = |deleted| [put(0, 1, 7), put(2, None, 8), delete(deleted), read(4, 5, 0)];
+        assert_eq!(linearize(&history(8)), Linearization::Found);
+        assert_eq!(linearize(&history(9)), Linearization::Impossible(3, 7), "nothing deletes 7 or 8");
     }
 
     #[test]
