@@ -101,7 +101,8 @@ async fn reads_skip_writes_to_other_repositories_unless_they_ask_for_the_revisio
 ) {
     let (writer, number) = (cluster.at(LEADER), Cell::new(0));
     let write = async || {
-        let manifest = Manifest::padded_index(number.replace(number.get() + 1), 300);
+        // The size differs from that of `move_tag`, whose digests a later check looks for in the event feed.
+        let manifest = Manifest::padded_index(number.replace(number.get() + 1), 400);
         revision(&writer.put_manifest("other", "v1", &manifest).await.expect("a put"))
     };
     for (method, path, status) in repository_reads(image) {
