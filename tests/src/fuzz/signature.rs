@@ -14,8 +14,8 @@ use super::{assert_short_message, split_first_line};
 /// What the corpus signs, and who signs it.
 const IMAGE: &str = "sha256:d7a68319f3140d86099e516afabf2cacab5f059b62d9426e69262dadf227c8ea";
 const ISSUER: &str = "https://ci.test";
-const KEY: &str = include_str!("../../../node/crates/signatures/testdata/cosign.pub");
-const ROOT: &str = include_str!("../../../node/crates/signatures/testdata/trusted_root.json");
+const KEY: &str = include_str!("../../../node/crates/features/signatures/testdata/cosign.pub");
+const ROOT: &str = include_str!("../../../node/crates/features/signatures/testdata/trusted_root.json");
 
 static SIGNERS: LazyLock<[Signer; 2]> = LazyLock::new(|| {
     let signers = [Signer::key(KEY), Signer::keyless(ISSUER, "https://ci.test/team/*", Some(ROOT))];

@@ -1,7 +1,7 @@
 //! All nodes have the same state hash at the same log index after a random workload with restarts, leader changes and
 //! snapshot catch-ups.
 //!
-//! `node/crates/consensus/tests/cluster` covers every command type, retries across leader changes, and expired
+//! `node/crates/core/consensus/tests/cluster` covers every command type, retries across leader changes, and expired
 //! requests.
 
 use bytes::Bytes;

@@ -216,16 +216,19 @@ const LIBRARY_USERS: &[(&str, &[&str])] = &[
 
 /// Library paths, and the file path prefixes under which they may appear.
 const RESTRICTED_PATHS: &[(&str, &[&str])] = &[
-    ("openraft::", &["node/crates/consensus/"]),
-    ("task::spawn_blocking", &["node/crates/runtime/", "cluster-cli/", "jepsen/"]),
-    ("redb::", &["node/crates/kv/src/database"]),
-    ("sled::", &["node/crates/kv/src/cache"]),
-    ("object_store::", &["node/crates/blobs/"]),
-    ("axum::", &["node/crates/api/", "node/crates/web/", "node/crates/node-http/", "node/src/", "node/tests/"]),
+    ("openraft::", &["node/crates/core/consensus/"]),
+    ("task::spawn_blocking", &["node/crates/base/runtime/", "cluster-cli/", "jepsen/"]),
+    ("redb::", &["node/crates/base/kv/src/database"]),
+    ("sled::", &["node/crates/base/kv/src/cache"]),
+    ("object_store::", &["node/crates/core/blobs/"]),
+    (
+        "axum::",
+        &["node/crates/management/api/", "node/crates/management/web/", "node/http/", "node/src/", "node/tests/"],
+    ),
     (
         "hyper::server",
         &[
-            "node/crates/node-http/",
+            "node/http/",
             "tests/src/balancer",
             "tests/src/bucket/",
             "tests/src/receiver",
@@ -234,7 +237,7 @@ const RESTRICTED_PATHS: &[(&str, &[&str])] = &[
             "tests/tests/e2e/traces/",
         ],
     ),
-    ("hyper_util::server", &["node/crates/node-http/"]),
+    ("hyper_util::server", &["node/http/"]),
     ("instant_acme::", &["node/src/cluster_cert/acme.rs"]),
     ("prometheus_client::", &["node/src/"]),
     ("tracing_subscriber::", &["node/src/"]),
@@ -572,7 +575,7 @@ fn injected_bugs_have_few_hooks_and_are_off_by_default() {
     let files = sources();
     let is_product = |relative: &str| relative.starts_with("node/") && relative.ends_with(".rs");
     let is_definition = |relative: &str| relative.ends_with("/injected.rs") || relative == "node/src/injected_bug.rs";
-    let definition = read(&root().join("node/crates/domain/src/injected.rs"));
+    let definition = read(&root().join("node/crates/base/domain/src/injected.rs"));
     let names = definition.split("\nbugs! {").nth(1).and_then(|rest| rest.split("\n}").next()).unwrap_or_default();
     let names = names.lines().filter_map(|line| line.trim().strip_suffix(',')).filter(|line| !line.starts_with('/'));
     let mut hooks: BTreeMap<String, usize> = names.map(|name| (format!("is_active(Bug::{name})"), 0)).collect();

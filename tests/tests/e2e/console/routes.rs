@@ -122,7 +122,7 @@ fn paths_in(source: &Path) -> BTreeSet<String> {
 
 #[test]
 fn table_lists_every_path_in_the_sources() {
-    let mut paths = paths_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/crates/web/src"));
+    let mut paths = paths_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/crates/management/web/src"));
     assert!(paths.contains("/image"));
     paths.retain(|path| routes().all(|(_, listed, _)| listed != path));
     assert!(paths.is_empty(), "add these to ROUTES: {paths:?}");

@@ -89,7 +89,7 @@ mod tests {
     const INTRODUCTION: &str = "\
 # Status codes
 
-<!-- Generated from node/crates/admin/src/problem.rs by its test, with LONGSHORE_TEST_BLESS=1. -->
+<!-- Generated from node/crates/management/admin/src/problem.rs by its test, with LONGSHORE_TEST_BLESS=1. -->
 
 Each problem in a node's status has a `code` and a `message`. Match on the code in scripts and alerts: codes are stable,
 and messages may change. A new release may add codes.
@@ -113,7 +113,7 @@ See [Troubleshooting](../operating/troubleshooting.md) for remedies.
 
     #[test]
     fn reference_page_is_up_to_date() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/status-codes.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../../docs/reference/status-codes.md");
         let page = [INTRODUCTION, super::TABLES].concat();
         if test_support::golden::should_rewrite("LONGSHORE_TEST_BLESS") {
             std::fs::write(path, &page).unwrap();

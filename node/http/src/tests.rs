@@ -9,7 +9,7 @@ use super::access::required_access;
 use super::endpoint::{AccountResource, Endpoint};
 use super::error::Code;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/http-api.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/http-api.md");
 
 /// Lists one path per endpoint. It does not compile if an endpoint is missing.
 macro_rules! paths {
