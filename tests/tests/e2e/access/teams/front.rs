@@ -1,0 +1,235 @@
+//! Namespaces, accounts, and what the registry tells people who have no role.
+
+use http::Method;
+use serde_json::Value::Null;
+use serde_json::json;
+use tests::client::{HttpRequest, HttpResponse, Payload};
+use tests::cluster::WAIT_TIMEOUT;
+use tests::image::Image;
+use tests::wait;
+
+use crate::access::access_control::PASSWORD;
+use crate::management::management_api::fixture::{Api, Fixture, json_of, request};
+
+fn get(path: &str) -> HttpRequest {
+    HttpRequest::new(Method::GET, path)
+}
+
+fn form(path: &str, fields: &[(&str, &str)]) -> HttpRequest {
+    let encode = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
+    let fields: Vec<String> = fields.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+    let request = HttpRequest::new(Method::POST, path).header("content-type", "application/x-www-form-urlencoded");
+    request.payload(Payload::Literal(fields.join("&").into()))
+}
+
+fn cookie(response: &HttpResponse) -> String {
+    response.header("set-cookie").split(';').next().unwrap_or_default().to_owned()
+}
+
+async fn log_in(fixture: &Fixture, name: &str, password: &str) -> HttpResponse {
+    fixture.anonymous().send(form("/console/login", &[("username", name), ("password", password)])).await
+}
+
+/// Follows redirects as a browser does. Returns the last address and its response.
+async fn browse(fixture: &Fixture, session: &str, path: &str) -> (String, HttpResponse) {
+    let mut path = path.to_owned();
+    for _ in 0..5 {
+        let request = get(&path).header("accept", "text/html").header("cookie", session);
+        let response = fixture.anonymous().send(request).await;
+        if response.status != 303 {
+            return (path, response);
+        }
+        response.header("location").clone_into(&mut path);
+    }
+    panic!("too many redirects, the last to {path}");
+}
+
+/// `grant` is the rest of a `grant` command.
+async fn add_user(fixture: &Fixture, name: &str, grant: &str) -> Api {
+    fixture.operator.create(&format!("/users/{name}"), json!({ "password": PASSWORD })).await;
+    fixture.cli.run(&format!("grant {name} {grant}")).await;
+    fixture.login(name, PASSWORD)
+}
+
+async fn push(fixture: &Fixture, repository: &str, tag: &str) {
+    fixture.operator.0.push_image(repository, tag, &Image::new(1, &[10])).await.expect("a push");
+}
+
+#[tokio::test]
+async fn new_namespace_is_visible_only_to_its_admin() {
+    let fixture = Fixture::start(1).await;
+    let lead = add_user(&fixture, "lead", "pull base").await;
+    let outsider = add_user(&fixture, "outsider", "admin web").await;
+    let hidden = outsider.call(403, "GET /namespaces/shop/eu", Null).await;
+    let body = json!({ "namespace": "shop/eu", "admin": "lead", "quota": { "tags": 5 } });
+    lead.call(403, "POST /namespaces", body.clone()).await;
+    fixture.operator.call(200, "POST /namespaces?dry_run=true", body.clone()).await;
+    assert_eq!(lead.get("/namespaces").await["items"], json!([]));
+    fixture.operator.call(200, "POST /namespaces", body.clone()).await;
+    fixture.operator.call(409, "POST /namespaces", body).await;
+    push(&fixture, "shop/eu/api", "v1").await;
+
+    let listed = json!([{ "name": "shop/eu", "admins": ["lead"], "public": false }]);
+    assert_eq!(lead.get("/namespaces").await["items"], listed);
+    let overview = lead.get("/namespaces/shop%2Feu").await;
+    assert!(overview["repositories"] == 1 && overview["quotas"][0]["limit"] == 5, "{overview}");
+    lead.call(403, "GET /namespaces/shop", Null).await;
+    assert_eq!(outsider.call(403, "GET /namespaces/shop/eu", Null).await, hidden);
+    assert!(!outsider.get("/namespaces").await.to_string().contains("shop"));
+}
+
+#[tokio::test]
+async fn password_change_needs_the_current_password_and_keeps_the_browser_logged_in() {
+    const NEW: &str = "a newer password";
+    let fixture = Fixture::start(1).await;
+    let user = add_user(&fixture, "dev", "pull shop").await;
+    let change = |current: &str| json!({ "current_password": current, "new_password": NEW });
+    user.call(403, "POST /whoami/password", change("a wrong password")).await;
+    fixture.operator.call(409, "POST /whoami/password", change(PASSWORD)).await;
+    let old_session = cookie(&log_in(&fixture, "dev", PASSWORD).await);
+    user.call(200, "POST /whoami/password", change(PASSWORD)).await;
+    user.call(401, "GET /whoami", Null).await;
+    assert!(browse(&fixture, &old_session, "/console/account").await.0.starts_with("/console/login"));
+
+    let session = cookie(&log_in(&fixture, "dev", NEW).await);
+    let fields = [("current_password", NEW), ("new_password", PASSWORD), ("repeated_password", PASSWORD)];
+    let changed = fixture.anonymous().send(form("/console/account/password", &fields).header("cookie", session)).await;
+    let (_, page) = browse(&fixture, &cookie(&changed), changed.header("location")).await;
+    assert!(page.text().contains("Your password was changed"), "{}", page.text());
+    assert_eq!(user.get("/whoami").await["name"], "dev");
+}
+
+/// The answers of every endpoint that takes a secret.
+async fn login_answers(fixture: &Fixture, name: &str, secret: &str) -> Vec<String> {
+    let client = fixture.login(name, secret);
+    let mut responses = vec![log_in(fixture, name, secret).await];
+    for path in ["/token", "/v2/", "/api/v1/whoami"] {
+        responses.push(client.send(get(path)).await);
+    }
+    assert!(responses.iter().all(|response| response.status == 401), "{name}");
+    responses.iter().map(HttpResponse::text).collect()
+}
+
+#[tokio::test]
+async fn inactive_account_is_explained_only_to_its_correct_secret() {
+    let fixture = Fixture::start(1).await;
+    let user = add_user(&fixture, "dev", "pull shop").await;
+    let owned = user.create("/robots/dev+ci", json!({})).await;
+    let expiring = fixture.operator.create("/robots/brief", json!({ "ttl_ms": 1000 })).await;
+    let secret = |created: &serde_json::Value| created["result"]["secret"].as_str().expect("a secret").to_owned();
+    let session = cookie(&log_in(&fixture, "dev", PASSWORD).await);
+    let token = json_of(&user.send(get("/token")).await)["token"].as_str().unwrap().to_owned();
+    let bearer = Api(fixture.anonymous().0.with_authorization(format!("Bearer {token}")));
+    assert_eq!(bearer.send(get("/v2/")).await.status, 200);
+
+    fixture.cli.run("user disable dev").await;
+    assert_eq!(fixture.operator.get("/users/dev").await["disabled"], true);
+    assert_eq!(bearer.send(get("/v2/")).await.status, 401);
+    let brief = fixture.login("brief", &secret(&expiring));
+    let has_expired = async || (brief.send(get("/v2/")).await.status == 401).then_some(()).ok_or(String::new());
+    wait::until("the robot to expire", WAIT_TIMEOUT, has_expired).await;
+    for (name, secret, cause) in [
+        ("dev", PASSWORD.to_owned(), "is disabled"),
+        ("dev+ci", secret(&owned), "is inactive"),
+        ("brief", secret(&expiring), "can renew it"),
+    ] {
+        for answer in login_answers(&fixture, name, &secret).await {
+            assert!(answer.contains(cause), "{name}: {answer}");
+        }
+        for answer in login_answers(&fixture, name, "a wrong secret").await {
+            assert!(!answer.contains(cause), "{name}: {answer}");
+        }
+    }
+
+    fixture.operator.call(200, "PUT /users/dev", json!({ "disabled": false })).await;
+    assert_eq!(user.get("/whoami").await["may_pull"], json!(["shop"]));
+    assert!(browse(&fixture, &session, "/console/account").await.0.starts_with("/console/login"));
+}
+
+#[tokio::test]
+async fn refusal_names_the_account_and_what_it_lacks() {
+    let fixture = Fixture::start(1).await;
+    let user = add_user(&fixture, "dev", "pull shop").await;
+    fixture.cli.run("grant dev push shop/api --tags v*").await;
+    push(&fixture, "shop/api", "v1").await;
+    let manifest = Image::new(1, &[10]).manifest;
+    let put = HttpRequest::new(Method::PUT, "/v2/shop/api/manifests/latest")
+        .header("content-type", manifest.media_type)
+        .payload(Payload::Literal(manifest.body));
+    for (request, expected) in [
+        (HttpRequest::new(Method::POST, "/v2/shop/web/blobs/uploads/"), "`dev` does not have permission to push in"),
+        (HttpRequest::new(Method::DELETE, "/v2/shop/api/manifests/v1"), "`dev` does not have permission to delete in"),
+        (put, "`dev` may push only tags that match `v*`"),
+    ] {
+        let error = user.expect(403, request).await;
+        assert!(error["errors"][0]["message"].to_string().contains(expected), "{error}");
+    }
+
+    let missing = user.call(404, "GET /repositories/shop%2Fapi/images/v2", Null).await;
+    let preview = user.call(200, "PUT /robots/dev+ci?dry_run=true", json!({})).await;
+    assert!(!format!("{missing}{preview}").contains("cluster-cli"), "{missing} {preview}");
+}
+
+#[tokio::test]
+async fn browser_is_led_to_the_page_or_through_the_login() {
+    let fixture = Fixture::start(1).await;
+    add_user(&fixture, "dev", "pull shop").await;
+    fixture.cli.run("grant * pull public").await;
+    for repository in ["shop/api", "public/base", "secret/api"] {
+        push(&fixture, repository, "v1").await;
+    }
+    let session = cookie(&log_in(&fixture, "dev", PASSWORD).await);
+    for (path, page, status) in [
+        ("/", "/console/repositories", 200),
+        ("/shop", "/console/repositories?prefix=shop", 200),
+        ("/shop/api", "/console/repository?name=shop/api", 200),
+        ("/shop/api:v1", "/console/image?repository=shop/api&reference=v1", 200),
+        ("/secret/api", "/console/repository?name=secret/api", 404),
+        ("/secret", "/console/repository?name=secret", 404),
+        ("/missing", "/console/repository?name=missing", 404),
+    ] {
+        let (reached, response) = browse(&fixture, &session, path).await;
+        assert_eq!((reached.as_str(), response.status.as_u16()), (page, status), "{path}");
+    }
+    for path in ["/shop", "/shop/api", "/shop/api:v1", "/missing", "/console/repositories?prefix=shop"] {
+        let (reached, _) = browse(&fixture, "", path).await;
+        assert!(reached.starts_with("/console/login?next=/console/"), "{path}: {reached}");
+    }
+    assert_eq!(browse(&fixture, "", "/public/base:v1").await.1.status, 200);
+    assert_eq!(fixture.anonymous().send(get("/public/base")).await.code(), "UNSUPPORTED");
+}
+
+#[tokio::test]
+async fn change_with_an_ambiguous_path_is_refused() {
+    let fixture = Fixture::start(1).await;
+    let api = &fixture.operator;
+    push(&fixture, "shop", "base").await;
+    api.call(200, "DELETE /repositories/shop/images/base?dry_run=true", Null).await;
+    for repository in ["shop/images/base", "shop/tags/base"] {
+        push(&fixture, repository, "v1").await;
+        api.call(409, &format!("DELETE /repositories/{repository}"), Null).await;
+    }
+    api.call(200, "DELETE /repositories/shop%2Fimages%2Fbase", Null).await;
+    api.call(200, "DELETE /repositories/%73hop/tags/base", Null).await;
+    assert_eq!(api.0.tags("shop/tags/base").await.unwrap(), ["v1"]);
+}
+
+#[tokio::test]
+async fn oversized_input_gets_a_short_answer() {
+    let fixture = Fixture::start(1).await;
+    let user = add_user(&fixture, "dev", "admin shop").await;
+    let long = "a".repeat(60_000);
+    let account =
+        |body: String| HttpRequest::new(Method::PUT, "/account/grants").payload(Payload::Literal(body.into()));
+    for request in [
+        account(json!({ long.as_str(): 1 }).to_string()),
+        account(json!({ "to": "dev", "below": "shop", "rights": long }).to_string()),
+        request("PUT /robots/dev+ci", &json!({ long.as_str(): 1 })),
+        request(&format!("GET /robots?q={}", &long[..10_000]), &Null),
+        form("/console/login", &[("username", long.as_str()), ("password", "x")]),
+        form("/console/grant/new", &[("grantee", long.as_str()), ("prefix", "shop")]),
+    ] {
+        let response = user.send(request).await;
+        assert!(response.status == 400 && !response.text().contains(&long[..2000]), "{:.500}", response.text());
+    }
+}

@@ -1,0 +1,111 @@
+//! A team sets its own retention, immutable tags and trash period, and sees no figures of other tenants.
+
+use http::Method;
+use serde_json::Value::Null;
+use serde_json::json;
+use tests::client::{HttpRequest, Payload};
+use tests::cluster::WAIT_TIMEOUT;
+use tests::image::Image;
+use tests::wait;
+
+use crate::access::access_control::PASSWORD;
+use crate::management::apply_file::report;
+use crate::management::console_admin::visitor::Visitor;
+use crate::management::management_api::fixture::{Api, Fixture, request};
+
+const POLICY: &str = "/namespaces/org%2Fshop/policy";
+
+/// A cluster in which `lead` is the admin of `org/shop`.
+async fn start() -> (Fixture, Api) {
+    let fixture = Fixture::start(1).await;
+    fixture.operator.create("/users/lead", json!({ "password": PASSWORD })).await;
+    fixture.operator.create("/grants/org%2Fshop/lead", json!({ "permissions": ["admin"] })).await;
+    let lead = fixture.login("lead", PASSWORD);
+    (fixture, lead)
+}
+
+async fn push(api: &Api, repository: &str, tags: &[(u64, &str)]) {
+    for (seed, tag) in tags {
+        api.0.push_image(repository, tag, &Image::new(*seed, &[10_000])).await.expect("a push");
+    }
+}
+
+#[tokio::test]
+async fn team_adds_to_the_operators_policy_and_cannot_weaken_it() {
+    let (fixture, lead) = start().await;
+    let Fixture { operator, cli, .. } = &fixture;
+    cli.run("policy set org --retention last=2 --trash 1h").await;
+    let put = format!("PUT {POLICY}");
+    let refusal = lead.call(403, "PUT /policies/org%2Fshop", json!({})).await;
+    assert!(refusal.to_string().contains("/namespaces/org/shop/policy"), "{refusal}");
+    lead.call(403, "PUT /namespaces/org/policy", json!({})).await;
+    for weaker in [json!({ "trash_ms": 0 }), json!({ "retention": { "last": 1 } })] {
+        let refusal = lead.call(409, &put, weaker).await;
+        assert!(refusal.to_string().contains("policy for `org`"), "{refusal}");
+    }
+
+    let settings = json!({ "immutable_tags": ["v*"], "retention": { "last": 3 } });
+    let created = lead.create(POLICY, settings).await;
+    let shown = lead.get(POLICY).await;
+    assert_eq!((&shown["etag"], &shown["effective"]["trash_ms"]), (&created["etag"], &json!(3_600_000)));
+    assert_eq!(lead.call(200, &put, shown).await["changed"], false);
+    lead.expect(412, request(&put, &json!({})).header("if-none-match", "*")).await;
+    push(&lead, "org/shop/app", &[(1, "v1"), (2, "a"), (3, "b"), (4, "c"), (5, "d")]).await;
+    wait::until("retention to delete one tag", WAIT_TIMEOUT, || async {
+        cli.run("gc run").await;
+        let tags = lead.0.tags("org/shop/app").await.map_err(|error| format!("{error:?}"))?;
+        if tags == ["b", "c", "d", "v1"] { Ok(()) } else { Err(format!("{tags:?}")) }
+    })
+    .await;
+
+    // Only an admin of `org/shop` can override its policy, and only down to the operators' `last=2`.
+    operator.create("/users/dev", json!({ "password": PASSWORD })).await;
+    operator.create("/grants/org%2Fshop%2Fci/dev", json!({ "permissions": ["admin"] })).await;
+    let nested = "/namespaces/org%2Fshop%2Fci/policy";
+    let last = |count: u32| json!({ "retention": { "last": count } });
+    fixture.login("dev", PASSWORD).call(409, &format!("PUT {nested}"), last(2)).await;
+    lead.call(409, &format!("PUT {nested}"), last(1)).await;
+    lead.create(nested, last(2)).await;
+    assert_eq!(lead.get(nested).await["effective"]["retention"]["last"], 2);
+    assert!(lead.get(POLICY).await["warnings"].to_string().contains("`org/shop/ci` keeps less"));
+
+    assert_eq!(operator.get("/policies/org").await["teams"][0]["prefix"], "org/shop");
+    assert!(cli.run("policy show").await.contains("org/shop"));
+    assert_eq!(report(cli, &cli.run("apply --export").await, "--prune", 0).await["changes"], json!([]));
+    let visitor = Visitor::new(&fixture.cluster, &format!("lead:{PASSWORD}"));
+    let preview = visitor.preview("namespace/policy/edit?name=org/shop", "trash=2h").await;
+    visitor.confirm(&preview, "").await;
+    assert_eq!(lead.get(POLICY).await["trash_ms"], 7_200_000);
+    assert!(visitor.open("namespace/policy?name=org/shop").await.contains("Inherited"));
+
+    let plan = lead.call(200, &format!("DELETE {POLICY}?dry_run=true"), Null).await;
+    assert!(plan["details"].as_array().unwrap().contains(&"Delete org/shop/app:v1".into()), "{plan}");
+    operator.call(200, &format!("DELETE {POLICY}"), Null).await;
+    assert_eq!(lead.get(POLICY).await["etag"], Null);
+
+    // A settings file could not state this.
+    operator.call(409, "PUT /policies/m", json!({ "retention": { "matching": ["v*"] } })).await;
+}
+
+#[tokio::test]
+async fn shared_quota_shows_no_figures_to_a_tenant() {
+    let (fixture, lead) = start().await;
+    let Fixture { operator, cli, .. } = &fixture;
+    push(&lead, "org/shop/app", &[(1, "v1")]).await;
+    push(operator, "org/secret/app", &[(2, "old"), (3, "new")]).await;
+    cli.run("policy set org --quota tags=3").await;
+    let refusal = async |api: &Api| {
+        let manifest = Image::new(1, &[10_000]).manifest;
+        let put = HttpRequest::new(Method::PUT, "/v2/org/shop/app/manifests/v2")
+            .header("content-type", manifest.media_type)
+            .payload(Payload::Literal(manifest.body));
+        api.expect(403, put).await["errors"][0].clone()
+    };
+    let hidden = refusal(&lead).await;
+    assert_eq!(hidden["detail"], json!({ "prefix": "org", "bounds": "tags", "asked": 1 }));
+    assert!(!hidden["message"].to_string().contains('3'), "{hidden}");
+    assert_eq!(refusal(operator).await["detail"]["used"], 3);
+    let shared = json!([{ "prefix": "org", "limits": null, "usage": null }]);
+    assert_eq!(lead.get(POLICY).await["storage"]["quotas"], shared);
+    assert_eq!(operator.get(POLICY).await["storage"]["quotas"][0]["usage"]["tags"], 3);
+}

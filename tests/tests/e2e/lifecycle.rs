@@ -1,0 +1,12 @@
+//! Creating, changing, backing up and recovering a cluster.
+
+mod bootstrap;
+mod configuration;
+mod disaster_recovery;
+mod members;
+mod recover_and_restore;
+mod removed_node;
+mod rolling_restarts;
+mod scheduled_backups;
+mod systemd;
+mod unattended_bootstrap;

@@ -1,0 +1,103 @@
+//! Validation, reload and backward compatibility of the node's config file.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::config::quoted;
+use tests::environment::node_command;
+use tests::{binaries, logs, wait};
+
+use crate::storage::bucket::{config_path, run_store_command};
+
+/// The exit code, and standard output followed by standard error.
+fn run(command: &mut Command) -> (Option<i32>, String) {
+    let output = command.stdin(Stdio::null()).output().expect("the program runs");
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+fn write(file: &Path, text: &str) {
+    fs::write(file, text).expect("the test directory is writable");
+}
+
+#[test]
+fn check_fails_for_every_unusable_file() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let check = |key: &str, file: &str| {
+        write(&directory.path().join("node.toml"), &format!("\u{feff}storage.data = 'data'\r\n{key} = '{file}'\r\n"));
+        run(node_command().current_dir(directory.path()).args(["config", "check"]))
+    };
+    write(&directory.path().join("junk"), "junk");
+    write(&directory.path().join("seal"), &"1".repeat(64));
+    assert_eq!(check("peer.seal_key_file", "seal").0, Some(0));
+    assert_eq!(check("peer.socket", "junk").0, Some(64));
+    for key in ["peer.seal_key_file", "http.issuer_authorities", "dns.countries"] {
+        for file in ["missing", "junk"] {
+            let (code, output) = check(key, file);
+            assert!(code == Some(64) && output.contains(key), "{key} = {file}: {output}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_survives_a_reload_with_a_huge_value() {
+    let cluster = Cluster::start(1, Options { allowed: vec!["config_reload_failed"], ..Options::default() }).await;
+    cluster.configure(0, &[("log.level", quoted("x".repeat(70_000)))]);
+    let pid = i32::try_from(cluster.regions[0].process().id()).ok().and_then(rustix::process::Pid::from_raw);
+    rustix::process::kill_process(pid.expect("a process id"), rustix::process::Signal::HUP).expect("the node runs");
+    let entries = logs::await_code(&cluster.regions[0].log(), "config_reload_failed").await;
+    assert!(entries[0].to_string().contains("64 KiB"), "{entries:?}");
+    cluster.await_ready().await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn file_of_the_first_release_starts_a_node_and_sets_the_grace_period() {
+    let mut cluster = Cluster::start(1, Options { allowed: vec!["operator_port_in_use"], ..Options::default() }).await;
+    cluster.stop(0).await;
+    cluster.configure(0, &[("gc.grace", quoted("7d")), ("http.requests_max", "100".to_owned())]);
+    let file = config_path(&cluster);
+    let operator = format!("[operator]\nlisten = {}\n", quoted(cluster.regions[0].operator));
+    let text = fs::read_to_string(&file).expect("a config file");
+    assert!(text.contains(&operator));
+    write(&file, &text.replace(&operator, ""));
+    // Occupy the default metrics port. If the bind fails, another process already occupies it.
+    let _default_port = TcpListener::bind("127.0.0.1:5100");
+    cluster.restart(0);
+    cluster.await_ready().await;
+    wait::until("gc.grace to become the policy", WAIT_TIMEOUT, || async {
+        let (_, policy) =
+            run(binaries::cli().args(["policy", "show", "--json", "--endpoint", &cluster.regions[0].endpoint()]));
+        if policy.contains("604800000") { Ok(()) } else { Err(policy) }
+    })
+    .await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn steps_that_store_format_prints_replace_the_node() {
+    let mut cluster = Cluster::start(3, Options::default()).await;
+    cluster.stop(2).await;
+    let data = cluster.regions[2].data();
+    let (succeeded, steps) = run_store_command("format", &data.with_file_name("node.toml"), &["--replace"]).await;
+    assert!(succeeded, "{steps}");
+    fs::remove_dir_all(&data).expect("the data directory can be removed");
+    cluster.restart(2);
+    let commands: Vec<_> =
+        steps.lines().filter_map(|line| line.strip_prefix("  cluster-cli ")?.split('#').next()).collect();
+    let [create, join] = commands[..] else { panic!("{steps}") };
+    let succeed = async |command: String| {
+        wait::until(&command, WAIT_TIMEOUT, || async {
+            let (code, output) = run(binaries::cli().args(command.split_whitespace()));
+            if code == Some(0) { Ok(output) } else { Err(output) }
+        })
+        .await
+    };
+    let created = succeed(create.replace("MEMBER", &cluster.regions[0].endpoint())).await;
+    let token = created.lines().next().expect("a token");
+    succeed(join.replace("MEMBER", &cluster.regions[0].peer.to_string()).replace("TOKEN", token)).await;
+    cluster.await_pushable(&cluster.regions[2]).await;
+}

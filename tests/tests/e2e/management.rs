@@ -1,0 +1,13 @@
+//! The CLI, settings files, the management API and the console.
+
+pub(crate) mod apply_file;
+mod cli;
+mod cli_bench;
+mod console;
+pub(crate) mod console_admin;
+mod inventory;
+pub(crate) mod management_api;
+pub(crate) mod overview;
+mod policy_previews;
+mod safeguards;
+mod tenant_isolation;

@@ -1,0 +1,5 @@
+//! The commands that the manual quotes.
+
+mod getting_started;
+mod quoted_commands;
+pub(crate) mod runbooks;

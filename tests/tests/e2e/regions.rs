@@ -1,0 +1,10 @@
+//! Replication, placement and routing between regions.
+
+pub(crate) mod availability;
+mod deletion_guard;
+pub(crate) mod geo_dns;
+mod push_round_trips;
+mod replication;
+mod residency;
+mod slow_links;
+mod wan_latency;

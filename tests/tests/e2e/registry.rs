@@ -1,0 +1,12 @@
+//! Pushes, pulls and deletions, and their limits.
+
+mod bounded_memory;
+mod listeners;
+mod pull_counts;
+mod quota_and_retention;
+mod rollout;
+pub(crate) mod schema1;
+mod trash;
+mod upload_crashes;
+mod upload_forwarding;
+mod upload_limit;

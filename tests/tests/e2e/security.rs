@@ -1,0 +1,12 @@
+//! TLS, keys, hostile input, and the supply chain of images.
+
+mod acme;
+mod attacks;
+mod encryption_at_rest;
+mod file_modes;
+mod https;
+mod isolation;
+mod malformed_input;
+mod peer_auth;
+mod supply_chain;
+mod user_text;
