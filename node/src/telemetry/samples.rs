@@ -178,7 +178,7 @@ fn blob_samples(services: &Services, cluster: &Members) -> Vec<(Metric, Value)> 
     }
     let (space, progress) = (services.blobs.space(), services.replication.progress());
     let availability = services.availability.report();
-    let kept = services.replication.gate().kept_files();
+    let kept = services.replication.deletion_guard().kept_files();
     let sent = progress.sources.iter().map(|(node, link)| (*node, link.bytes));
     let missing = services.replication.reconcile_report().peers.into_iter().map(|(node, peer)| (node, peer.missing));
     list.extend([

@@ -27,7 +27,7 @@ pub use crate::read::{BlobReader, RemoteSource};
 use crate::sketch::{self, Sketch};
 use crate::store::{Config, OpenError, Store};
 use crate::transfer::Transfers;
-pub use crate::transfer::{Ingest, Spool, SpoolReader, StagedReader, StagedReplica, VerifiedSpool};
+pub use crate::transfer::{IncomingBlob, Spool, SpoolReader, StagedReader, StagedReplica, VerifiedSpool};
 pub use crate::upload::UploadReader;
 use crate::upload::{AppendRequest, Uploads};
 use crate::{maintenance, read, replicas, transfer, upload};
@@ -306,7 +306,7 @@ impl Handle {
     pub async fn read_spool(&self, reader: &SpoolReader, range: ByteRange) -> Result<Bytes, ReadError> {
         reader.read_piece(&self.0.client_reads.context, range).await
     }
-    /// Whether [`Handle::ingest`] would find bytes of this blob to resume from.
+    /// Whether [`Handle::receive_blob`] would find bytes of this blob to resume from.
     #[boxed]
     pub async fn has_partial_transfer(&self, digest: Digest) -> bool {
         let length = self.0.store.run_io(move |store| Ok(std::fs::metadata(store.layout.fetch(&digest))?.len()));
@@ -349,7 +349,7 @@ impl Handle {
         self.0.client_reads.read_remote(digest, size, root, range, source).await
     }
     /// Reads a blob from the pull cache, within the client memory budget. None if it is not cached or is corrupt. See
-    /// [`Ingest::move_to_cache`].
+    /// [`IncomingBlob::move_to_cache`].
     #[boxed]
     pub async fn read_cached(
         &self,
@@ -489,13 +489,13 @@ impl Handle {
     /// Starts a verified transfer into staging, after checking `chunk_hashes` (32 bytes each) against `root`. Resumes
     /// an interrupted transfer of the same digest if its staged data remains.
     #[boxed]
-    pub async fn ingest(
+    pub async fn receive_blob(
         &self,
         digest: Digest,
         size: u64,
         root: Blake3Root,
         chunk_hashes: Bytes,
-    ) -> Result<Ingest, UploadError> {
+    ) -> Result<IncomingBlob, UploadError> {
         transfer::begin(&self.0.transfers, digest, size, root, chunk_hashes).await
     }
     /// Deletes a replica and its chunk hashes, if present. Returns false if it is pinned. After a power failure it may

@@ -1,13 +1,13 @@
 //! Transfers of blobs from other members and registries into this store.
 
-mod ingest;
+mod incoming;
 mod replica;
 mod spool;
 mod staged;
 mod transfers;
 
-pub use ingest::Ingest;
-pub(crate) use ingest::begin;
+pub use incoming::IncomingBlob;
+pub(crate) use incoming::begin;
 pub use replica::StagedReplica;
 pub use spool::{Spool, SpoolReader, VerifiedSpool};
 pub use staged::StagedReader;

@@ -32,7 +32,7 @@ use self::plan::{level_to_raise, plan, plan_policy_work, protect_stores_in_hando
 use crate::key_sharing;
 use crate::model::{Origin, ProposeError};
 use crate::network::responses::ProposeAttempt;
-use crate::propose::{Proposer, TickMark, next_gate_expiry_in_ms};
+use crate::propose::{Proposer, TickMark, next_deadline_in_ms};
 use crate::raft::types::RaftMetrics;
 use crate::raft_node::RaftNode;
 
@@ -258,7 +258,7 @@ impl Reconciler {
         };
         let elapsed = if is_active(Bug::AgeByWallClock) { elapsed_by_wall(at) } else { now.duration_since(at) };
         let due = if applied > index { self.next_tick } else { TICK_IDLE };
-        let due = next_gate_expiry_in_ms(raft_node).map_or(due, |remaining| due.min(Duration::from_millis(remaining)));
+        let due = next_deadline_in_ms(raft_node).map_or(due, |remaining| due.min(Duration::from_millis(remaining)));
         if elapsed < TICK_FIRST || elapsed < due.min(retention_tick(raft_node)) {
             return true;
         }

@@ -36,8 +36,8 @@ const QUEUE_TIME_MAX: Duration = Duration::from_secs(15);
 /// A proposal counts as at least this many bytes, which allows 512 in flight. More would only queue up in Raft, ahead
 /// of ticks and linearizable reads.
 const PROPOSAL_BYTES_MIN: usize = 32 * 1024;
-/// Twice the longest interval between ticks. A later expiry cannot have passed unnoticed.
-const EXPIRY_HORIZON_MS: u64 = 120_000;
+/// Twice the longest interval between ticks. A later deadline cannot have passed unnoticed.
+const DEADLINE_HORIZON_MS: u64 = 120_000;
 
 /// Waits in FIFO order for a proposal's part of a budget. Each waiter is a request or a worker, which bounds the queue.
 async fn reserve(budget: &Semaphore, bytes: usize) -> Result<SemaphorePermit<'_>, ProposeError> {
@@ -54,10 +54,9 @@ pub(crate) struct TickMark {
     pub(crate) at: Instant,
 }
 
-/// The cluster time that is left until an override or exception expires. A tick must follow then, or it would keep
-/// letting images through the gates.
-pub(crate) fn next_gate_expiry_in_ms(raft_node: &RaftNode) -> Option<u64> {
-    raft_node.state_file.view(Freshness::Local).ok()?.next_gate_expiry_in_ms().ok()?
+/// The cluster time that is left until the state needs a tick.
+pub(crate) fn next_deadline_in_ms(raft_node: &RaftNode) -> Option<u64> {
+    raft_node.state_file.view(Freshness::Local).ok()?.next_deadline_in_ms().ok()?
 }
 
 /// Submits commands to the current leader. Cheap to clone.
@@ -256,7 +255,7 @@ impl Proposer {
             return self.tick_from(&mut *self.tick_mark.lock().await).await;
         }
         let lag_ms_max = if command.may_move_tag() {
-            next_gate_expiry_in_ms(&self.raft_node).filter(|remaining_ms| *remaining_ms <= EXPIRY_HORIZON_MS)
+            next_deadline_in_ms(&self.raft_node).filter(|remaining_ms| *remaining_ms <= DEADLINE_HORIZON_MS)
         } else {
             command.clock_lag_ms_max()
         };

@@ -19,13 +19,13 @@ pub use crate::backlog_stats::Backlog;
 use crate::backlog_stats::{self, BacklogStats};
 use crate::context::Context;
 use crate::context::cluster::Cluster;
+pub use crate::deletion_guard::DeletionGuard;
 use crate::durability::DurabilityWaiter;
 pub use crate::durability::ResponseDeadline;
 pub use crate::eager::{EagerUpload, EagerUploads, RunningPush, UploadRequest};
 use crate::fetch::backlog;
 pub use crate::fetch::deferred::DeferredFetch;
 use crate::fetch::fetcher::Fetcher;
-pub use crate::gate::Gate;
 use crate::gc::collector;
 pub use crate::gc::collector::GcSchedule;
 pub use crate::health::ReplicaHealth;
@@ -45,7 +45,7 @@ use crate::report::{Reporter, in_doubt};
 pub use crate::residency::ResidencyReport;
 use crate::residency::Sweeper;
 use crate::serve::{ServeState, presign, reader, server};
-use crate::{backfill, gate, reconcile};
+use crate::{backfill, deletion_guard, reconcile};
 
 /// Transfer statistics for one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -148,7 +148,7 @@ where
 #[derive(Clone)]
 pub struct Handle {
     services: OpaqueArc<Services>,
-    gate: OpaqueArc<Gate>,
+    deletion_guard: OpaqueArc<DeletionGuard>,
 }
 
 impl Handle {
@@ -161,17 +161,24 @@ impl Handle {
         let sweeper =
             Sweeper { context: context.clone(), health: health.clone(), reads: metadata.reads.clone(), report };
         supervise(tasks, "residency", sweeper, Sweeper::run);
-        let gate = Arc::new(Gate::new(context.clone(), metadata.clone(), health.clone(), reporter.clone()));
-        supervise(tasks, "backlog", (services.fetcher.clone(), gate.clone()), |(fetcher, gate)| async move {
-            // Do not fetch what the store already has.
-            if fetcher.context.tasks.token().run_until_cancelled(gate.adopted.cancelled()).await.is_some() {
-                backlog::run(fetcher).await;
-            }
-        });
+        let deletion_guard =
+            Arc::new(DeletionGuard::new(context.clone(), metadata.clone(), health.clone(), reporter.clone()));
+        supervise(
+            tasks,
+            "backlog",
+            (services.fetcher.clone(), deletion_guard.clone()),
+            |(fetcher, deletion_guard)| async move {
+                // Do not fetch what the store already has.
+                if fetcher.context.tasks.token().run_until_cancelled(deletion_guard.adopted.cancelled()).await.is_some()
+                {
+                    backlog::run(fetcher).await;
+                }
+            },
+        );
         let inputs = (metadata.clone(), backlog_stats.clone(), tasks.clone());
         supervise(tasks, "backfill", inputs, |(metadata, stats, tasks)| backfill::run(metadata, stats, tasks));
-        supervise(tasks, "condemned", gate.clone(), gate::workers::run);
-        supervise(tasks, "decommission", gate.clone(), gate::decommission::run);
+        supervise(tasks, "condemned", deletion_guard.clone(), deletion_guard::workers::run);
+        supervise(tasks, "decommission", deletion_guard.clone(), deletion_guard::decommission::run);
         let inputs = (context.clone(), metadata.clone(), services.gc_schedule.clone());
         supervise(tasks, "collector", inputs, |(context, meta, schedule)| collector::run(context, meta, schedule));
         let inputs = (context.clone(), metadata.clone());
@@ -186,7 +193,7 @@ impl Handle {
         let comparer =
             AntiEntropy { context: context.clone(), health: health.clone(), comparisons: services.comparisons.clone() };
         let reconciler = Reconciler {
-            gate: gate.clone(),
+            deletion_guard: deletion_guard.clone(),
             sweeping: Arc::default(),
             context,
             health,
@@ -197,7 +204,7 @@ impl Handle {
         supervise(tasks, "inventory", (reconciler, comparer.clone()), |(local, remote)| local.run(remote));
         supervise(tasks, "anti-entropy", comparer, reconcile::anti_entropy::run);
         supervise(tasks, "scrub", services.scrubber.clone(), Scrubber::run);
-        Handle { services: services.into(), gate: gate.into() }
+        Handle { services: services.into(), deletion_guard: deletion_guard.into() }
     }
 
     /// Registers the blob gRPC service for the node's peer listener.
@@ -337,8 +344,8 @@ impl Handle {
     }
 
     /// Decides whether a file may be deleted, or a member may leave.
-    pub fn gate(&self) -> &Gate {
-        &self.gate
+    pub fn deletion_guard(&self) -> &DeletionGuard {
+        &self.deletion_guard
     }
 
     pub fn health(&self) -> &Arc<ReplicaHealth> {
@@ -348,7 +355,7 @@ impl Handle {
     /// Lets this node delete the files that it found after a restore, recovery or join. Returns what it had kept.
     #[boxed]
     pub async fn confirm_restore(&self, dry_run: bool) -> Result<KeptFiles, String> {
-        self.gate.confirm_restore(dry_run).await.map_err(|error| error.to_string())
+        self.deletion_guard.confirm_restore(dry_run).await.map_err(|error| error.to_string())
     }
 
     pub fn gc_schedule(&self) -> &GcSchedule {

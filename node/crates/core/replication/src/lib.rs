@@ -11,7 +11,7 @@
 //! ```text
 //! handle                     public API; starts the workers
 //! reconcile, backfill, gc    anti-entropy and scrub; filling a new member; garbage collection
-//! gate                       decides whether a file may be deleted, or a member may leave
+//! deletion_guard             decides whether a file may be deleted, or a member may leave
 //! backlog_stats              backlog age, lost and under-replicated blobs
 //! residency                  removes temporary copies that this region may no longer have
 //! serve, durability          reads by clients and peers; waiting for enough replicas
@@ -27,10 +27,10 @@
 mod backfill;
 mod backlog_stats;
 mod context;
+mod deletion_guard;
 mod durability;
 mod eager;
 mod fetch;
-mod gate;
 mod gc;
 pub mod handle;
 mod health;

@@ -4,7 +4,7 @@
 //! A node corrects only its own store, and only after this process's `OpenStore` entry is applied:
 //!
 //! - A row without a file is reported as lost, unless so many are missing that the disk is probably unmounted.
-//! - A file without a row is an orphan, which the deletion gate adopts, keeps or deletes. The sweep at startup deletes
+//! - A file without a row is an orphan, which the deletion guard adopts, keeps or deletes. The sweep at startup deletes
 //!   none, because a client may still complete its upload.
 
 pub(crate) mod anti_entropy;
@@ -24,7 +24,7 @@ use tracing::{error, info, warn};
 
 use crate::context::Context;
 use crate::context::cluster::blocking;
-use crate::gate::{Age, Gate, Pass, Scan};
+use crate::deletion_guard::{Age, DeletionGuard, Pass, Scan};
 use crate::health::ReplicaHealth;
 use crate::metadata::Metadata;
 use crate::model::error::BoxError;
@@ -57,7 +57,7 @@ struct CheckedPage {
 
 #[derive(Clone)]
 pub(crate) struct Reconciler {
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) deletion_guard: Arc<DeletionGuard>,
     pub(crate) sweeping: Arc<tokio::sync::Mutex<()>>,
     pub(crate) context: Context,
     pub(crate) health: Arc<ReplicaHealth>,
@@ -69,11 +69,11 @@ pub(crate) struct Reconciler {
 impl Reconciler {
     /// Reconciles at startup and on each trigger. Sweeps periodically, because uploads can leave orphans at any time.
     pub(crate) async fn run(self, anti_entropy: AntiEntropy) {
-        let Reconciler { gate, context, health, metadata, trigger, report, .. } = &self;
+        let Reconciler { deletion_guard, context, health, metadata, trigger, report, .. } = &self;
         let work = async {
             metadata.writes.wait_for_claim().await;
-            let is_first_start = !gate.adopted.is_cancelled();
-            if is_first_start || gate.is_unconfirmed() {
+            let is_first_start = !deletion_guard.adopted.is_cancelled();
+            if is_first_start || deletion_guard.is_unconfirmed() {
                 self.adopt_found_files().await;
                 self.reconcile_local(is_first_start && metadata.reads.is_recovered()).await;
             } else {
@@ -99,7 +99,7 @@ impl Reconciler {
                 loop {
                     tokio::select! {
                         () = tokio::time::sleep(Duration::from_millis(context.config.sweep_after_ms)) => {}
-                        () = gate.sweep_requested.notified() => {}
+                        () = deletion_guard.sweep_requested.notified() => {}
                     }
                     self.sweep(Age::Settled).await;
                     if let Err(error) = sweep_pull_cache(context).await {
@@ -244,14 +244,14 @@ impl Reconciler {
     /// Protects and adopts the files that the node finds after a restore, recovery or join. This comes before the
     /// search for missing replicas, because adoption replaces stale rows.
     async fn adopt_found_files(&self) {
-        while !self.gate.adopted.is_cancelled()
-            && let Err(error) = self.gate.list_found_files().await
+        while !self.deletion_guard.adopted.is_cancelled()
+            && let Err(error) = self.deletion_guard.list_found_files().await
         {
             info!(%error, "could not list the store's files; will retry");
             tokio::time::sleep(Duration::from_millis(SWEEP_RETRY_MS)).await;
         }
         self.sweep(Age::Recent).await;
-        self.gate.adopted.cancel();
+        self.deletion_guard.adopted.cancel();
     }
 
     /// Retries the sweep until it succeeds.
@@ -263,7 +263,7 @@ impl Reconciler {
         }
     }
 
-    /// Passes every orphan through the deletion gate.
+    /// Passes every orphan through the deletion guard.
     async fn sweep_all(&self, age: Age) -> Result<()> {
         // Concurrent sweeps would skip the files that the other has claimed, and miscount.
         let _sweeping = self.sweeping.lock().await;
@@ -285,13 +285,13 @@ impl Reconciler {
                 }
                 Ok(claims)
             };
-            self.gate.settle(blocking(claim_orphans).await?, age, &mut pass).await?;
+            self.deletion_guard.settle(blocking(claim_orphans).await?, age, &mut pass).await?;
             tokio::time::sleep(Duration::from_millis(PAGE_PAUSE_MS)).await;
         }
         if pass.deleted > 0 {
             info!(swept = pass.deleted, "sweep for orphaned replicas finished");
         }
-        self.gate.publish(Scan::Orphans, pass);
+        self.deletion_guard.publish(Scan::Orphans, pass);
         Ok(())
     }
 }

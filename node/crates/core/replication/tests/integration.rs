@@ -392,7 +392,10 @@ async fn condemned_files_are_adopted_or_kept_while_needed() {
     b.take_placement().await;
     a.until("the missing replica is handed over", |_| !of_missing.exists()).await;
     assert!(b.read(pushed[0].0).await == pushed[0].1);
-    a.until("the other file is kept", |_| a.replication.gate().kept_files().deferred.examples == [pushed[1].0]).await;
+    a.until("the other file is kept", |_| {
+        a.replication.deletion_guard().kept_files().deferred.examples == [pushed[1].0]
+    })
+    .await;
     assert!(of_corrupt.exists());
     b.stop().await;
     a.stop().await;
@@ -408,7 +411,7 @@ async fn store_with_paused_repair_confirms_nothing() {
     b.replication.request_reconcile(false);
     b.until("repair is paused", |_| b.replication.progress().confirm_loss).await;
     b.take_placement().await;
-    a.until("every deletion is deferred", |_| a.replication.gate().kept_files().deferred.files == 13).await;
+    a.until("every deletion is deferred", |_| a.replication.deletion_guard().kept_files().deferred.files == 13).await;
     for (digest, bytes) in &pushed {
         assert!(b.read(*digest).await == *bytes, "a kept replica serves pulls");
     }
@@ -418,7 +421,7 @@ async fn store_with_paused_repair_confirms_nothing() {
     a.until("the decommission is aborted", stays).await;
     b.replication.request_reconcile(true);
     a.until("paris has released its replicas", |view| view.held_by(a.blobs.store(), None, 1).unwrap().is_empty()).await;
-    a.until("nothing is deferred", |_| a.replication.gate().kept_files().cause.is_none()).await;
+    a.until("nothing is deferred", |_| a.replication.deletion_guard().kept_files().cause.is_none()).await;
     b.stop().await;
     a.stop().await;
 }
@@ -432,7 +435,10 @@ async fn decommission_is_paged_and_repairs_the_remaining_region() {
     damage(&a, &pushed);
     let member = b.metadata.identity().member;
     let digests = pushed.iter().map(|(digest, _)| *digest).collect();
-    assert_eq!(b.replication.gate().sole_replicas(member, Vec::new(), digests).await.unwrap(), [pushed[0].0].into());
+    assert_eq!(
+        b.replication.deletion_guard().sole_replicas(member, Vec::new(), digests).await.unwrap(),
+        [pushed[0].0].into()
+    );
     a.metadata.propose(origin(), Command::RemoveMember { member, force: false }).await.unwrap();
     a.until("tokyo has left", |view| view.member(member).unwrap().is_none()).await;
     b.stop().await;

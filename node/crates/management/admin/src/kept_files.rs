@@ -1,4 +1,4 @@
-//! Reports the files that the deletion gate keeps, and confirms a restore so that they may be deleted.
+//! Reports the files that the deletion guard keeps, and confirms a restore so that they may be deleted.
 
 use boxed::boxed;
 use consensus::{Origin, ReadConsistency};

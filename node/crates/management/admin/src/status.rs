@@ -44,7 +44,7 @@ pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResp
         status.warnings = [events::warnings(&services), status.warnings].concat();
         fill_metadata(&mut status, &services);
         fill_replication(&mut status, &services);
-        status.warnings.extend(crate::kept_files::warnings(&services.replication.gate().kept_files()));
+        status.warnings.extend(crate::kept_files::warnings(&services.replication.deletion_guard().kept_files()));
         status.warnings.extend(fenced_nodes(&services).unwrap_or_default());
     }
     let messages = |problems: &[Problem]| problems.iter().map(|problem| problem.message.clone()).collect();

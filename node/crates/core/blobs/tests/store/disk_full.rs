@@ -28,9 +28,9 @@ async fn full_disk_reclaims_only_unused_data() {
     let [broken, running] = [1, 2].map(|seed| content(3 * MIB, seed));
     let begin = async |bytes: &[u8]| {
         let (root, hashes) = reference_hashes(bytes);
-        let mut ingest = handle.ingest(sha256(bytes), bytes.len() as u64, root, hashes).await.unwrap();
-        ingest.write_chunk(Bytes::copy_from_slice(&bytes[..MIB])).await.unwrap();
-        ingest
+        let mut incoming = handle.receive_blob(sha256(bytes), bytes.len() as u64, root, hashes).await.unwrap();
+        incoming.write_chunk(Bytes::copy_from_slice(&bytes[..MIB])).await.unwrap();
+        incoming
     };
     drop(begin(&broken).await);
     let running = begin(&running).await;

@@ -8,7 +8,7 @@ mod crash;
 mod disk_full;
 mod downloads;
 mod finalize;
-mod ingest;
+mod incoming;
 mod inventory;
 mod reads;
 mod small;

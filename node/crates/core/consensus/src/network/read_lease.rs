@@ -6,7 +6,7 @@
 //!
 //! `grantor`, `holder`, `succession` and `suspension` decide, without I/O. This file shares them between tasks.
 
-pub(super) mod commit_gate;
+pub(super) mod commit_barrier;
 mod grantor;
 mod holder;
 mod succession;
@@ -60,7 +60,7 @@ struct Grant {
 pub(crate) struct ReadLeases {
     grantor: Mutex<Grantor>,
     holder: Mutex<Holder>,
-    /// Wakes the acknowledgements that `commit_gate` holds back.
+    /// Wakes the acknowledgements that `commit_barrier` holds back.
     changed: watch::Sender<()>,
     /// Signals each heartbeat reply that declines a lease.
     declined: watch::Sender<()>,

@@ -17,7 +17,7 @@ use runtime::clock;
 use super::errors::{from_status, malformed, unreachable};
 use super::lease::ClockReading;
 use super::peers::{Client, Peers};
-use super::read_lease::commit_gate;
+use super::read_lease::commit_barrier;
 use super::{appends, snapshots};
 use crate::model::ChannelClass;
 use crate::raft::types::{AppendResult, RpcError, TypeConfig, Vote, VoteRequest, VoteResponse};
@@ -81,7 +81,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     ) -> Result<AppendResult, RpcError> {
         let mut client = self.priority_client()?;
         let (leader, sent) = (rpc.vote.leader_id, ClockReading::now());
-        // This is the peer's position according to openraft. It includes snapshots, which the commit gate does not see.
+        // This is the peer's position according to openraft. It includes snapshots, which the commit barrier does not see.
         let previous = rpc.prev_log_id;
         if let Some(matched) = previous.filter(|matched| matched.leader_id == leader) {
             self.peers.read_leases().record_ack(self.target, matched);
@@ -133,7 +133,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             };
             let leases = self.peers.read_leases();
             let replies = replies.inspect_err(|_| leases.grantor().record_stream_failure(target))?;
-            Ok(commit_gate::wrap(replies, leases.clone(), target, leader))
+            Ok(commit_barrier::wrap(replies, leases.clone(), target, leader))
         })
     }
 

@@ -115,7 +115,7 @@ pub(crate) async fn delete_if_unrecorded(blobs: &blobs::Handle, view: &View, dig
     let Some(removal) = blobs.claim_removal(digest, copy) else { return };
     let removed = match view.replica_in(&digest, blobs.store()) {
         Ok(Some(recorded)) if recorded == copy => return,
-        // An upload that was recorded may since have become the last intact replica. The deletion gate decides.
+        // An upload that was recorded may since have become the last intact replica. The deletion guard decides.
         Ok(_) if view.is_condemned(blobs.store(), ReplicaRef { digest, replica: copy }).unwrap_or(true) => return,
         Ok(_) => blobs.delete_claimed(removal).await.map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),

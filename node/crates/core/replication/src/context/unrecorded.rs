@@ -1,4 +1,4 @@
-//! Hands files that the metadata does not list to the deletion gate.
+//! Hands files that the metadata does not list to the deletion guard.
 
 use std::collections::BTreeSet;
 

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use blobs::handle::{CommittedBlob, Ingest, Pin};
+use blobs::handle::{CommittedBlob, IncomingBlob, Pin};
 use bytes::Bytes;
 use domain::{ReplicaId, Revision};
 use runtime::trace::Span;
@@ -45,12 +45,12 @@ pub(super) async fn open_staging(
     fetcher: &Fetcher,
     fetch: &InflightFetch,
     hashes: Bytes,
-) -> Result<Ingest, AttemptError> {
+) -> Result<IncomingBlob, AttemptError> {
     let (size, root) = (fetch.blob.size, fetch.blob.root);
     if blobs::ChunkHashes::from_untrusted(size, &root, hashes.clone()).is_none() {
         return Err(SourceError::BadReplica("chunk hashes do not match the blob's root hash".to_owned()).into());
     }
-    let result = fetcher.context.blobs.ingest(fetch.digest, size, root, hashes).await;
+    let result = fetcher.context.blobs.receive_blob(fetch.digest, size, root, hashes).await;
     result.map_err(|error| AttemptError::Local(error.to_string()))
 }
 
@@ -71,7 +71,7 @@ fn should_store(info: &BlobInfo, bad: Option<ReplicaId>, fetch: &InflightFetch) 
 pub(super) async fn store_staged(
     fetcher: &Fetcher,
     fetch: &InflightFetch,
-    ingest: Ingest,
+    incoming: IncomingBlob,
 ) -> Result<StoredReplica, FetchError> {
     let (info, bad) = fetcher.health.blob_info(&fetch.digest)?;
     let is_being_recorded =
@@ -79,13 +79,13 @@ pub(super) async fn store_staged(
     if !is_being_recorded && !should_store(&info, bad, fetch) {
         // No placement includes this region, so keep the blob in the pull cache for the next client.
         if info.local_replica.is_none() && info.blob.is_some() {
-            ingest.move_to_cache().await;
+            incoming.move_to_cache().await;
         } else {
-            ingest.discard().await;
+            incoming.discard().await;
         }
         return Ok(None);
     }
-    let stored = ingest.finish().await.map_err(|error| local_error(fetch, error))?;
+    let stored = incoming.finish().await.map_err(|error| local_error(fetch, error))?;
     fetcher.counters.durations.record(fetch.age());
     if let (Some(since_ms), Ok(now_ms)) = (info.wanted_since_ms, fetcher.context.cluster.time_ms()) {
         let by_cluster_time = Duration::from_millis(now_ms.saturating_sub(since_ms));

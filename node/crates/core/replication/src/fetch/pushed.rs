@@ -165,8 +165,8 @@ async fn store_streamed(fetcher: &Fetcher, fetch: &InflightFetch, hashes: Bytes)
     if !fetcher.context.blobs.has_partial_transfer(fetch.digest).await {
         return None;
     }
-    let ingest =
-        open_staging(fetcher, fetch, hashes).await.ok().filter(|ingest| ingest.written() == fetch.blob.size)?;
-    fetch.publish(&ingest.reader(), ingest.written());
-    Some(store_staged(fetcher, fetch, ingest).await)
+    let incoming =
+        open_staging(fetcher, fetch, hashes).await.ok().filter(|incoming| incoming.written() == fetch.blob.size)?;
+    fetch.publish(&incoming.reader(), incoming.written());
+    Some(store_staged(fetcher, fetch, incoming).await)
 }

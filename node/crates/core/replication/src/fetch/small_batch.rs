@@ -126,8 +126,8 @@ async fn await_bandwidth(fetcher: &Fetcher, waiting: &[FetchGuard]) {
 
 /// Stages a single-chunk blob, and stores it if this member still needs it.
 pub(super) async fn stage(fetcher: &Fetcher, fetch: &InflightFetch, bytes: Bytes) -> Result<StoredReplica, FetchError> {
-    let mut ingest = match open_staging(fetcher, fetch, single_chunk_hash(fetch)).await {
-        Ok(ingest) => ingest,
+    let mut incoming = match open_staging(fetcher, fetch, single_chunk_hash(fetch)).await {
+        Ok(incoming) => incoming,
         Err(AttemptError::Source(error)) => return Err(local_error(fetch, error)),
         Err(AttemptError::Local(detail)) => return Err(local_error(fetch, detail)),
         Err(AttemptError::Unwanted) => return Ok(None),
@@ -135,9 +135,9 @@ pub(super) async fn stage(fetcher: &Fetcher, fetch: &InflightFetch, bytes: Bytes
     if bytes.len() as u64 != fetch.blob.size {
         return Err(local_error(fetch, format!("holder sent {} bytes of {}", bytes.len(), fetch.blob.size)));
     }
-    if ingest.written() < fetch.blob.size {
-        ingest.write_chunk(bytes).await.map_err(|error| local_error(fetch, error))?;
+    if incoming.written() < fetch.blob.size {
+        incoming.write_chunk(bytes).await.map_err(|error| local_error(fetch, error))?;
     }
-    fetch.publish(&ingest.reader(), ingest.written());
-    store_staged(fetcher, fetch, ingest).await
+    fetch.publish(&incoming.reader(), incoming.written());
+    store_staged(fetcher, fetch, incoming).await
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use blobs::handle::{Ingest, ReadError};
+use blobs::handle::{IncomingBlob, ReadError};
 use runtime::{TaskKind, clock};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::info;
@@ -57,7 +57,7 @@ pub(crate) fn launch(fetcher: &Arc<Fetcher>, guard: FetchGuard, permit: OwnedSem
 /// Returns `None` if this member does not keep the blob.
 async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Result<StoredReplica, FetchError> {
     let digest = fetch.digest;
-    let mut ingest: Option<Ingest> = None;
+    let mut incoming: Option<IncomingBlob> = None;
     let mut failover = Failover::default();
     let has_head_start = fetcher.has_head_start(&digest);
     if has_head_start {
@@ -83,7 +83,7 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
         let before = fetch.written();
         let relay = !info.holders.contains(&source.node);
         fetch.set_path(source.path);
-        match fetch_from(fetcher, fetch, &mut ingest, source, relay, resumes).await {
+        match fetch_from(fetcher, fetch, &mut incoming, source, relay, resumes).await {
             Ok(()) => break source,
             Err(AttemptError::Source(error)) => {
                 fetcher.peers.record_failure(source.node, &digest, &error);
@@ -99,19 +99,19 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
             }
             Err(AttemptError::Local(detail)) => return Err(local_error(fetch, detail)),
             Err(AttemptError::Unwanted) => {
-                if let Some(ingest) = ingest {
-                    ingest.discard().await;
+                if let Some(incoming) = incoming {
+                    incoming.discard().await;
                 }
                 return Ok(None);
             }
         }
     };
-    let ingest = ingest.ok_or_else(|| local_error(fetch, "transfer ended without staging"))?;
+    let incoming = incoming.ok_or_else(|| local_error(fetch, "transfer ended without staging"))?;
     if source.stores_for_region && !has_head_start {
-        ingest.discard().await;
+        incoming.discard().await;
         return Ok(None);
     }
-    store_staged(fetcher, fetch, ingest).await
+    store_staged(fetcher, fetch, incoming).await
 }
 
 fn purpose(fetch: &InflightFetch) -> Purpose {
@@ -148,26 +148,26 @@ async fn choose_source(
 async fn fetch_from(
     fetcher: &Arc<Fetcher>,
     fetch: &Arc<InflightFetch>,
-    ingest: &mut Option<Ingest>,
+    incoming: &mut Option<IncomingBlob>,
     source: Source,
     relay: bool,
     resumes: bool,
 ) -> Result<(), AttemptError> {
     let size = fetch.blob.size;
     loop {
-        let start = ingest.as_ref().map_or(0, Ingest::written);
-        if ingest.is_some() && start == size {
+        let start = incoming.as_ref().map_or(0, IncomingBlob::written);
+        if incoming.is_some() && start == size {
             return Ok(());
         }
         // Request no data until the chunk hashes show how much of the staging file is valid.
-        let end = if resumes && ingest.is_none() {
+        let end = if resumes && incoming.is_none() {
             start
         } else if source.path.is_within_region() {
             size
         } else {
             await_bandwidth(fetcher, fetch, start).await
         };
-        let with_hashes = ingest.is_none() && size > CHUNK_BYTES;
+        let with_hashes = incoming.is_none() && size > CHUNK_BYTES;
         let sibling = source.sibling_read(fetcher, purpose(fetch));
         let request = ReadRequest { digest: fetch.digest, start, end, with_hashes, relay, sibling };
         // Start measuring here, to exclude the time spent throttled.
@@ -175,11 +175,11 @@ async fn fetch_from(
         let opening = fetcher.peers.read(source.node, request, size, fetch.is_urgent());
         let Some(remote) = unless_hurried(fetch, &request, opening).await else { continue };
         let mut remote = remote?;
-        let staged = match ingest {
+        let staged = match incoming {
             Some(staged) => staged,
             None => {
                 let hashes = if with_hashes { remote.hashes.clone() } else { single_chunk_hash(fetch) };
-                let staged = ingest.insert(open_staging(fetcher, fetch, hashes).await?);
+                let staged = incoming.insert(open_staging(fetcher, fetch, hashes).await?);
                 fetch.publish(&staged.reader(), staged.written());
                 staged
             }
@@ -212,7 +212,7 @@ async fn unless_hurried<T>(fetch: &InflightFetch, request: &ReadRequest, work: i
 async fn receive(
     fetcher: &Arc<Fetcher>,
     fetch: &Arc<InflightFetch>,
-    staged: &mut Ingest,
+    staged: &mut IncomingBlob,
     remote: &mut RangeReader,
     request: &ReadRequest,
     mut running: TransferGuard,

@@ -3,7 +3,7 @@
 //! Only the Raft log can decide which replica is the last, because two members may detect corruption at the same time
 //! while each still sees the other's row. The node therefore reports the loss first, and quarantines the file once a
 //! state that includes the report lists another holder, and that holder confirms its replica. Without a confirmation,
-//! the file stays in place and goes to the deletion gate.
+//! the file stays in place and goes to the deletion guard.
 //!
 //! If there is no other holder, the node reinstates the replica with `ReplicasRecovered`. That takes effect only while
 //! the blob has no holder, because a push may have repaired it in the meantime. A corrupt last replica is marked and

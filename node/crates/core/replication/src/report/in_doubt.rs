@@ -2,7 +2,7 @@
 //!
 //! A proposal with an unknown outcome can be applied after its own retry, and then records the replica again even if a
 //! newer one has replaced it. The replica therefore stays pinned until the state machine is certain to refuse that
-//! proposal as too old. The deletion gate then decides about it.
+//! proposal as too old. The deletion guard then decides about it.
 //!
 //! The list stays short: such a failure takes 30 s, affects at most a few hundred reports, and pins them for only
 //! minutes.
@@ -74,7 +74,7 @@ pub(crate) async fn run(context: Context, pins: Arc<InDoubtPins>) {
     }
 }
 
-/// Releases the pins that have expired according to a linearizable read, and hands their replicas to the gate.
+/// Releases the pins that have expired according to a linearizable read, and hands their replicas to the guard.
 pub(crate) async fn release_expired(context: &Context, pins: &InDoubtPins) {
     if !context.cluster.time_ms().is_ok_and(|now_ms| pins.is_due(now_ms)) {
         return;

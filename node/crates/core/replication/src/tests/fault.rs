@@ -233,7 +233,7 @@ async fn in_doubt_replica_stays_pinned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unrecorded_in_doubt_replica_goes_to_the_gate_after_expiry() {
+async fn unrecorded_in_doubt_replica_goes_to_the_guard_after_expiry() {
     let (cluster, _a, b, digest, copy) = in_doubt().await;
     cluster.change(|rows| {
         rows.holders.remove(&(digest, b.id));

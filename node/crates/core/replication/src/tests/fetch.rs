@@ -193,7 +193,7 @@ async fn fully_staged_transfer_completes_on_resume() {
             176 => Bytes::copy_from_slice(blob.root.as_bytes()),
             _ => a.context.blobs.chunk_hashes(replica_ref(digest, copy, &blob)).await.unwrap(),
         };
-        let mut staged = b.context.blobs.ingest(digest, blob.size, blob.root, hashes).await.unwrap();
+        let mut staged = b.context.blobs.receive_blob(digest, blob.size, blob.root, hashes).await.unwrap();
         for chunk in bytes.chunks(MIB) {
             staged.write_chunk(Bytes::copy_from_slice(chunk)).await.unwrap();
         }

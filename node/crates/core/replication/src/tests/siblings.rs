@@ -365,7 +365,7 @@ async fn blob_from_a_cache_download_or_the_pull_cache_is_not_requested_again() {
             LARGE => origin.context.blobs.chunk_hashes(replica_ref(digest, copy, &blob)).await.unwrap(),
             _ => Bytes::copy_from_slice(blob.root.as_bytes()),
         };
-        let mut staged = member.context.blobs.ingest(digest, blob.size, blob.root, hashes).await.unwrap();
+        let mut staged = member.context.blobs.receive_blob(digest, blob.size, blob.root, hashes).await.unwrap();
         for chunk in bytes.chunks(MIB) {
             staged.write_chunk(Bytes::copy_from_slice(chunk)).await.unwrap();
         }

@@ -120,8 +120,9 @@ impl View {
         Ok(self.rows.contains_key(&image_key(Space::GateQueue, repository, digest))?)
     }
 
-    /// The cluster time that is left until the next override or exception expires.
-    pub fn next_gate_expiry_in_ms(&self) -> Result<Option<u64>, Error> {
+    /// The cluster time that is left until the state needs a tick. Without one, an expired override or exception
+    /// would keep letting images through the gates.
+    pub fn next_deadline_in_ms(&self) -> Result<Option<u64>, Error> {
         let now_ms = gates::cluster_time_ms(&self.rows)?;
         let mut remaining = Vec::new();
         for index in [space::root(Space::OverrideExpiries), scan::Index::DueExceptions.key().build()] {

@@ -139,7 +139,7 @@ async fn scan_replicas(
 ) -> Result<LeaveResponse, Error> {
     let mut causes: Vec<_> = unreachable.iter().map(|member| (*member, "it is unreachable".to_owned())).collect();
     let skipped = [&unreachable[..], &members[..]].concat();
-    causes.extend(services.replication.gate().unhealthy_members(&skipped).await?);
+    causes.extend(services.replication.deletion_guard().unhealthy_members(&skipped).await?);
     let unreachable: Vec<MemberId> = causes.iter().map(|(member, _)| *member).collect();
     let mut uncounted = Vec::new();
     for (other, cause) in causes {
@@ -156,7 +156,11 @@ async fn scan_replicas(
             let mut sole = BTreeSet::<Digest>::new();
             for member in &members {
                 let pending = digests.iter().filter(|digest| !sole.contains(*digest)).copied().collect();
-                sole.extend(runtime.block_on(replication.gate().sole_replicas(*member, excluded.clone(), pending))?);
+                sole.extend(runtime.block_on(replication.deletion_guard().sole_replicas(
+                    *member,
+                    excluded.clone(),
+                    pending,
+                ))?);
             }
             Ok(sole)
         };

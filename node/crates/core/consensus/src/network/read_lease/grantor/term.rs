@@ -122,7 +122,7 @@ impl Term {
     }
 
     /// The start of the delay that the follower itself has caused. openraft sends it nothing new while it searches for
-    /// the end of its log, opens a stream, or waits for an acknowledgement that the commit gate holds back.
+    /// the end of its log, opens a stream, or waits for an acknowledgement that the commit barrier holds back.
     fn at_fault_since(&self, follower: &Follower) -> Option<Instant> {
         let behind_since = self.behind_since(follower)?;
         if follower.has_stream_failed {

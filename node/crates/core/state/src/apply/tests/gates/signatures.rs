@@ -130,12 +130,12 @@ fn override_admits_one_digest_until_it_expires() {
     fixture.run_ok(set_override(100, 1_000));
     assert_eq!(promote(&mut fixture, 101, "prod"), UNSIGNED);
     fixture.advance_time(999);
-    assert_eq!(fixture.view().next_gate_expiry_in_ms().unwrap(), Some(1));
+    assert_eq!(fixture.view().next_deadline_in_ms().unwrap(), Some(1));
     assert_eq!(promote(&mut fixture, 100, "prod"), PASSES);
     assert_eq!(last_audit_details(&fixture), ["tags=prod", "override=outage"]);
     fixture.advance_time(1);
     assert_eq!(promote(&mut fixture, 100, "prod-2"), UNSIGNED);
-    assert_eq!(fixture.view().next_gate_expiry_in_ms().unwrap(), None);
+    assert_eq!(fixture.view().next_deadline_in_ms().unwrap(), None);
 }
 
 #[test]

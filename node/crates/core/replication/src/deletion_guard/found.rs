@@ -12,7 +12,7 @@ use itertools::Itertools as _;
 use state::command::ReplicaRef;
 use tracing::info;
 
-use super::Gate;
+use super::DeletionGuard;
 use crate::context::cluster::blocking;
 use crate::model::error::BoxError;
 use crate::model::findings::KeptFiles;
@@ -42,7 +42,7 @@ impl FoundFiles {
     }
 }
 
-impl Gate {
+impl DeletionGuard {
     pub(super) fn was_found(&self, replica: ReplicaId) -> bool {
         match &*self.found.lock() {
             FoundFiles::Unlisted => true,

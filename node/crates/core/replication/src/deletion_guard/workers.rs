@@ -1,4 +1,4 @@
-//! Passes this store's surplus and condemned replicas through the gate. The work is read from the state, so a node that
+//! Passes this store's surplus and condemned replicas through the guard. The work is read from the state, so a node that
 //! caught up from a snapshot misses nothing.
 
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use state::command::{Command, ReplicaRef};
 use tracing::{debug, warn};
 
 use super::decision::Reason;
-use super::evidence::Candidate;
-use super::{Age, Gate, Pass, Scan};
+use super::confirmer::Candidate;
+use super::{Age, DeletionGuard, Pass, Scan};
 use crate::context::cluster::blocking;
 use crate::model::error::BoxError;
 
@@ -25,16 +25,16 @@ const RETRY_MAX: Duration = Duration::from_secs(4);
 const IDLE_POLL: Duration = Duration::from_secs(30);
 
 /// Waits until this process's `OpenStore` entry is applied, then runs until shutdown.
-pub(crate) async fn run(gate: Arc<Gate>) {
+pub(crate) async fn run(guard: Arc<DeletionGuard>) {
     let work = async {
-        gate.metadata.writes.wait_for_claim().await;
-        gate.adopted.cancelled().await;
-        tokio::join!(gate.repeat(Scan::Surplus), gate.repeat(Scan::Condemned));
+        guard.metadata.writes.wait_for_claim().await;
+        guard.adopted.cancelled().await;
+        tokio::join!(guard.repeat(Scan::Surplus), guard.repeat(Scan::Condemned));
     };
-    gate.context.tasks.token().run_until_cancelled(work).await;
+    guard.context.tasks.token().run_until_cancelled(work).await;
 }
 
-impl Gate {
+impl DeletionGuard {
     async fn repeat(&self, scan: Scan) {
         let mut changes = self.metadata.reads.watch(WatchTopic::Condemned);
         let since = if is_active(Bug::DeleteOnNews) { self.metadata.reads.quorum().applied } else { Revision(0) };
@@ -109,7 +109,7 @@ impl Gate {
             last = Some(end.digest);
             let candidates: Vec<&Candidate> =
                 page.iter().filter(|(file, _)| !self.was_found(file.replica)).map(|(_, blob)| blob).collect();
-            let results = pass.evidence.check(&self.health, &candidates, true).await;
+            let results = pass.confirmer.check(&self.health, &candidates, true).await;
             let mut claims = Vec::new();
             let mut replicas = Vec::new();
             for (file, blob) in &page {

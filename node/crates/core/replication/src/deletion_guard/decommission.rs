@@ -21,8 +21,8 @@ use state::rows::{Decommission, Holder, ReplicaAccess};
 use state::view::{Error, View};
 use tracing::{debug, warn};
 
-use super::evidence::{Evidence, Question};
-use super::{Gate, Pass, Scan};
+use super::confirmer::{Confirmer, Question};
+use super::{DeletionGuard, Pass, Scan};
 use crate::context::cluster::blocking;
 use crate::model::error::BoxError;
 use crate::model::findings::ConfirmOptions;
@@ -107,24 +107,24 @@ struct Confirmation {
 }
 
 /// Runs until shutdown.
-pub(crate) async fn run(gate: Arc<Gate>) {
+pub(crate) async fn run(guard: Arc<DeletionGuard>) {
     let work = async {
         let mut confirmation = None;
         loop {
             let mut pass = Pass::default();
-            let result = gate.advance_decommission(&mut confirmation, &mut pass).await;
+            let result = guard.advance_decommission(&mut confirmation, &mut pass).await;
             let is_waiting = confirmation.is_none() || pass.kept.cause.is_some();
-            gate.publish(Scan::Decommission, pass);
+            guard.publish(Scan::Decommission, pass);
             if let Err(error) = result {
                 debug!(%error, "decommission step failed; will retry");
             }
             tokio::time::sleep(if is_waiting { POLL_INTERVAL } else { PAGE_PAUSE }).await;
         }
     };
-    gate.context.tasks.token().run_until_cancelled(work).await;
+    guard.context.tasks.token().run_until_cancelled(work).await;
 }
 
-impl Gate {
+impl DeletionGuard {
     /// Lists the members outside `skipped` whose replicas cannot be relied on, each with the cause.
     #[boxed]
     pub async fn unhealthy_members(&self, skipped: &[MemberId]) -> Result<Vec<(MemberId, String)>, Error> {
@@ -160,16 +160,16 @@ impl Gate {
         let view = self.metadata.reads.local_view()?;
         let read = move |digest| Handover::read(&view, leaving, &excluded, digest).transpose();
         let mut handovers: Vec<Handover> = blocking(move || digests.into_iter().filter_map(read).collect()).await?;
-        self.drop_unconfirmed(&mut handovers, &mut Evidence::default(), PROBE).await;
+        self.drop_unconfirmed(&mut handovers, &mut Confirmer::default(), PROBE).await;
         Ok(handovers.iter().filter(|blob| blob.others.is_empty()).map(|blob| blob.digest).collect())
     }
 
-    async fn drop_unconfirmed(&self, handovers: &mut [Handover], evidence: &mut Evidence, options: ConfirmOptions) {
+    async fn drop_unconfirmed(&self, handovers: &mut [Handover], confirmer: &mut Confirmer, options: ConfirmOptions) {
         let mut questions = Vec::new();
         for blob in handovers.iter() {
             questions.extend(blob.others.iter().map(|holder| (holder.node, blob.digest, blob.size)));
         }
-        let confirmed = evidence.ask(&self.health, questions, options).await;
+        let confirmed = confirmer.ask(&self.health, questions, options).await;
         for blob in handovers {
             blob.others.retain(|holder| confirmed.contains(&(holder.node, blob.digest)));
         }
@@ -177,12 +177,12 @@ impl Gate {
 
     /// Returns the digest and size of the first blob without a confirmed replica elsewhere. The members that were asked
     /// repair what they find missing or corrupt.
-    async fn first_unconfirmed(&self, mut handovers: Vec<Handover>, evidence: &mut Evidence) -> Option<(Digest, u64)> {
+    async fn first_unconfirmed(&self, mut handovers: Vec<Handover>, confirmer: &mut Confirmer) -> Option<(Digest, u64)> {
         let options = ConfirmOptions { repair: true, ..PROBE };
-        self.drop_unconfirmed(&mut handovers, evidence, options).await;
+        self.drop_unconfirmed(&mut handovers, confirmer, options).await;
         let questions =
             handovers.iter().take_while(|blob| !blob.others.is_empty()).filter_map(Handover::sole_survivor).collect();
-        let intact = evidence.ask(&self.health, questions, ConfirmOptions { deep: true, ..options }).await;
+        let intact = confirmer.ask(&self.health, questions, ConfirmOptions { deep: true, ..options }).await;
         let is_unconfirmed = |blob: &&Handover| {
             blob.others.is_empty()
                 || blob.sole_survivor().is_some_and(|(node, ..)| !intact.contains(&(node, blob.digest)))
@@ -220,7 +220,7 @@ impl Gate {
         let excluded = scan.excluded.clone();
         let (handovers, next) = blocking(move || read_page(&view, member, &excluded, from)).await?;
         scan.next = next;
-        if let Some((blocker, size)) = self.first_unconfirmed(handovers, &mut pass.evidence).await {
+        if let Some((blocker, size)) = self.first_unconfirmed(handovers, &mut pass.confirmer).await {
             scan.next = Some(blocker);
             let other = if self.has_siblings(member) { "member" } else { "region" };
             let cause =

@@ -1,4 +1,4 @@
-//! The deletion gate. A file of an existing blob is deleted, and a member is given up, only after the stores of the
+//! The deletion guard. A file of an existing blob is deleted, and a member is given up, only after the stores of the
 //! remaining replicas have confirmed them. When in doubt, the file stays.
 //!
 //! Two nodes never delete on the strength of each other. A node first claims the file's removal, which keeps it from
@@ -7,7 +7,7 @@
 
 mod decision;
 pub(crate) mod decommission;
-mod evidence;
+mod confirmer;
 mod files;
 mod found;
 pub(crate) mod workers;
@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use self::decision::Reason;
-use self::evidence::Evidence;
+use self::confirmer::Confirmer;
 pub(crate) use self::files::Age;
 use self::found::FoundFiles;
 use crate::context::Context;
@@ -31,7 +31,7 @@ use crate::metadata::Metadata;
 use crate::model::findings::{FileCount, KeptFiles};
 use crate::report::Reporter;
 
-/// The scans that pass files through the gate.
+/// The scans that pass files through the guard.
 #[derive(Clone, Copy)]
 pub(crate) enum Scan {
     Surplus,
@@ -43,13 +43,13 @@ pub(crate) enum Scan {
 /// The progress of one scan.
 #[derive(Default)]
 pub(crate) struct Pass {
-    evidence: Evidence,
+    confirmer: Confirmer,
     kept: KeptFiles,
     should_retry: bool,
     pub(crate) deleted: u64,
 }
 
-pub struct Gate {
+pub struct DeletionGuard {
     context: Context,
     metadata: Metadata,
     health: Arc<ReplicaHealth>,
@@ -66,7 +66,7 @@ pub struct Gate {
     pub(crate) sweep_requested: Notify,
 }
 
-impl Gate {
+impl DeletionGuard {
     pub(crate) fn new(
         context: Context,
         metadata: Metadata,
@@ -78,7 +78,7 @@ impl Gate {
         if found != FoundFiles::Unlisted {
             adopted.cancel();
         }
-        Gate {
+        DeletionGuard {
             context,
             metadata,
             health,
@@ -92,7 +92,7 @@ impl Gate {
         }
     }
 
-    /// The files that the gate keeps, as of its latest scans.
+    /// The files that the guard keeps, as of its latest scans.
     pub fn kept_files(&self) -> KeptFiles {
         let mut total = KeptFiles { is_unconfirmed: self.is_unconfirmed(), ..KeptFiles::default() };
         for kept in self.kept.lock().iter() {
@@ -133,7 +133,7 @@ impl Gate {
                 format!(
                     "{} did not confirm its replica: {}",
                     self.context.cluster.peer_name(node).member,
-                    pass.evidence.cause(node)
+                    pass.confirmer.cause(node)
                 )
             }),
             Reason::Durability => pass.kept.defer(digest, bytes, || {

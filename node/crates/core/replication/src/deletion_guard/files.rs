@@ -9,8 +9,8 @@ use state::rows::Blob;
 use tracing::{info, warn};
 
 use super::decision::{Reason, Verdict, check_remaining, decide};
-use super::evidence::Candidate;
-use super::{Gate, Pass};
+use super::confirmer::Candidate;
+use super::{DeletionGuard, Pass};
 use crate::context::cluster::blocking;
 use crate::model::config::TRACKED_DIGESTS_MAX;
 use crate::model::error::BoxError;
@@ -83,7 +83,7 @@ impl File {
     }
 }
 
-impl Gate {
+impl DeletionGuard {
     /// Decides about claimed files, each given with its size, and carries the decisions out.
     ///
     /// A claim excludes pins. Every report of these files has therefore completed before the metadata is read, and none
@@ -107,7 +107,7 @@ impl Gate {
             .filter(|file| !file.is_adoptable || self.protection(file, age).is_none())
             .filter_map(|file| file.candidate.as_ref())
             .collect();
-        let results = &pass.evidence.check(&self.health, &candidates, age == Age::Settled).await;
+        let results = &pass.confirmer.check(&self.health, &candidates, age == Age::Settled).await;
         let work = stream::iter(files).map(|file| async move {
             let facts = (file.name(), file.size, file.is_condemned, file.blob.is_some());
             let confirmed = results.get(&file.name().digest).copied();

@@ -23,11 +23,11 @@ pub(super) struct Candidate {
 
 /// Confirmations are never remembered. Failures are, so that a pass waits for a frozen node only once.
 #[derive(Default)]
-pub(super) struct Evidence {
+pub(super) struct Confirmer {
     failures: BTreeMap<NodeId, String>,
 }
 
-impl Evidence {
+impl Confirmer {
     pub(super) fn cause(&self, node: NodeId) -> &str {
         self.failures.get(&node).map_or("it is missing or corrupt", String::as_str)
     }

@@ -29,11 +29,11 @@ use crate::writeback::Writeback;
 
 /// A verified transfer into staging.
 ///
-/// Dropping it without [`Ingest::finish`] or [`Ingest::discard`] keeps the staged data for the next transfer of the
+/// Dropping it without [`IncomingBlob::finish`] or [`IncomingBlob::discard`] keeps the staged data for the next transfer of the
 /// digest.
 #[derive(derive_more::Debug)]
-#[debug("Ingest {{ digest: {digest:?}, next: {next}, .. }}")]
-pub struct Ingest {
+#[debug("IncomingBlob {{ digest: {digest:?}, next: {next}, .. }}")]
+pub struct IncomingBlob {
     store: Arc<Store>,
     digest: Digest,
     root: Blake3Root,
@@ -50,14 +50,14 @@ pub struct Ingest {
     claim: Option<StagingClaim>,
 }
 
-/// Starts or resumes a transfer. See [`crate::Handle::ingest`].
+/// Starts or resumes a transfer. See [`crate::Handle::receive_blob`].
 pub(crate) async fn begin(
     transfers: &Arc<Transfers>,
     digest: Digest,
     size: u64,
     root: Blake3Root,
     raw_hashes: Bytes,
-) -> Result<Ingest, UploadError> {
+) -> Result<IncomingBlob, UploadError> {
     let store = &transfers.store;
     let claim = transfers.claim(&digest).ok_or(UploadError::Busy { offset: 0 })?;
     // Do all setup in one job. For a small blob, a thread handoff costs more than the I/O.
@@ -82,7 +82,7 @@ pub(crate) async fn begin(
     let staged = Arc::new(StagingFile::new(store, digest, file.into(), hashes, written));
     let hashing = (next == 0).then_some(stage);
     let (writeback, store) = (Some(Writeback::new(&store.threads, &staged.file)), Arc::clone(store));
-    Ok(Ingest { store, digest, root, staged, next, hashing, writeback, is_poisoned: false, claim: Some(claim) })
+    Ok(IncomingBlob { store, digest, root, staged, next, hashing, writeback, is_poisoned: false, claim: Some(claim) })
 }
 
 /// Counts the valid chunks at the start of the file. Blocks.
@@ -106,7 +106,7 @@ fn count_valid_chunks(file: &File, hashes: &ChunkHashes) -> io::Result<u64> {
     Ok(hashes.count())
 }
 
-impl Ingest {
+impl IncomingBlob {
     /// The bytes that are readable so far. Always a chunk boundary or the end of the blob.
     pub fn written(&self) -> u64 {
         self.staged.written.load(Ordering::Acquire)
@@ -260,7 +260,7 @@ impl Ingest {
     }
 }
 
-impl Drop for Ingest {
+impl Drop for IncomingBlob {
     fn drop(&mut self) {
         if self.is_poisoned {
             // Hold the claim until the file is deleted, so that no transfer resumes from a failed write. If the
@@ -274,16 +274,16 @@ impl Drop for Ingest {
     }
 }
 
-async fn compute_digest(ingest: &mut Ingest) -> Result<Digest, UploadError> {
-    let algorithm = ingest.digest.algorithm();
-    if let Some(stage) = ingest.hashing.take()
+async fn compute_digest(incoming: &mut IncomingBlob) -> Result<Digest, UploadError> {
+    let algorithm = incoming.digest.algorithm();
+    if let Some(stage) = incoming.hashing.take()
         && let (Some(context), Ok(())) = stage.finish().await
     {
         return Ok(algorithm.finish(context));
     }
-    let staged = Arc::clone(&ingest.staged);
+    let staged = Arc::clone(&incoming.staged);
     let file: Arc<dyn Source> = staged.file.clone();
-    Ok(rehash(&ingest.store, &file, staged.hashes.size(), algorithm).await?.0)
+    Ok(rehash(&incoming.store, &file, staged.hashes.size(), algorithm).await?.0)
 }
 
 fn storage_error(failure: WriteError) -> ReadError {
@@ -314,12 +314,12 @@ mod tests {
         let transfers = Arc::new(Transfers::new(&store));
         let (digest, root) = (Digest::Sha256([1; 32]), Blake3Root(*blake3::hash(b"some").as_bytes()));
         let result = begin(&transfers, digest, 4, root, Bytes::copy_from_slice(root.as_bytes())).await;
-        let mut ingest = result.unwrap();
-        ingest.is_poisoned = true;
+        let mut incoming = result.unwrap();
+        incoming.is_poisoned = true;
         let staging = store.layout.fetch(&digest);
         let (release, held) = std::sync::mpsc::channel::<()>();
         let hanging = threads.start(move || held.recv().is_err());
-        drop(ingest);
+        drop(incoming);
         assert!(staging.exists(), "drop does not wait for the hung disk");
         assert!(transfers.claim(&digest).is_none());
         drop(release);

@@ -21,7 +21,7 @@ const HELD_MAX: usize = 1024;
 type Reply = Result<AppendResult, RpcError>;
 type Replies = BoxStream<'static, Reply>;
 
-struct Gate {
+struct CommitBarrier {
     leases: Arc<ReadLeases>,
     changed: watch::Receiver<()>,
     node: NodeId,
@@ -41,12 +41,12 @@ pub(crate) fn wrap(
 ) -> Replies {
     let changed = leases.changed.subscribe();
     let _open_stream = leases.grantor().open_stream(node);
-    let gate = Gate { leases, changed, node, leader, replies, _open_stream, has_ended: false, held: VecDeque::new() };
-    Box::pin(futures_util::stream::unfold(gate, |mut gate| async move { Some((gate.next().await?, gate)) }))
+    let barrier = CommitBarrier { leases, changed, node, leader, replies, _open_stream, has_ended: false, held: VecDeque::new() };
+    Box::pin(futures_util::stream::unfold(barrier, |mut barrier| async move { Some((barrier.next().await?, barrier)) }))
 }
 
-impl Gate {
-    /// Keeps reading while an acknowledgement is held, because the other followers' gates need this node's progress.
+impl CommitBarrier {
+    /// Keeps reading while an acknowledgement is held, because the other followers' barriers need this node's progress.
     async fn next(&mut self) -> Option<Reply> {
         loop {
             self.changed.mark_unchanged();

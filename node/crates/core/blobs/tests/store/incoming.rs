@@ -4,23 +4,23 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 
 use blobs::Reserve;
-use blobs::handle::{Ingest, ReadError, UploadError};
+use blobs::handle::{IncomingBlob, ReadError, UploadError};
 use bytes::Bytes;
 use domain::{ByteRange, Digest};
 
 use crate::common::{MIB, TestStore, content, descriptor, reference_hashes, sha256, sha512};
 
-async fn begin(store: &TestStore, digest: Digest, bytes: &[u8]) -> Result<Ingest, UploadError> {
+async fn begin(store: &TestStore, digest: Digest, bytes: &[u8]) -> Result<IncomingBlob, UploadError> {
     let (root, hashes) = reference_hashes(bytes);
-    store.handle.ingest(digest, bytes.len() as u64, root, hashes).await
+    store.handle.receive_blob(digest, bytes.len() as u64, root, hashes).await
 }
 
-async fn feed(ingest: &mut Ingest, bytes: &[u8], upto: usize) {
-    let written = ingest.written() as usize;
+async fn feed(incoming: &mut IncomingBlob, bytes: &[u8], upto: usize) {
+    let written = incoming.written() as usize;
     for chunk in bytes[written..upto].chunks(MIB) {
-        ingest.write_chunk(Bytes::copy_from_slice(chunk)).await.unwrap();
+        incoming.write_chunk(Bytes::copy_from_slice(chunk)).await.unwrap();
     }
-    assert_eq!(ingest.written(), upto as u64);
+    assert_eq!(incoming.written(), upto as u64);
 }
 
 fn staged(store: &TestStore) -> std::path::PathBuf {
@@ -33,13 +33,13 @@ async fn transfer_is_readable_while_running_and_commits() {
     for size in [0, 1, MIB, MIB + 1, 4 * MIB + 5] {
         let bytes = content(size, size as u64);
         for digest in [sha256(&bytes), sha512(&bytes)] {
-            let mut ingest = begin(&store, digest, &bytes).await.unwrap();
-            let reader = ingest.reader();
+            let mut incoming = begin(&store, digest, &bytes).await.unwrap();
+            let reader = incoming.reader();
             let mut read = Vec::new();
             for chunk in bytes.chunks(MIB) {
-                let ahead = ByteRange { start: ingest.written(), end: ingest.written() + 1 };
+                let ahead = ByteRange { start: incoming.written(), end: incoming.written() + 1 };
                 assert!(matches!(reader.read(ahead).await, Err(ReadError::Missing)));
-                ingest.write_chunk(Bytes::copy_from_slice(chunk)).await.unwrap();
+                incoming.write_chunk(Bytes::copy_from_slice(chunk)).await.unwrap();
                 for (start, end) in [(0, chunk.len() / 3), (chunk.len() / 3, chunk.len())] {
                     let from = read.len() as u64;
                     let range = ByteRange { start: from, end: from + (end - start) as u64 };
@@ -47,7 +47,7 @@ async fn transfer_is_readable_while_running_and_commits() {
                 }
             }
             assert!(read == bytes);
-            let (committed, pin) = ingest.finish().await.unwrap();
+            let (committed, pin) = incoming.finish().await.unwrap();
             assert_eq!(
                 (committed.digest, committed.size, committed.root),
                 (digest, size as u64, reference_hashes(&bytes).0)
@@ -75,19 +75,19 @@ async fn unverified_data_is_never_written() {
     let mut wrong = hashes.to_vec();
     wrong[0] ^= 1;
     for bad in [Bytes::from(wrong), hashes.slice(..64), Bytes::new()] {
-        assert!(store.handle.ingest(sha256(&bytes), bytes.len() as u64, root, bad).await.is_err());
+        assert!(store.handle.receive_blob(sha256(&bytes), bytes.len() as u64, root, bad).await.is_err());
     }
-    let mut ingest = begin(&store, sha256(&bytes), &bytes).await.unwrap();
+    let mut incoming = begin(&store, sha256(&bytes), &bytes).await.unwrap();
     let mut flipped = bytes[..MIB].to_vec();
     flipped[77] ^= 1;
     for bad in [flipped, bytes[MIB..2 * MIB].to_vec(), bytes[..MIB - 1].to_vec(), bytes[..MIB + 1].to_vec(), vec![]] {
-        let refused = ingest.write_chunk(Bytes::from(bad)).await;
+        let refused = incoming.write_chunk(Bytes::from(bad)).await;
         assert!(matches!(refused, Err(ReadError::Corrupt { .. })));
-        assert_eq!(ingest.written(), 0);
+        assert_eq!(incoming.written(), 0);
     }
-    feed(&mut ingest, &bytes, bytes.len()).await;
-    assert!(matches!(ingest.write_chunk(Bytes::from_static(b"x")).await, Err(ReadError::Corrupt { .. })));
-    let (committed, _pin) = ingest.finish().await.unwrap();
+    feed(&mut incoming, &bytes, bytes.len()).await;
+    assert!(matches!(incoming.write_chunk(Bytes::from_static(b"x")).await, Err(ReadError::Corrupt { .. })));
+    let (committed, _pin) = incoming.finish().await.unwrap();
     assert!(store.read_all(&committed).await.unwrap() == bytes);
 }
 
@@ -98,9 +98,9 @@ async fn transfer_resumes_after_last_valid_chunk() {
     let mut store = TestStore::new().await;
     // Resume after a plain interruption, after a torn third chunk, and after a truncation.
     for (torn_at, cut, expected) in [(None, None, 4), (Some(2 * MIB + 1), None, 2), (None, Some(MIB + 7), 1)] {
-        let mut ingest = begin(&store, digest, &bytes).await.unwrap();
-        feed(&mut ingest, &bytes, 4 * MIB).await;
-        drop(ingest);
+        let mut incoming = begin(&store, digest, &bytes).await.unwrap();
+        feed(&mut incoming, &bytes, 4 * MIB).await;
+        drop(incoming);
         store = store.reopen().await;
         let file = OpenOptions::new().write(true).open(staged(&store)).unwrap();
         if let Some(offset) = torn_at {
@@ -109,17 +109,17 @@ async fn transfer_resumes_after_last_valid_chunk() {
         if let Some(length) = cut {
             file.set_len(length as u64).unwrap();
         }
-        let ingest = begin(&store, digest, &bytes).await.unwrap();
-        assert_eq!(ingest.written(), (expected * MIB) as u64);
+        let incoming = begin(&store, digest, &bytes).await.unwrap();
+        assert_eq!(incoming.written(), (expected * MIB) as u64);
     }
-    let mut ingest = begin(&store, digest, &bytes).await.unwrap();
-    feed(&mut ingest, &bytes, 3 * MIB).await;
+    let mut incoming = begin(&store, digest, &bytes).await.unwrap();
+    feed(&mut incoming, &bytes, 3 * MIB).await;
     // Finishing early fails, but keeps the staged data.
-    assert!(matches!(ingest.finish().await, Err(UploadError::Length { .. })));
-    let mut ingest = begin(&store, digest, &bytes).await.unwrap();
-    assert_eq!(ingest.written(), 3 * MIB as u64);
-    feed(&mut ingest, &bytes, bytes.len()).await;
-    let (committed, _pin) = ingest.finish().await.unwrap();
+    assert!(matches!(incoming.finish().await, Err(UploadError::Length { .. })));
+    let mut incoming = begin(&store, digest, &bytes).await.unwrap();
+    assert_eq!(incoming.written(), 3 * MIB as u64);
+    feed(&mut incoming, &bytes, bytes.len()).await;
+    let (committed, _pin) = incoming.finish().await.unwrap();
     assert!(store.read_all(&committed).await.unwrap() == bytes);
 }
 
@@ -129,14 +129,14 @@ async fn root_of_another_blob_fails_digest_check() {
     let bytes = content(2 * MIB, 3);
     let claimed = sha256(b"something else");
     for resumed in [false, true] {
-        let mut ingest = begin(&store, claimed, &bytes).await.unwrap();
-        feed(&mut ingest, &bytes, if resumed { MIB } else { 2 * MIB }).await;
+        let mut incoming = begin(&store, claimed, &bytes).await.unwrap();
+        feed(&mut incoming, &bytes, if resumed { MIB } else { 2 * MIB }).await;
         if resumed {
-            drop(ingest);
-            ingest = begin(&store, claimed, &bytes).await.unwrap();
-            feed(&mut ingest, &bytes, 2 * MIB).await;
+            drop(incoming);
+            incoming = begin(&store, claimed, &bytes).await.unwrap();
+            feed(&mut incoming, &bytes, 2 * MIB).await;
         }
-        let refused = ingest.finish().await;
+        let refused = incoming.finish().await;
         assert!(matches!(refused, Err(UploadError::DigestMismatch { actual, .. }) if actual == sha256(&bytes)));
         assert_eq!(store.staging(), Vec::<String>::new());
     }
@@ -148,24 +148,24 @@ async fn transfer_and_upload_of_same_digest_are_independent() {
     let store = TestStore::new().await;
     let bytes = content(2 * MIB + 1, 4);
     let digest = sha256(&bytes);
-    let mut ingest = begin(&store, digest, &bytes).await.unwrap();
-    feed(&mut ingest, &bytes, MIB).await;
+    let mut incoming = begin(&store, digest, &bytes).await.unwrap();
+    feed(&mut incoming, &bytes, MIB).await;
     assert!(
         matches!(begin(&store, digest, &bytes).await, Err(UploadError::Busy { .. })),
         "only one transfer per digest"
     );
     let (pushed, _pin) = store.push(&bytes).await;
-    feed(&mut ingest, &bytes, bytes.len()).await;
-    let (fetched, _pin) = ingest.finish().await.unwrap();
+    feed(&mut incoming, &bytes, bytes.len()).await;
+    let (fetched, _pin) = incoming.finish().await.unwrap();
     assert_ne!(pushed.copy, fetched.copy);
     for copy in [&pushed, &fetched] {
         assert!(store.read_all(copy).await.unwrap() == bytes);
     }
     // Readers keep working after a transfer is discarded, as happens when an upload wins the race.
-    let mut ingest = begin(&store, digest, &bytes).await.unwrap();
-    feed(&mut ingest, &bytes, MIB).await;
-    let reader = ingest.reader();
-    ingest.discard().await;
+    let mut incoming = begin(&store, digest, &bytes).await.unwrap();
+    feed(&mut incoming, &bytes, MIB).await;
+    let reader = incoming.reader();
+    incoming.discard().await;
     assert_eq!(store.staging(), Vec::<String>::new());
     assert!(reader.read(ByteRange { start: 5, end: MIB as u64 }).await.unwrap() == bytes[5..MIB]);
     let again = begin(&store, digest, &bytes).await.unwrap();
@@ -176,11 +176,11 @@ async fn transfer_and_upload_of_same_digest_are_independent() {
 async fn readers_detect_corrupt_staging_file() {
     let store = TestStore::new().await;
     let bytes = content(2 * MIB, 5);
-    let mut ingest = begin(&store, sha256(&bytes), &bytes).await.unwrap();
-    feed(&mut ingest, &bytes, MIB).await;
+    let mut incoming = begin(&store, sha256(&bytes), &bytes).await.unwrap();
+    feed(&mut incoming, &bytes, MIB).await;
     let file = OpenOptions::new().write(true).open(staged(&store)).unwrap();
     file.write_all_at(&[!bytes[9]], 9).unwrap();
-    let read = ingest.reader().read(ByteRange { start: 100, end: 200 }).await;
+    let read = incoming.reader().read(ByteRange { start: 100, end: 200 }).await;
     assert!(matches!(read, Err(ReadError::Corrupt { .. })));
 }
 
@@ -188,15 +188,15 @@ async fn readers_detect_corrupt_staging_file() {
 async fn full_disk_rejects_transfers() {
     let store = TestStore::new().await;
     let bytes = content(2 * MIB, 6);
-    let mut ingest = begin(&store, sha256(&bytes), &bytes).await.unwrap();
+    let mut incoming = begin(&store, sha256(&bytes), &bytes).await.unwrap();
     store.handle.set_reserve(Reserve::Bytes(u64::MAX));
-    let refused = ingest.write_chunk(Bytes::copy_from_slice(&bytes[..MIB])).await;
+    let refused = incoming.write_chunk(Bytes::copy_from_slice(&bytes[..MIB])).await;
     assert!(matches!(refused, Err(ReadError::Storage { .. })));
-    drop(ingest);
+    drop(incoming);
     assert!(matches!(begin(&store, sha256(&bytes), &bytes).await, Err(UploadError::Full { .. })));
     store.handle.set_reserve(Reserve::Bytes(0));
-    let mut ingest = begin(&store, sha256(&bytes), &bytes).await.unwrap();
-    feed(&mut ingest, &bytes, bytes.len()).await;
-    let (committed, _pin) = ingest.finish().await.unwrap();
+    let mut incoming = begin(&store, sha256(&bytes), &bytes).await.unwrap();
+    feed(&mut incoming, &bytes, bytes.len()).await;
+    let (committed, _pin) = incoming.finish().await.unwrap();
     assert!(fs::read(store.blob_path(&committed)).unwrap() == bytes);
 }
