@@ -10,7 +10,7 @@
 //! run                                   the phases of one run
 //! nemesis, workload, report             fault injection; clients; output files
 //! canary, outcome                       availability probes; exit codes
-//! testbed, checker, legacy              nodes, disks and network; verdicts; older run formats
+//! testbed, checker                      nodes, disks and network; verdicts
 //! scenario, journal_writer              the list of scenarios; recording of the journal
 //! coverage                              whether a run has tested enough
 //! fault                                 the faults that scenarios choose from
@@ -29,7 +29,6 @@ mod invariant;
 mod journal;
 mod journal_writer;
 mod layout;
-mod legacy;
 mod link;
 mod nemesis;
 mod observations;

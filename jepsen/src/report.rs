@@ -14,7 +14,6 @@ use serde::de::DeserializeOwned;
 
 use crate::checker::Verdict;
 use crate::journal::{self, Journal};
-use crate::legacy;
 use crate::observations::Observations;
 
 pub(crate) use self::published::RunSummary;
@@ -51,20 +50,17 @@ const CHART: &str = "recovery.svg";
 
 /// Reads the saved journal of a run.
 pub(crate) fn read_journal(run: &Path) -> Result<Journal, String> {
-    read_json(&run.join(journal::FILE), legacy::upgrade_journal)
+    read_json(&run.join(journal::FILE))
 }
 
 /// Reads the saved verdicts of a run.
 pub(crate) fn read_verdicts(run: &Path) -> Result<Vec<Verdict>, String> {
-    read_json(&run.join(VERDICTS), legacy::upgrade_verdicts)
+    read_json(&run.join(VERDICTS))
 }
 
-fn read_json<T: DeserializeOwned>(path: &Path, upgrade: fn(&mut serde_json::Value)) -> Result<T, String> {
+fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
     let text = fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    let invalid = |error: serde_json::Error| format!("{}: {error}", path.display());
-    let mut stored = serde_json::from_slice(&text).map_err(invalid)?;
-    upgrade(&mut stored);
-    serde_json::from_value(stored).map_err(invalid)
+    serde_json::from_slice(&text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Writes a summary of several runs to `folder`, and returns the path of its page.

@@ -1,0 +1,180 @@
+//! Checks the imports between groups, crates and modules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::process::Command;
+
+use cargo_metadata::{DependencyKind, Package};
+
+use crate::libraries::{COMMON_LIBRARIES, LIBRARY_USERS};
+use crate::{IGNORED_DIRECTORIES, assert_tidy, members, metadata, module_graph, read, root, sources};
+
+/// The layer of each server crate. A crate may import only from strictly lower layers.
+const LAYERS: &[(&str, u8)] = &[
+    ("domain", 0),
+    ("atomic-file", 0),
+    ("boxed", 0),
+    ("runtime", 1),
+    ("kv", 1),
+    ("tls", 1),
+    ("credentials", 1),
+    ("dns", 1),
+    ("allocator", 1),
+    ("signatures", 1),
+    ("archive", 1),
+    ("scans", 1),
+    ("upstream", 2),
+    ("blobs", 2),
+    ("state", 2),
+    ("identity", 3),
+    ("consensus", 4),
+    ("replication", 5),
+    ("events", 5),
+    ("registry", 6),
+    ("auth", 7),
+    ("cache", 7),
+    ("import", 7),
+    ("mirror", 7),
+    ("health", 7),
+    ("policy", 7),
+    ("admin", 8),
+    ("version", 8),
+    ("api", 9),
+    ("web", 10),
+    ("node-http", 11),
+    ("node", 12),
+];
+
+/// The lowest layer that may use a wire protocol.
+const WIRE_LAYER: u8 = 4;
+
+/// Crates with only logic and encodings. They may use `proto` for on-disk messages, but no async, I/O or logging.
+const PURE_CRATES: &[&str] = &["state"];
+
+/// Dependencies that pure crates must not have.
+const IMPURE_DEPENDENCIES: &[&str] =
+    &["tokio", "tokio-stream", "tokio-util", "futures-util", "tracing", "rustix", "runtime"];
+
+/// Crates outside the layers, and the workspace crates that each may import.
+const UNLAYERED_CRATES: &[(&str, &[&str])] = &[
+    ("proto", &["boxed"]),
+    (
+        "cluster-cli",
+        &["proto", "health", "policy", "domain", "tls", "credentials", "archive", "scans", "atomic-file", "version"],
+    ),
+    (
+        "tests",
+        &["proto", "signatures", "domain", "dns", "tls", "archive", "credentials", "scans", "upstream", TEST_SUPPORT],
+    ),
+    ("jepsen", &["proto", "domain", "tests", TEST_SUPPORT]),
+    ("test-tools", &["domain", "scans", "tests", TEST_SUPPORT]),
+    (TEST_SUPPORT, &[]),
+];
+
+/// The crate that every crate may have as a dev-dependency.
+const TEST_SUPPORT: &str = "test-support";
+
+fn layer(name: &str) -> Option<u8> {
+    LAYERS.iter().find(|(listed, _)| *listed == name).map(|(_, layer)| *layer)
+}
+
+fn allowed_imports(name: &str) -> Option<&'static [&'static str]> {
+    UNLAYERED_CRATES.iter().find(|(listed, _)| *listed == name).map(|(_, allowed)| *allowed)
+}
+
+/// Returns a finding if the workspace crate `from` may not import the workspace crate `to`.
+fn import_violation(from: &str, to: &str) -> Option<String> {
+    if let Some(allowed) = allowed_imports(from) {
+        return (!allowed.contains(&to)).then(|| format!("{from} imports {to}, but may import only {allowed:?}"));
+    }
+    if PURE_CRATES.contains(&from) && IMPURE_DEPENDENCIES.contains(&to) {
+        return Some(format!("{from} is a pure crate and must not import {to}"));
+    }
+    let Some(upper) = layer(from) else {
+        return Some(format!("{from} has no layer; add it to LAYERS in tests/tests/tidy/layers.rs"));
+    };
+    if to == "proto" {
+        return (upper < WIRE_LAYER && !PURE_CRATES.contains(&from))
+            .then(|| format!("{from} (layer {upper}) imports proto, which requires layer {WIRE_LAYER} or above"));
+    }
+    match layer(to) {
+        Some(lower) if lower < upper => None,
+        Some(lower) => Some(format!("{from} (layer {upper}) imports {to} (layer {lower}), which is not lower")),
+        None => Some(format!("{from} imports {to}, which has no layer")),
+    }
+}
+
+/// Returns a finding if `from` may not use the external `library`.
+fn library_violation(from: &str, library: &str) -> Option<String> {
+    if PURE_CRATES.contains(&from) && IMPURE_DEPENDENCIES.contains(&library) {
+        return Some(format!("{from} is a pure crate and must not use {library}"));
+    }
+    if COMMON_LIBRARIES.contains(&library) {
+        return None;
+    }
+    match LIBRARY_USERS.iter().find(|(listed, _)| *listed == library) {
+        Some((_, users)) if users.contains(&from) => None,
+        Some((_, users)) => Some(format!("{from} uses {library}, which is allowed only in {users:?}")),
+        None => Some(format!("{from} uses {library}; add it to LIBRARY_USERS in tests/tests/tidy/libraries.rs")),
+    }
+}
+
+#[test]
+fn crate_dependencies_follow_layers_and_allowlist() {
+    let metadata = metadata();
+    let members = members(&metadata);
+    let names: BTreeSet<&str> = members.iter().map(|package| package.name.as_str()).collect();
+    let mut findings = Vec::new();
+    for package in &members {
+        for dependency in &package.dependencies {
+            // An external library with the same name as a workspace crate is imported under an alias.
+            let name = dependency.rename.as_deref().unwrap_or(&dependency.name);
+            if name == TEST_SUPPORT && dependency.kind == DependencyKind::Development {
+                continue;
+            }
+            let violation = if names.contains(name) {
+                import_violation(&package.name, name)
+            } else {
+                library_violation(&package.name, name)
+            };
+            findings.extend(violation);
+        }
+    }
+    assert_tidy(&findings);
+    for (name, _) in LAYERS {
+        assert!(names.contains(name), "{name} is in LAYERS but not in the workspace");
+    }
+}
+
+#[test]
+fn dependency_rules_detect_violations() {
+    assert!(import_violation("kv", "blobs").is_some(), "upward");
+    assert!(import_violation("kv", "runtime").is_some(), "sideways");
+    assert!(import_violation("blobs", "proto").is_some(), "wire types in a low layer");
+    assert!(import_violation("cluster-cli", "consensus").is_some(), "the CLI importing server internals");
+    assert!(import_violation("node", TEST_SUPPORT).is_some(), "test helpers in the product");
+    assert!(import_violation("registry", "blobs").is_none(), "downward");
+    assert!(import_violation("state", "proto").is_none(), "on-disk messages in a pure crate");
+    assert!(import_violation("state", "runtime").is_some(), "a clock in a pure crate");
+    assert!(library_violation("state", "tokio").is_some(), "async in a pure crate");
+    assert!(library_violation("registry", "openraft").is_some(), "a library in the wrong crate");
+    assert!(library_violation("domain", "leftpad").is_some(), "an unlisted library");
+    assert!(library_violation("kv", "redb").is_none(), "a library in its allowed crate");
+}
+
+#[test]
+fn modules_follow_layer_diagram_without_cycles() {
+    let mut findings = Vec::new();
+    for package in members(&metadata()) {
+        let sources = package.manifest_path.parent().expect("the manifest has a parent directory").join("src");
+        let root_file = if layer(&package.name).is_some() { "lib.rs" } else { "main.rs" };
+        let graph = module_graph::ModuleGraph::parse(root_file, &|path| fs::read_to_string(sources.join(path)).ok());
+        if let Some(layer) = layer(&package.name)
+            && !read(sources.join(root_file).as_std_path()).starts_with(&format!("//! Layer {layer}"))
+        {
+            findings.push(format!("{}: lib.rs does not begin with `//! Layer {layer}`", package.name));
+        }
+        findings.extend(graph.findings().iter().map(|finding| format!("{}: {finding}", package.name)));
+    }
+    assert_tidy(&findings);
+}

@@ -1,0 +1,203 @@
+//! Lists which crates may use each library, and checks which files do.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::process::Command;
+
+use cargo_metadata::{DependencyKind, Package};
+
+use crate::{IGNORED_DIRECTORIES, assert_tidy, members, metadata, module_graph, read, root, sources};
+
+/// General-purpose libraries that any crate may use.
+pub(crate) const COMMON_LIBRARIES: &[&str] = &[
+    "bytes",
+    "futures-util",
+    "http",
+    "http-body",
+    "http-body-util",
+    "proptest",
+    "rustix",
+    "parking_lot",
+    "itertools",
+    "derive_more",
+    "serde",
+    "serde_json",
+    "tempfile",
+    "thiserror",
+    "tokio",
+    "tokio-stream",
+    "tokio-util",
+    "tracing",
+];
+
+/// Every other external library, and the crates that may use it. Add new dependencies here.
+pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
+    ("anstyle", &["cluster-cli"]),
+    ("argon2", &["credentials"]),
+    ("axum", &["api", "web", "node-http", "node"]),
+    ("base64", &["api", "blobs", "credentials", "tests", "proto"]),
+    (
+        "blake3",
+        &[
+            "domain",
+            "dns",
+            "kv",
+            "blobs",
+            "state",
+            "consensus",
+            "events",
+            "cluster-cli",
+            "tests",
+            "identity",
+            "node",
+            "api",
+            "web",
+        ],
+    ),
+    ("bcrypt", &["credentials"]),
+    ("bytesize", &["domain"]),
+    ("cargo_metadata", &["tests"]),
+    ("clap", &["node", "cluster-cli", "jepsen", "tests", "test-tools"]),
+    ("clap_complete", &["node", "cluster-cli"]),
+    ("clap_mangen", &["node", "cluster-cli"]),
+    ("comfy-table", &["cluster-cli"]),
+    ("cookie", &["api", "web"]),
+    ("crc-fast", &["blobs"]),
+    ("data-encoding", &["domain", "registry"]),
+    ("dns-wire", &["dns", "cluster-cli", "tests"]),
+    ("flate2", &["scans", "archive", "node-http", "cluster-cli", "tests", "test-tools"]),
+    ("ruzstd", &["archive"]),
+    ("getrandom", &["runtime"]),
+    ("httparse", &["tests"]),
+    ("httpdate", &["tls"]),
+    ("humantime", &["scans", "domain", "node"]),
+    ("hyper", &["node-http", "node", "tests"]),
+    ("hyper-util", &["tls", "node-http", "node", "tests"]),
+    ("indicatif", &["cluster-cli"]),
+    ("instant-acme", &["node"]),
+    ("ipnet", &["node-http", "node", "domain"]),
+    ("libmimalloc-sys", &["allocator"]),
+    ("libtest-mimic", &["tests"]),
+    ("lz4_flex", &["consensus"]),
+    ("maud", &["web"]),
+    ("maxminddb", &["dns"]),
+    ("md-5", &["blobs"]),
+    ("mimalloc", &["allocator"]),
+    ("object_store", &["blobs"]),
+    ("openraft", &["consensus"]),
+    ("opentelemetry", &["runtime", "node"]),
+    ("opentelemetry-proto", &["node", "tests"]),
+    ("opentelemetry_sdk", &["node"]),
+    ("percent-encoding", &["scans", "domain", "api"]),
+    ("prometheus-client", &["node"]),
+    ("prost", &["proto", "state", "consensus", "replication", "node", "tests"]),
+    ("protox", &["proto"]),
+    ("prost-build", &["proto"]),
+    ("quote", &["boxed"]),
+    ("pulldown-cmark", &["web"]),
+    ("quick-xml", &["blobs"]),
+    ("rcgen", &["tls", "tests"]),
+    ("redb", &["kv"]),
+    ("reqwest", &["tls"]),
+    (
+        "ring",
+        &[
+            "signatures",
+            "upstream",
+            "archive",
+            "domain",
+            "blobs",
+            "dns",
+            "registry",
+            "tls",
+            "credentials",
+            "cluster-cli",
+            "tests",
+        ],
+    ),
+    ("rpassword", &["cluster-cli"]),
+    ("rustls", &["tls"]),
+    ("rustls-native-certs", &["tls"]),
+    ("schemars", &["scans", "proto", "health", "policy", "auth", "admin", "api"]),
+    ("sd-notify", &["node"]),
+    ("serde_urlencoded", &["web", "tests"]),
+    ("shlex", &["api", "web"]),
+    ("sigstore-verify", &["signatures"]),
+    ("sled", &["kv"]),
+    ("socket2", &["node-http", "tests"]),
+    ("syn", &["boxed"]),
+    ("tappers", &["jepsen"]),
+    ("tar", &["archive", "cluster-cli", "tests"]),
+    ("thread-priority", &["runtime"]),
+    ("tokio-rustls", &["tls"]),
+    ("toml", &["cluster-cli", "node", "tests"]),
+    ("tonic", &["proto", "consensus", "replication", "registry", "cache", "node", "cluster-cli", "tests", "admin"]),
+    ("tonic-prost", &["proto"]),
+    ("tonic-prost-build", &["proto"]),
+    ("tower", &["node-http", "node"]),
+    ("tower-service", &["tls"]),
+    ("tracing-subscriber", &["node"]),
+    ("twox-hash", &["kv"]),
+    ("uuid", &["domain"]),
+    ("x509-parser", &["tls"]),
+    ("zeroize", &["tls"]),
+];
+
+/// Library paths, and the file path prefixes under which they may appear.
+const RESTRICTED_PATHS: &[(&str, &[&str])] = &[
+    ("openraft::", &["node/crates/core/consensus/"]),
+    ("task::spawn_blocking", &["node/crates/base/runtime/", "cluster-cli/", "jepsen/"]),
+    ("redb::", &["node/crates/base/kv/src/database"]),
+    ("sled::", &["node/crates/base/kv/src/cache"]),
+    ("object_store::", &["node/crates/core/blobs/"]),
+    (
+        "axum::",
+        &["node/crates/management/api/", "node/crates/management/web/", "node/http/", "node/src/", "node/tests/"],
+    ),
+    (
+        "hyper::server",
+        &[
+            "node/http/",
+            "tests/src/balancer",
+            "tests/src/bucket/",
+            "tests/src/receiver",
+            "tests/src/source_registry/",
+            "tests/tests/e2e/access/credential_helper/",
+            "tests/tests/e2e/observability/traces/",
+        ],
+    ),
+    ("hyper_util::server", &["node/http/"]),
+    ("instant_acme::", &["node/src/cluster_cert/acme.rs"]),
+    ("prometheus_client::", &["node/src/"]),
+    ("tracing_subscriber::", &["node/src/"]),
+];
+
+/// Strips a trailing `//` comment.
+fn strip_comment(line: &str) -> &str {
+    line.split("//").next().unwrap_or_default()
+}
+
+/// True if `line` contains `path`, other than as the suffix of a longer name.
+fn uses_path(line: &str, path: &str) -> bool {
+    let line = strip_comment(line);
+    line.match_indices(path).any(|(at, _)| {
+        let before = line[..at].chars().next_back();
+        !before.is_some_and(|char| char.is_alphanumeric() || char == '_' || char == '"')
+    })
+}
+
+#[test]
+fn restricted_paths_appear_only_in_allowed_files() {
+    let mut findings = Vec::new();
+    for (relative, path) in sources().iter().filter(|(relative, _)| relative.ends_with(".rs")) {
+        let text = read(path);
+        for (number, line) in text.lines().enumerate() {
+            for (library, prefixes) in RESTRICTED_PATHS {
+                if uses_path(line, library) && !prefixes.iter().any(|prefix| relative.starts_with(prefix)) {
+                    findings.push(format!("{relative}:{}: {library} is allowed only in {prefixes:?}", number + 1));
+                }
+            }
+        }
+    }
+    assert_tidy(&findings);
+}
