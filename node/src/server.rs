@@ -388,18 +388,22 @@ impl Server {
             blobs.clone(),
             self.tasks.clone(),
         );
+        let config = registry_config(&self.config());
+        let client = registry::read::MetadataClient::new(&metadata, config.response_max);
+        let gates = gates::Gates::start(client.clone(), replication.clone(), &self.tasks);
         let registry = registry::Handle::start(
-            registry_config(&self.config()),
-            &metadata,
+            config,
+            client,
             blobs.clone(),
             replication.clone(),
+            Arc::new(gates.clone()),
             self.tasks.clone(),
             self.requests.clone(),
         );
         let events = events::Handle::start(events::Metadata::from(&metadata), &self.tasks);
         let credential_helpers = self.config().upstream.credential_helpers.0.clone();
         let remote_settings = upstream::NodeSettings { credential_helpers, ..Default::default() };
-        let remotes = registry::remote::Remotes::new(&metadata, remote_settings);
+        let remotes = remotes::Remotes::new(&metadata, remote_settings);
         let sources = self.import_sources.clone();
         // An import may resume immediately.
         self.apply_bandwidth();
@@ -413,6 +417,7 @@ impl Server {
             blobs,
             replication,
             registry,
+            gates,
             events,
             cache,
             imports,

@@ -131,7 +131,7 @@ fn state_samples(services: &Services) -> Result<Vec<(Metric, Value)>, view::Erro
     list.extend(remotes::samples(services, &view)?);
     list.extend(quotas::samples(view.quotas()?));
     list.extend(scans::samples(&view)?);
-    list.extend(gates::samples(services.registry.gates(), &view)?);
+    list.extend(gates::samples(&services.gates, &view)?);
     list.extend(robots::samples(&metadata.access()?.principals(), now_ms, runtime::clock::wall_ms()));
     Ok(list)
 }

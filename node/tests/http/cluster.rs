@@ -271,8 +271,17 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     let blobs = blobs::Handle::open(store, tasks.clone()).await.unwrap();
     let replication =
         replication::Handle::start(replication, replication::Metadata::from(&metadata), blobs.clone(), tasks.clone());
-    let registry =
-        registry::Handle::start(registry, &metadata, blobs.clone(), replication.clone(), tasks.clone(), tasks.clone());
+    let client = registry::read::MetadataClient::new(&metadata, registry.response_max);
+    let gates = std::sync::Arc::new(gates::Gates::start(client.clone(), replication.clone(), &tasks));
+    let registry = registry::Handle::start(
+        registry,
+        client,
+        blobs.clone(),
+        replication.clone(),
+        gates,
+        tasks.clone(),
+        tasks.clone(),
+    );
     let mut routes = tonic::service::RoutesBuilder::default();
     metadata.add_services(&mut routes);
     replication.add_services(&mut routes);
@@ -297,7 +306,7 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     });
     let authorizer = auth::Authorizer::new(&registry, oidc_verifier(&tasks), settings.stale_permissions_max);
     let limits = node_http::Limits::new(settings);
-    let remotes = registry::remote::Remotes::new(&metadata, upstream::NodeSettings::default());
+    let remotes = remotes::Remotes::new(&metadata, upstream::NodeSettings::default());
     let cache = cache::Handle::start(&metadata, registry.clone(), blobs.clone(), remotes, &tasks);
     let routes = node_http::routes(
         registry,

@@ -2,12 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use cargo_metadata::{DependencyKind, Package};
 
 use crate::libraries::{COMMON_LIBRARIES, LIBRARY_USERS};
 use crate::{IGNORED_DIRECTORIES, assert_tidy, members, metadata, module_graph, read, root, sources};
+
+/// The folders of `node/crates`, lowest first. A crate may not import from a later group.
+const GROUPS: [&str; 4] = ["base", "core", "features", "management"];
 
 /// The layer of each server crate. A crate may import only from strictly lower layers.
 const LAYERS: &[(&str, u8)] = &[
@@ -30,9 +34,11 @@ const LAYERS: &[(&str, u8)] = &[
     ("consensus", 4),
     ("replication", 5),
     ("events", 5),
+    ("remotes", 5),
     ("registry", 6),
     ("auth", 7),
     ("cache", 7),
+    ("gates", 7),
     ("import", 7),
     ("mirror", 7),
     ("health", 7),
@@ -177,4 +183,45 @@ fn modules_follow_layer_diagram_without_cycles() {
         findings.extend(graph.findings().iter().map(|finding| format!("{}: {finding}", package.name)));
     }
     assert_tidy(&findings);
+}
+
+/// The position in [`GROUPS`] of the crate at this path. Crates outside `node/crates` have none.
+fn group(path: &Path) -> Option<usize> {
+    let inside = path.strip_prefix(root().join("node/crates")).ok()?;
+    let position = GROUPS.iter().position(|group| inside.starts_with(group));
+    assert!(position.is_some(), "{} is in none of the groups {GROUPS:?}", path.display());
+    position
+}
+
+fn imports_higher_group(from: &Path, to: &Path) -> bool {
+    group(from).zip(group(to)).is_some_and(|(from, to)| from < to)
+}
+
+#[test]
+fn no_crate_imports_from_a_higher_group() {
+    let metadata = metadata();
+    let mut findings = Vec::new();
+    for package in members(&metadata) {
+        for path in package.dependencies.iter().filter_map(|dependency| dependency.path.as_ref()) {
+            if imports_higher_group(package.manifest_path.as_std_path(), path.as_std_path()) {
+                findings.push(format!("{} imports {path}, which is in a higher group", package.name));
+            }
+        }
+    }
+    assert_tidy(&findings);
+    assert!(members(&metadata).iter().any(|package| group(package.manifest_path.as_std_path()).is_some()));
+}
+
+#[test]
+fn import_from_a_higher_group_is_detected() {
+    let crates = root().join("node/crates");
+    for (from, to, is_upward) in [
+        ("base/kv", "core/state", true),
+        ("core/registry", "features/scans", true),
+        ("features/cache", "management/policy", true),
+        ("core/registry", "core/blobs", false),
+        ("features/gates", "core/registry", false),
+    ] {
+        assert_eq!(imports_higher_group(&crates.join(from), &crates.join(to)), is_upward, "{from} imports {to}");
+    }
 }

@@ -1,6 +1,6 @@
 //! The decisions of gates on this node, and the work that keeps their facts current.
 
-use registry::gate::{DecisionKind, DecisionResult, Gates};
+use gates::{DecisionKind, DecisionResult, Gates};
 use state::rows::GateRow;
 use state::view::{self, View};
 

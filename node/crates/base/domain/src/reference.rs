@@ -27,3 +27,9 @@ impl Reference {
         }
     }
 }
+
+/// The tag `sha256-<hex>`. The specification truncates the digest, so a SHA-512 subject also gets 64 hex digits.
+pub fn referrers_tag(subject: &Digest) -> Tag {
+    Tag::parse(&format!("{}-{:.64}", subject.algorithm().name(), subject.hex()))
+        .expect("a short tag of valid characters")
+}

@@ -14,7 +14,7 @@ use state::scope::ReadTarget;
 
 use crate::blob::Blobs;
 use crate::fault::ReadFault;
-use crate::gate::Gates;
+use crate::gate::GateChecks;
 use crate::ingest::Ingester;
 use crate::logins::FailedLogins;
 use crate::manifest::Manifests;
@@ -23,7 +23,6 @@ use crate::pull_counts::{PullCounter, PullKind};
 use crate::pulls::PullTracker;
 use crate::read::{MetadataClient, Revisions};
 use crate::residency::Residency;
-use crate::scan_documents::ScanDocuments;
 use crate::upload::Uploads;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,29 +70,30 @@ struct Inner {
     pushes: Arc<PushTracker>,
     logins: FailedLogins,
     pull_counts: Arc<PullCounter>,
-    scan_documents: ScanDocuments,
 }
 
 impl Handle {
     /// Starts the background workers on `tasks`. `requests` owns the client requests; cancelling it ends their waits
     /// for a quorum.
+    ///
+    /// `metadata` must have the `response_max` of `config`.
     pub fn start(
         config: Config,
-        metadata: &consensus::Handle,
+        metadata: MetadataClient,
         blobs: blobs::Handle,
         replication: replication::Handle,
+        gates: Arc<dyn GateChecks>,
         tasks: Tasks,
         requests: Tasks,
     ) -> Self {
         let Config {
             durability_wait_max,
-            response_max,
+            response_max: _,
             allows_overtime,
             owner_wait_max,
             serve_stale_head,
             pull_count_interval,
         } = config;
-        let metadata = MetadataClient::new(metadata, response_max);
         let pushes = PushTracker::new(allows_overtime.then_some(durability_wait_max));
         let logins = FailedLogins::default();
         tasks.supervise("failed logins", {
@@ -114,8 +114,6 @@ impl Handle {
             requests,
             owner_wait_max,
         );
-        let scan_documents = ScanDocuments::new(metadata.clone(), replication.clone());
-        let gates = Gates::start(metadata.clone(), replication.clone(), scan_documents.clone(), &tasks);
         let manifests =
             Manifests::new(metadata.clone(), replication.clone(), durability_wait_max, serve_stale_head, pulls, gates);
         let manifests = Arc::new(manifests);
@@ -139,7 +137,6 @@ impl Handle {
                 pushes,
                 logins,
                 pull_counts,
-                scan_documents,
             }),
         }
     }
@@ -165,12 +162,8 @@ impl Handle {
         &self.inner.manifests
     }
 
-    pub fn gates(&self) -> &Gates {
-        &self.inner.manifests.gates
-    }
-
-    pub fn scan_documents(&self) -> &ScanDocuments {
-        &self.inner.scan_documents
+    pub fn gates(&self) -> &dyn GateChecks {
+        &*self.inner.manifests.gates
     }
 
     /// Listings, tag history and permission changes.

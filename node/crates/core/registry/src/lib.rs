@@ -11,12 +11,9 @@
 //! history, retag                  tag history and rollback; retagging and promotion
 //! upload, manifest, referrers     upload sessions; manifests and tags; the referrers API
 //! blob, listing                   blob lookup and deletion; paginated tag and repository lists
-//! gate                            evidence for gates, the pull gate, and the refresh of their facts
-//! scan_documents                  reads the documents of vulnerability scans
+//! gate                            the trait through which pushes and pulls consult gates
 //! deletion                        deletions that wait for durability
 //! pulls, pull_counts, logins      batched reports of pull times for retention, pull statistics and failed logins
-//! remote                          connections to other registries
-//! supervisor                      runs the workers of imports and mirrors
 //! permissions                     self-service permission changes
 //! read                            metadata reads and their consistency rules
 //! lookup_cache                    caches lookups until the next commit
@@ -45,12 +42,9 @@ mod pull_counts;
 mod pulls;
 pub mod read;
 pub mod referrers;
-pub mod remote;
 pub mod residency;
 pub mod retag;
-pub mod scan_documents;
 pub mod schema1;
-pub mod supervisor;
 pub mod upload;
 
 pub use condition::Condition;

@@ -42,7 +42,7 @@ pub(crate) fn has_passed(view: &View, repository: &RepositoryName, digest: Diges
 }
 
 /// Records that no pull gate has a cause against the image in `view`.
-pub(crate) fn mark_passed(view: &View, repository: &RepositoryName, digest: Digest) {
+pub fn mark_passed(view: &View, repository: &RepositoryName, digest: Digest) {
     let Some(cache) = view.commit_cache::<LookupCache>() else { return };
     let mut passed = cache.passed.lock();
     if passed.len() < ENTRIES_MAX {

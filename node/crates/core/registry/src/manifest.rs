@@ -20,7 +20,7 @@ use state::scope::ReadTarget;
 use crate::condition::{Condition, current_text};
 use crate::deletion::Deletions;
 use crate::fault::{AsOf, ReadFault, Unavailable, WriteFault};
-use crate::gate::Gates;
+use crate::gate::GateChecks;
 use crate::overtime::ActivePush;
 use crate::pulls::PullTracker;
 use crate::read::{MetadataClient, ReadOptions, blocking};
@@ -190,7 +190,7 @@ pub struct Manifests {
     verifier: verify::BodyVerifier,
     pub(crate) durability_waits: DurationHistogram,
     pub(crate) pulls: PullTracker,
-    pub(crate) gates: Gates,
+    pub(crate) gates: Arc<dyn GateChecks>,
 }
 
 impl Manifests {
@@ -205,7 +205,7 @@ impl Manifests {
         durability_wait_max: Duration,
         serve_stale_head: bool,
         pulls: PullTracker,
-        gates: Gates,
+        gates: Arc<dyn GateChecks>,
     ) -> Self {
         Manifests {
             deletions: Deletions::new(metadata.clone()),

@@ -81,17 +81,17 @@ pub struct Revisions {
 /// Access to the replicated metadata. Cheap to clone.
 #[derive(Clone)]
 pub struct MetadataClient {
-    pub(crate) reads: consensus::Reads,
-    pub(crate) writes: consensus::Writes,
+    pub reads: consensus::Reads,
+    pub writes: consensus::Writes,
     pub(crate) peers: consensus::PeerChannels,
     pub(crate) security: consensus::Security,
-    pub(crate) residency: Residency,
+    pub residency: Residency,
     /// Longest time from a request's last byte to its response.
     pub(crate) response_max: Duration,
 }
 
 impl MetadataClient {
-    pub(crate) fn new(metadata: &consensus::Handle, response_max: Duration) -> Self {
+    pub fn new(metadata: &consensus::Handle, response_max: Duration) -> Self {
         let consensus::Handle { reads, writes, peers, security } = metadata.clone();
         let residency = Residency::new(reads.clone(), peers.clone());
         MetadataClient { reads, writes, peers, security, residency, response_max }

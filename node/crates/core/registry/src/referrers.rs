@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use boxed::boxed;
 use domain::limits::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
+use domain::reference::referrers_tag;
 use domain::{Digest, RepositoryName, manifest};
 use state::rows::Referrer;
 use state::scope::ReadTarget;
 use state::{View, view};
-use upstream::referrers_tag;
 
 use crate::fault::{AsOf, ReadFault};
 use crate::read::{MetadataClient, ReadOptions};

@@ -7,8 +7,8 @@ use consensus::{Reads, Writes};
 use domain::{Reference, RepositoryName, Revision};
 use parking_lot::Mutex;
 use registry::manifest::{DeleteError, GetError, PutError};
-use registry::remote::Remotes;
 use registry::{ReadFault, ReadOptions, listing};
+use remotes::Remotes;
 use runtime::Tasks;
 
 use crate::blob::Blobs;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use domain::units::exact_duration;
 use proto::admin::UpstreamSettings;
-use registry::remote::OperationError;
+use remotes::OperationError;
 use serde::{Deserialize, Serialize};
 use state::rows::{EvictionLimits, Upstream};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use consensus::Origin;
 use domain::{Reference, RepositoryName, Revision};
 use parking_lot::Mutex;
-use registry::remote::Remotes;
+use remotes::Remotes;
 use runtime::{TaskKind, Tasks, clock};
 use state::command::Ingest;
 use state::rows::{self, ImportJob, NameMap, RemoteKind, TagOwnership};

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use domain::{Digest, RepositoryName};
 use itertools::Itertools as _;
+use parking_lot::Mutex;
+use registry::gate::DecisionResult;
+use runtime::Lru;
 use runtime::clock::{self, Instant};
 use state::outcome::GateDenial;
 use state::view::{GateExemption, GateQuery, Verdict};
 
-use crate::bounded_map::BoundedMap;
-
 /// A rollout pulls one image thousands of times.
 const LOG_INTERVAL: Duration = Duration::from_mins(10);
+const LOGGED_MAX: usize = 8192;
 
 /// It is displayed as its metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, derive_more::Display)]
@@ -20,19 +22,6 @@ const LOG_INTERVAL: Duration = Duration::from_mins(10);
 pub enum DecisionKind {
     Promotion,
     Pull,
-}
-
-/// It is displayed as its metric label.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
-#[display(rename_all = "lowercase")]
-pub enum DecisionResult {
-    Allowed,
-    Refused,
-    /// Only observing gates would refuse.
-    Observed,
-    Overridden,
-    /// The client has `scan` or `bypass`.
-    Bypassed,
 }
 
 const KINDS: [DecisionKind; 2] = [DecisionKind::Promotion, DecisionKind::Pull];
@@ -45,17 +34,17 @@ const RESULTS: [DecisionResult; 5] = [
 ];
 
 #[derive(Default)]
-pub(super) struct Decisions {
+pub(crate) struct Decisions {
     counts: [[AtomicU64; RESULTS.len()]; KINDS.len()],
-    logged: BoundedMap<(DecisionKind, RepositoryName, Digest), Instant>,
+    logged: Mutex<Lru<(DecisionKind, RepositoryName, Digest), Instant, LOGGED_MAX>>,
 }
 
 impl Decisions {
-    pub(super) fn count(&self, kind: DecisionKind, result: DecisionResult) {
+    pub(crate) fn count(&self, kind: DecisionKind, result: DecisionResult) {
         self.counts[kind as usize][result as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn counts(&self) -> Vec<(DecisionKind, DecisionResult, u64)> {
+    pub(crate) fn counts(&self) -> Vec<(DecisionKind, DecisionResult, u64)> {
         let read = |(kind, result): (DecisionKind, DecisionResult)| {
             (kind, result, self.counts[kind as usize][result as usize].load(Ordering::Relaxed))
         };
@@ -63,7 +52,7 @@ impl Decisions {
     }
 
     /// Records a request that has passed. It does not count if no gate applies to it.
-    pub(super) fn record_pass(&self, kind: DecisionKind, verdict: &Verdict, query: &GateQuery<'_>) {
+    pub(crate) fn record_pass(&self, kind: DecisionKind, verdict: &Verdict, query: &GateQuery<'_>) {
         if verdict.gates.is_empty() {
             return;
         }
@@ -80,10 +69,10 @@ impl Decisions {
 
     fn log_observation(&self, kind: DecisionKind, denial: &GateDenial) {
         let key = (kind, denial.repository.clone(), denial.digest);
-        if self.logged.get(&key).is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
+        if self.logged.lock().get(&key).is_some_and(|logged| logged.elapsed() < LOG_INTERVAL) {
             return;
         }
-        self.logged.insert(key, clock::now());
+        self.logged.lock().insert(key, clock::now());
         tracing::info!(
             code = "gate_would_refuse",
             %kind,

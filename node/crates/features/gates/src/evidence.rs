@@ -6,6 +6,8 @@ use std::sync::Arc;
 use domain::{ByteRange, Digest, Revision};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use itertools::Itertools as _;
+use registry::ReadFault;
+use registry::read::blocking;
 use runtime::clock::{self, Instant};
 use scans::Findings;
 use signatures::{Refusal, SignerError};
@@ -13,11 +15,9 @@ use state::command::{Evidence, VerifiedSignature};
 use state::rows::{self, Assessment, OpenFindings, ScanException, SignatureFact, SignerTrust};
 use state::view::{self, MissingFacts};
 
-use super::Gates;
-use super::image::Image;
-use super::layers::{self, Layer, Page, Position};
-use crate::fault::ReadFault;
-use crate::read::blocking;
+use crate::Gates;
+use crate::image::Image;
+use crate::layers::{self, Layer, Page, Position};
 
 /// Layers that are read ahead of their verification.
 const READS_MAX: usize = 8;
@@ -34,17 +34,17 @@ pub struct SignatureCheck {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Gathered {
-    pub(super) evidence: Evidence,
-    pub(super) checks: Vec<SignatureCheck>,
+pub(crate) struct Gathered {
+    pub(crate) evidence: Evidence,
+    pub(crate) checks: Vec<SignatureCheck>,
     /// Where the signatures start that remain to be verified.
-    pub(super) next: Option<Position>,
+    pub(crate) next: Option<Position>,
     /// What could not be read now. A later attempt may succeed.
-    pub(super) problems: Vec<String>,
+    pub(crate) problems: Vec<String>,
 }
 
 impl Gathered {
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.next.is_none() && self.problems.is_empty()
     }
 
@@ -62,7 +62,7 @@ impl Gathered {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Extent {
+pub(crate) enum Extent {
     /// Stops once every signer has a valid signature.
     Sufficient,
     WholePage,
@@ -129,7 +129,7 @@ fn open_findings(findings: &Findings, exceptions: &[ScanException]) -> (Vec<Open
 
 impl Gates {
     /// Looks for the missing signatures in the page at `start`, and makes the missing assessments.
-    pub(super) async fn gather(
+    pub(crate) async fn gather(
         &self,
         image: &Image,
         missing: MissingFacts,
@@ -145,7 +145,7 @@ impl Gates {
         Ok(gathered)
     }
 
-    pub(super) async fn verify(
+    pub(crate) async fn verify(
         &self,
         image: &Image,
         page: Page,
@@ -199,7 +199,7 @@ impl Gates {
     }
 
     /// Reads up to `length` bytes of a blob, from another region if necessary.
-    pub(super) async fn read_start(
+    pub(crate) async fn read_start(
         &self,
         digest: Digest,
         blob: rows::Blob,
@@ -219,7 +219,7 @@ impl Gates {
     }
 
     /// `platforms` holds manifests of the image, each with its findings document.
-    pub(super) async fn assess(
+    pub(crate) async fn assess(
         &self,
         image: &Image,
         platforms: Vec<(Digest, Digest)>,

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use boxed::boxed;
 use domain::{Digest, RepositoryName, Tag};
+use registry::ReadFault;
 use runtime::clock;
 use state::command::Evidence;
 use state::rows::Gate;
 use state::view::{GatePurpose, GateQuery, Verdict, View};
 
-use super::Gates;
-use super::evidence::{Extent, Gathered, SignatureCheck};
-use super::image::Image;
-use super::layers::{self, Position};
-use crate::fault::ReadFault;
+use crate::Gates;
+use crate::evidence::{Extent, Gathered, SignatureCheck};
+use crate::image::Image;
+use crate::layers::{self, Position};
 
 #[derive(Clone, Debug, Default)]
 pub struct Explanation {

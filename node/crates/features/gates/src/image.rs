@@ -3,41 +3,40 @@
 use std::sync::Arc;
 
 use domain::{Digest, RepositoryName};
+use registry::ReadFault;
+use registry::read::blocking;
 use state::command::{Evidence, PutManifest};
 use state::view::{self, GatePurpose, GateQuery, MissingFacts, View};
 
-use crate::fault::ReadFault;
-use crate::read::blocking;
-
 /// Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Image {
-    pub(super) view: View,
-    pub(super) repository: RepositoryName,
-    pub(super) digest: Digest,
+pub(crate) struct Image {
+    pub(crate) view: View,
+    pub(crate) repository: RepositoryName,
+    pub(crate) digest: Digest,
     /// The push of the image, which may not be stored yet.
     put: Option<Arc<PutManifest>>,
 }
 
 impl Image {
-    pub(super) fn stored(view: View, repository: &RepositoryName, digest: Digest) -> Image {
+    pub(crate) fn stored(view: View, repository: &RepositoryName, digest: Digest) -> Image {
         Image { view, repository: repository.clone(), digest, put: None }
     }
 
-    pub(super) fn pushed(view: View, put: &PutManifest) -> Image {
+    pub(crate) fn pushed(view: View, put: &PutManifest) -> Image {
         Image { put: Some(Arc::new(put.clone())), ..Image::stored(view, &put.repository, put.digest) }
     }
 
-    pub(super) fn query<'a>(&'a self, purpose: GatePurpose<'a>, evidence: &'a Evidence) -> GateQuery<'a> {
+    pub(crate) fn query<'a>(&'a self, purpose: GatePurpose<'a>, evidence: &'a Evidence) -> GateQuery<'a> {
         GateQuery { repository: &self.repository, digest: self.digest, purpose, evidence, put: self.put.as_deref() }
     }
 
-    pub(super) fn missing_facts(&self) -> Result<MissingFacts, view::Error> {
+    pub(crate) fn missing_facts(&self) -> Result<MissingFacts, view::Error> {
         self.view.missing_facts(&self.query(GatePurpose::Promotion(None), Evidence::NONE))
     }
 
     /// The signers that the repository's gates name, sorted.
-    pub(super) fn signers(&self) -> Result<Vec<String>, view::Error> {
+    pub(crate) fn signers(&self) -> Result<Vec<String>, view::Error> {
         let gates = self.view.gates_of(&self.repository)?;
         let mut names: Vec<String> = gates.into_iter().flat_map(|(_, row)| row.gate.signed_by).collect();
         names.sort();
@@ -46,7 +45,7 @@ impl Image {
     }
 
     /// Runs `read` on the blocking thread pool, because a verdict can parse every manifest of an index.
-    pub(super) async fn read<T, F>(&self, read: F) -> Result<T, ReadFault>
+    pub(crate) async fn read<T, F>(&self, read: F) -> Result<T, ReadFault>
     where
         T: Send + 'static,
         F: FnOnce(&Image) -> Result<T, view::Error> + Send + 'static,

@@ -8,7 +8,7 @@ use state::command::PutManifest;
 use state::rows;
 use state::view::{self, View, tag_subject};
 
-use super::image::Image;
+use crate::image::Image;
 
 /// For one page. A request verifies only the first page.
 const LAYERS_MAX: usize = 64;
@@ -17,26 +17,26 @@ const MANIFEST_BYTES_MAX: usize = 8 << 20;
 
 /// Where a page starts. It is only meaningful while the image's signatures stay the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Position {
+pub(crate) struct Position {
     manifest: usize,
     layer: usize,
 }
 
-pub(super) struct Layer {
-    pub(super) manifest: Digest,
-    pub(super) candidate: Candidate,
+pub(crate) struct Layer {
+    pub(crate) manifest: Digest,
+    pub(crate) candidate: Candidate,
     /// The blob to read, or why the layer is skipped.
-    pub(super) blob: Result<rows::Blob, String>,
+    pub(crate) blob: Result<rows::Blob, String>,
 }
 
 #[derive(Default)]
-pub(super) struct Page {
-    pub(super) layers: Vec<Layer>,
-    pub(super) next: Option<Position>,
+pub(crate) struct Page {
+    pub(crate) layers: Vec<Layer>,
+    pub(crate) next: Option<Position>,
 }
 
 /// The image for which a push may add a signature.
-pub(super) fn signed_image(put: &PutManifest) -> Option<Digest> {
+pub(crate) fn signed_image(put: &PutManifest) -> Option<Digest> {
     let tagged =
         put.tags.iter().find_map(|tag| tag_subject(tag).filter(|image| signature_tag(image).as_ref() == Some(tag)));
     let is_signature = put.artifact_type.as_deref().is_some_and(is_signature_type);
@@ -44,7 +44,7 @@ pub(super) fn signed_image(put: &PutManifest) -> Option<Digest> {
 }
 
 /// The newest layers of a manifest that is being pushed.
-pub(super) fn of_push(image: &Image, manifest: Digest, body: &[u8]) -> Result<Page, view::Error> {
+pub(crate) fn of_push(image: &Image, manifest: Digest, body: &[u8]) -> Result<Page, view::Error> {
     let mut page = Page::default();
     for candidate in candidates(body).into_iter().take(LAYERS_MAX) {
         page.layers.push(locate(&image.view, &image.repository, manifest, candidate)?);
@@ -52,7 +52,7 @@ pub(super) fn of_push(image: &Image, manifest: Digest, body: &[u8]) -> Result<Pa
     Ok(page)
 }
 
-pub(super) fn page(image: &Image, start: Position) -> Result<Page, view::Error> {
+pub(crate) fn page(image: &Image, start: Position) -> Result<Page, view::Error> {
     let Image { view, repository, digest, .. } = image;
     let tagged = signature_tag(digest).map(|tag| view.tag(repository, &tag)).transpose()?.flatten();
     let tagged = tagged.map(|row| row.digest);

@@ -5,18 +5,19 @@ use std::time::Duration;
 use boxed::boxed;
 use consensus::{Origin, WatchTopic};
 use domain::{Digest, RepositoryName, Tag};
+use registry::ReadFault;
+use registry::gate::{Ruling, WaitLimits};
 use runtime::clock::{self, Instant};
 use state::command::{Command, Evidence, PutManifest, ScanChange};
 use state::outcome::{GateCause, GateDenial};
 use state::view::{self, GatePurpose, MissingFacts, View};
 use tokio::time::{sleep, timeout_at};
 
-use super::Gates;
-use super::decisions::{DecisionKind, DecisionResult};
-use super::evidence::{Extent, Gathered};
-use super::image::Image;
-use super::layers::{self, Position};
-use crate::fault::ReadFault;
+use crate::Gates;
+use crate::decisions::DecisionKind;
+use crate::evidence::{Extent, Gathered};
+use crate::image::Image;
+use crate::layers::{self, Position};
 
 /// For reading signatures and findings once.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,26 +25,6 @@ const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 /// After an import has waited in vain, none waits for this long. Otherwise each image would wait for a missing worker.
 const IMPORT_PAUSE: Duration = Duration::from_mins(2);
-
-/// How a refused tag move may wait.
-pub(crate) struct WaitLimits<'a> {
-    pub(crate) deadline: Instant,
-    /// Called before each wait.
-    pub(crate) may_wait: &'a (dyn Fn() -> bool + Sync),
-    /// An import does not move its scans ahead of those that clients are waiting for.
-    pub(crate) is_import: bool,
-}
-
-/// What to do about a refused tag move.
-pub(crate) enum Ruling {
-    /// It passes with this evidence.
-    Propose(Evidence),
-    /// Only a stored image is scanned, or verified in the background.
-    StoreFirst,
-    Refuse(GateDenial),
-    /// Its signatures or findings could not be examined in time.
-    Undecided(GateDenial),
-}
 
 /// A refusal according to the local state.
 struct Review {
@@ -120,14 +101,8 @@ impl Gates {
         self.gated_view(repository).is_some()
     }
 
-    /// The facts that a push should carry, about its image or about the image that it signs. `None` without a gate.
-    pub(crate) async fn evidence_for_push(&self, put: &PutManifest) -> Option<Evidence> {
-        let view = self.gated_view(&put.repository)?;
-        // Without evidence, `apply` decides on the stored facts.
-        Some(Box::pin(self.examine_push(view, put)).await.unwrap_or_default())
-    }
-
-    async fn examine_push(&self, view: View, put: &PutManifest) -> Result<Evidence, ReadFault> {
+    pub(crate) async fn evidence_for_push(&self, put: &PutManifest) -> Result<Evidence, ReadFault> {
+        let view = self.metadata.reads.local_view()?;
         let deadline = clock::now() + GATHER_TIMEOUT;
         let mut evidence = self.gather_needed(&Image::pushed(view.clone(), put), &put.tags, deadline).await?.evidence;
         if let Some(signed) = layers::signed_image(put) {
@@ -163,7 +138,6 @@ impl Gates {
         self.gather(image, missing, Position::default(), deadline).await
     }
 
-    /// How the gates would refuse a push now. Waits for no scan.
     pub(crate) async fn push_denial(&self, put: &PutManifest) -> Result<Option<GateDenial>, ReadFault> {
         let image = Image::pushed(self.metadata.reads.local_view()?, put);
         let evidence = self.gather_needed(&image, &put.tags, clock::now() + GATHER_TIMEOUT).await?.evidence;
@@ -171,7 +145,6 @@ impl Gates {
         image.read(move |image| first_denial(image, &tags, &evidence)).await
     }
 
-    /// Examines a refused push again, and waits for its scan and for facts that others are gathering.
     pub(crate) async fn reconsider(&self, put: &PutManifest, limits: &WaitLimits<'_>) -> Result<Ruling, ReadFault> {
         let reads = &self.metadata.reads;
         let mut changes = reads.watch(WatchTopic::Applied);
@@ -225,8 +198,6 @@ impl Gates {
         timed_out.is_none_or(|at| at.elapsed() > IMPORT_PAUSE)
     }
 
-    /// False if a tag move that a trial without evidence has refused is certain to fail, even with a scan and with the
-    /// signatures that `source` has.
     pub(crate) async fn may_pass(&self, denial: &GateDenial, source: &RepositoryName) -> Result<bool, ReadFault> {
         let view = self.metadata.reads.local_view()?;
         let deadline = clock::now() + GATHER_TIMEOUT;
@@ -252,11 +223,6 @@ impl Gates {
         Ok(true)
     }
 
-    pub(crate) fn count_refused_promotion(&self) {
-        self.decisions.count(DecisionKind::Promotion, DecisionResult::Refused);
-    }
-
-    /// Counts the guarded tags of a push that has been applied.
     pub(crate) async fn count_promotion(&self, put: &PutManifest) {
         let Ok(view) = self.metadata.reads.local_view() else { return };
         let decisions = self.decisions.clone();

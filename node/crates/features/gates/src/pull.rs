@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use domain::{Digest, RepositoryName, Tag};
 use itertools::Itertools as _;
+use registry::ReadFault;
+use registry::gate::{DecisionResult, GateChecks as _, mark_passed};
 use runtime::clock;
 use state::command::{Evidence, PutManifest};
 use state::outcome::GateDenial;
 use state::view::{GateExemption, GatePurpose, Verdict, View};
 
-use super::Gates;
-use super::decisions::{DecisionKind, DecisionResult};
-use super::image::Image;
-use crate::fault::ReadFault;
-use crate::lookup_cache;
+use crate::Gates;
+use crate::decisions::DecisionKind;
+use crate::image::Image;
 
 const TAR_HEADER_BYTES: usize = 512;
 const TAR_CHECKSUM: std::ops::Range<usize> = 148..156;
@@ -21,17 +21,6 @@ const TAR_CHECKSUM: std::ops::Range<usize> = 148..156;
 const SAMPLED_LAYERS_MAX: usize = 4;
 /// For the local store.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// What the lookup of a manifest already knows about the pull gate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Clearance {
-    Ungated,
-    /// An earlier pull has passed at the same revision.
-    Passed,
-    Unchecked,
-    /// The manifest comes straight from another registry.
-    Unstored,
-}
 
 /// False if the start of a layer is binary or could begin an archive, which no signature or attestation does.
 fn is_text(start: &[u8]) -> bool {
@@ -52,11 +41,6 @@ fn has_tar_checksum(header: &[u8]) -> bool {
 }
 
 impl Gates {
-    pub(crate) fn count_pull(&self, result: DecisionResult) {
-        self.decisions.count(DecisionKind::Pull, result);
-    }
-
-    /// Decides a pull and counts it. `unstored` describes a manifest that the state lacks.
     pub(crate) async fn check_pull(
         &self,
         repository: &RepositoryName,
@@ -78,12 +62,11 @@ impl Gates {
         self.decisions.record_pass(DecisionKind::Pull, &verdict, &query);
         // An exemption can depend on the tag, and an observed pull must be counted as such.
         if verdict.gates.iter().all(|gate| gate.causes.is_empty()) {
-            lookup_cache::mark_passed(&image.view, repository, digest);
+            mark_passed(&image.view, repository, digest);
         }
         Ok(None)
     }
 
-    /// Why a stored image cannot be pulled by its digest. Counts nothing.
     pub(crate) async fn pull_denial(
         &self,
         repository: &RepositoryName,
@@ -104,7 +87,7 @@ impl Gates {
     }
 
     /// Withdraws the exemption from an image whose layers only have the media types of an attachment.
-    pub(super) async fn unmask(&self, view: &View, verdict: Verdict) -> Result<Verdict, ReadFault> {
+    pub(crate) async fn unmask(&self, view: &View, verdict: Verdict) -> Result<Verdict, ReadFault> {
         let Some(GateExemption::Attachment { unverified_layers }) = &verdict.exemption else { return Ok(verdict) };
         let mut samples = Vec::new();
         for digest in unverified_layers.iter().copied().unique().take(SAMPLED_LAYERS_MAX) {

@@ -10,6 +10,8 @@ use std::time::Duration;
 use consensus::{Origin, ProposeError, WatchTopic};
 use domain::{Digest, RepositoryName, Revision};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use registry::ReadFault;
+use registry::read::blocking;
 use runtime::clock::{self, Instant};
 use state::access::covers;
 use state::command::{Command, Evidence, GateChange};
@@ -17,12 +19,10 @@ use state::view::{self, View};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::Gates;
-use super::evidence::Gathered;
-use super::image::Image;
-use super::layers::Position;
-use crate::fault::ReadFault;
-use crate::read::blocking;
+use crate::Gates;
+use crate::evidence::Gathered;
+use crate::image::Image;
+use crate::layers::Position;
 
 const IMAGES_PER_STEP: usize = 200;
 /// For images, and for proposals.
@@ -137,7 +137,7 @@ fn fact_commands(checks: &[Check], is_pass: bool) -> Vec<GateChange> {
 
 impl Gates {
     /// Runs until shutdown.
-    pub(super) async fn refresh_facts(self, shutdown: CancellationToken) {
+    pub(crate) async fn refresh_facts(self, shutdown: CancellationToken) {
         tokio::select! {
             () = shutdown.cancelled() => {}
             () = Box::pin(self.serve_queue()) => {}

@@ -11,13 +11,12 @@ use bytes::Bytes;
 use domain::{ByteRange, Digest, RepositoryName};
 use futures_util::TryStreamExt as _;
 use parking_lot::Mutex;
+use registry::read::MetadataClient;
+use registry::residency::Outside;
 use scans::Findings;
 use scans::document::COMPRESSED_BYTES_MAX;
 use state::{rows, view};
 use tokio::sync::Semaphore;
-
-use crate::read::MetadataClient;
-use crate::residency::Outside;
 
 /// About 40 MiB.
 const CACHED_FINDINGS_MAX: usize = 100_000;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use domain::Revision;
-use registry::supervisor::{self, TICK, Workers};
+use remotes::supervisor::{self, TICK, Workers};
 use runtime::clock::{self, Instant};
 use state::rows::Region;
 use state::view::ownership::{Assignment, Failover};

@@ -7,7 +7,7 @@ use domain::bandwidth::{BandwidthSchedule, TimeWindow};
 use domain::site::parse_site_name;
 use domain::{RepositoryName, Tag};
 use proto::admin::ImportSettings;
-use registry::remote::OperationError;
+use remotes::OperationError;
 use serde::{Deserialize, Serialize};
 use state::access::covers;
 use state::rows::{ImportJob, NameMap};

@@ -23,7 +23,7 @@ pub(crate) fn describe(view: &View, job: &Job, with_problems: bool) -> Result<Im
     let unchecked = list(&[ProblemKind::Unchecked])?;
     Ok(ImportStatus {
         name: row.name.clone(),
-        remote: Some(registry::remote::summary(&row.remote)),
+        remote: Some(remotes::summary(&row.remote)),
         settings: Some(settings.options.to_message(row)),
         source_kind: settings.kind.name().to_owned(),
         state: state(job).to_owned(),

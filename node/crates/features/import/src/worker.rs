@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use consensus::{Origin, ProposeError, ReadConsistency, WatchTopic};
 use parking_lot::Mutex;
-use registry::remote::OperationError;
+use remotes::OperationError;
 use runtime::clock;
 use state::command::{ImportReport, KeyChanges, PassSummary, RemoteChange, WorkerChange};
 use state::rows::{ImportJob, ImportPhase};

@@ -2,7 +2,7 @@
 
 use consensus::{Origin, ProposeError, ReadConsistency, ReadError};
 use domain::Revision;
-use registry::remote::Remotes;
+use remotes::Remotes;
 use state::command::{Command, RemoteChange};
 use state::rows::{PushMirror, Remote, RemoteKind};
 use state::{View, view};

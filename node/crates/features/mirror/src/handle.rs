@@ -10,8 +10,8 @@ use proto::admin::change_mirror_request::Change;
 use proto::admin::{
     AddMirrorRequest, ChangeMirrorRequest, ChangeRemoteResponse, MirrorSettings, MirrorStatus, RemoteProblem,
 };
-use registry::remote::{self, OperationError, Remotes};
-use registry::supervisor;
+use remotes::supervisor;
+use remotes::{OperationError, Remotes};
 use runtime::{Tasks, clock};
 use state::command::{RemoteChange, WorkerChange};
 use state::rows::{PushMirror, RemoteKind};
@@ -155,7 +155,7 @@ fn status(view: &View, row: PushMirror) -> Result<MirrorStatus, view::Error> {
     };
     Ok(MirrorStatus {
         name: row.name,
-        remote: Some(remote::summary(&row.remote)),
+        remote: Some(remotes::summary(&row.remote)),
         settings: Some(MirrorSettings { prefix: row.prefix, deletes, via, strip_prefix }),
         state: state.to_owned(),
         region: member.as_ref().map(|member| member.region_name.to_string()).unwrap_or_default(),

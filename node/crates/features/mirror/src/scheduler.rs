@@ -3,7 +3,7 @@
 use consensus::Origin;
 use domain::NodeId;
 use events::assignment::Assigner;
-use registry::supervisor::{self, TICK, Workers};
+use remotes::supervisor::{self, TICK, Workers};
 use state::command::{RemoteChange, WorkerChange};
 use state::rows::PushMirror;
 use state::view::{Error, View};

@@ -53,7 +53,6 @@ pub use feed::{FeedCursor, FeedEvent, FeedPage, FeedPoll};
 pub use listing::{Catalog, Pages};
 pub use manifest::{Manifest, ManifestHead};
 pub use parse::Descriptor;
-pub use referrers::referrers_tag;
 pub use upload::{BlobReader, Upload};
 pub use usage::{Budget, Counters};
 pub use well_known::{is_docker_hub, well_known_url};

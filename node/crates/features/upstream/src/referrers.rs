@@ -8,6 +8,7 @@ use boxed::boxed;
 use bytes::Bytes;
 use domain::limits::MANIFEST_BYTES_MAX;
 use domain::media_type::OCI_INDEX;
+use domain::reference::referrers_tag;
 use domain::{Digest, Reference, RepositoryName, Tag};
 use http::Method;
 use runtime::clock;
@@ -27,12 +28,6 @@ const LIST_BYTES_MAX: usize = 16 * 1024 * 1024;
 const TIMEOUTS_MAX: u32 = 4;
 /// The repositories that are remembered to have the API.
 const REPOSITORIES_MAX: usize = 100_000;
-
-/// The tag `sha256-<hex>`. The specification truncates the digest, so a SHA-512 subject also gets 64 hex digits.
-pub fn referrers_tag(subject: &Digest) -> Tag {
-    Tag::parse(&format!("{}-{:.64}", subject.algorithm().name(), subject.hex()))
-        .expect("a short tag of valid characters")
-}
 
 impl Client {
     /// Uses the referrers API, or else the referrers tag.

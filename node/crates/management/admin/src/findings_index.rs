@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use domain::{ByteRange, Digest, RepositoryName};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use registry::scan_documents::ScanDocuments;
+use gates::scan_documents::ScanDocuments;
 use runtime::{TaskKind, Tasks};
 use scans::document::COMPRESSED_BYTES_MAX;
 use tokio::sync::{Mutex, Semaphore};

@@ -20,6 +20,8 @@ pub struct Services {
     pub replication: replication::Handle,
     /// Pushes and pulls.
     pub registry: registry::Handle,
+    /// Signature checks and scan documents.
+    pub gates: gates::Gates,
     /// Events and webhooks.
     pub events: events::Handle,
     /// The pull-through cache.

@@ -7,7 +7,7 @@ pub mod stored;
 use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use futures_util::future::join_all;
-use registry::remote::OperationError;
+use remotes::OperationError;
 use state::view::View;
 
 use crate::error::{Error, ErrorKind};

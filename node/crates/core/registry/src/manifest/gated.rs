@@ -19,9 +19,13 @@ impl Manifests {
     /// Proposes a put with the evidence that its gates need. Only a refusal costs a further proposal.
     pub(crate) async fn propose_gated(&self, mut attempt: Attempt) -> Result<Result<Revision, Refusal>, PutError> {
         let started = clock::now();
-        let evidence = self.gates.evidence_for_push(&attempt.command).await;
-        let mut is_gated = evidence.is_some();
-        attempt.origin.evidence = evidence.unwrap_or_default();
+        let mut is_gated = self.gates.covers(&attempt.command.repository);
+        // Without evidence, `apply` decides on the stored facts.
+        attempt.origin.evidence = if is_gated {
+            self.gates.evidence_for_push(&attempt.command).await.unwrap_or_default()
+        } else {
+            Evidence::default()
+        };
         let mut result = self.propose_when_durable(&mut attempt, started).await?;
         if matches!(result, Err(Refusal::Gated(_))) {
             is_gated = true;
@@ -29,7 +33,7 @@ impl Manifests {
         }
         match &result {
             Ok(_) if is_gated && !attempt.command.tags.is_empty() => {
-                Box::pin(self.gates.count_promotion(&attempt.command)).await;
+                self.gates.count_promotion(&attempt.command).await;
             }
             Err(Refusal::Gated(_)) => self.gates.count_refused_promotion(),
             _ => {}
@@ -129,7 +133,7 @@ impl Manifests {
             return Ok(None);
         }
         let put = as_put(repository, manifest, vec![tag.clone()]).await?;
-        Box::pin(self.gates.push_denial(&put)).await
+        self.gates.push_denial(&put).await
     }
 }
 

@@ -41,7 +41,7 @@ impl Handle {
             let remote = remotes.iter().find(|remote| remote.name == row.name);
             let usage = self.usage.lock().get(&row.prefix).copied().unwrap_or_default();
             UpstreamStatus {
-                remote: Some(registry::remote::summary(&row.remote)),
+                remote: Some(remotes::summary(&row.remote)),
                 settings: Some(Settings::decode(&row.settings).into_message(&row)),
                 state: remote.map_or("ok", |remote| state(remote)).to_owned(),
                 alias: names.aliases().into_iter().find(is_own_alias).unwrap_or_default(),

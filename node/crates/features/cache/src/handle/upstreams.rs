@@ -7,7 +7,7 @@ use consensus::{Origin, ReadConsistency, WatchTopic};
 use domain::text::escape;
 use domain::{RegionName, RepositoryName};
 use proto::admin::{AddUpstreamRequest, ChangeRemoteResponse, RemoveUpstreamRequest, UpstreamSettings};
-use registry::remote::{OperationError, RemoteSpec};
+use remotes::{OperationError, RemoteSpec};
 use state::View;
 use state::command::{Command, RemoteChange};
 use state::rows::{MemberState, RemoteKind, Upstream};

@@ -13,7 +13,7 @@ use futures_util::{StreamExt as _, stream};
 use proto::admin::{WarmUpstreamRequest, WarmUpstreamResponse};
 use registry::ReadOptions;
 use registry::manifest::StoredManifest;
-use registry::remote::OperationError;
+use remotes::OperationError;
 use upstream::ErrorKind;
 
 use super::Handle;

@@ -7,7 +7,7 @@ use consensus::{Reads, WatchTopic};
 use domain::RepositoryName;
 use parking_lot::{Mutex, RwLock};
 use registry::ReadFault;
-use registry::remote::Remotes;
+use remotes::Remotes;
 use runtime::Tasks;
 use state::access::covers;
 use state::command::Ingest;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use consensus::Origin;
 use domain::RepositoryName;
 use proto::admin::ChangeRemoteResponse;
-use registry::remote::{OperationError, RemoteSpec};
+use remotes::{OperationError, RemoteSpec};
 use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, covers};
 use state::command::RemoteChange;
 use state::rows::{ImportJob, ImportPhase, Policy, Principal, RemoteKind};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use consensus::Origin;
 use parking_lot::Mutex;
 use proto::admin::ChangeRemoteResponse;
-use registry::remote::OperationError;
+use remotes::OperationError;
 use state::command::{RemoteChange, WorkerChange};
 use state::rows::ImportJob;
 use state::{View, view};

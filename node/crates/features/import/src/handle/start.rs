@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use proto::admin::{
     ChangeRemoteResponse, ImportSettings, PlanImportResponse, PlannedRepository, RemoteConnection, StartImportRequest,
 };
-use registry::remote::OperationError;
+use remotes::OperationError;
 use state::rows::{ImportJob, Region, Remote, RemoteKind};
 use state::{SAFETY_LEVEL, View, view};
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use domain::{MemberId, NodeId, RegionId, RepositoryName};
-use registry::remote::OperationError;
+use remotes::OperationError;
 use state::view::{Error, Zone, Zones};
 
 use super::Services;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use domain::site::SiteState;
-use registry::remote::OperationError;
+use remotes::OperationError;
 use runtime::clock;
 use state::rows::ImportJob;
 use tokio::sync::watch;

@@ -12,6 +12,7 @@ use archive::layout::{DOCUMENT_BYTES_MAX, ITEMS_MAX};
 use archive::provenance::Provenance;
 use domain::limits::MANIFEST_BYTES_MAX;
 use domain::media_type::{DOCKER_LIST, OCI_INDEX};
+use domain::reference::referrers_tag;
 use domain::{Algorithm, Blake3Root, Digest, RepositoryName, Tag, manifest};
 use proto::admin::ExportSummary;
 use serde_json::{Value, json};
@@ -217,8 +218,7 @@ impl Planner<'_> {
 
     /// A layout has no referrers API, so tools read a tag instead (OCI distribution-spec, "Referrers Tag Schema").
     fn add_referrers_tag(&mut self, name: &RepositoryName, subject: &Digest) -> Result<(), Error> {
-        let tag = format!("{}-{:.64}", subject.algorithm().name(), subject.hex());
-        let tag = Tag::parse(&tag).expect("an algorithm and hex digits make a valid tag");
+        let tag = referrers_tag(subject);
         if self.view.tag(name, &tag)?.is_some() {
             return Ok(());
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use boxed::boxed;
 use consensus::ReadConsistency;
 use domain::{Digest, Reference, RepositoryName};
-use registry::gate::{Explanation, SignatureCheck};
+use gates::{Explanation, SignatureCheck};
 use state::View;
 use state::outcome::GateCause as Cause;
 use state::view::{GateExemption, GateResult, Verdict};
@@ -33,7 +33,7 @@ pub async fn check(services: &Services, view: &View, request: CheckGateRequest) 
     let repository = parse_repository(&request.repository)?;
     let tag = (!request.tag.is_empty()).then(|| parse_tag(&request.tag)).transpose()?;
     let digest = resolve(view, &repository, &request.reference)?;
-    let explaining = Box::pin(services.registry.gates().explain(view, &repository, digest, tag.as_ref(), WAIT));
+    let explaining = Box::pin(services.gates.explain(view, &repository, digest, tag.as_ref(), WAIT));
     let Explanation { promotion, pull, signatures, problems } =
         explaining.await.map_err(|fault| Error::unavailable(fault, "retry"))?;
     let subject = Subject { repository, digest, now_ms: view.cluster_time_ms()? };

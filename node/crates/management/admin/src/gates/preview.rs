@@ -99,7 +99,7 @@ impl Trial<'_> {
         let purpose = if self.gate.pulls { GatePurpose::Pull(None) } else { GatePurpose::Promotion(None) };
         let query = GateQuery::new(repository, digest, purpose);
         let wait = self.deadline.saturating_duration_since(clock::now()).min(IMAGE_WAIT);
-        let preview = self.services.registry.gates().preview(&self.view, self.prefix, &self.gate, query, wait);
+        let preview = self.services.gates.preview(&self.view, self.prefix, &self.gate, query, wait);
         let (verdict, is_complete) = Box::pin(preview).await.map_err(|fault| Error::unavailable(fault, "retry"))?;
         Ok(match verdict.denial(&query) {
             None => Finding::Passes,

@@ -1,7 +1,7 @@
 //! Previews the changes to caches and imports that bring existing images under other rules.
 
 use proto::admin::PreviewChangeRequest;
-use registry::remote::OperationError;
+use remotes::OperationError;
 use state::View;
 use state::command::{Command, RemoteChange, WorkerChange};
 use state::rows::QuotaRow;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use domain::Network;
-use registry::remote::{RemoteSpec, Remotes};
+use remotes::{RemoteSpec, Remotes};
 use state::View;
 use state::rows::RemoteKind;
 

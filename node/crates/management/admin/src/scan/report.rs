@@ -150,7 +150,7 @@ async fn read_findings(
     let deadline = clock::now() + wait;
     let read = move |document: Digest| async move {
         let left = deadline.saturating_duration_since(clock::now());
-        (document, services.registry.scan_documents().findings(repository, document, left).await)
+        (document, services.gates.scan_documents().findings(repository, document, left).await)
     };
     let mut reads = stream::iter(wanted).map(read).buffered(CONCURRENT_READS);
     let mut documents = HashMap::new();
@@ -163,7 +163,7 @@ async fn read_findings(
                 documents.insert(document, findings);
             }
             Err(error) => {
-                services.findings.prefetch(services.registry.scan_documents().clone(), repository.clone(), document);
+                services.findings.prefetch(services.gates.scan_documents().clone(), repository.clone(), document);
                 problem = Some(format!("some findings are not listed, because {error}"));
             }
         }
@@ -193,7 +193,7 @@ async fn read_sbom(
         let message = format!("the scanner has generated no SBOM for this image, whose scan status is {status}");
         return Err(Error::new(ErrorKind::NotFound, message, "see the image's scan for the reason"));
     };
-    Ok((image, sbom, services.registry.scan_documents().bytes(repository, sbom, REQUEST_WAIT).await?))
+    Ok((image, sbom, services.gates.scan_documents().bytes(repository, sbom, REQUEST_WAIT).await?))
 }
 
 /// An image's runnable manifest, and its SBOM as JSON. The caller must have checked the permission to pull.

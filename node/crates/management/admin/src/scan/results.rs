@@ -213,7 +213,7 @@ async fn store_findings(
     if let Some(previous) = previous {
         // If the earlier findings are out of reach, a repeated event is better than a missing one.
         let wait = deadline.saturating_duration_since(clock::now()).max(PREVIOUS_WAIT_MIN);
-        let earlier = services.registry.scan_documents().findings(repository, previous, wait).await;
+        let earlier = services.gates.scan_documents().findings(repository, previous, wait).await;
         let earlier = earlier.unwrap_or_default();
         let bytes = document.bytes.clone();
         let _permit = services.scan_activity.decodes.acquire().await;

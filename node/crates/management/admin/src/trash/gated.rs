@@ -29,7 +29,7 @@ pub(super) async fn with_evidence(services: &Services, origin: Origin, change: &
     };
     let Some(digest) = restorable_target(services, repository, tag)? else { return Ok(origin) };
     let deadline = clock::now() + EVIDENCE_TIMEOUT;
-    let evidence = services.registry.gates().evidence_for_tag(repository, tag, digest, deadline).await;
+    let evidence = services.gates.evidence_for_tag(repository, tag, digest, deadline).await;
     Ok(Origin { evidence, ..origin })
 }
 
@@ -41,7 +41,7 @@ pub(super) async fn restore_skipped(
     repository: &RepositoryName,
     report: &mut TrashReport,
 ) -> Result<Option<Revision>, Error> {
-    if report.job.is_some() || report.skipped.count == 0 || !services.registry.gates().covers(repository) {
+    if report.job.is_some() || report.skipped.count == 0 || !services.gates.covers(repository) {
         return Ok(None);
     }
     let deadline = clock::now() + EVIDENCE_TIMEOUT;
@@ -72,7 +72,7 @@ async fn restore_tag(
     digest: Digest,
     deadline: Instant,
 ) -> Option<Revision> {
-    let evidence = services.registry.gates().evidence_for_tag(repository, &tag, digest, deadline).await;
+    let evidence = services.gates.evidence_for_tag(repository, &tag, digest, deadline).await;
     // The restore has already changed the version that the request was conditional on.
     let origin = Origin { evidence, condition: None, ..origin.clone() };
     let reference = Reference::Tag(tag);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use admin::operation::Operation;
 use boxed::boxed;
 use domain::{Digest, RepositoryName};
-pub use registry::gate::Explanation;
+pub use gates::Explanation;
 use state::access::covers;
 use state::rows::GateRow;
 
@@ -24,7 +24,7 @@ pub async fn explain(
     if context.view().gates_of(repository)?.is_empty() {
         return Ok(None);
     }
-    Ok(Some(context.services().registry.gates().explain(context.view(), repository, digest, None, wait).await?))
+    Ok(Some(context.services().gates.explain(context.view(), repository, digest, None, wait).await?))
 }
 
 /// The gates on a namespace, on its parents and under it, sorted by prefix.

@@ -1,0 +1,11 @@
+//! Layer 5: what the pull-through cache, imports and mirrors share.
+//!
+//! ```text
+//! connection    settings, secrets and clients of other registries
+//! supervisor    runs the workers of imports and mirrors
+//! ```
+
+mod connection;
+pub mod supervisor;
+
+pub use connection::{OperationError, RemoteSpec, Remotes, summary};
