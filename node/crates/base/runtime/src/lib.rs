@@ -9,13 +9,16 @@
 //! correlation             the request id of the current task
 //! trace                   the spans of sampled requests
 //! backoff, threads        retry delays; thread pools with stall detection
+//! bandwidth, cache        a bandwidth limiter; an LRU cache
 //! histogram, opaque       latency histograms; the pointer inside handles
 //! clock, random           time; secure random bytes and ids
 //! simulated               hooks for deterministic simulation
 //! ```
 
 pub mod backoff;
+mod bandwidth;
 mod blocking;
+mod cache;
 pub mod clock;
 pub mod correlation;
 pub mod histogram;
@@ -28,7 +31,9 @@ pub mod threads;
 pub mod trace;
 
 pub use backoff::Backoff;
+pub use bandwidth::BandwidthLimiter;
 pub use blocking::spawn_blocking;
+pub use cache::Lru;
 pub use histogram::DurationHistogram;
 pub use opaque::OpaqueArc;
 pub use tasks::{TaskKind, Tasks};

@@ -255,11 +255,6 @@ impl AccessControl {
         grantee_namespace(grantee).filter(|_| self.account(grantee).is_none_or(|account| !account.is_user()))
     }
 
-    /// True if the namespace's robots can be CI identities of the issuer.
-    pub fn is_issuer_approved(&self, url: &str, namespace: &str) -> bool {
-        self.approved_issuers.iter().any(|issuer| issuer.covers(url, namespace))
-    }
-
     /// The user who owns the robot of this name, or would own it once it is created. `None` if the name is a user's.
     pub fn owner_of<'a>(&self, name: &'a str) -> Option<&'a str> {
         robot_owner(name).filter(|_| self.principals.get(name).is_none_or(|account| !account.is_user()))

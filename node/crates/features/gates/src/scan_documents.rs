@@ -13,6 +13,7 @@ use futures_util::TryStreamExt as _;
 use parking_lot::Mutex;
 use registry::read::MetadataClient;
 use registry::residency::Outside;
+use runtime::Lru;
 use scans::Findings;
 use scans::document::COMPRESSED_BYTES_MAX;
 use state::{rows, view};
@@ -20,7 +21,8 @@ use tokio::sync::Semaphore;
 
 /// About 40 MiB.
 const CACHED_FINDINGS_MAX: usize = 100_000;
-const CACHED_DOCUMENTS_MAX: usize = 1_024;
+/// A document counts as at least this many findings, which bounds the number of documents.
+const DOCUMENT_WEIGHT_MIN: usize = 100;
 /// Bounds the memory of documents that are being decompressed.
 const PARSES_MAX: usize = 4;
 
@@ -47,41 +49,12 @@ fn unreachable() -> Error {
     Error::Unavailable("no region that stores it has served it in time".to_owned())
 }
 
-/// Parsed findings, the least recently used first.
-#[derive(Default)]
-struct Cache {
-    entries: VecDeque<(Digest, Arc<Findings>)>,
-    findings: usize,
-}
-
-impl Cache {
-    fn get(&mut self, digest: Digest) -> Option<Arc<Findings>> {
-        let index = self.entries.iter().rposition(|(cached, _)| *cached == digest)?;
-        let (_, findings) = self.entries.remove(index)?;
-        self.entries.push_back((digest, Arc::clone(&findings)));
-        Some(findings)
-    }
-
-    fn insert(&mut self, digest: Digest, findings: Arc<Findings>) {
-        if self.get(digest).is_some() {
-            return;
-        }
-        self.findings += findings.as_slice().len();
-        self.entries.push_back((digest, findings));
-        while (self.findings > CACHED_FINDINGS_MAX || self.entries.len() > CACHED_DOCUMENTS_MAX)
-            && let Some((_, oldest)) = self.entries.pop_front()
-        {
-            self.findings -= oldest.as_slice().len();
-        }
-    }
-}
-
 /// Cheap to clone.
 #[derive(Clone)]
 pub struct ScanDocuments {
     metadata: MetadataClient,
     replication: replication::Handle,
-    cache: Arc<Mutex<Cache>>,
+    cache: Arc<Mutex<Lru<Digest, Arc<Findings>, CACHED_FINDINGS_MAX>>>,
     parses: Arc<Semaphore>,
 }
 
@@ -106,7 +79,7 @@ impl ScanDocuments {
         wait: Duration,
     ) -> Result<Arc<Findings>, Error> {
         let blob = self.locate(repository, &digest)?;
-        let cached = self.cache.lock().get(digest);
+        let cached = self.cache.lock().get(&digest);
         if let Some(findings) = cached {
             return Ok(findings);
         }
@@ -142,28 +115,10 @@ impl ScanDocuments {
         let parse = move || -> Result<Arc<Findings>, Error> {
             let _slot = slot;
             let findings = Arc::new(Findings::decode(&bytes).map_err(|error| Error::Invalid(error.to_string()))?);
-            cache.lock().insert(digest, Arc::clone(&findings));
+            let weight = findings.as_slice().len().max(DOCUMENT_WEIGHT_MIN);
+            cache.lock().insert_weighted(digest, Arc::clone(&findings), weight);
             Ok(findings)
         };
         runtime::spawn_blocking(parse).await.map_err(|error| Error::Unavailable(error.to_string()))?
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use domain::Algorithm;
-
-    use super::*;
-
-    #[test]
-    fn full_cache_evicts_the_least_recently_used_document() {
-        let digest = |number: usize| Algorithm::Sha256.digest(&number.to_be_bytes());
-        let mut cache = Cache::default();
-        for number in 0..CACHED_DOCUMENTS_MAX {
-            cache.insert(digest(number), Arc::default());
-        }
-        assert!(cache.get(digest(0)).is_some());
-        cache.insert(digest(CACHED_DOCUMENTS_MAX), Arc::default());
-        assert_eq!([0, 1, 2].map(|number| cache.get(digest(number)).is_some()), [true, false, true]);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use domain::bandwidth::BandwidthSchedule;
 use parking_lot::Mutex;
-use runtime::clock::{self, Instant};
+use runtime::{BandwidthLimiter, clock};
 
 /// Downloads take turns in steps of this fraction of a second. A new rate applies from the next step.
 const STEPS_PER_SECOND: u64 = 10;
@@ -15,27 +15,11 @@ const STEPS_PER_SECOND: u64 = 10;
 const BURST: Duration = Duration::from_millis(100);
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
-struct RateLimiter {
-    reserved_until: Mutex<Option<Instant>>,
-}
-
-impl RateLimiter {
-    /// Returns when the bytes have been paid for. `rate` is above zero.
-    fn reserve(&self, bytes: u64, rate: u64) -> Instant {
-        let now = clock::now();
-        let earliest = now.checked_sub(BURST).unwrap_or(now);
-        let mut until = self.reserved_until.lock();
-        let start = until.map_or(now, |until| until.max(earliest));
-        *until.insert(start + Duration::from_secs_f64(bytes as f64 / rate as f64))
-    }
-}
-
 /// The limit that a node's imports from registries share, unless they have their own. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct NodeBandwidth {
     rate: Arc<Mutex<Option<u64>>>,
-    limiter: Arc<RateLimiter>,
+    limiter: Arc<BandwidthLimiter>,
 }
 
 impl NodeBandwidth {
@@ -48,7 +32,7 @@ impl NodeBandwidth {
 /// Shared by the downloads of one pass.
 pub(crate) struct Bandwidth {
     schedule: BandwidthSchedule,
-    limiter: RateLimiter,
+    limiter: BandwidthLimiter,
     /// Applies outside the schedule's windows.
     node: NodeBandwidth,
 }
@@ -59,7 +43,7 @@ pub(crate) fn is_paused(schedule: &BandwidthSchedule) -> bool {
 
 impl Bandwidth {
     pub(crate) fn new(schedule: BandwidthSchedule, node: NodeBandwidth) -> Bandwidth {
-        Bandwidth { schedule, limiter: RateLimiter::default(), node }
+        Bandwidth { schedule, limiter: BandwidthLimiter::default(), node }
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -75,13 +59,13 @@ impl Bandwidth {
                 return;
             } else {
                 let step = bytes.min(rate.div_ceil(STEPS_PER_SECOND));
-                tokio::time::sleep_until(limiter.reserve(step, rate)).await;
+                tokio::time::sleep_until(limiter.reserve(step, rate, BURST).end).await;
                 bytes -= step;
             }
         }
     }
 
-    fn limit(&self) -> Option<(u64, &RateLimiter)> {
+    fn limit(&self) -> Option<(u64, &BandwidthLimiter)> {
         match self.schedule.window_at(clock::wall_ms()) {
             Some(window) => window.rate.map(|rate| (rate, &self.limiter)),
             None => self.node.rate.lock().map(|rate| (rate, &*self.node.limiter)),

@@ -5,6 +5,7 @@ use std::collections::{HashMap, VecDeque};
 
 use domain::Blake3Root;
 use parking_lot::Mutex;
+use runtime::Lru;
 
 use super::chunks::ChunkHashes;
 
@@ -12,39 +13,20 @@ use super::chunks::ChunkHashes;
 const CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Debug, Default)]
-struct CacheState {
-    entries: HashMap<Blake3Root, ChunkHashes>,
-    order: VecDeque<Blake3Root>,
-    bytes: usize,
-}
-
-/// A bounded FIFO cache, keyed by root.
-#[derive(Debug, Default)]
 pub(crate) struct ChunkHashCache {
-    state: Mutex<CacheState>,
+    entries: Mutex<Lru<Blake3Root, ChunkHashes, CACHE_BYTES_MAX>>,
 }
 
 impl ChunkHashCache {
     pub(crate) fn get(&self, size: u64, root: &Blake3Root) -> Option<ChunkHashes> {
-        self.state.lock().entries.get(root).filter(|hashes| hashes.size() == size).cloned()
+        self.entries.lock().get(root).filter(|hashes| hashes.size() == size)
     }
 
     pub(crate) fn put(&self, root: Blake3Root, hashes: &ChunkHashes) {
-        let mut state = self.state.lock();
         let bytes = hashes.as_bytes().len();
         // A single-chunk blob needs no entry: its hash is its root.
-        if hashes.count() == 1 || bytes > CACHE_BYTES_MAX / 4 || state.entries.contains_key(&root) {
-            return;
-        }
-        state.bytes += bytes;
-        state.entries.insert(root, hashes.clone());
-        state.order.push_back(root);
-        while state.bytes > CACHE_BYTES_MAX
-            && let Some(oldest) = state.order.pop_front()
-        {
-            if let Some(evicted) = state.entries.remove(&oldest) {
-                state.bytes -= evicted.as_bytes().len();
-            }
+        if hashes.count() != 1 && bytes <= CACHE_BYTES_MAX / 4 {
+            self.entries.lock().insert_weighted(root, hashes.clone(), bytes);
         }
     }
 }

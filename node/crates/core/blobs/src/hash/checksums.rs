@@ -7,14 +7,15 @@ use std::collections::HashMap;
 use crc_fast::{CrcAlgorithm, Digest, crc32_iscsi};
 use domain::limits::HASH_CHUNK_BYTES;
 use parking_lot::Mutex;
+use runtime::Lru;
 
 use super::chunks::{ChunkHashes, HASH_BYTES};
 
 /// The smallest unit that can be verified. A writable socket accepts this much in one write.
 pub(crate) const SLICE_BYTES: usize = 32 * 1024;
 const SLICES_PER_CHUNK: usize = HASH_CHUNK_BYTES / SLICE_BYTES;
-/// Each of the table's two generations covers 28 GiB of blobs, and fills a hash map of 5 MiB.
-const GENERATION_CHUNKS_MAX: usize = 28 * 1024;
+/// Covers 48 GiB of blobs with about 10 MiB.
+const CHUNKS_MAX: usize = 48 * 1024;
 
 /// The position within its chunk of the slice that contains a blob's `offset`.
 pub(crate) fn slice_index(offset: u64) -> usize {
@@ -81,40 +82,10 @@ impl GrowingChecksums {
 /// A chunk's BLAKE3 hash.
 type Key = [u8; HASH_BYTES];
 
-/// Approximates least-recently-used eviction: an entry is dropped if it goes unused while a generation fills up.
-#[derive(Default)]
-struct Generations {
-    young: HashMap<Key, Checksums>,
-    old: HashMap<Key, Checksums>,
-}
-
-impl Generations {
-    fn get(&mut self, key: &Key) -> Option<Checksums> {
-        if let Some(checksums) = self.young.get(key) {
-            return Some(*checksums);
-        }
-        let checksums = self.old.remove(key)?;
-        self.insert(*key, checksums);
-        Some(checksums)
-    }
-
-    fn insert(&mut self, key: Key, checksums: Checksums) {
-        if self.young.len() >= GENERATION_CHUNKS_MAX {
-            self.old = std::mem::take(&mut self.young);
-        }
-        self.young.insert(key, checksums);
-    }
-
-    fn remove(&mut self, key: &Key) {
-        self.young.remove(key);
-        self.old.remove(key);
-    }
-}
-
 /// The checksums of recently verified chunks. It is keyed by content, so an entry holds for every file that has the
 /// chunk, and never goes stale.
 #[derive(Default)]
-pub(crate) struct ChecksumTable(Mutex<Generations>);
+pub(crate) struct ChecksumTable(Mutex<Lru<Key, Checksums, CHUNKS_MAX>>);
 
 impl ChecksumTable {
     pub(crate) fn get(&self, hashes: &ChunkHashes, index: u64) -> Option<Checksums> {
@@ -192,17 +163,5 @@ mod tests {
         bytes[7] ^= 1;
         assert!(!table.verify(&hashes, 0, &bytes));
         assert_eq!(table.get(&hashes, 0), None);
-    }
-
-    #[test]
-    fn table_is_bounded_and_used_entries_stay() {
-        let key = |number: usize| *blake3::hash(&number.to_le_bytes()).as_bytes();
-        let used = key(0);
-        let mut table = Generations::default();
-        for number in 0..2 * GENERATION_CHUNKS_MAX + 10 {
-            table.insert(key(number), Checksums::default());
-            assert!(table.get(&used).is_some());
-        }
-        assert!(table.get(&key(1)).is_none());
     }
 }

@@ -390,7 +390,7 @@ async fn compare_hashes(nodes: &[TestNode]) {
     for _ in 0..2 {
         until("a tick is acknowledged", async || {
             let leading = nodes[leader(nodes).await].handle();
-            let recorded = leading.local_view().unwrap().recorded_hash().unwrap();
+            let recorded = leading.local_view().unwrap().recorded_hashes().unwrap().pop();
             let (hash_index, hash) = recorded.unwrap_or_default();
             leading.propose(origin(), Command::Tick { elapsed_ms: 1, hash_index, hash }).await.is_ok()
         })

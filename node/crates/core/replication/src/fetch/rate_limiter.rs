@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use runtime::BandwidthLimiter;
 use runtime::clock::{self, Instant};
 
 use crate::model::config::CHUNK_BYTES;
@@ -15,13 +16,12 @@ const REQUESTS_PER_S: u64 = 2;
 pub(crate) struct RateLimiter {
     /// Bytes per second; 0 means unlimited.
     rate: AtomicU64,
-    /// When the reservations made so far end.
-    reserved_until: Mutex<Option<Instant>>,
+    limiter: BandwidthLimiter,
 }
 
 impl RateLimiter {
     pub(super) fn new(rate: Option<u64>) -> Self {
-        RateLimiter { rate: AtomicU64::new(rate.unwrap_or_default()), reserved_until: Mutex::default() }
+        RateLimiter { rate: AtomicU64::new(rate.unwrap_or_default()), limiter: BandwidthLimiter::default() }
     }
 
     /// Sets the limit, in bytes per second, for future reservations.
@@ -41,24 +41,13 @@ impl RateLimiter {
 
     /// True while a request waits for its turn, or the last one has not used up its time.
     pub(super) fn is_throttling(&self) -> bool {
-        self.reserved_until.lock().is_some_and(|until| clock::now() < until)
+        self.limiter.is_throttling()
     }
 
     /// Reserves bandwidth for `bytes` and returns the time at which the request may start.
     pub(super) fn reserve(&self, bytes: u64) -> Instant {
-        let now = clock::now();
-        let Some(rate) = self.rate() else { return now };
-        let mut until = self.reserved_until.lock();
-        let (begin, end) = next_reservation(*until, now, bytes, rate);
-        *until = Some(end);
-        begin
+        self.rate().map_or_else(clock::now, |rate| self.limiter.reserve(bytes, rate, Duration::ZERO).start)
     }
-}
-
-/// Returns the start and end of a reservation. Idle time earns no burst allowance.
-fn next_reservation(until: Option<Instant>, now: Instant, bytes: u64, rate: u64) -> (Instant, Instant) {
-    let begin = until.map_or(now, |until| until.max(now));
-    (begin, begin + Duration::from_secs_f64(bytes as f64 / rate as f64))
 }
 
 #[cfg(test)]
@@ -72,18 +61,13 @@ mod tests {
         assert_eq!(RateLimiter::new(None).request_bytes_max(), u64::MAX);
     }
 
-    #[test]
-    fn reservations_are_sequential() {
+    #[tokio::test(start_paused = true)]
+    async fn reservations_are_sequential() {
+        let limiter = RateLimiter::new(Some(1000));
         let start = clock::now();
-        let at = |ms| start + Duration::from_millis(ms);
-        let (first, used) = next_reservation(None, start, 500, 1000);
-        assert_eq!((first, used), (start, at(500)));
-        let (second, used) = next_reservation(Some(used), at(10), 1000, 1000);
-        assert_eq!((second, used), (at(500), at(1500)));
-        assert_eq!(
-            next_reservation(Some(used), at(9000), 1000, 1000),
-            (at(9000), at(10_000)),
-            "idle time is not carried over"
-        );
+        assert_eq!(limiter.reserve(500), start);
+        assert_eq!(limiter.reserve(1000), start + Duration::from_millis(500));
+        tokio::time::sleep(Duration::from_secs(9)).await;
+        assert_eq!(limiter.reserve(1000), clock::now(), "idle time is not carried over");
     }
 }

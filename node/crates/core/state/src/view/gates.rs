@@ -50,11 +50,6 @@ impl View {
         Ok(active.map(|((repository, digest), row)| (repository, digest, row)).collect())
     }
 
-    /// `None` once it has expired.
-    pub fn gate_override(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<GateOverride>, Error> {
-        Ok(gates::active_override(&self.rows, repository, digest)?)
-    }
-
     /// The signature facts of an image that still count, by signer.
     pub fn verified_signers(
         &self,
@@ -134,7 +129,8 @@ impl View {
     }
 
     /// The prefixes of the gates under which every image must be checked again.
-    pub fn due_gate_passes(&self) -> Result<Vec<String>, Error> {
+    #[cfg(test)]
+    pub(crate) fn due_gate_passes(&self) -> Result<Vec<String>, Error> {
         Ok(self.gates()?.into_iter().filter(|(_, row)| row.pass_due.is_some()).map(|(prefix, _)| prefix).collect())
     }
 }

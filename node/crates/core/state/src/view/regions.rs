@@ -46,13 +46,6 @@ impl View {
         Ok(open.map(|store| buckets.storage_of(store.id)))
     }
 
-    /// The replicas that `apply` requires for a push that `origin` receives.
-    pub fn blob_requirement(&self, repository: &RepositoryName, origin: MemberId) -> Result<Requirement, Error> {
-        let (_, policy) = self.policy(repository)?;
-        let (_, placement) = self.placement(repository)?;
-        Ok(self.failure_domains()?.for_blobs(policy.durability, &placement, Some(origin)))
-    }
-
     /// The refusal that the region's last member would get if its members were decommissioned one by one. This does
     /// not look for last replicas.
     pub fn region_removal_refusal(&self, region: RegionId) -> Result<Option<Refusal>, Error> {

@@ -83,18 +83,6 @@ impl View {
         Ok(self.rows.contains_key(&scan::link_key(repository, digest))?)
     }
 
-    /// Visits the scan rows of a repository, including those of trashed images.
-    pub fn visit_image_scans(
-        &self,
-        repository: &RepositoryName,
-        mut visit: impl FnMut(Digest, ImageScan),
-    ) -> Result<(), Error> {
-        self.visit_rows(&scan::repository_key(Space::ImageScans, repository), |digest, row| {
-            visit(digest, row);
-            Ok(())
-        })
-    }
-
     /// Visits the package sets of a repository, including those that only trashed images have.
     pub fn visit_package_sets(
         &self,
@@ -229,10 +217,6 @@ impl View {
         Ok(self.rows.database_candidate()?)
     }
 
-    pub fn scan_exception(&self, key: &ExceptionKey) -> Result<Option<ScanException>, Error> {
-        Ok(self.rows.row(&scan::exception_key(key))?)
-    }
-
     /// The exceptions that are set at or under a prefix, including expired ones, sorted by key.
     pub fn scan_exceptions(&self, prefix: &str) -> Result<Vec<ScanException>, Error> {
         let mut exceptions: Vec<ScanException> = self.rows.rows_under(&named(Space::ScanExceptions, prefix))?;
@@ -254,10 +238,5 @@ impl View {
     /// The last revision that set or removed an exception for the repository.
     pub fn exceptions_revision(&self, repository: &RepositoryName) -> Result<Revision, Error> {
         Ok(self.rows.exceptions_revision(repository)?)
-    }
-
-    /// Includes expired exceptions.
-    pub fn scan_exception_count(&self) -> Result<u64, Error> {
-        Ok(self.rows.scan_totals()?.exceptions)
     }
 }

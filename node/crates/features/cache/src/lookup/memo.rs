@@ -8,15 +8,14 @@ use domain::{RepositoryName, Revision};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
-use runtime::{TaskKind, Tasks};
+use runtime::{Lru, TaskKind, Tasks};
 use tokio::sync::{SemaphorePermit, watch};
 
 use crate::answer::{Answer, Mode, Query};
 use crate::health::{Failure, FailureKind};
 use crate::source::Source;
 
-/// The size of each of the two generations.
-const GENERATION_BYTES_MAX: usize = 24 * 1024 * 1024;
+const ANSWERS_BYTES_MAX: usize = 48 * 1024 * 1024;
 /// Estimated size of a key and an answer without its content.
 const ENTRY_BYTES: usize = 768;
 /// How long a lookup waits while too many others are running.
@@ -47,42 +46,6 @@ pub(super) async fn wait_for_slot<'a>(
     slot.ok().and_then(Result::ok).map(Some).ok_or_else(|| overloaded(source))
 }
 
-/// Approximates least-recently-used eviction: an entry is dropped if it goes unused while a generation fills up.
-#[derive(Default)]
-struct Generations {
-    young: HashMap<Key, Answer>,
-    young_bytes: usize,
-    old: HashMap<Key, Answer>,
-}
-
-impl Generations {
-    fn get(&mut self, key: &Key) -> Option<Answer> {
-        if let Some(answer) = self.young.get(key) {
-            return Some(answer.clone());
-        }
-        let answer = self.old.remove(key)?;
-        self.insert(key.clone(), answer.clone());
-        Some(answer)
-    }
-
-    fn insert(&mut self, key: Key, answer: Answer) {
-        self.remove(&key);
-        let bytes = ENTRY_BYTES + answer.found.bytes();
-        if self.young_bytes + bytes > GENERATION_BYTES_MAX {
-            (self.old, self.young_bytes) = (std::mem::take(&mut self.young), 0);
-        }
-        self.young_bytes += bytes;
-        self.young.insert(key, answer);
-    }
-
-    fn remove(&mut self, key: &Key) {
-        self.old.remove(key);
-        if let Some(answer) = self.young.remove(key) {
-            self.young_bytes -= ENTRY_BYTES + answer.found.bytes();
-        }
-    }
-}
-
 /// Forwarded and direct lookups are never shared, or two nodes that forward to each other would wait forever.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Path {
@@ -109,7 +72,7 @@ impl Pending {
 }
 
 pub(super) struct Memo {
-    answers: Mutex<Generations>,
+    answers: Mutex<Lru<Key, Answer, ANSWERS_BYTES_MAX>>,
     /// Locked before `answers`.
     pending: Mutex<HashMap<(Key, Mode, Path), Pending>>,
     tasks: Tasks,
@@ -157,33 +120,11 @@ impl Memo {
         self.tasks.spawn(TaskKind::Transfer, "upstream lookup", async move {
             let Some(answer) = memo.tasks.token().run_until_cancelled(work).await else { return };
             let answer = answer.or_earlier(earlier);
-            memo.answers.lock().insert(id.0.clone(), answer.clone());
+            memo.answers.lock().insert_weighted(id.0.clone(), answer.clone(), ENTRY_BYTES + answer.found.bytes());
             memo.pending.lock().remove(&id);
             drop(permit);
             sender.send_replace(Some(answer));
         });
         pending
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use domain::Digest;
-
-    use super::*;
-    use crate::answer::{Content, Found};
-
-    #[test]
-    fn memory_is_bounded_and_used_answers_stay() {
-        let key = |number| (Revision(number), RepositoryName::parse("app").unwrap(), Query::Tags);
-        let body = Bytes::from(vec![0; 1 << 20]);
-        let content = Content { digest: Digest::Sha256([0; 32]), media_type: String::new(), body };
-        let mut answers = Generations::default();
-        for number in 0..500 {
-            answers.insert(key(number), Answer::new(Found::Unstored(content.clone()), clock::now()));
-            assert!(answers.get(&key(0)).is_some());
-            assert!((answers.young.len() + answers.old.len()) << 20 <= 2 * GENERATION_BYTES_MAX);
-        }
     }
 }

@@ -120,7 +120,7 @@ fn requests_outside_dedup_window_are_refused_and_pruned() {
 fn tick_with_different_hash_reports_divergence() {
     let mut fixture = Fixture::one_region();
     fixture.tick(1000);
-    let (hash_index, hash) = fixture.view().recorded_hash().unwrap().unwrap();
+    let (hash_index, hash) = fixture.view().recorded_hashes().unwrap().pop().unwrap();
     assert_eq!(hash_index, Revision(fixture.index));
     assert_eq!(hash, fixture.view().recompute_hash().unwrap());
     fixture.run_ok(Command::Tick { elapsed_ms: 1000, hash_index, hash });

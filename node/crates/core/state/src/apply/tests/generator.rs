@@ -130,8 +130,8 @@ impl CommandGenerator {
             65..=66 => self.delete_tag(),
             67..=72 => Command::Tick {
                 elapsed_ms: self.rng.below(70_000) as u64,
-                hash_index: view.recorded_hash().unwrap().map_or(Revision(0), |(index, _)| index),
-                hash: view.recorded_hash().unwrap().map_or([0; 32], |(_, hash)| hash),
+                hash_index: view.recorded_hashes().unwrap().pop().map_or(Revision(0), |(index, _)| index),
+                hash: view.recorded_hashes().unwrap().pop().map_or([0; 32], |(_, hash)| hash),
             },
             73..=78 => self.collect(&view),
             79..=83 if self.rng.one_in(2) => self.decommission(&view),
