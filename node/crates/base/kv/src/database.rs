@@ -24,7 +24,7 @@ use rustix::fs::SeekFrom;
 
 pub use build::Builder;
 pub use overlay::Change;
-pub use read::{Entry, Scan, Snapshot};
+pub use read::{Derived, Entry, Scan, Snapshot};
 use read::{LatestView, ReadView};
 use verifier::{UnwindOnCorruption, Verifier};
 use write::Locks;

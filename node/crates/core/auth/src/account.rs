@@ -198,7 +198,7 @@ pub fn describe<'a>(access: &'a AccessControl, user: &'a User, last: Option<(&st
     let account = access.principal(name);
     let team_groups = account.into_iter().flat_map(|user| &user.team_groups).map(String::as_str);
     let groups: Vec<&str> = account.into_iter().flat_map(Principal::all_groups).chain(team_groups).collect();
-    let robots = access.principals().into_iter().filter(|principal| principal.owner() == Some(name));
+    let robots = access.robots_of(name);
     let now_ms = access.now_ms();
     let remaining_s = |principal: &Principal| principal.expires_ms.map(|end| end.saturating_sub(now_ms) / 1000);
     let is_own = |to: &str| {
@@ -210,7 +210,6 @@ pub fn describe<'a>(access: &'a AccessControl, user: &'a User, last: Option<(&st
         let ancestors = below.match_indices('/').map(|(at, _)| &below[..at]);
         ancestors.chain(["", below]).any(|prefix| administers.contains(prefix))
     };
-    let known = access.known_grantees();
     let to_entry = |(below, to, grant): (&str, &str, &Grant)| {
         let actions = match (is_own(to), is_administered(below)) {
             (true, _) => grant.actions,
@@ -222,7 +221,7 @@ pub fn describe<'a>(access: &'a AccessControl, user: &'a User, last: Option<(&st
             below: below.to_owned(),
             rights: actions.names().map(str::to_owned).collect(),
             tags: grant.tags.clone(),
-            unclaimed: known.is_unclaimed(to),
+            unclaimed: access.is_unclaimed(to),
         })
     };
     let remaining = access.grants().into_iter().filter(|&(below, to, _)| Some((below, to)) > last);

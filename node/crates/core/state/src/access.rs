@@ -4,20 +4,23 @@
 //! prefix of its name. Anything not granted is denied. Grants to a team's robots and groups count only in the team's
 //! namespace.
 
+pub(crate) mod index;
 mod listing;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
-use std::sync::OnceLock;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use domain::network::address_bits;
 use domain::rate_limit::{self, RateLimit};
 use domain::role::{robot_owner, team_name};
 use domain::{Network, RepositoryName, Revision, Role};
+use rpds::{HashTrieMapSync, RedBlackTreeSetSync};
 
-pub use self::listing::{KnownGrantees, is_anonymous_grantee, is_public_grantee};
+use self::index::{Index, Indexes};
+pub use self::listing::{is_anonymous_grantee, is_public_grantee};
 use crate::rows::{Actions, EndedSessions, Grant, Permissions, Policy, Principal, SsoIssuer, TagFilter};
 
 /// The grantee that matches all clients, including anonymous ones.
@@ -71,10 +74,10 @@ pub fn grantee_network(grantee: &str) -> Option<Network> {
     grantee.strip_prefix(NETWORK_PREFIX)?.parse().ok()
 }
 
-/// True if one of a prefix's grants is to a network that contains the address.
-fn has_network_grant(grants: &BTreeMap<String, Grant>, address: IpAddr) -> bool {
-    let mut networks = grants.keys().filter_map(|grantee| grantee_network(grantee));
-    networks.any(|network| (network.parts().0..=network.last()).contains(&address_bits(address)))
+/// True if the grantee is a network that contains the address.
+fn is_network_of(grantee: &str, address: IpAddr) -> bool {
+    grantee_network(grantee)
+        .is_some_and(|network| (network.parts().0..=network.last()).contains(&address_bits(address)))
 }
 
 /// Whether a grant lets clients write without logging in.
@@ -180,39 +183,62 @@ pub enum Inactivity {
     IssuerNotApproved,
 }
 
-/// An in-memory snapshot of all principals, grants and rate limits.
+/// A map by name whose clones share their entries.
+pub type SortedMap<V> = rpds::RedBlackTreeMapSync<String, V>;
+
+/// Atomic, so that a cache can advance the time of a shared snapshot.
 #[derive(Debug, Default)]
+struct ClusterTime(AtomicU64);
+
+impl Clone for ClusterTime {
+    fn clone(&self) -> Self {
+        ClusterTime(self.0.load(Ordering::Relaxed).into())
+    }
+}
+
+#[cfg(test)]
+impl PartialEq for ClusterTime {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.load(Ordering::Relaxed) == other.0.load(Ordering::Relaxed)
+    }
+}
+
+/// An in-memory snapshot of all principals, grants and rate limits. Clones share their data, so a clone takes constant
+/// time and a change takes logarithmic time.
+#[derive(Clone, Debug, Default)]
+#[cfg_attr(test, derive(PartialEq))]
 pub struct AccessControl {
     /// If false, access control is off and every client has all permissions.
     pub is_login_required: bool,
-    /// Atomic, so that a cache can advance it without loading the snapshot again.
-    pub(crate) now_ms: AtomicU64,
+    now_ms: ClusterTime,
     /// By account name or `@group`.
-    pub roles: BTreeMap<String, Role>,
-    pub issuers: BTreeMap<String, SsoIssuer>,
+    pub roles: SortedMap<Role>,
+    pub issuers: SortedMap<SsoIssuer>,
     /// By subject.
-    pub rate_limits: BTreeMap<String, RateLimit>,
+    pub rate_limits: SortedMap<RateLimit>,
     /// The sorted members of each group `NAMESPACE/NAME`.
-    pub team_groups: BTreeMap<String, Vec<String>>,
+    pub team_groups: SortedMap<Vec<String>>,
     /// Sorted.
-    pub approved_issuers: Vec<crate::rows::ApprovedIssuer>,
+    pub approved_issuers: Arc<[crate::rows::ApprovedIssuer]>,
     /// The teams' CI identities whose issuer is not approved.
-    pub(crate) unapproved: HashSet<String>,
-    pub(crate) ended_sessions: HashMap<String, EndedSessions>,
-    pub(crate) principals: HashMap<String, Principal>,
-    pub(crate) grants: HashMap<String, BTreeMap<String, Grant>>,
-    /// The prefixes and actions of each grantee. Built from `grants` at the first use.
-    pub(crate) grants_by_grantee: OnceLock<HashMap<String, Vec<(String, Actions)>>>,
+    unapproved: RedBlackTreeSetSync<String>,
+    pub(crate) ended_sessions: SortedMap<EndedSessions>,
+    principals: HashTrieMapSync<String, Principal>,
+    /// By prefix, and then by grantee.
+    grants: HashTrieMapSync<String, SortedMap<Grant>>,
+    /// The user who made each grant.
+    authors: SortedMap<String>,
+    pub(crate) indexes: Indexes,
 }
 
 impl AccessControl {
     /// Cluster time of the snapshot.
     pub fn now_ms(&self) -> u64 {
-        self.now_ms.load(Ordering::Relaxed)
+        self.now_ms.0.load(Ordering::Relaxed)
     }
 
     pub fn set_now_ms(&self, now_ms: u64) {
-        self.now_ms.store(now_ms, Ordering::Relaxed);
+        self.now_ms.0.store(now_ms, Ordering::Relaxed);
     }
 
     /// Looks up an active principal. See [`Inactivity`] for the others.
@@ -300,15 +326,14 @@ impl AccessControl {
     pub fn has_group(&self, name: &str) -> bool {
         let mut mapped = self.issuers.values().flat_map(|issuer| &issuer.group_mappings);
         self.team_groups.contains_key(name)
-            || self.principals.values().any(|principal| principal.groups.contains(name))
+            || self.members_of(name).any(|principal| principal.groups.contains(name))
             || mapped.any(|(_, group)| group == name)
     }
 
     /// Returns the user who is linked to an account at an issuer, even if the user has expired.
     pub fn linked_user(&self, url: &str, subject: &str) -> Option<&Principal> {
-        self.principals
-            .values()
-            .find(|user| user.sso.as_ref().is_some_and(|sso| sso.url == url && sso.subject == subject))
+        self.accounts_in(&self.indexes.users_by_subject, subject)
+            .find(|user| user.sso.as_ref().is_some_and(|sso| sso.url == url))
     }
 
     pub fn has_session_ended(&self, name: &str, id: u64) -> bool {
@@ -338,9 +363,51 @@ impl AccessControl {
 
     /// Returns the cluster time at which the next principal expires.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        let expiries = self.principals.values().filter_map(|principal| principal.expires_ms);
-        let lapses = self.principals.values().filter_map(|user| Some(user.sso.as_ref()?.robots_until_ms));
-        expiries.chain(lapses).filter(|expiry_ms| *expiry_ms > self.now_ms()).min()
+        self.indexes.accounts_by_expiry.starting_at(self.now_ms().checked_add(1)?).next().map(|(at_ms, _)| *at_ms)
+    }
+
+    fn accounts_in<'a>(&'a self, index: &'a Index, key: &str) -> impl Iterator<Item = &'a Principal> + use<'a> {
+        index.get(key).filter_map(|name| self.account(name))
+    }
+
+    /// A user's robots, active or not, sorted by name.
+    pub fn robots_of<'a>(&'a self, user: &str) -> impl Iterator<Item = &'a Principal> + use<'a> {
+        self.accounts_in(&self.indexes.robots_by_owner, user)
+    }
+
+    /// The accounts that an operator, an issuer or a team has put in a group, sorted by name. `group` has no `@`.
+    pub fn members_of<'a>(&'a self, group: &str) -> impl Iterator<Item = &'a Principal> + use<'a> {
+        self.accounts_in(&self.indexes.members_by_group, group)
+    }
+
+    pub(crate) fn team_robots(&self) -> impl Iterator<Item = &Principal> {
+        self.indexes.team_robots.starting_at(String::new()).filter_map(|(name, _)| self.account(name))
+    }
+
+    pub fn grant(&self, prefix: &str, grantee: &str) -> Option<&Grant> {
+        self.grants.get(prefix)?.get(grantee)
+    }
+
+    /// The grants to exactly this grantee, as (prefix, grant), sorted.
+    pub fn grants_of<'a>(&'a self, grantee: &str) -> impl Iterator<Item = (&'a str, &'a Grant)> + use<'a> {
+        let grantee = grantee.to_owned();
+        let prefixes = self.indexes.prefixes_by_grantee.get(&grantee);
+        prefixes.filter_map(move |prefix| Some((prefix, self.grant(prefix, &grantee)?)))
+    }
+
+    /// The grants to `name` and to every `name+ROBOT`, whether or not it exists, as (prefix, grantee).
+    pub fn grants_named_after<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let index = &self.indexes.prefixes_by_grantee;
+        let robots = index.with_prefix(format!("{name}+")).map(|(grantee, prefix)| (prefix.as_str(), grantee.as_str()));
+        index.get(name).map(move |prefix| (prefix, name)).chain(robots)
+    }
+
+    pub fn account_count(&self) -> usize {
+        self.principals.size()
+    }
+
+    pub fn grant_count(&self) -> usize {
+        self.indexes.prefixes_by_grantee.len()
     }
 
     /// Returns all principals, sorted by name.
@@ -390,13 +457,13 @@ impl AccessControl {
     /// True if a network grant lets any client at this address pull. [`AccessControl::permissions`] ignores those.
     pub fn network_may_pull(&self, address: IpAddr, repository: &RepositoryName) -> bool {
         let mut grants = Policy::prefixes(repository.as_str()).filter_map(|prefix| self.grants.get(prefix));
-        grants.any(|grants| has_network_grant(grants, address))
+        grants.any(|grants| grants.keys().any(|grantee| is_network_of(grantee, address)))
     }
 
     /// Returns the prefixes that network grants open to this address.
     pub fn network_prefixes(&self, address: IpAddr) -> BTreeSet<String> {
-        let granted = self.grants.iter().filter(|(_, grants)| has_network_grant(grants, address));
-        granted.map(|(prefix, _)| prefix.clone()).collect()
+        let grants = self.indexes.prefixes_by_grantee.with_prefix(NETWORK_PREFIX.to_owned());
+        grants.filter(|(grantee, _)| is_network_of(grantee, address)).map(|(_, prefix)| prefix.clone()).collect()
     }
 
     /// Returns the prefixes under which the user may manage grants. `""` covers all repositories.
@@ -409,16 +476,11 @@ impl AccessControl {
 
     /// Returns the prefixes on which the principal has been granted the `needed` actions.
     fn prefixes_granting(&self, principal: Option<&Principal>, needed: Actions) -> BTreeSet<String> {
-        let by_grantee = self.grants_by_grantee.get_or_init(|| {
-            let mut by_grantee: HashMap<String, Vec<(String, Actions)>> = HashMap::new();
-            for (prefix, grantee, grant) in self.grants() {
-                by_grantee.entry(grantee.to_owned()).or_default().push((prefix.to_owned(), grant.actions));
-            }
-            by_grantee
-        });
         let granted_to = |grantee: &str| -> Vec<&str> {
-            let granted = by_grantee.get(grantee).into_iter().flatten();
-            granted.filter(|(_, actions)| actions.includes(needed)).map(|(prefix, _)| prefix.as_str()).collect()
+            self.grants_of(grantee)
+                .filter(|(_, grant)| grant.actions.includes(needed))
+                .map(|(prefix, _)| prefix)
+                .collect()
         };
         let mut prefixes: BTreeSet<&str> = grantees(principal).iter().flat_map(|grantee| granted_to(grantee)).collect();
         let own = principal.and_then(Principal::namespace).unwrap_or_default();
@@ -437,9 +499,8 @@ impl AccessControl {
     /// Returns a client's permissions in a repository. `name` is `None` for an anonymous client.
     pub fn permissions(&self, name: Option<&str>, repository: &RepositoryName) -> Permissions {
         let principal = name.and_then(|name| self.principal(name));
-        let grant = |prefix: &str, grantee: &str| {
-            Ok::<_, std::convert::Infallible>(self.grants.get(prefix).and_then(|rows| rows.get(grantee)).cloned())
-        };
+        let grant =
+            |prefix: &str, grantee: &str| Ok::<_, std::convert::Infallible>(self.grant(prefix, grantee).cloned());
         effective_permissions(repository.as_str(), principal, self.owner(principal), grant)
             .unwrap_or_else(|never| match never {})
     }
@@ -459,15 +520,11 @@ mod tests {
             expires_ms: Some(100),
             ..Principal::default()
         };
-        let mut access = AccessControl {
-            is_login_required: true,
-            principals: [("ada".to_owned(), ada)].into(),
-            ..AccessControl::default()
-        };
+        let mut access = AccessControl { is_login_required: true, ..AccessControl::default() };
+        access.set_account("ada", Some(ada));
         for (prefix, grantee, actions, tags) in grants {
             let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
-            let rows = access.grants.entry((*prefix).to_owned()).or_default();
-            rows.insert((*grantee).to_owned(), Grant { actions: *actions, tags });
+            access.set_grant(prefix, grantee, Some(Grant { actions: *actions, tags }));
         }
         access
     }
@@ -493,7 +550,7 @@ mod tests {
         assert_eq!(access.readable_prefixes(Some("ada")), ["open", "team", "team/app"].map(str::to_owned).into());
         assert_eq!(access.readable_prefixes(None), ["open".to_owned()].into());
         assert_eq!(access.next_expiry_ms(), Some(100));
-        let expired = AccessControl { now_ms: AtomicU64::new(100), ..access };
+        let expired = AccessControl { now_ms: ClusterTime(100.into()), ..access };
         assert_eq!(expired.next_expiry_ms(), None);
         assert_eq!(
             expired.permissions(Some("ada"), &RepositoryName::parse("team").unwrap()).actions,
@@ -522,7 +579,7 @@ mod tests {
             ("open", "*", PULL, &[]),
         ]);
         let robot = Principal { name: "ada+ci".to_owned(), ..access.principals["ada"].clone() };
-        access.principals.insert(robot.name.clone(), Principal { groups: BTreeSet::new(), expires_ms: None, ..robot });
+        access.set_account("ada+ci", Some(Principal { groups: BTreeSet::new(), expires_ms: None, ..robot }));
         let permissions = |access: &AccessControl, repository| {
             access.permissions(Some("ada+ci"), &RepositoryName::parse(repository).unwrap())
         };
@@ -531,7 +588,7 @@ mod tests {
         assert_eq!(permissions(&access, "other").actions, Actions::NONE, "the owner has no access");
         assert_eq!(permissions(&access, "open/app").actions, PULL);
         assert_eq!(access.readable_prefixes(Some("ada+ci")), ["open", "team", "team/app"].map(str::to_owned).into());
-        access.grants.remove("team");
+        access.set_grant("team", "ada", None);
         assert_eq!(permissions(&access, "team/app").actions, Actions::NONE, "the owner's grant was revoked");
         access.set_now_ms(100);
         assert!(access.principal("ada+ci").is_none(), "the owner has expired");

@@ -4,6 +4,7 @@
 //! `docs/internals/storage-format.md` documents the layout. Command logic belongs in `apply`.
 
 pub(crate) mod access;
+pub(crate) mod access_control;
 pub(crate) mod activity;
 pub(crate) mod audit;
 pub(crate) mod auth;

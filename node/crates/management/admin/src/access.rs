@@ -313,11 +313,10 @@ pub fn show(services: &Services, request: ShowAccessRequest) -> Result<ShowAcces
             page.principals.push(principal_to_api(&access, entry));
         }
     }
-    let known = access.known_grantees();
     for (prefix, grantee, grant) in access.grants().into_iter().filter(|(_, grantee, _)| applies(grantee)) {
         if admit(format!("2 {prefix} {grantee}"), grant.tags.iter().map(String::len).sum(), &mut page) {
             page.grants.push(ApiGrant {
-                unclaimed: known.is_unclaimed(grantee),
+                unclaimed: access.is_unclaimed(grantee),
                 limited_by_owner: access.is_limited_by_owner(prefix, grantee, grant.actions),
                 ..grant_to_api(prefix, grantee, grant.actions, grant.tags.clone())
             });

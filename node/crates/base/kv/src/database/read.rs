@@ -25,10 +25,15 @@ pub struct Snapshot {
     pub(super) hooks: Hooks,
 }
 
+/// A place for one value that the caller derives from the rows, such as an index. A commit leaves it empty, unless the
+/// writer supplies the next one with [`super::Writer::with_derived`].
+pub type Derived = Arc<OnceLock<Arc<dyn Any + Send + Sync>>>;
+
 /// The state at one commit. Readers share it, because opening it costs as much as reading several rows.
 pub(super) struct ReadView {
     file: Arc<FileView>,
     pub(super) overlay: Overlay,
+    derived: Derived,
     memo: OnceLock<u64>,
     cache: OnceLock<Box<dyn Any + Send + Sync>>,
 }
@@ -43,11 +48,17 @@ struct FileView {
 impl ReadView {
     pub(super) fn new(tables: Tables, database: Arc<redb::Database>) -> Self {
         let file = Arc::new(FileView { tables, _database: database });
-        ReadView { file, overlay: Overlay::default(), memo: OnceLock::new(), cache: OnceLock::new() }
+        ReadView {
+            file,
+            overlay: Overlay::default(),
+            derived: Derived::default(),
+            memo: OnceLock::new(),
+            cache: OnceLock::new(),
+        }
     }
 
-    pub(super) fn with_overlay(&self, overlay: Overlay) -> Self {
-        ReadView { file: Arc::clone(&self.file), overlay, memo: OnceLock::new(), cache: OnceLock::new() }
+    pub(super) fn with_overlay(&self, overlay: Overlay, derived: Derived) -> Self {
+        ReadView { file: Arc::clone(&self.file), overlay, derived, memo: OnceLock::new(), cache: OnceLock::new() }
     }
 }
 
@@ -74,6 +85,10 @@ impl LatestView {
         self.0.lock().as_ref().map(|view| view.overlay.clone()).unwrap_or_default()
     }
 
+    pub(super) fn derived(&self) -> Derived {
+        self.0.lock().as_ref().map(|view| view.derived.clone()).unwrap_or_default()
+    }
+
     /// None means that there is no overlay, and the next reader opens a new view.
     pub(super) fn set(&self, view: Option<ReadView>) {
         let old = std::mem::replace(&mut *self.0.lock(), view.map(Arc::new));
@@ -98,9 +113,13 @@ impl Snapshot {
         self.view.cache.get_or_init(|| Box::new(T::default())).downcast_ref()
     }
 
+    pub fn derived(&self) -> &Derived {
+        &self.view.derived
+    }
+
     /// Returns a private copy with `changes`, which must be in key order. The database must have only this table.
     pub fn with_changes(&self, table: &'static str, changes: Vec<Change>) -> Snapshot {
-        let view = self.view.with_overlay(self.view.overlay.with_changes(table, changes));
+        let view = self.view.with_overlay(self.view.overlay.with_changes(table, changes), Derived::default());
         Snapshot { view: Arc::new(view), hooks: self.hooks.clone() }
     }
 

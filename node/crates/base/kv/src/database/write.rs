@@ -7,7 +7,7 @@ use parking_lot::{Condvar, Mutex};
 use redb::{CursorError, Durability, ReadableTable, WriteTransaction};
 
 use super::overlay::{Change, Overlay};
-use super::read::is_empty;
+use super::read::{Derived, is_empty};
 use super::{Bounds, CommitMode, Definition, Entry, Error, Hooks, Shared, from_redb};
 
 /// A lock whose guard is owned and can move between threads.
@@ -50,12 +50,18 @@ impl Drop for OwnedLockGuard {
 pub struct Writer {
     shared: Arc<Shared>,
     hooks: Hooks,
+    derived: Option<Derived>,
     _guard: OwnedLockGuard,
 }
 
 impl Writer {
     pub(super) fn new(shared: Arc<Shared>, hooks: Hooks) -> Self {
-        Writer { _guard: OwnedLockGuard::acquire(&shared.locks.writer), shared, hooks }
+        Writer { _guard: OwnedLockGuard::acquire(&shared.locks.writer), shared, hooks, derived: None }
+    }
+
+    /// Sets the value that readers get together with the rows of this writer's commit.
+    pub fn with_derived(self, derived: Derived) -> Self {
+        Writer { derived: Some(derived), ..self }
     }
 
     /// Atomically commits changes to one table, which must be in key order. A non-durable commit goes to the overlay,
@@ -74,7 +80,7 @@ impl Writer {
             drop(overlay_guard);
             return self.begin_with(&overlay)?.commit(mode);
         }
-        self.shared.latest.set(Some(view.with_overlay(overlay)));
+        self.shared.latest.set(Some(view.with_overlay(overlay, self.derived.unwrap_or_default())));
         Ok(())
     }
 
@@ -114,7 +120,8 @@ impl Flush {
         commit(transaction, mode)?;
         let file = self.shared.file_view()?;
         let _overlay_guard = self.shared.locks.overlay.lock();
-        self.shared.latest.set(Some(file.with_overlay(self.shared.latest.overlay().without(&self.overlay))));
+        let latest = &self.shared.latest;
+        latest.set(Some(file.with_overlay(latest.overlay().without(&self.overlay), latest.derived())));
         Ok(())
     }
 }
@@ -162,7 +169,9 @@ impl Write {
         // its rows.
         let latest = &self.writer.shared.latest;
         if committed.is_ok() || latest.overlay().rows().is_empty() {
-            latest.set(None);
+            let derived = self.writer.derived.filter(|_| committed.is_ok());
+            let open = |derived| Some(self.writer.shared.file_view().ok()?.with_overlay(Overlay::default(), derived));
+            latest.set(derived.and_then(open));
         }
         committed
     }

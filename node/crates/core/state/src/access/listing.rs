@@ -43,37 +43,13 @@ fn contains(outer: Network, inner: Network) -> bool {
     outer.parts().0 <= inner.parts().0 && inner.last() <= outer.last()
 }
 
-/// True if `grantee` is the account or one of its groups.
-fn is_grantee_of(account: &Principal, grantee: &str) -> bool {
-    let Some(group) = grantee.strip_prefix(GROUP_PREFIX) else { return grantee == account.name };
-    account.all_groups().any(|name| name == group) || account.team_groups.iter().any(|name| name == group)
-}
-
-/// Tells which grantees exist, without a scan of all accounts for each.
-pub struct KnownGrantees<'a> {
-    access: &'a AccessControl,
-    groups: OnceLock<HashSet<&'a str>>,
-}
-
-impl KnownGrantees<'_> {
+impl AccessControl {
     /// True if no account or group has this name. The first one to get the name gets its grants.
     pub fn is_unclaimed(&self, grantee: &str) -> bool {
-        let access = self.access;
-        let Some(group) = grantee.strip_prefix(GROUP_PREFIX) else {
-            return !is_anonymous_grantee(grantee) && !access.principals.contains_key(grantee);
-        };
-        let groups = self.groups.get_or_init(|| {
-            let assigned = access.principals.values().flat_map(|account| &account.groups);
-            let mapped = access.issuers.values().flat_map(|issuer| &issuer.group_mappings).map(|(_, group)| group);
-            assigned.chain(mapped).chain(access.team_groups.keys()).map(String::as_str).collect()
-        });
-        !groups.contains(group)
-    }
-}
-
-impl AccessControl {
-    pub fn known_grantees(&self) -> KnownGrantees<'_> {
-        KnownGrantees { access: self, groups: OnceLock::new() }
+        match grantee.strip_prefix(GROUP_PREFIX) {
+            Some(group) => !self.has_group(group),
+            None => !is_anonymous_grantee(grantee) && self.account(grantee).is_none(),
+        }
     }
 
     /// The grants on a prefix and on its parents, as (prefix, grantee, grant).
@@ -110,9 +86,7 @@ impl AccessControl {
 
     /// What a user, or an anonymous client, may do in every repository under the prefix.
     fn actions_on(&self, name: Option<&str>, prefix: &str) -> Actions {
-        let grant = |prefix: &str, grantee: &str| {
-            Ok::<_, Infallible>(self.grants.get(prefix).and_then(|rows| rows.get(grantee)).cloned())
-        };
+        let grant = |prefix: &str, grantee: &str| Ok::<_, Infallible>(self.grant(prefix, grantee).cloned());
         let Ok(permissions) = union_of_grants(prefix, name.and_then(|name| self.principal(name)), grant);
         permissions.actions
     }
@@ -152,8 +126,8 @@ impl AccessControl {
     pub fn loses_last_admin(&self, prefix: &str, is_lost: impl Fn(&str, &str, &str) -> bool) -> bool {
         let mut has_admin = false;
         for (above, grantee, _) in self.grants_covering(prefix).filter(|(_, _, grant)| grant.actions.admin) {
-            let accounts: Vec<&Principal> = if grantee.starts_with(GROUP_PREFIX) {
-                self.principals.values().filter(|account| is_grantee_of(account, grantee)).collect()
+            let accounts: Vec<&Principal> = if let Some(group) = grantee.strip_prefix(GROUP_PREFIX) {
+                self.members_of(group).collect()
             } else {
                 self.principals.get(grantee).into_iter().collect()
             };
@@ -182,11 +156,10 @@ mod tests {
             let credential = if name.ends_with("ci") { "" } else { domain::token::PASSWORD_HASH_PREFIX }.to_owned();
             let groups = (name == "ada").then(|| "dev".to_owned()).into_iter().collect();
             let account = Principal { name: name.to_owned(), credential, groups, ..Principal::default() };
-            access.principals.insert(name.to_owned(), account);
+            access.set_account(name, Some(account));
         }
         for (prefix, grantee, actions) in grants {
-            let rows = access.grants.entry((*prefix).to_owned()).or_default();
-            rows.insert((*grantee).to_owned(), Grant { actions: *actions, tags: Vec::new() });
+            access.set_grant(prefix, grantee, Some(Grant { actions: *actions, tags: Vec::new() }));
         }
         access
     }
@@ -226,13 +199,12 @@ mod tests {
     #[test]
     fn name_without_an_account_or_members_is_unclaimed() {
         let mut access = access(&[]);
-        access.team_groups.insert("team/devs".to_owned(), vec!["ada".to_owned()]);
-        let known = access.known_grantees();
+        access.team_groups.insert_mut("team/devs".to_owned(), vec!["ada".to_owned()]);
         for grantee in ["ada", "eve+ci", "@dev", "@team/devs", "*", "net:10.0.0.0/8"] {
-            assert!(!known.is_unclaimed(grantee), "{grantee}");
+            assert!(!access.is_unclaimed(grantee), "{grantee}");
         }
         for grantee in ["Ada", "dev", "@ada", "eve+cd", "team/ci", "@team/dev"] {
-            assert!(known.is_unclaimed(grantee), "{grantee}");
+            assert!(access.is_unclaimed(grantee), "{grantee}");
         }
     }
 

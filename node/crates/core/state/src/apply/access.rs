@@ -16,6 +16,7 @@ use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal, RemoteRefusal}
 use crate::rows::{Actions, Grant, Permissions, Principal, TagFilter};
 use crate::table::Error;
 use crate::table::access::{GrantAuthor, PrincipalRow};
+use crate::table::access_control::ReadAccess as _;
 use crate::table::identity::named;
 use crate::table::read::{ReadState, decode};
 use crate::table::space::{self, Space};
@@ -40,7 +41,7 @@ impl ApplyContext<'_> {
             return Err(InvalidCommand::AccountConflict.into());
         }
         if before.is_none() {
-            let existing = self.state.entries_with_prefix(&space::root(Space::Principals), None, usize::MAX)?.len();
+            let existing = self.state.access()?.account_count();
             check_limit(LimitKind::Principals, existing + 1, self.limit_for_actor(self.rules.principals_max))?;
         }
         if let Some(owner) = owner {
@@ -50,7 +51,7 @@ impl ApplyContext<'_> {
             && self.state.contains_key(&space::principal(user))?
         {
             // That user could grant anything to this name, because a robot's permissions are limited to its owner's.
-            self.delete_grants(|grantee| grantee == name.as_str())?;
+            self.delete_grants(name, |grantee| grantee == name.as_str())?;
         }
         let (credential, generation) = match (credential, &before) {
             (Some(credential), _) => (credential.clone(), self.index),
@@ -167,16 +168,16 @@ impl ApplyContext<'_> {
         let is_robot = |grantee: &str| robot_owner(grantee) == Some(name) && !users.iter().any(|user| user == grantee);
         // Security control: grants-removed-with-account
         let is_removed = |grantee: &str| grantee == name || is_robot(grantee);
-        self.delete_grants(is_removed)?;
+        self.delete_grants(name, is_removed)?;
         Ok(Outcome::Done)
     }
 
-    pub(super) fn delete_grants(&mut self, is_selected: impl Fn(&str) -> bool) -> Result<(), ApplyError> {
-        for (key, _) in self.state.entries_with_prefix(&space::root(Space::Grants), None, usize::MAX)? {
-            if space::parse_grant_key(&key).is_some_and(|(_, grantee)| is_selected(grantee)) {
-                self.set_author(&key, None)?;
-                self.state.delete(key)?;
-            }
+    /// Deletes the selected ones of the grants to `name` and to `name+ROBOT`.
+    pub(super) fn delete_grants(&mut self, name: &str, is_selected: impl Fn(&str) -> bool) -> Result<(), ApplyError> {
+        for (prefix, grantee) in self.state.access()?.grants_named_after(name).filter(|(_, to)| is_selected(to)) {
+            let key = space::grant(prefix, grantee);
+            self.set_author(&key, None)?;
+            self.state.delete(key)?;
         }
         Ok(())
     }
@@ -232,14 +233,12 @@ impl ApplyContext<'_> {
         }
         let author = self.client();
         if !self.state.contains_key(&key)? {
-            let existing = self.state.entries_with_prefix(&space::root(Space::Grants), None, usize::MAX)?;
-            check_limit(LimitKind::Grants, existing.len() + 1, self.limit_for_actor(self.rules.grants_max))?;
+            let access = self.state.access()?;
+            check_limit(LimitKind::Grants, access.grant_count() + 1, self.limit_for_actor(self.rules.grants_max))?;
             if has_safeguards {
                 self.check_author_limits(author, owner)?;
-            } else if owner.is_some() {
-                let has_same_owner =
-                    |key: &[u8]| space::parse_grant_key(key).is_some_and(|(_, other)| robot_owner(other) == owner);
-                let robot_grants = existing.iter().filter(|(key, _)| has_same_owner(key)).count();
+            } else if let Some(owner) = owner {
+                let robot_grants = access.grants_named_after(owner).filter(|(_, to)| *to != owner).count();
                 check_limit(LimitKind::RobotGrantsPerUser, robot_grants + 1, self.rules.robot_grants_per_user_max)?;
             }
             self.check_namespace_grants(prefix, grantee)?;
@@ -263,12 +262,9 @@ impl ApplyContext<'_> {
     fn check_author_limits(&self, author: Option<&str>, owner: Option<&str>) -> Result<(), ApplyError> {
         let Some(author) = author else { return Ok(()) };
         let (mut authored, mut to_own_robots) = (0, 0);
-        for (key, value) in self.state.entries_with_prefix(&space::root(Space::GrantAuthors), None, usize::MAX)? {
-            if decode::<GrantAuthor>(&key, &value)?.0 == author {
-                authored += 1;
-                to_own_robots +=
-                    usize::from(space::parse_grant_key(&key).is_some_and(|(_, to)| robot_owner(to) == Some(author)));
-            }
+        for grant in self.state.access()?.indexes.grants_by_author.get(author) {
+            authored += 1;
+            to_own_robots += usize::from(grant.split_once('\0').is_some_and(|(_, to)| robot_owner(to) == Some(author)));
         }
         if owner == Some(author) {
             check_limit(LimitKind::RobotGrantsPerUser, to_own_robots + 1, self.rules.robot_grants_per_user_max)?;

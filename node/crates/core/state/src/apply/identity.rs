@@ -11,6 +11,7 @@ use crate::level::SAFETY_LEVEL;
 use crate::outcome::{InvalidCommand, LimitKind, Refusal};
 use crate::rows::{EndedSessions, Principal, SsoIssuer, SsoUser};
 use crate::table::access::PrincipalRow;
+use crate::table::access_control::ReadAccess as _;
 use crate::table::identity::named;
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
@@ -156,10 +157,8 @@ impl ApplyContext<'_> {
     }
 
     fn check_subject_is_free(&self, link: &SsoLink, issuer: &SsoIssuer) -> Result<(), ApplyError> {
-        let users = self.state.all::<String, SsoUser>(Space::SsoUsers)?;
-        let is_taken = users
-            .iter()
-            .any(|(name, user)| *name != link.name && user.url == issuer.url && user.subject == link.subject);
+        let access = self.state.access()?;
+        let is_taken = access.linked_user(&issuer.url, &link.subject).is_some_and(|user| user.name != link.name);
         if is_taken { Err(InvalidCommand::AccountConflict.into()) } else { Ok(()) }
     }
 
@@ -168,12 +167,12 @@ impl ApplyContext<'_> {
         if !is_operator_name(name) {
             return Err(InvalidCommand::OperatorName.into());
         }
-        let accounts = self.state.all::<String, PrincipalRow>(Space::Principals)?;
-        let mut taken = accounts.iter().map(|(name, _)| name.as_str()).chain(RESERVED_NAMES);
+        let access = self.state.access()?;
+        let mut taken = access.indexes.accounts_by_lowercase_name.get(&name.to_ascii_lowercase()).chain(RESERVED_NAMES);
         if taken.any(|other| other.eq_ignore_ascii_case(name)) {
             return Err(InvalidCommand::AccountConflict.into());
         }
-        check_limit(LimitKind::Principals, accounts.len() + 1, accounts_max)?;
+        check_limit(LimitKind::Principals, access.account_count() + 1, accounts_max)?;
         let row = self.new_user();
         Ok(self.state.put(space::principal(name), &row)?)
     }

@@ -27,7 +27,7 @@ pub(super) fn check_inside(namespace: &str, prefix: &str) -> Result<(), ApplyErr
     Ok(())
 }
 
-fn first_component(namespace: &str) -> &str {
+pub(super) fn first_component(namespace: &str) -> &str {
     namespace.split_once('/').map_or(namespace, |(first, _)| first)
 }
 
@@ -54,7 +54,8 @@ impl ApplyContext<'_> {
         if self.is_prefix_admin(user, namespace)? { Ok(()) } else { Err(Refusal::Denied.into()) }
     }
 
-    /// Checks that `namespace` may have one more item. `existing` has the namespace of each item of any team.
+    /// Checks that `namespace` may have one more item. `existing` has the namespace of each item with the same
+    /// first component.
     ///
     /// A team can create nested namespaces at will, so only those that an operator has created have their own limit.
     pub(super) fn check_namespace_limit<'a>(
@@ -98,8 +99,11 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let mut prefixes = Vec::new();
-        let nearby = named(Space::GrantAuthors, first_component(prefix));
-        for (key, value) in self.state.entries_with_prefix(&nearby, None, usize::MAX)? {
+        let scan = |separator: char| {
+            let start = named(Space::GrantAuthors, &format!("{}{separator}", first_component(prefix)));
+            self.state.entries_with_prefix(&start, None, usize::MAX)
+        };
+        for (key, value) in scan('\0')?.into_iter().chain(scan('/')?) {
             let GrantAuthor(author) = decode(&key, &value)?;
             let grant = space::parse_grant_key(&key).filter(|(_, to)| robot_owner(to) != Some(author.as_str()));
             prefixes.extend(grant.map(|(prefix, _)| prefix.to_owned()));

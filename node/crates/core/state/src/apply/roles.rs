@@ -10,6 +10,7 @@ use crate::access::{GROUP_PREFIX, allows_anonymous_writes, client_name, role_gra
 use crate::command::{AuthChange, Command, EventsChange, IdentityChange, TeamChange};
 use crate::outcome::{InvalidCommand, LimitKind, Refusal, TeamRefusal};
 use crate::table::access::PrincipalRow;
+use crate::table::access_control::ReadAccess as _;
 use crate::table::identity::{RoleRow, named};
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
@@ -95,7 +96,7 @@ impl<'a> ApplyContext<'a> {
         }
         let key = named(Space::Roles, grantee);
         if role.is_some() && !self.state.contains_key(&key)? {
-            check_limit(LimitKind::Roles, self.state.all::<String, RoleRow>(Space::Roles)?.len() + 1, ROLES_MAX)?;
+            check_limit(LimitKind::Roles, self.state.access()?.roles.size() + 1, ROLES_MAX)?;
         }
         Ok(self.state.set(key, role.map(RoleRow).as_ref())?)
     }
@@ -110,9 +111,11 @@ impl<'a> ApplyContext<'a> {
         if !is_operator_name(group) {
             return Err(InvalidCommand::Grantee.into());
         }
-        let accounts = BTreeMap::from_iter(self.state.all::<String, PrincipalRow>(Space::Principals)?);
-        if !add.iter().chain(remove).all(|name| accounts.contains_key(name)) {
-            return Err(InvalidCommand::UnknownPrincipal.into());
+        let access = self.state.access()?;
+        let replaced = access.members_of(group).take_while(|_| replace).map(|member| &member.name);
+        let mut accounts = BTreeMap::new();
+        for name in add.iter().chain(remove).chain(replaced) {
+            accounts.insert(name.clone(), self.require_principal(name)?);
         }
         for name in add {
             if self.namespace_of(name)?.is_some() {

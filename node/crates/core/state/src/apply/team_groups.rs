@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use domain::role::team_name;
 
+use super::namespaces::first_component;
 use super::{ApplyContext, ApplyError, check_limit};
 use crate::access::{GROUP_PREFIX, covers};
 use crate::outcome::{LimitKind, TeamRefusal};
 use crate::table::Error;
 use crate::table::access::PrincipalRow;
+use crate::table::access_control::ReadAccess as _;
 use crate::table::cluster::Marker;
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
@@ -29,12 +31,14 @@ impl ApplyContext<'_> {
         let before: Option<TeamGroupRow> = self.state.row(&group_key(name))?;
         if members.is_empty() {
             let group = format!("{GROUP_PREFIX}{name}");
-            self.delete_grants(|grantee| grantee == group)?;
+            self.delete_grants(&group, |grantee| grantee == group)?;
         } else if before.is_none() {
-            let groups: Vec<String> = self.state.keys(&space::root(Space::TeamGroups), None, usize::MAX)?;
-            let existing = groups.iter().filter_map(|group| group.rsplit_once('/')).map(|(namespace, _)| namespace);
+            let groups = &self.state.access()?.team_groups;
+            let outermost = format!("{}/", first_component(namespace));
+            let nearby = groups.range(outermost.clone()..).take_while(|(group, _)| group.starts_with(&outermost));
+            let existing = nearby.filter_map(|(group, _)| group.rsplit_once('/')).map(|(namespace, _)| namespace);
             self.check_namespace_limit(LimitKind::NamespaceGroups, namespace, existing, NAMESPACE_GROUPS_MAX)?;
-            check_limit(LimitKind::TeamGroups, groups.len() + 1, TEAM_GROUPS_MAX)?;
+            check_limit(LimitKind::TeamGroups, groups.size() + 1, TEAM_GROUPS_MAX)?;
         }
         for former in before.unwrap_or_default().0.iter().filter(|former| !members.contains(*former)) {
             self.state.delete(membership_key(former, name))?;

@@ -2,12 +2,14 @@
 
 use domain::role::team_name;
 
+use super::namespaces::first_component;
 use super::{ApplyContext, ApplyError, check_limit, names};
 use crate::command::SetPrincipal;
 use crate::outcome::{InvalidCommand, LimitKind, TeamRefusal};
 use crate::rows::{ApprovedIssuer, Principal};
 use crate::table::Error;
 use crate::table::access::PrincipalRow;
+use crate::table::access_control::ReadAccess as _;
 use crate::table::cluster::Marker;
 use crate::table::read::ReadState;
 use crate::table::space::Space;
@@ -46,16 +48,11 @@ impl ApplyContext<'_> {
         if !is_new {
             return Ok(());
         }
-        let robots = self.team_robots()?;
-        let existing = robots.iter().filter_map(Principal::namespace);
+        let robots = &self.state.access()?.indexes.team_robots;
+        let nearby = robots.with_prefix(format!("{}/", first_component(namespace)));
+        let existing = nearby.map(|(_, namespace)| namespace.as_str());
         self.check_namespace_limit(LimitKind::NamespaceRobots, namespace, existing, NAMESPACE_ROBOTS_MAX)?;
         check_limit(LimitKind::TeamRobots, robots.len() + 1, TEAM_ROBOTS_MAX)
-    }
-
-    fn team_robots(&self) -> Result<Vec<Principal>, Error> {
-        let rows = self.state.all::<String, PrincipalRow>(Space::Principals)?;
-        let accounts = rows.into_iter().map(|(name, row)| row.into_principal(&name));
-        Ok(accounts.filter(|account| account.namespace().is_some()).collect())
     }
 
     pub(super) fn approve_issuer(&mut self, url: &str, prefix: &str, is_approved: bool) -> Result<(), ApplyError> {
@@ -77,7 +74,7 @@ impl ApplyContext<'_> {
         self.state.delete(key)?;
         let after = approved_issuers(self.state)?;
         // A later approval must not revive their tokens.
-        for robot in self.team_robots()? {
+        for robot in self.state.access()?.team_robots() {
             if robot.lacks_approval(&after) && !robot.lacks_approval(&before) {
                 self.revoke_tokens(&robot.name)?;
             }

@@ -7,15 +7,18 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::{Arc, OnceLock};
 
 use domain::{MemberId, Revision, StoreId};
-use kv::database::{CommitMode, Database, Entry, Snapshot, Writer};
+use kv::database::{CommitMode, Database, Derived, Entry, Snapshot, Writer};
 
+use super::access_control::{self, ReadAccess};
 use super::cluster::HashRow;
 use super::hash::{self, HashSum};
 use super::read::{Direction, ReadState, parse_key};
 use super::space::{self, Space};
 use super::{Error, TABLE};
+use crate::access::AccessControl;
 use crate::codec::Row;
 
 /// Number of recent tick hashes to keep. A tick that was proposed before its predecessor was applied carries an older
@@ -123,6 +126,10 @@ pub struct Batch {
     space_cache: RefCell<BTreeMap<u8, Vec<Entry>>>,
     /// Caches small snapshot rows. Most are read again by the next entry or when they are overwritten.
     row_cache: RefCell<BTreeMap<Vec<u8>, Option<Vec<u8>>>>,
+    /// `None` until this batch first needs it.
+    access: RefCell<Option<Arc<AccessControl>>>,
+    /// The changed rows that `access` does not reflect yet.
+    pending_access_keys: RefCell<BTreeSet<Vec<u8>>>,
     dirty: Vec<Vec<u8>>,
     sum: HashSum,
     recorded: Vec<(Revision, [u8; 32])>,
@@ -151,6 +158,8 @@ impl Batch {
             buffered: BTreeMap::new(),
             space_cache: RefCell::default(),
             row_cache: RefCell::default(),
+            access: RefCell::default(),
+            pending_access_keys: RefCell::default(),
             dirty: Vec::new(),
             sum: HashSum::from_bytes(row.hash),
             recorded: row.recorded,
@@ -179,14 +188,26 @@ impl Batch {
     /// Makes all changes visible atomically. `sync` determines whether they are also durable.
     pub fn commit(mut self, sync: CommitMode) -> Result<ChangeSummary, Error> {
         self.update_hash();
+        let derived = self.next_derived()?;
         let row = HashRow { hash: self.sum.to_bytes(), recorded: std::mem::take(&mut self.recorded) };
         self.buffered
             .insert(space::root(Space::Hash), BufferedRow { value: Some(row.encode()), row_hash: None, dirty: false });
         let changes = self.buffered.into_iter().map(|(key, entry)| (key, entry.value));
         if let Some(writer) = self.writer {
-            writer.commit(TABLE, changes.collect(), sync)?;
+            writer.with_derived(derived).commit(TABLE, changes.collect(), sync)?;
         }
         Ok(self.summary)
+    }
+
+    /// The access control snapshot that goes with this batch's rows. It stays unloaded until something needs it.
+    fn next_derived(&self) -> Result<Derived, Error> {
+        if self.access.borrow().is_none() && self.pending_access_keys.borrow().is_empty() {
+            return Ok(self.base.derived().clone());
+        }
+        if self.base.derived().get().is_none() {
+            return Ok(Derived::default());
+        }
+        Ok(Arc::new(OnceLock::from(self.access()? as Arc<dyn std::any::Any + Send + Sync>)))
     }
 
     /// Ends a dry run, and returns the rows as they would be. Their stored hash is not updated.
@@ -245,6 +266,9 @@ impl Batch {
     fn track_change(&mut self, key: &[u8]) -> Result<(), Error> {
         let Some(&space) = key.first() else { return Ok(()) };
         self.space_cache.get_mut().remove(&space);
+        if access_control::source_space(key).is_some() {
+            self.pending_access_keys.get_mut().insert(key.to_vec());
+        }
         self.summary.remotes |= REMOTE_SPACES.iter().any(|&remote| remote as u8 == space);
         if space == Space::Wanted as u8 {
             self.summary.wanted.insert(parse_key(key, 1)?);
@@ -294,6 +318,17 @@ impl Batch {
         {
             self.summary.divergence = Some(Divergence { index, ours: *ours, theirs });
         }
+    }
+}
+
+impl ReadAccess for Batch {
+    fn access(&self) -> Result<Arc<AccessControl>, Error> {
+        let mut access = self.access.take().map_or_else(|| self.base.access(), Ok)?;
+        for key in self.pending_access_keys.take() {
+            access_control::update(Arc::make_mut(&mut access), self, &key)?;
+        }
+        self.access.replace(Some(access.clone()));
+        Ok(access)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Computes the version of a resource. `apply` compares versions, so their inputs are part of the format level.
 
 use super::access::PrincipalRow;
+use super::access_control::ReadAccess;
 use super::identity::named;
 use super::read::ReadState;
 use super::remote::{ReadRemotes as _, schema1_key};
@@ -14,7 +15,7 @@ use crate::rows::{GateRow, QuotaRow, RemoteKind, RetentionRow, TeamPolicyRow, Us
 type Parts = Vec<Option<Vec<u8>>>;
 
 /// Returns `None` if the resource does not exist.
-pub(crate) fn resource_version(state: &impl ReadState, resource: &Resource) -> Result<Option<Version>, Error> {
+pub(crate) fn resource_version(state: &impl ReadAccess, resource: &Resource) -> Result<Option<Version>, Error> {
     let parts = parts(state, resource)?;
     let mut hasher = blake3::Hasher::new();
     for part in &parts {
@@ -26,15 +27,15 @@ pub(crate) fn resource_version(state: &impl ReadState, resource: &Resource) -> R
     Ok(parts.iter().any(Option::is_some).then_some(Version(version)))
 }
 
-fn parts(state: &impl ReadState, resource: &Resource) -> Result<Parts, Error> {
+fn parts(state: &impl ReadAccess, resource: &Resource) -> Result<Parts, Error> {
     Ok(match resource {
         Resource::Policy(prefix) => policy_parts(state, prefix)?,
         // The row includes a hash of the secret, which is random or salted, so the version reveals nothing about it.
         Resource::Principal(name) => vec![state.value(&space::principal(name))?],
         Resource::Group(group) => {
-            let accounts = state.all::<String, PrincipalRow>(Space::Principals)?.into_iter();
-            let accounts = accounts.map(|(name, row)| row.into_principal(&name));
-            accounts.filter(|account| account.groups.contains(group)).map(|account| Some(account.name.into())).collect()
+            let access = state.access()?;
+            let assigned = access.members_of(group).filter(|account| account.groups.contains(group));
+            assigned.map(|account| Some(account.name.clone().into())).collect()
         }
         Resource::Grant { prefix, grantee } => vec![state.value(&space::grant(prefix, grantee))?],
         Resource::Webhook(name) => {

@@ -7,6 +7,7 @@ use crate::access::AccessControl;
 use crate::codec::DecodeError;
 use crate::rows::{self, TokenPurpose};
 use crate::table::access::{PrincipalRow, SealedSecret};
+use crate::table::access_control::ReadAccess as _;
 use crate::table::auth::{ExposureRow, OidcBindingRow, OperatorRow, SessionRow, TokenRow};
 use crate::table::identity::RoleRow;
 use crate::table::read::{ReadState, decode, row_error};
@@ -69,44 +70,10 @@ impl View {
         Ok(self.rows.all(Space::SsoIssuers)?)
     }
 
-    /// Loads all principals, grants and rate limits.
+    /// All principals, grants and rate limits. Only the first call on a database reads them.
     pub fn access(&self) -> Result<AccessControl, Error> {
-        let mut access = AccessControl {
-            is_login_required: self.rows.contains_key(&space::root(Space::LoginRequired))?,
-            now_ms: self.cluster_time_ms()?.into(),
-            roles: self.rows.all(Space::Roles)?.into_iter().map(|(grantee, RoleRow(role))| (grantee, role)).collect(),
-            issuers: self.sso_issuers()?.into_iter().collect(),
-            rate_limits: self.rows.all(Space::RateLimits)?.into_iter().collect(),
-            ended_sessions: self.rows.all(Space::EndedSessions)?.into_iter().collect(),
-            approved_issuers: approved_issuers(&self.rows)?,
-            ..AccessControl::default()
-        };
-        for (name, row) in self.rows.all::<String, PrincipalRow>(Space::Principals)? {
-            let principal = row.into_principal(&name);
-            if principal.lacks_approval(&access.approved_issuers) {
-                access.unapproved.insert(name.clone());
-            }
-            access.principals.insert(name, principal);
-        }
-        for name in self.rows.keys::<String>(&space::root(Space::DisabledUsers), None, usize::MAX)? {
-            access.principals.entry(name).and_modify(|user| user.is_disabled = true);
-        }
-        for (group, TeamGroupRow(members)) in self.rows.all::<String, TeamGroupRow>(Space::TeamGroups)? {
-            for member in &members {
-                if let Some(account) = access.principals.get_mut(member) {
-                    account.team_groups.push(group.clone());
-                }
-            }
-            access.team_groups.insert(group, members);
-        }
-        for (name, user) in self.rows.all(Space::SsoUsers)? {
-            access.principals.entry(name).and_modify(|principal| principal.sso = Some(user));
-        }
-        for (key, value) in self.rows.entries_with_prefix(&space::root(Space::Grants), None, usize::MAX)? {
-            let (prefix, grantee) =
-                space::parse_grant_key(&key).ok_or(DecodeError("grantee is missing")).map_err(row_error(&key))?;
-            access.grants.entry(prefix.to_owned()).or_default().insert(grantee.to_owned(), decode(&key, &value)?);
-        }
+        let access = AccessControl::clone(&*self.rows.access()?);
+        access.set_now_ms(self.cluster_time_ms()?);
         Ok(access)
     }
 

@@ -63,7 +63,7 @@ pub(super) fn grantee_warning(access: &AccessControl, prefix: &str, grantee: &st
     if grant.actions.is_empty() {
         return None;
     }
-    if !access.known_grantees().is_unclaimed(grantee) {
+    if !access.is_unclaimed(grantee) {
         let owner = access.owner_of(grantee).filter(|_| access.is_limited_by_owner(prefix, grantee, grant.actions))?;
         return Some(format!("the grant counts only where `{owner}`, who owns the robot, has the same permissions"));
     }

@@ -10,7 +10,7 @@ use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
-use state::access::{GROUP_PREFIX, KnownGrantees, covers, is_public_grantee};
+use state::access::{GROUP_PREFIX, covers, is_public_grantee};
 use state::rows::{self, Actions};
 
 use crate::change::Change;
@@ -112,7 +112,6 @@ struct Scope<'a> {
     context: &'a Context,
     name: &'a str,
     groups: BTreeSet<String>,
-    known: KnownGrantees<'a>,
 }
 
 impl Scope<'_> {
@@ -120,7 +119,7 @@ impl Scope<'_> {
         let (name, access) = (context.require_account()?, context.viewer().access());
         let groups = access.principal(name).into_iter().flat_map(admin::access::groups_of);
         let groups = groups.map(|group| format!("{GROUP_PREFIX}{group}")).collect();
-        Ok(Scope { context, name, groups, known: access.known_grantees() })
+        Ok(Scope { context, name, groups })
     }
 
     fn is_own_robot(&self, grantee: &str) -> bool {
@@ -154,7 +153,7 @@ impl Scope<'_> {
             permissions: actions.names().map(str::to_owned).collect(),
             tags: tags.to_vec(),
             editable: self.is_editable(prefix, grantee),
-            unclaimed: self.known.is_unclaimed(grantee),
+            unclaimed: self.context.viewer().access().is_unclaimed(grantee),
             public: actions.pull && is_public_grantee(grantee),
             limited_by_owner: self.context.viewer().access().is_limited_by_owner(prefix, grantee, actions),
             inherited: false,

@@ -13,6 +13,7 @@ use super::generator::{CommandGenerator, SplitMix64};
 use crate::apply::{CommandResponse, apply};
 use crate::command::{Command, Proposal};
 use crate::outcome::{Outcome, Refusal};
+use crate::table::access_control::{self, ReadAccess as _};
 use crate::table::{Batch, TABLE};
 use crate::view::invariants;
 use crate::view::{Freshness, View};
@@ -58,6 +59,9 @@ fn write_log(
         // The recorded log must hold what was applied.
         assert_eq!(decode_proposal(encode_proposal(&proposal)).as_ref(), Ok(&proposal));
         let response = fixture.propose(&proposal);
+        if matches!(proposal.command, Command::Auth(_) | Command::Team(_)) {
+            assert_access_equals_rebuild(&fixture.database);
+        }
         log.push((proposal, response));
         let is_decommission_step = matches!(log[log.len() - 1].0.command, Command::AdvanceDecommission { .. });
         if is_decommission_step || log.len().is_multiple_of(500) {
@@ -65,6 +69,11 @@ fn write_log(
         }
     }
     log
+}
+
+fn assert_access_equals_rebuild(database: &Database) {
+    let rows = database.read().unwrap();
+    assert_eq!(*rows.access().unwrap(), access_control::load(&rows).unwrap());
 }
 
 fn run(seed: u64, reopen: bool) -> (Fixture, Vec<(Proposal, CommandResponse)>) {
@@ -118,6 +127,7 @@ fn replay(seed: u64, log: &[(Proposal, CommandResponse)], first: &Fixture) {
             batch.set_last_applied(&index.to_be_bytes()).unwrap();
         }
         batch.commit(CommitMode::Visible).unwrap();
+        assert_access_equals_rebuild(&database);
         if rng.one_in(40) {
             database.sync().unwrap();
             drop(database);

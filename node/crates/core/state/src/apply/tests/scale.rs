@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use domain::{Digest, MemberId, ReplicaId, Revision};
-use kv::database::Database;
+use kv::database::{CommitMode, Database};
 
+use super::access::{grant, password_user, robot, run_as};
 use super::backfill::{numbered_digest, record};
 use super::fixture::{Fixture, digest, policy, put, repo, tag};
-use crate::command::{Command, PutManifest, ReplicaRef, SetPolicy, TrashChange};
+use super::teams::{group, remove};
+use crate::command::{AuthChange, Command, IdentityChange, PutManifest, ReplicaRef, SetPolicy, TrashChange};
 use crate::rows::{Retention, TrashAction};
 use crate::view::{Freshness, RetentionScan, View};
+use crate::{Outcome, Resource};
 
 const A: MemberId = MemberId(1);
 const HOUR: u64 = 3_600_000;
@@ -174,4 +177,49 @@ fn cancelled_decommission_forgets_its_deferred_blobs() {
     let mut fixture = leaving_with_new_blob();
     fixture.run_ok(Command::CancelDecommission { member: A });
     fixture.check_invariants();
+}
+
+/// The rows that changes of one team's access read, with their dry runs and the snapshots after them.
+fn rows_read_beside(other_teams: usize) -> usize {
+    let mut fixture = Fixture::one_region();
+    fixture.run_ok(Command::Auth(AuthChange::RequireLogin(true)));
+    for team in (0..other_teams).map(|number| format!("pay{number}")).chain(["pay".to_owned()]) {
+        fixture.run_ok(password_user(&team));
+        fixture.run_ok(grant(&team, &team, "admin", &[]));
+        fixture.run_ok(group(&format!("{team}/all"), &[&team]));
+        assert_eq!(run_as(&mut fixture, &team, grant(&team, "guest", "pull", &[])), Outcome::Done);
+    }
+    // Neither a flush nor a durable commit may drop the snapshot.
+    fixture.database.flush().commit(CommitMode::Visible).unwrap();
+    crate::Batch::begin(&fixture.database).unwrap().commit(CommitMode::Durable).unwrap();
+    let counter = Counter::new(&fixture);
+    fixture.database = counter.database.clone();
+    let set_group = IdentityChange::SetGroup {
+        group: "dev".to_owned(),
+        replace: true,
+        add: ["ada".to_owned()].into(),
+        remove: [].into(),
+    };
+    assert_eq!(run_as(&mut fixture, "pay", grant("pay/eu", "ada", "pull", &[])), Outcome::Done);
+    for command in [
+        password_user("ada"),
+        robot("pay/ci"),
+        grant("pay", "ada", "push", &[]),
+        group("pay/eu", &["ada"]),
+        Command::Auth(AuthChange::Identity(set_group)),
+        group("pay/eu", &[]),
+        remove("ada"),
+    ] {
+        let proposal = fixture.proposal(command);
+        assert_eq!(fixture.view().dry_run(&proposal).unwrap(), Outcome::Done);
+        assert_eq!(fixture.propose(&proposal).outcome, Outcome::Done);
+        fixture.view().access().unwrap();
+        fixture.view().resource_version(&Resource::Group("dev".to_owned())).unwrap();
+    }
+    counter.take()
+}
+
+#[test]
+fn access_changes_read_no_rows_of_other_teams() {
+    assert_eq!(rows_read_beside(100), rows_read_beside(10));
 }

@@ -27,11 +27,16 @@ fn answer(view: &View, target: ReadTarget<'_>) -> String {
             let access = view.access().unwrap();
             let grants: BTreeMap<_, _> = access.grants.iter().collect();
             let sessions: BTreeMap<_, _> = access.ended_sessions.iter().collect();
-            let accounts = (access.is_login_required, access.principals(), &access.roles, &access.issuers);
+            let accounts = (
+                access.is_login_required,
+                access.principals(),
+                Vec::from_iter(&access.roles),
+                Vec::from_iter(&access.issuers),
+            );
             let cluster = (view.signing_key(), view.policies(), view.nodes(), view.stores(), view.remotes());
             let grace_ms = view.meta().unwrap().unwrap().gc_grace_ms;
-            let teams = (&access.team_groups, &access.approved_issuers);
-            format!("{:?}", (grants, sessions, accounts, &access.rate_limits, cluster, grace_ms, teams))
+            let teams = (Vec::from_iter(&access.team_groups), &access.approved_issuers);
+            format!("{:?}", (grants, sessions, accounts, Vec::from_iter(&access.rate_limits), cluster, grace_ms, teams))
         }
         ReadTarget::Catalog => format!("{:?}", view.repositories(None, 1000)),
         ReadTarget::Manifests(name) => {

@@ -29,7 +29,7 @@ pub(super) fn remove(name: &str) -> Command {
     Command::Auth(AuthChange::RemovePrincipal { name: name.to_owned() })
 }
 
-fn group(name: &str, members: &[&str]) -> Command {
+pub(super) fn group(name: &str, members: &[&str]) -> Command {
     let members = members.iter().map(|member| (*member).to_owned()).collect();
     Command::Team(TeamChange::SetGroup { name: name.to_owned(), members })
 }
