@@ -3,6 +3,7 @@
 pub(crate) mod connect;
 pub(crate) mod fan_out;
 pub(crate) mod membership;
+pub(crate) mod older_node;
 pub(crate) mod operators;
 mod placement;
 pub(crate) mod wire;
@@ -106,7 +107,7 @@ impl Endpoints {
         let mut failures = Vec::new();
         for (position, endpoint) in self.list.iter().enumerate() {
             let status = match connect::connect_with_identity(endpoint).await {
-                Err(reason) => connect::unavailable_status(reason),
+                Err(reason) => connect::unavailable_status(&reason),
                 Ok((client, authenticated)) => {
                     match tokio::time::timeout(options.deadline, attempt(client)).await {
                         Ok(Ok(())) => {
@@ -173,13 +174,17 @@ fn attempt<'a, Q: Clone, T>(
 
 /// Returns the status of one node, without failover.
 pub(crate) async fn node_status(endpoint: &str, deadline: Duration) -> Result<Node, Failure> {
+    request_node_status(endpoint, deadline).await.map_err(|status| endpoint_failure(endpoint, &status))
+}
+
+pub(crate) async fn request_node_status(endpoint: &str, deadline: Duration) -> Result<Node, Status> {
     let rpc = async {
-        let client = connect(endpoint).await.map_err(connect::unavailable_status)?;
+        let client = connect(endpoint).await.map_err(|error| connect::unavailable_status(&error))?;
         client.node_status(NodeStatusRequest {}).await
     };
     let timed_out = |_| Err(Status::unavailable(format!("request timed out after {} ms", deadline.as_millis())));
     let response = tokio::time::timeout(deadline, rpc).await.unwrap_or_else(timed_out);
-    Ok(node_from_wire(response.map_err(|status| endpoint_failure(endpoint, &status))?))
+    response.map(node_from_wire)
 }
 
 /// Calls one specific node, without failover.
@@ -208,14 +213,13 @@ pub(crate) async fn call_uninitialized_node<Q, T>(
 
 async fn call_with_deadline<Q, T>(
     endpoint: &str,
-    client: Result<Client, String>,
+    client: Result<Client, connect::ConnectError>,
     request: Q,
     rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
 ) -> Result<T, Failure> {
     let client = client.map_err(|reason| {
         let start_hint = "start the node with `longshore-node --config FILE`, or pass its peer address with --node";
-        let hint =
-            hint_from_status(&connect::unavailable_status(reason.clone())).unwrap_or_else(|| start_hint.to_owned());
+        let hint = hint_from_status(&connect::unavailable_status(&reason)).unwrap_or_else(|| start_hint.to_owned());
         Failure::unavailable(format!("cannot connect to the node at {endpoint}: {reason}"), hint)
     })?;
     match tokio::time::timeout(WRITE_DEADLINE, rpc(&client, request)).await {

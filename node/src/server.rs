@@ -106,11 +106,7 @@ impl Server {
     ) -> Arc<Self> {
         let phase = PhaseCell::default();
         let limits = node_http::Limits::new(http_settings(&config, Capacity::detect()));
-        let registry_routes = Swappable::new(node_http::unavailable_routes(
-            limits.clone(),
-            requests.clone(),
-            node_http::NOT_STARTED_MESSAGE,
-        ));
+        let registry_routes = Swappable::new(node_http::unavailable_routes(limits.clone(), requests.clone(), None));
         let metrics = Metrics::new(phase.clone(), limits.clone(), certificate.clone());
         let backups = Arc::<backup::Status>::default();
         let status = Arc::clone(&backups);
@@ -548,7 +544,7 @@ impl Server {
     }
 
     fn unavailable_routes(&self, reason: &str) -> node_http::Routes {
-        node_http::unavailable_routes(self.limits.clone(), self.requests.clone(), reason)
+        node_http::unavailable_routes(self.limits.clone(), self.requests.clone(), Some(reason))
     }
 
     fn consensus_config(&self) -> consensus::Config {

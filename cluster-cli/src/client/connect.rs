@@ -29,7 +29,7 @@ pub(crate) fn accept_insecure(accepted: bool) {
 }
 
 /// Connects to `host:port` or `unix:PATH`.
-pub(crate) async fn connect(endpoint: &str) -> Result<Client, String> {
+pub(crate) async fn connect(endpoint: &str) -> Result<Client, ConnectError> {
     connect_with_identity(endpoint).await.map(|(client, _)| client)
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct AuthenticatedNode {
 }
 
 /// Connects to a node and also returns its identity, if the connection is authenticated.
-pub(crate) async fn connect_with_identity(endpoint: &str) -> Result<(Client, Option<AuthenticatedNode>), String> {
+pub(crate) async fn connect_with_identity(endpoint: &str) -> Result<(Client, Option<AuthenticatedNode>), ConnectError> {
     let unauthenticated = |client| (client, None);
     if endpoint.starts_with(UNIX_SOCKET_PREFIX) {
         return connect_plaintext(endpoint).await.map(unauthenticated);
@@ -63,17 +63,17 @@ pub(crate) async fn connect_with_identity(endpoint: &str) -> Result<(Client, Opt
         Err(ConnectError::NotTls) if is_loopback(endpoint) || INSECURE.get() == Some(&true) => {
             connect_plaintext(endpoint).await.map(unauthenticated)
         }
-        Err(reason) => Err(reason.to_string()),
+        Err(reason) => Err(reason),
     }
 }
 
 /// Connects without TLS, for example to an admin socket or an uninitialized local node.
-pub(crate) async fn connect_plaintext(endpoint: &str) -> Result<Client, String> {
+pub(crate) async fn connect_plaintext(endpoint: &str) -> Result<Client, ConnectError> {
     let target = match endpoint.strip_prefix(UNIX_SOCKET_PREFIX) {
         Some(path) => Endpoint::from_shared(format!("unix://{path}")).map_err(|_| "invalid socket path".to_owned())?,
         None => tcp_endpoint(endpoint)?,
     };
-    with_connect_deadline(target.connect()).await.map(admin_client).map_err(|reason| reason.to_string())
+    with_connect_deadline(target.connect()).await.map(admin_client)
 }
 
 /// Connects over mTLS, authenticating with the key of `client`.
@@ -92,16 +92,17 @@ pub(crate) fn tcp_endpoint(endpoint: &str) -> Result<Endpoint, String> {
     Ok(target.connect_timeout(CONNECT_DEADLINE).tcp_nodelay(true))
 }
 
-pub(crate) const UNTRUSTED_NODE: &str = "the node belongs to a cluster that you are not logged in to";
-pub(crate) const LOGIN_HINT: &str = "get a token from an owner (`cluster-cli operator invite NAME --role own`) \
+/// Marks a status that comes from [`ConnectError::Untrusted`].
+const UNTRUSTED_KEY: &str = "untrusted-node";
+const LOGIN_HINT: &str = "get a token from an owner (`cluster-cli operator invite NAME --role own`) \
      or on a node's machine (`cluster-cli recover-admin NAME --socket DATA/admin.sock`), \
      then run `cluster-cli login NODE TOKEN`. A login can also end when the cluster returns to a backup";
 
 /// Converts a connection error into an `Unavailable` status. Adds the login hint if the node is untrusted.
-pub(crate) fn unavailable_status(reason: String) -> Status {
-    let is_untrusted = reason == UNTRUSTED_NODE;
-    let mut status = Status::unavailable(reason);
-    if is_untrusted {
+pub(crate) fn unavailable_status(error: &ConnectError) -> Status {
+    let mut status = Status::unavailable(error.to_string());
+    if matches!(error, ConnectError::Untrusted) {
+        status.metadata_mut().insert(UNTRUSTED_KEY, MetadataValue::from_static("true"));
         status.metadata_mut().insert_bin(HINT_METADATA_KEY, MetadataValue::from_bytes(LOGIN_HINT.as_bytes()));
     }
     status
@@ -109,7 +110,7 @@ pub(crate) fn unavailable_status(reason: String) -> Status {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
-    #[error("{}", UNTRUSTED_NODE)]
+    #[error("the node belongs to a cluster that you are not logged in to")]
     Untrusted,
     #[error(
         "the node is not in a cluster yet, or the endpoint does not use TLS; join the node or select another one's \
@@ -118,6 +119,16 @@ pub(crate) enum ConnectError {
     NotTls,
     #[error("{0}")]
     Other(String),
+}
+
+impl From<String> for ConnectError {
+    fn from(reason: String) -> Self {
+        ConnectError::Other(reason)
+    }
+}
+
+pub(crate) fn is_untrusted(status: &Status) -> bool {
+    status.metadata().contains_key(UNTRUSTED_KEY)
 }
 
 async fn with_connect_deadline(

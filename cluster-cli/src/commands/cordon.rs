@@ -3,7 +3,8 @@
 use clap::Args;
 use proto::admin::CordonRequest;
 
-use super::members::{Scope, explain_older_node};
+use super::members::Scope;
+use crate::client::older_node::explain_older_node;
 use crate::client::{Client, Endpoints, WRITE};
 use crate::failure::Failure;
 use crate::output::{outln, units};

@@ -7,7 +7,8 @@ use domain::{Coordinates, Durability};
 use health::cluster::describe_member;
 use proto::admin::{InitRequest, InitResponse, NodeStatusRequest, Place as WireCoordinates};
 
-use super::members::{NewMemberArgs, explain_older_node};
+use super::members::NewMemberArgs;
+use crate::client::older_node::explain_older_node;
 use crate::client::wire::node_from_wire;
 use crate::client::{Client, READ, call_uninitialized_node, connect, membership};
 use crate::cluster::{Node, short_cluster_id};

@@ -11,9 +11,10 @@ use domain::MemberName;
 use proto::admin::{CallOffLeaveRequest, LeaveRequest};
 
 use self::rpc::{DecommissionReport, leave_request, preview_leave, send_leave};
+use crate::client::older_node::explain_older_node;
 use crate::client::{Client, Endpoints, WRITE};
 use crate::cluster::Cluster;
-use crate::commands::members::{Scope, explain_older_node};
+use crate::commands::members::Scope;
 use crate::commands::policies::policy::rpc::{Policy, fetch_policies};
 use crate::failure::Failure;
 use crate::options::Output;

@@ -141,9 +141,9 @@ fn oidc_enroll_request(
 /// Repeats an OIDC login with the saved settings. Identifies the cluster by its stored node keys, because the CA may
 /// have been rotated.
 async fn renew_oidc_login(home: &ConfigDirectory, member: &str) -> Result<LoginResult, Failure> {
-    let connect_failure = |reason: String| {
-        let hint =
-            if reason == connect::UNTRUSTED_NODE { TOKEN_REQUIRED_HINT } else { "try another node of the cluster" };
+    let connect_failure = |reason: connect::ConnectError| {
+        let is_untrusted = matches!(reason, connect::ConnectError::Untrusted);
+        let hint = if is_untrusted { TOKEN_REQUIRED_HINT } else { "try another node of the cluster" };
         Failure::unavailable(format!("{member}: {reason}"), hint)
     };
     let (_, identity) = connect::connect_with_identity(member).await.map_err(connect_failure)?;
@@ -155,7 +155,7 @@ async fn renew_oidc_login(home: &ConfigDirectory, member: &str) -> Result<LoginR
     let identity =
         reconnected.filter(|reconnected| identity.is_some_and(|identity| identity.cluster == reconnected.cluster));
     let identity =
-        identity.ok_or_else(|| connect_failure("the address now belongs to a different cluster".to_owned()))?;
+        identity.ok_or_else(|| connect_failure("the address now belongs to a different cluster".to_owned().into()))?;
     let (login, membership) = send_enroll(member, &admin, oidc_enroll_request(home, &oidc_login, id_token)?).await?;
     // The server could be a removed node, so check its membership report against the other nodes.
     apply_report(&identity, membership).await;

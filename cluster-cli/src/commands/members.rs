@@ -14,9 +14,6 @@ use crate::failure::{Exit, Failure};
 use crate::output::table::{self, Cell};
 use crate::value_parsers::{availability_zone, member_name, region_name};
 
-/// How releases without members refuse an empty `region`, and an unknown kind of change.
-const OLDER_RELEASE_REFUSALS: [&str; 2] = ["invalid region name ``", "the request contains no change"];
-
 // A whole region, or one of its members.
 #[derive(Args, Clone, Debug, PartialEq)]
 pub(crate) struct Scope {
@@ -95,16 +92,6 @@ impl NewMemberArgs {
     pub(crate) fn find<'a>(&self, cluster: &'a Cluster) -> Option<MemberEntry<'a>> {
         cluster.region(self.region.as_str())?.member(self.name())
     }
-}
-
-/// Replaces the error with which an older node refuses a request that names a member.
-pub(crate) fn explain_older_node(failure: Failure) -> Failure {
-    if failure.exit != Exit::Usage || !OLDER_RELEASE_REFUSALS.iter().any(|text| failure.message.contains(text)) {
-        return failure;
-    }
-    let message = "the node runs an older release, which does not support this request; nothing was changed";
-    let hint = "upgrade all nodes; until then, each region has one member, and takes no --member or --zone";
-    Failure::failed(message, hint)
 }
 
 pub(crate) fn find_region<'a>(cluster: &'a Cluster, name: &str) -> Result<&'a Region, Failure> {

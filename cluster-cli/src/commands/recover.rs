@@ -10,8 +10,8 @@ use futures_util::future::join_all;
 use health::cluster::describe_member;
 use serde::Serialize;
 
-use crate::client::connect::LOGIN_HINT;
-use crate::client::{Endpoints, node_status};
+use crate::client::connect::is_untrusted;
+use crate::client::{Endpoints, endpoint_failure, node_status, request_node_status};
 use crate::cluster::Node;
 use crate::failure::Failure;
 use crate::options::Output;
@@ -59,17 +59,17 @@ pub(crate) async fn recover(Recover { confirm, dry_run, yes, endpoints, output }
     if confirm {
         return confirm::run(&endpoints, output, dry_run, yes).await;
     }
-    let responses = join_all(endpoints.list.iter().map(|endpoint| node_status(endpoint, STATUS_TIMEOUT))).await;
+    let responses = join_all(endpoints.list.iter().map(|endpoint| request_node_status(endpoint, STATUS_TIMEOUT))).await;
     let mut report = SurvivorReport { survivors: Vec::new(), silent: Vec::new() };
-    for response in responses {
+    for (endpoint, response) in endpoints.list.iter().zip(responses) {
         match response {
             // Do not skip a node that requires login: it may be healthy and have the most recent log.
-            Err(failure) if failure.hint == LOGIN_HINT => return Err(failure),
+            Err(status) if is_untrusted(&status) => return Err(endpoint_failure(endpoint, &status)),
             Ok(node)
                 if report.survivors.iter().any(|seen| (&seen.cluster, seen.node) == (&node.cluster, node.node)) => {}
             Ok(node) if node.node > 0 => report.survivors.push(node),
             Ok(node) => report.silent.push(format!("{} is not a member of any cluster", node.peer_address)),
-            Err(failure) => report.silent.push(failure.message),
+            Err(status) => report.silent.push(endpoint_failure(endpoint, &status).message),
         }
     }
     report.survivors.sort_by_key(|node| std::cmp::Reverse((node.last_log_term, node.last_log_index)));

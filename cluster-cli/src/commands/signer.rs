@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, Subcommand};
+use domain::Rejection;
 use itertools::Itertools as _;
 use policy::gates::{normalize_trust, refuse_private_key};
 use proto::admin::{ListSignersRequest, ListSignersResponse, PreviewChangeResponse, SetSignerRequest, SignerTrust};
@@ -89,9 +90,8 @@ pub(crate) async fn run(command: SignerCommand) -> Result<(), Failure> {
     }
 }
 
-fn invalid(reason: String) -> Failure {
-    let (message, hint) = reason.split_once("; ").unwrap_or((&reason, ""));
-    Failure::usage(message, hint)
+fn invalid(rejection: Rejection) -> Failure {
+    Failure::usage(rejection.reason, rejection.remedy)
 }
 
 /// Empty without a path.

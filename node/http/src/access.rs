@@ -14,7 +14,7 @@ use registry::WriteFault;
 use state::access::AccessControl;
 use state::rows::Actions;
 
-use super::error::ApiError;
+use super::error::{ApiError, Cause};
 use super::log_path::TICKET_PARAMETER;
 use super::{HttpState, RequestContext, forwarded, request_source};
 
@@ -79,10 +79,10 @@ pub(super) fn explain(
     let account = request.client.name();
     // Only `apply` knows all tags that a write changes, and its refusal has no details.
     if let Some((name, actions)) = write
-        && error.message() == WriteFault::Denied.to_string()
+        && error.cause == Some(Cause::DeniedByApply)
         && let Ok(access) = request.registry().access()
     {
-        return error.map_messages(|_| auth::describe_denial(&access, account, name, actions));
+        return error.map_messages(|_| auth::describe_denial(&access, account, name, actions).to_string());
     }
     adapt_steps(&request.shared, account, error)
 }

@@ -75,9 +75,17 @@ pub enum Overload {
     RateLimit,
 }
 
+/// The errors that get more detail on their way to the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    DeniedByApply,
+    NotStarted,
+}
+
 /// An error response.
 #[derive(Clone, Debug)]
 pub(super) struct ApiError {
+    pub(super) cause: Option<Cause>,
     overload: Option<Overload>,
     status: StatusCode,
     code: Code,
@@ -96,7 +104,16 @@ const RETRY_AFTER_REPLICATION_S: u16 = 5;
 impl ApiError {
     pub(super) fn new(status: StatusCode, code: Code, message: impl Display) -> Self {
         let entries = vec![Entry { message: domain::text::shorten(&message.to_string()), detail: Value::Null }];
-        ApiError { overload: None, status, code, entries, headers: Vec::new(), quota: None, shows_quota_usage: false }
+        ApiError {
+            cause: None,
+            overload: None,
+            status,
+            code,
+            entries,
+            headers: Vec::new(),
+            quota: None,
+            shows_quota_usage: false,
+        }
     }
 
     pub(super) fn bad_request(code: Code, message: impl Display) -> Self {
@@ -148,6 +165,11 @@ impl ApiError {
 
     pub(super) fn unavailable(message: impl Display) -> Self {
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable, message).retry_after(RETRY_AFTER_S)
+    }
+
+    pub(super) fn not_started() -> Self {
+        let message = "this node is still starting or is not in a cluster yet; retry shortly";
+        ApiError { cause: Some(Cause::NotStarted), ..ApiError::unavailable(message) }
     }
 
     /// 500. Also logs the error.
@@ -324,7 +346,8 @@ impl From<WriteFault> for ApiError {
                 let detail = json!({ "prefix": prefix, "bounds": resource.to_string(), "asked": requested });
                 ApiError { quota: Some(exceeded.clone()), ..ApiError::denied(&fault).with_detail(detail) }
             }
-            WriteFault::Denied | WriteFault::ReadOnly { .. } => ApiError::denied(&fault),
+            WriteFault::Denied => ApiError { cause: Some(Cause::DeniedByApply), ..ApiError::denied(&fault) },
+            WriteFault::ReadOnly { .. } => ApiError::denied(&fault),
             WriteFault::Internal { .. } => ApiError::internal(&fault),
         }
     }

@@ -197,9 +197,6 @@ pub fn routes(
     Routes::new(move |request| respond(shared.clone(), request))
 }
 
-/// The error message while the node's services are not running.
-pub const NOT_STARTED_MESSAGE: &str = "this node is still starting or is not in a cluster yet; retry shortly";
-
 /// Routes that reject every request with an error chosen by its path.
 fn reject_all(limits: Limits, tasks: Tasks, refusal: impl Fn(&str) -> ApiError + Send + Sync + 'static) -> Routes {
     Routes::new(move |request: Request<Body>| {
@@ -215,11 +212,12 @@ fn reject_all(limits: Limits, tasks: Tasks, refusal: impl Fn(&str) -> ApiError +
 }
 
 /// Routes for a node that is not serving: 503 with `reason` for `/v2`, the API and the console, and 404 elsewhere.
-pub fn unavailable_routes(limits: Limits, tasks: Tasks, reason: &str) -> Routes {
-    let reason = reason.to_owned();
+/// `None` means that the node has not started yet.
+pub fn unavailable_routes(limits: Limits, tasks: Tasks, reason: Option<&str>) -> Routes {
+    let error = reason.map_or_else(ApiError::not_started, ApiError::unavailable);
     reject_all(limits, tasks, move |path| {
         if path == "/v2" || path.starts_with("/v2/") || Surface::of(path).is_some() {
-            ApiError::unavailable(reason.as_str())
+            error.clone()
         } else {
             ApiError::unknown_path(path)
         }

@@ -15,14 +15,14 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::body::{CollectError, RequestBody};
 use super::endpoint::route_template;
-use super::error::{ApiError, Code, HttpResult, Overload};
+use super::error::{ApiError, Cause, Code, HttpResult, Overload};
 use super::fair_share::{Account, Holder};
 use super::limits::Limits;
 use super::pools::{Pool, Priority};
 use super::request_source::{self, RequestSource};
 use super::routes::Routes;
 use super::surface::Surface;
-use super::{NOT_STARTED_MESSAGE, access, compression, framing, hold_permit, timed_out};
+use super::{access, compression, framing, hold_permit, timed_out};
 
 const BODY_BYTES_MAX: usize = 256 * 1024;
 const BODY_TIME_MAX: Duration = Duration::from_secs(10);
@@ -179,8 +179,9 @@ async fn read_body(body: RequestBody, bytes_max: usize, time_max: Duration) -> R
 /// Turns one of the listener's own errors into a page, or into an error of the management API.
 pub(super) fn error_response(surface: Surface, uri: &Uri, error: ApiError) -> Response<Body> {
     let message = error.message().to_owned();
+    let cause = error.cause;
     let (original, _) = error.into_response().into_parts();
-    let error = explain(original.status, &message);
+    let error = explain(original.status, cause, &message);
     let mut response = if surface == Surface::Console { web::failure_page(uri, &error) } else { error.into() };
     if !response.status().is_success() {
         *response.status_mut() = original.status;
@@ -192,12 +193,12 @@ pub(super) fn error_response(surface: Surface, uri: &Uri, error: ApiError) -> Re
     response
 }
 
-fn explain(status: StatusCode, message: &str) -> api::Error {
+fn explain(status: StatusCode, cause: Option<Cause>, message: &str) -> api::Error {
     let (code, hint) = match status {
         StatusCode::PAYLOAD_TOO_LARGE => (api::Code::TooLarge, "split the change into several requests"),
         StatusCode::TOO_MANY_REQUESTS => (api::Code::ResourceExhausted, "retry in a few seconds"),
         StatusCode::INTERNAL_SERVER_ERROR => (api::Code::Internal, "ask an operator to check the node's log"),
-        StatusCode::SERVICE_UNAVAILABLE if message == NOT_STARTED_MESSAGE => (
+        StatusCode::SERVICE_UNAVAILABLE if cause == Some(Cause::NotStarted) => (
             api::Code::Unavailable,
             "if this is a new node, its operator runs `cluster-cli init` or `cluster-cli join`",
         ),

@@ -32,6 +32,7 @@ pub(super) async fn watch_join(
 ) -> Result<(), Failure> {
     let progress = Progress::stdout();
     let mut previous_line = String::new();
+    let mut was_backfilling = false;
     let mut unreachable_for = Duration::ZERO;
     let mut metadata = MetadataWait { applied: 0, since: Instant::now() };
     loop {
@@ -61,7 +62,7 @@ pub(super) async fn watch_join(
         }
         if entry.member.is_some_and(|member| has_joined(&cluster, entry.region, member)) {
             progress.clear();
-            outln!("{}", ready_lines(entry, &previous_line));
+            outln!("{}", ready_lines(entry, was_backfilling));
             return Ok(());
         }
         let line = entry.member.map_or("  no node has joined".to_owned(), |member| progress_line(member, &cluster));
@@ -75,6 +76,7 @@ pub(super) async fn watch_join(
             outln!("{line}");
         }
         previous_line = line;
+        was_backfilling = entry.member.is_some_and(|member| member.state == RegionState::Backfilling);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -102,11 +104,11 @@ fn missing_member_error(cluster: &Cluster, new_member: &NewMemberArgs, address: 
 }
 
 /// Completes the progress first, because a backfill usually ends between two polls.
-fn ready_lines(MemberEntry { region, name, .. }: MemberEntry<'_>, previous_line: &str) -> String {
+fn ready_lines(MemberEntry { region, name, .. }: MemberEntry<'_>, was_backfilling: bool) -> String {
     if region.witness {
         return format!("{name} is ready: it is a witness, which votes but stores no blobs");
     }
-    let finished = if previous_line.starts_with("  blobs") { "  blobs      done\n" } else { "" };
+    let finished = if was_backfilling { "  blobs      done\n" } else { "" };
     if region.members().count() > 1 {
         let nodes = region.describe_nodes();
         return format!("{finished}{name} is ready: it serves pulls and pushes in {} ({nodes} up)", region.name);
@@ -234,7 +236,7 @@ mod tests {
         let expected = "  blobs      38 %   412 GB of 1.08 TB · 96.0 MB/s · 115 min left";
         assert_eq!(progress_line(&tokyo, &cluster), expected);
         let entry = cluster.regions[2].member("tokyo").unwrap();
-        assert!(ready_lines(entry, expected).starts_with("  blobs      done\ntokyo is ready"));
+        assert!(ready_lines(entry, true).starts_with("  blobs      done\ntokyo is ready"));
     }
 
     #[test]

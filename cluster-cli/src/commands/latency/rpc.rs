@@ -5,9 +5,9 @@ use std::time::Duration;
 use proto::admin::SetConsensusRequest;
 use proto::admin::set_consensus_request::Change;
 
+use crate::client::older_node::explain_older_node;
 use crate::client::{Client, WRITE};
 use crate::cluster::Cluster;
-use crate::commands::members::explain_older_node;
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::{errln, units};

@@ -3,8 +3,9 @@
 use proto::admin::{LeaveRequest, LeaveResponse};
 use serde::Serialize;
 
+use crate::client::older_node::explain_older_node;
 use crate::client::{Client, Endpoints, WRITE};
-use crate::commands::members::{Scope, explain_older_node};
+use crate::commands::members::Scope;
 use crate::failure::Failure;
 
 /// Limit on the example blobs, and on the repositories, listed in a [`DecommissionReport`].

@@ -8,6 +8,7 @@
 //! ```text
 //! rate_limit, site                         rate limits of registry clients; names and states of edge sites
 //! bandwidth                                bandwidth limits by weekday and time of day
+//! rejection                                a reason with its remedy
 //! severity                                 severities of vulnerabilities
 //! reference, upload_id, correlation_id     manifest references, upload session ids, request ids
 //! token                                    join, enrollment and OIDC login tokens
@@ -47,6 +48,7 @@ pub mod range;
 pub mod rate_limit;
 pub mod reference;
 pub mod region;
+mod rejection;
 pub mod repository;
 pub mod role;
 pub mod severity;
@@ -68,6 +70,7 @@ pub use network::Network;
 pub use range::ByteRange;
 pub use reference::Reference;
 pub use region::{AvailabilityZone, Coordinates, MemberName, RegionName};
+pub use rejection::Rejection;
 pub use repository::RepositoryName;
 pub use role::Role;
 pub use severity::Severity;

@@ -219,7 +219,7 @@ impl Authorizer {
                 Err(Error::InsufficientScope { scope: source.map_or_else(scope, |from| mount_scope(name, from)) })
             }
             (false, None) => Err(Error::LoginRequired { scope: scope(), message: "authentication required" }),
-            (false, account) => Err(Error::Denied(describe_denial(access, account, name, actions))),
+            (false, account) => Err(Error::Denied(describe_denial(access, account, name, actions).to_string())),
         }
     }
 

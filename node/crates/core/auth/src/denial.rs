@@ -1,7 +1,7 @@
 //! Tells an authenticated client why it was refused, and who can change that.
 
-use domain::RepositoryName;
 use domain::role::{robot_owner, team_name};
+use domain::{Rejection, RepositoryName};
 use state::access::{AccessControl, Inactivity};
 use state::rows::{Actions, Permissions, Principal, TagFilter};
 
@@ -15,13 +15,14 @@ pub fn describe_denial(
     account: Option<&str>,
     repository: &RepositoryName,
     needed: Actions,
-) -> String {
+) -> Rejection {
     let subject = account.map_or_else(|| "an anonymous client".to_owned(), |name| format!("`{name}`"));
     let problem = describe_shortfall(&access.permissions(account, repository), needed);
-    match account.and_then(|name| access.owner_of(name)) {
-        Some(owner) => format!("{subject} {problem}; the robot and its owner `{owner}` both need the grant"),
-        None => format!("{subject} {problem}; ask an admin of the namespace or an operator"),
-    }
+    let remedy = match account.and_then(|name| access.owner_of(name)) {
+        Some(owner) => format!("the robot and its owner `{owner}` both need the grant"),
+        None => "ask an admin of the namespace or an operator".to_owned(),
+    };
+    Rejection::new(format!("{subject} {problem}"), remedy)
 }
 
 fn describe_shortfall(granted: &Permissions, needed: Actions) -> String {

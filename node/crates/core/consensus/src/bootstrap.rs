@@ -16,6 +16,7 @@ mod join_request;
 mod leftover;
 mod merges;
 mod migrate;
+mod older_node;
 mod publish_ca;
 mod recover;
 mod replay;

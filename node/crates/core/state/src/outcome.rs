@@ -128,26 +128,26 @@ pub enum InvalidCommand {
     NodeNotInMember { node: NodeId },
     #[error("the region already has node {node}; to replace it, join with `--replace {node}`")]
     MemberHasNode { node: NodeId },
-    #[error("region {member} cannot change from {from} to {to}")]
+    #[error("{}", self.describe("region", .member))]
     StateTransition { member: MemberId, from: MemberState, to: MemberState },
-    #[error("the backfill of region {member} still has {blobs} blobs to scan")]
+    #[error("{}", self.describe("region", .member))]
     BackfillIncomplete {
         member: MemberId,
         /// Approximate number of remaining blobs.
         blobs: u64,
     },
-    #[error("region {0} is not backfilling")]
+    #[error("{}", self.describe("region", .0))]
     NotBackfilling(MemberId),
-    #[error("region {0} is leaving")]
+    #[error("{}", self.describe("region", .0))]
     Leaving(MemberId),
-    #[error("region {0} is not being decommissioned")]
+    #[error("{}", self.describe("region", .0))]
     NotLeaving(MemberId),
-    #[error("region {0} is leaving; wait for it to finish before removing another region")]
+    #[error("{}", self.describe("region", .0))]
     DecommissionInProgress(MemberId),
-    #[error("cannot remove region {0}: no other region is ready and reachable")]
+    #[error("{}", self.describe("region", .0))]
     LastReadyMember(MemberId),
     /// The compare-and-set on a backfill or decommission cursor failed.
-    #[error("the scan cursor of region {0} was moved concurrently")]
+    #[error("{}", self.describe("region", .0))]
     StaleCursor(MemberId),
     #[error(
         "the node supports format level {supported}, but the cluster is at level {active}; install a newer \
@@ -157,7 +157,7 @@ pub enum InvalidCommand {
     /// A node prevents raising the format level.
     #[error("node {node} only supports format level {supported}; upgrade it first")]
     UpgradeBlocked { node: NodeId, supported: u32 },
-    #[error("store {store} belongs to region {member}")]
+    #[error("{}", self.describe("region", .member))]
     StoreInOtherMember { store: StoreId, member: MemberId },
     #[error("store {store} is in use by node {node}")]
     StoreInUse { store: StoreId, node: NodeId },
@@ -191,10 +191,7 @@ pub enum InvalidCommand {
         regions: u32,
     },
     /// A placement includes a witness, or a join would change whether a member is a witness.
-    #[error(
-        "conflict with the witness setting of region {0}: a witness stores no blobs, and the setting is fixed when \
-         the region first joins"
-    )]
+    #[error("{}", self.describe("region", .0))]
     WitnessConflict(MemberId),
     #[error("the placement change for `{prefix}` is still in progress; retry when it has finished")]
     MoveInProgress { prefix: String },
@@ -253,7 +250,7 @@ pub enum InvalidCommand {
 
 impl InvalidCommand {
     /// The member that the message calls `region ID`.
-    pub(crate) fn member(&self) -> Option<MemberId> {
+    pub fn member(&self) -> Option<MemberId> {
         match self {
             InvalidCommand::StateTransition { member, .. }
             | InvalidCommand::BackfillIncomplete { member, .. }
@@ -263,8 +260,33 @@ impl InvalidCommand {
             | InvalidCommand::DecommissionInProgress(member)
             | InvalidCommand::LastReadyMember(member)
             | InvalidCommand::StaleCursor(member)
+            | InvalidCommand::WitnessConflict(member)
             | InvalidCommand::StoreInOtherMember { member, .. } => Some(*member),
             _ => None,
+        }
+    }
+
+    /// The message, with [`InvalidCommand::member`] called `name`. `unit` is `region` or `member`.
+    pub fn describe(&self, unit: &str, name: &dyn std::fmt::Display) -> String {
+        match self {
+            Self::StateTransition { from, to, .. } => format!("{unit} {name} cannot change from {from} to {to}"),
+            Self::BackfillIncomplete { blobs, .. } => {
+                format!("the backfill of {unit} {name} still has {blobs} blobs to scan")
+            }
+            Self::NotBackfilling(_) => format!("{unit} {name} is not backfilling"),
+            Self::Leaving(_) => format!("{unit} {name} is leaving"),
+            Self::NotLeaving(_) => format!("{unit} {name} is not being decommissioned"),
+            Self::DecommissionInProgress(_) => {
+                format!("{unit} {name} is leaving; wait for it to finish before removing another {unit}")
+            }
+            Self::LastReadyMember(_) => format!("cannot remove {unit} {name}: no other {unit} is ready and reachable"),
+            Self::StaleCursor(_) => format!("the scan cursor of {unit} {name} was moved concurrently"),
+            Self::StoreInOtherMember { store, .. } => format!("store {store} belongs to {unit} {name}"),
+            Self::WitnessConflict(_) => format!(
+                "conflict with the witness setting of {unit} {name}: a witness stores no blobs, and the setting is \
+                 fixed when the region first joins"
+            ),
+            _ => self.to_string(),
         }
     }
 }

@@ -89,9 +89,7 @@ impl Handle {
     ) -> Result<ChangeRemoteResponse, OperationError> {
         let ChangeImportRequest { name, change } = request;
         let Some(job) = self.find(&origin, &name).await? else {
-            let name = tally::printable(&name, 128);
-            let message = format!("import `{name}` not found; `cluster-cli import list` shows the existing ones");
-            return Err(OperationError::NotFound(message));
+            return Err(OperationError::UnknownImport(tally::printable(&name, 128)));
         };
         let change = match change {
             Some(Change::Cancel(true)) => RemoteChange::Import(name, WorkerChange::Remove),

@@ -29,6 +29,8 @@ pub enum OperationError {
     Invalid { message: String, hint: String },
     #[error("{0}")]
     NotFound(String),
+    #[error("import `{0}` not found; `cluster-cli import list` shows the existing ones")]
+    UnknownImport(String),
     #[error("{0}")]
     Conflict(String),
     #[error(transparent)]

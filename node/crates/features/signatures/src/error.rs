@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use domain::Rejection;
 use domain::text::{escape, shorten};
 
 pub const KEY_BYTES_MAX: usize = 16 * 1024;
@@ -13,33 +14,61 @@ pub const BLOB_BYTES_MAX: u64 = 1024 * 1024;
 
 /// An invalid signer. No message quotes its input, which may be a secret that was passed by mistake.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.rejection())]
 pub enum SignerError {
-    #[error("the {what} is longer than the limit of {limit} bytes; check that it is the right one")]
     TooLarge { what: &'static str, limit: usize },
-    #[error(
-        "this is a private key; use the public key, such as cosign.pub, which `cosign public-key --key FILE` prints"
-    )]
     PrivateKey,
-    #[error("the key is not a valid public key; use a PEM file that begins with BEGIN PUBLIC KEY, such as cosign.pub")]
     InvalidKey,
-    #[error("the key file has several PEM blocks; add one signer for each public key")]
     SeveralKeys,
-    #[error("the key's type is not supported; use ECDSA P-256 or P-384, RSA with 2048 to 8192 bits, or Ed25519")]
     UnsupportedKey,
-    #[error("the issuer must be an exact URL without wildcards, such as https://token.actions.githubusercontent.com")]
     InvalidIssuer,
-    #[error(
-        "the identity must be a URL or an email address, in which `*` matches any text; regular expressions are not \
-         supported"
-    )]
     InvalidIdentity,
-    #[error(
-        "the identity would match signers outside your organization; spell out the host and the owner, as in \
-         https://github.com/example/*, or the domain, as in *@example.com"
-    )]
     BroadIdentity,
-    #[error("the trusted root {0}; use a trusted_root.json, such as `cosign trusted-root create` writes")]
     InvalidTrustedRoot(&'static str),
+}
+
+impl SignerError {
+    pub fn rejection(&self) -> Rejection {
+        match self {
+            Self::TooLarge { what, limit } => Rejection::new(
+                format!("the {what} is longer than the limit of {limit} bytes"),
+                "check that it is the right one",
+            ),
+            Self::PrivateKey => Rejection::new(
+                "this is a private key",
+                "use the public key, such as cosign.pub, which `cosign public-key --key FILE` prints",
+            ),
+            Self::InvalidKey => Rejection::new(
+                "the key is not a valid public key",
+                "use a PEM file that begins with BEGIN PUBLIC KEY, such as cosign.pub",
+            ),
+            Self::SeveralKeys => {
+                Rejection::new("the key file has several PEM blocks", "add one signer for each public key")
+            }
+            Self::UnsupportedKey => Rejection::new(
+                "the key's type is not supported",
+                "use ECDSA P-256 or P-384, RSA with 2048 to 8192 bits, or Ed25519",
+            ),
+            Self::InvalidIssuer => Rejection::new(
+                "the issuer must be an exact URL without wildcards, such as \
+                 https://token.actions.githubusercontent.com",
+                "",
+            ),
+            Self::InvalidIdentity => Rejection::new(
+                "the identity must be a URL or an email address, in which `*` matches any text",
+                "regular expressions are not supported",
+            ),
+            Self::BroadIdentity => Rejection::new(
+                "the identity would match signers outside your organization",
+                "spell out the host and the owner, as in https://github.com/example/*, or the domain, \
+                 as in *@example.com",
+            ),
+            Self::InvalidTrustedRoot(problem) => Rejection::new(
+                format!("the trusted root {problem}"),
+                "use a trusted_root.json, such as `cosign trusted-root create` writes",
+            ),
+        }
+    }
 }
 
 /// Why a candidate is not a signature of this image by this signer. The texts are escaped and shortened.

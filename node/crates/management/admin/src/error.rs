@@ -1,6 +1,7 @@
 //! The error of all admin operations, and the kind and hint that each underlying error gets.
 
 use consensus::{ProposeError, ReadError, TransferError, bootstrap};
+use domain::Rejection;
 use registry::manifest::PutError;
 use registry::{WriteFault, history};
 use serde::Serialize;
@@ -58,12 +59,6 @@ impl Error {
         Error::new(ErrorKind::InvalidArgument, message, hint)
     }
 
-    /// For a text of the form `REASON; REMEDY`.
-    pub fn invalid_with_advice(text: String) -> Error {
-        let (message, hint) = text.split_once("; ").unwrap_or((&text, ""));
-        Error::invalid(message, hint)
-    }
-
     pub(crate) fn precondition(message: impl ToString, hint: &str) -> Error {
         Error::new(ErrorKind::FailedPrecondition, message, hint)
     }
@@ -82,30 +77,19 @@ impl Error {
         Error::invalid(format!("there is no region `{name}` in this cluster"), REGIONS_HINT)
     }
 
-    /// Converts a failed proposal. Stored refusals call a member `region ID`, which this replaces with its name.
+    /// Converts a failed proposal, and names the region or member that a stored refusal has only the id of.
     pub(crate) fn with_names(cause: ProposeError, view: &View) -> Error {
         let ProposeError::Refused(refusal) = cause else { return cause.into() };
-        let Refusal::Invalid(
-            InvalidCommand::StateTransition { member, .. }
-            | InvalidCommand::BackfillIncomplete { member, .. }
-            | InvalidCommand::NotBackfilling(member)
-            | InvalidCommand::Leaving(member)
-            | InvalidCommand::NotLeaving(member)
-            | InvalidCommand::DecommissionInProgress(member)
-            | InvalidCommand::LastReadyMember(member)
-            | InvalidCommand::StaleCursor(member)
-            | InvalidCommand::StoreInOtherMember { member, .. }
-            | InvalidCommand::WitnessConflict(member),
-        ) = refusal
-        else {
-            return refusal.into();
-        };
-        // This names the member only if its region is not plain.
-        let mut message = view.describe_refusal(&refusal).unwrap_or_else(|_| refusal.to_string());
-        if let Ok(Some(row)) = view.member(member) {
-            message = message.replacen(&format!("region {member}"), &format!("region {}", row.region_name), 1);
-        }
+        let Refusal::Invalid(invalid) = &refusal else { return refusal.into() };
+        let in_region = || Some(invalid.describe("region", &view.member(invalid.member()?).ok()??.region_name));
+        let message = view.describe_sibling_refusal(&refusal).or_else(in_region).unwrap_or_else(|| refusal.to_string());
         Error { message, ..refusal.into() }
+    }
+}
+
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Error {
+        Error::invalid(rejection.reason, &rejection.remedy)
     }
 }
 

@@ -27,8 +27,7 @@ fn explain(services: &Services, command: &str, error: OperationError) -> Error {
     let list_hint = format!("see `cluster-cli {command} list`");
     match error {
         OperationError::Invalid { message, hint } => Error::invalid(message, &hint),
-        // The advice follows the semicolon.
-        OperationError::NotFound(message) if message.contains("; ") => Error::new(ErrorKind::NotFound, message, ""),
+        OperationError::UnknownImport(_) => Error::new(ErrorKind::NotFound, error, ""),
         OperationError::NotFound(message) => Error::new(ErrorKind::NotFound, message, &list_hint),
         OperationError::Conflict(message) => Error::precondition(message, ""),
         // Not `Unavailable`, which would make the CLI repeat a wrong password on every node.

@@ -20,9 +20,8 @@ const GATES_LISTED_MAX: usize = 20;
 
 /// Validates a signer, and returns it as it is stored.
 pub fn parse_trust(trust: &SignerTrust) -> Result<rows::SignerTrust, Error> {
-    let SignerTrust { key, issuer, identity, trusted_root } =
-        policy::gates::normalize_trust(trust).map_err(Error::invalid_with_advice)?;
-    let invalid = |error: SignerError| Error::invalid_with_advice(error.to_string());
+    let SignerTrust { key, issuer, identity, trusted_root } = policy::gates::normalize_trust(trust)?;
+    let invalid = |error: SignerError| error.rejection();
     if !key.is_empty() {
         let signer = signatures::Signer::key(&key).map_err(invalid)?;
         return Ok(rows::SignerTrust::Key(signer.public_key().unwrap_or(key)));

@@ -236,9 +236,8 @@ impl Context {
         if error.code != Code::PermissionDenied || !is_denial {
             return error;
         }
-        let text = auth::describe_denial(self.viewer.access(), self.viewer.name(), repository, needed);
-        let (message, hint) = text.rsplit_once("; ").unwrap_or((&text, ""));
-        Error::new(error.code, message, hint)
+        let denial = auth::describe_denial(self.viewer.access(), self.viewer.name(), repository, needed);
+        Error::new(error.code, denial.reason, &denial.remedy)
     }
 
     /// Parses the name of a repository that the caller may see. It need not exist.

@@ -1,9 +1,9 @@
 //! The settings of signers and gates, as every front end accepts them. Equal settings get equal spellings.
 //!
-//! An error has the reason and the remedy, separated by a semicolon. It never quotes its input, which may be a secret.
+//! An error never quotes its input, which may be a secret.
 
-use domain::Severity;
 use domain::text::strip_bom;
+use domain::{Rejection, Severity};
 use itertools::Itertools as _;
 use proto::admin::{GateSettings, SignerTrust};
 
@@ -11,21 +11,24 @@ const PEM_BEGIN: &str = "-----BEGIN PUBLIC KEY-----";
 const PEM_END: &str = "-----END PUBLIC KEY-----";
 const PEM_LINE_CHARS: usize = 64;
 
-pub fn refuse_private_key(text: &str) -> Result<(), String> {
+pub fn refuse_private_key(text: &str) -> Result<(), Rejection> {
     // Security control: signer-private-key
     if text.contains("PRIVATE KEY") {
-        return Err("this is a private key; use the public key, such as cosign.pub".to_owned());
+        return Err(Rejection::new("this is a private key", "use the public key, such as cosign.pub"));
     }
     Ok(())
 }
 
 /// Drops the text around the PEM block, and wraps its lines again.
-fn normalize_key(text: &str) -> Result<String, String> {
+fn normalize_key(text: &str) -> Result<String, Rejection> {
     if text.matches("-----BEGIN").count() > 1 {
-        return Err("the key has several PEM blocks; add one signer for each public key".to_owned());
+        return Err(Rejection::new("the key has several PEM blocks", "add one signer for each public key"));
     }
     let Some((body, _)) = text.split_once(PEM_BEGIN).and_then(|(_, rest)| rest.split_once(PEM_END)) else {
-        return Err("this is not a public key; use a PEM file with BEGIN PUBLIC KEY, such as cosign.pub".to_owned());
+        return Err(Rejection::new(
+            "this is not a public key",
+            "use a PEM file with BEGIN PUBLIC KEY, such as cosign.pub",
+        ));
     };
     let chars: Vec<char> = body.chars().filter(|char| !char.is_whitespace()).collect();
     let lines = chars.chunks(PEM_LINE_CHARS).map(|line| line.iter().collect::<String>()).join("\n");
@@ -33,7 +36,7 @@ fn normalize_key(text: &str) -> Result<String, String> {
 }
 
 /// A node also checks the key, the identity and the trusted root themselves.
-pub fn normalize_trust(trust: &SignerTrust) -> Result<SignerTrust, String> {
+pub fn normalize_trust(trust: &SignerTrust) -> Result<SignerTrust, Rejection> {
     let texts = [&trust.key, &trust.issuer, &trust.identity, &trust.trusted_root].map(|text| strip_bom(text).trim());
     texts.into_iter().try_for_each(refuse_private_key)?;
     match texts {
@@ -44,19 +47,21 @@ pub fn normalize_trust(trust: &SignerTrust) -> Result<SignerTrust, String> {
             identity: identity.to_owned(),
             trusted_root: trusted_root.replace('\r', ""),
         }),
-        ["", ..] => Err("the signer is incomplete; give it a public key, or an issuer and an identity".to_owned()),
-        _ => Err("a signer with a key has no issuer, identity or trusted root; add a second signer".to_owned()),
+        ["", ..] => {
+            Err(Rejection::new("the signer is incomplete", "give it a public key, or an issuer and an identity"))
+        }
+        _ => Err(Rejection::new("a signer with a key has no issuer, identity or trusted root", "add a second signer")),
     }
 }
 
 /// `None` for the empty text.
-pub fn parse_deny(text: &str) -> Result<Option<Severity>, String> {
+pub fn parse_deny(text: &str) -> Result<Option<Severity>, Rejection> {
     let parsed = (!text.is_empty()).then(|| Severity::parse(text)).transpose();
-    parsed.map_err(|_| "the severity is unknown; use critical, high, medium, low or unknown".to_owned())
+    parsed.map_err(|_| Rejection::new("the severity is unknown", "use critical, high, medium, low or unknown"))
 }
 
 /// A gate that names no tags guards all of them, unless it guards pulls. The state machine checks the rest.
-pub fn normalize_gate(settings: GateSettings) -> Result<GateSettings, String> {
+pub fn normalize_gate(settings: GateSettings) -> Result<GateSettings, Rejection> {
     let guards_nothing = settings.tags.is_empty() && !settings.pulls;
     let tags = if guards_nothing { vec!["*".to_owned()] } else { settings.tags.into_iter().sorted().dedup().collect() };
     let signed_by = settings.signed_by.into_iter().sorted().dedup().collect();
@@ -68,7 +73,7 @@ pub fn normalize_gate(settings: GateSettings) -> Result<GateSettings, String> {
 mod tests {
     use super::*;
 
-    fn trust([key, issuer, identity, trusted_root]: [&str; 4]) -> Result<SignerTrust, String> {
+    fn trust([key, issuer, identity, trusted_root]: [&str; 4]) -> Result<SignerTrust, Rejection> {
         normalize_trust(&SignerTrust {
             key: key.to_owned(),
             issuer: issuer.to_owned(),
@@ -93,7 +98,7 @@ mod tests {
         for position in 0..4 {
             let mut texts = ["", "https://ci.test", "ci@example.com", ""];
             texts[position] = "-----BEGIN ENCRYPTED SIGSTORE PRIVATE KEY-----\ns3cret";
-            let error = trust(texts).unwrap_err();
+            let error = trust(texts).unwrap_err().to_string();
             assert!(error.contains("private key") && !error.contains("s3cret"), "{error}");
         }
     }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
+use domain::Rejection;
 use domain::units::{exact_duration, exact_size, parse_duration_ms, parse_size};
 use itertools::Itertools as _;
 use proto::admin::{Quota, Retention};
@@ -111,12 +112,12 @@ impl RetentionRules {
     }
 
     /// Refuses globs without a rule that deletes tags.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), Rejection> {
         let deletes_tags = self.last.is_some() || self.pushed_ms.is_some() || self.pulled_ms.is_some();
         if self.matching.is_empty() || deletes_tags || self.size_bytes.is_some() {
             return Ok(());
         }
-        Err("`matching` only exempts tags from other rules; add last, pushed, pulled or size".to_owned())
+        Err(Rejection::new("`matching` only exempts tags from other rules", "add last, pushed, pulled or size"))
     }
 
     /// Drops the globs that [`RetentionRules::check`] refuses. Earlier releases stored them, and they have no effect.

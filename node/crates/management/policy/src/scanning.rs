@@ -1,6 +1,6 @@
 //! The settings of the advisory database and the ids of advisories, as every front end accepts them.
 
-use domain::{RepositoryName, Tag};
+use domain::{Rejection, RepositoryName, Tag};
 use proto::admin::ScanDatabaseSettings;
 
 const DAY_MS: u64 = 86_400_000;
@@ -9,10 +9,13 @@ pub const MAX_AGE_MS_MIN: u64 = 1_000;
 pub const MAX_AGE_MS_MAX: u64 = 3_650 * DAY_MS;
 
 /// Parses `REPOSITORY:TAG`.
-pub fn parse_artifact(text: &str) -> Result<(RepositoryName, Tag), String> {
+pub fn parse_artifact(text: &str) -> Result<(RepositoryName, Tag), Rejection> {
     let parse = |(repository, tag)| RepositoryName::parse(repository).ok().zip(Tag::parse(tag).ok());
     text.split_once(':').and_then(parse).ok_or_else(|| {
-        format!("`{text:.100}` is not a REPOSITORY:TAG of this registry; use a name such as tools/trivy-db:2")
+        Rejection::new(
+            format!("`{text:.100}` is not a REPOSITORY:TAG of this registry"),
+            "use a name such as tools/trivy-db:2",
+        )
     })
 }
 
@@ -30,17 +33,19 @@ pub fn max_age_ms(settings: &ScanDatabaseSettings) -> u64 {
     if settings.max_age_ms == 0 { MAX_AGE_DEFAULT_MS } else { settings.max_age_ms }
 }
 
-/// The error has the reason and the remedy, separated by a semicolon.
-pub fn check(settings: &ScanDatabaseSettings) -> Result<(), String> {
+pub fn check(settings: &ScanDatabaseSettings) -> Result<(), Rejection> {
     parse_artifact(&settings.artifact)?;
     if !settings.java.is_empty() {
         parse_artifact(&settings.java)?;
     }
     if settings.java == settings.artifact {
-        return Err("the Java index is not the advisory database; use a name such as tools/trivy-java-db:1".to_owned());
+        return Err(Rejection::new(
+            "the Java index is not the advisory database",
+            "use a name such as tools/trivy-java-db:1",
+        ));
     }
     if !(MAX_AGE_MS_MIN..=MAX_AGE_MS_MAX).contains(&max_age_ms(settings)) {
-        return Err("the maximum age must be between 1s and 3650d; use a period such as 7d".to_owned());
+        return Err(Rejection::new("the maximum age must be between 1s and 3650d", "use a period such as 7d"));
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! The settings of one prefix, their text form, and their form in the admin API.
 
+use domain::Rejection;
 use domain::units::exact_duration;
 use itertools::Itertools as _;
 use proto::admin::{Globs, Places, SetPolicyRequest};
@@ -114,9 +115,12 @@ pub struct PolicySettings {
 impl PolicySettings {
     /// Refuses values that the text form, and therefore a settings file, could not state. A node checks every change
     /// with this, whatever the front end.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), Rejection> {
         if self.trash_ms.is_some_and(|period_ms| period_ms > 0 && !TRASH_PERIODS_MS.contains(&period_ms)) {
-            return Err("the trash period must be between 1s and 365d; use a period such as 7d, or `off`".to_owned());
+            return Err(Rejection::new(
+                "the trash period must be between 1s and 365d",
+                "use a period such as 7d, or `off`",
+            ));
         }
         self.retention.as_ref().map_or(Ok(()), RetentionRules::check)
     }

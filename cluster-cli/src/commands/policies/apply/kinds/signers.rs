@@ -56,7 +56,8 @@ impl Kind for SignerKind {
         {
             table.problems.push(table.node.problem(reason));
         }
-        let id = SECTION.id(&table.value("name", |text| refuse_private_key(text).and_then(|()| values::name(text)))?);
+        let id = SECTION.id(&table
+            .value("name", |text| refuse_private_key(text).map_err(String::from).and_then(|()| values::name(text)))?);
         file.signers.insert(id.clone(), trust.unwrap_or_default());
         Some(id)
     }

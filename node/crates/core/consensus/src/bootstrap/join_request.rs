@@ -13,6 +13,7 @@ use tls::{Key, PeerClient, PeerCredentials, PeerTrust, sign_token_proof};
 use tonic::transport::{Channel, Endpoint};
 
 use super::Error;
+use super::older_node::has_refused_empty_region;
 use crate::model::{ChannelClass, Config};
 use crate::network::join_protocol::{AdmitReply, AdmitRequest, IssuedCredentials, JoinClient};
 use crate::network::peers;
@@ -100,8 +101,7 @@ fn unavailable(peer: &str, detail: &str) -> Error {
 }
 
 fn status_error(peer: &str, node: &NewNode, status: &tonic::Status) -> Error {
-    // A request with a member name or zone leaves the old field empty, so that an older release cannot ignore them.
-    let is_older_release = node.has_name_or_zone() && status.message().contains("field `region`");
+    let is_older_release = node.has_name_or_zone() && has_refused_empty_region(status);
     match status.code() {
         tonic::Code::PermissionDenied => Error::TokenRejected { detail: describe_status(status) },
         tonic::Code::InvalidArgument if is_older_release => Error::Refused {

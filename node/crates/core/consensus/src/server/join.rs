@@ -55,8 +55,8 @@ impl Service {
     }
 
     fn describe_refusal(&self, refusal: &Refusal) -> String {
-        let described = self.raft_node.local_view().and_then(|view| view.describe_refusal(refusal));
-        described.unwrap_or_else(|_| refusal.to_string())
+        let described = self.raft_node.local_view().ok().and_then(|view| view.describe_sibling_refusal(refusal));
+        described.unwrap_or_else(|| refusal.to_string())
     }
 
     /// Issues a certificate and the cluster keys to an admitted node.

@@ -4,7 +4,7 @@ use domain::{MemberId, RegionId, RegionName, RepositoryName, StorageKind};
 
 use super::{Error, View};
 use crate::apply;
-use crate::outcome::Refusal;
+use crate::outcome::{InvalidCommand, Refusal};
 use crate::rows::{Member, Region, Requirement, first_member_of};
 use crate::table::read::ReadState;
 
@@ -52,16 +52,13 @@ impl View {
         Ok(apply::region_removal_refusal(&self.rows, region)?)
     }
 
-    /// The refusal's message. Outcomes call a member `region ID`; this names it instead, unless its region is plain.
-    pub fn describe_refusal(&self, refusal: &Refusal) -> Result<String, Error> {
-        let message = refusal.to_string();
-        let Refusal::Invalid(invalid) = refusal else { return Ok(message) };
-        let Some(id) = invalid.member() else { return Ok(message) };
-        let region = self.region(self.region_of(id)?)?.filter(|region| !region.is_plain());
-        let Some(member) = region.iter().flat_map(|region| &region.members).find(|member| member.id == id) else {
-            return Ok(message);
-        };
-        let message = message.replace("other region", "other member");
-        Ok(message.replace(&format!("region {id}"), &format!("member {}", member.name)))
+    /// The refusal's message with the name of its member. `None` if the member is unknown or stands for its region.
+    pub fn describe_sibling_refusal(&self, refusal: &Refusal) -> Option<String> {
+        let Refusal::Invalid(invalid) = refusal else { return None };
+        // The witness setting belongs to the whole region.
+        let id = invalid.member().filter(|_| !matches!(invalid, InvalidCommand::WitnessConflict(_)))?;
+        let region = self.region(self.region_of(id).ok()?).ok()?.filter(|region| !region.is_plain())?;
+        let member = region.members.iter().find(|member| member.id == id)?;
+        Some(invalid.describe("member", &member.name))
     }
 }

@@ -26,7 +26,7 @@ use crate::visibility::Visibility;
 const READY_WAIT: Duration = Duration::from_secs(3);
 const READY_POLL: Duration = Duration::from_millis(50);
 
-fn parse(settings: GateSettings) -> Result<rows::Gate, String> {
+fn parse(settings: GateSettings) -> Result<rows::Gate, Error> {
     let GateSettings { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe } = normalize_gate(settings)?;
     Ok(rows::Gate { tags, signed_by, deny: parse_deny(&deny)?, fixable, allow_unscanned, pulls, observe })
 }
@@ -91,8 +91,7 @@ pub async fn list(services: &Services, request: ListGatesRequest) -> Result<List
 pub async fn set(services: &Services, origin: Origin, request: SetGateRequest) -> Result<SetGateResponse, Error> {
     let SetGateRequest { prefix, settings, remove, dry_run } = request;
     let prefix = parse_prefix(&prefix)?;
-    let gate =
-        (!remove).then(|| parse(settings.unwrap_or_default())).transpose().map_err(Error::invalid_with_advice)?;
+    let gate = (!remove).then(|| parse(settings.unwrap_or_default())).transpose()?;
     let is_dry_run = origin.is_dry_run || dry_run;
     let mut warnings = warnings(&view_for_change(services, &origin).await?, &prefix, gate.as_ref())?;
     let change = GateChange::SetGate { prefix: prefix.clone(), gate: gate.clone() };

@@ -74,7 +74,7 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
     }
     let mut named = PolicySettings::from_request(request);
     check_inherit(request, &named)?;
-    check_settings(&named)?;
+    named.check()?;
     policies.apply(request);
     if named.strict_residency == Some(true) && policies.effective(prefix).placement.is_empty() {
         let message = format!(
@@ -140,11 +140,4 @@ pub(crate) fn parse_placement(view: &View, names: &[String]) -> Result<Placement
     };
     let assigned: BTreeSet<RegionId> = names.iter().map(id).collect::<Result<_, _>>()?;
     Ok(if assigned.is_empty() { Placement::Everywhere } else { Placement::Regions(assigned) })
-}
-
-pub(super) fn check_settings(settings: &PolicySettings) -> Result<(), Error> {
-    settings.check().map_err(|reason| {
-        let (message, hint) = reason.split_once("; ").unwrap_or((&reason, ""));
-        Error::invalid(message, hint)
-    })
 }

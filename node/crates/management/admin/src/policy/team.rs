@@ -9,7 +9,6 @@ use state::glob;
 use state::rows::{Authority, PolicyLayer, Retention, TeamPolicy, TeamPolicyRow};
 use state::view::{Error as StateError, View};
 
-use super::model::check_settings;
 use crate::error::Error;
 use crate::phase::Services;
 use crate::retention::{rule_from_api, rule_to_api};
@@ -90,7 +89,7 @@ fn floors(view: &View, own: &PolicyLayer) -> Result<Vec<PolicyLayer>, StateError
 /// `administered` is the shortest prefix of the namespace that the caller administers.
 pub fn check(view: &View, namespace: &str, wanted: &TeamSettings, administered: &str) -> Result<(), Error> {
     let asked = PolicySettings::from(wanted.clone());
-    check_settings(&asked)?;
+    asked.check()?;
     let stored = PolicySettings::from(own(view, namespace)?);
     let is_new = |setting: Setting| stored.differs(&asked, &[setting]);
     let authority = Authority { trash: Some(administered.to_owned()), retention: Some(administered.to_owned()) };

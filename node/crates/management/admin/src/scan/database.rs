@@ -153,7 +153,7 @@ pub async fn check(services: &Services, worker: &Worker, report: protocol::Datab
     Ok(())
 }
 
-fn parse_source(settings: &ScanDatabaseSettings) -> Result<DatabaseSource, String> {
+fn parse_source(settings: &ScanDatabaseSettings) -> Result<DatabaseSource, Error> {
     policy::scanning::check(settings)?;
     let parse = |text: &str| {
         let parsed = policy::scanning::parse_artifact(text);
@@ -174,7 +174,7 @@ pub async fn set(
 ) -> Result<SetScanDatabaseResponse, Error> {
     let source = match (request.settings, request.remove) {
         (_, true) => None,
-        (Some(settings), false) => Some(parse_source(&settings).map_err(Error::invalid_with_advice)?),
+        (Some(settings), false) => Some(parse_source(&settings)?),
         (None, false) => return Err(Error::invalid("the request contains no change", VERSION_HINT)),
     };
     let revision = propose(services, origin, ScanChange::SetDatabase(source.clone().map(Box::new))).await?.0;

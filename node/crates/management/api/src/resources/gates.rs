@@ -167,7 +167,7 @@ async fn store(write: &Write, prefix: &str, gate: Option<GateSettings>) -> Resul
 #[boxed]
 pub async fn put(context: &Context, PutGate { prefix, rules }: PutGate) -> Result<Change<GateEffect>, Error> {
     let write = begin(context, &prefix).await?;
-    let new = policy::gates::normalize_gate(rules.into()).map_err(admin::error::Error::invalid_with_advice)?;
+    let new = policy::gates::normalize_gate(rules.into()).map_err(admin::error::Error::from)?;
     let old = write.view().gate(&prefix)?.map(|row| settings::to_message(row.gate));
     let details = options(&new).diff(old.as_ref().map(options).as_ref());
     let command = options(&new).append_to(CliCommand::new("gate set").arg(&prefix));

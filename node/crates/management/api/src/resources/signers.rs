@@ -70,7 +70,7 @@ pub struct PutSigner {
 }
 
 pub fn refuse_private_key(text: &str) -> Result<(), Error> {
-    Ok(policy::gates::refuse_private_key(text).map_err(admin::error::Error::invalid_with_advice)?)
+    Ok(policy::gates::refuse_private_key(text).map_err(admin::error::Error::from)?)
 }
 
 fn present(text: String) -> Option<String> {

@@ -25,7 +25,7 @@ fn answer(view: &View, target: ReadTarget<'_>) -> String {
         ReadTarget::Everything => format!("{:?}", view.state_hash()),
         ReadTarget::Settings => {
             let access = view.access().unwrap();
-            let grants: BTreeMap<_, _> = access.grants.iter().collect();
+            let grants = access.grants();
             let sessions: BTreeMap<_, _> = access.ended_sessions.iter().collect();
             let accounts = (
                 access.is_login_required,

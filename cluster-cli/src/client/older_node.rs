@@ -1,0 +1,16 @@
+//! Recognizes the answers of nodes that run an older release. Their wording can no longer change.
+
+use crate::failure::{Exit, Failure};
+
+/// How releases without members refuse an empty `region`, and an unknown kind of change.
+const OLDER_RELEASE_REFUSALS: [&str; 2] = ["invalid region name ``", "the request contains no change"];
+
+/// Replaces the error with which an older node refuses a request that names a member.
+pub(crate) fn explain_older_node(failure: Failure) -> Failure {
+    if failure.exit != Exit::Usage || !OLDER_RELEASE_REFUSALS.iter().any(|text| failure.message.contains(text)) {
+        return failure;
+    }
+    let message = "the node runs an older release, which does not support this request; nothing was changed";
+    let hint = "upgrade all nodes; until then, each region has one member, and takes no --member or --zone";
+    Failure::failed(message, hint)
+}
