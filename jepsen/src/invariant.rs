@@ -33,6 +33,7 @@ pub(crate) enum Invariant {
 
 impl Invariant {
     /// Every invariant, in the order of reports.
+    #[cfg(test)]
     pub(crate) const ALL: [Invariant; 23] = [
         Invariant::DocumentedResponses,
         Invariant::LinearizableTags,

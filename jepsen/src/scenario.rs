@@ -5,15 +5,13 @@ mod table;
 use std::time::Duration;
 
 use test_support::skip::Requirement;
-use tests::bucket::proxy::Fault;
 
 use self::table::DEFAULTS;
 pub(crate) use self::table::SCENARIOS;
-use crate::fault::{FaultSpec, LinkDegradation, MetadataFile, NodeDisk, Rules, ZoneFailure};
+use crate::fault::{FaultSpec, Rules};
 use crate::invariant::Invariant;
 use crate::layout::Layout;
 use crate::link::{Link, Pair};
-use crate::partition::Partition;
 use crate::skip;
 
 /// A cluster layout, a workload and a set of faults.

@@ -396,7 +396,7 @@ impl Server {
             self.tasks.clone(),
             self.requests.clone(),
         );
-        let events = events::Handle::start(events::Metadata::from(&metadata), &self.tasks);
+        let events = events::Handle::start(metadata.clone(), &self.tasks);
         let credential_helpers = self.config().upstream.credential_helpers.0.clone();
         let remote_settings = upstream::NodeSettings { credential_helpers, ..Default::default() };
         let remotes = remotes::Remotes::new(&metadata, remote_settings);

@@ -14,3 +14,16 @@ pub(crate) fn explain_older_node(failure: Failure) -> Failure {
     let hint = "upgrade all nodes; until then, each region has one member, and takes no --member or --zone";
     Failure::failed(message, hint)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_of_an_older_node_asks_for_an_upgrade() {
+        let refusal = Failure::usage("a:1: invalid region name ``: use 1 to 32 lower-case letters", "");
+        assert!(explain_older_node(refusal).hint.starts_with("upgrade"));
+        let other = Failure::usage("a:1: there is no region `oslo`", "");
+        assert_eq!(explain_older_node(other.clone()), other);
+    }
+}

@@ -10,7 +10,7 @@ use domain::{AvailabilityZone, MemberName, RegionName};
 use proto::admin::{MemberRef, NewMember};
 
 use crate::cluster::{Cluster, MemberEntry, Region};
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::output::table::{self, Cell};
 use crate::value_parsers::{availability_zone, member_name, region_name};
 
@@ -156,13 +156,5 @@ pub(crate) mod tests {
         let in_zone = NewMemberArgs { zone: availability_zone("a").ok(), ..new_member("paris", None) };
         let expected = NewMember { region: "paris".to_owned(), name: "paris".to_owned(), zone: "a".to_owned() };
         assert_eq!(in_zone.to_wire(), (String::new(), Some(expected)));
-    }
-
-    #[test]
-    fn refusal_of_an_older_node_asks_for_an_upgrade() {
-        let refusal = Failure::usage("a:1: invalid region name ``: use 1 to 32 lower-case letters", "");
-        assert!(explain_older_node(refusal).hint.starts_with("upgrade"));
-        let other = Failure::usage("a:1: there is no region `oslo`", "");
-        assert_eq!(explain_older_node(other.clone()), other);
     }
 }

@@ -11,7 +11,7 @@ use health::cluster::describe_member;
 use serde::Serialize;
 
 use crate::client::connect::is_untrusted;
-use crate::client::{Endpoints, endpoint_failure, node_status, request_node_status};
+use crate::client::{Endpoints, endpoint_failure, request_node_status};
 use crate::cluster::Node;
 use crate::failure::Failure;
 use crate::options::Output;

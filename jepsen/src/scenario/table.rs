@@ -1,17 +1,11 @@
 //! The table of scenarios.
 
-use std::time::Duration;
-
-use test_support::skip::Requirement;
 use tests::bucket::proxy::Fault;
 
-use super::{CLOCK_DRIFT_PERCENT, LAN_ROUND_TRIP_MS, Scenario};
-use crate::fault::{FaultSpec, LinkDegradation, MetadataFile, NodeDisk, Rules, ZoneFailure};
+use super::{LAN_ROUND_TRIP_MS, Scenario};
+use crate::fault::{FaultSpec, LinkDegradation, MetadataFile, NodeDisk, ZoneFailure};
 use crate::invariant::Invariant;
-use crate::layout::Layout;
-use crate::link::{Link, Pair};
 use crate::partition::Partition;
-use crate::skip;
 
 /// The invariants that the default workload tests under any fault.
 ///

@@ -10,7 +10,6 @@ use domain::query::Query;
 use domain::{RepositoryName, fair_share};
 use http::request::Parts;
 use http::{HeaderMap, Method, header};
-use registry::WriteFault;
 use state::access::AccessControl;
 use state::rows::Actions;
 

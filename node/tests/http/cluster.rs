@@ -287,15 +287,7 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     replication.add_services(&mut routes);
     registry.add_services(&mut routes);
     let (paused_rpcs, paused) = watch::channel("");
-    let pause_layer =
-        axum::middleware::from_fn(move |request: axum::extract::Request, next: axum::middleware::Next| {
-            let (mut paused, path) = (paused.clone(), request.uri().path().to_owned());
-            async move {
-                let _ = paused.wait_for(|suffix| suffix.is_empty() || !path.ends_with(suffix)).await;
-                next.run(request).await
-            }
-        });
-    let routes = tonic::service::Routes::from(routes.routes().into_axum_router().layer(pause_layer));
+    let routes = pausable(routes, paused);
     let stop = tasks.token();
     tasks.spawn(TaskKind::Listener, "peer listener", async move {
         let server = tonic::transport::Server::builder().add_routes(routes);
@@ -311,7 +303,7 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     let routes = node_http::routes(
         registry,
         cache,
-        &events::Handle::start(events::Metadata::from(&metadata), &tasks),
+        &events::Handle::start(metadata.clone(), &tasks),
         authorizer.into(),
         limits.clone(),
         tasks.clone(),
@@ -319,4 +311,17 @@ async fn start_node(root: &Path, name: &str, member: Option<SocketAddr>, options
     let serving = node_http::serve(http_listener, None, routes, limits, tasks.token(), tasks.clone());
     tasks.spawn_fallible(TaskKind::Listener, "http listener", serving);
     Node { http_address, peer, metadata, blobs, paused_rpcs, tasks, _ports: ports }
+}
+
+/// Holds back the calls whose path ends with the text in `paused`.
+fn pausable(routes: tonic::service::RoutesBuilder, paused: watch::Receiver<&'static str>) -> tonic::service::Routes {
+    let pause_layer =
+        axum::middleware::from_fn(move |request: axum::extract::Request, next: axum::middleware::Next| {
+            let (mut paused, path) = (paused.clone(), request.uri().path().to_owned());
+            async move {
+                let _ = paused.wait_for(|suffix| suffix.is_empty() || !path.ends_with(suffix)).await;
+                next.run(request).await
+            }
+        });
+    tonic::service::Routes::from(routes.routes().into_axum_router().layer(pause_layer))
 }

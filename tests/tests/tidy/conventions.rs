@@ -1,12 +1,8 @@
 //! Checks headers, comments, log codes and injected bugs in the sources.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::process::Command;
+use std::collections::BTreeMap;
 
-use cargo_metadata::{DependencyKind, Package};
-
-use crate::{IGNORED_DIRECTORIES, assert_tidy, members, metadata, module_graph, read, root, sources};
+use crate::{assert_tidy, members, metadata, read, root, sources};
 
 #[test]
 fn every_warning_and_error_in_the_log_has_a_code() {

@@ -1,14 +1,13 @@
 //! Checks the imports between groups, crates and modules.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
-use cargo_metadata::{DependencyKind, Package};
+use cargo_metadata::DependencyKind;
 
 use crate::libraries::{COMMON_LIBRARIES, LIBRARY_USERS};
-use crate::{IGNORED_DIRECTORIES, assert_tidy, members, metadata, module_graph, read, root, sources};
+use crate::{assert_tidy, members, metadata, module_graph, read, root};
 
 /// The folders of `node/crates`, lowest first. A crate may not import from a later group.
 const GROUPS: [&str; 4] = ["base", "core", "features", "management"];

@@ -1,12 +1,6 @@
 //! Lists which crates may use each library, and checks which files do.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::process::Command;
-
-use cargo_metadata::{DependencyKind, Package};
-
-use crate::{IGNORED_DIRECTORIES, assert_tidy, members, metadata, module_graph, read, root, sources};
+use crate::{assert_tidy, read, sources};
 
 /// General-purpose libraries that any crate may use.
 pub(crate) const COMMON_LIBRARIES: &[&str] = &[

@@ -3,12 +3,10 @@
 //!
 //! Each check returns its findings as text, so that one run reports all of them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
+use cargo_metadata::{Metadata, MetadataCommand, Package};
 
 mod conventions;
 mod futures;

@@ -1,12 +1,10 @@
 //! Checks the repository's root, and the manifests of its crates.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
-use cargo_metadata::{DependencyKind, Package};
-
-use crate::{IGNORED_DIRECTORIES, assert_tidy, members, metadata, module_graph, read, root, sources};
+use crate::{IGNORED_DIRECTORIES, assert_tidy, members, metadata, read, root};
 
 /// The entries allowed in the repository root, in addition to dotfiles.
 const TOP_LEVEL: &[&str] = &[

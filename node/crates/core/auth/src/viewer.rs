@@ -9,7 +9,6 @@ use domain::{RepositoryName, Role};
 use state::access::AccessControl;
 use state::rows::{Actions, Permissions, Principal};
 
-use crate::account::User;
 use crate::authorizer::Authorizer;
 use crate::caller::{Caller, Credentials};
 use crate::client::Client;
@@ -50,10 +49,6 @@ impl Viewer {
     /// False for robots, CI identities and anonymous visitors.
     pub fn is_user(&self) -> bool {
         self.name().and_then(|name| self.access.principal(name)).is_some_and(Principal::is_user)
-    }
-
-    pub fn user(&self) -> Option<User> {
-        self.is_user().then(|| User(self.client.clone()))
     }
 
     /// True if the viewer can log out.

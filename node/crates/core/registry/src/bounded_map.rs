@@ -1,6 +1,5 @@
 //! An in-memory map that evicts its least recently used key when it is full.
 
-use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 

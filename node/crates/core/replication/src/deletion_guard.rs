@@ -5,9 +5,9 @@
 //! being recorded. It then relies only on replicas that a linearizable read lists while it does not list the file. Of
 //! two such reads, the later one cannot list the other node's file.
 
+mod confirmer;
 mod decision;
 pub(crate) mod decommission;
-mod confirmer;
 mod files;
 mod found;
 pub(crate) mod workers;
@@ -21,8 +21,8 @@ use state::rows::Member;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::decision::Reason;
 use self::confirmer::Confirmer;
+use self::decision::Reason;
 pub(crate) use self::files::Age;
 use self::found::FoundFiles;
 use crate::context::Context;

@@ -41,14 +41,6 @@ pub enum Resource {
 #[display("{:032x}", u128::from_be_bytes(self.0))]
 pub struct Version(pub [u8; 16]);
 
-impl Version {
-    /// The inverse of `to_string`.
-    pub fn parse(text: &str) -> Option<Version> {
-        let version = Version(u128::from_str_radix(text, 16).ok()?.to_be_bytes());
-        (version.to_string() == text).then_some(version)
-    }
-}
-
 /// `apply` refuses the command unless the resource has this version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {

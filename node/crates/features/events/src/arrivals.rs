@@ -11,7 +11,6 @@ use state::command::{Arrival, Command, EventsChange};
 use state::rows::MemberState;
 use state::view::{self, ImagePresence, View};
 
-use crate::metadata::Metadata;
 use crate::rows;
 
 /// Arrivals within this window share one Raft log entry.
@@ -22,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SLEEP_FACTOR: u32 = 10;
 
 /// Reports arrivals until the future is dropped.
-pub(crate) async fn run(metadata: Metadata) {
+pub(crate) async fn run(metadata: consensus::Handle) {
     // Until the store is registered, the rows may still describe a wiped store.
     metadata.writes.wait_for_claim().await;
     let mut applied = metadata.reads.watch(WatchTopic::Applied);
@@ -41,7 +40,7 @@ pub(crate) async fn run(metadata: Metadata) {
 }
 
 /// Checks every pending tag once. Returns the time spent on images that are still incomplete.
-async fn report_arrivals(metadata: &Metadata) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
+async fn report_arrivals(metadata: &consensus::Handle) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
     let (node, member) = (metadata.reads.identity().node, metadata.reads.identity().member);
     let propose = |change| metadata.writes.propose(Origin::system(), Command::Events(change));
     let (mut cursor, mut wasted) = (None, Duration::ZERO);

@@ -24,7 +24,6 @@ use tokio::task::JoinSet;
 use self::worker::{CompletedDelivery, DeliveryWorker};
 use crate::assignment::{Assigner, is_worker, sole_member};
 use crate::format::RegistryInfo;
-use crate::metadata::Metadata;
 use crate::notice::Notice;
 use crate::{rows, secrets, sender};
 
@@ -67,7 +66,7 @@ impl DispatchSettings {
 }
 
 struct Dispatcher {
-    metadata: Metadata,
+    metadata: consensus::Handle,
     /// `None` when the settings must be reloaded.
     settings: Option<Arc<DispatchSettings>>,
     assigner: Assigner,
@@ -92,7 +91,7 @@ struct Dispatcher {
 }
 
 /// Delivers events until the future is dropped.
-pub(crate) async fn run(metadata: Metadata) {
+pub(crate) async fn run(metadata: consensus::Handle) {
     let (mut cluster, mut applied) =
         (metadata.reads.watch(WatchTopic::Cluster), metadata.reads.watch(WatchTopic::Applied));
     let mut dispatcher = Dispatcher {
@@ -330,7 +329,7 @@ impl Dispatcher {
 /// `apply` accepts any claim. So a claim between siblings is first compared with the latest state, or a member that
 /// restarts with an old one would take its webhooks back.
 async fn commit(
-    metadata: &Metadata,
+    metadata: &consensus::Handle,
     change: EventsChange,
     settings: &DispatchSettings,
 ) -> Result<Revision, CommitError> {

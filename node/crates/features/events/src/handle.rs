@@ -16,7 +16,6 @@ use state::view::{self, View};
 
 use crate::egress::as_egress_error;
 use crate::feed::Feed;
-use crate::metadata::Metadata;
 use crate::notice::Notice;
 use crate::refusals::Refusals;
 use crate::secrets::{MISSING_KEY, Secrets};
@@ -126,14 +125,14 @@ fn validate(subscription: &Subscription) -> Result<(), String> {
 /// Manages webhooks and gives access to the event feed, to edge sites and to refused pushes. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
-    metadata: Metadata,
+    metadata: consensus::Handle,
     sites: Sites,
     refusals: Refusals,
 }
 
 impl Handle {
     /// Starts the background task that delivers webhooks, and reports replicated images and refused pushes.
-    pub fn start(metadata: Metadata, tasks: &Tasks) -> Handle {
+    pub fn start(metadata: consensus::Handle, tasks: &Tasks) -> Handle {
         let (task_metadata, token) = (metadata.clone(), tasks.token());
         let refusals = Refusals::default();
         let task_refusals = refusals.clone();
@@ -172,7 +171,7 @@ impl Handle {
     pub async fn add(&self, origin: Origin, name: &str, new: NewWebhook) -> Result<(Revision, Option<String>), Error> {
         let NewWebhook { url, headers, ca_bundle, subscription, replace } = new;
         validate(&subscription).map_err(Error::InvalidRequest)?;
-        let Metadata { reads, security, .. } = &self.metadata;
+        let consensus::Handle { reads, security, .. } = &self.metadata;
         let existing = reads.view(consistency_for(&origin), None).await?.webhook(name)?.filter(|_| replace);
         let old_secrets = existing.as_ref().and_then(|hook| Secrets::unseal(security, name, &hook.subscription.sealed));
         let secret = old_secrets.is_none().then(|| WebhookKey::encode_secret(&random::bytes()));

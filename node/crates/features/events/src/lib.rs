@@ -11,7 +11,6 @@
 //! secrets, egress      encrypted webhook settings; SSRF protection
 //! notice, status       an event or a gap; the outcome of a request
 //! rows                 state reads on the blocking thread pool
-//! metadata             the handles to `consensus`
 //! ```
 
 mod arrivals;
@@ -21,7 +20,6 @@ mod egress;
 mod feed;
 mod format;
 mod handle;
-mod metadata;
 mod notice;
 mod queue;
 mod refusals;
@@ -33,7 +31,6 @@ mod status;
 
 pub use feed::{Feed, FeedError, FeedStart, Page};
 pub use handle::{Error, Handle, NewWebhook, WebhookStatus};
-pub use metadata::Metadata;
 pub use notice::{Notice, SharedEvent};
 pub use refusals::Refusals;
 pub use secrets::sealing_context;

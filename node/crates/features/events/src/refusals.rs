@@ -10,8 +10,6 @@ use state::command::{Command, TeamChange};
 use state::rows::RefusedPush;
 use tokio::sync::Notify;
 
-use crate::metadata::Metadata;
-
 const BATCH_INTERVAL: Duration = Duration::from_secs(1);
 const QUEUED_MAX: usize = 1_000;
 /// Keeps one account from filling the queue or a batch.
@@ -60,7 +58,7 @@ impl Refusals {
     }
 
     /// Reports until the future is dropped.
-    pub(crate) async fn run(&self, metadata: &Metadata) {
+    pub(crate) async fn run(&self, metadata: &consensus::Handle) {
         loop {
             let batch = self.queue.lock().take_batch();
             if batch.is_empty() {
@@ -72,7 +70,7 @@ impl Refusals {
         }
     }
 
-    async fn report(&self, metadata: &Metadata, batch: Vec<RefusedPush>) {
+    async fn report(&self, metadata: &consensus::Handle, batch: Vec<RefusedPush>) {
         let command = Command::Team(TeamChange::RecordRefusals(batch.clone()));
         let Err(error) = metadata.writes.propose(Origin::system(), command).await else { return };
         tracing::debug!(%error, "could not report refused pushes");

@@ -15,7 +15,6 @@ use tls::{Client, Protocol, Route, WebClient, WebError};
 
 use crate::egress::{Target, as_egress_error};
 use crate::format::{Message, RegistryInfo};
-use crate::metadata::Metadata;
 use crate::secrets::{MISSING_KEY, Secrets};
 use crate::status::DeliveryStatus;
 
@@ -52,13 +51,13 @@ pub(crate) struct Sender {
     keys: Vec<WebhookKey>,
 }
 
-pub(crate) fn registry_info(metadata: &Metadata, view: &View) -> Result<RegistryInfo, view::Error> {
+pub(crate) fn registry_info(metadata: &consensus::Handle, view: &View) -> Result<RegistryInfo, view::Error> {
     let identity = metadata.reads.identity();
     Ok(RegistryInfo::new(identity.cluster, &view.regions()?, identity.member))
 }
 
 /// Resolves `target` and checks its addresses against the current egress rules and the cluster's nodes.
-pub(crate) async fn resolve(metadata: Metadata, target: Target, route: Route) -> io::Result<Vec<SocketAddr>> {
+pub(crate) async fn resolve(metadata: consensus::Handle, target: Target, route: Route) -> io::Result<Vec<SocketAddr>> {
     let rules = metadata.reads.local_view().and_then(|view| Ok((view.egress()?, cluster_addresses(&view)?)));
     let (egress, nodes) = rules.map_err(io::Error::other)?;
     target.resolve(&egress, &nodes, route).await
@@ -86,14 +85,18 @@ fn header_map(pairs: &[(String, String)]) -> Result<HeaderMap, String> {
 
 impl Sender {
     /// Creates a sender from a stored webhook's encrypted secrets.
-    pub(crate) async fn from_sealed(metadata: &Metadata, name: &str, sealed: &[u8]) -> Result<Sender, DeliveryOutcome> {
+    pub(crate) async fn from_sealed(
+        metadata: &consensus::Handle,
+        name: &str,
+        sealed: &[u8],
+    ) -> Result<Sender, DeliveryOutcome> {
         let secrets = Secrets::unseal(&metadata.security, name, sealed)
             .ok_or_else(|| DeliveryOutcome::failed(DeliveryStatus::MISCONFIGURED, MISSING_KEY))?;
         Sender::new(metadata, &secrets).await
     }
 
     /// If the settings are unusable, the error is the outcome that every request would have.
-    pub(crate) async fn new(metadata: &Metadata, secrets: &Secrets) -> Result<Sender, DeliveryOutcome> {
+    pub(crate) async fn new(metadata: &consensus::Handle, secrets: &Secrets) -> Result<Sender, DeliveryOutcome> {
         let misconfigured = |reason: String| DeliveryOutcome::failed(DeliveryStatus::MISCONFIGURED, reason);
         let egress = metadata.reads.local_view().and_then(|view| view.egress());
         let egress = egress.map_err(|error| misconfigured(error.to_string()))?;

@@ -26,7 +26,6 @@ pub use self::scope::Scope;
 use self::waiters::Waiters;
 pub use self::waiters::Watch;
 use crate::feed::{Feed, FeedError, FeedStart, Page, parse_event_id, resume_position};
-use crate::metadata::Metadata;
 
 /// A site misses changes while one of these kinds is not recorded.
 const ESSENTIAL_KINDS: &[Kind] = &[Kind::ManifestPushed, Kind::ManifestDeleted, Kind::TagMoved, Kind::TagDeleted];
@@ -44,7 +43,7 @@ pub struct Sites {
 
 impl Sites {
     /// Starts the background task that wakes polls, reports them and measures the lag.
-    pub fn start(metadata: Metadata, tasks: &Tasks) -> Sites {
+    pub fn start(metadata: consensus::Handle, tasks: &Tasks) -> Sites {
         let reads = metadata.reads.clone();
         let log = reads.local_view().and_then(|view| view.event_log());
         let sites = Sites {

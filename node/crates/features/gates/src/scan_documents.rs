@@ -2,7 +2,6 @@
 //!
 //! A read counts as no pull, and leaves no copy outside a placement. The caller must have authorized it.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 

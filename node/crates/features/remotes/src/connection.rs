@@ -248,11 +248,6 @@ impl Remotes {
         Ok(client)
     }
 
-    /// The clients that this node has used, by context.
-    pub fn clients(&self) -> Vec<(String, Client)> {
-        self.clients.lock().iter().map(|(context, cached)| (context.clone(), cached.client.clone())).collect()
-    }
-
     /// A remote may use the destinations that the cluster allows for webhooks, and its own.
     fn endpoint(&self, row: &Remote) -> Result<Endpoint, Error> {
         let cluster = self.reads.local_view().and_then(|view| view.egress());

@@ -23,22 +23,6 @@ pub enum ErrorKind {
     Misconfigured,
 }
 
-impl ErrorKind {
-    /// A label for metrics and logs.
-    pub fn name(self) -> &'static str {
-        match self {
-            ErrorKind::NotFound => "not_found",
-            ErrorKind::Denied => "denied",
-            ErrorKind::RateLimited => "rate_limited",
-            ErrorKind::Unavailable => "unavailable",
-            ErrorKind::Invalid => "invalid",
-            ErrorKind::Rejected => "rejected",
-            ErrorKind::Blocked => "blocked",
-            ErrorKind::Misconfigured => "misconfigured",
-        }
-    }
-}
-
 /// Where a failure arose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Responder {

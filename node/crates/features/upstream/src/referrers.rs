@@ -9,7 +9,7 @@ use bytes::Bytes;
 use domain::limits::MANIFEST_BYTES_MAX;
 use domain::media_type::OCI_INDEX;
 use domain::reference::referrers_tag;
-use domain::{Digest, Reference, RepositoryName, Tag};
+use domain::{Digest, Reference, RepositoryName};
 use http::Method;
 use runtime::clock;
 use serde_json::{Value, json};

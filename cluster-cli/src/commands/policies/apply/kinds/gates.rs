@@ -30,7 +30,9 @@ impl Kind for GateKind {
         let gate = GateSettings {
             tags: table.list("tags", word).unwrap_or_default(),
             signed_by: table.list("signed_by", values::name).unwrap_or_default(),
-            deny: table.value("deny", |text| parse_deny(text).map(|_| text.to_owned())).unwrap_or_default(),
+            deny: table
+                .value("deny", |text| parse_deny(text).map(|_| text.to_owned()).map_err(String::from))
+                .unwrap_or_default(),
             fixable: table.value("fixable", boolean).unwrap_or_default(),
             allow_unscanned: table.value("allow_unscanned", boolean).unwrap_or_default(),
             pulls: table.value("pulls", boolean).unwrap_or_default(),

@@ -162,7 +162,7 @@ fn read_retention(entry: &mut Table<'_, '_>) -> Option<RetentionRules> {
     }
     let mut table = Table::open(node, RetentionRules::KEYS, entry.problems)?;
     let rules = read_rules(&mut table, RetentionRules::KEYS, RetentionRules::set);
-    if let Err(reason) = rules.check() {
+    if let Err(reason) = rules.check().map_err(String::from) {
         table.reject("matching", &reason);
     }
     Some(rules)

@@ -18,7 +18,8 @@ pub(crate) const SECTION: Section = Section { name: "scan_database", label: "sca
 pub(crate) struct ScanDatabaseKind;
 
 fn artifact(text: &str) -> Result<String, String> {
-    parse_artifact(text).map(|_| text.to_owned())
+    parse_artifact(text)?;
+    Ok(text.to_owned())
 }
 
 impl Kind for ScanDatabaseKind {

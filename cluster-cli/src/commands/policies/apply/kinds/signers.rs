@@ -54,7 +54,7 @@ impl Kind for SignerKind {
         if let Err(reason) = &trust
             && table.problems.len() == earlier_problems
         {
-            table.problems.push(table.node.problem(reason));
+            table.problems.push(table.node.problem(reason.to_string()));
         }
         let id = SECTION.id(&table
             .value("name", |text| refuse_private_key(text).map_err(String::from).and_then(|()| values::name(text)))?);

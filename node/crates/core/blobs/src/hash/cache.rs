@@ -1,8 +1,6 @@
 //! Caches the verified chunk hashes of local and remote blobs. The root determines the hashes, so entries never go
 //! stale.
 
-use std::collections::{HashMap, VecDeque};
-
 use domain::Blake3Root;
 use parking_lot::Mutex;
 use runtime::Lru;

@@ -2,8 +2,6 @@
 //! at a fraction of the cost. They detect faults of disks and memory, but not forgery, so data that arrives over the
 //! network always needs BLAKE3. No I/O.
 
-use std::collections::HashMap;
-
 use crc_fast::{CrcAlgorithm, Digest, crc32_iscsi};
 use domain::limits::HASH_CHUNK_BYTES;
 use parking_lot::Mutex;

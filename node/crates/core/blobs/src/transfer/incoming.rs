@@ -29,8 +29,8 @@ use crate::writeback::Writeback;
 
 /// A verified transfer into staging.
 ///
-/// Dropping it without [`IncomingBlob::finish`] or [`IncomingBlob::discard`] keeps the staged data for the next transfer of the
-/// digest.
+/// Dropping it without [`IncomingBlob::finish`] or [`IncomingBlob::discard`] keeps the staged data for the next
+/// transfer of the digest.
 #[derive(derive_more::Debug)]
 #[debug("IncomingBlob {{ digest: {digest:?}, next: {next}, .. }}")]
 pub struct IncomingBlob {

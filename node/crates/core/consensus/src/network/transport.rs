@@ -81,7 +81,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     ) -> Result<AppendResult, RpcError> {
         let mut client = self.priority_client()?;
         let (leader, sent) = (rpc.vote.leader_id, ClockReading::now());
-        // This is the peer's position according to openraft. It includes snapshots, which the commit barrier does not see.
+        // This is the peer's position according to openraft. It includes snapshots, which the commit barrier does not
+        // see.
         let previous = rpc.prev_log_id;
         if let Some(matched) = previous.filter(|matched| matched.leader_id == leader) {
             self.peers.read_leases().record_ack(self.target, matched);

@@ -177,7 +177,11 @@ impl DeletionGuard {
 
     /// Returns the digest and size of the first blob without a confirmed replica elsewhere. The members that were asked
     /// repair what they find missing or corrupt.
-    async fn first_unconfirmed(&self, mut handovers: Vec<Handover>, confirmer: &mut Confirmer) -> Option<(Digest, u64)> {
+    async fn first_unconfirmed(
+        &self,
+        mut handovers: Vec<Handover>,
+        confirmer: &mut Confirmer,
+    ) -> Option<(Digest, u64)> {
         let options = ConfirmOptions { repair: true, ..PROBE };
         self.drop_unconfirmed(&mut handovers, confirmer, options).await;
         let questions =

@@ -8,8 +8,8 @@ use state::command::ReplicaRef;
 use state::rows::Blob;
 use tracing::{info, warn};
 
-use super::decision::{Reason, Verdict, check_remaining, decide};
 use super::confirmer::Candidate;
+use super::decision::{Reason, Verdict, check_remaining, decide};
 use super::{DeletionGuard, Pass};
 use crate::context::cluster::blocking;
 use crate::model::config::TRACKED_DIGESTS_MAX;

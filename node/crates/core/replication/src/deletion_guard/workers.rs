@@ -1,5 +1,5 @@
-//! Passes this store's surplus and condemned replicas through the guard. The work is read from the state, so a node that
-//! caught up from a snapshot misses nothing.
+//! Passes this store's surplus and condemned replicas through the guard. The work is read from the state, so a node
+//! that caught up from a snapshot misses nothing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use runtime::{Backoff, clock};
 use state::command::{Command, ReplicaRef};
 use tracing::{debug, warn};
 
-use super::decision::Reason;
 use super::confirmer::Candidate;
+use super::decision::Reason;
 use super::{Age, DeletionGuard, Pass, Scan};
 use crate::context::cluster::blocking;
 use crate::model::error::BoxError;

@@ -3,7 +3,6 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use runtime::BandwidthLimiter;
 use runtime::clock::{self, Instant};
 

@@ -1,9 +1,7 @@
 //! What grants amount to, for listings and warnings: which prefixes are public, which grants reach no account, and who
 //! administers a namespace. Authorization does not use any of it.
 
-use std::collections::HashSet;
 use std::convert::Infallible;
-use std::sync::OnceLock;
 
 use domain::Network;
 

@@ -3,26 +3,16 @@
 
 mod describe;
 
-use std::borrow::Cow;
-
 use domain::audit::Record;
-use domain::event::Kind;
-use domain::token::OIDC_PREFIX;
-use domain::{Durability, MemberId, RegionId};
 
 use self::describe::AuditRecord;
 use super::{ApplyContext, ApplyError, ApplyResult};
-use crate::command::MemberFlag::{Cordoned, LeaseExcluded, Paused};
-use crate::command::{
-    AuthChange, Command, ConsensusChange, DnsChange, EventsChange, IdentityChange, LoginFailures, NewNode,
-    ProposalSource, PutManifest, RemoteChange, SetPolicy, SetPrincipal, TeamChange, TrashChange, WebhookChange,
-};
-use crate::level::{AUDIT_LEVEL, TEAMS_LEVEL};
+use crate::command::ProposalSource;
+use crate::level::AUDIT_LEVEL;
 use crate::outcome::Outcome;
-use crate::rows::{AuditChain, AuditRetention, Certificate, Placement, Quota, Retention, TokenPurpose};
+use crate::rows::{AuditChain, AuditRetention};
 use crate::table::Error;
 use crate::table::audit::AuditRow;
-use crate::table::auth::OperatorRow;
 use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::space::{self, Space};
 

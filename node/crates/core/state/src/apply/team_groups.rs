@@ -13,7 +13,7 @@ use crate::table::access::PrincipalRow;
 use crate::table::access_control::ReadAccess as _;
 use crate::table::cluster::Marker;
 use crate::table::read::ReadState;
-use crate::table::space::{self, Space};
+use crate::table::space::{self};
 use crate::table::team::{TeamGroupRow, group_key, groups_of, membership_key};
 
 /// These limits are part of format level 14.

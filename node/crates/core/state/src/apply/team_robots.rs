@@ -7,12 +7,9 @@ use super::{ApplyContext, ApplyError, check_limit, names};
 use crate::command::SetPrincipal;
 use crate::outcome::{InvalidCommand, LimitKind, TeamRefusal};
 use crate::rows::{ApprovedIssuer, Principal};
-use crate::table::Error;
-use crate::table::access::PrincipalRow;
 use crate::table::access_control::ReadAccess as _;
 use crate::table::cluster::Marker;
 use crate::table::read::ReadState;
-use crate::table::space::Space;
 use crate::table::team::{approved_issuers, issuer_key};
 
 /// These limits are part of format level 14.

@@ -1,6 +1,5 @@
 //! Computes the version of a resource. `apply` compares versions, so their inputs are part of the format level.
 
-use super::access::PrincipalRow;
 use super::access_control::ReadAccess;
 use super::identity::named;
 use super::read::ReadState;

@@ -4,15 +4,12 @@ use domain::{InvitationId, KeyId, Revision};
 
 use super::{Error, View};
 use crate::access::AccessControl;
-use crate::codec::DecodeError;
 use crate::rows::{self, TokenPurpose};
-use crate::table::access::{PrincipalRow, SealedSecret};
+use crate::table::access::SealedSecret;
 use crate::table::access_control::ReadAccess as _;
 use crate::table::auth::{ExposureRow, OidcBindingRow, OperatorRow, SessionRow, TokenRow};
-use crate::table::identity::RoleRow;
-use crate::table::read::{ReadState, decode, row_error};
+use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
-use crate::table::team::{TeamGroupRow, approved_issuers};
 
 fn operator((key, OperatorRow { name, role, at_ms, actor }): (KeyId, OperatorRow)) -> rows::Operator {
     rows::Operator { key, name, role, at_ms, actor, until_ms: None }

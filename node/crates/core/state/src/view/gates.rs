@@ -7,8 +7,8 @@ use super::{Error, View};
 use crate::apply::gates::images::Images;
 use crate::apply::gates::query::{GateQuery, MissingFacts, Verdict};
 use crate::apply::gates::verdict::Examiner;
-use crate::rows::{Assessment, Gate, GateOverride, GateRow, LastChange, SignatureFact, Signer};
-use crate::table::gates::{self, AssessmentRow, gate_key, image_key};
+use crate::rows::{Gate, GateOverride, GateRow, LastChange, SignatureFact, Signer};
+use crate::table::gates::{self, gate_key, image_key};
 use crate::table::identity::named;
 use crate::table::read::ReadState;
 use crate::table::scan;
@@ -64,12 +64,6 @@ impl View {
             }
         }
         Ok(valid)
-    }
-
-    /// The latest assessment of an image manifest, which may be outdated.
-    pub fn assessment(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Assessment>, Error> {
-        let row: Option<AssessmentRow> = self.rows.row(&image_key(Space::Assessments, repository, digest))?;
-        Ok(row.map(|row| row.assessment))
     }
 
     pub fn verdict(&self, query: &GateQuery<'_>) -> Result<Verdict, Error> {

@@ -1,11 +1,11 @@
 //! Reads regions, and what follows from the grouping of their members.
 
-use domain::{MemberId, RegionId, RegionName, RepositoryName, StorageKind};
+use domain::{MemberId, RegionId, RegionName};
 
 use super::{Error, View};
 use crate::apply;
 use crate::outcome::{InvalidCommand, Refusal};
-use crate::rows::{Member, Region, Requirement, first_member_of};
+use crate::rows::{Member, Region, first_member_of};
 use crate::table::read::ReadState;
 
 impl View {
@@ -40,7 +40,8 @@ impl View {
     }
 
     /// Returns `None` if the member has no open store.
-    pub fn storage_of(&self, member: MemberId) -> Result<Option<StorageKind>, Error> {
+    #[cfg(test)]
+    pub(crate) fn storage_of(&self, member: MemberId) -> Result<Option<domain::StorageKind>, Error> {
         let buckets = self.rows.buckets()?;
         let open = self.stores()?.into_iter().find(|store| store.member == member && store.open);
         Ok(open.map(|store| buckets.storage_of(store.id)))

@@ -8,8 +8,8 @@ use super::{Error, View};
 use crate::access::covers;
 use crate::apply::scan::images::initial_scan;
 use crate::rows::{
-    DatabaseCandidate, ExceptionKey, ImageScan, PackageSet, ScanCounts, ScanDatabase, ScanException, ScanJob,
-    ScanJobId, ScanJobKind, ScanLease, ScanPriority, ScanWorker,
+    DatabaseCandidate, ImageScan, PackageSet, ScanCounts, ScanDatabase, ScanException, ScanJob, ScanJobId, ScanJobKind,
+    ScanLease, ScanPriority, ScanWorker,
 };
 use crate::table::TABLE;
 use crate::table::identity::named;

@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use crate::format::{self, Message, RegistryInfo};
-use crate::metadata::Metadata;
 use crate::notice::Notice;
 use crate::queue::{Delivery, DeliveryPolicy, Queue};
 use crate::rows;
@@ -41,7 +40,7 @@ pub(super) struct CompletedDelivery {
 
 /// State shared by all requests of one webhook.
 struct DeliveryContext {
-    metadata: Metadata,
+    metadata: consensus::Handle,
     name: String,
     subscription: Subscription,
     /// Set for a team's webhook.
@@ -96,7 +95,7 @@ fn notice_at(view: &View, position: Position) -> Result<Option<Notice>, view::Er
 impl DeliveryWorker {
     /// Resumes from the last committed progress report.
     pub(super) async fn new(
-        metadata: &Metadata,
+        metadata: &consensus::Handle,
         name: &str,
         hook: &Webhook,
         registry: Arc<RegistryInfo>,

@@ -14,8 +14,6 @@ use state::rows::{SiteContact, SiteCounts};
 use state::view;
 use tokio::sync::Notify;
 
-use crate::metadata::Metadata;
-
 /// How long a poll that says nothing new may stay unreported.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_mins(1);
 /// The shortest time between two batches, however often sites poll.
@@ -98,13 +96,13 @@ impl Buffer {
 }
 
 pub(super) struct Reporter {
-    metadata: Metadata,
+    metadata: consensus::Handle,
     buffer: Mutex<Buffer>,
     has_news: Notify,
 }
 
 impl Reporter {
-    pub(super) fn new(metadata: Metadata) -> Reporter {
+    pub(super) fn new(metadata: consensus::Handle) -> Reporter {
         Reporter { metadata, buffer: Mutex::default(), has_news: Notify::new() }
     }
 

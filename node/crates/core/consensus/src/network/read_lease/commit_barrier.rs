@@ -41,7 +41,8 @@ pub(crate) fn wrap(
 ) -> Replies {
     let changed = leases.changed.subscribe();
     let _open_stream = leases.grantor().open_stream(node);
-    let barrier = CommitBarrier { leases, changed, node, leader, replies, _open_stream, has_ended: false, held: VecDeque::new() };
+    let barrier =
+        CommitBarrier { leases, changed, node, leader, replies, _open_stream, has_ended: false, held: VecDeque::new() };
     Box::pin(futures_util::stream::unfold(barrier, |mut barrier| async move { Some((barrier.next().await?, barrier)) }))
 }
 

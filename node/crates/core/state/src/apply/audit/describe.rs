@@ -5,25 +5,23 @@
 
 use std::borrow::Cow;
 
-use domain::audit::Record;
 use domain::event::Kind;
 use domain::token::OIDC_PREFIX;
 use domain::{Durability, MemberId, RegionId};
 
-use crate::apply::{ApplyContext, ApplyError, ApplyResult};
+use crate::apply::ApplyContext;
 use crate::command::MemberFlag::{Cordoned, LeaseExcluded, Paused};
 use crate::command::{
-    AuthChange, Command, ConsensusChange, DnsChange, EventsChange, IdentityChange, LoginFailures, NewNode,
-    ProposalSource, PutManifest, RemoteChange, SetPolicy, SetPrincipal, TeamChange, TrashChange, WebhookChange,
+    AuthChange, Command, ConsensusChange, DnsChange, EventsChange, LoginFailures, NewNode, PutManifest, SetPolicy,
+    SetPrincipal, TrashChange, WebhookChange,
 };
-use crate::level::{AUDIT_LEVEL, TEAMS_LEVEL};
+use crate::level::TEAMS_LEVEL;
 use crate::outcome::Outcome;
-use crate::rows::{AuditChain, AuditRetention, Certificate, Placement, Quota, Retention, TokenPurpose};
+use crate::rows::{AuditRetention, Certificate, Placement, Quota, Retention, TokenPurpose};
 use crate::table::Error;
-use crate::table::audit::AuditRow;
 use crate::table::auth::OperatorRow;
-use crate::table::read::{ReadState, decode, parse_key};
-use crate::table::space::{self, Space};
+use crate::table::read::ReadState;
+use crate::table::space::{self};
 
 /// Tags that the record of a retention run names. Part of format level 14.
 const EXPIRED_TAGS_MAX: usize = 20;
@@ -65,9 +63,9 @@ impl AuditRecord {
     }
 }
 
-impl From<(&'static str, String, Vec<(&'static str, String)>)> for AuditRecord {
-    fn from((action, target, details): (&'static str, String, Vec<(&'static str, String)>)) -> Self {
-        AuditRecord { action: action.into(), target, details }
+impl<A: Into<Cow<'static, str>>, T: ToString> From<(A, T, Vec<(&'static str, String)>)> for AuditRecord {
+    fn from((action, target, details): (A, T, Vec<(&'static str, String)>)) -> Self {
+        AuditRecord { details, ..AuditRecord::new(action, target) }
     }
 }
 
@@ -165,8 +163,8 @@ impl ApplyContext<'_> {
             Command::SetCertificate(row) => describe_certificate(row),
             Command::Trash(change) => return Ok(describe_trash(change, outcome)),
             Command::Expire(request) => return Ok(self.describe_expiry(request.repository.as_str())),
-            Command::Remote(change) => return Ok(describe_remote(change)),
-            Command::Team(change) => return Ok(describe_team(change)),
+            Command::Remote(change) => return Ok(change.is_audited().then(|| change.describe().into())),
+            Command::Team(change) => return Ok(change.is_audited().then(|| change.describe().into())),
             Command::Gate(change) => return Ok(change.is_operator_change().then(|| change.describe().into())),
             Command::Scan(change) => return Ok(change.is_audited().then(|| change.describe().into())),
             Command::Events(change) => {
@@ -260,7 +258,7 @@ impl ApplyContext<'_> {
                 let truncate = |text: &String| text.chars().take(self.rules.audit_chars_max).collect::<String>();
                 AuditRecord::new(truncate(action), truncate(target))
             }
-            AuthChange::Identity(change) => return Ok(describe_identity(change)),
+            AuthChange::Identity(change) => return Ok(change.is_audited().then(|| change.describe().into())),
             AuthChange::RotateSecrets => AuditRecord::new("secrets.renew", "*"),
             AuthChange::RotateCa { .. } => AuditRecord::new("authority.replace", "*"),
             AuthChange::CreateToken { token: id, purpose, ttl_ms } => describe_token(short_id(id), purpose, *ttl_ms),
@@ -323,21 +321,6 @@ fn describe_account(action: &'static str, set: &SetPrincipal) -> AuditRecord {
     let record = AuditRecord::new(action, name).with_optional("secret", secret).with_optional("tokens", oidc_config);
     let groups = groups.as_ref().map(|all| all.iter().cloned().collect::<Vec<_>>().join(" "));
     record.with_optional("groups", groups).with_optional("ttl-ms", *ttl_ms)
-}
-
-fn describe_identity(change: &IdentityChange) -> Option<AuditRecord> {
-    let (action, target, details) = change.describe();
-    change.is_audited().then(|| AuditRecord { details, ..AuditRecord::new(action, target) })
-}
-
-fn describe_remote(change: &RemoteChange) -> Option<AuditRecord> {
-    let (action, target, details) = change.describe();
-    change.is_audited().then(|| AuditRecord { details, ..AuditRecord::new(action, target) })
-}
-
-fn describe_team(change: &TeamChange) -> Option<AuditRecord> {
-    let (action, target, details) = change.describe();
-    change.is_audited().then(|| AuditRecord { details, ..AuditRecord::new(action, target) })
 }
 
 fn describe_trash(change: &TrashChange, outcome: &Outcome) -> Option<AuditRecord> {

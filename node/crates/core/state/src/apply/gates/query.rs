@@ -105,9 +105,3 @@ pub struct MissingFacts {
     /// The runnable manifests that have no current assessment, each with its findings document.
     pub assessments: Vec<(Digest, Digest)>,
 }
-
-impl MissingFacts {
-    pub fn is_empty(&self) -> bool {
-        self.signers.is_empty() && self.assessments.is_empty()
-    }
-}

@@ -42,7 +42,7 @@ fn groups(fixture: &Fixture, name: &str) -> Vec<String> {
 }
 
 fn change_issuer(fixture: &mut Fixture, change: impl FnOnce(&mut SsoIssuer)) {
-    let mut issuer = access(fixture).issuers.remove("corp").unwrap_or_default();
+    let mut issuer = access(fixture).issuers.get("corp").cloned().unwrap_or_default();
     change(&mut issuer);
     fixture.run_ok(identity(IdentityChange::SetIssuer { name: "corp".to_owned(), issuer }));
 }

@@ -263,8 +263,8 @@ fn removal_of_a_region_is_checked_before_its_first_member_leaves() {
 fn refusal_names_a_member_that_has_siblings() {
     let fixture = two_regions();
     let view = fixture.view();
-    let describe = |member| view.describe_refusal(&InvalidCommand::Leaving(MemberId(member)).into()).unwrap();
-    assert_eq!([2, 4].map(describe), ["member a-2 is leaving", "region 4 is leaving"]);
+    let describe = |member| view.describe_sibling_refusal(&InvalidCommand::Leaving(MemberId(member)).into());
+    assert_eq!([2, 4].map(describe), [Some("member a-2 is leaving".to_owned()), None]);
 }
 
 #[test]

@@ -66,7 +66,10 @@ fn removed_account_leaves_its_team_groups() {
     as_lead(&mut fixture, group("pay/all", &["dev", "lead"]));
     fixture.run_ok(remove("dev"));
     invariants::check(fixture.database.read().unwrap(), false);
-    assert_eq!(access(&fixture).team_groups, [("pay/all".to_owned(), vec!["lead".to_owned()])].into_iter().collect());
+    assert_eq!(
+        access(&fixture).team_groups,
+        crate::access::SortedMap::from_iter([("pay/all".to_owned(), vec!["lead".to_owned()])])
+    );
     fixture.run_ok(password_user("dev"));
     assert!(!may_push(&mut fixture, "dev", "pay/app"));
 }
