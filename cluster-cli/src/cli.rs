@@ -62,6 +62,7 @@ pub(crate) fn parse_arguments() -> Arguments {
 fn try_parse(mut command: Command, words: impl Iterator<Item = OsString>) -> Result<Arguments, clap::Error> {
     let matches = command.try_get_matches_from_mut(words)?;
     reject_unsupported(&mut command, &matches)?;
+    crate::client::dry_run::configure(&matches);
     Arguments::from_arg_matches(&matches)
 }
 

@@ -1,6 +1,7 @@
 //! Client for the gRPC admin API: failover between endpoints, deadlines and error conversion.
 
 pub(crate) mod connect;
+pub(crate) mod dry_run;
 pub(crate) mod fan_out;
 pub(crate) mod membership;
 pub(crate) mod older_node;
@@ -20,7 +21,7 @@ use self::connect::connect;
 use self::wire::{cluster_from_wire, node_from_wire};
 use crate::cluster::{Cluster, Node};
 use crate::failure::{Exit, Failure};
-use crate::output::errln;
+use crate::output::{errln, warn};
 use crate::value_parsers::host_port;
 
 /// Peer addresses of the cluster that `cluster-cli dev` starts. Used when no endpoint is given.
@@ -57,7 +58,7 @@ pub(crate) struct Endpoints {
         value_parser = host_port
     )]
     pub(crate) list: Vec<String>,
-    /// Report each failover on standard error.
+    /// Report each failover, and the warnings of each change, on standard error.
     #[arg(skip = true)]
     verbose: bool,
 }
@@ -109,8 +110,17 @@ impl Endpoints {
             let status = match connect::connect_with_identity(endpoint).await {
                 Err(reason) => connect::unavailable_status(&reason),
                 Ok((client, authenticated)) => {
-                    match tokio::time::timeout(options.deadline, attempt(client)).await {
+                    let is_dry_run = options.is_write && dry_run::is_requested();
+                    let client = client.with_dry_run(is_dry_run);
+                    match tokio::time::timeout(options.deadline, attempt(client.clone())).await {
                         Ok(Ok(())) => {
+                            match client.change() {
+                                Some(change) if is_dry_run => dry_run::finish(change)?,
+                                Some(change) if self.verbose => {
+                                    warn(change.warnings.iter().map(|warning| &warning.text))
+                                }
+                                _ => {}
+                            }
                             if let Some(identity) = authenticated.as_ref().filter(|_| options.is_write) {
                                 // The write may change the membership. Refresh the stored copy so that later commands
                                 // still recognize the nodes.
@@ -132,7 +142,7 @@ impl Endpoints {
             // Fail over only if the request definitely had no effect.
             if status.code() != Code::Unavailable || is_transport_error(&status) {
                 let mut failure = endpoint_failure(endpoint, &status);
-                if options.is_write && is_transport_error(&status) {
+                if options.is_write && is_transport_error(&status) && !dry_run::is_requested() {
                     failure.details.push("the change may have taken effect".to_owned());
                 }
                 return Err(failure);

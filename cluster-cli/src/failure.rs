@@ -6,6 +6,8 @@ use std::path::Path;
 /// The category of a failure. The value is the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
+    /// Not an error: a dry run has printed its plan, and the rest of the command must not run.
+    DryRun = 0,
     Failed = 1,
     Usage = 2,
     /// A retry may succeed.
@@ -64,7 +66,8 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Indent continuation lines, so that quoted text cannot imitate the CLI's own output.
         let indented = |text: &str| domain::text::escape_lines(text).replace('\n', "\n  ");
-        write!(f, "error: {}", indented(&self.message))?;
+        let label = if self.exit == Exit::DryRun { "" } else { "error: " };
+        write!(f, "{label}{}", indented(&self.message))?;
         for detail in &self.details {
             write!(f, "\n  {}", indented(detail))?;
         }

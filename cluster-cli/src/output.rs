@@ -8,8 +8,10 @@ pub(crate) mod table;
 pub(crate) use domain::text::shell_word;
 pub(crate) use health::units;
 
+use std::collections::BTreeSet;
 use std::fmt::Arguments;
 use std::io::{self, IsTerminal, Write};
+use std::sync::Mutex;
 
 use domain::text::{escape_json, escape_lines};
 use serde::Serialize;
@@ -53,6 +55,16 @@ pub(crate) fn write(text: Arguments<'_>) {
 /// Writes a line to standard error.
 pub(crate) fn write_stderr(text: Arguments<'_>) {
     eprintln!("{}", escape_lines(&text.to_string()));
+}
+
+/// Prints each warning once, although a change and its preview both report it.
+pub(crate) fn warn<'a>(warnings: impl IntoIterator<Item = &'a String>) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    for warning in warnings {
+        if PRINTED.lock().is_ok_and(|mut printed| printed.insert(warning.clone())) {
+            eprintln!("warning: {}", domain::text::escape(warning));
+        }
+    }
 }
 
 /// Writes to standard output unescaped, for cursor movement. Exits silently if the pipe is closed, as after `| head`.

@@ -57,8 +57,10 @@ pub struct Server {
     pub(crate) logs: Logs,
     pub(crate) metrics: Metrics,
     pub(crate) backups: Arc<backup::Status>,
-    pub(crate) monitor: Arc<admin::overview::Monitor>,
+    pub(crate) monitor: Arc<admin::monitor::Monitor>,
     /// Concurrency limits of the registry listener.
+    /// Set once the node is a member.
+    pub(crate) backend: Swappable<Option<Arc<api::Backend>>>,
     pub(crate) limits: node_http::Limits,
     /// The registry's TLS certificate. `None` if it serves only plain HTTP.
     pub(crate) certificate: Option<Certificate>,
@@ -126,6 +128,7 @@ impl Server {
             metrics,
             backups,
             monitor: Arc::default(),
+            backend: Swappable::default(),
             dns_server,
             certificate,
             seals,
@@ -470,10 +473,18 @@ impl Server {
             "reseal",
             admin::reseal::remote_secrets(services.clone(), self.tasks.token()),
         );
+        let stale_max = self.limits.settings().stale_permissions_max;
+        let backend = Arc::new(api::Backend {
+            services: services.clone(),
+            authorizer: Arc::new(auth::Authorizer::new(&services.registry, self.oidc.clone(), stale_max)),
+            monitor: self.monitor.clone(),
+            shutdown: self.requests.token(),
+        });
+        self.backend.set(Some(Arc::clone(&backend)));
         // A node with a persisted removal marker must not serve even briefly, so do not wait for the removal task.
         self.registry_routes.set(match services.metadata.removal() {
             Some(removal) => self.unavailable_routes(&removal.describe(identity.node)),
-            None => self.client_routes(&services),
+            None => self.client_routes(backend),
         });
         self.tasks.spawn(TaskKind::Worker, "removal", Arc::clone(self).close_when_removed(services.metadata.clone()));
         self.phase.set(Phase::Member(Arc::clone(&services)));
@@ -489,10 +500,10 @@ impl Server {
     }
 
     /// The registry, the management API and the console. They share one authorizer, and so its limits on logins.
-    fn client_routes(&self, services: &Arc<Services>) -> node_http::Routes {
+    fn client_routes(&self, backend: Arc<api::Backend>) -> node_http::Routes {
+        let api::Backend { services, authorizer, .. } = &*backend;
         let (registry, limits, requests) = (&services.registry, &self.limits, &self.requests);
-        let stale_max = limits.settings().stale_permissions_max;
-        let authorizer = Arc::new(auth::Authorizer::new(registry, self.oidc.clone(), stale_max));
+
         let routes = node_http::routes(
             registry.clone(),
             services.cache.clone(),
@@ -504,13 +515,8 @@ impl Server {
         if !self.config().http.management {
             return routes;
         }
-        let backend = api::Backend {
-            services: services.clone(),
-            authorizer,
-            monitor: self.monitor.clone(),
-            shutdown: requests.token(),
-        };
-        node_http::with_management(routes, Arc::new(backend), limits.clone(), requests.clone())
+
+        node_http::with_management(routes, backend, limits.clone(), requests.clone())
     }
 
     fn set_log_identity(&self, metadata: &consensus::Handle) {

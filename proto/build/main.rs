@@ -51,16 +51,27 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     files.sort();
-    let descriptors = protox::compile(&files, [root])?;
+    let mut descriptors = protox::compile(&files, [root])?;
+    let change_responses = remove_change_fields(&mut descriptors);
     let mut config = Config::new();
     // Generate `Bytes` fields, so that payloads are shared instead of copied.
     config.bytes(["."]);
     // Sorted maps always encode to the same bytes, which the deterministic simulation needs.
     config.btree_map(["."]);
-    config.service_generator(Box::new(services::Generator));
+    config.service_generator(Box::new(services::Generator { change_responses }));
     derive_serde(&mut config, &descriptors);
     config.compile_fds(descriptors)?;
     Ok(())
+}
+
+/// The node and the CLI handle the field `change` of all responses in one place, as a `ChangeReport`. So the Rust types
+/// of those responses leave it out. Returns their names.
+fn remove_change_fields(descriptors: &mut FileDescriptorSet) -> Vec<String> {
+    let files = descriptors.file.iter_mut().filter(|file| file.package() == ADMIN_PACKAGE);
+    let responses = files.flat_map(|file| &mut file.message_type).filter(|message| message.name() != "ChangeReport");
+    responses
+        .filter_map(|message| message.field.pop_if(|field| field.number() == 100).and(message.name.clone()))
+        .collect()
 }
 
 /// Derives `Deserialize` for admin requests and `Serialize` for admin responses, including the messages in them.

@@ -5,12 +5,14 @@
 
 use prost_build::{Method, Service, ServiceGenerator};
 
-pub(crate) struct Generator;
+pub(crate) struct Generator {
+    pub(crate) change_responses: Vec<String>,
+}
 
 impl ServiceGenerator for Generator {
     fn generate(&mut self, service: Service, source: &mut String) {
         if service.package == crate::ADMIN_PACKAGE {
-            source.push_str(&admin_service(&service));
+            source.push_str(&admin_service(&service, &self.change_responses));
             return;
         }
         let mut generated = String::new();
@@ -22,7 +24,7 @@ impl ServiceGenerator for Generator {
     }
 }
 
-fn admin_service(service: &Service) -> String {
+fn admin_service(service: &Service, change_responses: &[String]) -> String {
     let service_name = format!("{}.{}", service.package, service.proto_name);
     let mut calls = String::new();
     let mut handlers = String::new();
@@ -48,6 +50,10 @@ fn admin_service(service: &Service) -> String {
                 rpc::decode_response(self.unary({path:?}, rpc::encode(&request)))
             }}"
         );
+        // A node serves changes from a table of its own. One query has the response of a change.
+        if change_responses.contains(output_type) && proto_name != "ShowTrashOperation" {
+            continue;
+        }
         handlers += &format!("fn {name}(&self, request: {input_type}) -> rpc::Reply<'_, {output_type}>;");
         arms += &format!("{proto_name:?} => rpc::handle(service, request, Admin::{name}),");
     }
@@ -58,7 +64,7 @@ fn admin_service(service: &Service) -> String {
 
         impl AdminClient {{ {calls} }}
 
-        /// The unary methods of the service.
+        /// The unary methods of the service, except for changes.
         pub trait Admin: Sync {{ {handlers} }}
 
         /// Calls a unary method by its name, with an encoded request.

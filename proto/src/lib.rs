@@ -21,6 +21,13 @@ pub mod admin {
     tonic::include_proto!("longshore.admin.v1");
     pub use crate::rpc::AdminClient;
 
+    impl PlannedDeletion {
+        pub fn image(&self) -> String {
+            let PlannedDeletion { repository, tag, digest, .. } = self;
+            if tag.is_empty() { format!("{repository}@{digest}") } else { format!("{repository}:{tag}") }
+        }
+    }
+
     /// Metadata key of the UTF-8 hint that tells the operator what to do after an error.
     pub const HINT_KEY: &str = "longshore-next-bin";
     /// Metadata key that marks a forwarded request, so that it is not forwarded again.

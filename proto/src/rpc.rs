@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-use crate::admin::{Admin, FORWARDED_KEY};
+use crate::admin::{Admin, Change, ChangeReport, DryRunRequest, FORWARDED_KEY};
 
 /// The response that a server is preparing.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 'a>>;
@@ -27,11 +28,19 @@ pub struct AdminClient {
     grpc: Grpc<Channel>,
     is_forwarding: bool,
     timeout: Option<Duration>,
+    is_dry_run: bool,
+    change: Arc<OnceLock<Change>>,
 }
 
 impl AdminClient {
     pub fn new(channel: Channel) -> Self {
-        AdminClient { grpc: Grpc::new(channel), is_forwarding: false, timeout: None }
+        AdminClient {
+            grpc: Grpc::new(channel),
+            is_forwarding: false,
+            timeout: None,
+            is_dry_run: false,
+            change: Arc::default(),
+        }
     }
 
     /// Marks every request as forwarded, so that the receiver does not forward it again.
@@ -50,11 +59,32 @@ impl AdminClient {
         AdminClient { grpc: self.grpc.max_decoding_message_size(bytes), ..self }
     }
 
-    pub(crate) fn unary(&self, path: &'static str, message: Bytes) -> Call<Bytes> {
+    /// With `is_dry_run`, the node only plans each unary request, and the responses are empty. See [`Self::change`].
+    #[must_use]
+    pub fn with_dry_run(self, is_dry_run: bool) -> Self {
+        AdminClient { is_dry_run, change: Arc::default(), ..self }
+    }
+
+    /// The first change that a node has reported to this client or its clones.
+    pub fn change(&self) -> Option<&Change> {
+        self.change.get()
+    }
+
+    pub(crate) fn unary(&self, mut path: &'static str, mut message: Bytes) -> Call<Bytes> {
+        if self.is_dry_run {
+            let method = path.rsplit('/').next().unwrap_or_default().to_owned();
+            message = encode(&DryRunRequest { method, request: message });
+            path = "/longshore.admin.v1.Admin/DryRun";
+        }
         let mut client = self.clone();
         Box::pin(async move {
             let request = client.prepare(message).await?;
-            Ok(client.grpc.unary(request, PathAndQuery::from_static(path), BytesCodec::raw()).await?.into_inner())
+            let response =
+                client.grpc.unary(request, PathAndQuery::from_static(path), BytesCodec::raw()).await?.into_inner();
+            if let Ok(ChangeReport { change: Some(change) }) = decode(response.clone()) {
+                client.change.get_or_init(|| change);
+            }
+            Ok(response)
         })
     }
 

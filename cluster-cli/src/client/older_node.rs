@@ -1,5 +1,7 @@
 //! Recognizes the answers of nodes that run an older release. Their wording can no longer change.
 
+use proto::admin::{PreviewChangeResponse, Warning, WarningCode};
+
 use crate::failure::{Exit, Failure};
 
 /// How releases without members refuse an empty `region`, and an unknown kind of change.
@@ -13,6 +15,22 @@ pub(crate) fn explain_older_node(failure: Failure) -> Failure {
     let message = "the node runs an older release, which does not support this request; nothing was changed";
     let hint = "upgrade all nodes; until then, each region has one member, and takes no --member or --zone";
     Failure::failed(message, hint)
+}
+
+/// Gives warnings the one code that `apply` needs.
+pub(crate) fn with_codes(warnings: Vec<String>) -> Vec<Warning> {
+    let classify = |text: String| {
+        let is_unclaimed = text.starts_with("the grant is unclaimed") || text.starts_with("the group `");
+        Warning { code: if is_unclaimed { WarningCode::Unclaimed.into() } else { 0 }, text }
+    };
+    warnings.into_iter().map(classify).collect()
+}
+
+pub(crate) fn with_totals(mut preview: PreviewChangeResponse) -> PreviewChangeResponse {
+    if preview.totals.is_empty() {
+        preview.totals = preview.details.iter().filter(|line| !line.starts_with("Delete ")).cloned().collect();
+    }
+    preview
 }
 
 #[cfg(test)]

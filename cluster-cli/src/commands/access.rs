@@ -9,10 +9,10 @@ use proto::admin::{RemovePrincipalRequest, RequireLoginRequest};
 
 use self::permissions::{NETWORK_PREFIX, Permissions, parse_permissions, permission_names};
 use self::rpc::{AccessOverview, AccountInfo, GrantInfo, fetch_access};
-use crate::client::{Client, Endpoints, WRITE};
+use crate::client::{Client, Endpoints, WRITE, dry_run};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
-use crate::output::{self, errln, out, outln, print_json, table, units};
+use crate::output::{self, errln, out, outln, print_json, table, units, warn};
 use crate::value_parsers::repository;
 
 #[derive(Debug, Subcommand)]
@@ -22,8 +22,10 @@ pub(crate) enum AccessCommand {
     /// Show an account's effective permissions on a repository, and the grants that apply
     Explain(AccessExplain),
     /// Turn authentication on: registry clients have only the permissions granted to them
+    #[command(arg(dry_run::flag()))]
     RequireLogin(Endpoints),
     /// Turn authentication off: any client can pull, push and delete
+    #[command(arg(dry_run::flag()))]
     Open(Endpoints),
 }
 
@@ -86,7 +88,7 @@ pub(crate) async fn run(command: AccessCommand) -> Result<(), Failure> {
 
 async fn require_login(endpoints: Endpoints, required: bool) -> Result<(), Failure> {
     let counts = endpoints.call(WRITE, &RequireLoginRequest { required }, Client::require_login).await?;
-    counts.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&counts.warnings);
     if !required {
         outln!("login is disabled: anonymous clients have full access to the registry in all regions");
         return Ok(());

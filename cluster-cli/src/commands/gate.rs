@@ -9,12 +9,12 @@ use policy::describe_prefix;
 use policy::gates::normalize_gate;
 use proto::admin::{GatePreview, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest};
 
-use crate::client::{Client, WRITE};
+use crate::client::{Client, WRITE, dry_run};
 use crate::commands::listing::{self, ListOptions};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::table::{self, Cell, Style};
-use crate::output::{errln, units};
+use crate::output::{units, warn};
 
 const SET_HELP: &str = "\
 Examples:
@@ -36,10 +36,12 @@ pub(crate) enum GateCommand {
     /// Explain what the gates say about an image. Exits with 4 if one refuses it
     Check(check::GateCheck),
     /// Let one image pass every gate for a limited time
+    #[command(arg(dry_run::flag()))]
     Override(overrides::GateOverride),
     /// List the overrides that have not expired
     Overrides(PrefixList),
     /// End an override before it expires
+    #[command(arg(dry_run::flag()))]
     Revoke(overrides::GateRevoke),
 }
 
@@ -120,7 +122,7 @@ async fn change(target: GateTarget, settings: Option<GateSettings>) -> Result<()
     let subject = format!("gate for {}", describe_prefix(&prefix));
     let request = SetGateRequest { prefix, remove: settings.is_none(), settings, dry_run };
     let response = common.endpoints.call(WRITE, &request, Client::set_gate).await?;
-    response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&response.warnings);
     let revision = units::thousands(response.revision);
     common.output.print(&response, |colour| match &request.settings {
         _ if dry_run => {

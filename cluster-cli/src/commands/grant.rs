@@ -4,11 +4,11 @@ use clap::Args;
 use domain::Network;
 use proto::admin::{SetGrantRequest, ShowScanDatabaseRequest};
 
-use crate::client::{Client, Endpoints, WRITE};
+use crate::client::{Client, Endpoints, WRITE, dry_run};
 use crate::commands::access::permissions::{Permissions, canonical_grantee, parse_permissions};
 use crate::commands::access::rpc::access_for;
-use crate::failure::Failure;
-use crate::output::{errln, outln, units};
+use crate::failure::{Exit, Failure};
+use crate::output::{outln, units, warn};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -67,17 +67,30 @@ fn grantees(grantee: &str, networks: &[Network]) -> Result<Vec<String>, Failure>
     grantees.map_err(|message| Failure::usage(message, "use the grantee '*' with, for example, --network 10.0.0.0/8"))
 }
 
+/// Stops at the first failure, but not after the first plan of a dry run.
+async fn for_each(grantees: Vec<String>, change: impl AsyncFn(String) -> Result<(), Failure>) -> Result<(), Failure> {
+    let mut result = Ok(());
+    for grantee in grantees {
+        result = change(grantee).await;
+        if result.as_ref().is_err_and(|failure| failure.exit != Exit::DryRun) {
+            break;
+        }
+    }
+    result
+}
+
 pub(crate) async fn grant(options: GrantSet) -> Result<(), Failure> {
     let GrantSet { grantee, permissions, prefix, tags, networks, endpoints } = options;
-    for grantee in grantees(&grantee, &networks)? {
+    for_each(grantees(&grantee, &networks)?, async |grantee| {
         let revision = set_grant(&endpoints, &grantee, &prefix, permissions, tags.clone()).await?;
         outln!("permissions granted at revision {}", units::thousands(revision));
-    }
-    Ok(())
+        Ok(())
+    })
+    .await
 }
 
 pub(crate) async fn revoke(GrantRevoke { grantee, prefix, networks, endpoints }: GrantRevoke) -> Result<(), Failure> {
-    for grantee in grantees(&grantee, &networks)? {
+    for_each(grantees(&grantee, &networks)?, async |grantee| {
         let access = access_for(&endpoints, &grantee).await?;
         if !access.grants.iter().any(|grant| grant.who == grantee && grant.prefix == prefix) {
             let hint = "run `cluster-cli access show` to list the grants";
@@ -85,8 +98,9 @@ pub(crate) async fn revoke(GrantRevoke { grantee, prefix, networks, endpoints }:
         }
         let revision = set_grant(&endpoints, &grantee, &prefix, Permissions::default(), Vec::new()).await?;
         outln!("permissions revoked at revision {}", units::thousands(revision));
-    }
-    Ok(())
+        Ok(())
+    })
+    .await
 }
 
 /// Sets a grantee's permissions on a prefix. Empty permissions revoke the grant.
@@ -100,13 +114,13 @@ pub(crate) async fn set_grant(
     let actions = Some(permissions);
     let request = SetGrantRequest { prefix: prefix.to_owned(), grantee: grantee.to_owned(), actions, tags };
     let send = async |client: &Client, request: SetGrantRequest| {
-        if permissions.scan || permissions.bypass {
+        if (permissions.scan || permissions.bypass) && !dry_run::is_requested() {
             // An older node would ignore these permissions and report success, but it rejects this call.
             client.show_scan_database(ShowScanDatabaseRequest {}).await?;
         }
         client.set_grant(request).await
     };
     let response = endpoints.call(WRITE, &request, send).await?;
-    response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&response.warnings);
     Ok(response.revision)
 }

@@ -7,22 +7,25 @@ use domain::role::team_name;
 use proto::admin::{SetGroupRequest, SetGroupResponse};
 use tonic::Code;
 
-use crate::client::{Client, Endpoints, WRITE};
+use crate::client::{Client, Endpoints, WRITE, dry_run};
 use crate::commands::access::rpc::{AccountInfo, access_for, fetch_access};
 use crate::commands::user::{UserGroups, set_groups};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
-use crate::output::{errln, outln, table, units};
+use crate::output::{outln, table, units, warn};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
     /// List groups and their members
     List(CommonArgs),
     /// Add a user or robot to a group. A group exists as long as it has members
+    #[command(arg(dry_run::flag()))]
     Add(GroupMember),
     /// Remove a user or robot from a group
+    #[command(arg(dry_run::flag()))]
     Remove(GroupMember),
     /// Replace all members of a group, except those from single sign-on
+    #[command(arg(dry_run::flag()))]
     Set {
         /// Group name, without the @ prefix used in grants. A team's group is named NAMESPACE/NAME
         group: String,
@@ -63,7 +66,7 @@ pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
 
 /// Prints the warnings, and returns the formatted revision.
 fn report(response: &SetGroupResponse) -> String {
-    response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&response.warnings);
     units::thousands(response.revision)
 }
 
@@ -94,12 +97,9 @@ async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(
     };
     let is_team_group = team_name(&group).is_some();
     let mut groups = if is_team_group { team_groups } else { groups };
-    if !is_member && sso_groups.contains(&group) {
+    if !is_member && sso_groups.contains(&group) && !groups.contains(&group) {
         let message = format!("{name} is a member of `{group}` through single sign-on");
-        if !groups.contains(&group) {
-            return Err(Failure::usage(message, "remove the user from the group at the issuer"));
-        }
-        errln!("warning: {message}, which this does not change");
+        return Err(Failure::usage(message, "remove the user from the group at the issuer"));
     }
     if !is_member && !groups.contains(&group) {
         return Err(Failure::usage(format!("{name} is not a member of group `{group}`"), hint));
@@ -109,7 +109,11 @@ async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(
     let (add, remove) = if is_member { (vec![name.clone()], vec![]) } else { (vec![], vec![name.clone()]) };
     let request = SetGroupRequest { group, replace: false, add, remove };
     let send = async |client: &Client, request| match client.set_group(request).await {
-        Err(status) if !is_team_group && matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {
+        Err(status)
+            if !is_team_group
+                && !dry_run::is_requested()
+                && matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) =>
+        {
             Ok(None)
         }
         response => response.map(Some),

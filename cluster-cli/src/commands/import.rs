@@ -11,17 +11,17 @@ use proto::admin::{
 use serde::Serialize;
 
 use self::args::{ImportCommand, ImportStart};
-use super::policies::preview::{Review, print_result};
+use super::policies::preview::Review;
 use super::remote::follow::{self, Job as _};
-use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change, warn};
+use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change};
 use super::user::import::Accounts;
 use super::verify::{self, VerifyReport};
 use crate::client::{CallOptions, Client, READ};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::progress::Progress;
-use crate::output::shell_word;
 use crate::output::units::{count, thousands};
+use crate::output::{shell_word, warn};
 
 /// The node opens the source before it answers, and may have to decompress it.
 const START: CallOptions = CallOptions { is_write: true, ..TRANSFER };
@@ -193,21 +193,21 @@ async fn review_end(Named { name, common }: &Named, review: Review) -> Result<Pr
 }
 
 async fn cancel(import: &Named, review: Review) -> Result<(), Failure> {
-    let preview = review_end(import, review).await?;
+    review_end(import, review).await?;
     if review.dry_run {
         return Ok(());
     }
     let text = format!("import {} is removed; the images that it copied remain", import.name);
-    print_result(import.common.output, &import.name, &preview, send(import, Change::Cancel(true)).await?, &text)
+    print_change(import.common.output, &import.name, &send(import, Change::Cancel(true)).await?, &text)
 }
 
 async fn finish(import: &Named, force: bool, review: Review) -> Result<(), Failure> {
-    let preview = review_end(import, review).await?;
+    review_end(import, review).await?;
     if review.dry_run {
         return Ok(());
     }
-    let mut warnings = send(import, Change::Finish(FinishImport { force })).await?.warnings;
-    warnings.retain(|warning| !preview.warnings.contains(warning));
+    let warnings = send(import, Change::Finish(FinishImport { force })).await?.warnings;
+
     warn(&warnings);
     let status = wait(import).await?;
     let text = |colour| status.render(colour) + &render::verification(&status, &status.problems);

@@ -6,11 +6,11 @@ use itertools::Itertools as _;
 use policy::rate_limits::{from_message, request};
 use proto::admin::ListRateLimitsRequest;
 
-use crate::client::{Client, READ, WRITE};
+use crate::client::{Client, READ, WRITE, dry_run};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::table::{self, Cell};
-use crate::output::{errln, units};
+use crate::output::{units, warn};
 
 const SET_HELP: &str = "\
 Examples:
@@ -34,8 +34,10 @@ pub(crate) enum LimitCommand {
     },
     /// Create or replace a rate limit. Excess requests wait for up to 10 s, and are then refused
     #[command(after_help = SET_HELP)]
+    #[command(arg(dry_run::flag()))]
     Set(LimitSet),
     /// Remove a rate limit
+    #[command(arg(dry_run::flag()))]
     Remove {
         /// User or robot name, @GROUP, `anonymous`, or '*' for the default
         #[arg(value_parser = parse_subject)]
@@ -93,7 +95,7 @@ async fn set(options: LimitSet) -> Result<(), Failure> {
 /// `None` removes the rule.
 async fn change(subject: &str, limit: Option<RateLimit>, common: CommonArgs) -> Result<(), Failure> {
     let response = common.endpoints.call(WRITE, &request(subject, limit), Client::set_rate_limit).await?;
-    response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&response.warnings);
     let revision = units::thousands(response.revision);
     common.output.print(&response, |_| match &limit {
         Some(limit) => format!("rate limit for {subject} as of revision {revision}: {}\n", describe(limit)),

@@ -10,7 +10,7 @@ use crate::client::{Client, Endpoints, WRITE};
 use crate::failure::Failure;
 use crate::options::Output;
 use crate::output::prompt::require_answer;
-use crate::output::{errln, units};
+use crate::output::{errln, units, warn};
 use crate::value_parsers::region_name;
 
 #[derive(Args, Clone, Debug)]
@@ -51,9 +51,7 @@ pub(crate) async fn merge(options: MergeRegion) -> Result<(), Failure> {
     }
     let request = MergeRegionRequest { source: source.to_string(), target: target.to_string(), dry_run: true };
     let preview = endpoints.call(WRITE, &request, Client::merge_region).await?;
-    for warning in &preview.warnings {
-        errln!("warning: {warning}");
-    }
+    warn(&preview.warnings);
     let effect = format!("{} would move to {target}, and region {source} would cease to exist", list(&preview.members));
     if dry_run {
         return output.print(&preview, |_| effect + "\n");

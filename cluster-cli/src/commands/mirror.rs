@@ -9,19 +9,20 @@ use proto::admin::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, Mirror
 use super::remote::connection::Connection;
 use super::remote::follow::{self, Job};
 use super::remote::{
-    CONNECT, Named, TRANSFER, not_found, or_empty, print_change, render_facts, render_problems, state_cell, time, warn,
+    CONNECT, Named, TRANSFER, not_found, or_empty, print_change, render_facts, render_problems, state_cell, time,
 };
-use crate::client::{Client, READ, WRITE};
+use crate::client::{Client, READ, WRITE, dry_run};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
-use crate::output::shell_word;
 use crate::output::table::{self, Cell};
 use crate::output::units::{bytes, count, thousands};
+use crate::output::{shell_word, warn};
 use crate::value_parsers::{region_name, repository};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MirrorCommand {
     /// Push the images under a prefix to another registry, now and after every change
+    #[command(arg(dry_run::flag()))]
     Push(Box<MirrorPush>),
     /// List mirrors and their lag
     #[command(after_help = "Examples:\n  cluster-cli mirror list --json")]
@@ -42,6 +43,7 @@ pub(crate) enum MirrorCommand {
     },
     /// Stop pushing until `mirror resume`
     #[command(after_help = "Examples:\n  cluster-cli mirror pause team")]
+    #[command(arg(dry_run::flag()))]
     Pause(Named),
     /// Continue a paused mirror, including the changes that it missed
     #[command(after_help = "Examples:\n  cluster-cli mirror resume team")]
@@ -54,6 +56,7 @@ pub(crate) enum MirrorCommand {
     },
     /// Compare every tag with the target, and push what differs
     #[command(after_help = "Examples:\n  cluster-cli mirror sync team --wait")]
+    #[command(arg(dry_run::flag()))]
     Sync {
         #[command(flatten)]
         mirror: Named,
@@ -63,6 +66,7 @@ pub(crate) enum MirrorCommand {
     },
     /// Delete a mirror. The target keeps its images
     #[command(after_help = "Examples:\n  cluster-cli mirror remove team")]
+    #[command(arg(dry_run::flag()))]
     Remove(Named),
 }
 

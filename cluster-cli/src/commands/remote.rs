@@ -16,7 +16,7 @@ use crate::client::CallOptions;
 use crate::failure::Failure;
 use crate::options::{CommonArgs, Output};
 use crate::output::table::{Cell, Style};
-use crate::output::{errln, units};
+use crate::output::{units, warn};
 
 /// Longer than other writes, because the node first logs in to the other registry.
 pub(super) const CONNECT: CallOptions = CallOptions { deadline: Duration::from_secs(120), is_write: true };
@@ -48,10 +48,6 @@ pub(super) fn or_empty(value: Option<impl ToString>) -> String {
 /// `kind` is upstream, import or mirror.
 pub(super) fn not_found(kind: &str, name: &str) -> Failure {
     Failure::failed(format!("there is no {kind} `{name}`"), format!("see `cluster-cli {kind} list`"))
-}
-
-pub(super) fn warn(warnings: &[String]) {
-    warnings.iter().for_each(|warning| errln!("warning: {}", escape(warning)));
 }
 
 pub(super) fn print_change(

@@ -12,7 +12,7 @@ use proto::admin::{
 use super::delete;
 use super::image::section;
 use super::listing::{self, ListOptions, QUERY, bytes, describe_quota, describe_size, number, time};
-use crate::client::{Client, WRITE};
+use crate::client::{Client, WRITE, dry_run};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, read_text};
 use crate::output::units;
@@ -25,6 +25,7 @@ pub(crate) enum RepoCommand {
     /// Show a repository's size, quotas, placement and pulls
     Show(RepoShow),
     /// Set or remove a repository's description
+    #[command(arg(dry_run::flag()))]
     Describe(RepoDescribe),
     /// Delete a repository with all of its images
     Delete(delete::RepositoryArgs),

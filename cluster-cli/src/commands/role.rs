@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use proto::admin::{ListRolesRequest, SetRoleRequest};
 
-use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::client::{Client, Endpoints, READ, WRITE, dry_run};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::{errln, outln, table, units};
@@ -14,6 +14,7 @@ pub(crate) enum RoleCommand {
     List(CommonArgs),
     /// Assign a role to a user, a robot or a group. A role does not allow pulling or pushing
     #[command(after_help = "Examples:\n  cluster-cli role set admin operate\n  cluster-cli role set @support view")]
+    #[command(arg(dry_run::flag()))]
     Set {
         /// User or robot name, or @GROUP
         grantee: String,
@@ -24,6 +25,7 @@ pub(crate) enum RoleCommand {
         endpoints: Endpoints,
     },
     /// Remove the role of a user, a robot or a group
+    #[command(arg(dry_run::flag()))]
     Remove {
         /// User or robot name, or @GROUP
         grantee: String,

@@ -9,6 +9,7 @@ pub(crate) mod worker;
 
 use clap::Subcommand;
 
+use crate::client::dry_run;
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 
@@ -24,6 +25,7 @@ pub(crate) enum ScanCommand {
     /// Show the queue, the workers, the database's age, and why scans wait
     Status(CommonArgs),
     /// Scan images again
+    #[command(arg(dry_run::flag()))]
     Retry(status::ScanRetry),
     /// Manage the advisory database
     #[command(subcommand)]

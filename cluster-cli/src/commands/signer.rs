@@ -14,7 +14,7 @@ use crate::commands::policies::preview::Review;
 use crate::failure::Failure;
 use crate::options::{CommonArgs, read_text};
 use crate::output::table::Cell;
-use crate::output::{errln, units};
+use crate::output::{units, warn};
 
 const ADD_HELP: &str = "\
 Examples:
@@ -119,7 +119,7 @@ async fn change(request: SetSignerRequest, review: Review, common: CommonArgs) -
     let CommonArgs { endpoints, output } = common;
     let trial = SetSignerRequest { dry_run: true, ..request.clone() };
     let mut response = endpoints.call(QUERY, &trial, Client::set_signer).await?;
-    response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&response.warnings);
     if review.dry_run {
         return output.print(&response, |_| "dry run: nothing was changed\n".to_owned());
     }

@@ -5,7 +5,7 @@ use domain::site::parse_site_name;
 use proto::admin::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest, SiteStatus};
 
 use super::listing::{self, ListOptions};
-use crate::client::{Client, WRITE};
+use crate::client::{Client, WRITE, dry_run};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::table::{Cell, Style};
@@ -16,6 +16,7 @@ pub(crate) enum SiteCommand {
     /// List edge sites with their lag
     List(SiteList),
     /// Remove a retired site from the list. It keeps its access, and appears again if it still polls
+    #[command(arg(dry_run::flag()))]
     Remove(SiteRemove),
 }
 

@@ -11,10 +11,10 @@ use proto::admin::{
 };
 
 use super::image::{Image, image};
-use super::policies::preview::{Review, print_result};
+use super::policies::preview::Review;
 use super::remote::connection::Connection;
-use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, render_facts, state_cell, time};
-use crate::client::{Client, READ, WRITE};
+use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change, render_facts, state_cell, time};
+use crate::client::{CallOptions, Client, READ, WRITE, dry_run};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::errln;
@@ -50,6 +50,7 @@ pub(crate) enum UpstreamCommand {
         review: Review,
     },
     /// Download an image into the cache before a client asks for it
+    #[command(arg(dry_run::flag()))]
     Warm(UpstreamWarm),
 }
 
@@ -143,7 +144,7 @@ pub(crate) async fn run(command: UpstreamCommand) -> Result<(), Failure> {
         UpstreamCommand::Warm(options) => warm(options).await,
         UpstreamCommand::Remove { upstream: Named { name, common }, keep_images, review } => {
             let request = RemoveUpstreamRequest { name: name.clone(), keep_images };
-            let preview = review
+            review
                 .run(&common, PreviewChangeRequest { remove_upstream: Some(request.clone()), ..Default::default() })
                 .await?;
             if review.dry_run {
@@ -151,13 +152,7 @@ pub(crate) async fn run(command: UpstreamCommand) -> Result<(), Failure> {
             }
             let change = common.endpoints.call(WRITE, &request, Client::remove_upstream).await?;
             let effect = if keep_images { "kept" } else { "deleted" };
-            print_result(
-                common.output,
-                &name,
-                &preview,
-                change,
-                &format!("upstream {name} is removed; its images are {effect}"),
-            )
+            print_change(common.output, &name, &change, &format!("upstream {name} is removed; its images are {effect}"))
         }
     }
 }
@@ -187,12 +182,12 @@ async fn add(options: UpstreamAdd) -> Result<(), Failure> {
     let connection = options.connection.resolve(options.url)?;
     let request = AddUpstreamRequest { name, connection, settings: Some(settings), replace };
     let add_upstream = Some(AddUpstreamRequest { connection: None, ..request.clone() });
-    let preview = review.run(&common, PreviewChangeRequest { add_upstream, ..Default::default() }).await?;
+    review.run(&common, PreviewChangeRequest { add_upstream, ..Default::default() }).await?;
     if review.dry_run {
         return Ok(());
     }
     let change = common.endpoints.call(CONNECT, &request, Client::add_upstream).await?;
-    print_result(common.output, &request.name, &preview, change, &text)
+    print_change(common.output, &request.name, &change, &text)
 }
 
 async fn warm(UpstreamWarm { image, platforms, common }: UpstreamWarm) -> Result<(), Failure> {
@@ -201,7 +196,9 @@ async fn warm(UpstreamWarm { image, platforms, common }: UpstreamWarm) -> Result
     let endpoints = common.endpoints.inside_placement(&request.repository).await;
     let progress = Progress::stderr();
     progress.show(&format!("downloading {}", request.repository));
-    let warmed = endpoints.call(TRANSFER, &request, Client::warm_upstream).await?;
+    let warmed = endpoints
+        .call(CallOptions { is_write: dry_run::is_requested(), ..TRANSFER }, &request, Client::warm_upstream)
+        .await?;
     drop(progress);
     let totals = [count(warmed.manifests, "manifest"), count(warmed.blobs, "blob"), units::bytes(warmed.bytes)];
     let contents = [&totals, warmed.platforms.as_slice()].concat().join(", ");

@@ -5,37 +5,39 @@ pub(crate) mod import;
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 
 use clap::{Args, Subcommand};
-use credentials::hash_password;
+use credentials::{PASSWORD_BYTES_MAX, check_password, hash_password};
 use proto::admin::{Groups, SetPrincipalRequest, SetUserDisabledRequest};
 
-use crate::client::{Client, Endpoints, WRITE};
+use crate::client::{Client, Endpoints, WRITE, dry_run};
 use crate::commands::access::rpc::set_principal;
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::{errln, outln, shell_word, units};
 
-/// The minimum length required by NIST SP 800-63B.
-const PASSWORD_CHARACTERS_MIN: usize = 8;
-const PASSWORD_BYTES_MAX: u64 = 1024;
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
     /// List users
     List(CommonArgs),
     /// Create a user who logs in with a password
+    #[command(arg(dry_run::flag()))]
     Add(UserAdd),
     /// Create users from the htpasswd file of another registry
     Import(import::UserImport),
     /// Change a user's password and invalidate tokens issued for the old one
+    #[command(arg(dry_run::flag()))]
     Passwd(UserPasswd),
     /// Replace the group memberships of a user or robot
+    #[command(arg(dry_run::flag()))]
     Groups(UserGroups),
     /// End all access of a user and their robots at once, and keep their grants
+    #[command(arg(dry_run::flag()))]
     Disable(UserName),
     /// Let a disabled user and their robots log in again
+    #[command(arg(dry_run::flag()))]
     Enable(UserName),
     /// Delete a user and their grants
+    #[command(arg(dry_run::flag()))]
     Remove(PrincipalRemove),
 }
 
@@ -112,7 +114,7 @@ fn read_password(name: &str, from_stdin: bool) -> Result<String, Failure> {
     let password = if from_stdin {
         let mut text = String::new();
         // Allow for a byte order mark and a line ending, so that an overlong password is rejected instead of truncated.
-        io::stdin().lock().take(PASSWORD_BYTES_MAX + 8).read_line(&mut text).map_err(read_error)?;
+        io::stdin().lock().take(PASSWORD_BYTES_MAX as u64 + 8).read_line(&mut text).map_err(read_error)?;
         domain::text::first_line(&text).to_owned()
     } else {
         if !io::stdin().is_terminal() {
@@ -125,11 +127,7 @@ fn read_password(name: &str, from_stdin: bool) -> Result<String, Failure> {
         }
         first
     };
-    if password.chars().count() < PASSWORD_CHARACTERS_MIN || password.len() as u64 > PASSWORD_BYTES_MAX {
-        let message =
-            format!("the password must have at least {PASSWORD_CHARACTERS_MIN} characters and at most 1024 bytes");
-        return Err(Failure::usage(message, "choose a different password"));
-    }
+    check_password(&password).map_err(|rejection| Failure::usage(rejection.reason, rejection.remedy))?;
     Ok(password)
 }
 

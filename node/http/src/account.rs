@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use admin::access::grants;
 use auth::account::{self, AccountChange, GrantEntry, User};
 use axum::body::Body;
 use axum::response::IntoResponse as _;
@@ -74,11 +75,11 @@ async fn set_grant(
     if administered.iter().any(|prefix| covers(prefix, &entry.below)) {
         let metadata = shared.registry.metadata().consensus();
         let grant = entry.parse()?;
-        warnings = admin::access::grant_warnings(&metadata, &entry.below, &entry.to, &grant).await.unwrap_or_default();
+        warnings = grants::warnings(&metadata, &entry.below, &entry.to, &grant, true).await.unwrap_or_default();
     }
     let mut response = no_content(change.set_grant(entry).await?);
     for warning in warnings {
-        let value = format!("299 - \"{}\"", warning.escape_default());
+        let value = format!("299 - \"{}\"", warning.text.escape_default());
         if let Ok(value) = HeaderValue::try_from(value) {
             response.headers_mut().append(header::WARNING, value);
         }

@@ -182,7 +182,8 @@ pub(super) fn error_response(surface: Surface, uri: &Uri, error: ApiError) -> Re
     let cause = error.cause;
     let (original, _) = error.into_response().into_parts();
     let error = explain(original.status, cause, &message);
-    let mut response = if surface == Surface::Console { web::failure_page(uri, &error) } else { error.into() };
+    let mut response =
+        if surface == Surface::Console { web::failure_page(uri, &error) } else { api::error_response(error) };
     if !response.status().is_success() {
         *response.status_mut() = original.status;
         *response.extensions_mut() = original.extensions;
@@ -195,20 +196,20 @@ pub(super) fn error_response(surface: Surface, uri: &Uri, error: ApiError) -> Re
 
 fn explain(status: StatusCode, cause: Option<Cause>, message: &str) -> api::Error {
     let (code, hint) = match status {
-        StatusCode::PAYLOAD_TOO_LARGE => (api::Code::TooLarge, "split the change into several requests"),
-        StatusCode::TOO_MANY_REQUESTS => (api::Code::ResourceExhausted, "retry in a few seconds"),
-        StatusCode::INTERNAL_SERVER_ERROR => (api::Code::Internal, "ask an operator to check the node's log"),
+        StatusCode::PAYLOAD_TOO_LARGE => (api::ErrorKind::TooLarge, "split the change into several requests"),
+        StatusCode::TOO_MANY_REQUESTS => (api::ErrorKind::ResourceExhausted, "retry in a few seconds"),
+        StatusCode::INTERNAL_SERVER_ERROR => (api::ErrorKind::Internal, "ask an operator to check the node's log"),
         StatusCode::SERVICE_UNAVAILABLE if cause == Some(Cause::NotStarted) => (
-            api::Code::Unavailable,
+            api::ErrorKind::Unavailable,
             "if this is a new node, its operator runs `cluster-cli init` or `cluster-cli join`",
         ),
-        StatusCode::SERVICE_UNAVAILABLE => (api::Code::Unavailable, "use another region, or tell an operator"),
+        StatusCode::SERVICE_UNAVAILABLE => (api::ErrorKind::Unavailable, "use another region, or tell an operator"),
         // Unlike a push, a change such as a rollback is not safe to repeat.
         StatusCode::GATEWAY_TIMEOUT => {
             let message = "the change was not confirmed in time, and may still take effect";
-            return api::Error::new(api::Code::OutcomeUnknown, message, "check its result before you repeat it");
+            return api::Error::new(api::ErrorKind::OutcomeUnknown, message, "check its result before you repeat it");
         }
-        _ => (api::Code::InvalidArgument, ""),
+        _ => (api::ErrorKind::InvalidArgument, ""),
     };
     api::Error::new(code, message, hint)
 }

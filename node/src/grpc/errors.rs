@@ -17,17 +17,19 @@ pub(super) fn refuse(code: Code, message: impl Into<String>, hint: &str) -> Stat
 
 pub(super) fn to_status(error: Error) -> Status {
     let code = match error.kind {
-        ErrorKind::InvalidArgument => Code::InvalidArgument,
+        ErrorKind::InvalidArgument | ErrorKind::UnknownTarget | ErrorKind::Rejected => Code::InvalidArgument,
+        ErrorKind::MethodNotAllowed | ErrorKind::UnsupportedMediaType => Code::InvalidArgument,
         ErrorKind::NotFound => Code::NotFound,
-        ErrorKind::OutOfRange => Code::OutOfRange,
+        ErrorKind::OutOfRange | ErrorKind::TooLarge => Code::OutOfRange,
         ErrorKind::FailedPrecondition | ErrorKind::PreconditionFailed => Code::FailedPrecondition,
         ErrorKind::Unauthenticated => Code::Unauthenticated,
-        ErrorKind::PermissionDenied => Code::PermissionDenied,
+        ErrorKind::PermissionDenied | ErrorKind::CrossSiteRequest => Code::PermissionDenied,
         ErrorKind::ResourceExhausted => Code::ResourceExhausted,
-        ErrorKind::Unavailable => Code::Unavailable,
+        ErrorKind::Unavailable | ErrorKind::Blocked => Code::Unavailable,
         ErrorKind::OutcomeUnknown => Code::DeadlineExceeded,
         ErrorKind::Aborted => Code::Aborted,
         ErrorKind::Internal => Code::Internal,
     };
-    refuse(code, error.message, &error.hint)
+    let hint = error.hint().to_owned();
+    refuse(code, error.message, &hint)
 }

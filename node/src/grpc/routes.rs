@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use proto::admin::{SERVICE_NAME, dispatch};
+use proto::admin::SERVICE_NAME;
 use proto::rpc::BytesCodec;
 use tonic::Response;
 use tonic::server::Grpc;
@@ -35,7 +35,7 @@ async fn serve(State(server): State<Arc<Server>>, request: Request) -> http::Res
         }
         method => {
             let unary = service_fn(|call: tonic::Request<_>| async {
-                dispatch(&service, method, call.into_inner()).await.map(Response::new)
+                service.unary(method, call.into_inner()).await.map(Response::new)
             });
             Grpc::new(BytesCodec::raw()).unary(unary, request).await
         }

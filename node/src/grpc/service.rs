@@ -4,20 +4,25 @@ use std::sync::Arc;
 
 use admin::error::Error;
 use admin::export::{self, ExportPart, ExportRequest};
+use admin::operation::Operation;
 use admin::phase::Services;
+use admin::runner::Context;
 use admin::{
     access, audit, backup, events, image, inventory, leader, policy, regions, retention, status, sync, tags, trust,
     types, uploads, verify,
 };
 use axum::extract::Request;
+use bytes::Bytes;
 use consensus::{CallerIdentity, Origin};
 use domain::Role;
 use futures_util::TryStreamExt as _;
 use futures_util::stream::BoxStream;
+use prost::Message as _;
 use proto::admin::{Admin, FORWARDED_KEY};
 use proto::rpc::Reply;
 use tonic::{Status, Streaming};
 
+use super::changes;
 use super::connections::{ConnectionInfo, wait_for_admin_socket};
 use super::errors::to_status;
 use crate::node_admin::reload::reload;
@@ -38,28 +43,31 @@ pub(super) struct AdminService {
 struct Caller {
     /// The name and address, for the audit log.
     origin: Origin,
-    is_owner: bool,
-    /// The role permits an export, which has the same bytes.
-    may_read_blobs: bool,
+    role: Role,
     is_forwarded: bool,
     credentials: Option<tls::Caller>,
 }
 
 impl Caller {
+    fn context(&self, server: &Server) -> Result<Context, Status> {
+        let open = || {
+            server.phase.get().require_services()?;
+            let backend = server.backend.get().ok_or_else(|| Error::internal("the services have not started"))?;
+            Context::new(&backend, backend.authorizer.operator(&self.origin.actor, self.role)?, &self.origin.address)
+        };
+        open().map_err(to_status)
+    }
+
     fn of(request: &Request) -> Caller {
-        let (name, is_owner) = match request.extensions().get() {
-            Some(CallerIdentity::Operator { name, role }) => (name.as_str(), *role == Role::Own),
-            _ => ("operator", false),
+        let (name, role) = match request.extensions().get() {
+            Some(CallerIdentity::Operator { name, role }) => (name.as_str(), *role),
+            _ => ("operator", Role::View),
         };
         let address = request.extensions().get::<ConnectionInfo>().and_then(|connection| connection.remote);
         let address = address.map(|address| address.to_string()).unwrap_or_default();
         Caller {
             origin: Origin { address, ..Origin::new(name) },
-            is_owner,
-            may_read_blobs: matches!(
-                request.extensions().get(),
-                Some(CallerIdentity::Operator { role, .. }) if *role >= admin::operation::Operation::Export.role()
-            ),
+            role,
             is_forwarded: request.headers().contains_key(FORWARDED_KEY),
             credentials: request.extensions().get().cloned(),
         }
@@ -72,6 +80,12 @@ async fn join(server: &Arc<Server>, request: types::JoinRequest) -> Result<types
     let path = server.admin_socket_path();
     let socket = if wait_for_admin_socket(&path).await { path.display().to_string() } else { String::new() };
     Ok(types::JoinResponse { node: Some(node_status(server)), socket })
+}
+
+async fn dry_run(context: Context, request: types::DryRunRequest) -> Result<types::ChangeReport, Error> {
+    let unknown = || Error::invalid(format!("the method `{:.100}` has no dry run", request.method), "");
+    let change = changes::find(&request.method).ok_or_else(unknown)?;
+    Ok(change(context.with_dry_run(true), request.request).await?.1)
 }
 
 type Parts<T> = BoxStream<'static, Result<T, Status>>;
@@ -99,10 +113,13 @@ impl AdminService {
         self.services.as_deref().map_err(|error| to_status(error.clone()))
     }
 
-    fn explain(&self, error: Error) -> Status {
-        let services = self.server.phase.get().services();
-        let is_named = services.is_some_and(|services| !services.metadata.own_member().is_plain);
-        to_status(if is_named { error.with_voting_nodes() } else { error })
+    /// Serves a method with one request and one response.
+    pub(super) async fn unary(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
+        let Some(change) = changes::find(method) else { return proto::admin::dispatch(self, method, request).await };
+        let (response, report) =
+            change(self.caller.context(&self.server)?.for_rpc(), request).await.map_err(to_status)?;
+        // Concatenated protobuf messages decode as one.
+        Ok([response, report.encode_to_vec()].concat().into())
     }
 }
 
@@ -120,7 +137,7 @@ macro_rules! admin_methods {
                     let $server = &self.server;
                     let $services = self.services();
                     let $caller = self.caller.clone();
-                    $operation.map_err(|error| self.explain(error))
+                    $operation.map_err(to_status)
                 })
             })*
         }
@@ -142,11 +159,8 @@ admin_methods! {
     leave(LeaveRequest) -> LeaveResponse = regions::leave(services?, caller.origin, request).await;
     call_off_leave(CancelLeaveRequest) -> CancelLeaveResponse =
         regions::cancel_leave(services?, caller.origin, request).await;
-    cordon(CordonRequest) -> CordonResponse = regions::cordon(services?, caller.origin, request).await;
-    pause(PauseRequest) -> PauseResponse = regions::pause(services?, caller.origin, request).await;
     merge_region(MergeRegionRequest) -> MergeRegionResponse =
         admin::merge::merge(services?, caller.origin, request).await;
-    set_policy(SetPolicyRequest) -> SetPolicyResponse = policy::set(services?, caller.origin, request).await;
     show_policies(ShowPoliciesRequest) -> ShowPoliciesResponse = policy::show(services?, request).await;
     preview_change(PreviewChangeRequest) -> PreviewChangeResponse = admin::preview::current(services?, request).await;
     report_pulls(ReportPullsRequest) -> ReportPullsResponse = Ok(admin::preview::report_pulls(services?).await);
@@ -166,9 +180,7 @@ admin_methods! {
     list_images(ListImagesRequest) -> ListImagesResponse =
         inventory::as_operator(services?, inventory::images, request).await;
     show_image(ShowImageRequest) -> ShowImageResponse =
-        inventory::image_as_operator(services?, caller.may_read_blobs, request).await;
-    set_description(SetDescriptionRequest) -> SetDescriptionResponse =
-        admin::description::set(services?, caller.origin, request).await;
+        inventory::image_as_operator(services?, caller.role >= Operation::Export.role(), request).await;
     search(SearchRequest) -> SearchResponse =
         inventory::as_operator(services?, inventory::search, request).await;
     show_usage(ShowUsageRequest) -> ShowUsageResponse =
@@ -182,25 +194,7 @@ admin_methods! {
         admin::scan::find::find_as_operator(services?, request).await;
     list_scan_exceptions(ListScanExceptionsRequest) -> ListScanExceptionsResponse =
         admin::scan::exceptions::list(services?, request).await;
-    set_scan_exceptions(SetScanExceptionsRequest) -> SetScanExceptionsResponse =
-        admin::scan::exceptions::set(services?, caller.origin, request).await;
-    import_scan_exceptions(ImportScanExceptionsRequest) -> ImportScanExceptionsResponse =
-        admin::scan::exceptions::import(services?, caller.origin, request).await;
-    preview_rollback(RollbackTagRequest) -> RollbackTagResponse =
-        tags::preview_rollback(services?, caller.origin, request).await;
     tag_history(TagHistoryRequest) -> TagHistoryResponse = tags::history(services?, request).await;
-    rollback_tag(RollbackTagRequest) -> RollbackTagResponse = tags::rollback(services?, caller.origin, request).await;
-    retag_image(RetagImageRequest) -> RetagImageResponse = admin::retag::retag(services?, caller.origin, request).await;
-    delete_repository(DeleteRepositoryRequest) -> TrashOperation =
-        admin::trash::delete_repository(services?, caller.origin, request).await;
-    delete_image(DeleteImageRequest) -> TrashOperation =
-        admin::trash::delete_image(services?, caller.origin, request).await;
-    delete_tags(DeleteTagsRequest) -> TrashOperation =
-        admin::trash::delete_tags(services?, caller.origin, request).await;
-    restore_trash(RestoreTrashRequest) -> TrashOperation =
-        admin::trash::restore(services?, caller.origin, request).await;
-    purge_trash(PurgeTrashRequest) -> TrashOperation =
-        admin::trash::purge(services?, caller.origin, request).await;
     show_trash_operation(ShowTrashOperationRequest) -> TrashOperation =
         admin::trash::show_operation(services?, request).await;
     list_trash(ListTrashRequest) -> ListTrashResponse =
@@ -222,45 +216,19 @@ admin_methods! {
     show_trust(ShowTrustRequest) -> ShowTrustResponse = trust::show(services?);
     renew_secrets(RotateSecretsRequest) -> RotateSecretsResponse =
         trust::rotate_secrets(services?, caller.origin).await;
-    require_login(RequireLoginRequest) -> RequireLoginResponse =
-        access::require_login(services?, caller.origin, request).await;
-    set_principal(SetPrincipalRequest) -> SetPrincipalResponse =
-        access::set_principal(services?, caller.origin, request).await;
-    set_user_disabled(SetUserDisabledRequest) -> SetUserDisabledResponse =
-        admin::users::set_disabled(services?, caller.origin, request).await;
-    remove_principal(RemovePrincipalRequest) -> RemovePrincipalResponse =
-        access::remove_principal(services?, caller.origin, request).await;
-    set_grant(SetGrantRequest) -> SetGrantResponse =
-        access::set_grant(services?, caller.origin, caller.is_owner, request).await;
-    set_group(SetGroupRequest) -> SetGroupResponse = access::set_group(services?, caller.origin, request).await;
-    set_role(SetRoleRequest) -> SetRoleResponse = admin::roles::set(services?, caller.origin, request).await;
     list_roles(ListRolesRequest) -> ListRolesResponse = admin::roles::show(services?);
-    approve_issuer(ApproveIssuerRequest) -> ApproveIssuerResponse =
-        access::issuers::approve(services?, caller.origin, request).await;
     list_approved_issuers(ListApprovedIssuersRequest) -> ListApprovedIssuersResponse = access::issuers::show(services?);
-    set_rate_limit(SetRateLimitRequest) -> SetRateLimitResponse =
-        admin::rate_limits::set(services?, caller.origin, request).await;
     list_rate_limits(ListRateLimitsRequest) -> ListRateLimitsResponse = admin::rate_limits::list(services?, request);
-    set_signer(SetSignerRequest) -> SetSignerResponse = admin::signers::set(services?, caller.origin, request).await;
     list_signers(ListSignersRequest) -> ListSignersResponse = admin::signers::list(services?, request).await;
-    set_gate(SetGateRequest) -> SetGateResponse = admin::gates::settings::set(services?, caller.origin, request).await;
     list_gates(ListGatesRequest) -> ListGatesResponse = admin::gates::settings::list(services?, request).await;
     check_gate(CheckGateRequest) -> CheckGateResponse =
         admin::gates::check::check_as_operator(services?, request).await;
-    set_gate_override(SetGateOverrideRequest) -> SetGateOverrideResponse =
-        admin::gates::overrides::set(services?, caller.origin, request).await;
     list_gate_overrides(ListGateOverridesRequest) -> ListGateOverridesResponse =
         admin::gates::overrides::list(services?, request).await;
-    set_scan_database(SetScanDatabaseRequest) -> SetScanDatabaseResponse =
-        admin::scan::database::set(services?, caller.origin, request).await;
     show_scan_database(ShowScanDatabaseRequest) -> ShowScanDatabaseResponse =
         admin::scan::database::show(services?).await;
     scan_status(ScanStatusRequest) -> ScanStatusResponse = admin::scan::status::show(services?).await;
-    retry_scans(RetryScansRequest) -> RetryScansResponse =
-        admin::scan::status::retry(services?, caller.origin, request).await;
     list_sites(ListSitesRequest) -> ListSitesResponse = admin::sites::list(services?, request).await;
-    remove_site(RemoveSiteRequest) -> RemoveSiteResponse =
-        admin::sites::remove(services?, caller.origin, request).await;
     change_sso(ChangeSsoRequest) -> ChangeSsoResponse =
         admin::sso::change(services?, &server.oidc, caller.origin, request).await;
     list_sso_issuers(ListSsoIssuersRequest) -> ListSsoIssuersResponse = admin::sso::show(services?);
@@ -270,31 +238,16 @@ admin_methods! {
         audit::set_retention(services?, caller.origin, request).await;
     events(EventsRequest) -> EventsResponse = events::page(services?, request).await;
     set_events(SetEventsRequest) -> SetEventsResponse = events::set(services?, caller.origin, request).await;
-    change_webhook(ChangeWebhookRequest) -> ChangeWebhookResponse =
-        events::change(services?, caller.origin, request).await;
     check_setting(CheckSettingRequest) -> CheckSettingResponse =
-        admin::check_setting::check(services?, caller.origin, caller.is_owner, request).await;
+        admin::check_setting::check(caller.context(server)?.for_rpc(), request).await;
+    dry_run(DryRunRequest) -> ChangeReport = dry_run(caller.context(server)?, request).await;
     show_webhooks(ShowWebhooksRequest) -> ShowWebhooksResponse = events::show(services?).await;
-    add_upstream(AddUpstreamRequest) -> ChangeRemoteResponse =
-        admin::remotes::add_upstream(services?, caller.origin, caller.is_owner, request).await;
-    remove_upstream(RemoveUpstreamRequest) -> ChangeRemoteResponse =
-        admin::remotes::remove_upstream(services?, caller.origin, request).await;
-    warm_upstream(WarmUpstreamRequest) -> WarmUpstreamResponse =
-        admin::remotes::warm(services?, caller.origin, request).await;
     show_upstreams(ShowUpstreamsRequest) -> ShowUpstreamsResponse =
         admin::remotes::upstreams(services?, request).await;
-    start_import(StartImportRequest) -> ChangeRemoteResponse =
-        admin::remotes::start_import(services?, caller.origin, caller.is_owner, request).await;
     plan_import(StartImportRequest) -> PlanImportResponse =
-        admin::remotes::plan_import(services?, caller.is_owner, request).await;
-    change_import(ChangeImportRequest) -> ChangeRemoteResponse =
-        admin::remotes::change_import(services?, caller.origin, caller.is_owner, request).await;
+        admin::remotes::imports::survey(&caller.context(server)?, request).await;
     show_imports(ShowImportsRequest) -> ShowImportsResponse =
         admin::remotes::imports(services?, request).await;
-    add_mirror(AddMirrorRequest) -> ChangeRemoteResponse =
-        admin::remotes::add_mirror(services?, caller.origin, caller.is_owner, request).await;
-    change_mirror(ChangeMirrorRequest) -> ChangeRemoteResponse =
-        admin::remotes::change_mirror(services?, caller.origin, request).await;
     show_mirrors(ShowMirrorsRequest) -> ShowMirrorsResponse =
         admin::remotes::mirrors(services?, request).await;
     set_cert(SetCertRequest) -> SetCertResponse = cert::set(services?, caller.origin, request).await;

@@ -18,7 +18,7 @@ use super::rpc::{DnsStatus, all_addresses, dns_status};
 use crate::client::{Client, READ};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
-use crate::output::errln;
+use crate::output::{errln, warn};
 
 pub(super) async fn run(provider: Provider, options: &RoutingArgs, common: &CommonArgs) -> Result<(), Failure> {
     let CommonArgs { endpoints, output } = common;
@@ -36,9 +36,7 @@ pub(super) async fn run(provider: Provider, options: &RoutingArgs, common: &Comm
     if !cluster.writes_ok {
         errln!("warning: the queried node has no quorum, so its list of regions may be out of date");
     }
-    for warning in &plan.warnings {
-        errln!("warning: {warning}");
-    }
+    warn(&plan.warnings);
     errln!("{next}");
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::commands::listing::{self, ListOptions};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::table::Cell;
-use crate::output::{errln, units};
+use crate::output::{units, warn};
 use crate::value_parsers::duration_ms;
 
 #[derive(Args, Clone, Debug)]
@@ -67,7 +67,7 @@ pub(super) async fn revoke(GateRevoke { image, common }: GateRevoke) -> Result<(
 
 async fn change(request: SetGateOverrideRequest, done: &str, common: CommonArgs) -> Result<(), Failure> {
     let response = common.endpoints.call(WRITE, &request, Client::set_gate_override).await?;
-    response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&response.warnings);
     common.output.print(&response, |_| format!("{done}, as of revision {}\n", units::thousands(response.revision)))
 }
 

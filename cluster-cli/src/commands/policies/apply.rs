@@ -36,7 +36,7 @@ use crate::commands::policies::preview::{self, Review};
 use crate::failure::{Exit, Failure, describe_io_error};
 use crate::options::Output;
 use crate::output::progress::Progress;
-use crate::output::{errln, out, outln, print_json, shell_word, should_use_colour, units};
+use crate::output::{errln, out, outln, print_json, shell_word, should_use_colour, units, warn};
 
 /// Above the export of a cluster that has as many accounts, groups and grants as it can.
 const FILE_KIB_MAX: u64 = 128 * 1024;
@@ -212,7 +212,7 @@ fn print_plan(Report { plan, effects, preview, .. }: &Report) {
             outln!("{}", render_scan(&format!("replicas under {prefix:?}"), preview, colour));
         }
     }
-    plan.warnings.iter().for_each(|warning| errln!("warning: {}", escape(warning)));
+    warn(&plan.warnings);
     out!("{}", diff::render_summary(plan));
 }
 

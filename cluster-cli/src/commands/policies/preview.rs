@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use clap::Args;
 use itertools::Itertools as _;
-use proto::admin::{ChangeRemoteResponse, PreviewChangeRequest, PreviewChangeResponse};
+use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
 use tonic::Code;
 
 use crate::client::{CallOptions, Client, Endpoints};
-use crate::commands::remote::print_change;
 use crate::failure::Failure;
-use crate::options::{CommonArgs, Output};
+use crate::options::CommonArgs;
 use crate::output::prompt::require_answer;
-use crate::output::{errln, out, print_json, units};
+use crate::output::{errln, out, print_json, units, warn};
 
 const PREVIEW: CallOptions = CallOptions { deadline: Duration::from_secs(60), is_write: false };
 
@@ -53,7 +52,7 @@ impl Review {
         } else {
             out!("{}", render(&preview));
         }
-        preview.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+        warn(&preview.warnings);
         if self.dry_run {
             errln!("dry run: nothing was changed");
         }
@@ -64,7 +63,7 @@ impl Review {
 
 /// The details, with a table of each repository's deletions in place of the node's shorter lines.
 pub(crate) fn render(preview: &PreviewChangeResponse) -> String {
-    let mut lines: Vec<String> = preview.details.iter().filter(|line| !line.starts_with("Delete ")).cloned().collect();
+    let mut lines = preview.totals.clone();
     let due = preview.deletions.iter().filter(|deletion| deletion.due);
     let mut repository = "";
     for deletion in due.sorted_by(|left, right| left.repository.cmp(&right.repository)) {
@@ -91,19 +90,7 @@ pub(crate) async fn fetch(
             let warnings = vec![warning.to_owned()];
             Ok(PreviewChangeResponse { warnings, ..Default::default() })
         }
-        response => response,
+        response => response.map(crate::client::older_node::with_totals),
     };
     endpoints.call(PREVIEW, request, send).await
-}
-
-/// Prints the result of a change to an upstream or import, without repeating the warnings of its preview.
-pub(crate) fn print_result(
-    output: Output,
-    name: &str,
-    preview: &PreviewChangeResponse,
-    mut change: ChangeRemoteResponse,
-    text: &str,
-) -> Result<(), Failure> {
-    change.warnings.retain(|warning| output.json || !preview.warnings.contains(warning));
-    print_change(output, name, &change, text)
 }

@@ -3,10 +3,10 @@
 use clap::{Args, Subcommand};
 use proto::admin::{ApproveIssuerRequest, ApprovedIssuer, ListApprovedIssuersRequest};
 
-use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::client::{Client, Endpoints, READ, WRITE, dry_run};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
-use crate::output::{errln, outln, table, units};
+use crate::output::{outln, table, units, warn};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum IssuerCommand {
@@ -19,8 +19,10 @@ Examples:
   cluster-cli robot issuer approve https://gitlab.example.com payments
 
 Every node fetches the issuer's keys from that address.")]
+    #[command(arg(dry_run::flag()))]
     Approve(Approval),
     /// Withdraw an approval. The team robots that rely on it can no longer log in
+    #[command(arg(dry_run::flag()))]
     Withdraw(Approval),
 }
 
@@ -70,7 +72,7 @@ async fn set(Approval { url, prefix, endpoints }: Approval, is_approved: bool) -
     }
     let request = ApproveIssuerRequest { url, prefix, is_approved };
     let response = endpoints.call(WRITE, &request, Client::approve_issuer).await?;
-    response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&response.warnings);
     let outcome = if is_approved { "granted" } else { "withdrawn" };
     outln!("approval of {} for {scope} {outcome} at revision {}", request.url, units::thousands(response.revision));
     Ok(())

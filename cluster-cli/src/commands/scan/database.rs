@@ -5,19 +5,21 @@ use domain::units::exact_duration;
 use policy::parse_period;
 use proto::admin::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseRequest};
 
-use crate::client::{Client, READ, WRITE};
+use crate::client::{Client, READ, WRITE, dry_run};
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::table::Style;
-use crate::output::{errln, units};
+use crate::output::{units, warn};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DatabaseCommand {
     /// Choose the advisory database. Whenever its tag moves, a worker checks it, and all images are rescanned
+    #[command(arg(dry_run::flag()))]
     Set(DatabaseSet),
     /// Show the database in use, its age, and who can replace it
     Show(CommonArgs),
     /// Stop using a database. Scans wait until another one is set
+    #[command(arg(dry_run::flag()))]
     Remove(CommonArgs),
 }
 
@@ -58,7 +60,7 @@ pub(super) async fn run(command: DatabaseCommand) -> Result<(), Failure> {
 async fn change(settings: Option<ScanDatabaseSettings>, common: CommonArgs) -> Result<(), Failure> {
     let request = SetScanDatabaseRequest { remove: settings.is_none(), settings };
     let response = common.endpoints.call(WRITE, &request, Client::set_scan_database).await?;
-    response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&response.warnings);
     let revision = units::thousands(response.revision);
     common.output.print(&response, |_| match &request.settings {
         Some(settings) => format!("advisory database set to {} at revision {revision}\n", settings.artifact),
@@ -69,7 +71,7 @@ async fn change(settings: Option<ScanDatabaseSettings>, common: CommonArgs) -> R
 async fn show(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let response = endpoints.call(READ, &ShowScanDatabaseRequest {}, Client::show_scan_database).await?;
     output.print(&response, |colour| render(response.database.as_ref(), colour))?;
-    response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&response.warnings);
     Ok(())
 }
 

@@ -8,12 +8,12 @@ use proto::admin::{
     ScanExceptionKey, SetScanExceptionsRequest,
 };
 
-use crate::client::{Client, WRITE};
+use crate::client::{Client, WRITE, dry_run};
 use crate::commands::listing::{self, ListOptions};
 use crate::failure::Failure;
 use crate::options::{CommonArgs, read_text};
 use crate::output::table::{Cell, Style};
-use crate::output::{errln, units};
+use crate::output::{errln, units, warn};
 use crate::value_parsers::duration_ms;
 
 const ADD_HELP: &str = "\
@@ -27,6 +27,7 @@ The finding stays visible, but gates ignore it until the exception expires.";
 pub(crate) enum ExceptionCommand {
     /// Create or replace an exception
     #[command(after_help = ADD_HELP)]
+    #[command(arg(dry_run::flag()))]
     Add {
         #[command(flatten)]
         key: Key,
@@ -42,6 +43,7 @@ pub(crate) enum ExceptionCommand {
     /// List the exceptions
     List(ExceptionList),
     /// Remove an exception
+    #[command(arg(dry_run::flag()))]
     Remove {
         #[command(flatten)]
         key: Key,
@@ -135,7 +137,7 @@ fn describe(ScanExceptionKey { advisory, scope, package }: &ScanExceptionKey) ->
 
 async fn change(request: SetScanExceptionsRequest, done: &str, common: CommonArgs) -> Result<(), Failure> {
     let response = common.endpoints.call(WRITE, &request, Client::set_scan_exceptions).await?;
-    response.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&response.warnings);
     common.output.print(&response, |_| format!("{done}, as of revision {}\n", units::thousands(response.revision)))
 }
 

@@ -10,7 +10,7 @@ use crate::commands::listing::QUERY;
 use crate::failure::Failure;
 use crate::options::CommonArgs;
 use crate::output::table::{self, Cell, Style};
-use crate::output::{errln, units};
+use crate::output::{units, warn};
 use crate::value_parsers::repository;
 
 #[derive(Args, Clone, Debug)]
@@ -53,7 +53,7 @@ pub(super) async fn retry(ScanRetry { target, all, common }: ScanRetry) -> Resul
 pub(super) async fn show(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let status = endpoints.call(QUERY, &ScanStatusRequest {}, Client::scan_status).await?;
     output.print(&status, |colour| render(&status, colour))?;
-    status.warnings.iter().for_each(|warning| errln!("warning: {warning}"));
+    warn(&status.warnings);
     Ok(())
 }
 

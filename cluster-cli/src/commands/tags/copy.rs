@@ -8,7 +8,7 @@ use crate::client::{Client, Endpoints, WRITE};
 use crate::commands::delete::image_target;
 use crate::failure::Failure;
 use crate::options::Output;
-use crate::output::errln;
+use crate::output::warn;
 use crate::value_parsers;
 
 #[derive(Args, Clone, Debug)]
@@ -49,8 +49,6 @@ pub(super) async fn copy(TagsCopy { image, target, dry_run, endpoints, output }:
         dry_run,
     };
     let response = endpoints.call(WRITE, &request, Client::retag_image).await?;
-    for warning in &response.warnings {
-        errln!("warning: {warning}");
-    }
+    warn(&response.warnings);
     output.print(&response, |_| format!("{}\n", response.summary))
 }

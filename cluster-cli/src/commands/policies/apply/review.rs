@@ -10,7 +10,7 @@ use super::plan::{self, Plan};
 use super::resource::ResourceId;
 use super::rpc;
 use super::steps::Step;
-use crate::client::Endpoints;
+use crate::client::{Endpoints, older_node};
 use crate::commands::policies::preview;
 use crate::failure::{Exit, Failure};
 use crate::output::progress::Progress;
@@ -107,11 +107,11 @@ impl<'a> Reviewer<'a> {
                 continue;
             }
             let request = CheckSettingRequest { setting: step.check.clone(), compare_only: false };
-            for warning in self.ask(&step.id, request).await?.warnings {
-                if !step.obsolete_warnings.iter().any(|start| warning.starts_with(start)) {
-                    warnings.push((step.id.clone(), warning));
-                }
-            }
+            let response = self.ask(&step.id, request).await?;
+            let found =
+                response.planned.map_or_else(|| older_node::with_codes(response.warnings), |change| change.warnings);
+            let current = found.into_iter().filter(|warning| !step.obsolete_warnings.contains(&warning.code()));
+            warnings.extend(current.map(|warning| (step.id.clone(), warning.text)));
         }
         Ok(warnings)
     }
@@ -122,9 +122,8 @@ impl<'a> Reviewer<'a> {
         }
         match rpc::check(self.endpoints, &request).await {
             Err(Failure { message, hint, exit, .. }) if exit != Exit::Unavailable => {
-                let reason = self.endpoints.list.iter().find_map(|node| message.strip_prefix(&format!("{node}: ")));
-                let reason = format!("{}; {hint}", reason.unwrap_or(&message));
-                self.problems.push(self.file.problem(id, "", reason.trim_end_matches("; ")));
+                let reason = if hint.is_empty() { message } else { format!("{message}; {hint}") };
+                self.problems.push(self.file.problem(id, "", &reason));
                 Ok(CheckSettingResponse::default())
             }
             checked => checked,
@@ -135,6 +134,7 @@ impl<'a> Reviewer<'a> {
 fn add_preview(combined: &mut PreviewChangeResponse, part: PreviewChangeResponse) {
     combined.revision = combined.revision.max(part.revision);
     combined.details.extend(part.details);
+    combined.totals.extend(part.totals);
     combined.warnings.extend(part.warnings);
     combined.deletions.extend(part.deletions);
     combined.unprotected.extend(part.unprotected);

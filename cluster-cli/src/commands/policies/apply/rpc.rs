@@ -15,11 +15,11 @@ use super::kinds::{
 };
 use super::resource::Section;
 use super::steps::Request;
-use crate::client::{CallOptions, Client, Endpoints, READ, WRITE};
+use crate::client::{CallOptions, Client, Endpoints, READ, WRITE, failure_from_status};
 use crate::cluster::RegionState;
 use crate::commands::policies::policy::rpc::{fetch_policies, set_policy_in_turn};
 use crate::commands::remote::CONNECT;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::output::errln;
 
 /// The format level from which a cluster supports every request that `apply` sends, except for the kinds below.
@@ -179,7 +179,12 @@ pub(crate) async fn check(
     endpoints: &Endpoints,
     request: &CheckSettingRequest,
 ) -> Result<CheckSettingResponse, Failure> {
-    endpoints.call(SLOW_READ, request, Client::check_setting).await
+    // A refusal concerns the file, so it does not name the node.
+    let send = async |client: &Client, request| match client.check_setting(request).await {
+        Err(status) if failure_from_status(&status).exit == Exit::Unavailable => Err(status),
+        answer => Ok(answer.map_err(|status| failure_from_status(&status))),
+    };
+    endpoints.call(SLOW_READ, request, send).await?
 }
 
 /// Returns the revision, and the signing secret if the request created a webhook.

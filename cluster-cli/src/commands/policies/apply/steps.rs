@@ -2,6 +2,8 @@
 
 pub(crate) use proto::admin::check_setting_request::Setting as Request;
 
+use proto::admin::WarningCode;
+
 use super::resource::ResourceId;
 
 /// In this order, no account has a permission or role that it has neither before nor after.
@@ -48,8 +50,8 @@ pub(crate) struct Step {
     pub(crate) request: Request,
     /// What a node checks before anything changes: the part of the request that depends on no earlier step.
     pub(crate) check: Option<Request>,
-    /// The beginnings of the node's warnings that another step of this run makes untrue.
-    pub(crate) obsolete_warnings: &'static [&'static str],
+    /// The node's warnings that another step of this run makes untrue.
+    pub(crate) obsolete_warnings: &'static [WarningCode],
     pub(crate) needs_owner: bool,
     /// The secret that was generated for a robot. The request has only its hash.
     pub(crate) robot_secret: Option<String>,

@@ -21,7 +21,10 @@ mod webhook;
 
 pub use federation::Federation;
 pub use pkce::Pkce;
-pub use secret::{StoredCredential, hash_password, hash_robot_secret, new_robot_secret};
+pub use secret::{
+    PASSWORD_BYTES_MAX, PASSWORD_CHARACTERS_MIN, StoredCredential, check_password, hash_password, hash_robot_secret,
+    new_robot_secret,
+};
 pub use signer::Signer;
 pub use webhook::WebhookKey;
 

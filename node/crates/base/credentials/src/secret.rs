@@ -99,6 +99,21 @@ impl StoredCredential<'_> {
     }
 }
 
+/// The minimum that NIST SP 800-63B requires.
+pub const PASSWORD_CHARACTERS_MIN: usize = 8;
+pub const PASSWORD_BYTES_MAX: usize = 1024;
+
+/// The rule for a new password. The CLI sends only a hash, so each front end applies it before it hashes.
+pub fn check_password(password: &str) -> Result<(), domain::Rejection> {
+    if password.chars().count() < PASSWORD_CHARACTERS_MIN || password.len() > PASSWORD_BYTES_MAX {
+        let reason = format!(
+            "the password must have at least {PASSWORD_CHARACTERS_MIN} characters and at most {PASSWORD_BYTES_MAX} bytes"
+        );
+        return Err(domain::Rejection::new(reason, "choose a different password"));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

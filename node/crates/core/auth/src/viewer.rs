@@ -1,4 +1,4 @@
-//! The caller of the management API or the console: an account or an anonymous visitor, and their permissions.
+//! The caller of a management operation: an account, an anonymous visitor or an operator's key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,16 +24,26 @@ pub struct Viewer {
     client: Client,
     access: Arc<AccessControl>,
     session: Option<Session>,
+    /// The name and role of an operator's key. Such a caller has no account.
+    operator: Option<(String, Role)>,
 }
 
 impl Viewer {
-    /// `None` for an anonymous visitor.
+    /// The account. `None` for an anonymous visitor and for an operator's key.
     pub fn name(&self) -> Option<&str> {
         self.client.name()
     }
 
     pub fn role(&self) -> Option<Role> {
-        self.access.role(self.name()?)
+        match &self.operator {
+            Some((_, role)) => Some(*role),
+            None => self.access.role(self.name()?),
+        }
+    }
+
+    /// True for an operator's key, as opposed to an account with a role.
+    pub fn is_operator(&self) -> bool {
+        self.operator.is_some()
     }
 
     /// True for this role or a higher one.
@@ -78,6 +88,9 @@ impl Viewer {
 
     /// The origin of the viewer's changes, which `apply` authorizes again.
     pub fn origin(&self, address: impl Into<String>) -> Origin {
+        if let Some((name, _)) = &self.operator {
+            return Origin { address: address.into(), ..Origin::new(name) };
+        }
         Origin {
             address: address.into(),
             generation: self.client.generation(),
@@ -106,6 +119,17 @@ impl Authorizer {
         Ok(viewer)
     }
 
+    /// An operator whom the peer listener has authenticated.
+    pub fn operator(&self, name: &str, role: Role) -> Result<Viewer, Error> {
+        let access = self.registry.access()?;
+        Ok(Viewer {
+            client: self.anonymous_client(&access),
+            access,
+            session: None,
+            operator: Some((name.to_owned(), role)),
+        })
+    }
+
     async fn account_viewer(&self, caller: &Caller<'_>) -> Result<Viewer, Error> {
         let mut access = self.local_permissions().await?;
         let mut verified = self.authenticator.authenticate_basic(&access, caller).await;
@@ -120,7 +144,7 @@ impl Authorizer {
             Credentials::Secret { secret, .. } => self.authenticator.sessions.decode(SessionKind::Helper, secret),
             _ => None,
         };
-        Ok(Viewer { client, access, session })
+        Ok(Viewer { client, access, session, operator: None })
     }
 
     async fn session_viewer(&self, cookie: Option<&str>) -> Result<Viewer, Error> {
@@ -131,7 +155,7 @@ impl Authorizer {
         }
         let session = session.filter(|session| sessions.is_active(&access, session));
         let client = session.as_ref().map_or_else(|| self.anonymous_client(&access), Session::client);
-        Ok(Viewer { client, access, session })
+        Ok(Viewer { client, access, session, operator: None })
     }
 
     fn anonymous_client(&self, access: &AccessControl) -> Client {
@@ -157,7 +181,7 @@ impl Authorizer {
     pub fn recheck(&self, viewer: &Viewer) -> Result<Viewer, Error> {
         let access = self.registry.access()?;
         let Client::Authenticated { name, generation, .. } = &viewer.client else {
-            return Ok(Viewer { client: self.anonymous_client(&access), access, session: None });
+            return Ok(Viewer { client: self.anonymous_client(&access), access, session: None, ..viewer.clone() });
         };
         let is_active = |session| self.authenticator.sessions.is_active(&access, session);
         if !access.is_current(name, *generation) || !viewer.session.as_ref().is_none_or(is_active) {

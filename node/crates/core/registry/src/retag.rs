@@ -37,6 +37,19 @@ pub struct Request {
 }
 
 impl Request {
+    /// The commands that the request would propose in this state.
+    pub fn commands(&self, view: &View) -> Result<Vec<Command>, Error> {
+        Ok(self.commands_of(&plan::make(view, self)?).collect())
+    }
+
+    fn commands_of(&self, plan: &Plan) -> impl Iterator<Item = Command> {
+        let puts = plan.stages.iter().flatten().chain([&plan.last]);
+        plan.blobs
+            .iter()
+            .map(|digest| self.mount(*digest))
+            .chain(puts.map(|put| Command::PutManifest(Box::new(put.clone()))))
+    }
+
     fn mount(&self, digest: Digest) -> Command {
         Command::MountBlob { from: Some(self.source.clone()), to: self.target.clone(), digest }
     }
@@ -215,9 +228,7 @@ fn prepare(
         command,
     };
     let puts: Vec<&PutManifest> = plan.stages.iter().flatten().chain([&plan.last]).collect();
-    let mounts = plan.blobs.iter().map(|digest| request.mount(*digest));
-    let commands = mounts.chain(puts.iter().map(|put| Command::PutManifest(Box::new(PutManifest::clone(put)))));
-    let first = view.first_refusal(commands.map(to_proposal))?;
+    let first = view.first_refusal(request.commands_of(&plan).map(to_proposal))?;
     let denial = match first {
         None => None,
         Some((_, Refusal::Gated(denial))) => Some(*denial),

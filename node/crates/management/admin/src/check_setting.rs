@@ -1,89 +1,81 @@
 //! Dry runs of changes to settings, so that `cluster-cli apply` can validate a whole file before it changes anything.
 
 use boxed::boxed;
-use consensus::Origin;
+use state::outcome::{GateError, InvalidCommand};
 use state::rows::RemoteKind;
 
-use crate::error::{Error, ErrorKind, VERSION_HINT};
+use crate::error::{Error, VERSION_HINT};
+use crate::operation::Operation;
 use crate::phase::Services;
-use crate::types::change_mirror_request::Change as MirrorChange;
-use crate::types::change_webhook_request::Change;
+use crate::remotes;
+use crate::runner::{Change, Context, Mutation as _};
+use crate::types::change_webhook_request::Change as WebhookChange;
 use crate::types::check_setting_request::Setting;
-use crate::types::{CheckSettingRequest, CheckSettingResponse, SetPrincipalRequest};
-use crate::{access, events, gates, policy, rate_limits, remotes, roles, scan, signers};
+use crate::types::{CheckSettingRequest, CheckSettingResponse, SetGateRequest, SetPrincipalRequest, WarningCode};
 
 /// The response confirms a guess of a resource's secrets, so the caller must have the right to replace them.
 #[boxed]
-pub async fn check(
-    services: &Services,
-    origin: Origin,
-    is_owner: bool,
-    request: CheckSettingRequest,
-) -> Result<CheckSettingResponse, Error> {
-    let origin = Origin { is_dry_run: true, ..origin };
+pub async fn check(context: Context, request: CheckSettingRequest) -> Result<CheckSettingResponse, Error> {
+    context.authorize(Operation::CheckSetting)?;
+    let context = context.with_dry_run(true);
+    let services = context.services();
     let unsupported = || Error::invalid("the request contains no change that can be checked", VERSION_HINT);
+    let compare = |kind, name, given: &Option<_>| {
+        remotes::stored::compare(services, kind, name, given.clone().unwrap_or_default())
+    };
     let mut response = CheckSettingResponse::default();
     let compares = request.compare_only;
-    match request.setting.ok_or_else(unsupported)? {
-        Setting::Principal(request) if compares => response.changed_secrets = compare_robot(services, &request)?,
-        Setting::Principal(request) => _ = access::set_principal(services, origin, request).await?,
-        Setting::RemovePrincipal(request) => _ = access::remove_principal(services, origin, request).await?,
-        Setting::Role(_) if !is_owner => {
-            return Err(Error::new(
-                ErrorKind::PermissionDenied,
-                "changing a role needs the role `own`",
-                "ask an owner",
-            ));
+    let change = match request.setting.as_ref().ok_or_else(unsupported)? {
+        Setting::Principal(it) if compares => {
+            return Ok(CheckSettingResponse { changed_secrets: compare_robot(services, it)?, ..response });
         }
-        Setting::Role(_) if compares => {}
-        Setting::Role(request) => _ = roles::set(services, origin, request).await?,
-        Setting::Upstream(request) if compares => {
-            let given = request.connection.unwrap_or_default();
-            response = remotes::stored::compare(services, RemoteKind::Upstream, &request.name, given).await?;
-        }
-        Setting::Upstream(request) => {
-            response.warnings = Box::pin(remotes::add_upstream(services, origin, is_owner, request)).await?.warnings;
-        }
-        Setting::RemoveUpstream(request) => _ = Box::pin(remotes::remove_upstream(services, origin, request)).await?,
-        Setting::Mirror(request) if compares => {
-            let given = request.connection.unwrap_or_default();
-            response = remotes::stored::compare(services, RemoteKind::Mirror, &request.name, given).await?;
-        }
-        Setting::Mirror(request) => {
-            response.warnings = Box::pin(remotes::add_mirror(services, origin, is_owner, request)).await?.warnings;
-        }
-        Setting::ChangeMirror(request) if matches!(request.change, Some(MirrorChange::Remove(_))) => {
-            Box::pin(remotes::change_mirror(services, origin, request)).await?;
-        }
-        Setting::ChangeMirror(_) => return Err(unsupported()),
-        Setting::Policy(request) => _ = policy::set(services, origin, request).await?,
-        Setting::Group(request) => _ = access::set_group(services, origin, request).await?,
-        Setting::Grant(request) => {
-            response.warnings = access::set_grant(services, origin, is_owner, request).await?.warnings;
-        }
-        Setting::RateLimit(request) => response.warnings = rate_limits::set(services, origin, request).await?.warnings,
-        Setting::Signer(request) => response.warnings = signers::set(services, origin, request).await?.warnings,
-        Setting::Gate(request) => response.warnings = gates::settings::check(services, origin, request).await?,
-        Setting::ScanDatabase(request) => {
-            response.warnings = scan::database::set(services, origin, request).await?.warnings;
-        }
-        Setting::ScanExceptions(request) => {
-            response.warnings = scan::exceptions::set(services, origin, request).await?.warnings;
-        }
+        Setting::Role(it) if compares => return it.authorize(&context).map(|()| response),
+        Setting::Upstream(it) if compares => return compare(RemoteKind::Upstream, &it.name, &it.connection).await,
+        Setting::Mirror(it) if compares => return compare(RemoteKind::Mirror, &it.name, &it.connection).await,
+        Setting::Principal(request) => context.run(request).await?.map(drop),
+        Setting::RemovePrincipal(request) => context.run(request).await?,
+        Setting::Role(request) => context.run(request).await?,
+        Setting::Upstream(request) => context.run(request).await?,
+        Setting::RemoveUpstream(request) => context.run(request).await?,
+        Setting::Mirror(request) => context.run(request).await?,
+        Setting::ChangeMirror(request) => context.run(request).await?,
+        Setting::Policy(request) => context.run(request).await?,
+        Setting::Group(request) => context.run(request).await?,
+        Setting::Grant(request) => context.run(request).await?,
+        Setting::RateLimit(request) => context.run(request).await?,
+        Setting::Signer(request) => context.run(request).await?.map(drop),
+        Setting::ScanDatabase(request) => context.run(request).await?,
+        Setting::ScanExceptions(request) => context.run(request).await?,
+        Setting::Gate(request) => check_gate(&context, request).await?,
         Setting::Webhook(request) => {
-            match &request.change {
-                Some(Change::Add(add)) => {
-                    let changed =
-                        services.events.compare_destination(&request.name, &add.url, &add.headers, &add.authorities)?;
-                    response.changed_secrets = changed.into_iter().map(str::to_owned).collect();
-                }
-                Some(Change::Remove(_)) => {}
-                _ => return Err(unsupported()),
+            if let Some(WebhookChange::Add(add)) = &request.change {
+                let changed =
+                    services.events.compare_destination(&request.name, &add.url, &add.headers, &add.authorities)?;
+                response.changed_secrets = changed.into_iter().map(str::to_owned).collect();
             }
-            events::change(services, origin, request).await?;
+            context.run(request).await?.map(drop)
         }
+    };
+    let warnings = change.warnings.iter().map(ToString::to_string).collect();
+    Ok(CheckSettingResponse { warnings, planned: Some(change.to_message()), ..response })
+}
+
+/// A settings file may add the gate's signers first.
+async fn check_gate(context: &Context, request: &SetGateRequest) -> Result<Change, Error> {
+    match context.run(request).await {
+        Ok(mut change) => {
+            let failing = change.result.preview.take().filter(|preview| !preview.failing.is_empty());
+            change.warn(WarningCode::Gate, failing.map(|preview| preview.summary));
+            Ok(change.map(drop))
+        }
+        // `apply` checks the signers after all other settings.
+        Err(error)
+            if matches!(error.invalid_command(), Some(InvalidCommand::Gate(GateError::MissingSigner { .. }))) =>
+        {
+            Ok(request.plan(context).await?.change.map(drop))
+        }
+        Err(error) => Err(error),
     }
-    Ok(response)
 }
 
 /// Names the secret if a robot has another credential. It says nothing about a user's password.

@@ -1,36 +1,61 @@
 //! The description of a repository.
 
 use boxed::boxed;
-use consensus::Origin;
+use domain::RepositoryName;
+use state::Resource;
 use state::command::{Command, TeamChange};
-use state::rows::Description;
+use state::rows::{Actions, Description};
 
 use crate::error::Error;
+use crate::operation::Operation;
 use crate::parse::parse_repository;
-use crate::phase::Services;
-use crate::types::{SetDescriptionRequest, SetDescriptionResponse};
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
+use crate::types::SetDescriptionRequest;
 
 const SUMMARY_CHARS_MAX: usize = 100;
 
-/// The text to store. One that is only whitespace removes the description.
-pub fn normalize(text: &str) -> &str {
-    if text.trim().is_empty() { "" } else { text }
-}
+/// A longer text goes into a file.
+const ARGUMENT_BYTES_MAX: usize = 200;
 
 #[boxed]
-pub async fn set(
-    services: &Services,
-    origin: Origin,
-    request: SetDescriptionRequest,
-) -> Result<SetDescriptionResponse, Error> {
-    let repository = parse_repository(&request.repository)?;
-    let text = normalize(&request.description).to_owned();
-    if text.len() > Description::BYTES_MAX {
-        let message = format!("the description has {} bytes, and the limit is {}", text.len(), Description::BYTES_MAX);
-        return Err(Error::invalid(message, "shorten it, and link to the rest"));
+impl Mutation for SetDescriptionRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize_repository(&self.repository, Actions::PUSH, Operation::SetDescription)
     }
-    let revision = services.execute(origin, Command::Team(TeamChange::SetDescription { repository, text })).await?;
-    Ok(SetDescriptionResponse { revision })
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        parse_repository(&self.repository).ok().map(Resource::Description)
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let repository = context.existing_repository(&self.repository)?;
+        let text = if self.description.trim().is_empty() { String::new() } else { self.description.clone() };
+        if text.len() > Description::BYTES_MAX {
+            let message =
+                format!("the description has {} bytes, and the limit is {}", text.len(), Description::BYTES_MAX);
+            return Err(Error::invalid(message, "shorten it, and link to the rest"));
+        }
+        let old = context.view().description(&repository)?.map(|row| row.text).unwrap_or_default();
+        let action = match (old.is_empty(), text.is_empty()) {
+            (_, true) => Action::Remove,
+            (true, _) => Action::Create,
+            _ => Action::Update,
+        };
+        let subject = format!("the description of {repository}");
+        let plan = Plan::new(action, &subject, command(&repository, &text)).unchanged_if(old == text, &subject);
+        Ok(plan.proposing(Command::Team(TeamChange::SetDescription { repository, text })))
+    }
+}
+
+fn command(name: &RepositoryName, text: &str) -> CliCommand {
+    let command = CliCommand::new("repo describe").arg(name);
+    if text.is_empty() {
+        command.flag("--clear")
+    } else if text.len() > ARGUMENT_BYTES_MAX || text.contains(domain::text::is_unprintable) {
+        command.option("--file", "description.md")
+    } else {
+        command.option("--text", text)
+    }
 }
 
 /// The first line with text, without the marks of a heading. It is safe to print in a terminal.

@@ -1,22 +1,28 @@
 //! The error of all admin operations, and the kind and hint that each underlying error gets.
 
+mod remedy;
+
+pub use self::remedy::{Remedy, Step};
 use consensus::{ProposeError, ReadError, TransferError, bootstrap};
 use domain::Rejection;
+use domain::text::shorten;
 use registry::manifest::PutError;
-use registry::{WriteFault, history};
-use serde::Serialize;
+use registry::{ReadFault, WriteFault, history};
 use state::outcome::{GroupingRefusal, InvalidCommand, Refusal, RemoteRefusal};
 use state::view::View;
 
-pub(crate) const STATUS_HINT: &str = "run `cluster-cli status` to see regions and nodes";
-pub(crate) const LEADER_HINT: &str = "check the current leader with `cluster-cli status --verbose`, then retry";
-const UNCHANGED_HINT: &str = "nothing was changed; retry once a majority of the regions is up";
-pub(crate) const VERSION_HINT: &str = "use a cluster-cli of the same version as the node";
-pub(crate) const REGIONS_HINT: &str = "run `cluster-cli regions` to list the regions";
+pub(crate) const LOGIN_HINT: &str = "log in, or send the name and secret of a user or robot with Basic authentication";
+const RETRY_HINT: &str = "retry, or use another region";
+const LOG_HINT: &str = "ask an operator to check the node's log";
+pub(crate) const STATUS_HINT: Remedy = Remedy::fixed_command("run `cluster-cli status` to see regions and nodes");
+pub(crate) const LEADER_HINT: Remedy =
+    Remedy::fixed_command("check the current leader with `cluster-cli status --verbose`, then retry");
+const UNCHANGED_HINT: &str = "nothing was changed; retry once a majority of the voting nodes is up";
+pub(crate) const VERSION_HINT: Remedy = Remedy::fixed_command("use a cluster-cli of the same version as the node");
+pub(crate) const REGIONS_HINT: Remedy = Remedy::fixed_command("run `cluster-cli regions` to list the regions");
 
-/// Why an operation failed. The serialized names are stable codes, and each adapter maps them to its own statuses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+/// Why an operation failed. Each adapter maps these to its own stable codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
     InvalidArgument,
     NotFound,
@@ -37,40 +43,95 @@ pub enum ErrorKind {
     /// Any other refusal.
     Aborted,
     Internal,
+    /// A change names something that does not exist. For gRPC, that is an invalid argument.
+    UnknownTarget,
+    /// A well-formed change breaks a rule. For gRPC, that is an invalid argument.
+    Rejected,
+    /// Another change must finish first, in whichever region this one is made.
+    Blocked,
+    // These concern an HTTP request itself.
+    CrossSiteRequest,
+    MethodNotAllowed,
+    TooLarge,
+    UnsupportedMediaType,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    #[serde(rename = "code")]
     pub kind: ErrorKind,
     /// What failed and why.
     pub message: String,
-    /// What to do next. May be empty.
-    pub hint: String,
+    pub remedy: Remedy,
+    /// Set if the state machine refused a command.
+    pub cause: Option<Box<Refusal>>,
+    /// The message quotes only input that has been validated, so it needs no shortening.
+    pub is_bounded: bool,
 }
 
 impl Error {
-    pub fn new(kind: ErrorKind, message: impl ToString, hint: &str) -> Error {
-        Error { kind, message: message.to_string(), hint: hint.to_owned() }
+    pub fn new(kind: ErrorKind, message: impl ToString, remedy: impl Into<Remedy>) -> Error {
+        Error { kind, message: message.to_string(), remedy: remedy.into(), cause: None, is_bounded: false }
     }
 
-    pub fn invalid(message: impl ToString, hint: &str) -> Error {
-        Error::new(ErrorKind::InvalidArgument, message, hint)
+    /// The remedy in words. May be empty.
+    pub fn hint(&self) -> &str {
+        let (Remedy::Advice(text) | Remedy::Command { text, .. }) = &self.remedy;
+        text
     }
 
-    pub(crate) fn precondition(message: impl ToString, hint: &str) -> Error {
-        Error::new(ErrorKind::FailedPrecondition, message, hint)
+    pub(crate) fn invalid_command(&self) -> Option<&InvalidCommand> {
+        match self.cause.as_deref()? {
+            Refusal::Invalid(reason) => Some(reason),
+            _ => None,
+        }
     }
 
-    pub(crate) fn unavailable(message: impl ToString, hint: &str) -> Error {
-        Error::new(ErrorKind::Unavailable, message, hint)
+    /// Cuts both texts to a bounded length, because they may quote the request.
+    pub fn shortened(self) -> Error {
+        let remedy = shorten(self.hint()).into();
+        Error { remedy, message: if self.is_bounded { self.message } else { shorten(&self.message) }, ..self }
     }
 
-    /// Rewords the error for a node with siblings, where a majority of the regions is not a quorum.
-    pub fn with_voting_nodes(self) -> Error {
-        let reword = |text: &str| text.replace("a majority of the regions", "a majority of the voting nodes");
-        Error { kind: self.kind, message: reword(&self.message), hint: reword(&self.hint) }
+    /// The error as this viewer should read it.
+    pub fn for_viewer(self, viewer: &auth::Viewer) -> Error {
+        if viewer.may_be_operator() { self } else { self.without_cli() }
+    }
+
+    fn without_cli(self) -> Error {
+        let remedy = match (self.remedy, self.kind) {
+            (advice @ Remedy::Advice(_), _) => advice,
+            (Remedy::Command { instead: Some(step), .. }, _) => step.to_string().into(),
+            (_, ErrorKind::Unavailable) => "retry later, and tell an operator if this lasts".into(),
+            (_, ErrorKind::OutcomeUnknown) => "check the result before you repeat the change".into(),
+            _ => "ask an operator".into(),
+        };
+        Error { remedy, message: domain::text::without_cli_steps(&self.message), ..self }
+    }
+
+    pub fn not_found(message: impl ToString, remedy: impl Into<Remedy>) -> Error {
+        Error::new(ErrorKind::NotFound, message, remedy)
+    }
+
+    pub fn internal(message: impl ToString) -> Error {
+        Error::new(ErrorKind::Internal, message, LOG_HINT)
+    }
+
+    /// The answer for both a missing and a hidden repository.
+    pub fn unknown_repository(name: impl std::fmt::Display) -> Error {
+        Error::not_found(format!("there is no repository `{name}`"), "check the name, and that you may pull from it")
+    }
+
+    pub fn invalid(message: impl ToString, remedy: impl Into<Remedy>) -> Error {
+        Error::new(ErrorKind::InvalidArgument, message, remedy)
+    }
+
+    pub fn precondition(message: impl ToString, remedy: impl Into<Remedy>) -> Error {
+        Error::new(ErrorKind::FailedPrecondition, message, remedy)
+    }
+
+    pub(crate) fn unavailable(message: impl ToString, remedy: impl Into<Remedy>) -> Error {
+        Error::new(ErrorKind::Unavailable, message, remedy)
     }
 
     pub(crate) fn unknown_region(name: &str) -> Error {
@@ -99,26 +160,28 @@ impl From<Refusal> for Error {
             Refusal::Invalid(reason) => (invalid_command_kind(reason), invalid_command_hint(reason)),
             Refusal::LastReplicas { .. } => (
                 ErrorKind::FailedPrecondition,
-                "wait until other regions hold these blobs (`cluster-cli status`), then retry; --force discards them",
+                Remedy::command(
+                    "wait until other regions hold these blobs (`cluster-cli status`), then retry; --force discards them",
+                ),
             ),
             Refusal::Uninitialized | Refusal::AlreadyInitialized => {
-                (ErrorKind::FailedPrecondition, "run `cluster-cli status` to see the cluster's state")
+                (ErrorKind::FailedPrecondition, Remedy::command("run `cluster-cli status` to see the cluster's state"))
             }
             Refusal::LevelNotActive { .. } => (
                 ErrorKind::FailedPrecondition,
-                "see the versions with `cluster-cli status --verbose`, and upgrade the older nodes",
+                Remedy::command("see the versions with `cluster-cli status --verbose`, and upgrade the older nodes"),
             ),
-            Refusal::TooOld | Refusal::NotYetDurable { .. } => (ErrorKind::Unavailable, "retry"),
+            Refusal::TooOld | Refusal::NotYetDurable { .. } => (ErrorKind::Unavailable, "retry".into()),
             Refusal::Precondition { .. } => {
                 let message = "the resource has changed since it was read";
                 return Error::new(ErrorKind::PreconditionFailed, message, "read it again, then repeat the change");
             }
-            Refusal::Remote(reason) => (remote_refusal_kind(reason), ""),
-            Refusal::Gated(_) => (ErrorKind::FailedPrecondition, ""),
-            Refusal::Denied => (ErrorKind::PermissionDenied, "ask an operator for the permission"),
-            _ => (ErrorKind::Aborted, ""),
+            Refusal::Remote(reason) => (remote_refusal_kind(reason), "".into()),
+            Refusal::Gated(_) => (ErrorKind::FailedPrecondition, "".into()),
+            Refusal::Denied => (ErrorKind::PermissionDenied, "ask an operator for the permission".into()),
+            _ => (ErrorKind::Aborted, "".into()),
         };
-        Error::new(kind, refusal, hint)
+        Error { cause: Some(Box::new(refusal.clone())), ..Error::new(kind, refusal, hint) }
     }
 }
 
@@ -135,7 +198,10 @@ fn remote_refusal_kind(reason: &RemoteRefusal) -> ErrorKind {
 
 fn invalid_command_kind(reason: &InvalidCommand) -> ErrorKind {
     match reason {
-        InvalidCommand::MoveInProgress { .. } | InvalidCommand::CertificateConflict => ErrorKind::Unavailable,
+        InvalidCommand::MoveInProgress { .. } => ErrorKind::Blocked,
+        InvalidCommand::CertificateConflict => ErrorKind::Unavailable,
+        InvalidCommand::UnknownWebhook => ErrorKind::UnknownTarget,
+        InvalidCommand::Scan(state::outcome::ScanRefusal::UnknownException) => ErrorKind::NotFound,
         InvalidCommand::Team(state::outcome::TeamRefusal::PasswordConflict) => ErrorKind::Aborted,
         InvalidCommand::Gate(
             state::outcome::GateError::UnknownSigner { .. }
@@ -156,51 +222,57 @@ fn invalid_command_kind(reason: &InvalidCommand) -> ErrorKind {
     }
 }
 
-fn invalid_command_hint(reason: &InvalidCommand) -> &'static str {
+fn invalid_command_hint(reason: &InvalidCommand) -> Remedy {
     match reason {
         InvalidCommand::UnknownRegion(_) => REGIONS_HINT,
         InvalidCommand::UnknownNode(_) | InvalidCommand::StateTransition { .. } | InvalidCommand::NotLeaving(_) => {
             STATUS_HINT
         }
         InvalidCommand::Leaving(_) | InvalidCommand::DecommissionInProgress(_) => {
-            "follow the decommission with `cluster-cli status`"
+            Remedy::command("follow the decommission with `cluster-cli status`")
         }
-        InvalidCommand::LastReadyMember(_) => "start or join another region, and wait until it is ready",
-        InvalidCommand::WitnessConflict(_) => "choose regions that store blobs; `cluster-cli regions` marks witnesses",
+        InvalidCommand::LastReadyMember(_) => "start or join another region, and wait until it is ready".into(),
+        InvalidCommand::WitnessConflict(_) => {
+            Remedy::command("choose regions that store blobs; `cluster-cli regions` marks witnesses")
+        }
         InvalidCommand::MoveInProgress { .. } => {
-            "retry once `cluster-cli policy show` reports that the placement change has finished"
+            Remedy::command("retry once `cluster-cli policy show` reports that the placement change has finished")
         }
-        InvalidCommand::EmptyPlacement { .. } => {
-            "assign other regions with `cluster-cli policy set PREFIX --placement …` first, or use --force"
-        }
-        InvalidCommand::NotEnoughRegions { .. } => {
+        InvalidCommand::EmptyPlacement { .. } => Remedy::command(
+            "assign other regions with `cluster-cli policy set PREFIX --placement …` first, or use --force",
+        ),
+        InvalidCommand::NotEnoughRegions { .. } => Remedy::command(
             "lower the durability with `cluster-cli policy set PREFIX --durability …` (see `policy show`), or use \
-             --force"
+             --force",
+        ),
+        InvalidCommand::TooMany { .. } => "request less, or remove entries that are no longer needed".into(),
+        InvalidCommand::Prefix => "a prefix consists of complete lowercase path components, such as team/api".into(),
+        InvalidCommand::Glob { .. } => "a glob looks like v* or 1.?".into(),
+        InvalidCommand::GraceNotGlobal => Remedy::command("run `cluster-cli policy set '' --gc-grace DURATION`"),
+        InvalidCommand::GraceTooShort { .. } => "choose a grace period that is longer than your slowest push".into(),
+        InvalidCommand::ZeroRetention => {
+            Remedy::command("see the retention options in `cluster-cli policy set --help`")
         }
-        InvalidCommand::TooMany { .. } => "request less, or remove entries that are no longer needed",
-        InvalidCommand::Prefix => "a prefix consists of complete lowercase path components, such as team/api",
-        InvalidCommand::Glob { .. } => "a glob looks like v* or 1.?",
-        InvalidCommand::GraceNotGlobal => "run `cluster-cli policy set '' --gc-grace DURATION`",
-        InvalidCommand::GraceTooShort { .. } => "choose a grace period that is longer than your slowest push",
-        InvalidCommand::ZeroRetention => "see the retention options in `cluster-cli policy set --help`",
         InvalidCommand::UnknownToken | InvalidCommand::TokenExpired | InvalidCommand::TokenScopeMismatch => {
-            "get a new token with `cluster-cli token create --join` or `cluster-cli operator invite NAME`"
+            Remedy::command(
+                "get a new token with `cluster-cli token create --join` or `cluster-cli operator invite NAME`",
+            )
         }
-        InvalidCommand::Lifetime { .. } => "choose a lifetime within that range",
-        InvalidCommand::OperatorName => "use letters, digits and . _ - @",
-        InvalidCommand::UnknownOperator => "run `cluster-cli operator list` to list the operators",
-        InvalidCommand::UnknownIssuer => "run `cluster-cli sso list` to list the issuers",
+        InvalidCommand::Lifetime { .. } => "choose a lifetime within that range".into(),
+        InvalidCommand::OperatorName => "use letters, digits and . _ - @".into(),
+        InvalidCommand::UnknownOperator => Remedy::command("run `cluster-cli operator list` to list the operators"),
+        InvalidCommand::UnknownIssuer => Remedy::command("run `cluster-cli sso list` to list the issuers"),
         InvalidCommand::UnknownPrincipal | InvalidCommand::AccountConflict => {
-            "run `cluster-cli access show` to list users and robots"
+            Step::Accounts.by("run `cluster-cli access show` to list users and robots")
         }
-        InvalidCommand::Grantee => "use a user or robot name, `@GROUP`, or `*` for all clients",
-        InvalidCommand::DnsName => "use a name such as registry.example.com",
-        InvalidCommand::CertificateConflict => "retry",
-        InvalidCommand::UnknownWebhook => "run `cluster-cli webhook list` to list the webhooks",
-        InvalidCommand::WebhookName => "use a name such as deploy-prod",
-        InvalidCommand::WebhookConflict => "`cluster-cli webhook add --replace` replaces it",
+        InvalidCommand::Grantee => "use a user or robot name, `@GROUP`, or `*` for all clients".into(),
+        InvalidCommand::DnsName => "use a name such as registry.example.com".into(),
+        InvalidCommand::CertificateConflict => "retry".into(),
+        InvalidCommand::UnknownWebhook => Step::Webhooks.by("run `cluster-cli webhook list` to list the webhooks"),
+        InvalidCommand::WebhookName => "use a name such as deploy-prod".into(),
+        InvalidCommand::WebhookConflict => Step::Receiver.by("`cluster-cli webhook add --replace` replaces it"),
         // The rest state their remedy, or are refusals of commands that only nodes propose.
-        _ => "",
+        _ => "".into(),
     }
 }
 
@@ -213,15 +285,14 @@ impl From<bootstrap::Error> for Error {
             }
             bootstrap::Error::AlreadyMember { .. } => Error::precondition(
                 message,
-                "run `cluster-cli status` to see its cluster, or select another node with --node",
+                Remedy::command("run `cluster-cli status` to see its cluster, or select another node with --node"),
             ),
             bootstrap::Error::Unavailable { .. } => {
-                let hint =
-                    "check the peer address of the existing member, and retry once a majority of the regions is up";
+                let hint = "check the peer address of the existing member, and retry once a majority of the voting nodes is up";
                 Error::unavailable(message, hint)
             }
             bootstrap::Error::TokenRejected { .. } => {
-                Error::unavailable(message, "run `cluster-cli token create --join` against a member")
+                Error::unavailable(message, Remedy::command("run `cluster-cli token create --join` against a member"))
             }
             bootstrap::Error::Refused { .. } => Error::new(ErrorKind::Aborted, message, STATUS_HINT),
             bootstrap::Error::Storage { .. } | bootstrap::Error::SuspectedCorruption { .. } => {
@@ -241,7 +312,7 @@ impl From<ProposeError> for Error {
             ProposeError::Unknown => Error::new(
                 ErrorKind::OutcomeUnknown,
                 message,
-                "check `cluster-cli status`, then retry; repeating the command is safe",
+                Remedy::command("check `cluster-cli status`, then retry; repeating the command is safe"),
             ),
         }
     }
@@ -251,14 +322,16 @@ impl From<TransferError> for Error {
     fn from(error: TransferError) -> Error {
         let message = error.to_string();
         match error {
-            TransferError::NotVoter(_) => {
-                Error::precondition(message, "choose a node in a ready region: `cluster-cli status --verbose`")
-            }
-            TransferError::Ineligible(_) => {
-                Error::precondition(message, "choose a region that is not leaving: `cluster-cli regions`")
-            }
+            TransferError::NotVoter(_) => Error::precondition(
+                message,
+                Remedy::command("choose a node in a ready region: `cluster-cli status --verbose`"),
+            ),
+            TransferError::Ineligible(_) => Error::precondition(
+                message,
+                Remedy::command("choose a region that is not leaving: `cluster-cli regions`"),
+            ),
             TransferError::Unreachable(_) => Error::unavailable(message, "start that node, or choose another one"),
-            TransferError::NoQuorum => Error::unavailable(message, "retry once a majority of the regions is up"),
+            TransferError::NoQuorum => Error::unavailable(message, "retry once a majority of the voting nodes is up"),
             TransferError::NoCandidate => Error::unavailable(message, "start or join another region first"),
             TransferError::NotLeader(_) | TransferError::TimedOut(_) => Error::unavailable(message, LEADER_HINT),
         }
@@ -268,13 +341,15 @@ impl From<TransferError> for Error {
 impl From<history::Error> for Error {
     fn from(error: history::Error) -> Error {
         let message = error.to_string();
-        let history_hint = "check the tag's history with `cluster-cli tags history`";
+        let history_hint = Step::History.by("check the tag's history with `cluster-cli tags history`");
         match error {
             history::Error::Unknown { .. } => Error::invalid(message, "check the repository and tag names"),
             history::Error::NoTarget(_) => Error::invalid(message, history_hint),
             history::Error::ManifestDeleted { .. } => Error::precondition(
                 message,
-                "restore the image with `cluster-cli trash restore`, push it again, or choose another revision",
+                Step::Restore.by(
+                    "restore the image with `cluster-cli trash restore`, push it again, or choose another revision",
+                ),
             ),
             history::Error::Put(PutError::Precondition { .. }) => {
                 Error::unavailable("the tag was changed concurrently", history_hint)
@@ -283,7 +358,7 @@ impl From<history::Error> for Error {
                 Error::precondition(message, "change the tag in the source registry")
             }
             history::Error::Put(PutError::Immutable { .. } | PutError::Schema1 { .. }) => {
-                Error::precondition(message, "see the policy with `cluster-cli policy show`")
+                Error::precondition(message, Step::Policy.by("see the policy with `cluster-cli policy show`"))
             }
             history::Error::Put(PutError::Gated(denial)) => Refusal::Gated(denial).into(),
             history::Error::Put(PutError::TooManyTags { .. }) => {
@@ -296,14 +371,20 @@ impl From<history::Error> for Error {
                 Error::precondition(message, "clients could not pull that manifest; choose another revision")
             }
             history::Error::Put(PutError::Write(WriteFault::OutcomeUnknown | WriteFault::NotYetDurable { .. })) => {
-                Error::new(ErrorKind::OutcomeUnknown, message, "check `cluster-cli tags history` before retrying")
+                Error::new(
+                    ErrorKind::OutcomeUnknown,
+                    message,
+                    Step::History.by("check `cluster-cli tags history` before retrying"),
+                )
             }
             history::Error::Put(
                 PutError::NotDurable(_) | PutError::Replicating(_) | PutError::Write(_) | PutError::Read(_),
             ) => Error::unavailable(message, UNCHANGED_HINT),
-            history::Error::Put(PutError::Invalid(_) | PutError::Digest { .. }) => {
-                Error::new(ErrorKind::Internal, message, "check the stored manifests with `cluster-cli verify`")
-            }
+            history::Error::Put(PutError::Invalid(_) | PutError::Digest { .. }) => Error::new(
+                ErrorKind::Internal,
+                message,
+                Remedy::command("check the stored manifests with `cluster-cli verify`"),
+            ),
             history::Error::Read(_) => Error::unavailable(message, UNCHANGED_HINT),
         }
     }
@@ -313,7 +394,9 @@ impl From<ReadError> for Error {
     fn from(error: ReadError) -> Error {
         let message = error.to_string();
         match error {
-            ReadError::Unavailable { .. } => Error::unavailable(message, "retry once a majority of the regions is up"),
+            ReadError::Unavailable { .. } => {
+                Error::unavailable(message, "retry once a majority of the voting nodes is up")
+            }
             ReadError::State(_) => Error::new(ErrorKind::Internal, message, "check the node's log and disk"),
         }
     }
@@ -328,6 +411,55 @@ impl From<state::view::Error> for Error {
 impl From<tokio::task::JoinError> for Error {
     fn from(error: tokio::task::JoinError) -> Error {
         Error::new(ErrorKind::Internal, format!("the scan was interrupted: {error}"), "check the node's log")
+    }
+}
+
+impl From<auth::Error> for Error {
+    fn from(error: auth::Error) -> Error {
+        use auth::Error as Auth;
+        let (code, hint) = match error {
+            Auth::Read(fault) => return fault.into(),
+            Auth::Write(fault) => return fault.into(),
+            Auth::AccountsDisabled => (ErrorKind::FailedPrecondition, "ask an owner of the cluster to require login"),
+            Auth::Denied(_) => (ErrorKind::PermissionDenied, "ask an operator for access"),
+            // The message says who can renew the account.
+            Auth::AccountInactive(_) => (ErrorKind::Unauthenticated, ""),
+            Auth::InvalidRequest(_) => (ErrorKind::InvalidArgument, "correct the request"),
+            Auth::TooManyLogins(_) | Auth::TooManyChanges => (ErrorKind::ResourceExhausted, "retry in a minute"),
+            Auth::Unavailable(_) => (ErrorKind::Unavailable, RETRY_HINT),
+            Auth::Internal(_) => (ErrorKind::Internal, LOG_HINT),
+            _ => (ErrorKind::Unauthenticated, LOGIN_HINT),
+        };
+        Error::new(code, error, hint)
+    }
+}
+
+impl From<ReadFault> for Error {
+    fn from(fault: ReadFault) -> Error {
+        Error::new(ErrorKind::Unavailable, fault, RETRY_HINT)
+    }
+}
+
+impl From<WriteFault> for Error {
+    fn from(fault: WriteFault) -> Error {
+        let (code, hint) = match fault {
+            WriteFault::Busy => (ErrorKind::ResourceExhausted, "retry in a few seconds"),
+            WriteFault::Unavailable(_) => (ErrorKind::Unavailable, RETRY_HINT),
+            WriteFault::OutcomeUnknown | WriteFault::NotYetDurable { .. } => {
+                (ErrorKind::OutcomeUnknown, "read the resource to see whether it has changed")
+            }
+            WriteFault::ReadOnly { .. } => (ErrorKind::PermissionDenied, "make the change in the source registry"),
+            WriteFault::Denied => (ErrorKind::PermissionDenied, "ask an operator for access"),
+            WriteFault::Internal { .. } => (ErrorKind::Internal, LOG_HINT),
+            // The figures of a quota may include other tenants' repositories.
+            WriteFault::Quota(_) => {
+                return Error::precondition(
+                    "the change would exceed a quota",
+                    "delete images, or ask for a larger quota",
+                );
+            }
+        };
+        Error::new(code, fault, hint)
     }
 }
 
@@ -351,8 +483,8 @@ mod tests {
 
     #[test]
     fn quorum_of_siblings_is_counted_in_nodes() {
-        let error = Error::from(TransferError::NoQuorum).with_voting_nodes();
-        assert_eq!(error.hint, "retry once a majority of the voting nodes is up");
+        let error = Error::from(TransferError::NoQuorum);
+        assert_eq!(error.hint(), "retry once a majority of the voting nodes is up");
         assert!(!error.message.contains("regions"), "{error}");
     }
 
@@ -365,13 +497,16 @@ mod tests {
             (InvalidCommand::Lifetime { at_most_ms: 5 }, "lifetime"),
         ] {
             let error = Error::from(Refusal::Invalid(reason));
-            assert!(error.hint.contains(subject) && error.kind == ErrorKind::InvalidArgument, "{error:?}");
+            assert!(error.hint().contains(subject) && error.kind == ErrorKind::InvalidArgument, "{error:?}");
         }
     }
 
     #[test]
-    fn serializes_with_stable_code() {
-        let json = serde_json::to_string(&Error::invalid("bad", "fix it")).unwrap();
-        assert_eq!(json, r#"{"code":"invalid_argument","message":"bad","hint":"fix it"}"#);
+    fn reader_without_a_role_gets_a_step_that_needs_no_cli() {
+        let hint = |kind, remedy| Error::new(kind, "failed", remedy).without_cli().hint().to_owned();
+        assert_eq!(hint(ErrorKind::NotFound, Step::Trash.by("any wording")), "check what is in the trash");
+        assert_eq!(hint(ErrorKind::NotFound, STATUS_HINT), "ask an operator");
+        assert_eq!(hint(ErrorKind::Unavailable, STATUS_HINT), "retry later, and tell an operator if this lasts");
+        assert_eq!(hint(ErrorKind::NotFound, "check the name".into()), "check the name");
     }
 }

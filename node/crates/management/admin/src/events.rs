@@ -7,20 +7,18 @@ use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::event::{Kind, Kinds, Position};
 use domain::{RegionId, Revision};
-use events::{DeliveryOutcome, DeliveryStatus, FeedError, FeedStart, NewWebhook, Notice, WebhookStatus};
-use state::command::{Command, EventsChange, WebhookChange};
-use state::rows::{Attempt, Egress, EventData, Subscription};
+use events::{DeliveryStatus, FeedError, FeedStart, Notice, WebhookStatus};
+use state::command::{Command, EventsChange};
+use state::rows::{Attempt, Egress, EventData};
 use state::view::{self, Freshness, View};
 
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::members::nodes_of;
-use crate::parse::resolve_region;
 use crate::phase::Services;
 use crate::problem::ProblemCode;
-use crate::types::change_webhook_request::Change;
 use crate::types::{
-    AddWebhook, ChangeWebhookRequest, ChangeWebhookResponse, EventsRequest, EventsResponse, Problem, SetEventsRequest,
-    SetEventsResponse, ShowWebhooksResponse, Webhook, WebhookAttempt, WebhookEgress, WebhookSettings, events_request,
+    EventsRequest, EventsResponse, Problem, SetEventsRequest, SetEventsResponse, ShowWebhooksResponse, Webhook,
+    WebhookAttempt, WebhookEgress, WebhookSettings, events_request,
 };
 
 /// Maximum duration of a long poll. It is short because shutdown waits for it.
@@ -28,11 +26,11 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 /// At most one page of the feed.
 const RECENT_EVENTS_MAX: u64 = 500;
 
-fn invalid_argument(message: impl ToString) -> Error {
+pub(crate) fn invalid_argument(message: impl ToString) -> Error {
     Error::invalid(message, "correct the webhook's settings, and try again")
 }
 
-fn parse_all<T: FromStr<Err: ToString>>(values: &[String]) -> Result<Vec<T>, Error> {
+pub(crate) fn parse_all<T: FromStr<Err: ToString>>(values: &[String]) -> Result<Vec<T>, Error> {
     values.iter().map(|text| text.parse().map_err(invalid_argument)).collect()
 }
 
@@ -40,7 +38,7 @@ fn kind_names(kinds: Kinds) -> Vec<String> {
     kinds.iter().map(|kind| kind.name().to_owned()).collect()
 }
 
-fn from_events(services: &Services, error: events::Error) -> Error {
+pub(crate) fn from_events(services: &Services, error: events::Error) -> Error {
     match error {
         events::Error::InvalidRequest(message) => invalid_argument(message),
         events::Error::Read(error) => Error::from(error),
@@ -131,73 +129,6 @@ pub async fn set(services: &Services, origin: Origin, request: SetEventsRequest)
 fn amend<T: Copy + Ord>(before: &[T], items: Vec<T>, remove: bool) -> Vec<T> {
     let all = before.iter().chain(&items).filter(|item| !(remove && items.contains(item)));
     Vec::from_iter(all.copied().collect::<std::collections::BTreeSet<_>>())
-}
-
-fn new_webhook(services: &Services, add: AddWebhook) -> Result<NewWebhook, Error> {
-    let AddWebhook { url, headers, authorities: ca_bundle, settings, replace, for_team } = add;
-    let WebhookSettings { format, kinds, prefix, tags, region, timeout_ms, threshold, backoff_ms, skip_backfill } =
-        settings.unwrap_or_default();
-    let header = |line: &String| line.split_once(':').map(|(name, value)| (name.to_owned(), value.trim().to_owned()));
-    let headers: Option<_> = headers.iter().map(header).collect();
-    let headers = headers.ok_or_else(|| invalid_argument("a header must have the form `Name: value`"))?;
-    let subscription = Subscription {
-        receiver: String::new(),
-        sealed: Vec::new(),
-        format: format.parse().map_err(invalid_argument)?,
-        kinds: Kinds::from_slice(&parse_all(&kinds)?),
-        prefix,
-        tags,
-        region: (!region.is_empty()).then(|| resolve_region(services, &region)).transpose()?,
-        timeout_ms,
-        threshold,
-        backoff_ms,
-        skip_backfill,
-        belongs_to_team: for_team,
-    };
-    Ok(NewWebhook { url, headers, ca_bundle, subscription, replace })
-}
-
-/// Changes a webhook, or pings its receiver.
-#[boxed]
-pub async fn change(
-    services: &Services,
-    origin: Origin,
-    ChangeWebhookRequest { name, change }: ChangeWebhookRequest,
-) -> Result<ChangeWebhookResponse, Error> {
-    let (hooks, without_secret) = (&services.events, |revision| (revision, None));
-    let changed = match change.ok_or_else(|| invalid_argument("the request contains no change"))? {
-        Change::Ping(_) => return ping(services, &name).await,
-        Change::Add(add) => hooks.add(origin, &name, new_webhook(services, add)?).await,
-        Change::FinishRotation(finish) => hooks.rotate(origin, &name, finish).await,
-        Change::Redeliver(selection) => {
-            hooks.redeliver(origin, &name, parse_all(&selection.events)?).await.map(without_secret)
-        }
-        Change::Remove(_) => hooks.change(origin, &name, WebhookChange::Remove).await.map(without_secret),
-        Change::Pause(paused) => hooks.change(origin, &name, WebhookChange::Pause(paused)).await.map(without_secret),
-        Change::ReplayFrom(from) => {
-            hooks.change(origin, &name, WebhookChange::Replay(Revision(from))).await.map(without_secret)
-        }
-        Change::Discard(_) => hooks.change(origin, &name, WebhookChange::Discard).await.map(without_secret),
-    };
-    let (revision, secret) = changed.map_err(|error| from_events(services, error))?;
-    Ok(ChangeWebhookResponse { revision: revision.0, secret: secret.unwrap_or_default(), pinged: String::new() })
-}
-
-/// Fails with [`ErrorKind::Aborted`] if the receiver does not accept the ping.
-#[boxed]
-pub async fn ping(services: &Services, name: &str) -> Result<ChangeWebhookResponse, Error> {
-    let started = runtime::clock::now();
-    let DeliveryOutcome { status: response, detail, retry_after_ms: _ } =
-        services.events.ping(name).await.map_err(|error| from_events(services, error))?;
-    let took_ms = runtime::clock::elapsed_ms(started);
-    let member = &services.metadata.identity().member_name;
-    let pinged = format!("ping from {member}: {response} after {took_ms} ms");
-    if response.is_success() {
-        return Ok(ChangeWebhookResponse { pinged, ..ChangeWebhookResponse::default() });
-    }
-    let message = if detail.is_empty() { pinged } else { format!("{pinged}: {detail}") };
-    let hint = "fix the receiver, or correct the webhook with `cluster-cli webhook add --replace`";
-    Err(Error::new(ErrorKind::Aborted, message, hint))
 }
 
 #[boxed]

@@ -6,7 +6,7 @@ use state::command::{Command, MemberFlag};
 use state::rows::{FailureDomains, Member, Node, Region};
 use state::view::View;
 
-use crate::error::{Error, REGIONS_HINT, VERSION_HINT};
+use crate::error::{Error, ErrorKind, REGIONS_HINT, VERSION_HINT};
 use crate::types::MemberRef;
 
 /// The names in a request. Without a member, it applies to the whole region.
@@ -41,10 +41,11 @@ impl Selector {
 
     pub(crate) fn resolve(&self, view: &View) -> Result<Selection, Error> {
         let Some(region) = view.region_by_name(&self.region)? else {
-            let mut error = Error::unknown_region(self.region.as_str());
+            let mut error = Error { kind: ErrorKind::UnknownTarget, ..Error::unknown_region(self.region.as_str()) };
             if let Some(Member { name, region_name, .. }) = view.member_by_name(&self.region.default_member())? {
                 let arguments = format!("{region_name} --member {name}");
-                error.hint = format!("{name} is a member of {region_name}; a command for it takes `{arguments}`");
+                error.remedy =
+                    format!("{name} is a member of {region_name}; a command for it takes `{arguments}`").into();
             }
             return Err(error);
         };
@@ -52,7 +53,8 @@ impl Selector {
         let member = region.current_members().find(|member| member.name == *name).cloned();
         if member.is_none() {
             let hint = format!("choose one of {}", region.current_members().map(|member| &member.name).join(", "));
-            return Err(Error::invalid(format!("region {} has no member `{name}`", region.name), &hint));
+            let message = format!("region {} has no member `{name}`", region.name);
+            return Err(Error::new(ErrorKind::UnknownTarget, message, hint));
         }
         Ok(Selection { region, member })
     }

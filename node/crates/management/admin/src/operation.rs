@@ -32,6 +32,8 @@ macro_rules! operations {
 }
 
 operations! {
+    // The runner also checks the role of the change itself.
+    View: DryRun;
     // Status and diagnostics.
     View: NodeStatus, ClusterStatus, Diagnose, Comparison;
     Operate: DebugInfo, Reload, Sync, Verify;

@@ -3,10 +3,6 @@
 //! A background task keeps each peer's latest answer. A request combines those with the local state, by the same
 //! functions as `cluster-cli status`.
 
-pub mod at_risk;
-mod demand;
-mod polling;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,48 +11,19 @@ use boxed::boxed;
 use domain::NodeId;
 use futures_util::future::BoxFuture;
 use health::aggregate::summarize_regions;
-use health::cluster::Cluster;
 use health::verdict::{Verdict, assess};
-use parking_lot::Mutex;
-use runtime::clock::{self, Instant};
+use runtime::clock;
 use state::view::{Error as StateError, View};
 use tokio_util::sync::CancellationToken;
 
-use self::at_risk::{Report, Scanner};
-pub use self::polling::Outage;
-use self::polling::Poller;
+use crate::monitor::at_risk::Report;
+use crate::monitor::{Check, Monitor, Overview};
 use crate::phase::{Phase, Services};
 use crate::status::{fill_availability, fill_quorum, member_status, node_status, replicated_status};
 use crate::types::NodeStatusResponse;
 
 /// Requests at the same revision share an overview for this long.
 const REUSE_MAX: Duration = Duration::from_millis(200);
-
-type LocalStatus = Arc<dyn Fn() -> NodeStatusResponse + Send + Sync>;
-
-#[derive(Default)]
-pub struct Monitor {
-    poller: Poller,
-    scanner: Scanner,
-    local_status: Mutex<Option<LocalStatus>>,
-    latest: Mutex<Option<(Instant, Arc<Overview>)>>,
-}
-
-/// The cluster as this node sees it.
-pub struct Overview {
-    pub cluster: Cluster,
-    pub verdict: Verdict,
-    pub summary: String,
-    /// By node id. A node that has not been checked yet is absent.
-    pub checks: BTreeMap<u64, Check>,
-}
-
-/// The last attempt to get a node's status.
-#[derive(Clone, Copy)]
-pub struct Check {
-    pub at: Instant,
-    pub outage: Option<Outage>,
-}
 
 impl Monitor {
     /// Returns the background task. `local_status` reports what this node would answer to a peer.
@@ -102,6 +69,22 @@ impl Monitor {
     #[boxed]
     pub async fn at_risk(&self) -> Option<Arc<Report>> {
         self.scanner.report().await
+    }
+
+    /// Like [`Monitor::overview`], but waits up to `wait` until every node has been checked once.
+    pub(crate) async fn checked_overview(
+        &self,
+        services: &Arc<Services>,
+        wait: Duration,
+    ) -> Result<Arc<Overview>, StateError> {
+        let deadline = clock::now() + wait;
+        loop {
+            let overview = self.overview(services, &services.metadata.local_view()?)?;
+            if overview.verdict != Verdict::Unknown || clock::now() >= deadline {
+                return Ok(overview);
+            }
+            tokio::time::sleep(REUSE_MAX).await;
+        }
     }
 
     fn assemble(&self, services: &Arc<Services>, view: &View) -> Result<Overview, StateError> {

@@ -116,7 +116,7 @@ fn transfer_error(status: &Status) -> Error {
         _ => ErrorKind::Internal,
     };
     let hint = status.metadata().get_bin(HINT_KEY).and_then(|hint| hint.to_bytes().ok()).unwrap_or_default();
-    Error::new(kind, status.message(), &String::from_utf8_lossy(&hint))
+    Error::new(kind, status.message(), &*String::from_utf8_lossy(&hint))
 }
 
 /// Describes the innermost cause of a failed call.

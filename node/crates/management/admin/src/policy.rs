@@ -7,16 +7,16 @@ pub mod team;
 use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
-use consensus::{Origin, ProposeError, ReadConsistency};
+use consensus::{ProposeError, ReadConsistency};
 use domain::{RegionId, RepositoryName};
 use policy::Setting;
-use state::command::{Command, SetPolicy};
+use state::command::SetPolicy;
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows::{Placement, PolicyLayer, Region};
 use state::view::{Error as StateError, View};
 
 pub use self::model::read;
-use self::model::{storage_regions, to_command};
+use self::model::storage_regions;
 pub use self::survey::dry_run;
 use crate::error::Error;
 use crate::paging::keep_page;
@@ -24,9 +24,7 @@ use crate::parse::parse_repository;
 use crate::phase::Services;
 use crate::problem::ProblemCode;
 use crate::retention;
-use crate::types::{
-    Policy, Problem, SetPolicyRequest, SetPolicyResponse, ShowPoliciesRequest, ShowPoliciesResponse, TeamPolicy,
-};
+use crate::types::{Policy, Problem, ShowPoliciesRequest, ShowPoliciesResponse, TeamPolicy};
 
 /// Maximum number of prefixes that `status` lists for one kind of warning.
 const LISTED_MAX: usize = 20;
@@ -39,21 +37,6 @@ fn region_names(regions: &[Region], placement: &Placement) -> Vec<String> {
         region.map_or_else(|| format!("region {id} (removed)"), |region| region.name.to_string())
     };
     assigned.iter().map(name).collect()
-}
-
-#[boxed]
-pub async fn set(services: &Services, origin: Origin, request: SetPolicyRequest) -> Result<SetPolicyResponse, Error> {
-    if !origin.is_dry_run && (request.remove || request.strict_residency == Some(true) || !request.inherit.is_empty()) {
-        // These depend on other settings, which may just have changed in another region.
-        services.metadata.view(ReadConsistency::Linearizable, None).await?;
-    }
-    let change = {
-        let view = services.metadata.local_view()?;
-        to_command(&view, &mut read(&view)?, &request)?
-    };
-    let applied = services.metadata.propose(origin, Command::SetPolicy(change.clone())).await;
-    let revision = applied.map_err(|error| explain_refusal(services, error, &change))?.revision.0;
-    Ok(SetPolicyResponse { revision })
 }
 
 pub(crate) fn explain_refusal(services: &Services, error: ProposeError, change: &SetPolicy) -> Error {

@@ -6,6 +6,7 @@ mod images;
 mod policies;
 mod remotes;
 mod replicas;
+mod retag;
 mod scan;
 mod team;
 mod trash;
@@ -17,7 +18,6 @@ use boxed::boxed;
 use consensus::ReadConsistency;
 use futures_util::future::join_all;
 use policy::TeamSettings;
-pub use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
 use runtime::spawn_blocking;
 use state::command::TrashChange;
 use tokio::sync::Semaphore;
@@ -28,8 +28,10 @@ use crate::members::nodes_of;
 use crate::peers::{fetch_status, request_pull_report};
 use crate::phase::Services;
 use crate::policy::explain_refusal;
+use crate::runner::Context;
 use crate::types::ReportPullsResponse;
 use crate::visibility::Visibility;
+pub use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
 
 const POLICY_CHANGES_MAX: usize = 10_000;
 /// How long a preview waits for a node to report its pulls.
@@ -124,19 +126,27 @@ pub async fn report_pulls(services: &Services) -> ReportPullsResponse {
     ReportPullsResponse {}
 }
 
-/// Warns about the images that rules would delete after restores from the trash, or once they lose their tags.
-pub(crate) async fn trash_warnings(
-    services: &Services,
-    changes: Vec<TrashChange>,
-    visibility: Visibility,
-) -> Result<Vec<String>, Error> {
-    let before = services.metadata.local_view()?;
-    spawn_blocking(move || {
-        let mut findings = trash::preview(&before, &changes)?;
-        findings.deletions.retain(|deletion| visibility.covers(&deletion.repository));
-        Ok(wording::describe(findings).warnings)
-    })
-    .await?
+/// Previews the images that rules would delete after restores from the trash, or once they lose their tags.
+pub(crate) async fn of_trash(context: &Context, changes: Vec<TrashChange>) -> Result<PreviewChangeResponse, Error> {
+    context.blocking(move |context| Ok(describe_visible(context, trash::preview(context.view(), &changes)?))).await
+}
+
+/// Previews the images that rules would delete once a tag points to an image, which may come from another repository.
+pub(crate) async fn of_retag(
+    context: &Context,
+    request: registry::retag::Request,
+) -> Result<PreviewChangeResponse, Error> {
+    if !context.view().deletion_rules(request.target.as_str())?.size_limits.is_empty() {
+        collect_pulls(context.services()).await?;
+    }
+    let scan = move |context: &Context| Ok(describe_visible(context, retag::preview(context.view(), &request)?));
+    context.refreshed()?.blocking(scan).await
+}
+
+/// A shared size limit can reach repositories that the caller may not see.
+fn describe_visible(context: &Context, mut findings: Findings) -> PreviewChangeResponse {
+    findings.deletions.retain(|deletion| context.visibility().covers(&deletion.repository));
+    wording::describe(findings)
 }
 
 async fn unreachable_targets(services: &Services, findings: &Findings) -> Result<Vec<String>, Error> {

@@ -1,54 +1,71 @@
 //! Admin operations for the rate limits of registry clients.
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::rate_limit::{ANONYMOUS, DEFAULT, RateLimit, is_account, parse_subject};
 use policy::rate_limits::{from_message, to_message};
+use state::Resource;
 use state::access::{AccessControl, GROUP_PREFIX};
-use state::command::{AuthChange, IdentityChange};
-use state::outcome::{InvalidCommand, Refusal};
+use state::command::{AuthChange, Command, IdentityChange};
 
-use crate::error::{Error, VERSION_HINT};
+use crate::error::{Error, ErrorKind, VERSION_HINT};
+use crate::operation::Operation;
 use crate::phase::Services;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
 use crate::types::set_rate_limit_request::Change;
-use crate::types::{ListRateLimitsRequest, ListRateLimitsResponse, SetRateLimitRequest, SetRateLimitResponse};
+use crate::types::{ListRateLimitsRequest, ListRateLimitsResponse, SetRateLimitRequest, WarningCode};
 
 const RULE_HINT: &str = "correct the rule; see docs/operating/rate-limits.md";
 
 #[boxed]
-pub async fn set(
-    services: &Services,
-    origin: Origin,
-    request: SetRateLimitRequest,
-) -> Result<SetRateLimitResponse, Error> {
-    let (subject, limit) = match request.change {
-        Some(Change::Set(rule)) => (rule.subject.clone(), Some(from_message(&rule))),
+impl Mutation for SetRateLimitRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::SetRateLimit)
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        Some(Resource::RateLimit(parse(self).ok()?.0))
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let (subject, limit) = parse(self)?;
+        let access = context.access();
+        let old = access.rate_limits.get(&subject).copied().map(settings);
+        let name = format!("the rate limit for {subject}");
+        let plan = if let Some(limit) = limit {
+            limit.check().map_err(|reason| Error::invalid(reason, RULE_HINT))?;
+            if is_account(&subject) && access.account(&subject).is_none() {
+                return Err(unknown_account(access, &subject));
+            }
+            let empty = subject.strip_prefix(GROUP_PREFIX).filter(|group| !access.has_group(group));
+            let unclaimed =
+                |group| format!("the group `{group}` has no members; anyone who is added to it gets this rule");
+            let command = settings(limit).append_to(CliCommand::new("limit set").arg(&subject));
+            Plan::put(old.is_some(), &name, settings(limit).diff(old.as_ref()), command)
+                .warn(WarningCode::Unclaimed, empty.map(unclaimed))
+                .warn(WarningCode::NoEffect, warnings(access, &subject, &limit))
+        } else if old.is_some() {
+            Plan::new(Action::Remove, name, CliCommand::new("limit remove").arg(&subject))
+        } else {
+            let hint = "run `cluster-cli limit list`; an account can also get its limits from a group or the default";
+            return Err(Error::new(ErrorKind::UnknownTarget, format!("there is no rate limit for `{subject}`"), hint));
+        };
+        Ok(plan.proposing(Command::Auth(AuthChange::Identity(IdentityChange::SetRateLimit { subject, limit }))))
+    }
+}
+
+/// The subject, and its limit unless that is removed.
+fn parse(request: &SetRateLimitRequest) -> Result<(String, Option<RateLimit>), Error> {
+    let (subject, limit) = match &request.change {
+        Some(Change::Set(rule)) => (&rule.subject, Some(from_message(rule))),
         Some(Change::Remove(subject)) => (subject, None),
         None => return Err(Error::invalid("the request contains no change", VERSION_HINT)),
     };
-    parse_subject(&subject).map_err(|reason| Error::invalid(reason, RULE_HINT))?;
-    if let Some(limit) = &limit {
-        limit.check().map_err(|reason| Error::invalid(reason, RULE_HINT))?;
-    } else if is_missing(services, &subject).await? {
-        let hint = "run `cluster-cli limit list`; an account can also get its limits from a group or the default";
-        return Err(Error::invalid(format!("there is no rate limit for `{subject}`"), hint));
-    }
-    let change = AuthChange::Identity(IdentityChange::SetRateLimit { subject: subject.clone(), limit });
-    let result = services.change_auth(origin, change).await;
-    let access = services.metadata.access()?;
-    if result == Err(Refusal::Invalid(InvalidCommand::UnknownPrincipal).into()) {
-        return Err(unknown_account(&access, &subject));
-    }
-    let warnings = limit.map(|limit| warnings(&access, &subject, &limit)).unwrap_or_default();
-    Ok(SetRateLimitResponse { revision: result?, warnings })
+    Ok((parse_subject(subject).map_err(|reason| Error::invalid(reason, RULE_HINT))?, limit))
 }
 
-/// Asks the leader only if the local state has no such rule, because another region may just have set it.
-async fn is_missing(services: &Services, subject: &str) -> Result<bool, Error> {
-    if services.metadata.access()?.rate_limits.contains_key(subject) {
-        return Ok(false);
-    }
-    Ok(services.registry.access_linearizable().await.is_some_and(|access| !access.rate_limits.contains_key(subject)))
+fn settings(limit: RateLimit) -> Settings {
+    let values = limit.options().into_iter().fold(Settings::default(), |all, (name, value)| all.with(name, value));
+    values.with_flag("observe", limit.is_observed).with_flag("unlimited", limit.is_unlimited())
 }
 
 fn unknown_account(access: &AccessControl, name: &str) -> Error {
@@ -57,15 +74,13 @@ fn unknown_account(access: &AccessControl, name: &str) -> Error {
     } else {
         "run `cluster-cli access show` to list the accounts; the default rule has the subject `*`".to_owned()
     };
-    Error::invalid(format!("there is no user or robot `{name:.200}`"), &hint)
+    Error::invalid(format!("there is no user or robot `{name:.200}`"), hint)
 }
 
 /// Warnings for a rule that may not do what the operator intended.
 fn warnings(access: &AccessControl, subject: &str, limit: &RateLimit) -> Vec<String> {
     let mut warnings = Vec::new();
-    if let Some(group) = subject.strip_prefix(GROUP_PREFIX).filter(|group| !access.has_group(group)) {
-        warnings.push(format!("the group `{group}` has no members; anyone who is added to it gets this rule"));
-    }
+
     if !access.is_login_required && subject != DEFAULT && subject != ANONYMOUS {
         warnings.push("this registry requires no login, so only the rules for `anonymous` and `*` apply".to_owned());
     }

@@ -88,7 +88,7 @@ pub(crate) async fn check_export(
         if !permitted.is_empty() {
             hint.push_str(&format!("; {allow_incomplete_syntax} exports the rest here"));
         }
-        Err(Error::precondition(outside.reason, &hint))
+        Err(Error::precondition(outside.reason, hint))
     };
     runtime::spawn_blocking(check).await?
 }

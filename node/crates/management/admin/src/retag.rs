@@ -1,45 +1,94 @@
 //! The admin operation that retags or promotes an image, and the wording of its results and errors.
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::Origin;
 use domain::{Reference, Tag};
 use health::images::image_name;
 use health::units::count;
 use registry::WriteFault;
 use registry::manifest::PutError;
 use registry::retag::{self, Report, Request};
+use state::Resource;
 use state::outcome::{InvalidCommand, LimitKind, Refusal, RemoteRefusal};
+use state::rows::Actions;
 
 use crate::error::{Error, ErrorKind};
+use crate::operation::Operation;
 use crate::parse::{parse_repository, parse_tag};
-use crate::phase::Services;
-use crate::types::{RetagImageRequest, RetagImageResponse};
+use crate::preview;
+use crate::runner::{CliCommand, Context, Mutation, Plan, non_empty};
+use crate::types::{RetagImageRequest, RetagImageResponse, WarningCode};
 
 const CLIENT_HINT: &str = "pull the image with a registry client, and push it to the target";
 const REPEAT_HINT: &str = "the tag is unchanged; repeat the request, which skips what was already copied";
 
-/// For a registry account, the caller must have checked the permission to pull from the source.
+fn parse(request: &RetagImageRequest) -> Result<Request, Error> {
+    let RetagImageRequest { repository, reference, tag, target_repository, dry_run: _ } = request;
+    Ok(Request {
+        source: parse_repository(repository)?,
+        reference: Reference::parse(reference).map_err(|error| Error::invalid(error, "use a tag or a full digest"))?,
+        target: parse_repository(non_empty(target_repository).unwrap_or(repository))?,
+        tag: parse_tag(tag)?,
+    })
+}
+
+/// `apply` checks the permissions again, and also the tag globs of the grants.
 #[boxed]
-pub async fn retag(
-    services: &Services,
-    origin: Origin,
-    request: RetagImageRequest,
-) -> Result<RetagImageResponse, Error> {
-    let RetagImageRequest { repository, reference, tag, target_repository, dry_run } = request;
-    let origin = Origin { is_dry_run: origin.is_dry_run || dry_run, ..origin };
-    let request = Request {
-        source: parse_repository(&repository)?,
-        reference: Reference::parse(&reference).map_err(|error| Error::invalid(error, "use a tag or a full digest"))?,
-        target: parse_repository(if target_repository.is_empty() { &repository } else { &target_repository })?,
-        tag: parse_tag(&tag)?,
-    };
-    // A dry run reads the local state. The management API has already tried to bring that up to date.
-    if origin.is_dry_run && state::access::client_name(&origin.actor).is_none() {
-        services.metadata.view(ReadConsistency::Pull, None).await?;
+impl Mutation<RetagImageResponse> for RetagImageRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        let Request { source, target, .. } = &parse(self)?;
+        caller.visible_repository(source.as_str())?;
+        // An account's role allows no pulls or pushes, so it must not move content to where others can pull it.
+        if (source == target || caller.viewer().is_operator()) && caller.may(Operation::RetagImage) {
+            return Ok(());
+        }
+        let hint = "ask an admin of the namespace for a grant";
+        // Security control: promotion-source-permission
+        if !caller.viewer().permissions(source).actions.pull {
+            return Err(caller.denied(format!("this needs the `pull` permission on `{source}`"), hint));
+        }
+        if !caller.viewer().permissions(target).actions.push {
+            return Err(caller.denied(format!("this needs the `push` permission on `{target}`"), hint));
+        }
+        Ok(())
     }
-    match services.registry.manifests().retag(&request, &origin).await {
-        Ok(report) => Ok(describe(&request, &report, origin.is_dry_run)),
-        Err(error) => Err(explain(&request, &error)),
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        parse(self).ok().map(|request| Resource::Tag(request.target, request.tag))
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan<RetagImageResponse>, Error> {
+        let request = parse(self)?;
+        context.existing_repository(&self.repository)?;
+        let command = CliCommand::new("tags copy").arg(image_name(&self.repository, &self.reference));
+        let plan = Plan::with_sentence(String::new(), command.arg(format!("{}:{}", request.target, request.tag)));
+        Ok(plan.deleting(&preview::of_retag(context, request).await?).returning(RetagImageResponse::default()))
+    }
+
+    async fn commit(
+        &self,
+        context: &Context,
+        origin: Origin,
+        plan: &mut Plan<RetagImageResponse>,
+    ) -> Result<u64, Error> {
+        let request = parse(self)?;
+        // Security control: promotion-uses-grants
+        let uses_role = origin.uses_role && request.source == request.target;
+        let report = context.services().registry.manifests().retag(&request, &Origin { uses_role, ..origin }).await;
+        let report = report.map_err(|error| match explain(&request, &error) {
+            // A retry would undo the push that the request lost against.
+            error if context.should_retry(&error) => Error { kind: ErrorKind::FailedPrecondition, ..error },
+            error => context.explain_denial(&request.target, Actions::PUSH, error),
+        })?;
+        let response = describe(&request, &report, context.is_dry_run());
+        let change = &mut plan.change;
+        change.changed = response.changed;
+        change.created = report.previous.is_none();
+        change.summary.subject.clone_from(&response.summary);
+        change.warn(WarningCode::NoEffect, &response.warnings);
+        change.result =
+            RetagImageResponse { warnings: change.warnings.iter().map(ToString::to_string).collect(), ..response };
+        Ok(report.revision.0)
     }
 }
 

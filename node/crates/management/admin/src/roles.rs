@@ -1,44 +1,57 @@
 //! Admin operations for the roles of registry accounts, which apply in the management API and the console.
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::Role;
 use state::access::{ALL_CLIENTS, AccessControl};
-use state::command::{AuthChange, IdentityChange};
+use state::command::{AuthChange, Command, IdentityChange};
 
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
+use crate::operation::Operation;
 use crate::phase::Services;
-use crate::types::{ListRolesResponse, RoleAssignment, SetRoleRequest, SetRoleResponse};
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
+use crate::types::{ListRolesResponse, RoleAssignment, SetRoleRequest};
 
 #[boxed]
-pub async fn set(services: &Services, origin: Origin, request: SetRoleRequest) -> Result<SetRoleResponse, Error> {
-    let SetRoleRequest { grantee, role } = request;
-    let role = match Role::parse(&role) {
-        Some(Role::Own) => {
-            let hint = "add an owner with `cluster-cli operator invite NAME --role own`";
-            return Err(Error::invalid("a registry account cannot have the role `own`", hint));
-        }
-        None if !role.is_empty() => {
-            return Err(Error::invalid(format!("unknown role `{role}`"), "use view or operate"));
-        }
-        role => role,
-    };
-    let access = services.metadata.access()?;
-    if grantee == ALL_CLIENTS || access.owner_of(&grantee).is_some() || access.namespace_of(&grantee).is_some() {
-        let hint = "name a user, `@GROUP`, or a robot from `cluster-cli robot create NAME`";
-        return Err(Error::invalid(
-            "anonymous clients, users' robots, team robots and team groups cannot have a role",
-            hint,
-        ));
+impl Mutation for SetRoleRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::SetRole)
     }
-    if role.is_none()
-        && !services.registry.access_linearizable().await.is_none_or(|access| access.roles.contains_key(&grantee))
-    {
-        let hint = "run `cluster-cli role list`; an account also has the roles of its groups";
-        return Err(Error::invalid(format!("no role is assigned to `{grantee}`"), hint));
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let SetRoleRequest { grantee, role } = self.clone();
+        let role = match Role::parse(&role) {
+            Some(Role::Own) => {
+                let hint = "add an owner with `cluster-cli operator invite NAME --role own`";
+                return Err(Error::invalid("a registry account cannot have the role `own`", hint));
+            }
+            None if !role.is_empty() => {
+                return Err(Error::invalid(format!("unknown role `{role}`"), "use view or operate"));
+            }
+            role => role,
+        };
+        let access = context.access();
+        if grantee == ALL_CLIENTS || access.owner_of(&grantee).is_some() || access.namespace_of(&grantee).is_some() {
+            let hint = "name a user, `@GROUP`, or a robot from `cluster-cli robot create NAME`";
+            return Err(Error::invalid(
+                "anonymous clients, users' robots, team robots and team groups cannot have a role",
+                hint,
+            ));
+        }
+        let subject = format!("the role of {grantee}");
+        let settings = |role: &Role| Settings::default().with("role", [role]);
+        let plan = match (role, access.roles.get(&grantee)) {
+            (Some(role), old) => {
+                let command = CliCommand::new("role set").arg(&grantee).arg(role);
+                Plan::put(old.is_some(), &subject, settings(&role).diff(old.map(settings).as_ref()), command)
+            }
+            (None, Some(_)) => Plan::new(Action::Remove, subject, CliCommand::new("role remove").arg(&grantee)),
+            (None, None) => {
+                let hint = "run `cluster-cli role list`; an account also has the roles of its groups";
+                return Err(Error::new(ErrorKind::UnknownTarget, format!("no role is assigned to `{grantee}`"), hint));
+            }
+        };
+        Ok(plan.proposing(Command::Auth(AuthChange::Identity(IdentityChange::SetRole { grantee, role }))))
     }
-    let change = AuthChange::Identity(IdentityChange::SetRole { grantee, role });
-    Ok(SetRoleResponse { revision: services.change_auth(origin, change).await? })
 }
 
 pub fn list(access: &AccessControl) -> ListRolesResponse {

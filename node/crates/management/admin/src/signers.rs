@@ -1,19 +1,24 @@
 //! Signers: the keys and keyless identities whose signatures gates accept.
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::ReadConsistency;
+use domain::Algorithm;
 use domain::actor::{self, Actor};
 use domain::role::is_operator_name;
 use policy::describe_prefix;
 use signatures::SignerError;
-use state::View;
 use state::command::{Command, GateChange};
 use state::rows::{self, Gate, GateRow, LastChange};
+use state::{Resource, View};
 
 use crate::error::Error;
+use crate::operation::Operation;
 use crate::paging::page_after;
 use crate::phase::Services;
-use crate::types::{ListSignersRequest, ListSignersResponse, SetSignerRequest, SetSignerResponse, Signer, SignerTrust};
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings, non_empty};
+use crate::types::{
+    ListSignersRequest, ListSignersResponse, SetSignerRequest, SetSignerResponse, Signer, SignerTrust, WarningCode,
+};
 
 /// The gates that a change's warnings name.
 const GATES_LISTED_MAX: usize = 20;
@@ -83,34 +88,73 @@ pub async fn list(services: &Services, request: ListSignersRequest) -> Result<Li
     runtime::spawn_blocking(read).await?
 }
 
-/// Includes what another region has just changed. The front ends that make a dry run of `origin` have caught up.
-pub(crate) async fn view_for_change(services: &Services, origin: &Origin) -> Result<View, Error> {
-    let consistency = if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Pull };
-    Ok(services.metadata.view(consistency, None).await?)
+/// A key and a trusted root appear as digests.
+fn settings(trust: &rows::SignerTrust) -> Settings {
+    let SignerTrust { issuer, identity, trusted_root, .. } = to_message(trust.clone());
+    Settings::default()
+        .with("key", non_empty(&fingerprint(trust)))
+        .with("issuer", non_empty(&issuer))
+        .with("identity", non_empty(&identity))
+        .with("trusted-root", non_empty(&trusted_root).map(|root| Algorithm::Sha256.digest(root.as_bytes())))
+}
+
+fn add_command(name: &str, trust: &rows::SignerTrust) -> CliCommand {
+    let command = CliCommand::new("signer add").arg(name);
+    match trust {
+        rows::SignerTrust::Key(_) => command.option("--key", "cosign.pub"),
+        rows::SignerTrust::Keyless { issuer, identity, trusted_root } => command
+            .option("--issuer", issuer)
+            .option("--identity", identity)
+            .options("--trusted-root", trusted_root.as_ref().map(|_| "trusted_root.json")),
+    }
 }
 
 #[boxed]
-pub async fn set(services: &Services, origin: Origin, request: SetSignerRequest) -> Result<SetSignerResponse, Error> {
-    let SetSignerRequest { name, trust, replace, remove, dry_run } = request;
-    if !is_operator_name(&name) {
-        return Err(Error::invalid("the signer's name is invalid", "use up to 64 letters, digits and . _ - @"));
+impl Mutation<SetSignerResponse> for SetSignerRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::SetSigner)
     }
-    let trust = if remove { None } else { Some(parse_trust(&trust.unwrap_or_default())?) };
-    let stored = view_for_change(services, &origin).await?.signer(&name)?;
-    let is_replaced = !remove && stored.is_some_and(|stored| Some(&stored.trust) != trust.as_ref());
-    if is_replaced && !replace {
-        let hint = "choose another name. With --replace, the signatures of the existing signer stop counting";
-        return Err(Error::precondition(format!("the signer `{name}` exists, with another key or identity"), hint));
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        Some(Resource::Signer(self.name.clone()))
     }
-    let fingerprint = trust.as_ref().map(fingerprint).unwrap_or_default();
-    let origin = Origin { is_dry_run: origin.is_dry_run || dry_run, ..origin };
-    let revision = services.execute(origin, Command::Gate(GateChange::SetSigner { name: name.clone(), trust })).await?;
-    let mut warnings = Vec::new();
-    if remove || is_replaced {
-        let view = services.metadata.local_view()?;
-        warnings = runtime::spawn_blocking(move || effects(&view, &name, remove)).await??;
+
+    async fn plan(&self, context: &Context) -> Result<Plan<SetSignerResponse>, Error> {
+        let SetSignerRequest { name, trust, replace, remove, dry_run: _ } = self.clone();
+        if !is_operator_name(&name) {
+            return Err(Error::invalid("the signer's name is invalid", "use up to 64 letters, digits and . _ - @"));
+        }
+        let trust = if remove { None } else { Some(parse_trust(&trust.unwrap_or_default())?) };
+        let old = context.view().signer(&name)?.map(|stored| stored.trust);
+        let is_replaced = !remove && old.is_some() && old != trust;
+        if is_replaced && !replace {
+            let hint = "choose another name. With --replace, the signatures of the existing signer stop counting";
+            return Err(Error::precondition(format!("the signer `{name}` exists, with another key or identity"), hint));
+        }
+        let fingerprint = trust.as_ref().map(fingerprint).unwrap_or_default();
+        let subject = format!("the signer {name}");
+        let mut plan = match &trust {
+            Some(new) => {
+                let differences = settings(new).diff(old.as_ref().map(settings).as_ref());
+                Plan::put(
+                    old.is_some(),
+                    &subject,
+                    differences,
+                    add_command(&name, new).flag_if(is_replaced, "--replace"),
+                )
+            }
+            None => Plan::new(Action::Remove, subject, CliCommand::new("signer remove").arg(&name)),
+        };
+        if remove || is_replaced {
+            let name = name.clone();
+            plan = plan.warn(
+                WarningCode::Gate,
+                context.blocking(move |context| effects(context.view(), &name, remove)).await?,
+            );
+        }
+        let response = SetSignerResponse { fingerprint, ..Default::default() };
+        Ok(plan.proposing(Command::Gate(GateChange::SetSigner { name, trust })).returning(response))
     }
-    Ok(SetSignerResponse { revision, fingerprint, warnings })
 }
 
 /// What the removal or replacement of a signer does to each gate that names it.

@@ -1,7 +1,6 @@
 //! Lists edge sites with their lag, and removes retired ones.
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
 use domain::limits::PAGE_ROWS_MAX;
 use domain::site::{SiteId, SiteState};
 use events::SiteLag;
@@ -9,7 +8,9 @@ use itertools::Itertools as _;
 use state::command::{Command, EventsChange};
 
 use crate::error::{Error, ErrorKind};
+use crate::operation::Operation;
 use crate::phase::Services;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
 use crate::types::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest, RemoveSiteResponse, SiteStatus};
 
 const PAGE_ROWS_DEFAULT: usize = 100;
@@ -55,19 +56,20 @@ fn describe(site: &SiteLag, now_ms: u64) -> SiteStatus {
 }
 
 #[boxed]
-pub async fn remove(
-    services: &Services,
-    origin: Origin,
-    request: RemoveSiteRequest,
-) -> Result<RemoveSiteResponse, Error> {
-    if !origin.is_dry_run {
-        // The site may just have registered in another region.
-        services.metadata.view(ReadConsistency::Linearizable, None).await?;
+impl Mutation<RemoveSiteResponse> for RemoveSiteRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::RemoveSite)
     }
-    let site = find(&services.events.sites().list().await?, &request)?;
-    let account = site.account().to_owned();
-    let revision = services.execute(origin, Command::Events(EventsChange::RemoveSite(site))).await?;
-    Ok(RemoveSiteResponse { revision, account })
+
+    async fn plan(&self, context: &Context) -> Result<Plan<RemoveSiteResponse>, Error> {
+        let site = find(&context.services().events.sites().list().await?, self)?;
+        let account = site.account().to_owned();
+        let command = CliCommand::new("site remove").arg(&self.name).option("--account", &account);
+        let plan = Plan::new(Action::Remove, format!("the site {} of {account}", self.name), command);
+        Ok(plan
+            .proposing(Command::Events(EventsChange::RemoveSite(site)))
+            .returning(RemoveSiteResponse { revision: 0, account }))
+    }
 }
 
 fn find(sites: &[SiteLag], RemoveSiteRequest { name, account }: &RemoveSiteRequest) -> Result<SiteId, Error> {

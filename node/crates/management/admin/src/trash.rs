@@ -2,81 +2,108 @@
 
 mod gated;
 mod listing;
+mod request;
 mod wording;
 
 use std::time::Duration;
 
 use boxed::boxed;
 use consensus::{Origin, ProposeError, ReadConsistency};
-use domain::{Digest, Reference, RepositoryName, Revision};
-use itertools::Itertools as _;
-pub use proto::admin::{
-    DeleteImageRequest, DeleteRepositoryRequest, DeleteTagsRequest, ListTrashRequest, ListTrashResponse,
-    PurgeTrashRequest, RestoreTrashRequest, ShowTrashOperationRequest, TrashItem, TrashOperation,
-};
+use domain::{Reference, RepositoryName, Revision};
 use runtime::clock;
 use state::command::{Command, TrashChange};
 use state::outcome::Refusal;
-use state::rows::{TrashAction, TrashReport};
-use state::{Outcome, View};
+use state::rows::{Actions, TrashAction, TrashReport};
+use state::{Outcome, Resource, View};
 
-pub use self::listing::{find, page};
+use self::request::parse_target;
 use self::wording::{Target, describe_job};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, Remedy, Step};
+use crate::operation::Operation;
 use crate::parse::{parse_repository, parse_tag};
 use crate::phase::Services;
 use crate::preview;
+use crate::runner::{Context, Mutation, Plan};
 use crate::visibility::Visibility;
+pub use proto::admin::{ListTrashRequest, ListTrashResponse, ShowTrashOperationRequest, TrashItem, TrashOperation};
+
+pub use self::listing::{find, page};
+pub use self::request::{Scope, TAGS_MAX, TrashRequest};
 
 /// How long a change waits for the regions that the repository's durability requires.
 const DURABILITY_WAIT: Duration = Duration::from_secs(5);
-/// Tags in one deletion.
-pub const TAGS_MAX: usize = 100;
 
 type OperationResult = Result<TrashOperation, Error>;
 
 #[boxed]
-pub async fn delete_repository(
-    services: &Services,
-    origin: Origin,
-    request: DeleteRepositoryRequest,
-) -> OperationResult {
-    let target = parse_target(TrashAction::Delete, &request.repository, None)?;
-    run(services, with_dry_run(origin, request.dry_run), &target, target.change(None)).await
-}
-
-#[boxed]
-pub async fn delete_image(services: &Services, origin: Origin, request: DeleteImageRequest) -> OperationResult {
-    let target = parse_target(TrashAction::Delete, &request.repository, Some(&request.reference))?;
-    let origin = with_dry_run(origin, request.dry_run);
-    fetch_from_source(services, &origin, &target).await?;
-    run(services, origin, &target, target.change(None)).await
-}
-
-#[boxed]
-pub async fn delete_tags(services: &Services, origin: Origin, request: DeleteTagsRequest) -> OperationResult {
-    if !(1..=TAGS_MAX).contains(&request.tags.len()) {
-        let message = format!("cannot delete {} tags in one request", request.tags.len());
-        return Err(Error::invalid(message, "name between 1 and 100 tags"));
+impl Mutation<TrashOperation> for TrashRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        let (operation, needed) = match self.scope {
+            Scope::Repository => (Operation::DeleteRepository, Actions::DELETE),
+            Scope::Image(_) => (Operation::DeleteImage, Actions::DELETE),
+            Scope::Tag(_) | Scope::Tags(_) => (Operation::DeleteTags, Actions::DELETE),
+            Scope::Restore { .. } => (Operation::RestoreTrash, Actions::PUSH),
+            Scope::Purge(_) => (Operation::PurgeTrash, Actions::ALL),
+        };
+        caller.authorize_repository(&self.repository, needed, operation)?;
+        self.target().map(drop)
     }
-    let tags: Vec<_> = request.tags.iter().unique().map(|tag| parse_tag(tag)).collect::<Result<_, _>>()?;
-    let target = Target { tags: tags.clone(), ..parse_target(TrashAction::Delete, &request.repository, None)? };
-    let change = TrashChange::DeleteTags { repository: target.repository.clone(), tags };
-    let origin = with_dry_run(origin, request.dry_run);
-    fetch_from_source(services, &origin, &target).await?;
-    let result = run_with_warnings(services, origin.clone(), &target, change, Vec::new()).await;
-    let kinds = [ErrorKind::NotFound, ErrorKind::PermissionDenied, ErrorKind::FailedPrecondition];
-    match result {
-        Err(error) if target.tags.len() > 1 && kinds.contains(&error.kind) => {
-            Err(name_obstacles(services, origin, &target, error).await)
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        let repository = parse_repository(&self.repository).ok()?;
+        match &self.scope {
+            Scope::Repository | Scope::Tags(_) => Some(Resource::Repository(repository)),
+            // A digest has no versions.
+            Scope::Image(tag) | Scope::Tag(tag) => Some(Resource::Tag(repository, parse_tag(tag).ok()?)),
+            Scope::Restore { .. } | Scope::Purge(_) => None,
         }
-        result => result,
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan<TrashOperation>, Error> {
+        let (target, change) = self.target()?;
+        if target.action == TrashAction::Delete && !context.viewer().is_operator() {
+            // A missing repository must look like a hidden one.
+            context.existing_repository(&self.repository)?;
+        }
+        let changes = match &self.scope {
+            Scope::Restore { reference: Some(_), since: Some(_), .. } => {
+                return Err(Error::invalid(
+                    "--since applies only to whole repositories",
+                    "omit it, or omit the tag or digest",
+                ));
+            }
+            Scope::Restore { since, earlier, .. } => {
+                let restore =
+                    |name: &String| Ok(parse_target(TrashAction::Restore, name, None)?.change(since.map(Revision)));
+                let earlier = earlier.iter().filter(|_| context.is_dry_run()).map(restore);
+                earlier.chain([Ok(change)]).collect::<Result<_, Error>>()?
+            }
+            Scope::Tag(_) | Scope::Tags(_) => vec![change],
+            _ => Vec::new(),
+        };
+        let plan =
+            Plan::with_sentence(String::new(), self.command()).deleting(&preview::of_trash(context, changes).await?);
+        Ok(plan.returning(TrashOperation::default()))
+    }
+
+    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan<TrashOperation>) -> Result<u64, Error> {
+        let (target, change) = self.target()?;
+        let needed = if target.action == TrashAction::Restore { Actions::PUSH } else { Actions::DELETE };
+        let done = commit(context.services(), origin, &target, change).await;
+        let mut done = done.map_err(|error| context.explain_denial(&target.repository, needed, error))?;
+        let change = &mut plan.change;
+        // Clients of these operations read the warnings in the summary.
+        done.summary.extend(change.warnings.drain(..).map(|warning| format!(" Afterwards, {warning}.")));
+        change.summary.subject.clone_from(&done.summary);
+        change.changed = done.manifests + done.tags > 0 || done.skipped_tags == 0 || done.state != "done";
+        change.result = done;
+        Ok(change.result.revision)
     }
 }
 
 /// `apply` stops at the first tag that cannot be deleted. This tries each tag, so that the error names them all.
 async fn name_obstacles(services: &Services, origin: Origin, target: &Target, error: Error) -> Error {
-    let origin = with_dry_run(origin, true);
+    let origin = Origin { is_dry_run: true, ..origin };
     let mut obstacles = Vec::new();
     for tag in &target.tags {
         let change = TrashChange::DeleteTags { repository: target.repository.clone(), tags: vec![tag.clone()] };
@@ -103,48 +130,18 @@ async fn fetch_from_source(services: &Services, origin: &Origin, target: &Target
     Ok(())
 }
 
-#[boxed]
-pub async fn restore(services: &Services, origin: Origin, request: RestoreTrashRequest) -> OperationResult {
-    let RestoreTrashRequest { repository, reference, since, dry_run, earlier } = request;
-    if reference.is_some() && since.is_some() {
-        return Err(Error::invalid("--since applies only to whole repositories", "omit it, or omit the tag or digest"));
+/// Makes the change, or checks it in a dry run.
+async fn commit(services: &Services, origin: Origin, target: &Target, change: TrashChange) -> OperationResult {
+    if target.action == TrashAction::Delete {
+        fetch_from_source(services, &origin, target).await?;
     }
-    let target = parse_target(TrashAction::Restore, &repository, reference.as_deref())?;
-    let since = since.map(Revision);
-    let to_change = |name: &String| parse_target(TrashAction::Restore, name, None).map(|other| other.change(since));
-    let earlier = earlier.iter().filter(|_| dry_run).map(to_change).collect::<Result<_, _>>()?;
-    run_with_warnings(services, with_dry_run(origin, dry_run), &target, target.change(since), earlier).await
-}
-
-/// Adds to the summary which images rules would delete after the `earlier` changes and this one.
-async fn run_with_warnings(
-    services: &Services,
-    origin: Origin,
-    target: &Target,
-    change: TrashChange,
-    earlier: Vec<TrashChange>,
-) -> OperationResult {
-    let is_client = state::access::client_name(&origin.actor).is_some();
-    if !is_client {
-        services.metadata.view(ReadConsistency::Pull, None).await?;
+    let kinds = [ErrorKind::NotFound, ErrorKind::PermissionDenied, ErrorKind::FailedPrecondition];
+    match run(services, origin.clone(), target, change).await {
+        Err(error) if target.tags.len() > 1 && kinds.contains(&error.kind) => {
+            Err(name_obstacles(services, origin, target, error).await)
+        }
+        result => result,
     }
-    // A shared size limit can reach repositories that a client without a role may not see.
-    let visibility = if is_client && !origin.uses_role {
-        Visibility::under(&[target.repository.to_string()].into())
-    } else {
-        Visibility::all()
-    };
-    let changes = earlier.into_iter().chain([change.clone()]).collect();
-    let warnings = preview::trash_warnings(services, changes, visibility).await?;
-    let mut operation = run(services, origin, target, change).await?;
-    operation.summary.extend(warnings.iter().map(|warning| format!(" Afterwards, {warning}.")));
-    Ok(operation)
-}
-
-#[boxed]
-pub async fn purge(services: &Services, origin: Origin, request: PurgeTrashRequest) -> OperationResult {
-    let target = parse_target(TrashAction::Purge, &request.repository, request.reference.as_deref())?;
-    run(services, with_dry_run(origin, request.dry_run), &target, target.change(None)).await
 }
 
 #[boxed]
@@ -163,37 +160,25 @@ pub async fn show_operation(services: &Services, request: ShowTrashOperationRequ
 pub fn operation(view: &View, repository: &RepositoryName, revision: u64) -> OperationResult {
     let job = view.trash_job(repository, Revision(revision))?.ok_or_else(|| {
         let message = format!("no operation on `{repository}` started at revision {revision}");
-        Error::new(ErrorKind::NotFound, message, "only the last 100 results are kept; see `cluster-cli trash list`")
+        Error::new(
+            ErrorKind::NotFound,
+            message,
+            Step::Trash.by("only the last 100 results are kept; see `cluster-cli trash list`"),
+        )
     })?;
     Ok(describe_job(view, job))
 }
 
-fn with_dry_run(origin: Origin, is_dry_run: bool) -> Origin {
-    Origin { is_dry_run: origin.is_dry_run || is_dry_run, ..origin }
-}
-
-fn parse_target(action: TrashAction, repository: &str, reference: Option<&str>) -> Result<Target, Error> {
-    let reference = match reference {
-        Some(text) if text.contains(':') => {
-            Some(Reference::Digest(Digest::parse(text).map_err(|error| Error::invalid(error, "use the full digest"))?))
-        }
-        Some(text) => Some(Reference::Tag(parse_tag(text)?)),
-        None => None,
-    };
-    Ok(Target { action, repository: parse_repository(repository)?, reference, tags: Vec::new() })
-}
-
 async fn run(services: &Services, origin: Origin, target: &Target, change: TrashChange) -> OperationResult {
     let is_dry_run = origin.is_dry_run;
-    // Dry runs and previews use the local state, so bring it up to date. Only a dry run can do without a quorum.
-    // The management API has already tried to, and its pages must not wait for a leader that has just failed.
-    let is_from_api = state::access::client_name(&origin.actor).is_some();
-    if !is_dry_run || (!is_from_api && services.metadata.quorum().has_quorum) {
+    if !is_dry_run {
+        // The checks below use the local state. Only a dry run can do without a quorum.
         services.metadata.view(ReadConsistency::Linearizable, None).await?;
     }
     if let TrashChange::Repository { action, repository, since } = change.clone() {
         // The first step checks permissions. The preview finds what would stop the job halfway.
-        let (revision, first) = propose(services, with_dry_run(origin.clone(), true), target, change.clone()).await?;
+        let (revision, first) =
+            propose(services, Origin { is_dry_run: true, ..origin.clone() }, target, change.clone()).await?;
         if first.job.is_some() {
             let view = services.metadata.local_view()?;
             let preview = runtime::spawn_blocking(move || view.preview_trash_job(action, &repository, since));
@@ -240,7 +225,7 @@ async fn await_durability(services: &Services, repository: &RepositoryName, revi
     let Some(need) = writes.required_log_replicas(repository)? else { return Ok(()) };
     writes.wait_for_log_replicas(revision, need, clock::now() + DURABILITY_WAIT).await.map_err(|have| {
         let message = format!("the change is applied, but only {have} of the {need} required regions have stored it");
-        let hint = "it reaches the other regions when they return; see `cluster-cli status`";
+        let hint = Remedy::command("it reaches the other regions when they return; see `cluster-cli status`");
         Error::new(ErrorKind::OutcomeUnknown, message, hint)
     })
 }

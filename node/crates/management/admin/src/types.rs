@@ -20,6 +20,15 @@ pub use proto::admin::{
     UninviteResponse as RevokeTokenResponse,
 };
 
+/// Plain values of the state machine that appear in inputs and results. None of them can read the state.
+pub mod values {
+    pub use state::Resource;
+    pub use state::access::{client_name, is_anonymous_grantee};
+    pub use state::outcome::GateCause;
+    pub use state::rows::{Actions, GateRow, RemoteKind};
+    pub use state::view::{GateExemption, GateResult, Verdict};
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -1,10 +1,10 @@
 //! Refuses a change whose path names several things, because the slashes in a name need not be encoded.
 
+use admin::error::Error;
+use admin::runner::Context;
+use admin::types::values::Resource;
 use domain::Tag;
-use state::access::covers;
 
-use crate::context::Context;
-use crate::error::Error;
 use crate::route::Route;
 use crate::router::{self, Match, ROUTES};
 
@@ -32,7 +32,7 @@ pub(crate) async fn check(context: &Context, route: &Route, path: &str) -> Resul
     // Security control: ambiguous-path
     if choices.len() > 1 {
         let hint = format!("use {}", choices.join(", or "));
-        return Err(Error::conflict("nothing was changed, because the path names several things that exist", &hint));
+        return Err(Error::precondition("nothing was changed, because the path names several things that exist", hint));
     }
     Ok(())
 }
@@ -48,24 +48,20 @@ fn visible_readings(context: &Context, route: &Route, path: &str) -> Vec<(&'stat
 fn exists(context: &Context, reading: &Match<'_>) -> Result<bool, Error> {
     let repository = context.visible_repository(reading.get("repository").unwrap_or_default())?;
     Ok(match reading.get("tag").or(reading.get("reference")).map(Tag::parse) {
-        Some(Ok(tag)) => context.view().tag(&repository, &tag)?.is_some(),
-        _ => context.view().repository(&repository)?.is_some(),
+        Some(Ok(tag)) => context.etag(&Resource::Tag(repository, tag))?.is_some(),
+        _ => context.existing_repository(repository.as_str()).is_ok(),
     })
 }
 
 /// The end of a grant's prefix could also be the start of an account's name, as in `team/team/ci`.
 fn check_grantee(context: &Context, reading: &Match<'_>) -> Result<(), Error> {
     let Some((prefix, grantee)) = reading.get("prefix").zip(reading.get("grantee")) else { return Ok(()) };
-    let access = context.viewer().access();
+
     for (at, _) in prefix.match_indices('/') {
         let name = format!("{}/{grantee}", &prefix[at + 1..]);
-        let is_candidate = access.account(&name).is_some_and(|account| match account.namespace() {
-            Some(namespace) => context.may_read_namespace(namespace) && covers(namespace, &prefix[..at]),
-            None => context.viewer().role().is_some(),
-        });
-        if is_candidate {
+        if admin::resources::grants::could_be_grantee(context, &name, &prefix[..at]) {
             let message = format!("nothing was changed, because the grantee could be `{grantee}` or `{name}`");
-            return Err(Error::conflict(message, "write the slashes in the prefix and the grantee as %2F"));
+            return Err(Error::precondition(message, "write the slashes in the prefix and the grantee as %2F"));
         }
     }
     Ok(())

@@ -2,27 +2,23 @@
 
 use std::sync::{Arc, LazyLock};
 
+use admin::error::{Error, ErrorKind};
+use admin::runner::{ATTEMPTS_MAX, Backend, Context, Precondition};
 use axum::body::Body;
 use boxed::boxed;
-use consensus::ReadConsistency;
 use domain::Revision;
 use http::{HeaderMap, Method, Response, StatusCode, Uri};
 use itertools::Itertools as _;
 use serde_json::{Value, json};
 
-use crate::change::CATCH_UP_TIMEOUT;
-use crate::context::{Backend, Context};
-use crate::error::{Code, Error};
-use crate::precondition::Precondition;
 use crate::request::Request;
-use crate::response::{encode, encoded_response, json_response, next_link, set_header};
+use crate::response::{encode, encoded_response, error_response, json_response, next_link, set_header};
 use crate::route::{BoxedHandler, Responder, Route};
 use crate::router::{self, ROUTES};
 use crate::{ambiguity, input, openapi};
 
 const ROUTES_HINT: &str = "see /api/v1/openapi.json for the operations";
-/// Attempts of a change that keeps losing against concurrent changes of the same resource.
-const ATTEMPTS_MAX: usize = 16;
+
 /// Keeps responses short that repeat the query, such as the `Link` header.
 const URL_BYTES_MAX: usize = 8192;
 
@@ -32,12 +28,12 @@ static DOCUMENT: LazyLock<String> = LazyLock::new(|| encode(&openapi::document(&
 #[boxed]
 pub async fn serve(backend: &Arc<Backend>, request: Request) -> Response<Body> {
     respond(backend, &request).await.unwrap_or_else(|error| {
-        if error.code == Code::Internal {
+        if error.kind == ErrorKind::Internal {
             tracing::error!(code = "api_request_failed", reason = %error, "management API request failed");
         }
         match &request.viewer {
-            Ok(viewer) => error.for_viewer(viewer).into(),
-            Err(_) => error.into(),
+            Ok(viewer) => error_response(error.for_viewer(viewer)),
+            Err(_) => error_response(error),
         }
     })
 }
@@ -73,7 +69,7 @@ async fn respond(backend: &Arc<Backend>, request: &Request) -> Result<Response<B
         return Ok(method_not_allowed(&candidates().map(|route| &route.method).join(", ")));
     };
     let viewer = request.viewer.clone()?;
-    crate::resources::inventory::refuse_anonymous_podman(parts, &viewer)?;
+    admin::resources::inventory::docker_search::refuse_anonymous_podman(parts, &viewer)?;
     let input = input::parse(route, found.parameters, parts, &request.body)?;
     wait_for_consistency(backend, &parts.headers).await?;
     let context = Context::new(backend, viewer, &request.address)?.with_dry_run(input.is_dry_run);
@@ -85,12 +81,14 @@ async fn respond(backend: &Arc<Backend>, request: &Request) -> Result<Response<B
             Ok(success(route, &context, &parts.uri, output))
         }
         Responder::Upload(handler) => {
+            route.access.check(&context)?;
             let output = handler(context.clone(), request.body.clone()).await?;
             Ok(success(route, &context, &parts.uri, output))
         }
         Responder::File(media_type, handler) => {
+            route.access.check(&context)?;
             let file = handler(context.with_dry_run(parts.method == Method::HEAD), input.fields).await?;
-            let mut response = encoded_response(StatusCode::OK, file.body);
+            let mut response = encoded_response(StatusCode::OK, Body::from_stream(file.body));
             set_header(&mut response, "content-type", media_type);
             set_header(&mut response, "content-disposition", &format!("attachment; filename=\"{}\"", file.name));
             response
@@ -102,7 +100,8 @@ async fn respond(backend: &Arc<Backend>, request: &Request) -> Result<Response<B
 }
 
 fn method_not_allowed(allowed: &str) -> Response<Body> {
-    let mut response = Error::new(Code::MethodNotAllowed, format!("this path allows {allowed}"), ROUTES_HINT).into();
+    let mut response =
+        error_response(Error::new(ErrorKind::MethodNotAllowed, format!("this path allows {allowed}"), ROUTES_HINT));
     set_header(&mut response, "allow", &allowed.replace("GET", "GET, HEAD"));
     response
 }
@@ -112,15 +111,12 @@ async fn wait_for_consistency(backend: &Backend, headers: &HeaderMap) -> Result<
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let revision = text("longshore-min-revision").map(|text| text.parse().map(Revision)).transpose();
     let revision = revision.map_err(|_| Error::invalid("Longshore-Min-Revision is invalid", "use a whole number"))?;
-    let consistency = match text("longshore-consistency") {
-        None | Some("local") if revision.is_none() => return Ok(()),
-        None | Some("local") => ReadConsistency::Local,
-        Some("strict") => ReadConsistency::Linearizable,
-        Some(_) => return Err(Error::invalid("Longshore-Consistency is invalid", "use strict or local")),
-    };
-    let read = tokio::time::timeout(CATCH_UP_TIMEOUT, backend.services.metadata.view(consistency, revision)).await;
-    read.map_err(|_| Error::new(Code::Unavailable, "this region has not caught up", "retry, or use another region"))??;
-    Ok(())
+    match text("longshore-consistency") {
+        None | Some("local") if revision.is_none() => Ok(()),
+        None | Some("local") => backend.wait_for(false, revision).await,
+        Some("strict") => backend.wait_for(true, revision).await,
+        Some(_) => Err(Error::invalid("Longshore-Consistency is invalid", "use strict or local")),
+    }
 }
 
 /// Repeats a change whose resource was changed between reading and writing, unless the client wants to be told.
@@ -128,13 +124,17 @@ async fn call(route: &Route, handler: &BoxedHandler<Value>, context: &Context, i
     let mut context = context.clone();
     for attempt in 0..ATTEMPTS_MAX {
         let may_be_behind = attempt == 0 && !route.method.is_safe() && context.viewer().name().is_some();
-        match handler(context.clone(), input.clone()).await {
-            Err(error) if error.code == Code::PreconditionFailed && context.precondition.is_empty() => {}
+        let result = match route.access.check(&context) {
+            Ok(()) => handler(context.clone(), input.clone()).await,
+            Err(denial) => Err(denial),
+        };
+        match result {
+            Err(error) if context.should_retry(&error) => {}
             // Another region may just have given the caller the role or grant.
-            Err(error) if may_be_behind && matches!(error.code, Code::PermissionDenied | Code::NotFound) => {
+            Err(error) if may_be_behind && matches!(error.kind, ErrorKind::PermissionDenied | ErrorKind::NotFound) => {
                 context.try_catch_up().await;
                 let newer = context.refreshed()?;
-                if Arc::ptr_eq(newer.viewer().access(), context.viewer().access()) {
+                if newer.as_of().revision == context.as_of().revision {
                     return Err(error);
                 }
                 context = newer;
@@ -142,7 +142,7 @@ async fn call(route: &Route, handler: &BoxedHandler<Value>, context: &Context, i
             result => return result,
         }
     }
-    Err(Error::conflict("other requests keep changing this resource", "retry"))
+    Err(Error::precondition("other requests keep changing this resource", "retry"))
 }
 
 fn success(route: &Route, context: &Context, uri: &Uri, mut output: Value) -> Response<Body> {
@@ -150,7 +150,7 @@ fn success(route: &Route, context: &Context, uri: &Uri, mut output: Value) -> Re
     // Inventory queries open a view of their own.
     as_of.revision = as_of.revision.max(output["revision"].as_u64().unwrap_or(0));
     if !route.method.is_safe() {
-        as_of.revision = context.services().metadata.local_view().map_or(as_of.revision, |view| view.revision().0);
+        as_of.revision = as_of.revision.max(context.applied_revision());
     }
     if let Some(fields) = output.as_object_mut().filter(|_| route.is_versioned()) {
         fields.insert("as_of".to_owned(), json!(as_of));

@@ -1,14 +1,14 @@
 //! Merges a request's path, query and body into the validated input of a resource function.
 
+use admin::error::{Error, ErrorKind};
+use admin::syntax::ROOT_PREFIX;
 use domain::query::Query;
 use http::header;
 use http::request::Parts;
 use serde_json::{Map, Value};
 
-use crate::error::{Code, Error};
 use crate::route::Route;
 use crate::schema::{SCHEMA_HINT, has_type, validate};
-use crate::syntax::ROOT_PREFIX;
 
 pub(crate) struct Input {
     pub(crate) fields: Value,
@@ -89,7 +89,7 @@ fn parse_body(route: &Route, parts: &Parts, body: &[u8]) -> Result<Map<String, V
     let media_type = content_type.and_then(|value| value.split(';').next()).unwrap_or_default();
     if !media_type.trim().eq_ignore_ascii_case("application/json") {
         let hint = "send the header `Content-Type: application/json`";
-        return Err(Error::new(Code::UnsupportedMediaType, "the body is not declared as JSON", hint));
+        return Err(Error::new(ErrorKind::UnsupportedMediaType, "the body is not declared as JSON", hint));
     }
     let parsed = serde_json::from_slice(body).map_err(|error| invalid(format!("the body is not JSON: {error}")))?;
     let Value::Object(mut fields) = parsed else { return Err(invalid("the body must be a JSON object")) };

@@ -1,13 +1,12 @@
 //! Generates the OpenAPI 3.1 document from the route table.
 
+use admin::runner::{Access, AsOf};
 use http::Method;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-use crate::context::AsOf;
-use crate::error::Error;
-use crate::route::{Access, BASE_PATH, Responder, Route};
+use crate::route::{BASE_PATH, Responder, Route};
 use crate::schema::{elements, properties};
 
 const DESCRIPTION: &str = "Every node serves this API on the registry's port. Reads use the node's local state, which \
@@ -38,7 +37,7 @@ pub(crate) fn document(routes: &[Route]) -> Value {
     for route in routes {
         paths[&route.path][route.method.as_str().to_lowercase()] = operation(route, &mut generator);
     }
-    let content = json!({ "application/json": { "schema": generator.subschema_for::<Error>() } });
+    let content = json!({ "application/json": { "schema": generator.subschema_for::<crate::error::ErrorBody>() } });
     let errors = ERRORS.map(|(_, name, text)| (name, json!({ "description": text, "content": content })));
     let basic = "A user's name and password, or a robot's name and its secret or ID token.";
     json!({
@@ -55,12 +54,13 @@ pub(crate) fn document(routes: &[Route]) -> Value {
 }
 
 fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
-    let description = match route.access {
-        Access::Anyone => "The caller's grants and role decide what is visible and allowed.",
-        Access::Account => "Needs a login. The caller's grants and role decide what is visible and allowed.",
-        Access::View => "Needs the role `view`.",
-        Access::Operate => "Needs the role `operate`.",
-        Access::Own => "Needs the role `own`.",
+    let by_grants = "The caller's grants and role decide what is visible and allowed.";
+    let (access, description) = match route.access {
+        Access::Anyone => ("anyone", by_grants.to_owned()),
+        Access::Account | Access::AccountOrOpen => ("account", format!("Needs a login. {by_grants}")),
+        Access::Role(operation) | Access::RoleOrOpen(operation) | Access::RoleOrTeam(operation) => {
+            (operation.role().name(), format!("Needs the role `{}`.", operation.role()))
+        }
     };
     let basic = json!({ "basic": [] });
     let mut operation = json!({
@@ -69,7 +69,7 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
         "description": description,
         "tags": [route.path.strip_prefix(BASE_PATH).and_then(|path| path.split('/').nth(1)).unwrap_or("docker")],
         "security": if route.access == Access::Anyone { json!([basic, {}]) } else { json!([basic]) },
-        "x-longshore-access": route.access,
+        "x-longshore-access": access,
         "parameters": parameters(route),
         "responses": responses(route, generator),
     });

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use admin::error::{Error, ErrorKind};
+use admin::runner::{Backend, Context};
 use bytes::Bytes;
 
 use crate::browser::is_cross_site;
-use crate::context::{Backend, Context};
-use crate::error::{Code, Error};
 
 pub struct Request {
     pub parts: http::request::Parts,
@@ -30,7 +30,7 @@ impl Request {
     pub fn check_same_origin(&self) -> Result<(), Error> {
         if is_cross_site(&self.parts.method, &self.parts.headers, &self.origin) {
             let hint = "open the console directly; a proxy in front of the registry must pass on the Host header";
-            return Err(Error::new(Code::CrossSiteRequest, "the request came from a page of another site", hint));
+            return Err(Error::new(ErrorKind::CrossSiteRequest, "the request came from a page of another site", hint));
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Encodes results and errors as HTTP responses.
 
+use admin::error::Error;
 use axum::body::Body;
 use axum::response::IntoResponse as _;
 use domain::query::{Query, escape};
@@ -7,7 +8,7 @@ use http::{HeaderValue, Response, StatusCode, Uri};
 use itertools::Itertools as _;
 use serde_json::{Value, json};
 
-use crate::error::Error;
+use crate::error::{ErrorBody, status};
 
 const JSON_HEADERS: [(&str, &str); 5] = [
     ("content-type", "application/json"),
@@ -38,10 +39,8 @@ pub fn json_response(status: StatusCode, body: &Value) -> Response<Body> {
     encoded_response(status, encode(body).into())
 }
 
-impl From<Error> for Response<Body> {
-    fn from(error: Error) -> Response<Body> {
-        json_response(error.status(), &json!(error))
-    }
+pub fn error_response(error: Error) -> Response<Body> {
+    json_response(status(&error), &json!(ErrorBody::from(error)))
 }
 
 pub(crate) fn set_header(response: &mut Response<Body>, name: &'static str, value: &str) {

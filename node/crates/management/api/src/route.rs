@@ -1,51 +1,24 @@
 //! One entry of the route table, from which both dispatch and the OpenAPI document are generated.
 
-use admin::operation::Operation;
-use axum::body::Body;
+use admin::error::Error;
+use admin::resources::download::Download;
+use admin::resources::paging::NoInput;
+use admin::runner::{Access, Context};
 use bytes::Bytes;
-use domain::Role;
 use futures_util::future::BoxFuture;
 use http::Method;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::context::Context;
-use crate::error::Error;
 use crate::schema::{self, SCHEMA_HINT};
 
 pub(crate) const BASE_PATH: &str = "/api/v1";
 
-/// The input of an operation without parameters.
-#[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema)]
-pub struct NoInput {}
-
-/// The least that a caller needs. This is documentation: the resource function authorizes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Access {
-    /// Grants decide, and may include anonymous callers.
-    Anyone,
-    Account,
-    View,
-    Operate,
-    Own,
-}
-
-impl From<Operation> for Access {
-    fn from(operation: Operation) -> Access {
-        match operation.role() {
-            Role::View => Access::View,
-            Role::Operate => Access::Operate,
-            Role::Own => Access::Own,
-        }
-    }
-}
-
 /// A resource function. `AsyncFn` cannot express that its future is `Send`.
-pub trait Handler<'a, I, O>: Fn(&'a Context, I) -> Self::Future + Copy + Send + Sync + 'static {
+pub(crate) trait Handler<'a, I, O>: Fn(&'a Context, I) -> Self::Future + Copy + Send + Sync + 'static {
     type Future: Future<Output = Result<O, Error>> + Send;
 }
 
@@ -69,15 +42,7 @@ pub(crate) enum Responder {
     Upload(BoxedHandler<Value, Bytes>),
 }
 
-/// A response that a browser saves instead of showing it.
-pub struct Download {
-    /// Of ASCII letters, digits and `._-`.
-    pub(crate) name: String,
-    pub(crate) size: Option<u64>,
-    pub(crate) body: Body,
-}
-
-pub struct Route {
+pub(crate) struct Route {
     pub(crate) method: Method,
     /// The complete path, with parameters in braces.
     pub(crate) path: String,
@@ -94,7 +59,9 @@ pub struct Route {
 
 macro_rules! constructors {
     ($($name:ident $method:ident),*) => {$(
-        pub fn $name<I, O, F>(path: &str, id: &'static str, summary: &'static str, handler: F) -> Route
+        pub(crate) fn $name<I, O, F>(
+            access: Access, path: &str, id: &'static str, summary: &'static str, handler: F,
+        ) -> Route
         where
             I: DeserializeOwned + JsonSchema + Send + 'static,
             O: Serialize + JsonSchema + 'static,
@@ -105,7 +72,7 @@ macro_rules! constructors {
                 path: format!("{BASE_PATH}{path}"),
                 id,
                 summary,
-                access: Access::Anyone,
+                access,
                 input: input_schema(path, I::json_schema),
                 output: SchemaGenerator::subschema_for::<O>,
                 read_only: Vec::new(),
@@ -122,7 +89,14 @@ impl Route {
     constructors!(get GET, put PUT, post POST, delete DELETE);
 
     /// A GET that streams a file. For a HEAD, the resource function gets a dry run.
-    pub fn file<I, F>(path: &str, id: &'static str, summary: &'static str, kind: &'static str, handler: F) -> Route
+    pub(crate) fn file<I, F>(
+        access: Access,
+        path: &str,
+        id: &'static str,
+        summary: &'static str,
+        kind: &'static str,
+        handler: F,
+    ) -> Route
     where
         I: DeserializeOwned + JsonSchema + Send + 'static,
         F: for<'a> Handler<'a, I, Download>,
@@ -138,11 +112,11 @@ impl Route {
         );
         let (input, output) = (input_schema(path, I::json_schema), SchemaGenerator::subschema_for::<()>);
         let (method, path) = (Method::GET, format!("{BASE_PATH}{path}"));
-        Route { method, path, id, summary, access: Access::Anyone, input, output, read_only: Vec::new(), handler }
+        Route { method, path, id, summary, access, input, output, read_only: Vec::new(), handler }
     }
 
     /// A POST whose body is not JSON.
-    pub(crate) fn upload<O, F>(path: &str, id: &'static str, summary: &'static str, handler: F) -> Route
+    pub(crate) fn upload<O, F>(access: Access, path: &str, id: &'static str, summary: &'static str, handler: F) -> Route
     where
         O: Serialize + JsonSchema + 'static,
         F: for<'a> Handler<'a, Bytes, O>,
@@ -152,7 +126,7 @@ impl Route {
             path: format!("{BASE_PATH}{path}"),
             id,
             summary,
-            access: Access::Anyone,
+            access,
             input: input_schema(path, NoInput::json_schema),
             output: SchemaGenerator::subschema_for::<O>,
             read_only: Vec::new(),
@@ -162,12 +136,8 @@ impl Route {
         }
     }
 
-    pub fn needs(self, access: impl Into<Access>) -> Route {
-        Route { access: access.into(), ..self }
-    }
-
     /// For a route that another protocol defines. Its path is absolute, and it ignores unknown parameters.
-    pub fn unversioned(self) -> Route {
+    pub(crate) fn unversioned(self) -> Route {
         Route { path: self.path.trim_start_matches(BASE_PATH).to_owned(), ..self }
     }
 

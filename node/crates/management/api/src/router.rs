@@ -5,14 +5,13 @@ use std::sync::LazyLock;
 use http::Method;
 use itertools::Itertools as _;
 
-use crate::resources;
 use crate::route::Route;
 
 /// Parameters whose values may contain plain slashes. In a path with several, only the first may.
 const NESTED_PARAMETERS: [&str; 6] = ["{repository}", "{prefix}", "{namespace}", "{robot}", "{group}", "{webhook}"];
 
 pub(crate) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
-    let mut routes = resources::routes();
+    let mut routes = crate::routes::routes();
     for index in routes.iter().positions(|route| route.method == Method::PUT).collect_vec() {
         let put = &routes[index];
         let get = routes.iter().find(|get| get.method == Method::GET && get.path == put.path);
@@ -122,7 +121,7 @@ mod tests {
     #[test]
     fn names_of_teams_are_accepted_up_to_the_length_that_their_schema_states() {
         use crate::schema::{properties, validate};
-        use crate::syntax::{ACCOUNT, GRANTEE, GROUP, ROBOT};
+        use admin::syntax::{ACCOUNT, GRANTEE, GROUP, ROBOT};
 
         let name = |length: u64| format!("{}/b", "a".repeat(usize::try_from(length).unwrap() - 2)).into();
         let mut checked = 0;

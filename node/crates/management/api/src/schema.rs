@@ -1,15 +1,14 @@
 //! Completes the schemas of inputs, and validates requests against them, so that the OpenAPI document states exactly
 //! the limits that are enforced. Only the keywords that the input types use are supported.
 
+use admin::error::Error;
+use admin::resources::paging::PAGE_ITEMS_MAX;
+use admin::syntax::{self, Syntax};
 use domain::limits::REPOSITORY_NAME_BYTES_MAX;
 use itertools::Itertools as _;
 use schemars::Schema;
 use schemars::transform::{RecursiveTransform, Transform as _};
 use serde_json::{Value, json};
-
-use crate::error::Error;
-use crate::paging::PAGE_ITEMS_MAX;
-use crate::syntax::{self, Syntax};
 
 pub(crate) const SCHEMA_HINT: &str = "see /api/v1/openapi.json for the parameters and fields of this operation";
 /// The largest integer that every JSON parser reads exactly.

@@ -11,9 +11,9 @@
 
 mod steps;
 
-use api::{Code, Precondition};
+use admin::types::values::Resource;
+use api::{ErrorKind, Precondition};
 use maud::{Markup, Render};
-use state::Resource;
 
 use crate::form::Field;
 use crate::page::{Nav, Page};
@@ -115,13 +115,19 @@ impl Outcome {
 }
 
 /// `form` is called in every step. `run` is called for the preview and for the change, and passes `request.api` on.
-pub(crate) fn route<F, R>(path: &'static str, form: fn(PageRequest) -> F, run: fn(PageRequest) -> R) -> Route
+pub(crate) fn route<F, R>(
+    path: &'static str,
+    access: api::Access,
+    form: fn(PageRequest) -> F,
+    run: fn(PageRequest) -> R,
+) -> Route
 where
     F: Future<Output = Result<Form, api::Error>> + Send + 'static,
     R: Future<Output = Result<Outcome, api::Error>> + Send + 'static,
 {
     let handler = Handler::Action(Box::new(move |mut request, posted| {
         Box::pin(async move {
+            access.check(&request.api)?;
             let entered = posted.as_ref().map(entered_values).unwrap_or_default();
             request.api = request.api.with_dry_run(true);
             let form = form(with_values(&request, &entered)).await?;
@@ -185,7 +191,7 @@ impl Flow {
             let name = blake3::hash(format!("{resource:?}").as_bytes()).to_hex();
             version = format!("{}:{}", &name[..16], etag.as_deref().unwrap_or_default());
             // Lower format levels cannot check a condition in `apply`, which leaves the comparison in `advance`.
-            if request.backend.services.metadata.format_level() >= state::level::MANAGEMENT_LEVEL {
+            if request.api.supports_preconditions() {
                 precondition = etag.map_or_else(Precondition::absent, Precondition::matching);
             }
         }
@@ -203,7 +209,7 @@ impl Flow {
         }
         let preview = match run(self.request.clone()).await {
             Ok(preview) => preview,
-            Err(error) if error.code == Code::Unauthenticated => return Err(error),
+            Err(error) if error.kind == ErrorKind::Unauthenticated => return Err(error),
             Err(error) => return Ok(steps::filled_form(&self, seen_version, Some(&error))),
         };
         if has_changed(seen_version, &self.version) {
@@ -215,7 +221,7 @@ impl Flow {
         if let Some(name) = self.form.name_to_type.as_ref().filter(|name| *name != posted.get("_confirm")) {
             let error = api::Error::invalid(
                 "nothing was changed, because the name does not match",
-                &format!("type `{name}` to confirm"),
+                format!("type `{name}` to confirm"),
             );
             return Ok(steps::preview(&self, &preview, Some(&error)));
         }
@@ -234,5 +240,5 @@ fn has_changed(seen: &str, current: &str) -> bool {
 
 fn changed_meanwhile() -> api::Error {
     let hint = "nothing was applied. The dry run below starts from the new state: check it before you confirm";
-    api::Error::new(Code::PreconditionFailed, "someone else changed this in the meantime", hint)
+    api::Error::new(ErrorKind::PreconditionFailed, "someone else changed this in the meantime", hint)
 }

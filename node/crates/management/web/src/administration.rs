@@ -21,19 +21,21 @@ mod users;
 pub(crate) mod webhook_actions;
 pub(crate) mod webhooks;
 
+use api::Access;
+
 use crate::route::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page(parts::ACCOUNT, account::page),
-        Route::page(parts::AUDIT, audit::page),
-        Route::page(parts::PEOPLE, people::page),
-        Route::page(parts::POLICIES, policies::page),
-        Route::page(parts::ROBOT, robots::page),
-        Route::page(parts::TRASH, trash::page),
-        Route::page(parts::USER, users::page),
-        Route::page(parts::WEBHOOK, webhooks::page),
-        Route::page(parts::WEBHOOKS, webhooks::list),
+        Route::page(parts::ACCOUNT, Access::Account, account::page),
+        Route::page(parts::AUDIT, Access::Account, audit::page),
+        Route::page(parts::PEOPLE, Access::Account, people::page),
+        Route::page(parts::POLICIES, Access::Account, policies::page),
+        Route::page(parts::ROBOT, Access::Account, robots::page),
+        Route::page(parts::TRASH, Access::Account, trash::page),
+        Route::page(parts::USER, Access::Account, users::page),
+        Route::page(parts::WEBHOOK, Access::Account, webhooks::page),
+        Route::page(parts::WEBHOOKS, Access::Account, webhooks::list),
     ];
     routes.extend(grants::actions());
     routes.extend(groups::actions());

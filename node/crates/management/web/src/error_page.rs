@@ -1,6 +1,6 @@
 //! Shows an error with its cause and the next step.
 
-use api::Code;
+use api::ErrorKind;
 use maud::{Markup, html};
 
 use crate::page::{Nav, Page};
@@ -8,37 +8,38 @@ use crate::request::PageRequest;
 use crate::ui::{self, Icon, Tone};
 
 pub(crate) fn title(error: &api::Error) -> &'static str {
-    match error.code {
-        Code::NotFound => "Not found",
-        Code::Unauthenticated => "Login required",
-        Code::PermissionDenied => "Permission denied",
-        Code::ResourceExhausted => "Too many requests",
-        Code::Unavailable => "Temporarily unavailable",
-        Code::OutcomeUnknown => "Outcome unknown",
-        Code::Internal => "Internal error",
+    match error.kind {
+        ErrorKind::NotFound => "Not found",
+        ErrorKind::Unauthenticated => "Login required",
+        ErrorKind::PermissionDenied => "Permission denied",
+        ErrorKind::ResourceExhausted => "Too many requests",
+        ErrorKind::Unavailable => "Temporarily unavailable",
+        ErrorKind::OutcomeUnknown => "Outcome unknown",
+        ErrorKind::Internal => "Internal error",
         _ => "Request refused",
     }
 }
 
 pub(crate) fn notice(error: &api::Error) -> Markup {
+    let error = error.clone().shortened();
     html! {
-        div role="alert" { (ui::notice(Tone::Bad, &ui::sentence(&error.message), "", &ui::sentence(&error.hint))) }
+        div role="alert" { (ui::notice(Tone::Bad, &ui::sentence(&error.message), "", &ui::sentence(error.hint()))) }
     }
 }
 
 /// The page is live, so it turns into the requested one once that exists or is allowed.
 pub(crate) fn page(error: api::Error) -> Page {
-    let icon = match error.code {
-        Code::NotFound => Icon::Search,
-        Code::PermissionDenied => Icon::Shield,
+    let icon = match error.kind {
+        ErrorKind::NotFound => Icon::Search,
+        ErrorKind::PermissionDenied => Icon::Shield,
         _ => Icon::Warning,
     };
     let link = ui::button("Browse repositories", "/console/repositories");
-    let body = ui::panel(ui::empty(icon, &ui::sentence(&error.message), &ui::sentence(&error.hint), link));
-    Page { status: error.status(), ..Page::new(Nav::None, title(&error), body) }
+    let body = ui::panel(ui::empty(icon, &ui::sentence(&error.message), &ui::sentence(error.hint()), link));
+    Page { status: api::status(&error), ..Page::new(Nav::None, title(&error), body) }
 }
 
 /// Turns every error into a page, except a missing login.
 pub(crate) fn recover(request: &PageRequest, error: api::Error) -> Result<Page, api::Error> {
-    if error.code == Code::Unauthenticated { Err(error) } else { Ok(page(error.for_viewer(&request.viewer))) }
+    if error.kind == ErrorKind::Unauthenticated { Err(error) } else { Ok(page(error.for_viewer(&request.viewer))) }
 }

@@ -139,12 +139,12 @@ impl LiveViews {
             let rendering = AssertUnwindSafe(Box::pin(render(&mut target, handler.as_ref()))).catch_unwind();
             match timeout(RENDER_TIMEOUT, rendering).await {
                 Ok(Ok(Ok(html))) => self.publish(&key, &html),
-                Ok(Ok(Err(error))) if error.code == api::Code::Unauthenticated => {
+                Ok(Ok(Err(error))) if error.kind == api::ErrorKind::Unauthenticated => {
                     let view = self.views.lock().remove(&key);
                     return view.into_iter().flat_map(|view| view.subscribers).for_each(Subscriber::log_out);
                 }
                 // The permissions are too stale to use. The browser reconnects until they are current again.
-                Ok(Ok(Err(error))) if error.code == api::Code::Unavailable => {
+                Ok(Ok(Err(error))) if error.kind == api::ErrorKind::Unavailable => {
                     return drop(self.views.lock().remove(&key));
                 }
                 // The page shows its growing age until a render succeeds.

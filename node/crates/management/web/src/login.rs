@@ -67,7 +67,7 @@ async fn log_in(backend: Arc<Backend>, request: Request) -> Response<Body> {
         }
         Err(error) => {
             let message = error.to_string();
-            let status = api::Error::from(error).status();
+            let status = api::status(&error.into());
             LoginPage { next, username, problem: Some((status, &message)) }.respond(&backend, &request)
         }
     }

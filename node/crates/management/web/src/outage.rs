@@ -1,6 +1,6 @@
 //! Says on every page which regions are unreachable, and what that means for the page.
 
-use admin::overview::Outage;
+use admin::monitor::Outage;
 use api::resources::status;
 use health::verdict::Verdict;
 use maud::{Markup, html};

@@ -11,14 +11,16 @@ mod maintenance;
 mod map;
 mod members;
 
+use api::Access;
+
 use crate::route::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page("/console", front_page::page),
-        Route::page("/console/regions", front_page::page),
-        Route::page("/console/region", detail::page),
-        Route::page(add::PATH, add::page),
+        Route::page("/console", Access::Anyone, front_page::page),
+        Route::page("/console/regions", Access::Anyone, front_page::page),
+        Route::page("/console/region", Access::Anyone, detail::page),
+        Route::page(add::PATH, Access::Anyone, add::page),
     ];
     routes.extend(maintenance::routes());
     routes

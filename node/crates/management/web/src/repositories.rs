@@ -14,16 +14,18 @@ mod search;
 mod tag_list;
 mod trashed;
 
+use api::Access;
+
 use crate::route::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
     let pages = [
-        Route::page("/console/repositories", browse::page),
-        Route::page("/console/repository", repository::page),
+        Route::page("/console/repositories", Access::Anyone, browse::page),
+        Route::page("/console/repository", Access::Anyone, repository::page),
         description::route(),
-        Route::page("/console/image", image::page),
+        Route::page("/console/image", Access::Anyone, image::page),
         image::manifest_route(),
-        Route::page("/console/tag/history", history::page),
+        Route::page("/console/tag/history", Access::Anyone, history::page),
     ];
     pages.into_iter().chain(changes::routes()).chain([retag::route()]).collect()
 }

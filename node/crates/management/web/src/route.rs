@@ -28,11 +28,17 @@ pub(crate) struct Route {
 
 impl Route {
     /// A page that only reads. Live updates call `handler` again and again.
-    pub(crate) fn page<F>(path: &'static str, handler: fn(PageRequest) -> F) -> Route
+    pub(crate) fn page<F>(path: &'static str, access: api::Access, handler: fn(PageRequest) -> F) -> Route
     where
         F: Future<Output = Result<Page, api::Error>> + Send + 'static,
     {
-        Route { path, handler: Handler::Page(Arc::new(move |request| Box::pin(handler(request)))) }
+        let checked = move |request: PageRequest| -> PageFuture {
+            match access.check(&request.api) {
+                Ok(()) => Box::pin(handler(request)),
+                Err(denial) => Box::pin(std::future::ready(Err(denial))),
+            }
+        };
+        Route { path, handler: Handler::Page(Arc::new(checked)) }
     }
 
     /// A route that needs no login and builds its own response.

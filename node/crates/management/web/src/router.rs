@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::Code;
+use api::ErrorKind;
 use axum::body::Body;
 use boxed::boxed;
 use http::{HeaderValue, Method, Response, header};
@@ -49,7 +49,7 @@ impl Console {
         let (uri, is_https) = (request.parts.uri.clone(), request.origin.starts_with("https://"));
         let mut response = match self.dispatch(request).await {
             Ok(response) => response,
-            Err(error) if error.code == Code::Unauthenticated && uri.path() != LIVE_PATH => {
+            Err(error) if error.kind == ErrorKind::Unauthenticated && uri.path() != LIVE_PATH => {
                 response::redirect(&layout::login_url(path_and_query(&uri)))
             }
             Err(error) => refusal(&error),
@@ -130,7 +130,7 @@ impl Console {
         let methods = [Method::GET, Method::HEAD, Method::POST];
         let allowed = methods.iter().filter(|method| self.find(method, path).is_some()).join(", ");
         let message = format!("this address accepts only {allowed}");
-        let mut response = refusal(&api::Error::new(Code::MethodNotAllowed, message, "use the console's buttons"));
+        let mut response = refusal(&api::Error::new(ErrorKind::MethodNotAllowed, message, "use the console's buttons"));
         response.headers_mut().extend(HeaderValue::try_from(allowed).map(|value| (header::ALLOW, value)));
         response
     }
@@ -166,5 +166,5 @@ pub fn failure_page(uri: &http::Uri, error: &api::Error) -> Response<Body> {
 /// An error page for a request whose viewer is unknown.
 fn refusal(error: &api::Error) -> Response<Body> {
     let body = html! { (error_page::notice(error)) (ui::button("Open the console", "/console")) };
-    response::html(error.status(), layout::standalone(error_page::title(error), body))
+    response::html(api::status(error), layout::standalone(error_page::title(error), body))
 }

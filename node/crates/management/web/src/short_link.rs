@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use admin::types::ListRepositoriesRequest;
 use api::resources::inventory;
-use api::{Backend, Code, Error, Request};
+use api::{Backend, Error, ErrorKind, Request};
 use axum::body::Body;
 use domain::{Digest, RepositoryName, Tag};
 use http::{Method, Response};
@@ -46,7 +46,7 @@ async fn open(backend: Arc<Backend>, request: Request) -> Response<Body> {
     let Ok(name) = RepositoryName::parse(params.get("name")) else { return response::redirect("/console") };
     response::redirect(&match resolve(&backend, &request, &name).await {
         Ok(url) => url,
-        Err(error) if error.code == Code::Unauthenticated => {
+        Err(error) if error.kind == ErrorKind::Unauthenticated => {
             layout::login_url(&ui::url(OPEN, &[("name", name.as_str())]))
         }
         // That page reports the failure.
@@ -61,7 +61,7 @@ async fn resolve(backend: &Arc<Backend>, request: &Request, name: &RepositoryNam
     if context.visibility().prefixes_within(prefix).is_empty() {
         context.require_account()?;
     }
-    if context.visibility().includes(name) && context.view().repository(name)?.is_some() {
+    if context.existing_repository(name.as_str()).is_ok() {
         return Ok(ui::repository_url(prefix));
     }
     if context.administered_prefixes().contains(prefix) {

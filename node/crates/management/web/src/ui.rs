@@ -8,7 +8,7 @@ mod tables;
 mod values;
 
 pub(crate) use blocks::{
-    badge, card, card_with, chip, disclosure, empty, facts, meter, notice, panel, public_badge, stat, stats,
+    badge, card, card_with, chip, disclosure, empty, facts, meter, notice, panel, public_badge, stat, stats, warnings,
 };
 pub(crate) use controls::{button, command, copyable, danger_button, pager, primary_button, search, tabs};
 pub(crate) use icons::{Icon, Tone, icon};

@@ -1,7 +1,7 @@
 //! `[[grant]]`: a grantee's permissions on a repository prefix.
 
 use policy::is_within;
-use proto::admin::{Actions, SetGrantRequest};
+use proto::admin::{Actions, SetGrantRequest, WarningCode};
 use toml::Value;
 
 use super::context::{Merge, Transition};
@@ -15,9 +15,6 @@ use crate::commands::policies::apply::values::{self, Environment, word};
 
 const KEYS: &[&str] = &["grantee", "prefix", "permissions", "tags"];
 pub(crate) const SECTION: Section = Section { name: "grant", label: "grant to", identity: "grantee", keys: KEYS };
-
-/// How nodes of this release and of earlier ones begin to warn that nobody has the grantee's name.
-const UNCLAIMED_WARNINGS: &[&str] = &["the grant is unclaimed", "the group `"];
 
 #[derive(Clone, Default)]
 pub(crate) struct Grant {
@@ -87,7 +84,7 @@ impl Kind for GrantKind {
             let is_deferred = old.is_none() && transition.creates_robot(&id.name);
             let mut step = new.step(id, if is_deferred { Phase::GrantToNewRobots } else { Phase::SetGrants });
             if transition.creates(&id.name) {
-                step.obsolete_warnings = UNCLAIMED_WARNINGS;
+                step.obsolete_warnings = &[WarningCode::Unclaimed];
             }
             steps.push(step);
         }

@@ -1,7 +1,7 @@
 //! `[[group]]`: the members of an operators' group.
 
 use domain::role::team_name;
-use proto::admin::SetGroupRequest;
+use proto::admin::{SetGroupRequest, WarningCode};
 
 use super::context::{Merge, Transition};
 use super::{Kind, Names, Objection, Settings, note_on_accounts, spell};
@@ -51,13 +51,21 @@ impl Kind for GroupKind {
             let request =
                 |add, remove| Request::Group(SetGroupRequest { group: id.name.clone(), replace: false, add, remove });
             let removed = Vec::from_iter(old - new);
-            if !removed.is_empty() {
-                steps.push(Step::new(id, Phase::RemoveMembers, request(Vec::new(), removed)));
-            }
             let added = Vec::from_iter(new - old);
+            // The node checks both steps as one, so that its warnings describe the result.
+            let existing = added.iter().filter(|name| !transition.creates_robot(name)).cloned().collect();
+            let mut check = Some(request(existing, removed.clone()));
+            if !removed.is_empty() {
+                let mut step =
+                    Step { check: check.take(), ..Step::new(id, Phase::RemoveMembers, request(Vec::new(), removed)) };
+                let is_granted =
+                    || transition.target.grants.keys().any(|grant| grant.name.strip_prefix('@') == Some(&id.name));
+                if !new.is_empty() || !is_granted() {
+                    step.obsolete_warnings = &[WarningCode::Unclaimed];
+                }
+                steps.push(step);
+            }
             if !added.is_empty() {
-                let existing = added.iter().filter(|name| !transition.creates_robot(name)).cloned().collect();
-                let check = Some(request(existing, Vec::new()));
                 steps.push(Step { check, ..Step::new(id, Phase::AddMembers, request(added, Vec::new())) });
             }
         }

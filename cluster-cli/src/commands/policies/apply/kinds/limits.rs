@@ -2,6 +2,7 @@
 
 use domain::rate_limit::{Rate, RateLimit, parse_bandwidth, parse_burst, parse_subject};
 use policy::rate_limits::request;
+use proto::admin::WarningCode;
 use toml::Value;
 
 use super::context::{Merge, Transition};
@@ -14,9 +15,6 @@ use crate::commands::policies::apply::values::{Environment, boolean};
 
 const KEYS: &[&str] = &["subject", "requests", "burst", "manifest_pushes", "bandwidth", "observe", "unlimited"];
 pub(crate) const SECTION: Section = Section { name: "limit", label: "limit for", identity: "subject", keys: KEYS };
-
-/// How a node begins to warn that a group has no members.
-const EMPTY_GROUP_WARNINGS: &[&str] = &["the group `"];
 
 pub(crate) struct LimitKind;
 
@@ -65,7 +63,7 @@ impl Kind for LimitKind {
         for (id, _, new) in transition.writes(|all| &all.limits) {
             let mut step = Step::new(id, Phase::SetLimits, Request::RateLimit(request(&id.name, Some(*new))));
             if transition.creates(&id.name) {
-                step.obsolete_warnings = EMPTY_GROUP_WARNINGS;
+                step.obsolete_warnings = &[WarningCode::Unclaimed];
             }
             steps.push(step.unchecked_if(transition.creates_robot(&id.name)));
         }

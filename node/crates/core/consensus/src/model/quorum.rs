@@ -23,7 +23,7 @@ pub enum TransferError {
     /// Only the leader can transfer leadership. Holds the current leader, if known.
     #[error("this node is not the leader")]
     NotLeader(Option<NodeId>),
-    #[error("cannot transfer leadership: a majority of the regions is unreachable")]
+    #[error("cannot transfer leadership: a majority of the voting nodes is unreachable")]
     NoQuorum,
     /// The target is unknown, still joining or already removed.
     #[error("cannot transfer leadership: node {0} is not a voter")]

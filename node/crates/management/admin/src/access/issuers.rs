@@ -2,28 +2,38 @@
 //! an approval lets a team name one.
 
 use boxed::boxed;
-use consensus::Origin;
 use state::access::{AccessControl, covers};
 use state::command::{Command, TeamChange};
 
 use crate::error::Error;
+use crate::operation::Operation;
 use crate::phase::Services;
-use crate::types::{ApproveIssuerRequest, ApproveIssuerResponse, ApprovedIssuer, ListApprovedIssuersResponse};
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, non_empty};
+use crate::types::{ApproveIssuerRequest, ApprovedIssuer, ListApprovedIssuersResponse, WarningCode};
 
 const ROBOTS_NAMED_MAX: usize = 20;
 
-/// Approves an issuer, or withdraws an approval.
 #[boxed]
-pub async fn approve(
-    services: &Services,
-    origin: Origin,
-    request: ApproveIssuerRequest,
-) -> Result<ApproveIssuerResponse, Error> {
-    let ApproveIssuerRequest { url, prefix, is_approved } = request;
-    let access = services.metadata.access()?;
-    let warnings = if is_approved { Vec::new() } else { withdrawal_warnings(&access, &url, &prefix) };
-    let change = TeamChange::ApproveIssuer { url, prefix, is_approved };
-    Ok(ApproveIssuerResponse { revision: services.execute(origin, Command::Team(change)).await?, warnings })
+impl Mutation for ApproveIssuerRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::ApproveIssuer)
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let ApproveIssuerRequest { url, prefix, is_approved } = self.clone();
+        let subject = format!("the issuer {url:.200} for {}", non_empty(&prefix).unwrap_or("all namespaces"));
+        let command = |verb| CliCommand::new("robot issuer").flag(verb).arg(&url).arg(&prefix);
+        let plan = if is_approved {
+            Plan::new(Action::Approve, &subject, command("approve"))
+        } else {
+            Plan::new(Action::Revoke, &subject, command("withdraw"))
+                .warn(WarningCode::Availability, withdrawal_warnings(context.access(), &url, &prefix))
+        };
+        let was_approved =
+            context.access().approved_issuers.iter().any(|issuer| issuer.url == url && issuer.prefix == prefix);
+        let plan = plan.unchanged_if(was_approved == is_approved, &subject);
+        Ok(plan.proposing(Command::Team(TeamChange::ApproveIssuer { url, prefix, is_approved })))
+    }
 }
 
 /// Says which robots can no longer log in, and which other approvals of the issuer remain.

@@ -1,15 +1,13 @@
 //! Warnings about changes of access that probably do more, or less, than their author intends.
 
-use std::sync::Arc;
-
-use boxed::boxed;
 use domain::RepositoryName;
 use health::units::count;
-use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, NETWORK_PREFIX, covers, is_anonymous_grantee};
-use state::rows::Grant;
+use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, NETWORK_PREFIX, covers};
 use state::view::{self, View};
 
 use crate::error::Error;
+use crate::runner::{Context, Plan};
+use crate::types::WarningCode;
 
 /// Bounds the time that a count of repositories takes.
 const REPOSITORIES_MAX: usize = 100_000;
@@ -17,69 +15,9 @@ const PAGE_SIZE: usize = 1_000;
 /// The namespaces that one change is checked against for the loss of their last admin.
 const NAMESPACES_MAX: usize = 100;
 
-/// Describes the effects of a grant. Call it before the change, and show the result only if the change is allowed: it
-/// counts the repositories under `prefix`. An empty grant is a revocation.
-#[boxed]
-pub async fn grant_warnings(
-    metadata: &consensus::Handle,
-    prefix: &str,
-    grantee: &str,
-    grant: &Grant,
-) -> Result<Vec<String>, Error> {
-    let access = metadata.access()?;
-    let mut warnings = effect_warnings(metadata, prefix, grantee, grant).await?;
-    warnings.extend(grantee_warning(&access, prefix, grantee, grant));
-    Ok(warnings)
-}
-
-/// The warnings that do not tell which accounts and groups exist.
-pub(super) async fn effect_warnings(
-    metadata: &consensus::Handle,
-    prefix: &str,
-    grantee: &str,
-    grant: &Grant,
-) -> Result<Vec<String>, Error> {
-    let access = metadata.access()?;
-    let mut warnings = Vec::new();
-    if is_anonymous_grantee(grantee) && grant.actions.pull && !access.is_readable_by(grantee, prefix) {
-        warnings.push(exposure_warning(metadata, Arc::clone(&access), prefix, grantee).await?);
-    }
-    if grantee.starts_with(NETWORK_PREFIX) && !grant.actions.is_empty() {
-        let public = access.readable_prefixes(None).into_iter().find(|public| covers(public, prefix));
-        warnings
-            .extend(public.map(|public| format!("the grant to * on `{public}` still allows pulls from every network")));
-    }
-    if !grant.tags.is_empty() && !grant.actions.push && !grant.actions.delete {
-        warnings.push("tags limit only push and delete; every tag can be pulled".to_owned());
-    }
-    if !grant.actions.admin {
-        warnings.extend(last_admin_warnings(&access, [prefix], |on, to, _| on == prefix && to == grantee));
-    }
-    Ok(warnings)
-}
-
-/// Says that a grant reaches no account.
-pub(super) fn grantee_warning(access: &AccessControl, prefix: &str, grantee: &str, grant: &Grant) -> Option<String> {
-    if grant.actions.is_empty() {
-        return None;
-    }
-    if !access.is_unclaimed(grantee) {
-        let owner = access.owner_of(grantee).filter(|_| access.is_limited_by_owner(prefix, grantee, grant.actions))?;
-        return Some(format!("the grant counts only where `{owner}`, who owns the robot, has the same permissions"));
-    }
-    let reason = match grantee.strip_prefix(GROUP_PREFIX) {
-        Some(group) => format!("the group `{group}` has no members; anyone who is added to it gets this grant"),
-        None if access.has_group(grantee) => {
-            format!("there is no user or robot `{grantee}`; for the group, write `@{grantee}`")
-        }
-        None => format!("there is no user or robot `{grantee}`; anyone who gets that name gets this grant"),
-    };
-    Some(format!("the grant is unclaimed: {reason}"))
-}
-
 /// Names those of `prefixes` that have no admin once the admin grants that `is_lost` selects, by prefix, grantee and
 /// user, no longer apply.
-pub fn last_admin_warnings<'a>(
+pub(super) fn last_admin<'a>(
     access: &AccessControl,
     prefixes: impl IntoIterator<Item = &'a str>,
     is_lost: impl Fn(&str, &str, &str) -> bool,
@@ -92,21 +30,41 @@ pub fn last_admin_warnings<'a>(
 }
 
 /// Says how many repositories under `prefix` become readable by `audience`, which is `*` or a network.
-pub(super) async fn exposure_warning(
-    metadata: &consensus::Handle,
-    access: Arc<AccessControl>,
-    prefix: &str,
-    audience: &str,
-) -> Result<String, Error> {
-    let view = metadata.local_view()?;
+pub(super) async fn exposure(metadata: &consensus::Handle, prefix: &str, audience: &str) -> Result<String, Error> {
     let prefix = prefix.to_owned();
     let audience = audience.to_owned();
-    let scan = move || -> Result<String, Error> {
+    let view = metadata.local_view()?;
+    let access = metadata.access()?;
+    let scan = move || {
         let (names, is_complete) = repositories_under(&view, &prefix)?;
         let exposed = names.iter().filter(|name| !access.is_readable_by(&audience, name.as_str())).count();
         Ok(describe_exposure(exposed as u64, is_complete, &prefix, &audience))
     };
     runtime::spawn_blocking(scan).await?
+}
+
+/// Adds what follows when the accounts that `is_leaving` selects leave a group, and others join it.
+pub(super) fn of_group(plan: Plan, access: &AccessControl, group: &str, is_leaving: impl Fn(&str) -> bool) -> Plan {
+    let grantee = format!("{GROUP_PREFIX}{group}");
+    let stays_through_sso = |name: &str| {
+        access
+            .principal(name)
+            .and_then(|user| user.sso.as_ref())
+            .is_some_and(|sso| sso.groups.iter().any(|it| it == group))
+    };
+    let administered = access.grants_of(&grantee).filter(|(_, grant)| grant.actions.admin).map(|(prefix, _)| prefix);
+    let orphaned =
+        last_admin(access, administered, |_, to, user| to == grantee && is_leaving(user) && !stays_through_sso(user));
+    let role = access.roles.get(&grantee).map(|role| format!("members of the group `{group}` hold the role `{role}`"));
+    plan.warn(WarningCode::Role, role).warn(WarningCode::LastAdmin, orphaned)
+}
+
+/// Adds what follows when an account is deleted or disabled.
+pub(super) fn of_lost_account(plan: Plan, context: &Context, name: &str) -> Plan {
+    let administered = context.access().administered_prefixes(name);
+    let orphaned = last_admin(context.access(), administered.iter().map(String::as_str), |_, _, user| user == name);
+    let own = (context.viewer().name() == Some(name)).then_some("this is the account that you are logged in with");
+    plan.warn(WarningCode::OwnAccount, own).warn(WarningCode::LastAdmin, orphaned)
 }
 
 /// The repositories under a prefix, and whether these are all.

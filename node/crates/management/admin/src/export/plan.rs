@@ -287,7 +287,7 @@ fn check_content(summary: &ExportSummary, options: &Options) -> Result<(), Error
             format!("images are incomplete (missing blobs or manifests: {})\n{}", summary.missing, details.join("\n"));
         let hint =
             format!("push or pull the missing content, or export what exists with {}", options.allow_incomplete_syntax);
-        return Err(Error::precondition(message, &hint));
+        return Err(Error::precondition(message, hint));
     }
     Ok(())
 }

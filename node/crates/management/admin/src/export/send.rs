@@ -69,7 +69,7 @@ pub(super) fn without_content(plan: &Plan, options: &Options) -> Vec<ExportPart>
 fn fetch_error(error: &FetchError, options: &Options) -> Error {
     let option = options.allow_incomplete_syntax;
     let hint = format!("check `cluster-cli status`, then repeat the export; {option} skips unreadable blobs");
-    Error::unavailable(error, &hint)
+    Error::unavailable(error, hint)
 }
 
 impl Sender {

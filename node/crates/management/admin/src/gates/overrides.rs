@@ -1,21 +1,23 @@
 //! Overrides, with which an operator lets one digest pass every gate for a limited time.
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::ReadConsistency;
+use domain::units::exact_duration;
 use domain::{Digest, RepositoryName};
-use state::View;
 use state::access::covers;
 use state::command::{Command, GateChange};
-use state::rows;
+use state::{Resource, View, rows};
 
 use crate::error::Error;
 use crate::inventory::parse_prefix;
+use crate::operation::Operation;
 use crate::paging::page_after;
 use crate::parse::parse_repository;
 use crate::phase::Services;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
 use crate::signers::author;
 use crate::types::{
-    GateOverride, ListGateOverridesRequest, ListGateOverridesResponse, SetGateOverrideRequest, SetGateOverrideResponse,
+    GateOverride, ListGateOverridesRequest, ListGateOverridesResponse, SetGateOverrideRequest, WarningCode,
 };
 
 pub fn parse_image(repository: &str, digest: &str) -> Result<(RepositoryName, Digest), Error> {
@@ -65,27 +67,36 @@ pub async fn list(services: &Services, request: ListGateOverridesRequest) -> Res
 }
 
 #[boxed]
-pub async fn set(
-    services: &Services,
-    origin: Origin,
-    request: SetGateOverrideRequest,
-) -> Result<SetGateOverrideResponse, Error> {
-    let SetGateOverrideRequest { repository, digest, reason, ttl_ms, remove } = request;
-    let (repository, digest) = parse_image(&repository, &digest)?;
-    if remove {
-        let change = GateChange::RemoveOverride { repository, digest };
-        let revision = services.execute(origin, Command::Gate(change)).await?;
-        return Ok(SetGateOverrideResponse { revision, warnings: Vec::new() });
+impl Mutation for SetGateOverrideRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::SetGateOverride)
     }
-    let change = GateChange::SetOverride { repository: repository.clone(), digest, reason, ttl_ms };
-    let revision = services.execute(origin, Command::Gate(change)).await?;
-    let view = services.metadata.local_view()?;
-    let mut warnings = Vec::new();
-    if view.manifest(&repository, &digest)?.is_none() {
-        warnings.push(format!("`{repository}` does not have this image; the override applies once it is pushed"));
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        parse_image(&self.repository, &self.digest).ok().map(|(name, digest)| Resource::GateOverride(name, digest))
     }
-    if view.gates_of(&repository)?.is_empty() {
-        warnings.push(format!("no gate covers `{repository}`"));
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let (repository, digest) = parse_image(&self.repository, &self.digest)?;
+        let image = format!("{repository}@{digest}");
+        let subject = format!("the override for {image}");
+        if self.remove {
+            let plan = Plan::new(Action::Revoke, subject, CliCommand::new("gate revoke").arg(image));
+            return Ok(plan.proposing(Command::Gate(GateChange::RemoveOverride { repository, digest })));
+        }
+        let view = context.view();
+        let mut warnings = Vec::new();
+        if view.manifest(&repository, &digest)?.is_none() {
+            warnings.push(format!("`{repository}` does not have this image; the override applies once it is pushed"));
+        }
+        if view.gates_of(&repository)?.is_empty() {
+            warnings.push(format!("no gate covers `{repository}`"));
+        }
+        let settings = Settings::default().with("ttl", [exact_duration(self.ttl_ms)]).with("reason", [&self.reason]);
+        let exists = context.etag(&Resource::GateOverride(repository.clone(), digest))?.is_some();
+        let command = settings.append_to(CliCommand::new("gate override").arg(image));
+        let change = GateChange::SetOverride { repository, digest, reason: self.reason.clone(), ttl_ms: self.ttl_ms };
+        let plan = Plan::put(exists, &subject, settings.diff(None), command);
+        Ok(plan.warn(WarningCode::NoEffect, warnings).proposing(Command::Gate(change)))
     }
-    Ok(SetGateOverrideResponse { revision, warnings })
 }

@@ -7,19 +7,21 @@ use consensus::{Origin, ReadConsistency};
 use policy::describe_prefix;
 use policy::gates::{normalize_gate, parse_deny};
 use runtime::clock;
-use state::View;
 use state::access::covers;
 use state::command::{Command, GateChange};
-use state::outcome::{GateError, InvalidCommand, Refusal};
 use state::rows::{self, GateRow};
+use state::{Resource, View};
 
 use super::preview;
 use crate::error::Error;
 use crate::inventory::parse_prefix;
+use crate::operation::Operation;
 use crate::paging::page_after;
 use crate::phase::Services;
-use crate::signers::view_for_change;
-use crate::types::{Gate, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest, SetGateResponse};
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
+use crate::types::{
+    Gate, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest, SetGateResponse, WarningCode,
+};
 use crate::visibility::Visibility;
 
 /// How long a change waits for the first pass of a pull gate. That is enough for a few thousand images.
@@ -88,36 +90,58 @@ pub async fn list(services: &Services, request: ListGatesRequest) -> Result<List
 }
 
 #[boxed]
-pub async fn set(services: &Services, origin: Origin, request: SetGateRequest) -> Result<SetGateResponse, Error> {
-    let SetGateRequest { prefix, settings, remove, dry_run } = request;
-    let prefix = parse_prefix(&prefix)?;
-    let gate = (!remove).then(|| parse(settings.unwrap_or_default())).transpose()?;
-    let is_dry_run = origin.is_dry_run || dry_run;
-    let mut warnings = warnings(&view_for_change(services, &origin).await?, &prefix, gate.as_ref())?;
-    let change = GateChange::SetGate { prefix: prefix.clone(), gate: gate.clone() };
-    let revision = services.execute(Origin { is_dry_run, ..origin }, Command::Gate(change)).await?;
-    let mut preview = None;
-    if let Some(gate) = gate.filter(|_| is_dry_run) {
-        preview = Some(Box::pin(preview::run(services, &prefix, gate)).await?);
-    } else if !is_dry_run && !wait_until_prepared(services, &prefix).await? {
-        warnings.push("the gate refuses pulls only after it has checked the existing images".to_owned());
+impl Mutation<SetGateResponse> for SetGateRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::SetGate)
     }
-    Ok(SetGateResponse { revision, warnings, preview })
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        parse_prefix(&self.prefix).ok().map(Resource::Gate)
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan<SetGateResponse>, Error> {
+        let prefix = parse_prefix(&self.prefix)?;
+        let gate = (!self.remove).then(|| parse(self.settings.clone().unwrap_or_default())).transpose()?;
+        let subject = format!("the gate for {}", crate::syntax::describe_prefix(&prefix));
+        let mut response = SetGateResponse::default();
+        let plan = if let Some(gate) = &gate {
+            let old = context.view().gate(&prefix)?.map(|row| options(&to_message(row.gate)));
+            let new = options(&to_message(gate.clone()));
+            if context.is_dry_run() {
+                response.preview = Some(Box::pin(preview::run(context.services(), &prefix, gate.clone())).await?);
+            }
+            Plan::put(
+                old.is_some(),
+                &subject,
+                new.diff(old.as_ref()),
+                new.append_to(CliCommand::new("gate set").arg(&prefix)),
+            )
+        } else {
+            Plan::new(Action::Remove, subject, CliCommand::new("gate remove").arg(&prefix))
+        };
+        let plan = plan.warn(WarningCode::Gate, warnings(context.view(), &prefix, gate.as_ref())?);
+        Ok(plan.proposing(Command::Gate(GateChange::SetGate { prefix, gate })).returning(response))
+    }
+
+    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan<SetGateResponse>) -> Result<u64, Error> {
+        let revision = context.propose(origin, &plan.commands).await?;
+        if !context.is_dry_run() && !wait_until_prepared(context.services(), &parse_prefix(&self.prefix)?).await? {
+            plan.change
+                .warn(WarningCode::Gate, ["the gate refuses pulls only after it has checked the existing images"]);
+        }
+        Ok(revision)
+    }
 }
 
-/// A dry run for a settings file, which may add the gate's signers first. Returns the warnings.
-pub(crate) async fn check(services: &Services, origin: Origin, request: SetGateRequest) -> Result<Vec<String>, Error> {
-    let signers = request.settings.as_ref().map(|settings| settings.signed_by.clone()).unwrap_or_default();
-    let missing = |name| Error::from(Refusal::Invalid(InvalidCommand::Gate(GateError::MissingSigner { name })));
-    match set(services, origin, SetGateRequest { dry_run: true, ..request }).await {
-        Ok(SetGateResponse { mut warnings, preview, .. }) => {
-            warnings.extend(preview.filter(|preview| !preview.failing.is_empty()).map(|preview| preview.summary));
-            Ok(warnings)
-        }
-        // `apply` checks the signers after all other settings.
-        Err(error) if signers.iter().any(|name| missing(name.clone()) == error) => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+fn options(gate: &GateSettings) -> Settings {
+    Settings::default()
+        .with("tags", &gate.tags)
+        .with("signed-by", &gate.signed_by)
+        .with("deny", Some(&gate.deny).filter(|deny| !deny.is_empty()))
+        .with_flag("fixable", gate.fixable)
+        .with_flag("allow-unscanned", gate.allow_unscanned)
+        .with_flag("pulls", gate.pulls)
+        .with_flag("observe", gate.observe)
 }
 
 /// False if the gate is still preparing after [`READY_WAIT`].

@@ -116,7 +116,7 @@ pub(super) fn check_choice(name: &str, value: &str, choices: &[&str]) -> Result<
     if value.is_empty() || choices.contains(&value) {
         return Ok(());
     }
-    Err(Error::invalid(format!("the value of `{name}` is unknown"), &format!("use one of: {}", choices.join(", "))))
+    Err(Error::invalid(format!("the value of `{name}` is unknown"), format!("use one of: {}", choices.join(", "))))
 }
 
 /// True if `name` contains the lower-case `query`, ignoring case.

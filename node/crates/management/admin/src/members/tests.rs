@@ -41,7 +41,7 @@ fn member_of_another_region_is_refused() {
     let selector = Selector::parse("", Some(&reference("paris", "tokyo"))).unwrap();
     let error = selector.resolve(&fixture.view().unwrap()).unwrap_err();
     assert_eq!(error.message, "region paris has no member `tokyo`");
-    assert_eq!(error.hint, "choose one of paris, paris-2");
+    assert_eq!(error.hint(), "choose one of paris, paris-2");
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn member_name_in_place_of_a_region_is_refused_with_the_right_arguments() {
     let mut fixture = fixture_with_blobs(0);
     fixture.join("paris", "paris-2");
     let view = fixture.view().unwrap();
-    let hint = |name: &str| Selector::parse(name, None).unwrap().resolve(&view).unwrap_err().hint;
+    let hint = |name: &str| Selector::parse(name, None).unwrap().resolve(&view).unwrap_err().hint();
     assert!(hint("paris-2").ends_with("`paris --member paris-2`"));
     assert_eq!(hint("oslo"), REGIONS_HINT);
 }

@@ -11,7 +11,7 @@ use state::outcome::Refusal;
 use state::rows::{Placement, Quota};
 use state::view::{Error as StateError, View};
 
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::parse::{parse_durability, parse_repository};
 use crate::retention;
 use crate::types::SetPolicyRequest;
@@ -67,7 +67,8 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
     let prefix = &request.prefix;
     if request.remove && (prefix.is_empty() || !policies.own.contains_key(prefix)) {
         let message = format!("`{prefix:.255}` has no policy of its own that can be removed");
-        return Err(Error::invalid(message, "run `cluster-cli policy show` to list the policies"));
+        let kind = if prefix.is_empty() { ErrorKind::Rejected } else { ErrorKind::UnknownTarget };
+        return Err(Error::new(kind, message, "run `cluster-cli policy show` to list the policies"));
     }
     if !prefix.is_empty() {
         parse_repository(prefix)?;
@@ -82,7 +83,7 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
             describe_prefix(prefix)
         );
         let hint = format!("set both: cluster-cli policy set '{prefix}' --placement REGION,REGION --residency strict");
-        return Err(Error::invalid(message, &hint));
+        return Err(Error::invalid(message, hint));
     }
     if policies.stores_copies {
         // These levels cannot follow a parent, and their residency and scanning are always off.
@@ -128,7 +129,7 @@ fn check_inherit(request: &SetPolicyRequest, named: &PolicySettings) -> Result<(
     let Some(name) = request.inherit.iter().find(|name| !is_valid(name)) else { return Ok(()) };
     let choices = Setting::inheritable().map(Setting::name).join(", ");
     let hint = format!("choose from {choices}, and do not set it in the same request");
-    Err(Error::invalid(format!("cannot inherit `{name:.100}`"), &hint))
+    Err(Error::invalid(format!("cannot inherit `{name:.100}`"), hint))
 }
 
 /// Resolves region names. An empty list means every region.

@@ -1,7 +1,5 @@
 //! Reads and sets the policy of a team, and explains where other policies overrule it.
 
-use boxed::boxed;
-use consensus::Origin;
 use domain::units::exact_duration;
 use policy::{PolicySettings, Setting, TeamSettings, describe_prefix, is_within};
 use state::command::{Command, TeamChange};
@@ -10,7 +8,6 @@ use state::rows::{Authority, PolicyLayer, Retention, TeamPolicy, TeamPolicyRow};
 use state::view::{Error as StateError, View};
 
 use crate::error::Error;
-use crate::phase::Services;
 use crate::retention::{rule_from_api, rule_to_api};
 
 /// The prefixes of operators, and of teams, that are listed below a namespace.
@@ -188,13 +185,6 @@ fn overruled_exclusion<'a>(wanted: &'a [String], higher: &[String]) -> Option<&'
 /// The default settings remove the policy.
 pub(crate) fn to_command(namespace: &str, settings: TeamSettings) -> Command {
     Command::Team(TeamChange::SetPolicy { prefix: namespace.to_owned(), policy: to_row(settings) })
-}
-
-/// Returns the revision. Call [`check`] first.
-#[boxed]
-pub async fn set(services: &Services, origin: Origin, namespace: &str, settings: TeamSettings) -> Result<u64, Error> {
-    let applied = services.metadata.propose(origin, to_command(namespace, settings)).await;
-    Ok(applied.map_err(|error| services.explain(error))?.revision.0)
 }
 
 #[cfg(test)]

@@ -14,8 +14,9 @@ use state::command::{NewNode, Proposal, ProposalSource, RemoteChange};
 use state::level::SAFETY_LEVEL;
 use state::rows::Upstream;
 use state::view::Freshness;
-use state::{Batch, TABLE};
+use state::{Batch, Command, TABLE};
 
+use super::model::to_command;
 use super::*;
 
 const PREFIXES: &[&str] = &["", "a", "a-b", "a/b", "a/b/c", "a/cache", "a/cache/d"];

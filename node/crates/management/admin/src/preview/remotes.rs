@@ -82,15 +82,11 @@ fn to_change(view: &View, request: &PreviewChangeRequest) -> Result<Option<(Stri
 
 fn invalid(error: OperationError) -> Error {
     match error {
-        OperationError::Invalid { message, hint } => Error::invalid(message, &hint),
+        OperationError::Invalid { message, hint } => Error::invalid(message, hint),
         other => Error::precondition(other, ""),
     }
 }
 
 fn not_found(kind: &str, name: &str) -> Error {
-    Error::new(
-        ErrorKind::NotFound,
-        format!("{kind} `{name:.128}` not found"),
-        &format!("see `cluster-cli {kind} list`"),
-    )
+    Error::new(ErrorKind::NotFound, format!("{kind} `{name:.128}` not found"), format!("see `cluster-cli {kind} list`"))
 }

@@ -13,7 +13,9 @@ const INCOMPLETE: &str = "the preview stopped at its limit, so more images than 
                           prefixes one by one";
 
 pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
-    let details = [deletion_lines(&findings), replica_lines(&findings)].concat();
+    let lines = deletion_lines(&findings);
+    let totals = [&lines[..usize::from(findings.has_forecast)], &replica_lines(&findings)].concat();
+    let details = [lines, replica_lines(&findings)].concat();
     let Findings { revision, mut warnings, deletions, unprotected, effects, is_complete, ends_protection, .. } =
         findings;
     if !unprotected.is_empty() {
@@ -36,11 +38,8 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
         effects,
         complete: is_complete,
         destructive,
+        totals,
     }
-}
-
-fn name(PlannedDeletion { repository, tag, digest, .. }: &PlannedDeletion) -> String {
-    if tag.is_empty() { format!("{repository}@{digest}") } else { format!("{repository}:{tag}") }
 }
 
 fn list(names: &[String]) -> String {
@@ -55,7 +54,7 @@ fn deletion_warnings(deletions: &[PlannedDeletion]) -> Vec<String> {
     let mut groups = BTreeMap::<_, Vec<String>>::new();
     for deletion in deletions {
         let key = (!deletion.due, deletion.tag.is_empty(), deletion.cause.as_str(), deletion.outcome.as_str());
-        groups.entry(key).or_default().push(name(deletion));
+        groups.entry(key).or_default().push(deletion.image());
     }
     let mut warnings = Vec::new();
     for ((is_later, is_manifest, cause, outcome), names) in groups {
@@ -84,7 +83,7 @@ fn deletion_lines(findings: &Findings) -> Vec<String> {
     let bound = if findings.is_complete { "" } else { "At least " };
     let total = format!("{bound}{tags} and {} would be deleted now", count(manifests, "manifest"));
     let mut lines = Vec::from_iter(findings.has_forecast.then_some(total));
-    lines.extend(due.iter().take(DELETION_LINES_MAX).map(|deletion| format!("Delete {}", name(deletion))));
+    lines.extend(due.iter().take(DELETION_LINES_MAX).map(|deletion| format!("Delete {}", deletion.image())));
     if let more @ 1.. = due.len().saturating_sub(DELETION_LINES_MAX) {
         lines.push(format!("Delete {} more", thousands(more as u64)));
     }

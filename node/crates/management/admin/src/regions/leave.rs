@@ -74,7 +74,8 @@ pub async fn leave(services: &Services, origin: Origin, request: LeaveRequest) -
             refusal = region_refusal(services, &view, &selection, &voters, force)?;
         }
         drop(view);
-        let (refusal, refusal_hint) = refusal.map(|error| (error.message, error.hint)).unwrap_or_default();
+        let (refusal, refusal_hint) =
+            refusal.map(|error| (error.to_string(), error.hint().to_owned())).unwrap_or_default();
         let page = scan_replicas(services, members, unreachable, cursor, BATCH_DURATION).await?;
         return Ok(LeaveResponse { refusal, refusal_hint, warnings, ..page });
     }

@@ -23,7 +23,7 @@ pub(super) fn check(allowed: &Egress, connection: &RemoteConnection) -> Result<(
     }
     let message = "only an owner may allow private networks, further ports or unencrypted HTTP";
     let hint = format!("ask an owner to make this change, or to run `cluster-cli webhook allow {}`", missing.join(" "));
-    Err(Error::new(ErrorKind::PermissionDenied, message, &hint))
+    Err(Error::new(ErrorKind::PermissionDenied, message, hint))
 }
 
 /// A helper's secret belongs to the node, so the caller may not choose a second `address` that receives it.
@@ -59,7 +59,7 @@ mod tests {
         let allow_networks = ["10.8.1.0/24", "10.8.0.0/16", "10.8.0.0/15"].map(String::from).into();
         let wanted =
             RemoteConnection { allow_networks, allow_ports: vec![5000, 22], plain: true, ..Default::default() };
-        let hint = check(&allowed(), &wanted).unwrap_err().hint;
+        let hint = check(&allowed(), &wanted).unwrap_err().hint().to_owned();
         assert!(hint.ends_with("allow --network 10.8.0.0/15 --port 22 --plain`"), "{hint}");
     }
 

@@ -4,23 +4,24 @@
 
 use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
+use domain::units::exact_duration;
 use domain::{Digest, Reference, RepositoryName};
 use itertools::Itertools as _;
 use runtime::clock;
 use scans::protocol;
 use serde::Deserialize;
 use state::access::{AccessControl, GROUP_PREFIX, covers, is_anonymous_grantee};
-use state::command::{DatabaseCheck, ScanChange};
+use state::command::{Command, DatabaseCheck, ScanChange};
 use state::outcome::ScanRefusal;
 use state::rows::{DatabaseArtifact, DatabaseCandidate, DatabaseReference, DatabaseSource};
 use state::view::{Error as StateError, View};
 
-use super::worker::{Worker, parse_digest, propose, refused};
+use super::worker::{Worker, explain, parse_digest, refused};
 use crate::error::{Error, VERSION_HINT};
+use crate::operation::Operation;
 use crate::phase::Services;
-use crate::types::{
-    ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, SetScanDatabaseResponse, ShowScanDatabaseResponse,
-};
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings, non_empty};
+use crate::types::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseResponse, WarningCode};
 
 const GRANTS_LISTED_MAX: usize = 10;
 
@@ -166,23 +167,44 @@ fn parse_source(settings: &ScanDatabaseSettings) -> Result<DatabaseSource, Error
     })
 }
 
+fn options(settings: &ScanDatabaseSettings) -> Settings {
+    Settings::default()
+        .with_argument("artifact", &settings.artifact)
+        .with("java", non_empty(&settings.java))
+        .with("max-age", [exact_duration(settings.max_age_ms)])
+}
+
 #[boxed]
-pub async fn set(
-    services: &Services,
-    origin: Origin,
-    request: SetScanDatabaseRequest,
-) -> Result<SetScanDatabaseResponse, Error> {
-    let source = match (request.settings, request.remove) {
-        (_, true) => None,
-        (Some(settings), false) => Some(parse_source(&settings)?),
-        (None, false) => return Err(Error::invalid("the request contains no change", VERSION_HINT)),
-    };
-    let revision = propose(services, origin, ScanChange::SetDatabase(source.clone().map(Box::new))).await?.0;
-    let warnings = match &source {
-        Some(source) => source_warnings(services, &services.metadata.local_view()?, source)?,
-        None => vec!["without a database nothing is scanned, and gates that deny by severity refuse promotions".into()],
-    };
-    Ok(SetScanDatabaseResponse { revision, warnings })
+impl Mutation for SetScanDatabaseRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::SetScanDatabase)
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let subject = "the advisory database";
+        let old = describe(context.view())?.and_then(|database| database.settings);
+        if self.remove {
+            let warning = "without a database nothing is scanned, and gates that deny by severity refuse promotions";
+            let plan = Plan::new(Action::Remove, subject, CliCommand::new("scan database remove"))
+                .unchanged_if(old.is_none(), subject);
+            return Ok(plan.warn(WarningCode::Gate, [warning]).proposing(Command::Scan(ScanChange::SetDatabase(None))));
+        }
+        let new =
+            self.settings.as_ref().ok_or_else(|| Error::invalid("the request contains no change", VERSION_HINT))?;
+        let source = parse_source(new)?;
+        let differences = options(new).diff(old.as_ref().map(options).as_ref());
+        let command = options(new).append_to(CliCommand::new("scan database set").arg(&new.artifact));
+        let mut plan = Plan::new(Action::Set, subject, command).unchanged_if(differences.is_empty(), subject);
+        plan.change.created = old.is_none();
+        let plan = plan
+            .details(differences)
+            .warn(WarningCode::Gate, source_warnings(context.services(), context.view(), &source)?);
+        Ok(plan.proposing(Command::Scan(ScanChange::SetDatabase(Some(Box::new(source))))))
+    }
+
+    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
+        context.propose(origin, &plan.commands).await.map_err(explain)
+    }
 }
 
 #[boxed]

@@ -16,17 +16,19 @@ use state::view::View;
 
 use super::database;
 use super::worker::{Worker, parse_digest};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, Remedy};
 use crate::parse::parse_repository;
 use crate::phase::Services;
 
 impl From<scan_documents::Error> for Error {
     fn from(error: scan_documents::Error) -> Error {
         let (kind, hint) = match &error {
-            scan_documents::Error::Missing => (ErrorKind::NotFound, "a newer scan may have replaced it; retry"),
-            scan_documents::Error::Outside(_) => (ErrorKind::FailedPrecondition, ""),
-            scan_documents::Error::Unavailable(_) => (ErrorKind::Unavailable, "retry, or use another region"),
-            scan_documents::Error::Invalid(_) => (ErrorKind::Internal, "run `cluster-cli scan retry` for the image"),
+            scan_documents::Error::Missing => (ErrorKind::NotFound, "a newer scan may have replaced it; retry".into()),
+            scan_documents::Error::Outside(_) => (ErrorKind::FailedPrecondition, "".into()),
+            scan_documents::Error::Unavailable(_) => (ErrorKind::Unavailable, "retry, or use another region".into()),
+            scan_documents::Error::Invalid(_) => {
+                (ErrorKind::Internal, Remedy::command("run `cluster-cli scan retry` for the image"))
+            }
         };
         Error::new(kind, error, hint)
     }

@@ -5,27 +5,31 @@ mod vex;
 use std::collections::BTreeMap;
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::ReadConsistency;
 use domain::Digest;
 use domain::actor::{self, Actor};
 use domain::digest::{decode_hex_bytes, encode_hex};
 use domain::text::is_unprintable;
+use domain::units::exact_duration;
+use health::units::count;
+use itertools::Itertools;
 use runtime::clock;
 use scans::Finding;
 use state::View;
 use state::access::covers;
 use state::command::{Command, NewException, ScanChange};
-use state::outcome::{InvalidCommand, Refusal, ScanRefusal};
 use state::rows::{self, ExceptionKey};
 
-use crate::error::{Error, ErrorKind, VERSION_HINT};
+use crate::error::{Error, VERSION_HINT};
 use crate::inventory::parse_prefix;
+use crate::operation::Operation;
 use crate::paging::{page_limit, unknown_cursor};
 use crate::parse::parse_repository;
 use crate::phase::Services;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
 use crate::types::{
     ImportScanExceptionsRequest, ImportScanExceptionsResponse, ListScanExceptionsRequest, ListScanExceptionsResponse,
-    NewScanException, ScanException, ScanExceptionKey, SetScanExceptionsRequest, SetScanExceptionsResponse,
+    NewScanException, ScanException, ScanExceptionKey, SetScanExceptionsRequest, WarningCode,
 };
 use crate::visibility::Visibility;
 
@@ -69,7 +73,7 @@ fn parse_advisory(text: &str) -> Result<String, Error> {
     let text = text.trim();
     if text.is_empty() || text.len() > ADVISORY_BYTES_MAX || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
         let hint = format!("use an id such as CVE-2099-0001, of up to {ADVISORY_BYTES_MAX} characters without spaces");
-        return Err(Error::invalid(format!("`{text:.100}` is not an advisory id"), &hint));
+        return Err(Error::invalid(format!("`{text:.100}` is not an advisory id"), hint));
     }
     Ok(policy::scanning::normalize_advisory(text))
 }
@@ -120,41 +124,57 @@ fn parse_new(new: NewScanException, now_ms: u64) -> Result<NewException, Error> 
     Ok(NewException { key, reason, ttl_ms, expires_at_ms })
 }
 
-/// Validates everything first. A change that is too large for one log entry takes several, and can stop halfway.
+/// The most exceptions of an import that its report lists.
+const DETAILS_MAX: usize = 100;
+
 #[boxed]
-pub async fn set(
-    services: &Services,
-    origin: Origin,
-    request: SetScanExceptionsRequest,
-) -> Result<SetScanExceptionsResponse, Error> {
-    let now_ms = clock::wall_ms();
-    let remove: Vec<ExceptionKey> = request.remove.iter().map(parse_key).collect::<Result<_, _>>()?;
-    let set: Vec<NewException> = request.set.into_iter().map(|new| parse_new(new, now_ms)).collect::<Result<_, _>>()?;
-    if set.is_empty() && remove.is_empty() {
-        return Err(Error::invalid("the request contains no change", VERSION_HINT));
+impl Mutation for SetScanExceptionsRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::SetScanExceptions)
     }
-    let warnings = unmatched_scopes(&services.metadata.local_view()?, &set)?;
-    Ok(SetScanExceptionsResponse { revision: store(services, origin, set, remove).await?, warnings })
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let now_ms = clock::wall_ms();
+        let remove: Vec<_> = self.remove.iter().map(parse_key).try_collect()?;
+        let set: Vec<_> = self.set.iter().map(|new| parse_new(new.clone(), now_ms)).try_collect()?;
+        let plan = match (self.set.as_slice(), self.remove.as_slice()) {
+            ([], []) => return Err(Error::invalid("the request contains no change", VERSION_HINT)),
+            ([], [key]) => Plan::new(
+                Action::Remove,
+                format!("the exception for {}", phrase(key)),
+                command("scan exception remove", key),
+            ),
+            ([new], []) => {
+                let key = describe_key(&set[0].key);
+                let ttl = exact_duration(new.ttl_ms.max(new.expires_at_ms.saturating_sub(now_ms)));
+                let command = command("scan exception add", &key).option("--ttl", &ttl).option("--reason", &new.reason);
+                Plan::new(Action::Accept, format!("{} for {ttl}", phrase(&key)), command)
+            }
+            _ => Plan::new(Action::Change, format!("{} exceptions", set.len() + remove.len()), CliCommand::default()),
+        };
+        Ok(with_commands(plan.warn(WarningCode::NoEffect, unmatched_scopes(context.view(), &set)?), set, remove))
+    }
 }
 
-async fn store(
-    services: &Services,
-    origin: Origin,
-    mut set: Vec<NewException>,
-    mut remove: Vec<ExceptionKey>,
-) -> Result<u64, Error> {
-    let unknown = Error::from(Refusal::Invalid(InvalidCommand::Scan(ScanRefusal::UnknownException)));
-    let mut revision = 0;
+fn phrase(ScanExceptionKey { advisory, scope, package }: &ScanExceptionKey) -> String {
+    let package = if package.is_empty() { String::new() } else { format!(" ({package})") };
+    format!("{advisory}{package} in {}", crate::syntax::describe_prefix(scope))
+}
+
+fn command(subcommand: &str, key: &ScanExceptionKey) -> CliCommand {
+    let package = Some(&key.package).filter(|package| !package.is_empty());
+    CliCommand::new(subcommand).arg(&key.advisory).arg(&key.scope).options("--package", package)
+}
+
+/// Splits the changes into commands of bounded size.
+fn with_commands(mut plan: Plan, mut set: Vec<NewException>, mut remove: Vec<ExceptionKey>) -> Plan {
     while !set.is_empty() || !remove.is_empty() {
         let removed: Vec<_> = remove.drain(..remove.len().min(ScanChange::ITEMS_MAX)).collect();
         let added = set.drain(..set.len().min(ScanChange::ITEMS_MAX - removed.len())).collect();
         let change = ScanChange::SetExceptions { set: added, remove: removed };
-        revision = match services.execute(origin.clone(), Command::Scan(change)).await {
-            Err(error) if error == unknown => return Err(Error { kind: ErrorKind::NotFound, ..error }),
-            result => result?,
-        };
+        plan = plan.proposing(Command::Scan(change));
     }
-    Ok(revision)
+    plan
 }
 
 /// Warns of scopes that are probably mistyped.
@@ -174,32 +194,40 @@ fn unmatched_scopes(view: &View, set: &[NewException]) -> Result<Vec<String>, Er
 }
 
 #[boxed]
-pub async fn import(
-    services: &Services,
-    origin: Origin,
-    request: ImportScanExceptionsRequest,
-) -> Result<ImportScanExceptionsResponse, Error> {
-    let ImportScanExceptionsRequest { document, scope, ttl_ms, dry_run } = request;
-    let scope = parse_scope(&scope)?;
-    let now_ms = clock::wall_ms();
-    parse_expiry(ttl_ms, 0, now_ms)?;
-    let view = services.metadata.local_view()?;
-    let (statements, mut warnings) = runtime::spawn_blocking(move || vex::read(&view, &document, &scope)).await??;
-    let mut by_key = BTreeMap::new();
-    for statement in statements {
-        match parse_new(NewScanException { ttl_ms, ..statement }, now_ms) {
-            Ok(new) => drop(by_key.insert(new.key.clone(), new)),
-            Err(error) => warnings.push(format!("skipped a statement: {error}")),
+impl Mutation<ImportScanExceptionsResponse> for ImportScanExceptionsRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::ImportScanExceptions)
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan<ImportScanExceptionsResponse>, Error> {
+        let ImportScanExceptionsRequest { document, scope, ttl_ms, dry_run: _ } = self.clone();
+        let scope = parse_scope(&scope)?;
+        let now_ms = clock::wall_ms();
+        parse_expiry(ttl_ms, 0, now_ms)?;
+        let view = context.shared_view();
+        let (statements, mut warnings) = runtime::spawn_blocking(move || vex::read(&view, &document, &scope)).await??;
+        let mut by_key = BTreeMap::new();
+        for statement in statements {
+            match parse_new(NewScanException { ttl_ms, ..statement }, now_ms) {
+                Ok(new) => drop(by_key.insert(new.key.clone(), new)),
+                Err(error) => warnings.push(format!("skipped a statement: {error}")),
+            }
         }
+        if warnings.len() > WARNINGS_MAX {
+            let rest = warnings.split_off(WARNINGS_MAX).len();
+            warnings.push(format!("skipped {rest} more statements"));
+        }
+        let imported = Vec::from_iter(by_key.keys().map(describe_key));
+        let ttl = exact_duration(ttl_ms);
+        let command = CliCommand::new("scan exception import vex.json").arg(&self.scope).option("--ttl", &ttl);
+        let plan =
+            Plan::new(Action::Import, format!("{} for {ttl}", count(imported.len() as u64, "exception")), command)
+                .unchanged_if(imported.is_empty(), "the exceptions")
+                .effects(imported.iter().take(DETAILS_MAX).map(phrase))
+                .warn(WarningCode::NoEffect, warnings);
+        let response = ImportScanExceptionsResponse { imported, ..Default::default() };
+        Ok(with_commands(plan, by_key.into_values().collect(), Vec::new()).returning(response))
     }
-    if warnings.len() > WARNINGS_MAX {
-        let rest = warnings.split_off(WARNINGS_MAX).len();
-        warnings.push(format!("skipped {rest} more statements"));
-    }
-    let imported = by_key.keys().map(describe_key).collect();
-    let origin = Origin { is_dry_run: origin.is_dry_run || dry_run, ..origin };
-    let revision = store(services, origin, by_key.into_values().collect(), Vec::new()).await?;
-    Ok(ImportScanExceptionsResponse { revision, imported, warnings })
 }
 
 /// Lists all exceptions, for an operator.

@@ -23,7 +23,7 @@ use state::View;
 use state::rows::ScanDatabase;
 
 use self::status::{Combined, Platform, Status};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, Remedy};
 use crate::paging::{page_limit, unknown_cursor};
 use crate::parse::parse_repository;
 use crate::phase::Services;
@@ -185,7 +185,7 @@ async fn read_sbom(
     if platforms.len() > 1 {
         let choices = platforms.iter().take(8).map(|child| format!("{} {}", child.name, child.digest)).join(", ");
         let message = format!("the image is an index of {} platforms, and each has its own SBOM", platforms.len());
-        return Err(Error::precondition(message, &format!("name one of them by digest: {choices}")));
+        return Err(Error::precondition(message, format!("name one of them by digest: {choices}")));
     }
     let platform = platforms.first();
     let Some((image, sbom)) = platform.and_then(|platform| Some((platform.digest, platform.sbom?))) else {
@@ -206,7 +206,7 @@ pub async fn sbom(
 ) -> Result<(Digest, Vec<u8>), Error> {
     let (image, _, stored) = read_sbom(services, &view, &repository, &reference).await?;
     let json = runtime::spawn_blocking(move || scans::decompress(&stored)).await?;
-    let hint = "scan the image again with `cluster-cli scan retry`";
+    let hint = Remedy::command("scan the image again with `cluster-cli scan retry`");
     Ok((image, json.map_err(|error| Error::precondition(format!("the stored SBOM is unreadable: {error}"), hint))?))
 }
 

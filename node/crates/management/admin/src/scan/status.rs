@@ -4,23 +4,26 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::Origin;
 use domain::{Reference, RegionId, RepositoryName};
 use futures_util::future::join_all;
-use health::units::duration_ms;
+use health::images::image_name;
+use health::units::{count, duration_ms};
 use itertools::Itertools as _;
 use state::access::AccessControl;
-use state::command::ScanChange;
+use state::command::{Command, ScanChange};
 use state::rows::{Placement, ScanCounts, ScanJob, ScanStatus};
 use state::view::{Error as StateError, View};
 
 use super::database;
-use super::worker::{deleted_image, propose};
+use super::worker::{deleted_image, explain};
 use crate::error::{Error, ErrorKind};
+use crate::operation::Operation;
 use crate::parse::parse_repository;
 use crate::peers::fetch_status;
 use crate::phase::Services;
 use crate::problem::ProblemCode;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
 use crate::scan_activity::LISTED_MS;
 use crate::types::{Problem, RetryScansRequest, RetryScansResponse, ScanStatusResponse, ScanWait, ScanWorker};
 
@@ -197,21 +200,33 @@ pub(crate) fn problems(view: &View) -> Result<Vec<Problem>, StateError> {
 }
 
 #[boxed]
-pub async fn retry(
-    services: &Services,
-    origin: Origin,
-    request: RetryScansRequest,
-) -> Result<RetryScansResponse, Error> {
-    let (change, queued) = {
-        // A dry run needs no quorum.
-        if !origin.is_dry_run {
-            services.metadata.view(ReadConsistency::Linearizable, None).await?;
-        }
-        let view = services.metadata.local_view()?;
-        runtime::spawn_blocking(move || plan_retry(&view, request)).await??
-    };
-    let revision = if queued == 0 { 0 } else { propose(services, origin, change).await?.0 };
-    Ok(RetryScansResponse { revision, queued })
+impl Mutation<RetryScansResponse> for RetryScansRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::RetryScans)
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan<RetryScansResponse>, Error> {
+        let request = self.clone();
+        let (change, queued) = context.blocking(move |context| plan_retry(context.view(), request)).await?;
+        let target = image_name(&self.repository, &self.reference);
+        let command = CliCommand::new("scan retry").arg(&target).flag_if(self.all, "--all");
+        let mut plan = match queued {
+            0 => Plan::with_sentence(format!("No image in {target} needs another scan"), command),
+            _ => Plan::new(Action::Scan, format!("{} in {target} again", count(queued, "image")), command)
+                .proposing(Command::Scan(change)),
+        };
+        plan.change.changed = queued > 0;
+        Ok(plan.returning(RetryScansResponse { revision: 0, queued }))
+    }
+
+    async fn commit(
+        &self,
+        context: &Context,
+        origin: Origin,
+        plan: &mut Plan<RetryScansResponse>,
+    ) -> Result<u64, Error> {
+        context.propose(origin, &plan.commands).await.map_err(explain)
+    }
 }
 
 /// The command, and the number of images that it concerns.

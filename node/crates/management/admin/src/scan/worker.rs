@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use consensus::{Origin, ProposeError};
+use consensus::Origin;
 use domain::{Digest, RepositoryName, Revision};
 use state::access::AccessControl;
 use state::command::{Command, ScanChange};
@@ -56,11 +56,14 @@ impl Worker {
 }
 
 pub(super) async fn propose(services: &Services, origin: Origin, change: ScanChange) -> Result<Revision, Error> {
-    match services.metadata.propose(origin, Command::Scan(change)).await {
-        Ok(applied) => Ok(applied.revision),
-        Err(ProposeError::Refused(Refusal::UnknownManifest | Refusal::UnknownRepository)) => Err(deleted_image()),
-        Err(ProposeError::Refused(Refusal::Invalid(InvalidCommand::Scan(refusal)))) => Err(refused(refusal)),
-        Err(error) => Err(services.explain(error)),
+    services.execute(origin, Command::Scan(change)).await.map(Revision).map_err(explain)
+}
+
+pub(super) fn explain(error: Error) -> Error {
+    match error.cause.as_deref() {
+        Some(Refusal::UnknownManifest | Refusal::UnknownRepository) => deleted_image(),
+        Some(Refusal::Invalid(InvalidCommand::Scan(refusal))) => refused(*refusal),
+        _ => error,
     }
 }
 

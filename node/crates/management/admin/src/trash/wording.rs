@@ -13,7 +13,7 @@ use state::outcome::{InvalidCommand, LimitKind, Refusal};
 use state::rows::{TrashAction, TrashReport};
 use state::view::TrashJob;
 
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, Remedy, Step};
 
 /// An action on an image, on some tags, or else on a whole repository.
 pub(super) struct Target {
@@ -45,8 +45,8 @@ pub(super) fn describe_job(view: &View, job: TrashJob) -> TrashOperation {
     let progress = content(&report);
     let operation = target.describe(job.start.revision, report, false);
     let Some(refusal) = job.failure else { return operation };
-    let Error { message, hint, .. } = target.explain(view, refusal);
-    let summary = format!("Stopped after {progress}: {message}. To continue, {hint}.");
+    let error = target.explain(view, refusal);
+    let summary = format!("Stopped after {progress}: {error}. To continue, {}.", error.hint());
     TrashOperation { state: "failed".to_owned(), summary, ..operation }
 }
 
@@ -113,7 +113,7 @@ impl Target {
 
     pub(super) fn explain(&self, view: &View, refusal: Refusal) -> Error {
         let Target { action, repository, .. } = self;
-        let conflict = |cause: String, hint: &str| (ErrorKind::FailedPrecondition, cause, hint.to_owned());
+        let conflict = |cause: String, hint: Remedy| (ErrorKind::FailedPrecondition, cause, hint);
         let (kind, cause, hint) = match &refusal {
             Refusal::UnknownRepository | Refusal::UnknownManifest => {
                 let (cause, hint) = self.explain_missing(view, &refusal);
@@ -121,21 +121,23 @@ impl Target {
             }
             Refusal::Immutable { prefix, .. } => conflict(
                 format!("{refusal}, which also protects the platforms and signatures of its image"),
-                &format!("lift the protection with `cluster-cli policy set '{prefix}' --immutable-tags ''` and retry"),
+                Step::Policy.by(format!(
+                    "lift the protection with `cluster-cli policy set '{prefix}' --immutable-tags ''` and retry"
+                )),
             ),
             // The quota's usage may include repositories that the caller cannot see.
             Refusal::QuotaExceeded { prefix, resource, requested, .. } => conflict(
                 format!("{requested} more {resource} would exceed the quota of `{prefix}`"),
-                "delete other images or raise the quota, and retry",
+                "delete other images or raise the quota, and retry".into(),
             ),
-            Refusal::Referenced => conflict("it is part of an index".to_owned(), "delete the index instead"),
+            Refusal::Referenced => conflict("it is part of an index".to_owned(), "delete the index instead".into()),
             Refusal::Invalid(InvalidCommand::RepositoryBusy) => conflict(
                 refusal.to_string(),
-                &format!("follow it with `cluster-cli trash list {repository}`, then retry"),
+                Step::Trash.by(format!("follow it with `cluster-cli trash list {repository}`, then retry")),
             ),
             Refusal::Invalid(InvalidCommand::TooMany { kind: LimitKind::Children, allowed, .. }) => conflict(
                 format!("it has more than {allowed} tags, manifests and layers"),
-                &format!("{action} some of its parts first, or the whole repository"),
+                format!("{action} some of its parts first, or the whole repository").into(),
             ),
             Refusal::Denied => {
                 let needed = match action {
@@ -143,11 +145,11 @@ impl Target {
                     TrashAction::Restore => "`push` permission for all affected tags",
                     TrashAction::Purge => "`admin` permission",
                 };
-                (ErrorKind::PermissionDenied, format!("this needs the {needed}"), "ask an operator for it".to_owned())
+                (ErrorKind::PermissionDenied, format!("this needs the {needed}"), "ask an operator for it".into())
             }
             _ => return refusal.into(),
         };
-        Error::new(kind, format!("cannot {action} {self}: {cause}"), &hint)
+        Error::new(kind, format!("cannot {action} {self}: {cause}"), hint)
     }
 
     /// Names the tags that prevent a deletion, by reason. `None` if no refusal is about its tag.
@@ -167,24 +169,29 @@ impl Target {
         Some(format!("cannot delete {self}, because some are {reasons}"))
     }
 
-    fn explain_missing(&self, view: &View, refusal: &Refusal) -> (String, String) {
+    fn explain_missing(&self, view: &View, refusal: &Refusal) -> (String, Remedy) {
         let repository = &self.repository;
         if *refusal == Refusal::UnknownRepository {
-            return ("the repository does not exist".to_owned(), "run `cluster-cli repo list`".to_owned());
+            return ("the repository does not exist".to_owned(), Step::Repositories.by("run `cluster-cli repo list`"));
         }
         if self.action == TrashAction::Delete {
             let missing = self.tags.iter().find(|tag| matches!(view.tag(repository, tag), Ok(None)));
             let subject = missing.map_or("the image".to_owned(), |tag| format!("the tag `{tag}`"));
-            return (format!("{subject} does not exist"), format!("run `cluster-cli tags list {repository}`"));
+            return (
+                format!("{subject} does not exist"),
+                Step::Tags.by(format!("run `cluster-cli tags list {repository}`")),
+            );
         }
         if self.reference.is_none() && matches!(view.last_deletion(repository), Ok(Some(_))) {
-            let hint = format!("restore them with `cluster-cli trash restore {repository} --since 0`");
+            let hint =
+                Step::Restore.by(format!("restore them with `cluster-cli trash restore {repository} --since 0`"));
             return ("its trash holds only older deletions".to_owned(), hint);
         }
         if self.reference.is_none() {
-            let hint = format!("run `cluster-cli trash list {repository}`; for a prefix, add --recursive");
+            let hint =
+                Step::Trash.by(format!("run `cluster-cli trash list {repository}`; for a prefix, add --recursive"));
             return ("it has nothing in the trash".to_owned(), hint);
         }
-        ("it is not in the trash".to_owned(), format!("run `cluster-cli trash list {repository}`"))
+        ("it is not in the trash".to_owned(), Step::Trash.by(format!("run `cluster-cli trash list {repository}`")))
     }
 }

@@ -27,7 +27,7 @@ fn page(flow: &Flow, current: Step, error: Option<&api::Error>, body: Markup) ->
         (body)
     };
     Page {
-        status: error.map(api::Error::status).unwrap_or_default(),
+        status: error.map(api::status).unwrap_or_default(),
         subtitle: flow.form.intro.clone().filter(|_| current != Step::Done),
         ..Page::new(flow.form.nav, &flow.form.title, body)
     }
@@ -64,7 +64,7 @@ pub(super) fn preview(flow: &Flow, outcome: &Outcome, error: Option<&api::Error>
         form.action.card method="post" action=(flow.request.url) {
             div.card-head { div { h2 { "Dry run" } p.muted { "This is what happens when you confirm." } } }
             div.card-body {
-                (describe(flow, tone, outcome))
+                (describe(tone, outcome))
                 @if let Some(name) = &form.name_to_type {
                     (Field::text("_confirm", &format!("Type `{name}` to confirm")).required())
                 }
@@ -86,19 +86,18 @@ pub(super) fn result(flow: &Flow, outcome: &Outcome) -> Page {
     let body = html! {
         div.action.card {
             div.card-head { h2 { "Result" } }
-            div.card-body { (describe(flow, Tone::Good, outcome)) }
+            div.card-body { (describe(Tone::Good, outcome)) }
             div.card-foot { a.button.primary href=(url) data-after-change { (label) } }
         }
     };
     page(flow, Step::Done, None, body)
 }
 
-fn describe(flow: &Flow, tone: Tone, outcome: &Outcome) -> Markup {
-    let can_run = flow.request.viewer.may_be_operator() || !outcome.command.contains("cluster-cli ");
+fn describe(tone: Tone, outcome: &Outcome) -> Markup {
     html! {
         (ui::notice(tone, &outcome.summary, "", ""))
         (outcome.details)
-        @if can_run && !outcome.command.is_empty() {
+        @if !outcome.command.is_empty() {
             div.field { p.help { "Equivalent command" } (ui::command(&outcome.command)) }
         }
     }

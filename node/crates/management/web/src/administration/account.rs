@@ -1,6 +1,7 @@
 //! The viewer's own account: their access, their robots, and the grants of the namespaces that they administer.
 
-use api::resources::{users, whoami};
+use api::resources::users::{self, AccountKind};
+use api::resources::whoami;
 use api::{Error, NoInput};
 use maud::{Markup, html};
 
@@ -16,8 +17,8 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let robots = robots::list(&request, Some(name)).await?;
     let refusals = crate::refusals::own_card(&request).await?;
     let administered = administered_card(&request, &identity.administers).await?;
-    let account = request.viewer.access().principal(name);
-    let login = if account.is_some_and(|account| account.sso.is_some()) {
+    let account = users::kind_of(&request.api, name);
+    let login = if account == Some(AccountKind::SsoUser) {
         ui::shell(["docker-credential-longshore", "login", request.host()])
     } else {
         ui::shell(["docker", "login", request.host(), "--username", name])
@@ -45,7 +46,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         (administered)
     };
     let buttons = html! {
-        @if account.is_some_and(users::has_password) { (ui::button("Change password", "/console/account/password")) }
+        @if account == Some(AccountKind::PasswordUser) { (ui::button("Change password", "/console/account/password")) }
     };
     Ok(Page::new(Nav::Account, "Account", body)
         .subtitle("What you may do in this registry, and your robots.")

@@ -1,9 +1,10 @@
 //! The audit log, newest record first.
 
+use admin::types::values::client_name;
 use api::Error;
 use api::resources::audit::{self, AuditRecord, ListAudit};
+use api::resources::users::{self, AccountKind};
 use maud::{Markup, html};
-use state::access::client_name;
 
 use super::{input, parts};
 use crate::form::Field;
@@ -82,8 +83,8 @@ fn row(request: &PageRequest, record: &AuditRecord) -> Markup {
     let image = image.map(|(name, digest)| (name, ui::short_digest(digest)));
     let tags = image.and(record.details.get("tags")).filter(|tags| (1..TAGS_BYTES_MAX).contains(&tags.len()));
     // An account may have the same name as an operator.
-    let kind = match client_name(&record.actor).map(|name| request.viewer.access().account(name)) {
-        Some(Some(account)) if !account.is_user() => Icon::Robot,
+    let kind = match client_name(&record.actor).map(|name| users::kind_of(&request.api, name)) {
+        Some(Some(AccountKind::Robot)) => Icon::Robot,
         Some(_) => Icon::User,
         None => Icon::Shield,
     };

@@ -1,12 +1,11 @@
 //! Lists, sets and revokes grants.
 
+use admin::types::values::{Resource, is_anonymous_grantee};
 use api::resources::grants::{self, Grant, GrantName, ListGrants, PutGrant};
 use api::resources::whoami;
-use api::{Error, Listing, NoInput};
+use api::{Access, Error, Listing, NoInput};
 use itertools::Itertools as _;
 use maud::{Markup, html};
-use state::Resource;
-use state::access::is_anonymous_grantee;
 
 use super::{input, parts};
 use crate::action::{self, Form, Outcome};
@@ -25,9 +24,9 @@ const LISTED_MAX: u32 = 200;
 
 pub(super) fn actions() -> [Route; 3] {
     [
-        action::route(NEW, new_form, save),
-        action::route(EDIT, edit_form, save),
-        action::route(REVOKE, revoke_form, revoke),
+        action::route(NEW, Access::Account, new_form, save),
+        action::route(EDIT, Access::Account, edit_form, save),
+        action::route(REVOKE, Access::Account, revoke_form, revoke),
     ]
 }
 
@@ -134,11 +133,11 @@ pub(super) async fn access_card(
         }
         @if is_cut { p.muted { "These are the first " (LISTED_MAX) ". " code { "/api/v1/grants" } " lists all." } }
     };
-    let description = match request.api.viewer().access().owner_of(account) {
+    let description = match request.api.owner_of(account) {
         Some(owner) => format!("These grants count only as far as `{owner}` has the same permissions."),
         None => "Grants to this account and to its groups. They add up.".to_owned(),
     };
-    let namespace = request.api.viewer().access().namespace_of(account).unwrap_or_default();
+    let namespace = request.api.namespace_of(account).unwrap_or_default();
     let button = html! { @if has_buttons { (ui::button("Grant access", &new_url(request, account, namespace))) } };
     Ok(ui::card_with("Access", &description, button, body))
 }

@@ -1,8 +1,8 @@
 //! Lists groups and changes their members.
 
 use admin::operation::Operation;
-use api::Error;
 use api::resources::groups::{self, Group, GroupName, PutGroup};
+use api::{Access, Error};
 use domain::role::team_name;
 use maud::{Markup, html};
 
@@ -19,7 +19,11 @@ const EDIT: &str = "/console/admin/group/edit";
 const DELETE: &str = "/console/admin/group/delete";
 
 pub(super) fn actions() -> [Route; 3] {
-    [action::route(NEW, form, save), action::route(EDIT, form, save), action::route(DELETE, form, delete)]
+    [
+        action::route(NEW, Access::Account, form, save),
+        action::route(EDIT, Access::Account, form, save),
+        action::route(DELETE, Access::Account, form, delete),
+    ]
 }
 
 /// The form for a new team group.

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use api::{Code, Error, Listing};
+use api::{Error, ErrorKind, Listing};
 use domain::units::{parse_duration_ms, parse_size};
 
 use crate::request::PageRequest;
@@ -74,7 +74,7 @@ pub(crate) fn pairs(
         let pair = line.split_once(separator).map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
         if pair.is_none_or(|(key, value)| pairs.insert(key, value).is_some()) {
             let hint = format!("write one `NAME{separator}VALUE` per line, and each name once");
-            return Err(Error::invalid(format!("line {number} of the {name} is invalid"), &hint));
+            return Err(Error::invalid(format!("line {number} of the {name} is invalid"), hint));
         }
     }
     Ok(pairs)
@@ -83,8 +83,8 @@ pub(crate) fn pairs(
 /// Keeps a form that creates something from replacing what `lookup` found under that name.
 pub(crate) fn require_unused<T>(name: &str, lookup: Result<T, Error>) -> Result<(), Error> {
     match lookup {
-        Ok(_) => Err(Error::conflict(format!("`{name}` already exists"), "choose another name, or edit that one")),
-        Err(error) if error.code == Code::NotFound => Ok(()),
+        Ok(_) => Err(Error::precondition(format!("`{name}` already exists"), "choose another name, or edit that one")),
+        Err(error) if error.kind == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
 }

@@ -3,7 +3,7 @@
 use admin::operation::Operation;
 use api::resources::ci_issuers::{self, Approval};
 use api::resources::namespaces::{NamespaceListing, access};
-use api::{Error, Listing};
+use api::{Access, Error, Listing};
 use itertools::Itertools as _;
 use maud::{Markup, html};
 
@@ -22,7 +22,10 @@ const WITHDRAW: &str = "/console/admin/issuer/withdraw";
 const APPROVALS_MAX: u32 = 1000;
 
 pub(super) fn actions() -> [Route; 2] {
-    [action::route(APPROVE, form, approve), action::route(WITHDRAW, form, withdraw)]
+    [
+        action::route(APPROVE, Access::Role(Operation::ApproveIssuer), form, approve),
+        action::route(WITHDRAW, Access::Role(Operation::ApproveIssuer), form, withdraw),
+    ]
 }
 
 /// An empty prefix leaves its field blank.
@@ -58,7 +61,6 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::ApproveIssuer)?;
     let form = |title: &str| Form::new(Nav::People, title, title, parts::people_url("issuers"));
     if request.path == WITHDRAW {
         let intro = "The team robots that rely on this approval can no longer log in. They keep their grants.";

@@ -1,7 +1,7 @@
 //! URLs and markup that several administration pages share.
 
 use api::resources::status;
-use api::{Change, Error, NoInput};
+use api::{Change, Detail, Error, NoInput};
 use maud::{Markup, html};
 
 use crate::action::Outcome;
@@ -117,36 +117,22 @@ pub(crate) fn outcome<T>(change: &Change<T>) -> Outcome {
 
 /// `extra` comes before the change's details.
 pub(crate) fn outcome_with<T>(change: &Change<T>, extra: Markup) -> Outcome {
-    let summary = if change.dry_run { change.summary.clone() } else { past_tense(&change.summary) };
+    let summary = if change.dry_run { change.summary.to_string() } else { change.summary.in_past_tense() };
     Outcome::new(summary, &change.command).details(html! {
         (extra)
         @if !change.details.is_empty() { ul.changes { @for line in &change.details { li { (detail(line)) } } } }
-        @for warning in &change.warnings { (ui::notice(Tone::Warning, &ui::sentence(warning), "", "")) }
+        (ui::warnings(change))
     })
 }
 
-/// The API's summaries start with an imperative.
-fn past_tense(summary: &str) -> String {
-    match summary.split_once(' ').unwrap_or((summary, "")) {
-        ("Leave", rest) => format!("Left {rest}"),
-        ("Set" | "No", _) => summary.to_owned(),
-        ("Send" | "Redeliver" | "Scan", _) => format!("Requested: {summary}"),
-        (word, rest) => format!("{}ed {rest}", word.trim_end_matches('e')),
-    }
-}
-
-/// Lays out the lines `SETTING: VALUE` and `SETTING: OLD -> NEW`.
-fn detail(line: &str) -> Markup {
-    let Some((setting, value)) = line.split_once(": ").filter(|(setting, _)| !setting.contains(' ')) else {
-        return ui::text(line);
-    };
-    html! {
-        span.muted { (setting) }
-        @if let Some((old, new)) = value.split_once(" -> ") {
-            span { del { (ui::text(old)) } " → " ins { (ui::text(new)) } }
-        } @else {
-            (ui::text(value))
-        }
+fn detail(detail: &Detail) -> Markup {
+    match detail {
+        Detail::Effect(line) => ui::text(line),
+        Detail::Value(setting, value) => html! { span.muted { (setting) } (ui::text(value)) },
+        Detail::Difference { setting, before, after } => html! {
+            span.muted { (setting) }
+            span { del { (ui::text(before)) } " → " ins { (ui::text(after)) } }
+        },
     }
 }
 

@@ -1,11 +1,11 @@
 //! Creates, edits and removes policies.
 
 use admin::operation::Operation;
-use api::Error;
+use admin::types::values::Resource;
 use api::resources::policies::{self, Policy, PolicyName, PolicySettings, PutPolicy, QuotaLimits, RetentionRules};
+use api::{Access, Error};
 use domain::units::{exact_duration, exact_size};
 use itertools::Itertools as _;
-use state::Resource;
 
 use super::{input, parts};
 use crate::action::{self, Form, Outcome};
@@ -21,7 +21,11 @@ pub(super) const REMOVE: &str = "/console/admin/policies/remove";
 const INHERIT: (&str, &str) = ("", "As the parent namespace");
 
 pub(super) fn actions() -> [Route; 3] {
-    [action::route(NEW, form, save), action::route(EDIT, form, save), action::route(REMOVE, remove_form, remove)]
+    [
+        action::route(NEW, Access::Role(Operation::SetPolicy), form, save),
+        action::route(EDIT, Access::Role(Operation::SetPolicy), form, save),
+        action::route(REMOVE, Access::Account, remove_form, remove),
+    ]
 }
 
 pub(crate) fn describe_durability(durability: &str) -> String {
@@ -39,7 +43,6 @@ async fn get(request: &PageRequest, prefix: &str) -> Result<Policy, Error> {
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::SetPolicy)?;
     let (prefix, is_new) = (input::prefix(&request).unwrap_or_default(), request.path == NEW);
     let resource = Resource::Policy(prefix.clone());
     let name = if prefix.is_empty() { "all repositories" } else { &prefix };

@@ -1,11 +1,11 @@
 //! Lists, sets and removes rate limits.
 
 use admin::operation::Operation;
-use api::Error;
+use admin::types::values::Resource;
 use api::resources::rate_limits::{self, PutRateLimit, RateLimitName};
+use api::{Access, Error};
 use domain::rate_limit::{Rate, RateLimit, parse_bandwidth, parse_burst};
 use maud::{Markup, html};
-use state::Resource;
 
 use super::{input, parts};
 use crate::action::{self, Form, Outcome};
@@ -20,7 +20,11 @@ const EDIT: &str = "/console/admin/limit/edit";
 const REMOVE: &str = "/console/admin/limit/remove";
 
 pub(super) fn actions() -> [Route; 3] {
-    [action::route(NEW, form, save), action::route(EDIT, form, save), action::route(REMOVE, form, remove)]
+    [
+        action::route(NEW, Access::Role(Operation::SetRateLimit), form, save),
+        action::route(EDIT, Access::Role(Operation::SetRateLimit), form, save),
+        action::route(REMOVE, Access::Role(Operation::SetRateLimit), form, remove),
+    ]
 }
 
 pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
@@ -66,7 +70,6 @@ fn fields(limit: RateLimit) -> [Field; 5] {
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::SetRateLimit)?;
     let RateLimitName { subject } = name(&request);
     let form = |title: &str, submit: &str| Form::new(Nav::People, title, submit, parts::people_url("limits"));
     let resource = Resource::RateLimit(subject.clone());

@@ -1,12 +1,12 @@
 //! Creates robots together with their first grant, and renews, edits and deletes them.
 
 use admin::operation::Operation;
-use api::Error;
+use admin::types::values::Resource;
 use api::resources::robots::{self, Federation, PutRobot, RenewRobot, Robot, RobotLogin, RobotName};
+use api::{Access, Error};
 use domain::RepositoryName;
 use domain::role::team_name;
 use maud::{Markup, html};
-use state::Resource;
 
 use super::{grants, groups, input, issuers, parts};
 use crate::action::{self, Form, Outcome};
@@ -25,12 +25,12 @@ pub(super) const DELETE: &str = "/console/robot/delete";
 
 pub(super) fn actions() -> [Route; 6] {
     [
-        action::route(NEW, new_form, create),
-        action::route(NEW_OWN, new_form, create),
-        action::route(NEW_TEAM, team_form, create),
-        action::route(EDIT, change_form, edit),
-        action::route(RENEW, change_form, renew),
-        action::route(DELETE, change_form, delete),
+        action::route(NEW, Access::Account, new_form, create),
+        action::route(NEW_OWN, Access::Account, new_form, create),
+        action::route(NEW_TEAM, Access::Account, team_form, create),
+        action::route(EDIT, Access::Account, change_form, edit),
+        action::route(RENEW, Access::Account, change_form, renew),
+        action::route(DELETE, Access::Account, change_form, delete),
     ]
 }
 
@@ -144,7 +144,7 @@ async fn create(request: PageRequest) -> Result<Outcome, Error> {
     let robot = read(&request, &name)?;
     let warning = access_warning(&request, &robot);
     let mut change = robots::put(&request.api, robot).await?;
-    change.warnings.extend(warning);
+    change.warn(admin::types::WarningCode::NoEffect, warning);
     let outcome = parts::outcome_with(&change, credentials(&change.result));
     Ok(outcome.next("Continue", parts::named(parts::ROBOT, &name)))
 }

@@ -2,7 +2,7 @@
 
 use admin::trash::{ListTrashRequest, ListTrashResponse, TrashItem, TrashOperation};
 use api::resources::trash::{self, PurgeInput, RestoreInput};
-use api::{Change, Error};
+use api::{Access, Change, Error};
 use domain::RepositoryName;
 use health::images::image_name;
 use maud::{Markup, html};
@@ -19,7 +19,10 @@ const RESTORE: &str = "/console/trash/restore";
 const PURGE: &str = "/console/trash/purge";
 
 pub(super) fn actions() -> [Route; 2] {
-    [action::route(RESTORE, restore_form, restore), action::route(PURGE, purge_form, purge)]
+    [
+        action::route(RESTORE, Access::Anyone, restore_form, restore),
+        action::route(PURGE, Access::Anyone, purge_form, purge),
+    ]
 }
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {

@@ -1,10 +1,10 @@
 //! Lists, shows and changes users.
 
 use admin::operation::Operation;
-use api::Error;
+use admin::types::values::Resource;
 use api::resources::users::{self, PutUser, User, UserName};
+use api::{Access, Error};
 use maud::{Markup, html};
-use state::Resource;
 
 use super::{grants, groups, input, parts, robots};
 use crate::action::{self, Form, Outcome};
@@ -22,11 +22,11 @@ const ENABLE: &str = "/console/admin/user/enable";
 
 pub(super) fn actions() -> [Route; 5] {
     [
-        action::route(NEW, form, save),
-        action::route(EDIT, form, save),
-        action::route(DELETE, form, delete),
-        action::route(DISABLE, form, set_disabled),
-        action::route(ENABLE, form, set_disabled),
+        action::route(NEW, Access::Role(Operation::SetPrincipal), form, save),
+        action::route(EDIT, Access::Role(Operation::SetPrincipal), form, save),
+        action::route(DELETE, Access::Role(Operation::SetPrincipal), form, delete),
+        action::route(DISABLE, Access::Role(Operation::SetPrincipal), form, set_disabled),
+        action::route(ENABLE, Access::Role(Operation::SetPrincipal), form, set_disabled),
     ]
 }
 
@@ -91,7 +91,6 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::SetPrincipal)?;
     let name = request.get("name");
     let (resource, back_url) = (Resource::Principal(name.to_owned()), parts::named(parts::USER, name));
     Ok(match request.path.as_str() {

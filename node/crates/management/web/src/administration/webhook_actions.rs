@@ -1,13 +1,13 @@
 //! Creates and edits webhooks, and controls their deliveries.
 
 use admin::operation::Operation;
+use admin::types::values::Resource;
 use api::resources::status;
 use api::resources::webhooks::{self, PutWebhook, Redeliver, Replay, Rotate, Webhook, WebhookName, WebhookSettings};
-use api::{Change, Error, NoInput, Secret};
+use api::{Access, Change, Error, NoInput, Secret};
 use domain::event::{Format, Kind};
 use domain::role::{TEAM_NAME_RULE, team_name};
 use domain::units::exact_duration;
-use state::Resource;
 
 use super::{input, parts};
 use crate::action::{self, Form, Outcome};
@@ -30,8 +30,8 @@ pub(super) const TEST: &str = "/console/admin/webhook/test";
 
 pub(super) fn actions() -> impl Iterator<Item = Route> {
     let controls = [DELETE, DISCARD, PAUSE, REDELIVER, REPLAY, RESUME, ROTATE, TEST];
-    let controls = controls.map(|path| action::route(path, control_form, control));
-    [NEW, EDIT].map(|path| action::route(path, settings_form, save)).into_iter().chain(controls)
+    let controls = controls.map(|path| action::route(path, Access::Account, control_form, control));
+    [NEW, EDIT].map(|path| action::route(path, Access::Account, settings_form, save)).into_iter().chain(controls)
 }
 
 /// The form for a team's new webhook has the namespace as a parameter, and asks only for the rest of the name.
@@ -78,7 +78,7 @@ fn edit_form(hook: &Webhook) -> Form {
 /// The webhook of the request, if the viewer may change it.
 async fn changeable(request: &PageRequest) -> Result<Webhook, Error> {
     let name = name(request);
-    webhooks::authorize(&request.api, &name.webhook, Operation::ChangeWebhook)?;
+    request.api.authorize_team(&name.webhook, Operation::ChangeWebhook)?;
     webhooks::get(&request.api, name).await
 }
 
@@ -122,7 +122,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
     let (webhook, defaults) = (name(&request).webhook, WebhookSettings::default());
     if request.path == NEW {
         if request.is_checked("namespace") && team_name(&webhook).is_none() {
-            return Err(Error::invalid("the name is invalid", &format!("use {TEAM_NAME_RULE}")));
+            return Err(Error::invalid("the name is invalid", format!("use {TEAM_NAME_RULE}")));
         }
         input::require_unused(&webhook, webhooks::get(&request.api, name(&request)).await)?;
     }
@@ -145,7 +145,9 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
     let note =
         "To run the command, put the URL in WEBHOOK_URL, and any headers and CA bundle in the files that it names";
     let has_command = !change.command.is_empty();
-    change.details.extend(request.optional("url").filter(|_| has_command).map(|_| note.to_owned()));
+    change
+        .details
+        .extend(request.optional("url").filter(|_| has_command).map(|_| api::Detail::Effect(note.to_owned())));
     Ok(with_secret(&change).next("Continue", next_url))
 }
 
@@ -205,7 +207,7 @@ async fn control(request: PageRequest) -> Result<Outcome, Error> {
         _ => match webhooks::test(api, name).await? {
             test if test.dry_run => parts::outcome(&test),
             test if test.result.delivered => Outcome::new(ui::sentence(&test.result.message), test.command),
-            test => return Err(Error::conflict(test.result.message, "repair the receiver, or correct the URL")),
+            test => return Err(Error::precondition(test.result.message, "repair the receiver, or correct the URL")),
         },
     })
 }

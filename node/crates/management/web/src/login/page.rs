@@ -1,7 +1,8 @@
 //! The forms and messages of the login pages.
 
+use api::resources::identity::{LoginOptions, login_options};
 use api::{Backend, Request};
-use auth::sso::{HelperRequest, Settings};
+use auth::sso::HelperRequest;
 use axum::body::Body;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
@@ -12,8 +13,7 @@ use crate::{layout, response};
 
 /// The name and label of each issuer.
 pub(super) fn issuers(backend: &Backend) -> Vec<(String, String)> {
-    let access = backend.services.registry.access().unwrap_or_default();
-    access.issuers.iter().filter_map(|(name, row)| Some((name.clone(), Settings::decode(row)?.label))).collect()
+    login_options(backend).issuers
 }
 
 fn host(request: &Request) -> &str {
@@ -45,8 +45,7 @@ pub(super) struct LoginPage<'a> {
 
 impl LoginPage<'_> {
     pub(super) fn respond(&self, backend: &Backend, request: &Request) -> Response<Body> {
-        let (issuers, access) = (issuers(backend), backend.services.registry.access().unwrap_or_default());
-        let can_browse = !access.is_login_required || !access.readable_prefixes(None).is_empty();
+        let LoginOptions { issuers, can_browse, has_users } = login_options(backend);
         let body = html! {
             p.muted { "Use your account for " strong { (host(request)) } "." }
             @if let Some((_, message)) = self.problem { (alert(message)) }
@@ -56,7 +55,7 @@ impl LoginPage<'_> {
             }
             (self.password_form(issuers.is_empty()))
             @if can_browse { p.small { a href="/console/repositories" { "Browse without logging in" } } }
-            @if !access.roles.is_empty() || access.principals().iter().any(|account| account.is_user()) {
+            @if has_users {
                 @if issuers.is_empty() { p.muted.small { "For an account or a new password, ask an operator." } }
             } @else if issuers.is_empty() {
                 (ui::disclosure("No account yet?", html! {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use api::resources::users::{self, ChangePassword};
-use api::{Backend, Code, Error, Request};
+use api::{Backend, Error, ErrorKind, Request};
 use auth::{Caller, Credentials};
 use axum::body::Body;
 use http::{Response, StatusCode};
@@ -62,7 +62,7 @@ async fn apply(backend: &Arc<Backend>, request: &Request, fields: &Params) -> Re
 }
 
 fn form(error: Option<&Error>) -> Response<Body> {
-    if error.is_some_and(|error| error.code == Code::Unauthenticated) {
+    if error.is_some_and(|error| error.kind == ErrorKind::Unauthenticated) {
         return response::redirect(&layout::login_url(PATH));
     }
     let body = html! {
@@ -80,5 +80,5 @@ fn form(error: Option<&Error>) -> Response<Body> {
         }
         p.small { a href=(ACCOUNT) { "Back to your account" } }
     };
-    response::html(error.map_or(StatusCode::OK, Error::status), layout::standalone("Change password", body))
+    response::html(error.map_or(StatusCode::OK, api::status), layout::standalone("Change password", body))
 }

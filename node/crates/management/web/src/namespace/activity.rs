@@ -1,7 +1,7 @@
 //! What happened in a namespace, including refused pushes with their reasons.
 
-use api::Error;
 use api::resources::namespaces::activity::{self, Activity, ListActivity, REFUSED_PUSH};
+use api::{Access, Error};
 use maud::{Markup, html};
 
 use super::frame;
@@ -28,7 +28,7 @@ const FILTERS: [(&str, &str); 7] = [
 ];
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(NamespaceTab::Activity.path(), page)]
+    vec![Route::page(NamespaceTab::Activity.path(), Access::Account, page)]
 }
 
 async fn page(request: PageRequest) -> Result<Page, Error> {

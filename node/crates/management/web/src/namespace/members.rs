@@ -1,7 +1,7 @@
 //! The Members tab: the grants that reach a namespace, and its team groups.
 
 use api::resources::namespaces::{NamespaceListing, access};
-use api::{Error, Listing};
+use api::{Access, Error, Listing};
 use maud::{Markup, html};
 
 use super::frame;
@@ -15,7 +15,7 @@ use crate::ui::{self, Icon, NamespaceTab};
 const GROUPS_CURSOR: &str = "groups_after";
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(NamespaceTab::Members.path(), page)]
+    vec![Route::page(NamespaceTab::Members.path(), Access::Account, page)]
 }
 
 async fn page(request: PageRequest) -> Result<Page, Error> {

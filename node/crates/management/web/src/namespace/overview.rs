@@ -2,10 +2,10 @@
 
 use admin::operation::Operation;
 use admin::types::QuotaUsage;
-use api::Error;
 use api::resources::namespaces::NamespaceName;
 use api::resources::namespaces::overview::{self, CreateNamespace, Namespace};
 use api::resources::policies::QuotaLimits;
+use api::{Access, Error};
 use maud::{Markup, html};
 
 use super::frame::{self, NAMESPACES};
@@ -23,9 +23,9 @@ const NEW: &str = "/console/namespaces/new";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::page(NAMESPACES, list),
-        Route::page(NamespaceTab::Overview.path(), page),
-        action::route(NEW, new_form, create),
+        Route::page(NAMESPACES, Access::Account, list),
+        Route::page(NamespaceTab::Overview.path(), Access::Account, page),
+        action::route(NEW, Access::Role(Operation::SetPolicy), new_form, create),
     ]
 }
 
@@ -113,8 +113,7 @@ fn quota_gauge(usage: &QuotaUsage) -> Markup {
     }
 }
 
-async fn new_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::SetPolicy)?;
+async fn new_form(_: PageRequest) -> Result<Form, Error> {
     Ok(Form::new(Nav::Namespaces, "New namespace", "Create namespace", NAMESPACES)
         .intro("Its admin then manages the members, robots, policy and webhooks without an operator.")
         .field(Field::text("name", "Name").required().help("A repository prefix, such as `payments`."))

@@ -1,14 +1,14 @@
 //! Shows and edits a team's retention, immutable tags and trash period, beside what operators have set.
 
 use admin::operation::Operation;
-use api::Error;
+use admin::types::values::Resource;
 use api::resources::namespaces::NamespaceName;
 use api::resources::namespaces::policy::{
     self, AppliedQuota, OperatorStorage, PutTeamPolicy, TeamPolicy, TeamSettings,
 };
 use api::resources::policies::{PolicyLayer, RetentionRules};
+use api::{Access, Error};
 use maud::{Markup, html};
-use state::Resource;
 
 use super::frame;
 use crate::action::{self, Form, Outcome};
@@ -28,9 +28,9 @@ const REMOVE: &str = "/console/namespace/policy/remove";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::page(NamespaceTab::Policy.path(), page),
-        action::route(EDIT, form, save),
-        action::route(REMOVE, remove_form, remove),
+        Route::page(NamespaceTab::Policy.path(), Access::Account, page),
+        action::route(EDIT, Access::Account, form, save),
+        action::route(REMOVE, Access::Account, remove_form, remove),
     ]
 }
 

@@ -1,6 +1,6 @@
 //! The Robots tab: a namespace's team robots, and the issuers whose CI identities it may use.
 
-use api::Error;
+use api::{Access, Error};
 use maud::{Markup, html};
 
 use super::frame;
@@ -11,7 +11,7 @@ use crate::route::Route;
 use crate::ui::{self, Icon, NamespaceTab};
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(NamespaceTab::Robots.path(), page)]
+    vec![Route::page(NamespaceTab::Robots.path(), Access::Account, page)]
 }
 
 async fn page(request: PageRequest) -> Result<Page, Error> {

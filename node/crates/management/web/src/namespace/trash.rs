@@ -1,7 +1,7 @@
 //! The Trash tab: what was deleted in a namespace, and can still be restored.
 
 use admin::trash::ListTrashRequest;
-use api::Error;
+use api::{Access, Error};
 use maud::html;
 
 use super::frame;
@@ -12,7 +12,7 @@ use crate::route::Route;
 use crate::ui::{self, Icon, NamespaceTab};
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(NamespaceTab::Trash.path(), page)]
+    vec![Route::page(NamespaceTab::Trash.path(), Access::Account, page)]
 }
 
 async fn page(request: PageRequest) -> Result<Page, Error> {

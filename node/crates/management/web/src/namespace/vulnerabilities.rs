@@ -3,10 +3,10 @@
 mod exceptions;
 mod search;
 
-use api::Error;
+use admin::types::values::GateRow;
 use api::resources::scan::verdicts;
+use api::{Access, Error};
 use maud::{Markup, html};
-use state::rows::GateRow;
 
 use super::frame;
 use crate::administration::parts;
@@ -18,7 +18,10 @@ use crate::ui::{self, NamespaceTab};
 const GATES_MAX: usize = 100;
 
 pub(super) fn routes() -> Vec<Route> {
-    [Route::page(NamespaceTab::Vulnerabilities.path(), page)].into_iter().chain(exceptions::routes()).collect()
+    [Route::page(NamespaceTab::Vulnerabilities.path(), Access::Account, page)]
+        .into_iter()
+        .chain(exceptions::routes())
+        .collect()
 }
 
 async fn page(request: PageRequest) -> Result<Page, Error> {

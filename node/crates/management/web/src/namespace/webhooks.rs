@@ -1,7 +1,7 @@
 //! The webhooks of a namespace.
 
-use api::Error;
 use api::resources::namespaces::{self, NamespaceListing};
+use api::{Access, Error};
 use maud::html;
 
 use super::frame;
@@ -12,7 +12,7 @@ use crate::route::Route;
 use crate::ui::{self, Icon, NamespaceTab};
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(NamespaceTab::Webhooks.path(), page)]
+    vec![Route::page(NamespaceTab::Webhooks.path(), Access::Account, page)]
 }
 
 async fn page(request: PageRequest) -> Result<Page, Error> {

@@ -1,6 +1,6 @@
 //! The page of one region: its replication, what its loss would cost, its members and its links.
 
-use admin::overview::at_risk::Loss;
+use admin::monitor::at_risk::Loss;
 use api::NoInput;
 use api::resources::regions::{self, AtRisk, GetRegion};
 use api::resources::status::{self, MemberSummary, Region, RegionFigures, Status};

@@ -1,9 +1,9 @@
 //! The administration page for regions, and its actions: cordon and pause of a region or a member.
 
 use admin::operation::Operation;
-use api::NoInput;
 use api::resources::regions::{self, GetRegion, SetCordoned, SetMemberCordoned, SetMemberPaused, SetPaused};
 use api::resources::status::{self, MemberSummary, Region};
+use api::{Access, NoInput};
 use health::cluster::{Member, Node};
 use maud::{Markup, html};
 
@@ -18,11 +18,31 @@ const PATH: &str = "/console/admin/regions";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::page(PATH, page),
-        action::route("/console/admin/regions/cordon", |it| form(it, "Cordon"), |it| cordon(it, true)),
-        action::route("/console/admin/regions/uncordon", |it| form(it, "Uncordon"), |it| cordon(it, false)),
-        action::route("/console/admin/regions/pause", |it| form(it, "Pause"), |it| pause(it, true)),
-        action::route("/console/admin/regions/resume", |it| form(it, "Resume"), |it| pause(it, false)),
+        Route::page(PATH, Access::Role(Operation::ClusterStatus), page),
+        action::route(
+            "/console/admin/regions/cordon",
+            Access::Role(Operation::Cordon),
+            |it| form(it, "Cordon"),
+            |it| cordon(it, true),
+        ),
+        action::route(
+            "/console/admin/regions/uncordon",
+            Access::Role(Operation::Cordon),
+            |it| form(it, "Uncordon"),
+            |it| cordon(it, false),
+        ),
+        action::route(
+            "/console/admin/regions/pause",
+            Access::Role(Operation::Cordon),
+            |it| form(it, "Pause"),
+            |it| pause(it, true),
+        ),
+        action::route(
+            "/console/admin/regions/resume",
+            Access::Role(Operation::Cordon),
+            |it| form(it, "Resume"),
+            |it| pause(it, false),
+        ),
     ]
 }
 
@@ -85,7 +105,6 @@ fn rows(request: &PageRequest, region: &Region) -> Markup {
 }
 
 async fn page(request: PageRequest) -> Result<Page, api::Error> {
-    request.api.authorize(Operation::ClusterStatus)?;
     let status = status::get(&request.api, NoInput {}).await?;
     let rows = html! { @for region in &status.regions { (rows(&request, region)) } };
     let guide = [
@@ -102,7 +121,6 @@ async fn page(request: PageRequest) -> Result<Page, api::Error> {
 }
 
 async fn form(request: PageRequest, verb: &'static str) -> Result<Form, api::Error> {
-    request.api.authorize(Operation::Cordon)?;
     let region = regions::get(&request.api, GetRegion { region: request.get("name").to_owned() }).await?;
     let find = |name: String| {
         let names = region.members.iter().map(|member| member.name.as_str());
@@ -131,8 +149,8 @@ async fn pause(request: PageRequest, paused: bool) -> Result<Outcome, api::Error
 }
 
 fn outcome(change: api::Change) -> Outcome {
-    Outcome::new(change.summary, change.command).details(html! {
+    Outcome::new(change.summary.to_string(), &change.command).details(html! {
         @if !change.details.is_empty() { ul { @for line in &change.details { li { (line) } } } }
-        @for warning in &change.warnings { (ui::notice(ui::Tone::Warning, warning, "", "")) }
+        (ui::warnings(&change))
     })
 }

@@ -1,9 +1,9 @@
 //! The Repositories page: a flat list, or one level of the prefix tree.
 
+use admin::types::values::Actions;
 use admin::types::{ContentSize, ListRepositoriesRequest, PrefixUsage, ShowUsageRequest, ShowUsageResponse};
 use api::resources::inventory;
 use maud::{Markup, html};
-use state::rows::Actions;
 
 use super::parts::{self, PAGE_SIZE};
 use super::search;
@@ -81,7 +81,7 @@ fn figures(summary: &PrefixUsage) -> Markup {
 }
 
 fn no_repositories(request: &PageRequest, prefix: &str) -> Markup {
-    let granted = request.viewer.access().readable_prefixes(request.viewer.name());
+    let granted = request.api.readable_prefixes();
     let writable = granted.iter().map(String::as_str).filter(|name| parts::is_allowed(request, name, Actions::PUSH));
     let example =
         format!("{}/app", [prefix].into_iter().chain(writable).find(|name| !name.is_empty()).unwrap_or("team"));

@@ -1,12 +1,13 @@
 //! Rolls back tags, and deletes tags, images and repositories.
 
 use admin::trash::{TAGS_MAX, TrashOperation};
+use admin::types::values::Resource;
 use admin::types::{ContentSize, RollbackTagRequest, ShowImageRequest, ShowRepositoryRequest};
+use api::Access;
 use api::resources::deletions::{self, ImageInput, RepositoryInput, TagInput, TagsInput};
 use api::resources::inventory;
 use itertools::Itertools as _;
 use maud::{Markup, html};
-use state::Resource;
 
 use super::parts;
 use crate::action::{self, Form, Outcome};
@@ -20,11 +21,11 @@ const LINK_HINT: &str = "start again from the page of the image";
 
 pub(super) fn routes() -> [Route; 5] {
     [
-        action::route("/console/tag/rollback", rollback_form, rollback),
-        action::route("/console/tag/delete", delete_tag_form, delete_tag),
-        action::route("/console/tags/delete", delete_tags_form, delete_tags),
-        action::route("/console/image/delete", delete_image_form, delete_image),
-        action::route("/console/repository/delete", delete_repository_form, delete_repository),
+        action::route("/console/tag/rollback", Access::Anyone, rollback_form, rollback),
+        action::route("/console/tag/delete", Access::Anyone, delete_tag_form, delete_tag),
+        action::route("/console/tags/delete", Access::Anyone, delete_tags_form, delete_tags),
+        action::route("/console/image/delete", Access::Anyone, delete_image_form, delete_image),
+        action::route("/console/repository/delete", Access::Anyone, delete_repository_form, delete_repository),
     ]
 }
 
@@ -53,7 +54,7 @@ async fn rollback(request: PageRequest) -> Result<Outcome, api::Error> {
     let action = request.tense("will point", "now points");
     let summary = format!("`{repository}:{tag}` {action} to `{}`.", ui::short_digest(&change.result.to));
     let comparison = ui::table("Comparison", &["Target", "Image", "Platforms", ">Size", ">Pushed"], rows);
-    Ok(Outcome::new(summary, change.command).details(comparison))
+    Ok(Outcome::new(summary, &change.command).details(html! { (comparison) (ui::warnings(&change)) }))
 }
 
 /// Empty for a tag that had no image. It cannot fail, because the change may already have been made.

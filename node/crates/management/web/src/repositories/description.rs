@@ -1,9 +1,9 @@
 //! Shows and edits the description of a repository.
 
+use admin::types::values::{Actions, Resource};
+use api::Access;
 use api::resources::descriptions::{self, DescriptionName, PutDescription};
 use maud::{Markup, html};
-use state::Resource;
-use state::rows::Actions;
 
 use super::{markdown, parts};
 use crate::action::{self, Form, Outcome};
@@ -16,7 +16,7 @@ use crate::ui;
 const EDIT: &str = "/console/repository/describe";
 
 pub(super) fn route() -> Route {
-    action::route(EDIT, form, save)
+    action::route(EDIT, Access::Anyone, form, save)
 }
 
 /// Empty if there is no description, and the viewer cannot add one.

@@ -1,9 +1,9 @@
 //! The history of a tag, with links to roll it back.
 
+use admin::types::values::Actions;
 use admin::types::{TagChange, TagHistoryRequest};
 use api::resources::inventory;
 use maud::{Markup, html};
-use state::rows::Actions;
 
 use super::parts::{self, PAGE_SIZE};
 use crate::page::{Nav, Page};

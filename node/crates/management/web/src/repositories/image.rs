@@ -8,11 +8,11 @@ mod scan;
 mod verdict;
 
 use admin::inventory::PAGE_WAIT;
+use admin::types::values::Actions;
 use admin::types::{ImageSummary, ShowImageRequest, ShowImageResponse};
-use health::images::ImageState;
-use health::images::image_name;
+use api::Access;
+use health::images::{ImageState, image_name};
 use maud::{Markup, html};
-use state::rows::Actions;
 
 use super::{history, parts, retag, tag_list, trashed};
 use crate::page::{Nav, Page};
@@ -23,14 +23,14 @@ use crate::ui::{self, Tone};
 const TAGS_SHOWN: usize = 30;
 
 pub(super) fn manifest_route() -> Route {
-    Route::page(manifest::PATH, manifest::page)
+    Route::page(manifest::PATH, Access::Anyone, manifest::page)
 }
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let (repository, reference) = (request.get("repository"), request.get("reference"));
     let query = ShowImageRequest { repository: repository.to_owned(), reference: reference.to_owned() };
     let shown = match api::resources::contents::image(&request.api, query, PAGE_WAIT).await {
-        Err(error) if error.code == api::Code::NotFound => {
+        Err(error) if error.kind == api::ErrorKind::NotFound => {
             return trashed::page(&request, repository, reference).await?.ok_or(error);
         }
         result => result?,

@@ -1,9 +1,9 @@
 //! What the repository pages have in common.
 
+use admin::types::values::Actions;
 use admin::types::{ContentSize, PullTotals, PushInfo, QuotaUsage};
 use domain::{RepositoryName, actor};
 use maud::{Markup, html};
-use state::rows::Actions;
 
 use crate::page::Page;
 use crate::request::PageRequest;
@@ -51,7 +51,7 @@ pub(super) fn digest_link(repository: &str, digest: &str) -> Markup {
 }
 
 pub(super) fn author(actor: &str, region: &str) -> Markup {
-    html! { "by " (ui::text(state::access::client_name(actor).unwrap_or(actor))) " in " (region) }
+    html! { "by " (ui::text(admin::types::values::client_name(actor).unwrap_or(actor))) " in " (region) }
 }
 
 pub(super) fn pushed(push: Option<&PushInfo>) -> Markup {

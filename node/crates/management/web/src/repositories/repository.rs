@@ -1,9 +1,9 @@
 //! The Repository page: its figures, its tags or manifests, and the policy that applies.
 
+use admin::types::values::Actions;
 use admin::types::{PullsOnDay, ShowRepositoryRequest, ShowRepositoryResponse};
 use api::resources::inventory;
 use maud::{Markup, html};
-use state::rows::Actions;
 
 use super::parts::{self, date};
 use super::tag_list::{manifests, tags};

@@ -1,10 +1,11 @@
 //! Gives an image another tag, or promotes it to another repository.
 
+use admin::types::values::Resource;
+use api::Access;
 use api::resources::inventory::{self, TagInput};
 use api::resources::retag::{self, RetagInput};
 use domain::{Reference, RepositoryName, Tag};
 use maud::{Markup, html};
-use state::Resource;
 
 use super::parts;
 use crate::action::{self, Form, Outcome};
@@ -12,12 +13,12 @@ use crate::form::Field;
 use crate::page::Nav;
 use crate::request::PageRequest;
 use crate::route::Route;
-use crate::ui::{self, Tone};
+use crate::ui;
 
 const PATH: &str = "/console/image/retag";
 
 pub(super) fn route() -> Route {
-    action::route(PATH, form, run)
+    action::route(PATH, Access::Anyone, form, run)
 }
 
 /// Whoever may pull an image may be able to push it elsewhere, so every account gets the button.
@@ -68,8 +69,8 @@ async fn run(request: PageRequest) -> Result<Outcome, api::Error> {
     };
     let change = retag::retag(&request.api, input).await?;
     let details = html! {
-        @for warning in &change.warnings { (ui::notice(Tone::Warning, &ui::sentence(warning), "", "")) }
+        (ui::warnings(&change))
     };
-    let outcome = Outcome::new(change.summary, change.command).details(details);
+    let outcome = Outcome::new(change.summary.to_string(), change.command).details(details);
     Ok(outcome.next("Open the image", ui::image_url(&change.result.repository, &change.result.tag)))
 }

@@ -22,7 +22,7 @@ pub(super) async fn results(request: &PageRequest, prefix: &str) -> Result<Marku
     };
     let found = match inventory::search(&request.api, query).await {
         // An error page would take the search box away while the user types.
-        Err(error) if error.code == api::Code::InvalidArgument => return Ok(error_page::notice(&error)),
+        Err(error) if error.kind == api::ErrorKind::InvalidArgument => return Ok(error_page::notice(&error)),
         found => found?,
     };
     Ok(html! {

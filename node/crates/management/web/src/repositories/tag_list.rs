@@ -1,11 +1,11 @@
 //! The lists of a repository's tags and manifests.
 
+use admin::types::values::Actions;
 use admin::types::{ImageSummary, ListImagesRequest, ListTagsRequest, PushInfo, TagSummary};
 use api::resources::inventory::{self, TagInput};
 use api::resources::scan::report::{Overviews, overviews};
 use health::images::ImageState;
 use maud::{Markup, html};
-use state::rows::Actions;
 
 use super::findings;
 use super::parts::{self, PAGE_SIZE};

@@ -1,9 +1,9 @@
 //! The page of an image or tag that is in the trash.
 
+use admin::types::values::Actions;
 use api::resources::trash;
 use domain::actor;
 use maud::html;
-use state::rows::Actions;
 
 use super::parts;
 use crate::page::{Nav, Page};

@@ -14,7 +14,7 @@ pub(crate) fn badge(tone: Tone, word: &str) -> Markup {
 /// Marks a repository or prefix that is readable without a login. Empty for any other.
 pub(crate) fn public_badge(request: &PageRequest, prefix: &str) -> Markup {
     html! {
-        @if request.viewer.access().is_public(prefix) {
+        @if request.api.is_public(prefix) {
             span.badge.(Tone::Warning.class()) title="Readable without a login" { (icon(Icon::Globe)) "Public" }
         }
     }
@@ -95,4 +95,8 @@ pub(crate) fn notice(tone: Tone, title: &str, cause: &str, next_step: &str) -> M
 
 pub(crate) fn disclosure(summary: &str, body: Markup) -> Markup {
     html! { details.disclosure { summary { (text(summary)) } div.stack { (body) } } }
+}
+
+pub(crate) fn warnings<T>(change: &api::Change<T>) -> Markup {
+    html! { @for warning in &change.warnings { (notice(Tone::Warning, &super::values::sentence(&warning.text), "", "")) } }
 }

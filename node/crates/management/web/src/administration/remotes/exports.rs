@@ -2,7 +2,7 @@
 
 use admin::operation::Operation;
 use api::resources::remotes::exports::{self, Export};
-use api::{Error, NoInput};
+use api::{Access, Error, NoInput};
 use maud::{Markup, html};
 
 use super::common::{self, EXPORTS};
@@ -16,7 +16,10 @@ use crate::ui::{self, Icon, Tone};
 const NEW: &str = "/console/admin/export/new";
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(EXPORTS, list), Route::page(NEW, download_form)]
+    vec![
+        Route::page(EXPORTS, Access::Role(Operation::ClusterStatus), list),
+        Route::page(NEW, Access::Role(Operation::Export), download_form),
+    ]
 }
 
 fn row(Export { region, member, run }: &Export) -> Markup {
@@ -46,8 +49,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
 }
 
 /// An export changes nothing, so the form leads straight to the download.
-async fn download_form(request: PageRequest) -> Result<Page, Error> {
-    request.api.authorize(Operation::Export)?;
+async fn download_form(_: PageRequest) -> Result<Page, Error> {
     let choices = [("false", "Refuse to export"), ("true", "Export what exists")];
     let body = html! {
         form.action.card action="/api/v1/export" {

@@ -2,12 +2,11 @@
 
 use admin::operation::Operation;
 use admin::types::change_import_request::Change as Action;
+use admin::types::values::{RemoteKind, Resource};
 use admin::types::{CutoverImport, FinishImport, ImportSettings, ImportStatus};
-use api::Error;
 use api::resources::remotes::imports::{self, ImportName, PutImport};
+use api::{Access, Error};
 use domain::units::exact_duration;
-use state::Resource;
-use state::rows::RemoteKind;
 
 use super::common::{self, IMPORTS, words_field};
 use crate::action::{self, Form, Outcome};
@@ -30,8 +29,13 @@ pub(super) const VERIFY: &str = "/console/admin/import/verify";
 
 pub(super) fn routes() -> Vec<Route> {
     let controls = [CUTOVER, FINISH, PAUSE, REMOVE, RESUME, SYNC, VERIFY];
-    let controls = controls.map(|path| action::route(path, control_form, control));
-    [NEW, EDIT].map(|path| action::route(path, settings_form, save)).into_iter().chain(controls).collect()
+    let controls =
+        controls.map(|path| action::route(path, Access::Role(Operation::ChangeImport), control_form, control));
+    [NEW, EDIT]
+        .map(|path| action::route(path, Access::Role(Operation::StartImport), settings_form, save))
+        .into_iter()
+        .chain(controls)
+        .collect()
 }
 
 pub(super) async fn find(request: &PageRequest) -> Result<ImportStatus, Error> {
@@ -43,7 +47,6 @@ fn resource(request: &PageRequest) -> Resource {
 }
 
 async fn settings_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::StartImport)?;
     let (form, import) = if request.path == NEW {
         let form = Form::new(Nav::Registries, "New import", "Start import", IMPORTS)
             .field(Field::text("name", "Name").required().help("Lowercase letters, digits and `. _ -`"));
@@ -121,7 +124,6 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
 }
 
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::ChangeImport)?;
     let name = find(&request).await?.name;
     let form = |label: &str, intro: &str| {
         Form::new(Nav::Registries, format!("{label}: {name}"), label, parts::named(IMPORT, &name)).intro(intro)

@@ -1,8 +1,9 @@
 //! Lists imports, and shows the progress and problems of one.
 
+use admin::operation::Operation;
 use admin::types::ImportStatus;
-use api::Error;
 use api::resources::remotes::imports;
+use api::{Access, Error};
 use health::remotes::{
     import_problem_count, import_settings, import_summary, is_working, seconds, verification_summary,
 };
@@ -18,7 +19,10 @@ use crate::route::Route;
 use crate::ui::{self, Icon, Tone};
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(IMPORTS, list), Route::page(IMPORT, page)]
+    vec![
+        Route::page(IMPORTS, Access::Role(Operation::ShowImports), list),
+        Route::page(IMPORT, Access::Role(Operation::ShowImports), page),
+    ]
 }
 
 fn progress_bar(import: &ImportStatus) -> Markup {

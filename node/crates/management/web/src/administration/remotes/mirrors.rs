@@ -2,13 +2,12 @@
 
 use admin::operation::Operation;
 use admin::types::change_mirror_request::Change as Action;
+use admin::types::values::{RemoteKind, Resource};
 use admin::types::{MirrorSettings, MirrorStatus};
-use api::Error;
 use api::resources::remotes::mirrors::{self, MirrorName, PutMirror};
+use api::{Access, Error};
 use health::remotes::{mirror_settings, mirror_summary, seconds};
 use maud::html;
-use state::Resource;
-use state::rows::RemoteKind;
 
 use super::common::{self, MIRRORS, buttons};
 use crate::action::{self, Form, Outcome};
@@ -28,9 +27,15 @@ const RESUME: &str = "/console/admin/mirror/resume";
 const SYNC: &str = "/console/admin/mirror/sync";
 
 pub(super) fn routes() -> Vec<Route> {
-    let mut routes = vec![Route::page(MIRRORS, list), Route::page(MIRROR, page)];
-    routes.extend([NEW, EDIT].map(|path| action::route(path, settings_form, save)));
-    routes.extend([PAUSE, REMOVE, RESUME, SYNC].map(|path| action::route(path, control_form, control)));
+    let mut routes = vec![
+        Route::page(MIRRORS, Access::Role(Operation::ShowMirrors), list),
+        Route::page(MIRROR, Access::Role(Operation::ShowMirrors), page),
+    ];
+    routes.extend([NEW, EDIT].map(|path| action::route(path, Access::Role(Operation::AddMirror), settings_form, save)));
+    routes.extend(
+        [PAUSE, REMOVE, RESUME, SYNC]
+            .map(|path| action::route(path, Access::Role(Operation::ChangeMirror), control_form, control)),
+    );
     routes
 }
 
@@ -94,7 +99,6 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
 }
 
 async fn settings_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::AddMirror)?;
     let (form, mirror) = if request.path == NEW {
         let form = Form::new(Nav::Registries, "New mirror", "Create mirror", MIRRORS)
             .field(Field::text("name", "Name").required().help("Lowercase letters, digits and `. _ -`"));
@@ -130,7 +134,6 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
 }
 
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::ChangeMirror)?;
     let name = find(&request).await?.name;
     let form = |label: &str, intro: &str| {
         Form::new(Nav::Registries, format!("{label}: {name}"), label, parts::named(MIRROR, &name)).intro(intro)

@@ -2,8 +2,8 @@
 
 use admin::operation::Operation;
 use admin::types::{ListSitesRequest, SiteStatus};
-use api::Error;
 use api::resources::sites::{self, SiteName};
+use api::{Access, Error};
 use maud::{Markup, html};
 
 use super::common::{self, SITES};
@@ -17,7 +17,10 @@ use crate::ui::{self, Icon, Tone};
 const REMOVE: &str = "/console/admin/site/remove";
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(SITES, list), action::route(REMOVE, form, remove)]
+    vec![
+        Route::page(SITES, Access::Role(Operation::ListSites), list),
+        action::route(REMOVE, Access::Role(Operation::RemoveSite), form, remove),
+    ]
 }
 
 fn state(site: &SiteStatus) -> Markup {
@@ -91,7 +94,6 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::RemoveSite)?;
     let form = Form::new(Nav::Registries, format!("Remove the site {}", request.get("name")), "Remove site", SITES);
     Ok(form.intro("The site keeps its images and its access. If it still polls, it appears again."))
 }

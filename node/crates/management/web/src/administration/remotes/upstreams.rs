@@ -1,14 +1,13 @@
 //! Lists, shows and changes the upstreams of the pull-through cache.
 
 use admin::operation::Operation;
+use admin::types::values::{RemoteKind, Resource};
 use admin::types::{UpstreamSettings, UpstreamStatus};
-use api::Error;
 use api::resources::remotes::upstreams::{self, DeleteUpstream, PutUpstream, UpstreamName, Warm};
+use api::{Access, Error};
 use domain::units::{exact_duration, exact_size};
 use health::remotes::{hit_ratio, upstream_settings};
 use maud::html;
-use state::Resource;
-use state::rows::RemoteKind;
 
 use super::common::{self, UPSTREAMS, buttons, words_field};
 use crate::action::{self, Form, Outcome};
@@ -26,9 +25,15 @@ const REMOVE: &str = "/console/admin/upstream/remove";
 const WARM: &str = "/console/admin/upstream/warm";
 
 pub(super) fn routes() -> Vec<Route> {
-    let mut routes = vec![Route::page(UPSTREAMS, list), Route::page(UPSTREAM, page)];
-    routes.extend([NEW, EDIT].map(|path| action::route(path, settings_form, save)));
-    routes.extend([REMOVE, WARM].map(|path| action::route(path, control_form, control)));
+    let mut routes = vec![
+        Route::page(UPSTREAMS, Access::Role(Operation::ShowUpstreams), list),
+        Route::page(UPSTREAM, Access::Role(Operation::ShowUpstreams), page),
+    ];
+    routes
+        .extend([NEW, EDIT].map(|path| action::route(path, Access::Role(Operation::AddUpstream), settings_form, save)));
+    routes.extend(
+        [REMOVE, WARM].map(|path| action::route(path, Access::Role(Operation::RemoveUpstream), control_form, control)),
+    );
     routes
 }
 
@@ -102,7 +107,6 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
 }
 
 async fn settings_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::AddUpstream)?;
     let (form, upstream) = if request.path == NEW {
         let name = Field::text("name", "Name").required().help("The registry's host name, such as `docker.io`.");
         let form = Form::new(Nav::Registries, "New upstream", "Add upstream", UPSTREAMS)
@@ -153,7 +157,6 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
 }
 
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::RemoveUpstream)?;
     let name = find(&request).await?.name;
     let form =
         |label: &str| Form::new(Nav::Registries, format!("{label}: {name}"), label, parts::named(UPSTREAM, &name));

@@ -2,12 +2,12 @@
 
 use admin::operation::Operation;
 use admin::types::GatePreview;
+use admin::types::values::Resource;
 use api::resources::gates::{self, Gate, GateName, GateRules, PutGate};
 use api::resources::signers;
-use api::{Error, Listing};
+use api::{Access, Error, Listing};
 use domain::Severity;
 use maud::{Markup, html};
-use state::Resource;
 
 use super::frame::{self, GATES};
 use crate::action::{self, Form, Outcome};
@@ -25,15 +25,14 @@ const FAILING_SHOWN_MAX: usize = 100;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::page(GATES, page),
-        action::route(NEW, form, save),
-        action::route(EDIT, form, save),
-        action::route(REMOVE, form, remove),
+        Route::page(GATES, Access::Role(Operation::ListGates), page),
+        action::route(NEW, Access::Role(Operation::SetGate), form, save),
+        action::route(EDIT, Access::Role(Operation::SetGate), form, save),
+        action::route(REMOVE, Access::Role(Operation::SetGate), form, remove),
     ]
 }
 
 async fn page(request: PageRequest) -> Result<Page, Error> {
-    request.api.authorize(Operation::ListGates)?;
     let page = gates::list(&request.api, input::listing(&request)).await?;
     let rows = html! { @for gate in &page.items { (row(&request, gate)) } };
     let table = ui::table("Gates", &["Applies to", "Guards", "Signed by", "Denies", "State", ""], rows);
@@ -99,7 +98,6 @@ async fn fields(request: &PageRequest, rules: GateRules) -> Result<Vec<Field>, E
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::SetGate)?;
     let form = |title: &str, submit: &str| Form::new(Nav::SupplyChain, title, submit, GATES);
     if request.path == NEW {
         let prefix = Field::text("prefix", "Namespace").value(request.get("prefix")).required();

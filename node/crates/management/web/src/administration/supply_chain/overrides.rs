@@ -2,8 +2,8 @@
 
 use admin::operation::Operation;
 use admin::types::GateOverride;
-use api::Error;
 use api::resources::gates::overrides::{self, OverrideName, PutOverride};
+use api::{Access, Error};
 use maud::{Markup, html};
 
 use super::frame::{self, OVERRIDES};
@@ -19,7 +19,11 @@ const NEW: &str = "/console/admin/override/new";
 const REVOKE: &str = "/console/admin/override/revoke";
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(OVERRIDES, page), action::route(NEW, form, add), action::route(REVOKE, form, revoke)]
+    vec![
+        Route::page(OVERRIDES, Access::Role(Operation::ListGates), page),
+        action::route(NEW, Access::Role(Operation::SetGateOverride), form, add),
+        action::route(REVOKE, Access::Role(Operation::SetGateOverride), form, revoke),
+    ]
 }
 
 async fn page(request: PageRequest) -> Result<Page, Error> {
@@ -48,7 +52,6 @@ fn row(request: &PageRequest, item: &GateOverride) -> Markup {
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::SetGateOverride)?;
     if request.path == REVOKE {
         let form = Form::new(Nav::SupplyChain, "Revoke an override", "Revoke override", OVERRIDES);
         return Ok(form.intro("Tags that have moved to the image stay there."));

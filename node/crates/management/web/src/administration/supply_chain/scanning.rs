@@ -4,7 +4,7 @@ use admin::operation::Operation;
 use admin::types::{ScanDatabase, ScanStatusResponse, ScanWorker};
 use api::resources::scan::database::{self, PutDatabase};
 use api::resources::scan::status::{self, RetryScans};
-use api::{Code, Error, NoInput};
+use api::{Access, Error, ErrorKind, NoInput};
 use domain::units::exact_duration;
 use maud::{Markup, html};
 
@@ -23,10 +23,10 @@ const RETRY: &str = "/console/admin/scanning/retry";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::page(SCANNING, page),
-        action::route(SET, form, set),
-        action::route(REMOVE, form, remove),
-        action::route(RETRY, form, retry),
+        Route::page(SCANNING, Access::Role(Operation::ListGates), page),
+        action::route(SET, Access::Role(Operation::ListGates), form, set),
+        action::route(REMOVE, Access::Role(Operation::ListGates), form, remove),
+        action::route(RETRY, Access::Role(Operation::ListGates), form, retry),
     ]
 }
 
@@ -141,7 +141,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         return Ok(form("Remove the advisory database", "Remove database"));
     }
     let current = match database::get(&request.api, NoInput {}).await {
-        Err(error) if error.code == Code::NotFound => None,
+        Err(error) if error.kind == ErrorKind::NotFound => None,
         found => Some(found?),
     };
     let current = current.as_ref();

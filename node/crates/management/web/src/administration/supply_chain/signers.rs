@@ -1,10 +1,10 @@
 //! Lists, adds, replaces and removes signers.
 
 use admin::operation::Operation;
-use api::Error;
+use admin::types::values::Resource;
 use api::resources::signers::{self, PutSigner, Signer, SignerName};
+use api::{Access, Error};
 use maud::{Markup, html};
-use state::Resource;
 
 use super::frame::{self, SIGNERS};
 use crate::action::{self, Form, Outcome};
@@ -21,10 +21,10 @@ const REMOVE: &str = "/console/admin/signer/remove";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::page(SIGNERS, page),
-        action::route(NEW, form, save),
-        action::route(REPLACE, form, save),
-        action::route(REMOVE, form, remove),
+        Route::page(SIGNERS, Access::Role(Operation::ListGates), page),
+        action::route(NEW, Access::Role(Operation::SetSigner), form, save),
+        action::route(REPLACE, Access::Role(Operation::SetSigner), form, save),
+        action::route(REMOVE, Access::Role(Operation::SetSigner), form, remove),
     ]
 }
 
@@ -84,7 +84,6 @@ fn fields(current: Option<&Signer>) -> [Field; 5] {
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::SetSigner)?;
     // A later error would show the form again, with what was entered.
     request.params.iter().try_for_each(|(_, value)| signers::refuse_private_key(value))?;
     let SignerName { signer } = name(&request);

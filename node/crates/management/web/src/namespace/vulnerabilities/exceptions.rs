@@ -2,8 +2,8 @@
 
 use admin::operation::Operation;
 use admin::types::{ListScanExceptionsRequest, ScanException};
-use api::Error;
 use api::resources::scan::exceptions::{self, AddException, ExceptionName, ImportExceptions};
+use api::{Access, Error};
 use maud::{Markup, html};
 
 use crate::action::{self, Form, Outcome};
@@ -21,7 +21,11 @@ const REMOVE: &str = "/console/exception/remove";
 const CURSOR: &str = "exceptions";
 
 pub(super) fn routes() -> [Route; 3] {
-    [action::route(NEW, form, add), action::route(IMPORT, form, import), action::route(REMOVE, form, remove)]
+    [
+        action::route(NEW, Access::Role(Operation::SetScanExceptions), form, add),
+        action::route(IMPORT, Access::Role(Operation::SetScanExceptions), form, import),
+        action::route(REMOVE, Access::Role(Operation::SetScanExceptions), form, remove),
+    ]
 }
 
 pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Markup, Error> {
@@ -81,7 +85,6 @@ fn row(request: &PageRequest, namespace: &str, exception: &ScanException) -> Mar
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
-    request.api.authorize(Operation::SetScanExceptions)?;
     let namespace = request.get("namespace");
     let back = NamespaceTab::Vulnerabilities.url(namespace);
     let scope = Field::text("scope", "Applies to").required().value(namespace);

@@ -2,7 +2,7 @@
 
 use admin::inventory::PAGE_WAIT;
 use admin::types::{FindImagesRequest, FindImagesResponse, FoundImage};
-use api::{Code, Error};
+use api::{Error, ErrorKind};
 use maud::{Markup, html};
 
 use crate::administration::input::ROWS_PER_PAGE;
@@ -29,8 +29,8 @@ pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Marku
     } else {
         match api::resources::scan::find::search(&request.api, query, PAGE_WAIT).await {
             Ok(found) => results(request, &found),
-            Err(error) if matches!(error.code, Code::InvalidArgument | Code::Conflict) => {
-                ui::notice(Tone::Bad, &ui::sentence(&error.message), "", &ui::sentence(&error.hint))
+            Err(error) if matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::FailedPrecondition) => {
+                ui::notice(Tone::Bad, &ui::sentence(&error.message), "", &ui::sentence(error.hint()))
             }
             Err(error) => return Err(error),
         }

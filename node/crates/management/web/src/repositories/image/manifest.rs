@@ -26,9 +26,9 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
             let description = format!("The download has the exact bytes of `{digest}`. {note}");
             ui::card_with("Manifest", &description, download, html! { pre { (text) } })
         }
-        Err(error) if error.code == api::Code::PermissionDenied => {
+        Err(error) if error.kind == api::ErrorKind::PermissionDenied => {
             let cause = ui::sentence(&error.message);
-            ui::notice(Tone::Neutral, "The manifest is hidden", &cause, &ui::sentence(&error.hint))
+            ui::notice(Tone::Neutral, "The manifest is hidden", &cause, &ui::sentence(error.hint()))
         }
         Err(error) => return Err(error),
     };

@@ -1,6 +1,6 @@
 //! How much of an image each region holds.
 
-use admin::overview::Outage;
+use admin::monitor::Outage;
 use admin::types::ImageRegion;
 use maud::{Markup, html};
 

@@ -1,11 +1,10 @@
 //! What the gates over an image say about it, and why.
 
 use admin::inventory::PAGE_WAIT;
+use admin::types::values::{GateCause, GateExemption, GateResult, Verdict};
 use api::resources::scan::verdicts::{self, Explanation};
 use domain::{Digest, RepositoryName};
 use maud::{Markup, html};
-use state::outcome::GateCause;
-use state::view::{GateExemption, GateResult, Verdict};
 
 use crate::repositories::parts;
 use crate::request::PageRequest;

@@ -1,0 +1,172 @@
+//! Sets and revokes a grant.
+
+use boxed::boxed;
+use domain::Role;
+use domain::role::{is_operator_name, is_user_name, is_user_robot_name};
+use itertools::Itertools;
+use state::access::{
+    AccessControl, GROUP_PREFIX, NETWORK_PREFIX, allows_anonymous_writes, covers, is_anonymous_grantee,
+};
+use state::command::{AuthChange, Command};
+use state::rows::{Actions, Grant};
+use state::{IDENTITY_LEVEL, REMOTE_LEVEL, Resource, SAFETY_LEVEL, TEAMS_LEVEL};
+
+use super::warnings;
+use crate::error::{Error, ErrorKind};
+use crate::operation::Operation;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings, Warning};
+use crate::syntax::describe_prefix;
+use crate::types::{Actions as ApiActions, SetGrantRequest, WarningCode};
+
+/// Operators change all grants. A user changes those in their namespaces, and those of their own robots.
+pub(crate) fn is_editable(caller: &Context, prefix: &str, grantee: &str) -> bool {
+    caller.may_in_namespace(prefix, Operation::SetGrant) || caller.owns(grantee)
+}
+
+pub(crate) fn subject(prefix: &str, grantee: &str) -> String {
+    format!("the grant to {grantee} on {}", describe_prefix(prefix))
+}
+
+fn to_row(request: &SetGrantRequest) -> Grant {
+    let ApiActions { pull, push, delete, admin, scan, bypass } = request.actions.unwrap_or_default();
+    Grant { actions: Actions { pull, push, delete, admin, scan, bypass }, tags: request.tags.clone() }
+}
+
+/// A grant without permissions is a revocation.
+#[boxed]
+impl Mutation for SetGrantRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        if !is_editable(caller, &self.prefix, &self.grantee) {
+            let message = format!("this needs the role `operate`, or `admin` on {}", describe_prefix(&self.prefix));
+            return Err(caller.denied(message, "ask an operator or an admin of the prefix"));
+        }
+        let old = caller.access().grant(&self.prefix, &self.grantee).map_or(Actions::NONE, |old| old.actions);
+        if old.reserved() != to_row(self).actions.reserved() && !caller.may(Operation::SetGrant) {
+            return Err(caller.denied("changing `scan` or `bypass` needs the role `operate`", "ask an operator"));
+        }
+        Ok(())
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        Some(Resource::Grant { prefix: self.prefix.clone(), grantee: self.grantee.clone() })
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let SetGrantRequest { prefix, grantee, .. } = self.clone();
+        let grant = to_row(self);
+        let old = context.access().grant(&prefix, &grantee);
+        let subject = subject(&prefix, &grantee);
+        let mut plan = if grant.actions.is_empty() {
+            Plan::new(Action::Revoke, &subject, CliCommand::new("revoke").arg(&grantee).arg(&prefix))
+                .unchanged_if(old.is_none(), &subject)
+        } else {
+            let settings = |grant: &Grant| {
+                Settings::default().with("permissions", grant.actions.with_implied().names()).with("tags", &grant.tags)
+            };
+            let permissions =
+                if grant.actions == Actions::ALL { "admin".to_owned() } else { grant.actions.names().join(",") };
+            let command = CliCommand::new("grant").arg(&grantee).flag(&permissions).arg(&prefix);
+            let differences = settings(&grant).diff(old.map(settings).as_ref());
+            Plan::put(old.is_some(), &subject, differences, command.options("--tags", &grant.tags))
+        };
+        if plan.change.changed || context.is_rpc {
+            validate(context, &grantee, &grant)?;
+            let metadata = &context.services().metadata;
+            plan.change.warnings =
+                warnings(metadata, &prefix, &grantee, &grant, may_look_up(context, &grantee)).await?;
+        }
+        Ok(plan.proposing(Command::Auth(AuthChange::Grant { prefix, grantee, grant: Some(grant) })).rate_limited())
+    }
+}
+
+fn validate(context: &Context, grantee: &str, grant: &Grant) -> Result<(), Error> {
+    let access = context.access();
+    if access.namespace_of(grantee).is_some() {
+        context.require_level(TEAMS_LEVEL)?;
+    } else if is_user_robot_name(grantee) {
+        context.require_level(IDENTITY_LEVEL)?;
+    } else if is_user_name(grantee) && !is_operator_name(grantee) {
+        context.require_level(SAFETY_LEVEL)?;
+    }
+    if let Some(text) = grantee.strip_prefix(NETWORK_PREFIX) {
+        context.require_level(REMOTE_LEVEL)?;
+        let hint = "use a grantee such as net:10.0.0.0/8";
+        let network = text.parse::<domain::Network>().map_err(|error| Error::invalid(error.to_string(), hint))?;
+        if network.to_string() != text {
+            return Err(Error::invalid(format!("this network must be written as {network}"), hint));
+        }
+        if !Actions::PULL.includes(grant.actions) || !grant.tags.is_empty() {
+            let message = "a network can only be granted pull, for all tags";
+            return Err(Error::invalid(message, "grant other permissions to a user, robot or group"));
+        }
+    }
+    if grant.actions.admin && !grant.tags.is_empty() {
+        let message = "--tags cannot limit `admin`, because an admin can grant any tag";
+        return Err(Error::invalid(message, "grant push or delete with --tags, or admin without it"));
+    }
+    if !context.has_role(Role::Own) && allows_anonymous_writes(grantee, grant.actions) {
+        let message = "letting clients write without a login needs the role `own`";
+        let hint = "ask an owner of the cluster, or grant to a user, robot or group";
+        return Err(Error::new(ErrorKind::PermissionDenied, message, hint));
+    }
+    Ok(())
+}
+
+/// Show the result only to a caller who may make the change, because it counts the repositories under `prefix`.
+#[boxed]
+pub async fn warnings(
+    metadata: &consensus::Handle,
+    prefix: &str,
+    grantee: &str,
+    grant: &Grant,
+    may_look_up: bool,
+) -> Result<Vec<Warning>, Error> {
+    let access = &*metadata.access()?;
+    let mut plan = Plan::default();
+    if is_anonymous_grantee(grantee) && grant.actions.pull && !access.is_readable_by(grantee, prefix) {
+        plan = plan.warn(WarningCode::Exposure, [warnings::exposure(metadata, prefix, grantee).await?]);
+    }
+    if grantee.starts_with(NETWORK_PREFIX) && !grant.actions.is_empty() {
+        let public = access.readable_prefixes(None).into_iter().find(|public| covers(public, prefix));
+        let warning =
+            public.map(|public| format!("the grant to * on `{public}` still allows pulls from every network"));
+        plan = plan.warn(WarningCode::Exposure, warning);
+    }
+    if !grant.tags.is_empty() && !grant.actions.push && !grant.actions.delete {
+        plan = plan.warn(WarningCode::NoEffect, ["tags limit only push and delete; every tag can be pulled"]);
+    }
+    if !grant.actions.admin {
+        let orphaned = warnings::last_admin(access, [prefix], |on, to, _| on == prefix && to == grantee);
+        plan = plan.warn(WarningCode::LastAdmin, orphaned);
+    }
+    if grant.actions.is_empty() || !may_look_up {
+        return Ok(plan.change.warnings);
+    }
+    if access.is_unclaimed(grantee) {
+        return Ok(plan.warn(WarningCode::Unclaimed, [describe_unclaimed(access, grantee)]).change.warnings);
+    }
+    let owner = access.owner_of(grantee).filter(|_| access.is_limited_by_owner(prefix, grantee, grant.actions));
+    let limited =
+        |owner| format!("the grant counts only where `{owner}`, who owns the robot, has the same permissions");
+    Ok(plan.warn(WarningCode::NoEffect, owner.map(limited)).change.warnings)
+}
+
+fn describe_unclaimed(access: &AccessControl, grantee: &str) -> String {
+    let reason = match grantee.strip_prefix(GROUP_PREFIX) {
+        Some(group) => format!("the group `{group}` has no members; anyone who is added to it gets this grant"),
+        None if access.has_group(grantee) => {
+            format!("there is no user or robot `{grantee}`; for the group, write `@{grantee}`")
+        }
+        None => format!("there is no user or robot `{grantee}`; anyone who gets that name gets this grant"),
+    };
+    format!("the grant is unclaimed: {reason}")
+}
+
+/// True if the response may tell whether the grantee exists. A dry run is neither audited nor rate limited, so it tells
+/// a user without a role only about their own robots and those of their namespaces.
+fn may_look_up(caller: &Context, grantee: &str) -> bool {
+    !caller.is_dry_run()
+        || caller.has_role(Role::View)
+        || caller.owns(grantee)
+        || caller.namespace_of(grantee).is_some_and(|namespace| caller.administers(namespace))
+}

@@ -1,0 +1,111 @@
+//! Polls the status of each peer, and remembers since when it has not answered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use domain::NodeId;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use runtime::clock::{self, Instant};
+
+use super::demand::Demand;
+use crate::peers::fetch_status;
+use crate::phase::Services;
+use crate::types::NodeStatusResponse;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// For a healthy peer while the console is idle. Polling never stops, so that an outage has a known start.
+const IDLE_INTERVAL: Duration = Duration::from_secs(3);
+/// An older answer says nothing about the present. It occurs after this process was suspended.
+const AGE_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Outage {
+    /// Unix time of the first request that failed.
+    pub since_ms: u64,
+    /// False if this node did not see the peer just before, for example because it restarted.
+    pub is_start_known: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct Poll {
+    pub(crate) at: Instant,
+    pub(crate) answer: Result<NodeStatusResponse, String>,
+    pub(crate) outage: Option<Outage>,
+}
+
+impl Poll {
+    fn after(previous: Option<&Poll>, answer: Result<NodeStatusResponse, String>, asked_ms: u64) -> Poll {
+        let new_outage = Outage { since_ms: asked_ms, is_start_known: previous.is_some() };
+        let outage = answer.is_err().then(|| previous.and_then(|poll| poll.outage).unwrap_or(new_outage));
+        Poll { at: clock::now(), answer, outage }
+    }
+
+    fn is_due_when_idle(&self) -> bool {
+        self.at.elapsed() + INTERVAL / 2 >= IDLE_INTERVAL
+            || !self.answer.as_ref().is_ok_and(|status| status.problems.is_empty())
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Poller {
+    pub(crate) demand: Demand,
+    polls: Mutex<BTreeMap<NodeId, Poll>>,
+}
+
+impl Poller {
+    pub(crate) fn latest(&self, node: NodeId) -> Option<Poll> {
+        self.polls.lock().get(&node).filter(|poll| poll.at.elapsed() < AGE_MAX).cloned()
+    }
+
+    pub(crate) fn unreachable(&self) -> BTreeSet<NodeId> {
+        self.polls.lock().iter().filter(|(_, poll)| poll.outage.is_some()).map(|(node, _)| *node).collect()
+    }
+
+    pub(crate) async fn run(&self, services: &Services) {
+        loop {
+            let next_round = clock::now() + INTERVAL;
+            // Requests report an unreadable state themselves.
+            let mut peers = services.metadata.local_view().and_then(|view| view.nodes()).unwrap_or_default();
+            peers.retain(|node| !node.removed && node.id != services.metadata.identity().node);
+            self.polls.lock().retain(|id, _| peers.iter().any(|node| node.id == *id));
+            if !self.demand.is_active() && services.metadata.quorum().has_quorum {
+                peers.retain(|node| self.polls.lock().get(&node.id).is_none_or(Poll::is_due_when_idle));
+            }
+            join_all(peers.into_iter().map(|node| self.poll(services, node.id))).await;
+            drop(tokio::time::timeout_at(next_round, self.demand.resumed()).await);
+        }
+    }
+
+    async fn poll(&self, services: &Services, node: NodeId) {
+        let asked_ms = clock::wall_ms();
+        let answer = fetch_status(services, node).await;
+        let poll = Poll::after(self.latest(node).as_ref(), answer, asked_ms);
+        self.polls.lock().insert(node, poll);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The outage after polls at the times 0, 1, 2 and so on.
+    fn outage_after(answered: &[bool]) -> Option<Outage> {
+        let poll = |previous: Option<Poll>, (at_ms, has_answered): (u64, &bool)| {
+            let answer = has_answered.then(NodeStatusResponse::default).ok_or_else(String::new);
+            Some(Poll::after(previous.as_ref(), answer, at_ms))
+        };
+        (0..).zip(answered).fold(None, poll)?.outage
+    }
+
+    #[test]
+    fn outage_lasts_from_the_first_failure_to_the_next_answer() {
+        assert_eq!(outage_after(&[false, true, false, false]), Some(Outage { since_ms: 2, is_start_known: true }));
+        assert_eq!(outage_after(&[true, false, true]), None);
+    }
+
+    #[test]
+    fn outage_of_a_peer_that_never_answered_has_no_known_start() {
+        assert_eq!(outage_after(&[false, false]), Some(Outage { since_ms: 0, is_start_known: false }));
+    }
+}

@@ -1,0 +1,163 @@
+//! Starts and changes imports.
+
+use boxed::boxed;
+use consensus::Origin;
+use domain::Role;
+use domain::units::exact_duration;
+use state::Resource;
+use state::rows::RemoteKind::Import;
+
+use super::allowlist;
+use super::changes::{check_address, explain, put, report, unknown, url, with_preview};
+use crate::error::{Error, VERSION_HINT};
+use crate::operation::Operation;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings, non_empty};
+use crate::types::change_import_request::Change;
+use crate::types::{
+    ChangeImportRequest, CutoverImport, ImportSettings, ImportStatus, PlanImportResponse, PreviewChangeRequest,
+    RemoteConnection, StartImportRequest,
+};
+
+/// The status fills these in, so they count as not set when settings are compared.
+const CONCURRENCY_DEFAULT: u32 = 32;
+
+const PRUNE_PERCENT_DEFAULT: u32 = 25;
+
+pub(crate) fn find(context: &Context, name: &str) -> Result<Option<ImportStatus>, Error> {
+    Ok(context.services().imports.statuses(context.view(), Some(name))?.pop())
+}
+
+fn options(settings: &ImportSettings) -> Settings {
+    Settings::default()
+        .with("prefix", non_empty(&settings.prefix))
+        .with("map", &settings.map)
+        .with("include", &settings.include)
+        .with("exclude", &settings.exclude)
+        .with("tag", &settings.tags)
+        .with_flag("no-tags", settings.no_tags)
+        .with("repository", &settings.repositories)
+        .with("gitlab-api", non_empty(&settings.gitlab_api))
+        .with("gitlab-path", non_empty(&settings.gitlab_path))
+        .with("every", (settings.every_ms > 0).then(|| exact_duration(settings.every_ms)))
+        .with_flag("follow", settings.follow)
+        .with("site", non_empty(&settings.site))
+        .with("bandwidth", non_empty(&settings.bandwidth))
+        .with("bandwidth-hours", non_empty(&settings.bandwidth_hours))
+        .with_flag("prune", settings.prune)
+        .with(
+            "prune-max",
+            settings.prune_max_percent.filter(|percent| settings.prune && *percent != PRUNE_PERCENT_DEFAULT),
+        )
+        .with_flag("overwrite", settings.overwrite)
+        .with_flag("link-existing", settings.link_existing)
+        .with_flag("restore", settings.restore)
+        .with("base", &settings.bases)
+        .with("via", non_empty(&settings.via))
+        .with("concurrency", Some(settings.concurrency).filter(|count| ![0, CONCURRENCY_DEFAULT].contains(count)))
+}
+
+/// GitLab's API also receives the password, so changing its URL counts as a new address.
+fn authorize_import(context: &Context, request: &StartImportRequest) -> Result<(), Error> {
+    let gitlab_api = request.settings.as_ref().map_or("", |settings| &settings.gitlab_api);
+    match &request.connection {
+        _ if context.has_role(Role::Own) => {}
+        // A URL alone may keep the stored connection.
+        Some(connection) if *connection != (RemoteConnection { url: connection.url.clone(), ..Default::default() }) => {
+            allowlist::check_helper_recipient(connection, gitlab_api)?;
+        }
+        _ => authorize_address(context, &request.name, gitlab_api)?,
+    }
+    check_address(context, &request.connection)
+}
+
+/// Checks that a caller who is not an owner may use the stored connection of an import for `url`.
+fn authorize_address(context: &Context, name: &str, url: &str) -> Result<(), Error> {
+    let view = context.view();
+    let Some(import) = find(context, name)? else { return Ok(()) };
+    let remote = import.remote.unwrap_or_default();
+    if ["", &remote.url, &import.settings.unwrap_or_default().gitlab_api].contains(&url) {
+        return Ok(());
+    }
+    allowlist::check_reuse(&view.egress()?, remote)
+}
+
+#[boxed]
+impl Mutation for StartImportRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::StartImport)
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        Some(Resource::Remote(Import, self.name.clone()))
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        authorize_import(context, self)?;
+        let before = find(context, &self.name)?.filter(|status| self.replace && status.state != "finished");
+        let before = before.and_then(|status| status.settings);
+        let command = CliCommand::new("import start").arg(&self.name).options("--from", url(&self.connection));
+        let settings = options(&self.settings.clone().unwrap_or_default());
+        Ok(put(
+            &format!("the import {}", self.name),
+            command,
+            &self.connection,
+            &settings,
+            before.as_ref().map(options),
+        ))
+    }
+
+    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, context, "import", context.services().imports.start(origin, self.clone()).await)
+    }
+}
+
+/// Reads the source, and reports what an import would copy.
+#[boxed]
+pub async fn survey(context: &Context, request: StartImportRequest) -> Result<PlanImportResponse, Error> {
+    context.authorize(Operation::PlanImport)?;
+    authorize_import(&context.caught_up().await?, &request)?;
+    context.services().imports.plan(request).await.map_err(|error| explain(context.services(), "import", error))
+}
+
+#[boxed]
+impl Mutation for ChangeImportRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::ChangeImport)
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        Some(Resource::Remote(Import, self.name.clone()))
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let name = &self.name;
+        let change =
+            self.change.as_ref().ok_or_else(|| Error::invalid("the request contains no change", VERSION_HINT))?;
+        let before = find(context, name)?.ok_or_else(|| unknown(Import, name))?;
+        let command = |verb| CliCommand::new("import").flag(verb).arg(name);
+        let (action, what, command) = match change {
+            Change::Pause(true) => (Action::Pause, "", command("pause")),
+            Change::Pause(false) => (Action::Resume, "", command("resume")),
+            Change::PreviewResume(_) => (Action::Preview, "", command("resume").flag("--dry-run")),
+            Change::Cancel(_) => (Action::Remove, "", command("cancel")),
+            Change::Sync(_) => (Action::Start, "another pass of ", command("sync")),
+            Change::Verify(_) => (Action::Start, "the verification of ", command("verify")),
+            Change::Finish(finish) => (Action::Start, "to finish ", command("finish").flag_if(finish.force, "--force")),
+            Change::Cutover(CutoverImport { source_url }) => {
+                if !context.has_role(Role::Own) {
+                    authorize_address(context, name, source_url)?;
+                }
+                (Action::Start, "the cutover of ", command("cutover").options("--source-url", non_empty(source_url)))
+            }
+        };
+        let subject = format!("{what}the import {name}");
+        let plan = Plan::new(action, &subject, command)
+            .unchanged_if(*change == Change::Pause(before.state == "paused"), &subject);
+        let end_import = matches!(change, Change::Finish(_) | Change::Cancel(true)).then(|| name.clone());
+        Ok(with_preview(plan, context, PreviewChangeRequest { end_import, ..Default::default() }).await)
+    }
+
+    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, context, "import", context.services().imports.change(origin, self.clone()).await)
+    }
+}

@@ -1,0 +1,81 @@
+//! Adds and changes push mirrors.
+
+use boxed::boxed;
+use consensus::Origin;
+use state::Resource;
+use state::rows::RemoteKind::Mirror;
+
+use super::changes::{check_address, put, report, unknown, url};
+use crate::error::{Error, VERSION_HINT};
+use crate::operation::Operation;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings, non_empty};
+use crate::syntax::describe_prefix;
+use crate::types::change_mirror_request::Change;
+use crate::types::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, MirrorStatus};
+
+pub(crate) fn find(context: &Context, name: &str) -> Result<Option<MirrorStatus>, Error> {
+    Ok(context.services().mirrors.statuses(context.view(), Some(name))?.pop())
+}
+
+fn options(settings: &MirrorSettings) -> Settings {
+    Settings::default()
+        .with_argument("prefix", describe_prefix(&settings.prefix))
+        .with_flag("strip-prefix", settings.strip_prefix)
+        .with_flag("deletes", settings.deletes)
+        .with("via", non_empty(&settings.via))
+}
+
+#[boxed]
+impl Mutation for AddMirrorRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::AddMirror)
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        Some(Resource::Remote(Mirror, self.name.clone()))
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        check_address(context, &self.connection)?;
+        let before = find(context, &self.name)?.and_then(|status| status.settings).filter(|_| self.replace);
+        let settings = self.settings.clone().unwrap_or_default();
+        let command = CliCommand::new("mirror push").arg(non_empty(&settings.prefix).unwrap_or("/"));
+        let command = url(&self.connection).into_iter().fold(command, CliCommand::arg).option("--name", &self.name);
+        let subject = format!("the mirror {}", self.name);
+        Ok(put(&subject, command, &self.connection, &options(&settings), before.as_ref().map(options)))
+    }
+
+    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, context, "mirror", context.services().mirrors.add(origin, self.clone()).await)
+    }
+}
+
+#[boxed]
+impl Mutation for ChangeMirrorRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::ChangeMirror)
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        Some(Resource::Remote(Mirror, self.name.clone()))
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let before = find(context, &self.name)?.ok_or_else(|| unknown(Mirror, &self.name))?;
+        let (action, what, command) = match self.change {
+            Some(Change::Pause(true)) => (Action::Pause, "", "pause"),
+            Some(Change::Pause(false)) => (Action::Resume, "", "resume"),
+            Some(Change::PreviewResume(_)) => (Action::Preview, "", "resume --dry-run"),
+            Some(Change::Sync(_)) => (Action::Start, "a full sync of ", "sync"),
+            Some(Change::Remove(_)) => (Action::Remove, "", "remove"),
+            None => return Err(Error::invalid("the request contains no change", VERSION_HINT)),
+        };
+        let subject = format!("{what}the mirror {}", self.name);
+        let plan = Plan::new(action, &subject, CliCommand::new("mirror").flag(command).arg(&self.name));
+        Ok(plan.unchanged_if(self.change == Some(Change::Pause(before.state == "paused")), &subject))
+    }
+
+    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, context, "mirror", context.services().mirrors.change(origin, self.clone()).await)
+    }
+}

@@ -1,0 +1,64 @@
+//! The description of a repository. Whoever sees the repository reads it, and whoever may push changes it.
+
+use boxed::boxed;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use state::{Resource, rows};
+
+use crate::description::summary;
+use crate::error::Error;
+use crate::runner::{Change, Context};
+use crate::types::SetDescriptionRequest;
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct DescriptionName {
+    pub repository: String,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct RepositoryDescription {
+    pub repository: String,
+    /// Markdown. Empty if there is none.
+    pub description: String,
+    /// When it was last changed. Null if there is none.
+    pub updated_at_ms: Option<u64>,
+    pub etag: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct PutDescription {
+    pub repository: String,
+    /// Markdown of up to 16 KiB. Empty removes the description.
+    #[schemars(length(max = rows::Description::BYTES_MAX))]
+    pub description: String,
+}
+
+#[boxed]
+pub async fn get(context: &Context, input: DescriptionName) -> Result<RepositoryDescription, Error> {
+    let name = context.existing_repository(&input.repository)?;
+    let row = context.view().description(&name)?;
+    Ok(RepositoryDescription {
+        repository: input.repository,
+        updated_at_ms: row.as_ref().map(|row| row.at_ms),
+        description: row.map(|row| row.text).unwrap_or_default(),
+        etag: context.etag(&Resource::Description(name))?,
+    })
+}
+
+#[boxed]
+pub async fn put(context: &Context, input: PutDescription) -> Result<Change, Error> {
+    context.run(&SetDescriptionRequest { repository: input.repository, description: input.description }).await
+}
+
+/// The first line of the description of each repository, or an empty string.
+pub(super) async fn summaries(context: &Context, repositories: Vec<String>) -> Result<Vec<String>, Error> {
+    let read = move |context: &Context| {
+        let mut lines = Vec::new();
+        for name in &repositories {
+            let row = context.visible_repository(name).ok().map(|name| context.view().description(&name));
+            lines.push(row.transpose()?.flatten().map(|row| summary(&row.text)).unwrap_or_default());
+        }
+        Ok(lines)
+    };
+    context.blocking(read).await
+}

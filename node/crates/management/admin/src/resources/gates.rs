@@ -1,0 +1,143 @@
+//! Gates and their verdicts. Operators change gates. Other callers see those that can apply to their repositories.
+
+pub mod overrides;
+
+use boxed::boxed;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use state::Resource;
+use state::rows::GateRow;
+
+use crate::error::Error;
+use crate::gates::{check, settings};
+use crate::resources::paging::{Listing, Page};
+use crate::runner::{Change, Context};
+use crate::syntax::{NAME, POLICY_GLOB, PREFIX, describe_prefix};
+use crate::types::{CheckGateRequest, CheckGateResponse, GatePreview, GateSettings, SetGateRequest};
+
+/// A gate needs `signed_by`, `deny` or both.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct GateRules {
+    /// Globs of the tags that can only move to an image that passes. The default is `*`, or none with `pulls`.
+    #[serde(default)]
+    #[schemars(inner(pattern(POLICY_GLOB.pattern)))]
+    pub tags: Vec<String>,
+    /// An image needs a signature by any one of these signers.
+    #[serde(default)]
+    #[schemars(inner(pattern(NAME.pattern)))]
+    pub signed_by: Vec<String>,
+    /// Refuses findings of this severity or a higher one.
+    #[schemars(extend("enum" = ["critical", "high", "medium", "low", "unknown", null]))]
+    pub deny: Option<String>,
+    /// `deny` counts only the findings that have a fix.
+    #[serde(default)]
+    pub fixable: bool,
+    /// `deny` accepts an image whose scan ended without a result, and a stale database.
+    #[serde(default)]
+    pub allow_unscanned: bool,
+    /// Also refuses pulls of every image under the prefix that does not pass.
+    #[serde(default)]
+    pub pulls: bool,
+    /// Only reports what it would refuse.
+    #[serde(default)]
+    pub observe: bool,
+}
+
+impl From<GateSettings> for GateRules {
+    fn from(settings: GateSettings) -> GateRules {
+        let GateSettings { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe } = settings;
+        let deny = (!deny.is_empty()).then_some(deny);
+        GateRules { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe }
+    }
+}
+
+impl From<GateRules> for GateSettings {
+    fn from(rules: GateRules) -> GateSettings {
+        let GateRules { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe } = rules;
+        GateSettings { tags, signed_by, deny: deny.unwrap_or_default(), fixable, allow_unscanned, pulls, observe }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "PrefixGate")]
+pub struct Gate {
+    /// Empty for all repositories.
+    pub prefix: String,
+    #[serde(flatten)]
+    pub rules: GateRules,
+    /// `enforcing`, `observing`, or `preparing` while it guards tags but does not refuse all pulls yet.
+    pub state: String,
+    /// The signers in `signed_by` that have been removed.
+    pub missing_signers: Vec<String>,
+    pub etag: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct GateName {
+    pub prefix: String,
+}
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct PutGate {
+    pub prefix: String,
+    #[serde(flatten)]
+    pub rules: GateRules,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct GateEffect {
+    /// Only in a dry run.
+    pub preview: Option<GatePreview>,
+}
+
+/// A hidden gate gets the same answer as a missing one.
+fn find(context: &Context, prefix: &str) -> Result<GateRow, Error> {
+    PREFIX.check(prefix)?;
+    let message = format!("there is no gate for {}", describe_prefix(prefix));
+    let row = context.view().gate(prefix)?.filter(|_| settings::is_visible(context.visibility(), prefix));
+    row.ok_or_else(|| Error::not_found(message, "list the gates; one on a shorter prefix may apply"))
+}
+
+fn describe(context: &Context, prefix: String, row: GateRow) -> Result<Gate, Error> {
+    let etag = context.etag(&Resource::Gate(prefix.clone()))?;
+    let gate = settings::describe(context.view(), prefix, row)?;
+    let rules = gate.settings.unwrap_or_default().into();
+    Ok(Gate { prefix: gate.prefix, rules, state: gate.state, missing_signers: gate.missing_signers, etag })
+}
+
+#[boxed]
+pub async fn list(context: &Context, input: Listing) -> Result<Page<Gate>, Error> {
+    let scan = move |context: &Context| {
+        let mut gates = context.view().gates()?;
+        gates.retain(|(prefix, _)| settings::is_visible(context.visibility(), prefix));
+        let page = input.page(gates, |(prefix, _)| settings::cursor(prefix));
+        page.try_map(|(prefix, row)| describe(context, prefix, row))
+    };
+    context.blocking(scan).await
+}
+
+#[boxed]
+pub async fn get(context: &Context, GateName { prefix }: GateName) -> Result<Gate, Error> {
+    let row = find(context, &prefix)?;
+    describe(context, prefix, row)
+}
+
+#[boxed]
+pub async fn put(context: &Context, PutGate { prefix, rules }: PutGate) -> Result<Change<GateEffect>, Error> {
+    PREFIX.check(&prefix)?;
+    let request = SetGateRequest { prefix, settings: Some(rules.into()), ..Default::default() };
+    Ok(context.run(&request).await?.map(|response| GateEffect { preview: response.preview }))
+}
+
+#[boxed]
+pub async fn delete(context: &Context, GateName { prefix }: GateName) -> Result<Change, Error> {
+    PREFIX.check(&prefix)?;
+    Ok(context.run(&SetGateRequest { prefix, remove: true, ..Default::default() }).await?.map(drop))
+}
+
+#[boxed]
+pub async fn verdict(context: &Context, request: CheckGateRequest) -> Result<CheckGateResponse, Error> {
+    // Security control: verdict-visibility
+    context.visible_repository(&request.repository)?;
+    check::check(context.services(), context.view(), request).await
+}

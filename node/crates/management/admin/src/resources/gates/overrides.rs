@@ -1,0 +1,52 @@
+//! Overrides of gates. Callers without a role see one only in the verdict on its image.
+
+use boxed::boxed;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use state::rows;
+
+use crate::error::Error;
+use crate::gates::overrides;
+use crate::operation::Operation;
+use crate::resources::paging::{Listing, Page};
+use crate::runner::{Change, Context};
+use crate::types::{GateOverride, SetGateOverrideRequest};
+
+const REASON_BYTES_MAX: usize = rows::GateOverride::REASON_BYTES_MAX;
+const TTL_MS_MAX: u64 = rows::GateOverride::TTL_MS_MAX;
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct OverrideName {
+    pub repository: String,
+    pub digest: String,
+}
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct PutOverride {
+    pub repository: String,
+    pub digest: String,
+    /// Everyone who may see the image can read it.
+    #[schemars(length(min = 1, max = REASON_BYTES_MAX))]
+    pub reason: String,
+    /// Each request starts the lifetime again.
+    #[schemars(range(min = 1, max = TTL_MS_MAX))]
+    pub ttl_ms: u64,
+}
+
+#[boxed]
+pub async fn list(context: &Context, input: Listing) -> Result<Page<GateOverride>, Error> {
+    context.authorize(Operation::ListGateOverrides)?;
+    context.blocking(move |context| Ok(input.page(overrides::under(context.view(), "")?, overrides::cursor))).await
+}
+
+#[boxed]
+pub async fn put(context: &Context, input: PutOverride) -> Result<Change, Error> {
+    let PutOverride { repository, digest, reason, ttl_ms } = input;
+    overrides::parse_image(&repository, &digest)?;
+    context.run(&SetGateOverrideRequest { repository, digest, reason, ttl_ms, remove: false }).await
+}
+
+#[boxed]
+pub async fn delete(context: &Context, OverrideName { repository, digest }: OverrideName) -> Result<Change, Error> {
+    context.run(&SetGateOverrideRequest { repository, digest, remove: true, ..Default::default() }).await
+}

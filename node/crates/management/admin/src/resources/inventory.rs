@@ -1,0 +1,42 @@
+//! Repositories, tags, images, search and usage. Every answer covers only the repositories that the caller may see.
+
+pub mod docker_search;
+mod history;
+
+use boxed::boxed;
+
+use crate::error::{Error, ErrorKind};
+use crate::runner::Context;
+use crate::{inventory, types};
+pub use history::{TagInput, TagTarget, history, rollback, tag};
+
+const ATTEMPTS_MAX: usize = 4;
+
+/// A query reads a newer state than its context, and could show what was pushed after a revocation. It is therefore
+/// repeated if the caller's permissions have changed.
+macro_rules! queries {
+    ($($name:ident($request:ident) -> $response:ident;)*) => {$(
+        #[boxed]
+        pub async fn $name(context: &Context, request: types::$request) -> Result<types::$response, Error> {
+            let mut visibility = context.visibility().clone();
+            for _ in 0..ATTEMPTS_MAX {
+                let result = inventory::$name(context.services(), &visibility, request.clone()).await;
+                if std::mem::replace(&mut visibility, context.refreshed()?.visibility().clone()) == visibility {
+                    return result;
+                }
+            }
+            Err(Error::new(ErrorKind::Unavailable, "your permissions kept changing during the request", "retry"))
+        }
+    )*};
+}
+
+queries! {
+    repositories(ListRepositoriesRequest) -> ListRepositoriesResponse;
+    repository(ShowRepositoryRequest) -> ShowRepositoryResponse;
+    tags(ListTagsRequest) -> ListTagsResponse;
+    images(ListImagesRequest) -> ListImagesResponse;
+    image(ShowImageRequest) -> ShowImageResponse;
+    search(SearchRequest) -> SearchResponse;
+    usage(ShowUsageRequest) -> ShowUsageResponse;
+    unused(ListUnusedRequest) -> ListUnusedResponse;
+}

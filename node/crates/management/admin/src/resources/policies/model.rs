@@ -1,0 +1,147 @@
+//! The JSON form of policies, and how it is read from the state.
+
+use std::collections::BTreeMap;
+
+use policy::{EffectivePolicy, Policies, PolicySettings, Setting, TeamSettings};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use state::{Resource, View, rows};
+
+use crate::error::Error;
+use crate::runner::Context;
+
+const TEAMS_LISTED_MAX: usize = 1_000;
+
+/// The values of `durability`, `sparse` and `immutable_tags` that come from a parent. A GET always fills in those three
+/// fields, so a PUT treats each as null while it equals the value here.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct InheritedValues {
+    pub durability: Option<String>,
+    pub sparse: Option<bool>,
+    pub immutable_tags: Option<Vec<String>>,
+}
+
+impl InheritedValues {
+    pub fn remove_from(&self, settings: PolicySettings) -> PolicySettings {
+        PolicySettings {
+            durability: settings.durability.filter(|value| Some(value) != self.durability.as_ref()),
+            sparse: settings.sparse.filter(|value| Some(*value) != self.sparse),
+            immutable_tags: settings.immutable_tags.filter(|value| Some(value) != self.immutable_tags.as_ref()),
+            ..settings
+        }
+    }
+}
+
+/// What counts against a quota.
+#[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
+pub struct PolicyUsage {
+    pub bytes: u64,
+    pub manifests: u64,
+    pub tags: u64,
+    pub repositories: u64,
+    /// Content from before the quota was set is still being counted.
+    pub counting: bool,
+}
+
+impl From<&rows::QuotaRow> for PolicyUsage {
+    fn from(row: &rows::QuotaRow) -> Self {
+        let rows::Usage { bytes, manifests, tags, repositories } = row.used;
+        PolicyUsage { bytes, manifests, tags, repositories, counting: row.cursor.is_some() }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SetBy {
+    Operator,
+    Team,
+}
+
+/// The immutable tags, trash period and retention that operators, or a team, have set on one prefix.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct PolicyLayer {
+    pub prefix: String,
+    pub set_by: SetBy,
+    #[serde(flatten)]
+    pub settings: TeamSettings,
+}
+
+impl From<rows::PolicyLayer> for PolicyLayer {
+    fn from(layer: rows::PolicyLayer) -> Self {
+        PolicyLayer {
+            prefix: layer.prefix,
+            set_by: if layer.is_team { SetBy::Team } else { SetBy::Operator },
+            settings: crate::policy::team::to_settings(layer.settings),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct Policy {
+    /// Empty for the registry's default policy.
+    pub prefix: String,
+    #[serde(flatten)]
+    pub settings: PolicySettings,
+    pub inherited: InheritedValues,
+    pub effective: EffectivePolicy,
+    /// The prefix that decides each setting. A setting that is absent has its default.
+    pub sources: BTreeMap<String, String>,
+    /// Null without a quota.
+    pub usage: Option<PolicyUsage>,
+    /// A change of this placement is still being applied.
+    pub moving: bool,
+    /// Up to 1,000 team policies at or under the prefix, except under a longer prefix that has a policy. They apply in
+    /// addition to `effective`.
+    pub teams: Vec<PolicyLayer>,
+    pub etag: Option<String>,
+}
+
+/// All policies, and the usage of their quotas.
+pub(super) struct PolicyRows {
+    pub(super) policies: Policies,
+    quotas: BTreeMap<String, rows::QuotaRow>,
+    /// By the nearest prefix that has a policy.
+    teams: BTreeMap<String, Vec<PolicyLayer>>,
+}
+
+impl PolicyRows {
+    pub(super) fn read(view: &View) -> Result<PolicyRows, Error> {
+        let policies = crate::policy::read(view)?;
+        let mut teams = BTreeMap::<String, Vec<PolicyLayer>>::new();
+        for layer in view.team_policies("")? {
+            let nearest = policy::ancestors(&layer.prefix).find(|above| policies.own.contains_key(*above));
+            let listed = teams.entry(nearest.unwrap_or_default().to_owned()).or_default();
+            if listed.len() < TEAMS_LISTED_MAX {
+                listed.push(layer.into());
+            }
+        }
+        Ok(PolicyRows { policies, quotas: view.quotas()?.into_iter().collect(), teams })
+    }
+
+    pub(super) fn describe(&self, context: &Context, prefix: &str) -> Result<Policy, Error> {
+        let unknown =
+            || Error::not_found(format!("`{prefix}` has no policy of its own"), "list the policies to see its parents");
+        let own = self.policies.own.get(prefix).ok_or_else(unknown)?;
+        let parent = self.policies.inherited(prefix);
+        let mut settings = own.clone();
+        settings.fill(Setting::COPIED, &parent);
+        if prefix.is_empty() {
+            settings.fill([Setting::Placement, Setting::Retention, Setting::Trash], &parent);
+        }
+        Ok(Policy {
+            prefix: prefix.to_owned(),
+            settings,
+            inherited: InheritedValues {
+                durability: parent.durability.filter(|_| own.durability.is_none()),
+                sparse: parent.sparse.filter(|_| own.sparse.is_none()),
+                immutable_tags: parent.immutable_tags.filter(|_| own.immutable_tags.is_none()),
+            },
+            effective: self.policies.effective(prefix),
+            sources: self.policies.sources(prefix),
+            usage: self.quotas.get(prefix).map(PolicyUsage::from),
+            moving: context.view().placement_move()?.is_some_and(|moving| moving.prefix == prefix),
+            teams: self.teams.get(prefix).cloned().unwrap_or_default(),
+            etag: context.etag(&Resource::Policy(prefix.to_owned()))?,
+        })
+    }
+}

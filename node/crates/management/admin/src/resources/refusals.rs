@@ -1,0 +1,256 @@
+//! Refused pushes with their reasons: an account's own, and those to a namespace.
+
+use std::cmp::Reverse;
+
+use boxed::boxed;
+use domain::RepositoryName;
+use domain::actor::ActorType;
+use domain::event::Position;
+use itertools::Itertools as _;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use state::access::{GROUP_PREFIX, client_actor, covers};
+use state::rows::{Policy, RefusedPush};
+
+use crate::error::Error;
+use crate::operation::Operation;
+use crate::resources::paging::{Page, page_size};
+use crate::runner::Context;
+use crate::syntax::EVENT;
+
+/// Stands in for a name that would reveal another namespace.
+const FOREIGN_ROBOT: &str = "a robot of another namespace";
+/// For how long the console points out a refusal.
+const NOTICE_MS: u64 = 24 * 3_600_000;
+/// Changes of a repository among which a later, successful push is looked for.
+const LATER_CHANGES_MAX: usize = 100;
+const ADMINS_MAX: usize = 10;
+
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+pub struct ListOwnRefusals {
+    /// Only pushes to this repository.
+    pub repository: Option<String>,
+    #[schemars(pattern(EVENT.pattern))]
+    pub after: Option<String>,
+    pub limit: Option<u32>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+pub struct ListNamespaceRefusals {
+    pub namespace: String,
+    #[schemars(pattern(EVENT.pattern))]
+    pub after: Option<String>,
+    pub limit: Option<u32>,
+}
+
+/// One or more attempts of a push that failed for the same reason.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct Refusal {
+    /// The value of `after` that lists the older ones.
+    pub id: String,
+    pub repository: String,
+    /// The tag or digest. Null if the push failed while it uploaded a layer.
+    pub reference: Option<String>,
+    /// The user or robot that pushed.
+    pub account: String,
+    /// `user` or `robot`.
+    pub account_type: String,
+    /// The region that received the latest attempt.
+    pub region: String,
+    /// The HTTP status.
+    pub status: u32,
+    /// The OCI error code, such as `DENIED`.
+    pub code: String,
+    /// The message that the client received, unless that concerns a namespace that the caller may not see.
+    pub reason: String,
+    /// Unix time of the latest attempt.
+    pub at_ms: u64,
+    pub attempts: u64,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct OwnRefusal {
+    #[serde(flatten)]
+    pub refusal: Refusal,
+    /// What to do next.
+    pub hint: String,
+    /// Up to ten users and groups with `admin` on the repository. Empty unless the caller has been given access to it.
+    pub admins: Vec<String>,
+}
+
+pub(super) fn parse_cursor(after: Option<&str>) -> Result<Option<Position>, Error> {
+    let invalid = |_| Error::invalid("`after` is not a position in this list", "use the `next` of the previous page");
+    after.map(|text| text.parse::<Position>().map_err(invalid)).transpose()
+}
+
+/// `user` or `robot`. Empty for an account that no longer exists.
+pub(super) fn account_type(context: &Context, name: &str) -> &'static str {
+    match context.viewer().access().account(name) {
+        Some(account) if account.is_user() => ActorType::User.name(),
+        Some(_) => ActorType::Robot.name(),
+        None => "",
+    }
+}
+
+/// The name under which an account appears in the lists of `namespace`.
+pub(super) fn visible_account<'a>(context: &Context, namespace: &str, name: &'a str) -> &'a str {
+    let home = context.viewer().access().namespace_of(name);
+    // Security control: activity-hides-foreign-robots
+    let is_foreign = home.is_some_and(|home| !covers(home, namespace) && !context.may_read_namespace(home));
+    if is_foreign { FOREIGN_ROBOT } else { name }
+}
+
+fn is_about_quota(reason: &str) -> bool {
+    reason.starts_with("the quota of ")
+}
+
+fn describe(context: &Context, position: Position, push: RefusedPush) -> Refusal {
+    let RefusedPush { repository, reference, account, address: _, region, status, code, reason, at_ms, count } = push;
+    Refusal {
+        id: position.to_string(),
+        repository: repository.to_string(),
+        reference: Some(reference).filter(|reference| !reference.is_empty()),
+        account_type: account_type(context, &account).to_owned(),
+        account,
+        region,
+        status,
+        code,
+        reason,
+        at_ms,
+        attempts: count,
+    }
+}
+
+/// Like [`describe`], for an admin of `namespace`, who may know less than the client that pushed.
+pub(super) fn describe_for_admin(context: &Context, namespace: &str, position: Position, push: RefusedPush) -> Refusal {
+    let refusal = describe(context, position, push);
+    if visible_account(context, namespace, &refusal.account) == FOREIGN_ROBOT {
+        let reason = "the robot belongs to another namespace".to_owned();
+        return Refusal { account: FOREIGN_ROBOT.to_owned(), account_type: String::new(), reason, ..refusal };
+    }
+    refusal
+}
+
+/// Cuts a page from one item more than it holds, newest first.
+fn page_of<T>(mut items: Vec<(Position, T)>, limit: usize) -> Page<(Position, T)> {
+    let has_more = items.len() > limit;
+    items.truncate(limit);
+    let next = items.last().filter(|_| has_more).map(|(position, _)| position.to_string());
+    Page { items, next }
+}
+
+#[boxed]
+pub async fn list_in_namespace(context: &Context, input: ListNamespaceRefusals) -> Result<Page<Refusal>, Error> {
+    let ListNamespaceRefusals { namespace, after, limit } = input;
+    context.authorize_namespace(&namespace, Operation::Audit)?;
+    let before = parse_cursor(after.as_deref())?;
+    let limit = page_size(limit);
+    let scan = move |context: &Context| {
+        let page = page_of(context.view().refusals_in(&namespace, before, limit + 1)?, limit);
+        page.try_map(|(position, push)| Ok::<_, Error>(describe_for_admin(context, &namespace, position, push)))
+    };
+    context.blocking(scan).await
+}
+
+/// The refusals of an account and of its own robots, newest first.
+fn own(context: &Context, account: &str, repository: Option<&str>) -> Result<Vec<(Position, RefusedPush)>, Error> {
+    let mut all = context.view().refusals_of_robots(account)?;
+    // An imported user can be named like a robot.
+    all.retain(|(_, push)| context.viewer().access().owner_of(&push.account) == Some(account));
+    all.extend(context.view().refusals_of(account)?);
+    all.retain(|(_, push)| repository.is_none_or(|name| name == push.repository.as_str()));
+    all.sort_by_key(|(position, _)| Reverse(*position));
+    Ok(all)
+}
+
+/// The users and groups to ask about a repository, those of the nearest prefix first.
+fn admins_of(context: &Context, repository: &RepositoryName) -> Vec<String> {
+    let access = context.viewer().access();
+    let is_person = |grantee: &&str| match access.account(grantee) {
+        Some(account) => account.is_user() && !account.is_disabled,
+        None => grantee.starts_with(GROUP_PREFIX),
+    };
+    let grantees = Policy::prefixes(repository.as_str()).flat_map(|prefix| access.admin_grantees(prefix));
+    grantees.filter(is_person).unique().take(ADMINS_MAX).map(str::to_owned).collect()
+}
+
+/// False for an outsider, who could otherwise probe for namespaces and their admins by pushing to guessed names.
+fn is_member(context: &Context, repository: &RepositoryName) -> bool {
+    let own = context.viewer().permissions(repository).actions;
+    let public = context.viewer().access().permissions(None, repository).actions;
+    // Security control: refusal-names-admins-to-members
+    !public.includes(own) || context.may_read_namespace(repository.as_str())
+}
+
+fn hint(push: &RefusedPush, admins: &[String]) -> String {
+    if push.status == 429 {
+        "wait and push again, or ask an operator for a higher rate limit".to_owned()
+    } else if is_about_quota(&push.reason) {
+        "delete images that are no longer needed, or ask an operator for a larger quota".to_owned()
+    } else if push.reason.contains("` is immutable ") {
+        "push the image under a new tag".to_owned()
+    } else if push.status != 403 {
+        "correct the image or the client, and push again".to_owned()
+    } else if admins.is_empty() {
+        format!("if this push should work, ask an admin of `{}` or an operator", push.repository)
+    } else {
+        format!("the admins of `{}` are: {}", push.repository, admins.join(", "))
+    }
+}
+
+fn describe_own(context: &Context, position: Position, push: RefusedPush) -> OwnRefusal {
+    let admins = if is_member(context, &push.repository) { admins_of(context, &push.repository) } else { Vec::new() };
+    OwnRefusal { hint: hint(&push, &admins), admins, refusal: describe(context, position, push) }
+}
+
+/// A user also sees the refused pushes of their own robots.
+#[boxed]
+pub async fn list_own(context: &Context, input: ListOwnRefusals) -> Result<Page<OwnRefusal>, Error> {
+    let ListOwnRefusals { repository, after, limit } = input;
+    let account = context.require_account()?.to_owned();
+    let before = parse_cursor(after.as_deref())?;
+    let scan = move |context: &Context| {
+        let mut all = own(context, &account, repository.as_deref())?;
+        all.retain(|(position, _)| before.is_none_or(|before| *position < before));
+        let page = page_of(all, page_size(limit));
+        page.try_map(|(position, push)| Ok::<_, Error>(describe_own(context, position, push)))
+    };
+    context.blocking(scan).await
+}
+
+/// The caller's latest refusal of the last day, unless the same account has pushed to that repository since.
+#[boxed]
+pub async fn latest_unresolved(context: &Context, repository: Option<&str>) -> Result<Option<OwnRefusal>, Error> {
+    let Some(account) = context.viewer().name().map(str::to_owned) else { return Ok(None) };
+    let repository = repository.map(str::to_owned);
+    let scan = move |context: &Context| -> Result<Option<OwnRefusal>, Error> {
+        let latest = own(context, &account, repository.as_deref())?.into_iter().next();
+        let latest = latest.filter(|(_, push)| push.at_ms.saturating_add(NOTICE_MS) > runtime::clock::wall_ms());
+        let Some((position, push)) = latest else { return Ok(None) };
+        let actor = client_actor(&push.account);
+        let (changes, _) = context.view().activity(push.repository.as_str(), None, LATER_CHANGES_MAX)?;
+        // A refusal is reported with a delay, so its revision may follow that of a later push.
+        let mut later = changes.iter().filter(|record| record.at_ms > push.at_ms);
+        if later.any(|record| record.action == "manifest.push" && record.actor == actor) {
+            return Ok(None);
+        }
+        Ok(Some(describe_own(context, position, push)))
+    };
+    context.blocking(scan).await
+}
+
+#[cfg(test)]
+mod tests {
+    use registry::QuotaExceeded;
+    use state::outcome::QuotaResource;
+
+    use super::*;
+
+    #[test]
+    fn quota_refusal_is_recognised_by_its_reason() {
+        let resource = QuotaResource::Tags;
+        let exceeded = QuotaExceeded { prefix: "org".to_owned(), resource, used: 1, requested: 1, allowed: 1 };
+        assert!(is_about_quota(&exceeded.to_string()));
+        assert!(!is_about_quota("`ada` may not push to `quota`"));
+    }
+}

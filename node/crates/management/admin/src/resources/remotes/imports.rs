@@ -1,0 +1,130 @@
+//! Imports. An action returns immediately, and `busy` stays true until the work that it started has ended.
+
+use boxed::boxed;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use state::Resource;
+use state::rows::RemoteKind::Import;
+
+use super::common::{Subject, Versioned, transfer};
+use crate::error::Error;
+use crate::operation::Operation;
+use crate::remotes::imports::{find, survey};
+use crate::resources::paging::{Listing, Page};
+use crate::runner::{Change, Context, Mutation as _, Summary, Write};
+use crate::types::change_import_request::Change as Action;
+use crate::types::{
+    ChangeImportRequest, CutoverImport, FinishImport, ImportSettings, ImportStatus, PlanImportResponse,
+    RemoteConnection, StartImportRequest,
+};
+
+#[derive(Deserialize, JsonSchema)]
+pub struct ImportName {
+    pub import: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct PutImport {
+    pub import: String,
+    /// The URL may also be an absolute path on a node, or s3://BUCKET/PATH. Absent keeps the stored connection.
+    pub connection: Option<RemoteConnection>,
+    /// Replaces all settings.
+    #[serde(default)]
+    pub settings: ImportSettings,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct Cutover {
+    import: String,
+    /// The source's second address, which still reaches it after the DNS switch. Empty keeps the address.
+    #[serde(default)]
+    source_url: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct Finish {
+    import: String,
+    /// Detach the source even if it is unreachable or differences remain.
+    #[serde(default)]
+    force: bool,
+}
+
+#[boxed]
+pub async fn list(context: &Context, input: Listing) -> Result<Page<Versioned<ImportStatus>>, Error> {
+    context.authorize(Operation::ShowImports)?;
+    let page = input.page(context.services().imports.statuses(context.view(), None)?, |status| status.name.clone());
+    page.try_map(|status| Subject(Import, &status.name.clone()).found(context, Some(status)))
+}
+
+#[boxed]
+pub async fn get(context: &Context, ImportName { import }: ImportName) -> Result<Versioned<ImportStatus>, Error> {
+    let subject = Subject(Import, &import);
+    subject.authorize(context, Operation::ShowImports)?;
+    subject.found(context, find(context, &import)?)
+}
+
+async fn prepare(context: &Context, input: PutImport) -> Result<(Write, StartImportRequest), Error> {
+    let PutImport { import: name, connection, settings } = input;
+    let write = Subject(Import, &name).begin(context, Operation::StartImport).await?;
+    // The name of a finished import starts a new one.
+    let replace = find(&write, &name)?.is_some_and(|status| status.state != "finished");
+    let connection = if replace { Subject(Import, &name).new_connection(&write, connection) } else { connection };
+    Ok((write, StartImportRequest { name, connection, settings: Some(settings), replace }))
+}
+
+#[boxed]
+pub async fn put(context: &Context, input: PutImport) -> Result<Change, Error> {
+    let (mut write, request) = prepare(context, input).await?;
+    write.run(&request).await
+}
+
+#[boxed]
+pub async fn plan(context: &Context, input: PutImport) -> Result<Change<PlanImportResponse>, Error> {
+    let (write, request) = prepare(context, input).await?;
+    let command = request.plan(&write).await.map_err(|error| write.refused(error))?.change.command + " --dry-run";
+    let summary =
+        Summary { action: Some(crate::runner::Action::Plan), subject: format!("the import {}", request.name) };
+    let etag = write.etag(&Resource::Remote(Import, request.name.clone()))?;
+    let result = transfer(&command, survey(&write, request)).await.map_err(|error| write.refused(error))?;
+    Ok(Change { dry_run: write.is_dry_run(), summary, command, etag, result, ..Change::default() })
+}
+
+#[boxed]
+pub async fn act(context: &Context, name: &str, action: Action) -> Result<Change, Error> {
+    context.run(&ChangeImportRequest { name: name.to_owned(), change: Some(action) }).await
+}
+
+#[boxed]
+pub async fn cancel(context: &Context, input: ImportName) -> Result<Change, Error> {
+    act(context, &input.import, Action::Cancel(true)).await
+}
+
+#[boxed]
+pub async fn sync(context: &Context, input: ImportName) -> Result<Change, Error> {
+    act(context, &input.import, Action::Sync(true)).await
+}
+
+#[boxed]
+pub async fn verify(context: &Context, input: ImportName) -> Result<Change, Error> {
+    act(context, &input.import, Action::Verify(true)).await
+}
+
+#[boxed]
+pub async fn cutover(context: &Context, Cutover { import, source_url }: Cutover) -> Result<Change, Error> {
+    act(context, &import, Action::Cutover(CutoverImport { source_url })).await
+}
+
+#[boxed]
+pub async fn finish(context: &Context, Finish { import, force }: Finish) -> Result<Change, Error> {
+    act(context, &import, Action::Finish(FinishImport { force })).await
+}
+
+#[boxed]
+pub async fn pause(context: &Context, input: ImportName) -> Result<Change, Error> {
+    act(context, &input.import, Action::Pause(true)).await
+}
+
+#[boxed]
+pub async fn resume(context: &Context, input: ImportName) -> Result<Change, Error> {
+    act(context, &input.import, Action::Pause(false)).await
+}

@@ -1,0 +1,25 @@
+//! Finds images by advisory or package, among the repositories that the caller may see.
+
+use std::time::Duration;
+
+use boxed::boxed;
+
+use crate::error::Error;
+use crate::runner::Context;
+use crate::scan::find::{self, REQUEST_WAIT};
+use crate::types::{FindImagesRequest, FindImagesResponse};
+
+/// Waits up to `wait` for the index. The coverage counts the images that it still lacks.
+#[boxed]
+pub async fn search(
+    context: &Context,
+    request: FindImagesRequest,
+    wait: Duration,
+) -> Result<FindImagesResponse, Error> {
+    find::find(context.services(), context.shared_view(), context.visibility(), request, wait).await
+}
+
+#[boxed]
+pub async fn get(context: &Context, request: FindImagesRequest) -> Result<FindImagesResponse, Error> {
+    search(context, request, REQUEST_WAIT).await
+}

@@ -1,0 +1,63 @@
+//! The scan of one image. Whoever may see the image may see its findings, but its SBOM needs permission to pull.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use boxed::boxed;
+use domain::Digest;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::error::Error;
+use crate::resources::contents::{authorize_pull, file_name};
+use crate::resources::download::Download;
+use crate::runner::Context;
+use crate::scan::report::{self, Overview, REQUEST_WAIT};
+use crate::types::{ShowScanRequest, ShowScanResponse};
+
+/// Waits up to `wait` for the findings. If they are not read by then, a warning says so.
+#[boxed]
+pub async fn show(context: &Context, request: ShowScanRequest, wait: Duration) -> Result<ShowScanResponse, Error> {
+    // Security control: scan-report-visibility
+    context.visible_repository(&request.repository)?;
+    report::show(context.services(), context.shared_view(), request, wait).await
+}
+
+#[boxed]
+pub async fn get(context: &Context, request: ShowScanRequest) -> Result<ShowScanResponse, Error> {
+    show(context, request, REQUEST_WAIT).await
+}
+
+/// By digest.
+pub type Overviews = HashMap<String, Overview>;
+
+/// What the state says about each image, without reading a document.
+#[boxed]
+pub async fn overviews(context: &Context, repository: &str, digests: HashSet<String>) -> Result<Overviews, Error> {
+    let repository = context.visible_repository(repository)?;
+    let read = move |context: &Context| {
+        let mut overviews = Overviews::new();
+        for text in digests {
+            let digest = Digest::parse(&text).map_err(Error::internal)?;
+            overviews.insert(text, report::overview(context.view(), &repository, digest)?);
+        }
+        Ok(overviews)
+    };
+    context.blocking(read).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct SbomInput {
+    repository: String,
+    reference: String,
+}
+
+#[boxed]
+pub async fn download_sbom(
+    context: &Context,
+    SbomInput { repository, reference }: SbomInput,
+) -> Result<Download, Error> {
+    let name = authorize_pull(context, &repository)?;
+    let (image, json) = report::sbom(context.services(), context.shared_view(), name, reference).await?;
+    Ok(Download::of(file_name(&repository, &image, "cdx.json"), json.into()))
+}

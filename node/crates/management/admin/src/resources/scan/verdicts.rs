@@ -1,0 +1,37 @@
+//! The gates over an image or a namespace, for the console's pages.
+
+use std::time::Duration;
+
+use boxed::boxed;
+use domain::{Digest, RepositoryName};
+use state::access::covers;
+use state::rows::GateRow;
+
+use crate::error::Error;
+use crate::operation::Operation;
+use crate::runner::Context;
+pub use gates::Explanation;
+
+/// `None` unless a gate covers the repository. What cannot be examined within `wait` is among the problems.
+#[boxed]
+pub async fn explain(
+    context: &Context,
+    repository: &RepositoryName,
+    digest: Digest,
+    wait: Duration,
+) -> Result<Option<Explanation>, Error> {
+    context.visible_repository(repository.as_str())?;
+    if context.view().gates_of(repository)?.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(context.services().gates.explain(context.view(), repository, digest, None, wait).await?))
+}
+
+/// The gates on a namespace, on its parents and under it, sorted by prefix.
+#[boxed]
+pub async fn gates_in(context: &Context, namespace: &str) -> Result<Vec<(String, GateRow)>, Error> {
+    context.authorize_namespace(namespace, Operation::ShowAccess)?;
+    let mut gates = context.blocking(|context| Ok(context.view().gates()?)).await?;
+    gates.retain(|(prefix, _)| covers(prefix, namespace) || covers(namespace, prefix));
+    Ok(gates)
+}

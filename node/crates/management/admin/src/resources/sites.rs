@@ -1,0 +1,31 @@
+//! Edge sites that follow this registry.
+
+use boxed::boxed;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::error::Error;
+use crate::operation::Operation;
+use crate::runner::{Change, Context};
+use crate::syntax::REMOTE;
+use crate::types::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest};
+
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct SiteName {
+    /// The account that the site polls with.
+    #[schemars(length(min = 1))]
+    pub account: String,
+    #[schemars(pattern(REMOTE.pattern))]
+    pub site: String,
+}
+
+#[boxed]
+pub async fn list(context: &Context, input: ListSitesRequest) -> Result<ListSitesResponse, Error> {
+    context.authorize(Operation::ListSites)?;
+    crate::sites::list(context.services(), input).await
+}
+
+#[boxed]
+pub async fn delete(context: &Context, SiteName { account, site }: SiteName) -> Result<Change, Error> {
+    Ok(context.run(&RemoveSiteRequest { name: site, account }).await?.map(drop))
+}

@@ -1,0 +1,62 @@
+//! Lists, restores and purges deleted content.
+
+use boxed::boxed;
+use domain::Reference;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::deletions::ChangeResult;
+use crate::error::Error;
+use crate::runner::Context;
+use crate::trash::{self, ListTrashRequest, ListTrashResponse, Scope, TrashItem, TrashOperation};
+
+#[derive(Deserialize, JsonSchema)]
+pub struct RestoreInput {
+    pub repository: String,
+    /// A tag or a digest. Without it, the whole repository is restored.
+    pub reference: Option<String>,
+    /// Without `reference`, restores what was deleted at or after this revision. The default is the repository's last
+    /// deletion, or else 0.
+    pub since: Option<u64>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct PurgeInput {
+    pub repository: String,
+    /// A tag or a digest. Without it, all of the repository's trash is purged.
+    pub reference: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub struct OperationInput {
+    pub repository: String,
+    /// The revision at which the operation started.
+    pub revision: u64,
+}
+
+#[boxed]
+pub async fn list(context: &Context, input: ListTrashRequest) -> Result<ListTrashResponse, Error> {
+    context.blocking(move |context| trash::page(context.view(), context.visibility(), &input)).await
+}
+
+/// The deletion of a tag or digest. `None` if it is not in the trash, or if the caller may not see it.
+pub fn find(context: &Context, repository: &str, reference: &str) -> Result<Option<TrashItem>, Error> {
+    let Ok(repository) = context.visible_repository(repository) else { return Ok(None) };
+    let Ok(reference) = Reference::parse(reference) else { return Ok(None) };
+    trash::find(context.view(), &repository, &reference)
+}
+
+#[boxed]
+pub async fn operation(context: &Context, input: OperationInput) -> Result<TrashOperation, Error> {
+    trash::operation(context.view(), &context.visible_repository(&input.repository)?, input.revision)
+}
+
+#[boxed]
+pub async fn restore(context: &Context, RestoreInput { repository, reference, since }: RestoreInput) -> ChangeResult {
+    context.run(&Scope::Restore { reference, since, earlier: Vec::new() }.of(repository)).await
+}
+
+#[boxed]
+pub async fn purge(context: &Context, PurgeInput { repository, reference }: PurgeInput) -> ChangeResult {
+    context.run(&Scope::Purge(reference).of(repository)).await
+}

@@ -1,0 +1,21 @@
+//! Authorizes, plans and commits changes for every front end.
+//!
+//! An operation implements [`Mutation`] for its input. [`Context::run`] does the rest, and returns a [`Change`].
+
+mod access;
+mod change;
+mod cli_command;
+mod context;
+mod plan;
+mod precondition;
+mod settings;
+mod write;
+
+pub use self::access::Access;
+pub use self::change::{Action, Change, Detail, Secret, Summary, Warning};
+pub use self::cli_command::CliCommand;
+pub use self::context::{AsOf, Backend, Context};
+pub use self::plan::Plan;
+pub use self::precondition::Precondition;
+pub(crate) use self::settings::{Settings, non_empty};
+pub use self::write::{ATTEMPTS_MAX, Mutation, Write};

@@ -1,0 +1,186 @@
+//! What a change did or would do, as values. Their `Display` gives the texts of the JSON and gRPC responses.
+
+use derive_more::Display;
+use schemars::JsonSchema;
+use serde::{Serialize, Serializer};
+
+use crate::types::WarningCode;
+
+/// What a request did or, in a dry run, would do.
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+#[schemars(rename = "Change_{T}")]
+pub struct Change<T = ()> {
+    pub dry_run: bool,
+    /// False if everything already was as requested.
+    pub changed: bool,
+    /// True if the resource did not exist before.
+    pub created: bool,
+    /// The change in one sentence.
+    #[serde(serialize_with = "as_text")]
+    #[schemars(with = "String")]
+    pub summary: Summary,
+    /// Its effects, one per line.
+    #[serde(serialize_with = "as_lines")]
+    #[schemars(with = "Vec<String>")]
+    pub details: Vec<Detail>,
+    #[serde(serialize_with = "as_lines")]
+    #[schemars(with = "Vec<String>")]
+    pub warnings: Vec<Warning>,
+    /// Up to 3,000 images that retention and size limits delete because of the change, or that go with a cache.
+    pub deletions: Vec<String>,
+    /// The equivalent command, quoted for a POSIX shell. It contains no secrets. Empty without a role.
+    pub command: String,
+    /// The revision of the change. Null if nothing was written.
+    pub revision: Option<u64>,
+    /// The resource's version after the request. Null if it does not exist or has no versions.
+    pub etag: Option<String>,
+    pub result: T,
+}
+
+#[derive(Clone, Serialize, JsonSchema)]
+pub struct Secret {
+    /// The secret that this request generated, if any. It cannot be read again.
+    pub secret: Option<String>,
+}
+
+/// The name of each variant is the verb that begins a summary.
+#[derive(Clone, Copy, Debug, Display, PartialEq, Eq)]
+pub enum Action {
+    Accept,
+    Add,
+    Approve,
+    Cache,
+    Change,
+    Clear,
+    Cordon,
+    Create,
+    Delete,
+    Disable,
+    Enable,
+    Import,
+    Leave,
+    Pause,
+    Plan,
+    Preview,
+    Redeliver,
+    Remove,
+    Renew,
+    Restore,
+    Resume,
+    Retire,
+    Revoke,
+    Roll,
+    Scan,
+    Send,
+    Set,
+    Start,
+    Uncordon,
+    Update,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Summary {
+    /// `None` if `subject` is a complete sentence.
+    pub action: Option<Action>,
+    pub subject: String,
+}
+
+impl Summary {
+    /// The sentence once the change has been made.
+    pub fn in_past_tense(&self) -> String {
+        match self.action {
+            None | Some(Action::Set | Action::Plan) => self.to_string(),
+            Some(Action::Leave) => format!("Left {}", self.subject),
+            Some(Action::Send | Action::Redeliver | Action::Scan) => format!("Requested: {self}"),
+            Some(regular) => format!("{}ed {}", regular.to_string().trim_end_matches('e'), self.subject),
+        }
+    }
+}
+
+impl std::fmt::Display for Summary {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.action.iter().try_for_each(|action| write!(formatter, "{action} "))?;
+        formatter.write_str(&self.subject)
+    }
+}
+
+#[derive(Clone, Debug, Display)]
+pub enum Detail {
+    /// A setting of a new resource, and its value.
+    #[display("{_0}: {_1}")]
+    Value(&'static str, String),
+    #[display("{setting}: {before} -> {after}")]
+    Difference {
+        setting: &'static str,
+        before: String,
+        after: String,
+    },
+    Effect(String),
+}
+
+#[derive(Clone, Debug, Display)]
+#[display("{text}")]
+pub struct Warning {
+    pub code: WarningCode,
+    pub text: String,
+}
+
+impl<T> Change<T> {
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Change<U> {
+        let Change {
+            dry_run,
+            changed,
+            created,
+            summary,
+            details,
+            warnings,
+            deletions,
+            command,
+            revision,
+            etag,
+            result,
+        } = self;
+        let result = convert(result);
+        Change { dry_run, changed, created, summary, details, warnings, deletions, command, revision, etag, result }
+    }
+
+    /// Reports this change and a later one of the same request together.
+    pub(crate) fn then(mut self, next: Change) -> Change<T> {
+        if !next.changed {
+            return self;
+        }
+        if !self.changed {
+            self.summary = next.summary;
+            self.command = next.command;
+        } else if !next.command.is_empty() {
+            self.command += &format!(" && {}", next.command);
+        }
+        self.details.extend(next.details);
+        self.warnings.extend(next.warnings);
+        Change { changed: true, revision: next.revision, etag: next.etag, ..self }
+    }
+
+    pub fn warn(&mut self, code: WarningCode, texts: impl IntoIterator<Item: Into<String>>) {
+        self.warnings.extend(texts.into_iter().map(|text| Warning { code, text: text.into() }));
+    }
+
+    pub fn to_message(&self) -> proto::admin::Change {
+        let warning =
+            |warning: &Warning| proto::admin::Warning { code: warning.code.into(), text: warning.text.clone() };
+        proto::admin::Change {
+            changed: self.changed,
+            summary: self.summary.to_string(),
+            details: self.details.iter().map(Detail::to_string).collect(),
+            warnings: self.warnings.iter().map(warning).collect(),
+            deletions: self.deletions.clone(),
+        }
+    }
+}
+
+fn as_text<S: Serializer>(value: &Summary, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(value)
+}
+
+fn as_lines<S: Serializer>(values: &[impl ToString], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(values.iter().map(ToString::to_string))
+}

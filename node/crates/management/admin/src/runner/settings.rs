@@ -1,0 +1,67 @@
+//! Settings as `cluster-cli` spells them. A plan derives from them its differences and its command.
+
+use itertools::Itertools as _;
+
+use super::change::Detail;
+use super::cli_command::CliCommand;
+
+/// Option names, each with its values. An option that is not set has none.
+#[derive(Debug, Default)]
+pub(crate) struct Settings(Vec<(&'static str, Vec<String>, Spelling)>);
+
+#[derive(Debug)]
+enum Spelling {
+    WithValue,
+    Flag,
+    /// A positional argument, which the caller puts into the command.
+    Argument,
+}
+
+impl Settings {
+    /// The order of the values does not count.
+    pub(crate) fn with(mut self, name: &'static str, values: impl IntoIterator<Item: ToString>) -> Settings {
+        self.0.push((
+            name,
+            values.into_iter().map(|value| value.to_string()).sorted().dedup().collect(),
+            Spelling::WithValue,
+        ));
+        self
+    }
+
+    pub(crate) fn with_flag(mut self, name: &'static str, is_set: bool) -> Settings {
+        self.0.push((name, Vec::from_iter(is_set.then(|| "on".to_owned())), Spelling::Flag));
+        self
+    }
+
+    pub(crate) fn with_argument(mut self, name: &'static str, value: &str) -> Settings {
+        self.0.push((name, vec![value.to_owned()], Spelling::Argument));
+        self
+    }
+
+    fn values(&self, name: &str) -> &[String] {
+        self.0.iter().find(|(known, ..)| *known == name).map_or(&[], |(_, values, _)| values)
+    }
+
+    /// One line for each setting that differs from `before`, which is `None` for a new resource.
+    pub(crate) fn diff(&self, before: Option<&Settings>) -> Vec<Detail> {
+        let text = |values: &[String]| Some(values.join(", ")).filter(|text| !text.is_empty());
+        let line = |(name, values, _): &(&'static str, Vec<String>, Spelling)| {
+            let Some(before) = before else { return Some(Detail::Value(name, text(values)?)) };
+            let [old, new] = [before.values(name), values].map(|values| text(values).unwrap_or("not set".to_owned()));
+            (before.values(name) != values).then_some(Detail::Difference { setting: name, before: old, after: new })
+        };
+        self.0.iter().filter_map(line).collect()
+    }
+
+    pub(crate) fn append_to(&self, command: CliCommand) -> CliCommand {
+        self.0.iter().fold(command, |command, (name, values, spelling)| match spelling {
+            Spelling::WithValue => command.options(&format!("--{name}"), values),
+            Spelling::Flag => command.flag_if(!values.is_empty(), &format!("--{name}")),
+            Spelling::Argument => command,
+        })
+    }
+}
+
+pub(crate) fn non_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
