@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use admin::remotes::report::describe_pause;
+use admin::registries::remotes::report::describe_pause;
 use admin::secrets::{self, SealedSecret};
 use consensus::SealKeys;
 use consensus::bootstrap::{self, RecoveryReport};

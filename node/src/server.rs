@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin::accounts::trust::IdTokenVerifier;
 use admin::phase::{Phase, PhaseCell, Services};
-use admin::trust::IdTokenVerifier;
 use auth::oidc::OidcVerifier;
 use axum::Router;
 use boxed::boxed;
@@ -411,7 +411,10 @@ impl Server {
         let mirrors = mirror::Handle::start(&metadata, registry.clone(), remotes.clone(), &self.tasks);
         let cache = cache::Handle::start(&metadata, registry.clone(), blobs.clone(), remotes.clone(), &self.tasks);
         Services {
-            exports: admin::export_activity::Exports::new(self.config().storage.data.clone(), self.tasks.clone()),
+            exports: admin::local::export_activity::Exports::new(
+                self.config().storage.data.clone(),
+                self.tasks.clone(),
+            ),
             metadata,
             blobs,
             replication,
@@ -421,9 +424,9 @@ impl Server {
             cache,
             imports,
             mirrors,
-            contents: admin::contents::Cache::new(self.tasks.clone()),
+            contents: admin::local::contents::Cache::new(self.tasks.clone()),
             inventory: Default::default(),
-            findings: admin::findings_index::Index::new(self.tasks.clone()),
+            findings: admin::local::findings_index::Index::new(self.tasks.clone()),
             availability: Default::default(),
             scan_activity: Default::default(),
             stale_permissions_max: self.limits.settings().stale_permissions_max,
@@ -464,14 +467,22 @@ impl Server {
         self.tasks.spawn(
             TaskKind::Worker,
             "inventory",
-            admin::inventory::maintain(services.clone(), self.tasks.token()),
+            admin::images::inventory::maintain(services.clone(), self.tasks.token()),
         );
-        self.tasks.spawn(TaskKind::Worker, "scans", admin::scan::leader::run(services.clone(), self.tasks.token()));
-        self.tasks.spawn(TaskKind::Worker, "sso", admin::sso::reseal_secrets(services.clone(), self.tasks.token()));
+        self.tasks.spawn(
+            TaskKind::Worker,
+            "scans",
+            admin::supply_chain::scan::leader::run(services.clone(), self.tasks.token()),
+        );
+        self.tasks.spawn(
+            TaskKind::Worker,
+            "sso",
+            admin::accounts::sso::reseal_secrets(services.clone(), self.tasks.token()),
+        );
         self.tasks.spawn(
             TaskKind::Worker,
             "reseal",
-            admin::reseal::remote_secrets(services.clone(), self.tasks.token()),
+            admin::registries::reseal::remote_secrets(services.clone(), self.tasks.token()),
         );
         let stale_max = self.limits.settings().stale_permissions_max;
         let backend = Arc::new(api::Backend {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::access::grants;
+use admin::accounts::access::grants;
 use auth::account::{self, AccountChange, GrantEntry, User};
 use axum::body::Body;
 use axum::response::IntoResponse as _;

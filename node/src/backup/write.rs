@@ -39,7 +39,8 @@ pub(super) async fn write(services: &Services, worker: &Worker, name: &BackupNam
 }
 
 fn seal_keys(services: &Services, key: &ClusterKey) -> Result<Vec<u8>, String> {
-    let keys = admin::backup::cluster_keys(services).map_err(|error| format!("cannot use backup.key_file: {error}"))?;
+    let keys = admin::cluster::backup::cluster_keys(services)
+        .map_err(|error| format!("cannot use backup.key_file: {error}"))?;
     key.seal_backup_section(&keys).ok_or_else(|| "the cluster has too many keys; unset backup.key_file".to_owned())
 }
 

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
+use admin::accounts::{access, trust};
+use admin::activity::{audit, events};
+use admin::cluster::{backup, leader, regions, status, sync};
 use admin::error::Error;
-use admin::export::{self, ExportPart, ExportRequest};
+use admin::images::{image, inventory, tags, uploads, verify};
 use admin::operation::Operation;
 use admin::phase::Services;
+use admin::policies::{policy, retention};
+use admin::registries::export::{self, ExportPart, ExportRequest};
 use admin::runner::Context;
-use admin::{
-    access, audit, backup, events, image, inventory, leader, policy, regions, retention, status, sync, tags, trust,
-    types, uploads, verify,
-};
+use admin::types;
 use axum::extract::Request;
 use bytes::Bytes;
 use consensus::{CallerIdentity, Origin};
@@ -155,21 +157,21 @@ admin_methods! {
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse =
         leader::transfer(services?, caller.origin, caller.is_forwarded, request).await;
     set_consensus(SetConsensusRequest) -> SetConsensusResponse =
-        admin::latency::set(services?, caller.origin, request).await;
+        admin::cluster::latency::set(services?, caller.origin, request).await;
     leave(LeaveRequest) -> LeaveResponse = regions::leave(services?, caller.origin, request).await;
     call_off_leave(CancelLeaveRequest) -> CancelLeaveResponse =
         regions::cancel_leave(services?, caller.origin, request).await;
     merge_region(MergeRegionRequest) -> MergeRegionResponse =
-        admin::merge::merge(services?, caller.origin, request).await;
+        admin::cluster::merge::merge(services?, caller.origin, request).await;
     show_policies(ShowPoliciesRequest) -> ShowPoliciesResponse = policy::show(services?, request).await;
-    preview_change(PreviewChangeRequest) -> PreviewChangeResponse = admin::preview::current(services?, request).await;
-    report_pulls(ReportPullsRequest) -> ReportPullsResponse = Ok(admin::preview::report_pulls(services?).await);
+    preview_change(PreviewChangeRequest) -> PreviewChangeResponse = admin::policies::preview::current(services?, request).await;
+    report_pulls(ReportPullsRequest) -> ReportPullsResponse = Ok(admin::policies::preview::report_pulls(services?).await);
     survey_policy(PreviewPolicyRequest) -> PreviewPolicyResponse = policy::dry_run(services?, request).await;
     survey_retention(PreviewRetentionRequest) -> PreviewRetentionResponse =
         retention::dry_run(services?, request).await;
     removals(RemovalsRequest) -> RemovalsResponse = retention::removals(services?, request).await;
     run_gc(RunGcRequest) -> RunGcResponse = retention::run(services?, caller.origin).await;
-    locate(LocateRequest) -> LocateResponse = admin::residency::locate(services?, request).await;
+    locate(LocateRequest) -> LocateResponse = admin::policies::residency::locate(services?, request).await;
     image_status(ImageStatusRequest) -> ImageStatusResponse = image::status(services?, request).await;
     list_repositories(ListRepositoriesRequest) -> ListRepositoriesResponse =
         inventory::as_operator(services?, inventory::repositories, request).await;
@@ -187,21 +189,21 @@ admin_methods! {
         inventory::as_operator(services?, inventory::usage, request).await;
     list_unused(ListUnusedRequest) -> ListUnusedResponse =
         inventory::as_operator(services?, inventory::unused, request).await;
-    show_scan(ShowScanRequest) -> ShowScanResponse = admin::scan::report::show_as_operator(services?, request).await;
+    show_scan(ShowScanRequest) -> ShowScanResponse = admin::supply_chain::scan::report::show_as_operator(services?, request).await;
     read_scan_sbom(ReadScanSbomRequest) -> ReadScanSbomResponse =
-        admin::scan::report::sbom_part(services?, request).await;
+        admin::supply_chain::scan::report::sbom_part(services?, request).await;
     find_images(FindImagesRequest) -> FindImagesResponse =
-        admin::scan::find::find_as_operator(services?, request).await;
+        admin::supply_chain::scan::find::find_as_operator(services?, request).await;
     list_scan_exceptions(ListScanExceptionsRequest) -> ListScanExceptionsResponse =
-        admin::scan::exceptions::list(services?, request).await;
+        admin::supply_chain::scan::exceptions::list(services?, request).await;
     tag_history(TagHistoryRequest) -> TagHistoryResponse = tags::history(services?, request).await;
     show_trash_operation(ShowTrashOperationRequest) -> TrashOperation =
-        admin::trash::show_operation(services?, request).await;
+        admin::images::trash::show_operation(services?, request).await;
     list_trash(ListTrashRequest) -> ListTrashResponse =
-        admin::trash::list(services?, request).await;
+        admin::images::trash::list(services?, request).await;
     sync(SyncRequest) -> SyncResponse = Ok(sync::start(services?, caller.origin, request).await);
     confirm_restore(ConfirmRestoreRequest) -> ConfirmRestoreResponse =
-        admin::kept_files::confirm_restore(services?, caller.origin, request).await;
+        admin::cluster::kept_files::confirm_restore(services?, caller.origin, request).await;
     comparison(ComparisonRequest) -> ComparisonResponse = sync::last_result(services?);
     verify(VerifyRequest) -> VerifyResponse = verify::verify(services?, request).await;
     list_uploads(ListUploadsRequest) -> ListUploadsResponse = Ok(uploads::list(services?, request).await);
@@ -216,22 +218,22 @@ admin_methods! {
     show_trust(ShowTrustRequest) -> ShowTrustResponse = trust::show(services?);
     renew_secrets(RotateSecretsRequest) -> RotateSecretsResponse =
         trust::rotate_secrets(services?, caller.origin).await;
-    list_roles(ListRolesRequest) -> ListRolesResponse = admin::roles::show(services?);
+    list_roles(ListRolesRequest) -> ListRolesResponse = admin::accounts::roles::show(services?);
     list_approved_issuers(ListApprovedIssuersRequest) -> ListApprovedIssuersResponse = access::issuers::show(services?);
-    list_rate_limits(ListRateLimitsRequest) -> ListRateLimitsResponse = admin::rate_limits::list(services?, request);
-    list_signers(ListSignersRequest) -> ListSignersResponse = admin::signers::list(services?, request).await;
-    list_gates(ListGatesRequest) -> ListGatesResponse = admin::gates::settings::list(services?, request).await;
+    list_rate_limits(ListRateLimitsRequest) -> ListRateLimitsResponse = admin::accounts::rate_limits::list(services?, request);
+    list_signers(ListSignersRequest) -> ListSignersResponse = admin::supply_chain::signers::list(services?, request).await;
+    list_gates(ListGatesRequest) -> ListGatesResponse = admin::supply_chain::gates::settings::list(services?, request).await;
     check_gate(CheckGateRequest) -> CheckGateResponse =
-        admin::gates::check::check_as_operator(services?, request).await;
+        admin::supply_chain::gates::check::check_as_operator(services?, request).await;
     list_gate_overrides(ListGateOverridesRequest) -> ListGateOverridesResponse =
-        admin::gates::overrides::list(services?, request).await;
+        admin::supply_chain::gates::overrides::list(services?, request).await;
     show_scan_database(ShowScanDatabaseRequest) -> ShowScanDatabaseResponse =
-        admin::scan::database::show(services?).await;
-    scan_status(ScanStatusRequest) -> ScanStatusResponse = admin::scan::status::show(services?).await;
-    list_sites(ListSitesRequest) -> ListSitesResponse = admin::sites::list(services?, request).await;
+        admin::supply_chain::scan::database::show(services?).await;
+    scan_status(ScanStatusRequest) -> ScanStatusResponse = admin::supply_chain::scan::status::show(services?).await;
+    list_sites(ListSitesRequest) -> ListSitesResponse = admin::registries::sites::list(services?, request).await;
     change_sso(ChangeSsoRequest) -> ChangeSsoResponse =
-        admin::sso::change(services?, &server.oidc, caller.origin, request).await;
-    list_sso_issuers(ListSsoIssuersRequest) -> ListSsoIssuersResponse = admin::sso::show(services?);
+        admin::accounts::sso::change(services?, &server.oidc, caller.origin, request).await;
+    list_sso_issuers(ListSsoIssuersRequest) -> ListSsoIssuersResponse = admin::accounts::sso::show(services?);
     show_access(ShowAccessRequest) -> ShowAccessResponse = access::show(services?, request);
     audit(AuditRequest) -> AuditResponse = audit::show(services?, request).await;
     keep_audit(SetAuditRetentionRequest) -> SetAuditRetentionResponse =
@@ -243,13 +245,13 @@ admin_methods! {
     dry_run(DryRunRequest) -> ChangeReport = dry_run(caller.context(server)?, request).await;
     show_webhooks(ShowWebhooksRequest) -> ShowWebhooksResponse = events::show(services?).await;
     show_upstreams(ShowUpstreamsRequest) -> ShowUpstreamsResponse =
-        admin::remotes::upstreams(services?, request).await;
+        admin::registries::remotes::upstreams(services?, request).await;
     plan_import(StartImportRequest) -> PlanImportResponse =
-        admin::remotes::imports::survey(&caller.context(server)?, request).await;
+        admin::registries::remotes::imports::survey(&caller.context(server)?, request).await;
     show_imports(ShowImportsRequest) -> ShowImportsResponse =
-        admin::remotes::imports(services?, request).await;
+        admin::registries::remotes::imports(services?, request).await;
     show_mirrors(ShowMirrorsRequest) -> ShowMirrorsResponse =
-        admin::remotes::mirrors(services?, request).await;
+        admin::registries::remotes::mirrors(services?, request).await;
     set_cert(SetCertRequest) -> SetCertResponse = cert::set(services?, caller.origin, request).await;
     show_cert(ShowCertRequest) -> ShowCertResponse = cert::show(services?, server.certificate.as_ref()).await;
     set_dns(SetDnsRequest) -> SetDnsResponse = dns::set(services?, caller.origin, request).await;

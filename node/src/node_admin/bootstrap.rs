@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use admin::accounts::trust;
+use admin::cluster::join::check_repeated;
 use admin::error::{Error, ErrorKind};
-use admin::join::check_repeated;
 use admin::parse::parse_durability;
-use admin::trust;
 use admin::types::{Coordinates as ApiCoordinates, InitRequest, InitResponse, JoinRequest, NewMember};
 use consensus::bootstrap;
 use domain::role::is_operator_name;

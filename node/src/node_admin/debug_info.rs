@@ -19,7 +19,7 @@ pub(crate) async fn collect(server: &Server, request: DebugInfoRequest) -> Resul
     if let Some(client) = forward::client_for(server, request.node)? {
         return forward::response(FORWARD_TIMEOUT, client.debug_info(request)).await;
     }
-    let events = async { admin::events::recent(&*server.phase.get().require_services()?).await };
+    let events = async { admin::activity::events::recent(&*server.phase.get().require_services()?).await };
     let events = match tokio::time::timeout(EVENTS_TIMEOUT, events).await {
         Ok(read) => read.map_err(|error| error.message),
         Err(_) => Err("reading the state timed out".to_owned()),

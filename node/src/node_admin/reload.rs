@@ -1,6 +1,6 @@
 //! Admin operation that reloads the configuration.
 
-use admin::audit;
+use admin::activity::audit;
 use admin::error::{Error, ErrorKind};
 use admin::types::ReloadResponse;
 use consensus::Origin;

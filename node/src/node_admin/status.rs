@@ -38,7 +38,7 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
     if let Some(services) = phase.services() {
         let renewal = cluster_cert::renewal_warning(&services);
         status.warnings.splice(..0, renewal.map(|text| ProblemCode::CertificateRenewalFailing.with(text)));
-        status.warnings.extend(admin::residency::warnings(&services).unwrap_or_default());
+        status.warnings.extend(admin::policies::residency::warnings(&services).unwrap_or_default());
         status.problems.extend(server.backups.problem().map(|text| ProblemCode::BackupFailing.with(text)));
         if services.metadata.quorum().is_leader {
             let lost = admin::secrets::lost(&services).unwrap_or_default();
@@ -49,14 +49,16 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         let text = "this is a restore drill: it contacts nothing outside, and no region can join it";
         status.warnings.push(ProblemCode::RestoreDrill.with(text.to_owned()));
     }
-    admin::status::node_status(&phase, status)
+    admin::cluster::status::node_status(&phase, status)
 }
 
 /// Tracks the regions that redirects and placed jobs can use, until shutdown.
 pub(crate) async fn watch_regions(server: Arc<Server>) {
     let token = server.tasks.token();
     if let Some(services) = token.run_until_cancelled(server.phase.wait_for_services()).await.flatten() {
-        token.run_until_cancelled(admin::residency::watch_regions(&services, &|| server.config().public_url())).await;
+        token
+            .run_until_cancelled(admin::policies::residency::watch_regions(&services, &|| server.config().public_url()))
+            .await;
     }
 }
 

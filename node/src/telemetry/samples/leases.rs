@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::latency::state_name;
+use admin::cluster::latency::state_name;
 use consensus::{Handle, LeaseState, MemberLease};
 
 use super::members::{AS_PEER, Members};

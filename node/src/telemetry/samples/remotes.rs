@@ -1,7 +1,7 @@
 //! Metrics of upstreams, imports and push mirrors. Upstream activity is this node's, and the rest is replicated.
 
 use admin::phase::Services;
-use admin::remotes::report::upstream_warning;
+use admin::registries::remotes::report::upstream_warning;
 use admin::types::{ImportStatus, MirrorStatus, UpstreamStatus};
 use state::view::{Error, View};
 

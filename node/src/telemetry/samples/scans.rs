@@ -1,6 +1,6 @@
 //! The scan queue and the advisory database. Every node reports the same, and all are 0 while nothing is scanned.
 
-use admin::scan::{database, status};
+use admin::supply_chain::scan::{database, status};
 use state::rows::ScanStatus;
 use state::view::{self, View};
 

@@ -1,4 +1,4 @@
-//! Feeds [`crate::availability`] with the state and with the status of the nodes.
+//! Feeds [`crate::local::availability`] with the state and with the status of the nodes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use state::rows::RemoteKind;
 use crate::error::{Error, VERSION_HINT};
 use crate::operation::Operation;
 use crate::phase::Services;
-use crate::remotes;
+use crate::registries::remotes;
 use crate::runner::{Change, Context, Mutation as _};
 use crate::types::change_webhook_request::Change as WebhookChange;
 use crate::types::check_setting_request::Setting;

@@ -31,17 +31,17 @@ pub struct Services {
     /// Push replication to other registries.
     pub mirrors: mirror::Handle,
     /// Running and recent exports.
-    pub exports: crate::export_activity::Exports,
+    pub exports: crate::local::export_activity::Exports,
     /// The scan workers that use this node.
-    pub scan_activity: crate::scan_activity::ScanActivity,
+    pub scan_activity: crate::local::scan_activity::ScanActivity,
     /// Parsed config blobs and charts.
-    pub contents: crate::contents::Cache,
+    pub contents: crate::local::contents::Cache,
     /// The index for listings and search.
-    pub inventory: crate::inventory_index::Cache,
+    pub inventory: crate::local::inventory_index::Cache,
     /// The index for searches by advisory and package.
-    pub findings: crate::findings_index::Index,
+    pub findings: crate::local::findings_index::Index,
     /// Which images can be pulled, and which prefixes take pushes.
-    pub availability: crate::availability::Availability,
+    pub availability: crate::local::availability::Availability,
     /// How long the node authorizes registry clients without quorum. `None` is no limit.
     pub stale_permissions_max: Option<Duration>,
 }

@@ -1,6 +1,6 @@
 //! Every route of the API: its method and path, who may call it, its resource function, and its id and summary.
 
-use admin::inventory::{QUERY_CHARS_MAX, SEARCH_KINDS, TAG_ORDERS};
+use admin::images::inventory::{QUERY_CHARS_MAX, SEARCH_KINDS, TAG_ORDERS};
 use admin::operation::Operation;
 use admin::resources::{
     audit, ci_issuers, contents, deletions, descriptions, events, export, gates, grants, groups, identity, inventory,
@@ -8,7 +8,7 @@ use admin::resources::{
     users, webhooks, whoami,
 };
 use admin::runner::Access;
-use admin::scan::find::TERM_CHARS_MAX;
+use admin::supply_chain::scan::find::TERM_CHARS_MAX;
 use admin::syntax::WINDOW;
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::rows::AuditEntry;
 
-use crate::audit::AuditFilter;
+use crate::activity::audit::AuditFilter;
 use crate::error::Error;
 use crate::operation::Operation;
 use crate::resources::paging::{Page, page_size};

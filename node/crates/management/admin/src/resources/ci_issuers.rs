@@ -24,7 +24,7 @@ pub struct Approval {
 
 /// One page of the approvals whose prefix `is_wanted` accepts.
 pub(super) fn page(context: &Context, listing: &Listing, is_wanted: impl Fn(&str) -> bool) -> Page<ApprovedIssuer> {
-    let issuers = crate::access::issuers::list(context.viewer().access()).issuers;
+    let issuers = crate::accounts::access::issuers::list(context.viewer().access()).issuers;
     // A space sorts before every character of a URL, so the cursors have the order of the approvals.
     let cursor = |issuer: &ApprovedIssuer| format!("{} {}", issuer.url, issuer.prefix);
     listing.page(issuers.into_iter().filter(|issuer| is_wanted(&issuer.prefix)), cursor)

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::inventory;
 use crate::error::Error;
-use crate::inventory::{REQUEST_WAIT, add_contents, download_blob};
+use crate::images::inventory::{REQUEST_WAIT, add_contents, download_blob};
 use crate::resources::download::Download;
 use crate::runner::Context;
 use crate::types::{ShowImageRequest, ShowImageResponse};

@@ -5,9 +5,9 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::error::Error;
+use crate::images::trash::{self, Scope, TrashOperation};
 use crate::runner::{Change, Context};
 use crate::syntax::TAG;
-use crate::trash::{self, Scope, TrashOperation};
 
 pub(super) type ChangeResult = Result<Change<TrashOperation>, Error>;
 

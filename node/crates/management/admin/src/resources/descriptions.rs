@@ -5,8 +5,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::{Resource, rows};
 
-use crate::description::summary;
 use crate::error::Error;
+use crate::images::description::summary;
 use crate::runner::{Change, Context};
 use crate::types::SetDescriptionRequest;
 

@@ -8,8 +8,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::error::Error;
-use crate::export::{Options, export, to_tar};
 use crate::operation::Operation;
+use crate::registries::export::{Options, export, to_tar};
 use crate::resources::download::Download;
 use crate::runner::Context;
 use crate::syntax::describe_prefix;

@@ -9,9 +9,9 @@ use state::Resource;
 use state::rows::GateRow;
 
 use crate::error::Error;
-use crate::gates::{check, settings};
 use crate::resources::paging::{Listing, Page};
 use crate::runner::{Change, Context};
+use crate::supply_chain::gates::{check, settings};
 use crate::syntax::{NAME, POLICY_GLOB, PREFIX, describe_prefix};
 use crate::types::{CheckGateRequest, CheckGateResponse, GatePreview, GateSettings, SetGateRequest};
 

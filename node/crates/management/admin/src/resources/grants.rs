@@ -11,7 +11,7 @@ use state::Resource;
 use state::access::{GROUP_PREFIX, covers, is_public_grantee};
 use state::rows::{self, Actions};
 
-use crate::access::grants::{is_editable, subject};
+use crate::accounts::access::grants::{is_editable, subject};
 use crate::error::Error;
 use crate::operation::Operation;
 use crate::resources::paging::{Listing, Page};
@@ -103,7 +103,7 @@ struct Scope<'a> {
 impl Scope<'_> {
     fn of(context: &Context) -> Result<Scope<'_>, Error> {
         let (name, access) = (context.require_account()?, context.viewer().access());
-        let groups = access.principal(name).into_iter().flat_map(crate::access::groups_of);
+        let groups = access.principal(name).into_iter().flat_map(crate::accounts::access::groups_of);
         let groups = groups.map(|group| format!("{GROUP_PREFIX}{group}")).collect();
         Ok(Scope { context, name, groups })
     }
@@ -156,7 +156,12 @@ impl GrantName {
         let GrantName { prefix, grantee } = self;
         PREFIX.check(&prefix).and(GRANTEE.check(&grantee))?;
         context
-            .run(&SetGrantRequest { prefix, grantee, actions: Some(crate::access::actions_to_api(actions)), tags })
+            .run(&SetGrantRequest {
+                prefix,
+                grantee,
+                actions: Some(crate::accounts::access::actions_to_api(actions)),
+                tags,
+            })
             .await
     }
 }

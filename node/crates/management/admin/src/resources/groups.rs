@@ -1,7 +1,7 @@
 //! Groups of users and robots. A group exists while it has members. Operators manage all groups, and a namespace's
 //! admins its team groups, which are named `NAMESPACE/NAME`.
 
-pub use crate::access::groups::resource;
+pub use crate::accounts::access::groups::resource;
 use std::collections::BTreeSet;
 
 use boxed::boxed;
@@ -55,7 +55,7 @@ fn check_name(name: &str) -> Result<(), Error> {
 
 /// `None` if the group has no members.
 fn find(access: &AccessControl, name: &str) -> Option<Group> {
-    let (members, sso_members) = crate::access::groups::members(access, name);
+    let (members, sso_members) = crate::accounts::access::groups::members(access, name);
     (members.len() + sso_members.len() > 0).then(|| Group {
         name: name.to_owned(),
         namespace: team_name(name).map(|(namespace, _)| namespace.to_owned()),
@@ -75,7 +75,7 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Group>, Erro
     context.authorize(Operation::ShowAccess)?;
     let scan = move |context: &Context| {
         let access = context.viewer().access();
-        let names: BTreeSet<_> = access.principals().into_iter().flat_map(crate::access::groups_of).collect();
+        let names: BTreeSet<_> = access.principals().into_iter().flat_map(crate::accounts::access::groups_of).collect();
         Ok(input.page(names.into_iter().filter_map(|name| find(access, name)), |group| group.name.clone()))
     };
     context.blocking(scan).await

@@ -12,14 +12,14 @@ use crate::types::{RoleAssignment, SsoIssuer};
 #[boxed]
 pub async fn roles(context: &Context, input: Listing) -> Result<Page<RoleAssignment>, Error> {
     context.authorize(Operation::ListRoles)?;
-    let roles = crate::roles::list(context.viewer().access()).roles;
+    let roles = crate::accounts::roles::list(context.viewer().access()).roles;
     Ok(input.page(roles, |role| role.grantee.clone()))
 }
 
 #[boxed]
 pub async fn issuers(context: &Context, input: Listing) -> Result<Page<SsoIssuer>, Error> {
     context.authorize(Operation::ListSsoIssuers)?;
-    let issuers = crate::sso::list(context.viewer().access()).issuers;
+    let issuers = crate::accounts::sso::list(context.viewer().access()).issuers;
     Ok(input.page(issuers, |issuer| issuer.name.clone()))
 }
 

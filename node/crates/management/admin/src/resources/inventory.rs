@@ -6,8 +6,9 @@ mod history;
 use boxed::boxed;
 
 use crate::error::{Error, ErrorKind};
+use crate::images::inventory;
 use crate::runner::Context;
-use crate::{inventory, types};
+use crate::types;
 pub use history::{TagInput, TagTarget, history, rollback, tag};
 
 const ATTEMPTS_MAX: usize = 4;

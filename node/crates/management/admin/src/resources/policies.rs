@@ -11,7 +11,7 @@ use state::Resource;
 use self::model::PolicyRows;
 use crate::error::Error;
 use crate::operation::Operation;
-use crate::policy_changes::{authorize, subject, to_command};
+use crate::policies::policy_changes::{authorize, subject, to_command};
 use crate::resources::paging::{Listing, Page};
 use crate::runner::{Change, Context, Plan};
 use crate::syntax::PREFIX;
@@ -79,7 +79,7 @@ pub async fn removes_data(context: &Context, prefix: &str, settings: PolicySetti
 pub async fn put(context: &Context, PutPolicy { prefix, settings, inherited }: PutPolicy) -> Result<Change, Error> {
     PREFIX.check(&prefix)?;
     let mut write = context.begin(&SetPolicyRequest { prefix: prefix.clone(), ..Default::default() }).await?;
-    let current = write.blocking(|context| Ok(crate::policy::read(context.view())?)).await?;
+    let current = write.blocking(|context| Ok(crate::policies::policy::read(context.view())?)).await?;
     let mut wanted = replaced(&current, &prefix, inherited.unwrap_or_default().remove_from(settings));
     if let Some(request) = policy::plan(&current, &wanted).pop() {
         return write.run(&request).await;

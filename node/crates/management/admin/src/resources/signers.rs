@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::operation::Operation;
 use crate::resources::paging::{Listing, Page};
 use crate::runner::{Change, Context};
-use crate::signers;
+use crate::supply_chain::signers;
 use crate::syntax::NAME;
 use crate::types::{self, SetSignerRequest, SignerTrust};
 

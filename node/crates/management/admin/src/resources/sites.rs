@@ -22,7 +22,7 @@ pub struct SiteName {
 #[boxed]
 pub async fn list(context: &Context, input: ListSitesRequest) -> Result<ListSitesResponse, Error> {
     context.authorize(Operation::ListSites)?;
-    crate::sites::list(context.services(), input).await
+    crate::registries::sites::list(context.services(), input).await
 }
 
 #[boxed]

@@ -7,8 +7,8 @@ use serde::Deserialize;
 
 use super::deletions::ChangeResult;
 use crate::error::Error;
+use crate::images::trash::{self, ListTrashRequest, ListTrashResponse, Scope, TrashItem, TrashOperation};
 use crate::runner::Context;
-use crate::trash::{self, ListTrashRequest, ListTrashResponse, Scope, TrashItem, TrashOperation};
 
 #[derive(Deserialize, JsonSchema)]
 pub struct RestoreInput {

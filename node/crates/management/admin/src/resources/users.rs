@@ -1,6 +1,6 @@
 //! Users: people who log in with a password or through single sign-on.
 
-pub use crate::passwords::ChangePassword;
+pub use crate::accounts::passwords::ChangePassword;
 use boxed::boxed;
 use credentials::{PASSWORD_BYTES_MAX, PASSWORD_CHARACTERS_MIN, check_password};
 use schemars::JsonSchema;
@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use state::Resource;
 use state::rows::Principal;
 
+use crate::accounts::passwords::hash_if_changed;
 use crate::error::{Error, ErrorKind};
 use crate::operation::Operation;
-use crate::passwords::hash_if_changed;
 use crate::resources::paging::{Listing, Page};
 use crate::runner::{Change, Context, Mutation as _, Precondition};
 use crate::syntax::{NAME, USER};
@@ -157,7 +157,7 @@ pub enum AccountKind {
 pub fn kind_of(context: &Context, name: &str) -> Option<AccountKind> {
     let is_visible = context.may(Operation::ShowAccess) || context.viewer().name() == Some(name);
     Some(match context.access().account(name).filter(|_| is_visible)? {
-        account if crate::passwords::has_password(account) => AccountKind::PasswordUser,
+        account if crate::accounts::passwords::has_password(account) => AccountKind::PasswordUser,
         account if account.sso.is_some() => AccountKind::SsoUser,
         account if account.is_user() => AccountKind::OtherUser,
         _ => AccountKind::Robot,

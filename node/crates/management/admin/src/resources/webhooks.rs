@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use state::Resource;
 
 pub use self::model::{Delivery, Webhook, WebhookSettings};
+use crate::activity::webhooks::belongs_to_operators;
+pub use crate::activity::webhooks::is_repository_kind;
 use crate::error::{Error, ErrorKind};
 use crate::operation::Operation;
 use crate::resources::paging::{Listing, Page};
@@ -18,8 +20,6 @@ use crate::runner::{Change, Context, Secret};
 use crate::syntax::{EVENT, REPOSITORY};
 use crate::types::change_webhook_request::Change as Action;
 use crate::types::{AddWebhook, ChangeWebhookRequest, ChangeWebhookResponse, RedeliverEvents};
-use crate::webhooks::belongs_to_operators;
-pub use crate::webhooks::is_repository_kind;
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub struct WebhookName {
@@ -84,7 +84,7 @@ fn find(context: &Context, name: &str) -> Result<crate::types::Webhook, Error> {
     if !context.may(Operation::ShowWebhooks) && belongs_to_operators(context, name)? {
         return Err(unknown());
     }
-    crate::events::webhook(context.view(), name)?.ok_or_else(unknown)
+    crate::activity::events::webhook(context.view(), name)?.ok_or_else(unknown)
 }
 
 pub(super) fn describe(context: &Context, name: &str) -> Result<Webhook, Error> {

@@ -30,7 +30,7 @@ pub struct Identity {
 pub async fn get(context: &Context, _: NoInput) -> Result<Identity, Error> {
     let viewer = context.viewer();
     let (name, access) = (viewer.name(), viewer.access());
-    let groups = name.and_then(|name| access.principal(name)).into_iter().flat_map(crate::access::groups_of);
+    let groups = name.and_then(|name| access.principal(name)).into_iter().flat_map(crate::accounts::access::groups_of);
     Ok(Identity {
         name: name.map(str::to_owned),
         kind: name.map_or("anonymous", |_| if viewer.is_user() { "user" } else { "robot" }),

@@ -1,6 +1,6 @@
 //! Lists deleted images, and restores or purges them.
 
-use admin::trash::{ListTrashRequest, ListTrashResponse, TrashItem, TrashOperation};
+use admin::images::trash::{ListTrashRequest, ListTrashResponse, TrashItem, TrashOperation};
 use api::resources::trash::{self, PurgeInput, RestoreInput};
 use api::{Access, Change, Error};
 use domain::RepositoryName;

@@ -33,7 +33,7 @@ pub(super) async fn token(backend: Arc<Backend>, request: Request) -> Response<B
     issued.map_or_else(refusal, |credentials| {
         let mut body = json!(credentials);
         body["service"] = json!(backend.services.registry.service());
-        body["registries"] = json!(admin::sso::registry_urls(&backend.services).unwrap_or_default());
+        body["registries"] = json!(admin::accounts::sso::registry_urls(&backend.services).unwrap_or_default());
         json_response(StatusCode::OK, &body)
     })
 }

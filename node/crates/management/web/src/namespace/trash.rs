@@ -1,6 +1,6 @@
 //! The Trash tab: what was deleted in a namespace, and can still be restored.
 
-use admin::trash::ListTrashRequest;
+use admin::images::trash::ListTrashRequest;
 use api::{Access, Error};
 use maud::html;
 

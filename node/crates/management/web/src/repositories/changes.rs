@@ -1,6 +1,6 @@
 //! Rolls back tags, and deletes tags, images and repositories.
 
-use admin::trash::{TAGS_MAX, TrashOperation};
+use admin::images::trash::{TAGS_MAX, TrashOperation};
 use admin::types::values::Resource;
 use admin::types::{ContentSize, RollbackTagRequest, ShowImageRequest, ShowRepositoryRequest};
 use api::Access;

@@ -1,6 +1,6 @@
 //! How scan results look on every page. Their texts come from the scanner and from the image, so they stay text.
 
-use admin::scan::report::Overview;
+use admin::supply_chain::scan::report::Overview;
 use admin::types::ScanDatabaseAge;
 use domain::Severity;
 use maud::{Markup, html};

@@ -7,7 +7,7 @@ mod replicas;
 mod scan;
 mod verdict;
 
-use admin::inventory::PAGE_WAIT;
+use admin::images::inventory::PAGE_WAIT;
 use admin::types::values::Actions;
 use admin::types::{ImageSummary, ShowImageRequest, ShowImageResponse};
 use api::Access;

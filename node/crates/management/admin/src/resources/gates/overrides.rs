@@ -6,10 +6,10 @@ use serde::Deserialize;
 use state::rows;
 
 use crate::error::Error;
-use crate::gates::overrides;
 use crate::operation::Operation;
 use crate::resources::paging::{Listing, Page};
 use crate::runner::{Change, Context};
+use crate::supply_chain::gates::overrides;
 use crate::types::{GateOverride, SetGateOverrideRequest};
 
 const REASON_BYTES_MAX: usize = rows::GateOverride::REASON_BYTES_MAX;

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, ErrorKind, LOGIN_HINT};
-use crate::inventory::QUERY_CHARS_MAX;
+use crate::images::inventory::QUERY_CHARS_MAX;
 use crate::resources::descriptions;
 use crate::runner::Context;
 use crate::types::SearchRequest;

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use state::Resource;
 
 use crate::error::Error;
+use crate::images::tags::unknown_tag;
 use crate::runner::{Change, Context};
-use crate::tags::unknown_tag;
 use crate::types::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagHistoryResponse};
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -43,7 +43,7 @@ pub async fn tag(context: &Context, input: TagInput) -> Result<TagTarget, Error>
         let row = context.view().tag(&repository, &tag)?.ok_or_else(unknown)?;
         let digest = row.digest.to_string();
         let outlook = context.view().tag_outlooks(&repository, &[(tag.clone(), row)])?.pop().ok_or_else(unknown)?;
-        let (expiry, expires_at_ms) = crate::tags::describe_expiry(outlook.expiry);
+        let (expiry, expires_at_ms) = crate::images::tags::describe_expiry(outlook.expiry);
         Ok(TagTarget {
             name: tag.to_string(),
             digest,
@@ -60,7 +60,7 @@ pub async fn tag(context: &Context, input: TagInput) -> Result<TagTarget, Error>
 pub async fn history(context: &Context, request: TagHistoryRequest) -> Result<TagHistoryResponse, Error> {
     let (repository, tag) = parse(context, &request.repository, &request.tag)?;
     let read = move |context: &Context| {
-        let history = crate::tags::history_in(context.view(), &repository, &tag, request.limit)?;
+        let history = crate::images::tags::history_in(context.view(), &repository, &tag, request.limit)?;
         if history.moves.is_empty() { Err(unknown_tag(context, &repository, &tag)) } else { Ok(history) }
     };
     context.blocking(read).await

@@ -1,6 +1,6 @@
 //! The immutable tags, trash period and retention that a team sets, beside what operators have set.
 
-pub use crate::policy_changes::PutTeamPolicy;
+pub use crate::policies::policy_changes::PutTeamPolicy;
 use boxed::boxed;
 use policy::QuotaLimits;
 use schemars::JsonSchema;
@@ -11,7 +11,7 @@ use state::rows::{Placement, Quota, QuotaRow};
 use super::NamespaceName;
 use crate::error::Error;
 use crate::operation::Operation;
-use crate::policy::team;
+use crate::policies::policy::team;
 use crate::resources::policies::{PolicyLayer, PolicyUsage};
 use crate::runner::{Change, Context};
 use crate::visibility::Visibility;

@@ -71,7 +71,7 @@ impl From<rows::PolicyLayer> for PolicyLayer {
         PolicyLayer {
             prefix: layer.prefix,
             set_by: if layer.is_team { SetBy::Team } else { SetBy::Operator },
-            settings: crate::policy::team::to_settings(layer.settings),
+            settings: crate::policies::policy::team::to_settings(layer.settings),
         }
     }
 }
@@ -106,7 +106,7 @@ pub(super) struct PolicyRows {
 
 impl PolicyRows {
     pub(super) fn read(view: &View) -> Result<PolicyRows, Error> {
-        let policies = crate::policy::read(view)?;
+        let policies = crate::policies::policy::read(view)?;
         let mut teams = BTreeMap::<String, Vec<PolicyLayer>>::new();
         for layer in view.team_policies("")? {
             let nearest = policy::ancestors(&layer.prefix).find(|above| policies.own.contains_key(*above));

@@ -9,7 +9,7 @@ use state::rows::RemoteKind;
 
 use crate::error::Error;
 use crate::operation::Operation;
-use crate::remotes::stored::is_stored;
+use crate::registries::remotes::stored::is_stored;
 use crate::runner::{Context, Write};
 use crate::syntax::REMOTE;
 use crate::types::RemoteConnection;

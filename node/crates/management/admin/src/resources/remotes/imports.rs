@@ -9,7 +9,7 @@ use state::rows::RemoteKind::Import;
 use super::common::{Subject, Versioned, transfer};
 use crate::error::Error;
 use crate::operation::Operation;
-use crate::remotes::imports::{find, survey};
+use crate::registries::remotes::imports::{find, survey};
 use crate::resources::paging::{Listing, Page};
 use crate::runner::{Change, Context, Mutation as _, Summary, Write};
 use crate::types::change_import_request::Change as Action;

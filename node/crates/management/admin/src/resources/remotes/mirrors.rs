@@ -8,7 +8,7 @@ use state::rows::RemoteKind::Mirror;
 use super::common::{Subject, Versioned};
 use crate::error::Error;
 use crate::operation::Operation;
-use crate::remotes::mirrors::find;
+use crate::registries::remotes::mirrors::find;
 use crate::resources::paging::{Listing, Page};
 use crate::runner::{Change, Context};
 use crate::types::change_mirror_request::Change as Action;

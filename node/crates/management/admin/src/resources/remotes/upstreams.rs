@@ -8,7 +8,7 @@ use state::rows::RemoteKind::Upstream;
 use super::common::{Subject, Versioned, transfer};
 use crate::error::Error;
 use crate::operation::Operation;
-use crate::remotes::upstreams::stored;
+use crate::registries::remotes::upstreams::stored;
 use crate::resources::paging::{Listing, Page};
 use crate::runner::{Change, Context, Mutation as _, Precondition};
 use crate::syntax::{REFERENCE, REPOSITORY};
@@ -56,7 +56,7 @@ async fn statuses(context: &Context, name: Option<&str>) -> Result<Vec<UpstreamS
     context.services().cache.refresh_usage().await;
     let mut upstreams = context.services().cache.statuses(context.view(), name)?;
     for peer in context.backend().monitor.peers(context.view())? {
-        crate::remotes::report::add_peer(&mut upstreams, &peer);
+        crate::registries::remotes::report::add_peer(&mut upstreams, &peer);
     }
     Ok(upstreams)
 }

@@ -49,7 +49,7 @@ fn present(text: String) -> Option<String> {
 
 fn find(context: &Context) -> Result<ScanDatabase, Error> {
     let unknown = || Error::not_found("no advisory database is set", "choose one with a PUT");
-    crate::scan::database::describe(context.view())?.ok_or_else(unknown)
+    crate::supply_chain::scan::database::describe(context.view())?.ok_or_else(unknown)
 }
 
 #[boxed]
@@ -67,7 +67,7 @@ pub async fn get(context: &Context, _: NoInput) -> Result<Database, Error> {
         stale,
         candidate: present(candidate),
         rejection: present(rejection),
-        warnings: crate::scan::database::warnings(context.services(), context.view())?,
+        warnings: crate::supply_chain::scan::database::warnings(context.services(), context.view())?,
     })
 }
 

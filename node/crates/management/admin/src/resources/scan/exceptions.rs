@@ -6,7 +6,9 @@ use serde::Deserialize;
 
 use crate::error::Error;
 use crate::runner::{Change, Context};
-use crate::scan::exceptions::{self, ADVISORY_BYTES_MAX, PACKAGE_BYTES_MAX, REASON_BYTES_MAX, TTL_MS_MAX};
+use crate::supply_chain::scan::exceptions::{
+    self, ADVISORY_BYTES_MAX, PACKAGE_BYTES_MAX, REASON_BYTES_MAX, TTL_MS_MAX,
+};
 use crate::types::{
     ImportScanExceptionsRequest, ListScanExceptionsRequest, ListScanExceptionsResponse, NewScanException,
     ScanExceptionKey, SetScanExceptionsRequest,

@@ -6,7 +6,7 @@ use boxed::boxed;
 
 use crate::error::Error;
 use crate::runner::Context;
-use crate::scan::find::{self, REQUEST_WAIT};
+use crate::supply_chain::scan::find::{self, REQUEST_WAIT};
 use crate::types::{FindImagesRequest, FindImagesResponse};
 
 /// Waits up to `wait` for the index. The coverage counts the images that it still lacks.

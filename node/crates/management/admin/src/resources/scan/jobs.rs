@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Error, ErrorKind};
 use crate::resources::download::Download;
 use crate::runner::{Context, Write};
-use crate::scan::worker::Worker;
+use crate::supply_chain::scan::worker::Worker;
 
 const RESULTS_PATH: &str = "/api/v1/scan/jobs/results";
 /// The largest body of a submission.
@@ -55,20 +55,20 @@ async fn current_worker(context: &Context) -> Result<Worker, Error> {
 #[boxed]
 pub async fn claim(context: &Context, request: ClaimRequest) -> Result<Claim, Error> {
     let worker = worker(context)?;
-    crate::scan::jobs::claim(context.services(), &worker, request).await
+    crate::supply_chain::scan::jobs::claim(context.services(), &worker, request).await
 }
 
 #[boxed]
 pub async fn extend(context: &Context, extension: Extension) -> Result<Accepted, Error> {
     let worker = current_worker(context).await?;
-    crate::scan::jobs::extend(context.services(), &worker, extension).await?;
+    crate::supply_chain::scan::jobs::extend(context.services(), &worker, extension).await?;
     Ok(Accepted {})
 }
 
 #[boxed]
 pub async fn submit(context: &Context, body: Bytes) -> Result<Accepted, Error> {
     let worker = current_worker(context).await?;
-    match Box::pin(crate::scan::results::submit(context.services(), &worker, body)).await {
+    match Box::pin(crate::supply_chain::scan::results::submit(context.services(), &worker, body)).await {
         Ok(()) => Ok(Accepted {}),
         Err(error) if error.kind == ErrorKind::OutOfRange => Err(Error { kind: ErrorKind::TooLarge, ..error }),
         Err(error) => Err(error),
@@ -79,13 +79,14 @@ pub async fn submit(context: &Context, body: Bytes) -> Result<Accepted, Error> {
 pub async fn download(context: &Context, DocumentName { repository, digest }: DocumentName) -> Result<Download, Error> {
     let worker = worker(context)?;
     context.try_catch_up().await;
-    let (size, chunks) = crate::scan::documents::download(context.services(), &worker, &repository, &digest).await?;
+    let (size, chunks) =
+        crate::supply_chain::scan::documents::download(context.services(), &worker, &repository, &digest).await?;
     Ok(Download { name: "document.gz".to_owned(), size: Some(size), body: chunks })
 }
 
 #[boxed]
 pub async fn check(context: &Context, report: DatabaseCheck) -> Result<Accepted, Error> {
     let worker = current_worker(context).await?;
-    crate::scan::database::check(context.services(), &worker, report).await?;
+    crate::supply_chain::scan::database::check(context.services(), &worker, report).await?;
     Ok(Accepted {})
 }

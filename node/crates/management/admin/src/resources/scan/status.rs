@@ -24,7 +24,7 @@ pub struct RetryScans {
 #[boxed]
 pub async fn get(context: &Context, _: NoInput) -> Result<ScanStatusResponse, Error> {
     context.authorize(Operation::ScanStatus)?;
-    crate::scan::status::show(context.services()).await
+    crate::supply_chain::scan::status::show(context.services()).await
 }
 
 #[boxed]

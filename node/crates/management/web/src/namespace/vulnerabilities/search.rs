@@ -1,6 +1,6 @@
 //! Searches a namespace's images by advisory or package.
 
-use admin::inventory::PAGE_WAIT;
+use admin::images::inventory::PAGE_WAIT;
 use admin::types::{FindImagesRequest, FindImagesResponse, FoundImage};
 use api::{Error, ErrorKind};
 use maud::{Markup, html};

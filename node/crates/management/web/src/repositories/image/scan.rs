@@ -1,6 +1,6 @@
 //! The scan of an image: its status, findings and generated SBOMs.
 
-use admin::inventory::PAGE_WAIT;
+use admin::images::inventory::PAGE_WAIT;
 use admin::types::{ScanFinding, ScanPlatform, SeverityCounts, ShowScanRequest, ShowScanResponse};
 use domain::Severity;
 use maud::{Markup, html};

@@ -1,6 +1,6 @@
 //! What the gates over an image say about it, and why.
 
-use admin::inventory::PAGE_WAIT;
+use admin::images::inventory::PAGE_WAIT;
 use admin::types::values::{GateCause, GateExemption, GateResult, Verdict};
 use api::resources::scan::verdicts::{self, Explanation};
 use domain::{Digest, RepositoryName};

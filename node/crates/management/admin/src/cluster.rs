@@ -1,0 +1,13 @@
+//! Regions, members and their status.
+
+pub mod backup;
+pub mod join;
+pub mod kept_files;
+pub mod latency;
+pub mod leader;
+pub mod merge;
+pub mod overview;
+mod protections;
+pub mod regions;
+pub mod status;
+pub mod sync;

@@ -1,0 +1,84 @@
+//! Reports the files that the deletion guard keeps, and confirms a restore so that they may be deleted.
+
+use boxed::boxed;
+use consensus::{Origin, ReadConsistency};
+use domain::units::format_size;
+use domain::{Digest, NodeId};
+use futures_util::future::join_all;
+use replication::handle::{FileCount, KeptFiles};
+
+use crate::activity::audit::record_action;
+use crate::error::Error;
+use crate::peers::forward_confirmation;
+use crate::phase::Services;
+use crate::problem::ProblemCode;
+use crate::types::{ConfirmRestoreRequest, ConfirmRestoreResponse, Problem, UnconfirmedStore};
+
+fn describe(count: &FileCount) -> String {
+    let noun = if count.files == 1 { "file" } else { "files" };
+    format!("{} {noun} ({})", count.files, format_size(count.bytes))
+}
+
+pub(crate) fn warnings(kept: &KeptFiles) -> Vec<Problem> {
+    let deferred = kept.cause.as_ref().map(|cause| {
+        ProblemCode::DeletionDeferred.with(format!("the deletion of {} is deferred: {cause}", describe(&kept.deferred)))
+    });
+    let unconfirmed = kept.is_unconfirmed.then(|| {
+        ProblemCode::RestoreUnconfirmed.with(format!(
+            "the files found after the restore or rejoin are kept, including {} of unknown blobs; check your images, \
+             then run `cluster-cli recover --confirm`",
+            describe(&kept.unknown)
+        ))
+    });
+    deferred.into_iter().chain(unconfirmed).collect()
+}
+
+#[boxed]
+pub async fn confirm_restore(
+    services: &Services,
+    origin: Origin,
+    request: ConfirmRestoreRequest,
+) -> Result<ConfirmRestoreResponse, Error> {
+    let ConfirmRestoreRequest { dry_run, nodes } = request;
+    let mut members = Vec::new();
+    {
+        let view = services.metadata.view(ReadConsistency::Linearizable, None).await?;
+        for node in view.nodes()? {
+            if !node.removed && (nodes.is_empty() || nodes.contains(&node.id.0)) {
+                members.extend(view.member(node.member)?.map(|member| (node.id, member)));
+            }
+        }
+    }
+    let calls = members.into_iter().map(|(node, member)| async move {
+        let answer = confirm_at(services, node, dry_run).await;
+        let store = answer.unwrap_or_else(|error| UnconfirmedStore { error, ..UnconfirmedStore::default() });
+        UnconfirmedStore {
+            node: node.0,
+            region: member.region_name.to_string(),
+            member: member.name.to_string(),
+            ..store
+        }
+    });
+    let stores = join_all(calls).await;
+    let confirmed: Vec<&str> = stores.iter().filter(|store| store.unconfirmed).map(|store| &*store.member).collect();
+    if !dry_run && !confirmed.is_empty() {
+        record_action(services, origin, "cluster.confirm-restore", confirmed.join(",")).await;
+    }
+    Ok(ConfirmRestoreResponse { stores })
+}
+
+async fn confirm_at(services: &Services, node: NodeId, dry_run: bool) -> Result<UnconfirmedStore, String> {
+    if node != services.metadata.identity().node {
+        return forward_confirmation(services, node, dry_run).await;
+    }
+    let kept = services.replication.confirm_restore(dry_run).await?;
+    Ok(UnconfirmedStore {
+        unconfirmed: kept.is_unconfirmed,
+        unknown_files: kept.unknown.files,
+        unknown_bytes: kept.unknown.bytes,
+        examples: kept.unknown.examples.iter().map(Digest::to_string).collect(),
+        redundant_files: kept.redundant.files,
+        redundant_bytes: kept.redundant.bytes,
+        ..UnconfirmedStore::default()
+    })
+}

@@ -1,0 +1,10 @@
+//! Lists, tags, deletes and checks images.
+
+pub mod description;
+pub mod image;
+pub mod inventory;
+pub mod retag;
+pub mod tags;
+pub mod trash;
+pub mod uploads;
+pub mod verify;

@@ -1,0 +1,165 @@
+//! Lists the tags and the manifests of a repository.
+
+use std::collections::HashMap;
+
+use boxed::boxed;
+use domain::{Digest, Tag};
+use itertools::Itertools as _;
+use proto::admin::{
+    ImageSummary, ListImagesRequest, ListImagesResponse, ListTagsRequest, ListTagsResponse, TagSummary,
+};
+
+use super::page::{Page, PageRequest, SortKey, check_choice, is_match, parse_query};
+use super::query::{self, require_repository};
+use super::summary::{LISTED_TAGS_MAX, Summarizer};
+use super::{folding, version_order};
+use crate::error::Error;
+use crate::images::tags::describe_expiry;
+use crate::local::inventory_index::index::TagEntry;
+use crate::phase::Services;
+use crate::visibility::Visibility;
+
+/// A larger image is listed without its size.
+const IMAGE_READS_MAX: u64 = 10_000;
+/// A page of very large images ends early.
+const PAGE_READS_MAX: u64 = 200_000;
+
+/// The values of `sort` for tags.
+pub const TAG_ORDERS: [&str; 3] = ["name", "pushed", "version"];
+
+#[boxed]
+pub async fn tags(
+    services: &Services,
+    visibility: &Visibility,
+    request: ListTagsRequest,
+) -> Result<ListTagsResponse, Error> {
+    check_choice("sort", &request.sort, &TAG_ORDERS)?;
+    let text = parse_query(&request.q)?;
+    let page = PageRequest::parse(&request.after, request.limit)?;
+    let conditions = services.availability.conditions();
+    let name = request.repository.clone();
+    let listing = query::run_with_bundles(services, visibility, &name, move |view, index, visibility, bundles| {
+        let name = require_repository(view, visibility, &request.repository)?;
+        let mut response = ListTagsResponse { revision: view.revision().0, ..ListTagsResponse::default() };
+        let mut matches = Vec::new();
+        if let Some(repository) = index.repository(&name) {
+            for tag in repository.tags.iter().filter(|tag| is_match(tag.name.as_str(), &text)) {
+                if request.fold_attachments && folding::is_attachment(view, &name, repository, tag)? {
+                    response.folded += 1;
+                } else {
+                    matches.push(tag);
+                }
+            }
+        }
+        response.total = matches.len() as u64;
+        let (selected, next) = select_tags(&page, &matches, &request.sort);
+        response.next = next;
+        drop(index);
+        let mut summarizer = Summarizer::new(view, &conditions, &name, bundles)?;
+        describe_tags(&mut summarizer, selected, &mut response)?;
+        Ok((response, summarizer.configs))
+    });
+    let (mut response, configs) = listing.await?;
+    let platforms = services.inventory.platforms.resolve(&services.blobs, &services.replication, configs).await;
+    for image in response.items.iter_mut().flat_map(|tag| &mut tag.image) {
+        image.platforms.extend(platforms.get(&image.digest).cloned());
+    }
+    Ok(response)
+}
+
+/// The tags of a page, each with its cursor, and the cursor of the next page.
+fn select_tags(page: &PageRequest, tags: &[&TagEntry], order: &str) -> (Vec<(String, Tag)>, Option<String>) {
+    // One buffer holds all version keys, because a repository can have very many tags.
+    let mut keys = Vec::new();
+    let mut ranges = Vec::new();
+    if order == "version" {
+        for tag in tags {
+            let start = keys.len();
+            version_order::append_key(tag.name.as_str(), &mut keys);
+            ranges.push(start..keys.len());
+        }
+    }
+    let is_newest_first = order == "pushed";
+    let Page { items, next, .. } = page.select(tags.iter().enumerate().map(|(position, tag)| {
+        let rank = if is_newest_first { u64::MAX - tag.revision } else { 0 };
+        let key = ranges.get(position).map_or(tag.name.as_str().as_bytes(), |range| &keys[range.clone()]);
+        (SortKey(rank, "", key), &tag.name)
+    }));
+    (items.into_iter().map(|(key, tag)| (key.to_cursor(), tag.clone())).collect(), next)
+}
+
+/// Fills in the items. A page that ends early gets another `next`.
+fn describe_tags(
+    summarizer: &mut Summarizer<'_>,
+    selected: Vec<(String, Tag)>,
+    response: &mut ListTagsResponse,
+) -> Result<(), Error> {
+    let view = summarizer.reader.view;
+    let repository = summarizer.reader.repository;
+    let mut rows = Vec::new();
+    let mut images = HashMap::new();
+    for (cursor, tag) in selected {
+        let Some(row) = view.tag(repository, &tag)? else { continue };
+        let image = images.remove(&row.digest).map_or_else(|| summarize(summarizer, row.digest), Ok)?;
+        images.insert(row.digest, image);
+        rows.push((tag, row));
+        if summarizer.reader.reads > PAGE_READS_MAX {
+            response.next = Some(cursor);
+            break;
+        }
+    }
+    for ((tag, row), outlook) in rows.iter().zip(view.tag_outlooks(repository, &rows)?) {
+        let (expiry, expires_at_ms) = describe_expiry(outlook.expiry);
+        response.items.push(TagSummary {
+            name: tag.to_string(),
+            pushed: Some(summarizer.tag_push(row)),
+            immutable: outlook.is_immutable,
+            image: images.get(&row.digest).cloned(),
+            expiry: expiry.to_owned(),
+            expires_at_ms,
+        });
+    }
+    Ok(())
+}
+
+#[boxed]
+pub async fn images(
+    services: &Services,
+    visibility: &Visibility,
+    request: ListImagesRequest,
+) -> Result<ListImagesResponse, Error> {
+    let page = PageRequest::parse(&request.after, request.limit)?;
+    let conditions = services.availability.conditions();
+    let name = request.repository.clone();
+    let listing = query::run_with_bundles(services, visibility, &name, move |view, index, visibility, bundles| {
+        let name = require_repository(view, visibility, &request.repository)?;
+        let manifests = index.repository(&name).into_iter().flat_map(|entry| &entry.manifests);
+        let Page { items, total, mut next } =
+            page.select(manifests.map(|entry| (SortKey(u64::MAX - entry.revision, "", &entry.digest), entry.digest)));
+        let manifests = items.into_iter().map(|(key, digest)| (key.to_cursor(), digest)).collect_vec();
+        drop(index);
+        let (mut items, mut summarizer) = (Vec::new(), Summarizer::new(view, &conditions, &name, bundles)?);
+        for (cursor, short) in manifests {
+            let Some(digest) = view.manifest_with_digest_prefix(&name, &short)? else { continue };
+            items.push(summarize(&mut summarizer, digest)?);
+            if summarizer.reader.reads > PAGE_READS_MAX {
+                next = Some(cursor);
+                break;
+            }
+        }
+        Ok((ListImagesResponse { revision: view.revision().0, items, total, next }, summarizer.configs))
+    });
+    let (mut response, configs) = listing.await?;
+    let platforms = services.inventory.platforms.resolve(&services.blobs, &services.replication, configs).await;
+    for image in &mut response.items {
+        image.platforms.extend(platforms.get(&image.digest).cloned());
+    }
+    Ok(response)
+}
+
+fn summarize(summarizer: &mut Summarizer<'_>, digest: Digest) -> Result<ImageSummary, Error> {
+    summarizer.reader.allow(IMAGE_READS_MAX);
+    let tree = summarizer.reader.tree(digest)?;
+    summarizer.reader.allow(IMAGE_READS_MAX);
+    Ok(summarizer.summarize(digest, tree.as_ref(), LISTED_TAGS_MAX)?)
+}

@@ -1,0 +1,122 @@
+//! Runs inventory queries, and holds the reads that several of them share.
+
+use std::sync::{Arc, LazyLock};
+
+use boxed::boxed;
+use consensus::ReadConsistency;
+use domain::RepositoryName;
+use proto::admin::{PullTotals, QuotaUsage};
+use state::View;
+use state::rows::{Pulls, QuotaRow};
+use tokio_util::sync::CancellationToken;
+
+use crate::error::{Error, ErrorKind};
+use crate::local::inventory_index::bundles::Bundles;
+use crate::local::inventory_index::cache::{IndexGuard, Select};
+use crate::local::inventory_index::index::Selection;
+use crate::parse::parse_repository;
+use crate::phase::Services;
+use crate::visibility::Visibility;
+
+pub(super) async fn run<T: Send + 'static>(
+    services: &Services,
+    visibility: &Visibility,
+    query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    run_on(services, visibility, None, query).await
+}
+
+/// Like [`run`], for a query that reads only the repositories of `select`. It need not wait for the whole index.
+pub(super) async fn run_on<T: Send + 'static>(
+    services: &Services,
+    visibility: &Visibility,
+    select: Option<Select>,
+    query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    // A client that may pull nothing must not be able to make the node build or keep the index.
+    if visibility.prefixes_within("").is_empty() {
+        return query(&services.metadata.local_view()?, IndexGuard::Partial(Box::default()), visibility);
+    }
+    // Only the whole index can tell which links of a blob are hidden.
+    let select = select.filter(|_| visibility.is_all());
+    let visibility = visibility.clone();
+    services.inventory.read(&services.metadata, select, move |view, index| query(view, index, &visibility)).await
+}
+
+/// Runs a query that describes images of one repository. If it meets new bundles, reads them and runs it again.
+pub(super) async fn run_with_bundles<T: Send + 'static>(
+    services: &Services,
+    visibility: &Visibility,
+    repository: &str,
+    query: impl Fn(&View, IndexGuard, &Visibility, &Bundles) -> Result<T, Error> + Send + Sync + 'static,
+) -> Result<T, Error> {
+    let bundles = Arc::new(Bundles::new(&services.inventory.predicates));
+    let query = Arc::new(query);
+    let attempt = || {
+        let query = Arc::clone(&query);
+        let bundles = Arc::clone(&bundles);
+        run_on(services, visibility, select_repository(repository), move |view, index, visibility| {
+            query(view, index, visibility, &bundles)
+        })
+    };
+    let first = attempt().await?;
+    if bundles.read(&services.blobs, &services.replication).await == 0 { Ok(first) } else { attempt().await }
+}
+
+/// Selects one repository, or none if the name is invalid.
+pub(super) fn select_repository(name: &str) -> Option<Select> {
+    let loaded = Vec::from_iter(parse_repository(name).ok());
+    Some(Box::new(move |_: &View| Ok(Selection { listed: Vec::new(), loaded })))
+}
+
+/// Runs a query over all repositories, once the local state is as current as a pull requires.
+pub async fn as_operator<'a, Q, T, F: Future<Output = Result<T, Error>>>(
+    services: &'a Services,
+    query: impl FnOnce(&'a Services, &'a Visibility, Q) -> F,
+    request: Q,
+) -> Result<T, Error> {
+    static ALL: LazyLock<Visibility> = LazyLock::new(Visibility::all);
+    services.metadata.view(ReadConsistency::Pull, None).await?;
+    query(services, &ALL, request).await
+}
+
+/// Keeps the index current between queries, and drops it when they stop.
+#[boxed]
+pub async fn maintain(services: Arc<Services>, shutdown: CancellationToken) {
+    shutdown.run_until_cancelled(services.inventory.maintain(&services.metadata)).await;
+}
+
+/// Parses a repository name. A hidden repository gives the same error as a missing one.
+pub(super) fn require_repository(view: &View, visibility: &Visibility, name: &str) -> Result<RepositoryName, Error> {
+    let name = parse_repository(name)?;
+    if visibility.includes(&name) && view.repository(&name)?.is_some() {
+        return Ok(name);
+    }
+    Err(unknown_repository(&name))
+}
+
+pub(super) fn unknown_repository(name: &RepositoryName) -> Error {
+    let message = format!("there is no repository `{name}`");
+    let hint = "check the full name, and that you may pull from it; a deleted repository may be in the trash";
+    Error::new(ErrorKind::NotFound, message, hint)
+}
+
+pub(super) fn pull_totals(pulls: Pulls) -> PullTotals {
+    PullTotals { pulls: pulls.count, checks: pulls.checks, last_used_at_ms: pulls.last_used_ms() }
+}
+
+/// The limits of a quota. Its usage includes everything under the prefix, so all of that must be visible.
+pub(super) fn quota_usage(visibility: &Visibility, prefix: &str, row: &QuotaRow) -> Vec<QuotaUsage> {
+    let QuotaRow { allowed, used, cursor } = row;
+    let limits = [
+        ("bytes", allowed.bytes, used.bytes),
+        ("manifests", allowed.manifests, used.manifests),
+        ("tags", allowed.tags, used.tags),
+        ("repositories", allowed.repositories, used.repositories),
+    ];
+    let usage = |(resource, limit, used): (&str, Option<u64>, u64)| {
+        let (prefix, resource) = (prefix.to_owned(), resource.to_owned());
+        Some(QuotaUsage { prefix, resource, used, limit: limit?, counting: cursor.is_some() })
+    };
+    if visibility.covers(prefix) { limits.into_iter().filter_map(usage).collect() } else { Vec::new() }
+}

@@ -1,0 +1,165 @@
+//! Admin operations for the history, rollback and expiry of a tag.
+
+use std::collections::BTreeMap;
+
+use boxed::boxed;
+use consensus::Origin;
+use domain::actor::Actor;
+use domain::limits::TAG_HISTORY_MAX;
+use domain::{Digest, Reference, RegionId, RepositoryName, Revision, Tag};
+use health::images::image_name;
+use registry::WriteFault;
+use registry::history::{self, HistoryEntry, Rollback};
+use registry::manifest::PutError;
+use state::rows::Actions;
+use state::view::TagExpiry;
+use state::{Resource, View};
+
+use crate::error::{Error, ErrorKind};
+use crate::operation::Operation;
+use crate::parse::{parse_repository, parse_tag};
+use crate::phase::Services;
+use crate::policies::preview;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
+use crate::types::{RollbackTagRequest, RollbackTagResponse, TagChange, TagHistoryRequest, TagHistoryResponse};
+
+/// The `expiry` and `expires_at_ms` of a tag in a response.
+pub fn describe_expiry(expiry: TagExpiry) -> (&'static str, Option<u64>) {
+    let now_ms = runtime::clock::wall_ms();
+    match expiry {
+        TagExpiry::Never => ("never", None),
+        TagExpiry::NextRun => ("due", Some(now_ms)),
+        TagExpiry::After { remaining_ms } => ("scheduled", Some(now_ms.saturating_add(remaining_ms))),
+        TagExpiry::WhenDisplaced => ("when_displaced", None),
+        TagExpiry::Unknown => ("unknown", None),
+    }
+}
+
+fn history_limit(requested: u32) -> usize {
+    if requested == 0 { TAG_HISTORY_MAX } else { TAG_HISTORY_MAX.min(requested as usize) }
+}
+
+#[boxed]
+pub async fn history(services: &Services, request: TagHistoryRequest) -> Result<TagHistoryResponse, Error> {
+    let TagHistoryRequest { repository, tag, limit } = request;
+    let (repository, tag) = (parse_repository(&repository)?, parse_tag(&tag)?);
+    let (moves, as_of) = services.registry.metadata().tag_history(&repository, &tag, history_limit(limit)).await?;
+    Ok(TagHistoryResponse { revision: as_of.revision.0, moves: describe(&services.metadata.local_view()?, moves)? })
+}
+
+/// The history as `view` has it. It is empty for an unknown tag.
+pub fn history_in(
+    view: &View,
+    repository: &RepositoryName,
+    tag: &Tag,
+    limit: u32,
+) -> Result<TagHistoryResponse, Error> {
+    let mut moves = Vec::new();
+    for change in view.tag_history(repository, tag, history_limit(limit))? {
+        let stored = change.digest.map(|digest| view.manifest(repository, &digest)).transpose()?.flatten();
+        moves.push(HistoryEntry { change, is_stored: stored.is_some() });
+    }
+    Ok(TagHistoryResponse { revision: view.revision().0, moves: describe(view, moves)? })
+}
+
+fn describe(view: &View, moves: Vec<HistoryEntry>) -> Result<Vec<TagChange>, Error> {
+    let regions = view.regions()?;
+    let names: BTreeMap<RegionId, String> = regions.into_iter().map(|row| (row.id, row.name.to_string())).collect();
+    let name_of = |region: RegionId| {
+        let region = view.successor_of(region).unwrap_or(region);
+        names.get(&region).cloned().unwrap_or_else(|| region.to_string())
+    };
+    let to_api = |HistoryEntry { change, is_stored }: HistoryEntry| TagChange {
+        revision: change.revision.0,
+        digest: change.digest.map(|digest| digest.to_string()).unwrap_or_default(),
+        stored: is_stored,
+        at_ms: change.at_ms,
+        actor: Actor::parse(&change.actor).name.to_owned(),
+        actor_type: Actor::parse(&change.actor).type_name().to_owned(),
+        region: name_of(change.region),
+    };
+    Ok(moves.into_iter().map(to_api).collect())
+}
+
+pub(crate) fn unknown_tag(context: &Context, repository: &RepositoryName, tag: &Tag) -> Error {
+    match context.view().repository(repository) {
+        Ok(Some(_)) => Error::not_found(format!("there is no tag `{tag}` in `{repository}`"), "check the list of tags"),
+        Ok(None) => Error::unknown_repository(repository),
+        Err(error) => error.into(),
+    }
+}
+
+#[boxed]
+impl Mutation<RollbackTagResponse> for RollbackTagRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        parse_tag(&self.tag)?;
+        // An operator's key with the role `view` may preview a rollback.
+        let is_preview = caller.is_dry_run() && caller.viewer().is_operator();
+        let operation = if is_preview { Operation::PreviewRollback } else { Operation::RollbackTag };
+        caller.authorize_repository(&self.repository, Actions::PUSH, operation)
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        Some(Resource::Tag(parse_repository(&self.repository).ok()?, parse_tag(&self.tag).ok()?))
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan<RollbackTagResponse>, Error> {
+        let trial = Origin { is_dry_run: true, ..context.viewer().origin("") };
+        let Rollback { from, to, revision } = roll_back(context, self, trial).await?;
+        let repository = parse_repository(&self.repository)?;
+        let image = image_name(&self.repository, &self.tag);
+        let command = CliCommand::new("tags rollback").arg(&repository).arg(&self.tag).options("--to", self.to);
+        let response = to_response(from, to, revision);
+        let mut plan = match (response.from.as_str(), &response.to) {
+            ("", to) => Plan::new(Action::Restore, format!("the deleted tag {image} to {to:.19}"), command),
+            (from, to) if from == to => Plan::new(Action::Leave, format!("{image} at {to:.19}"), command),
+            (from, to) => Plan::new(Action::Roll, format!("{image} back from {from:.19} to {to:.19}"), command),
+        };
+        plan.change.changed = from != Some(to);
+        let tag = parse_tag(&self.tag)?;
+        let retag = registry::retag::Request {
+            source: repository.clone(),
+            reference: Reference::Digest(to),
+            target: repository,
+            tag,
+        };
+        Ok(plan.deleting(&preview::of_retag(context, retag).await?).returning(response))
+    }
+
+    async fn commit(
+        &self,
+        context: &Context,
+        origin: Origin,
+        plan: &mut Plan<RollbackTagResponse>,
+    ) -> Result<u64, Error> {
+        let Rollback { from, to, revision } = roll_back(context, self, origin).await?;
+        plan.change.result = to_response(from, to, revision);
+        Ok(revision.0)
+    }
+}
+
+fn to_response(from: Option<Digest>, to: Digest, revision: Revision) -> RollbackTagResponse {
+    let from = from.map(|digest| digest.to_string()).unwrap_or_default();
+    RollbackTagResponse { revision: revision.0, from, to: to.to_string() }
+}
+
+async fn roll_back(context: &Context, request: &RollbackTagRequest, origin: Origin) -> Result<Rollback, Error> {
+    let repository = parse_repository(&request.repository)?;
+    let tag = parse_tag(&request.tag)?;
+    let manifests = context.services().registry.manifests();
+    manifests.roll_back_tag(&repository, &tag, request.to.map(Revision), origin).await.map_err(|error| match error {
+        // The rest keeps hidden repositories and the usage of quotas from an account.
+        _ if context.viewer().is_operator() => error.into(),
+        history::Error::Unknown { .. } => unknown_tag(context, &repository, &tag),
+        history::Error::Put(PutError::Write(fault @ WriteFault::Denied)) => {
+            context.explain_denial(&repository, Actions::PUSH, fault.into())
+        }
+        history::Error::Put(PutError::Write(fault)) => fault.into(),
+        history::Error::Put(PutError::Precondition { .. }) => {
+            // A conflict is not retried automatically, which would undo the push that caused it.
+            let kind = if context.precondition.is_empty() { ErrorKind::Aborted } else { ErrorKind::PreconditionFailed };
+            Error::new(kind, "the tag was changed concurrently", "check its history before you repeat the rollback")
+        }
+        other => other.into(),
+    })
+}

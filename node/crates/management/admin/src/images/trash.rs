@@ -1,0 +1,231 @@
+//! Admin operations that delete repositories, images and tags, and that list, restore and purge the trash.
+
+mod gated;
+mod listing;
+mod request;
+mod wording;
+
+use std::time::Duration;
+
+use boxed::boxed;
+use consensus::{Origin, ProposeError, ReadConsistency};
+use domain::{Reference, RepositoryName, Revision};
+use runtime::clock;
+use state::command::{Command, TrashChange};
+use state::outcome::Refusal;
+use state::rows::{Actions, TrashAction, TrashReport};
+use state::{Outcome, Resource, View};
+
+use self::request::parse_target;
+use self::wording::{Target, describe_job};
+use crate::error::{Error, ErrorKind, Remedy, Step};
+use crate::operation::Operation;
+use crate::parse::{parse_repository, parse_tag};
+use crate::phase::Services;
+use crate::policies::preview;
+use crate::runner::{Context, Mutation, Plan};
+use crate::visibility::Visibility;
+pub use proto::admin::{ListTrashRequest, ListTrashResponse, ShowTrashOperationRequest, TrashItem, TrashOperation};
+
+pub use self::listing::{find, page};
+pub use self::request::{Scope, TAGS_MAX, TrashRequest};
+
+/// How long a change waits for the regions that the repository's durability requires.
+const DURABILITY_WAIT: Duration = Duration::from_secs(5);
+
+type OperationResult = Result<TrashOperation, Error>;
+
+#[boxed]
+impl Mutation<TrashOperation> for TrashRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        let (operation, needed) = match self.scope {
+            Scope::Repository => (Operation::DeleteRepository, Actions::DELETE),
+            Scope::Image(_) => (Operation::DeleteImage, Actions::DELETE),
+            Scope::Tag(_) | Scope::Tags(_) => (Operation::DeleteTags, Actions::DELETE),
+            Scope::Restore { .. } => (Operation::RestoreTrash, Actions::PUSH),
+            Scope::Purge(_) => (Operation::PurgeTrash, Actions::ALL),
+        };
+        caller.authorize_repository(&self.repository, needed, operation)?;
+        self.target().map(drop)
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        let repository = parse_repository(&self.repository).ok()?;
+        match &self.scope {
+            Scope::Repository | Scope::Tags(_) => Some(Resource::Repository(repository)),
+            // A digest has no versions.
+            Scope::Image(tag) | Scope::Tag(tag) => Some(Resource::Tag(repository, parse_tag(tag).ok()?)),
+            Scope::Restore { .. } | Scope::Purge(_) => None,
+        }
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan<TrashOperation>, Error> {
+        let (target, change) = self.target()?;
+        if target.action == TrashAction::Delete && !context.viewer().is_operator() {
+            // A missing repository must look like a hidden one.
+            context.existing_repository(&self.repository)?;
+        }
+        let changes = match &self.scope {
+            Scope::Restore { reference: Some(_), since: Some(_), .. } => {
+                return Err(Error::invalid(
+                    "--since applies only to whole repositories",
+                    "omit it, or omit the tag or digest",
+                ));
+            }
+            Scope::Restore { since, earlier, .. } => {
+                let restore =
+                    |name: &String| Ok(parse_target(TrashAction::Restore, name, None)?.change(since.map(Revision)));
+                let earlier = earlier.iter().filter(|_| context.is_dry_run()).map(restore);
+                earlier.chain([Ok(change)]).collect::<Result<_, Error>>()?
+            }
+            Scope::Tag(_) | Scope::Tags(_) => vec![change],
+            _ => Vec::new(),
+        };
+        let plan =
+            Plan::with_sentence(String::new(), self.command()).deleting(&preview::of_trash(context, changes).await?);
+        Ok(plan.returning(TrashOperation::default()))
+    }
+
+    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan<TrashOperation>) -> Result<u64, Error> {
+        let (target, change) = self.target()?;
+        let needed = if target.action == TrashAction::Restore { Actions::PUSH } else { Actions::DELETE };
+        let done = commit(context.services(), origin, &target, change).await;
+        let mut done = done.map_err(|error| context.explain_denial(&target.repository, needed, error))?;
+        let change = &mut plan.change;
+        // Clients of these operations read the warnings in the summary.
+        done.summary.extend(change.warnings.drain(..).map(|warning| format!(" Afterwards, {warning}.")));
+        change.summary.subject.clone_from(&done.summary);
+        change.changed = done.manifests + done.tags > 0 || done.skipped_tags == 0 || done.state != "done";
+        change.result = done;
+        Ok(change.result.revision)
+    }
+}
+
+/// `apply` stops at the first tag that cannot be deleted. This tries each tag, so that the error names them all.
+async fn name_obstacles(services: &Services, origin: Origin, target: &Target, error: Error) -> Error {
+    let origin = Origin { is_dry_run: true, ..origin };
+    let mut obstacles = Vec::new();
+    for tag in &target.tags {
+        let change = TrashChange::DeleteTags { repository: target.repository.clone(), tags: vec![tag.clone()] };
+        let result = services.metadata.propose(origin.clone(), Command::Trash(change)).await;
+        if let Err(ProposeError::Refused(refusal)) = result {
+            obstacles.push((tag, refusal));
+        }
+    }
+    Error { message: target.explain_obstacles(&obstacles).unwrap_or(error.message), ..error }
+}
+
+/// During a cutover, an image may exist only at the source. Deleting it leaves a tombstone only once it is stored here.
+async fn fetch_from_source(services: &Services, origin: &Origin, target: &Target) -> Result<(), Error> {
+    if origin.is_dry_run {
+        return Ok(());
+    }
+    let references = Vec::from_iter(target.tags.iter().cloned().map(Reference::Tag).chain(target.reference.clone()));
+    for reference in references {
+        if !services.metadata.local_view()?.contains(&target.repository, &reference)? {
+            let stored = services.cache.store_for_deletion(&target.repository, &reference).await;
+            stored.map_err(|error| Error::unavailable(error, "retry when the import's source is reachable"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the change, or checks it in a dry run.
+async fn commit(services: &Services, origin: Origin, target: &Target, change: TrashChange) -> OperationResult {
+    if target.action == TrashAction::Delete {
+        fetch_from_source(services, &origin, target).await?;
+    }
+    let kinds = [ErrorKind::NotFound, ErrorKind::PermissionDenied, ErrorKind::FailedPrecondition];
+    match run(services, origin.clone(), target, change).await {
+        Err(error) if target.tags.len() > 1 && kinds.contains(&error.kind) => {
+            Err(name_obstacles(services, origin, target, error).await)
+        }
+        result => result,
+    }
+}
+
+#[boxed]
+pub async fn list(services: &Services, request: ListTrashRequest) -> Result<ListTrashResponse, Error> {
+    let view = services.metadata.view(ReadConsistency::Pull, None).await?;
+    runtime::spawn_blocking(move || page(&view, &Visibility::all(), &request)).await?
+}
+
+#[boxed]
+pub async fn show_operation(services: &Services, request: ShowTrashOperationRequest) -> OperationResult {
+    let view = services.metadata.view(ReadConsistency::Linearizable, None).await?;
+    operation(&view, &parse_repository(&request.repository)?, request.revision)
+}
+
+/// The progress or result of an operation that continued in the background.
+pub fn operation(view: &View, repository: &RepositoryName, revision: u64) -> OperationResult {
+    let job = view.trash_job(repository, Revision(revision))?.ok_or_else(|| {
+        let message = format!("no operation on `{repository}` started at revision {revision}");
+        Error::new(
+            ErrorKind::NotFound,
+            message,
+            Step::Trash.by("only the last 100 results are kept; see `cluster-cli trash list`"),
+        )
+    })?;
+    Ok(describe_job(view, job))
+}
+
+async fn run(services: &Services, origin: Origin, target: &Target, change: TrashChange) -> OperationResult {
+    let is_dry_run = origin.is_dry_run;
+    if !is_dry_run {
+        // The checks below use the local state. Only a dry run can do without a quorum.
+        services.metadata.view(ReadConsistency::Linearizable, None).await?;
+    }
+    if let TrashChange::Repository { action, repository, since } = change.clone() {
+        // The first step checks permissions. The preview finds what would stop the job halfway.
+        let (revision, first) =
+            propose(services, Origin { is_dry_run: true, ..origin.clone() }, target, change.clone()).await?;
+        if first.job.is_some() {
+            let view = services.metadata.local_view()?;
+            let preview = runtime::spawn_blocking(move || view.preview_trash_job(action, &repository, since));
+            let report = preview.await??.map_err(|refusal| explain(services, target, refusal))?;
+            if is_dry_run {
+                return Ok(target.describe(revision, report, true));
+            }
+        }
+    }
+    let attested = Box::pin(gated::with_evidence(services, origin.clone(), &change)).await?;
+    let (mut revision, mut report) = propose(services, attested, target, change).await?;
+    if !is_dry_run {
+        if target.action == TrashAction::Restore {
+            let retry = Box::pin(gated::restore_skipped(services, &origin, &target.repository, &mut report));
+            revision = retry.await?.unwrap_or(revision);
+        }
+        await_durability(services, &target.repository, revision).await?;
+    }
+    Ok(target.describe(revision, report, is_dry_run))
+}
+
+async fn propose(
+    services: &Services,
+    origin: Origin,
+    target: &Target,
+    change: TrashChange,
+) -> Result<(Revision, TrashReport), Error> {
+    let applied = services.metadata.propose(origin, Command::Trash(change)).await.map_err(|error| match error {
+        ProposeError::Refused(refusal) => explain(services, target, refusal),
+        other => other.into(),
+    })?;
+    match applied.outcome {
+        Outcome::Trash(report) => Ok((applied.revision, *report)),
+        other => Err(Error::new(ErrorKind::Internal, format!("unexpected outcome {other:?}"), "report this as a bug")),
+    }
+}
+
+fn explain(services: &Services, target: &Target, refusal: Refusal) -> Error {
+    services.metadata.local_view().map_or_else(Error::from, |view| target.explain(&view, refusal))
+}
+
+async fn await_durability(services: &Services, repository: &RepositoryName, revision: Revision) -> Result<(), Error> {
+    let writes = &services.metadata.writes;
+    let Some(need) = writes.required_log_replicas(repository)? else { return Ok(()) };
+    writes.wait_for_log_replicas(revision, need, clock::now() + DURABILITY_WAIT).await.map_err(|have| {
+        let message = format!("the change is applied, but only {have} of the {need} required regions have stored it");
+        let hint = Remedy::command("it reaches the other regions when they return; see `cluster-cli status`");
+        Error::new(ErrorKind::OutcomeUnknown, message, hint)
+    })
+}

@@ -1,0 +1,191 @@
+//! Admin operations that set, list and dry-run repository policies.
+
+pub(crate) mod model;
+pub(crate) mod survey;
+pub mod team;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use boxed::boxed;
+use consensus::{ProposeError, ReadConsistency};
+use domain::{RegionId, RepositoryName};
+use policy::Setting;
+use state::command::SetPolicy;
+use state::outcome::{InvalidCommand, Refusal};
+use state::rows::{Placement, PolicyLayer, Region};
+use state::view::{Error as StateError, View};
+
+pub use self::model::read;
+use self::model::storage_regions;
+pub use self::survey::dry_run;
+use crate::error::Error;
+use crate::paging::keep_page;
+use crate::parse::parse_repository;
+use crate::phase::Services;
+use crate::policies::retention;
+use crate::problem::ProblemCode;
+use crate::types::{Policy, Problem, ShowPoliciesRequest, ShowPoliciesResponse, TeamPolicy};
+
+/// Maximum number of prefixes that `status` lists for one kind of warning.
+const LISTED_MAX: usize = 20;
+
+/// The region names of a placement. Empty for `Placement::Everywhere`.
+fn region_names(regions: &[Region], placement: &Placement) -> Vec<String> {
+    let Placement::Regions(assigned) = placement else { return Vec::new() };
+    let name = |id: &RegionId| {
+        let region = regions.iter().find(|region| region.id == *id);
+        region.map_or_else(|| format!("region {id} (removed)"), |region| region.name.to_string())
+    };
+    assigned.iter().map(name).collect()
+}
+
+pub(crate) fn explain_refusal(services: &Services, error: ProposeError, change: &SetPolicy) -> Error {
+    match error {
+        ProposeError::Refused(Refusal::Invalid(InvalidCommand::NotEnoughRegions { .. })) => {
+            Error::invalid(error, "choose a lower --durability, or add regions first")
+        }
+        ProposeError::Refused(Refusal::Invalid(InvalidCommand::Glob { position })) => {
+            // The refusal gives the glob's position, but not which of the two lists it is in.
+            let lists = change.immutable_tags.iter().chain(change.retention.iter().map(|rule| &rule.matching));
+            let globs: Vec<_> =
+                lists.filter_map(|list| list.get((position as usize).wrapping_sub(1))).cloned().collect();
+            Error { message: format!("{error}: `{}`", globs.join("` or `")), ..error.into() }
+        }
+        _ => services.explain(error),
+    }
+}
+
+/// The warnings about policies in `status`.
+pub(crate) fn problems(view: &View) -> Result<Vec<Problem>, StateError> {
+    let weaker = policy::weaker_policies(&read(view)?, storage_regions(view)?);
+    let mut problems = Vec::new();
+    for (code, mut warnings, others) in [
+        (ProblemCode::SingleReplica, single_replica_warnings(view)?, "prefixes have only one replica"),
+        (ProblemCode::PolicyWeaker, weaker, "policies are weaker than their parent"),
+    ] {
+        if warnings.len() > LISTED_MAX {
+            let more = warnings.drain(LISTED_MAX..).count();
+            warnings.push(format!("{more} more {others}; see `cluster-cli policy show`"));
+        }
+        problems.extend(warnings.into_iter().map(|text| code.with(text)));
+    }
+    Ok(problems)
+}
+
+/// Warns about placements that decommissions have reduced to a single replica.
+fn single_replica_warnings(view: &View) -> Result<Vec<String>, StateError> {
+    let (regions, domains) = (view.regions()?, view.failure_domains()?);
+    let stays = |region: &&Region| region.is_staying();
+    let warning = |(prefix, placement): (String, Placement)| {
+        let Placement::Regions(assigned) = placement else { return None };
+        let remaining: Vec<&Region> =
+            regions.iter().filter(stays).filter(|region| assigned.contains(&region.id)).collect();
+        let members = remaining.iter().flat_map(|region| &region.members).map(|member| member.id);
+        let is_reduced = remaining.len() < assigned.len() && domains.count(members) == 1;
+        let only = remaining.first().filter(|_| is_reduced)?;
+        Some(format!(
+            "`{prefix}` has only one replica, in {}, because other regions of its placement have left; add one with: \
+             cluster-cli policy set '{prefix}' --placement {0},REGION",
+            only.name
+        ))
+    };
+    Ok(view.placements()?.into_iter().filter_map(warning).collect())
+}
+
+#[boxed]
+pub async fn show(services: &Services, request: ShowPoliciesRequest) -> Result<ShowPoliciesResponse, Error> {
+    let ShowPoliciesRequest { repository, from } = request;
+    let name = (!repository.is_empty()).then(|| parse_repository(&repository)).transpose()?;
+    let mut page =
+        policies(&services.metadata.view(ReadConsistency::Pull, None).await?, name.as_ref(), from.as_deref())?;
+    if from.is_none_or(|from| from.is_empty()) {
+        page.next_retention_ms = retention::next_run_ms(services).await;
+    }
+    Ok(page)
+}
+
+pub fn policies(
+    view: &View,
+    name: Option<&RepositoryName>,
+    from: Option<&str>,
+) -> Result<ShowPoliciesResponse, StateError> {
+    let all = read(view)?;
+    let (mut prefixes, mut teams) = match name {
+        None => (Vec::from_iter(all.own.keys().cloned()), view.team_policies("")?),
+        Some(name) => (vec![view.policy(name)?.0], view.policy_layers(name.as_str())?),
+    };
+    teams.retain(|layer| layer.is_team);
+    let next = keep_common_page(&mut prefixes, &mut teams, from);
+    let placements: BTreeMap<String, Placement> = view.placements()?.into_iter().collect();
+    let with_trash = |quota: &(String, state::rows::QuotaRow)| {
+        let trash_bytes = view.trash_usage_under(&quota.0)?.iter().map(|(_, usage)| usage.bytes).sum();
+        Ok(retention::quota_to_api(quota.clone(), trash_bytes))
+    };
+    let regions = view.regions()?;
+    let quotas = name.map_or_else(|| view.quotas(), |name| view.quotas_of(name))?;
+    // A cache has no trash, whatever the policies say.
+    let is_cached = name.is_some_and(|name| policy::ancestors(name.as_str()).any(|above| all.caches.contains(above)));
+    let show = |prefix: &String| {
+        let resolved = all.resolved(prefix);
+        let mut sources = all.sources(prefix);
+        if is_cached {
+            sources.remove(&Setting::Trash.key());
+        }
+        let source = |setting| all.source(prefix, setting).filter(|source| all.sets(source, setting));
+        let is_shown = |setting| name.is_some() || all.sets(prefix, setting);
+        let placement = source(Setting::Placement).and_then(|source| placements.get(source));
+        let retention_prefix = source(Setting::Retention).filter(|_| is_shown(Setting::Retention));
+        let quotas = quotas.iter().filter(|(quota_prefix, _)| name.is_some() || quota_prefix == prefix);
+        Ok(Policy {
+            prefix: prefix.clone(),
+            durability: resolved.durability.unwrap_or_default(),
+            sparse: resolved.sparse.unwrap_or_default(),
+            immutable_tags: resolved.immutable_tags.unwrap_or_default(),
+            gc_grace_ms: resolved.gc_grace_ms,
+            regions: placement.map(|placement| region_names(&regions, placement)).unwrap_or_default(),
+            quotas: quotas.map(with_trash).collect::<Result<_, StateError>>()?,
+            retention: retention_prefix.and(resolved.retention).map(Into::into),
+            retention_prefix: retention_prefix.unwrap_or_default().to_owned(),
+            placement_prefix: source(Setting::Placement).unwrap_or_default().to_owned(),
+            trash_ms: source(Setting::Trash).and(resolved.trash_ms).filter(|_| !is_cached),
+            trash_prefix: source(Setting::Trash).unwrap_or_default().to_owned(),
+            schema1: resolved.schema1.filter(|_| is_shown(Setting::Schema1)),
+            scan: resolved.scan.filter(|_| is_shown(Setting::Scan)),
+            strict_residency: resolved.strict_residency,
+            inherited: Setting::inheritable().filter(|setting| !all.sets(prefix, *setting)).map(Setting::key).collect(),
+            sources,
+        })
+    };
+    Ok(ShowPoliciesResponse {
+        revision: view.revision().0,
+        policies: prefixes.iter().map(show).collect::<Result<_, StateError>>()?,
+        moving: view.placement_move()?.map(|moving| moving.prefix),
+        next,
+        next_retention_ms: None,
+        caches: all.caches.iter().cloned().collect(),
+        inherits_all: !all.stores_copies,
+        teams: teams.into_iter().map(team_to_api).collect(),
+    })
+}
+
+/// Reduces the policies of operators and of teams to one page of their prefixes. Returns the next page's cursor.
+fn keep_common_page(prefixes: &mut Vec<String>, teams: &mut Vec<PolicyLayer>, from: Option<&str>) -> String {
+    let all: BTreeSet<String> = prefixes.iter().chain(teams.iter().map(|layer| &layer.prefix)).cloned().collect();
+    let mut page = Vec::from_iter(all);
+    let next = keep_page(&mut page, from, String::as_str);
+    prefixes.retain(|prefix| page.binary_search(prefix).is_ok());
+    teams.retain(|layer| page.binary_search(&layer.prefix).is_ok());
+    next
+}
+
+fn team_to_api(PolicyLayer { prefix, settings, .. }: PolicyLayer) -> TeamPolicy {
+    TeamPolicy {
+        prefix,
+        immutable_tags: settings.immutable_tags,
+        trash_ms: settings.trash_ms,
+        retention: settings.retention.map(retention::rule_to_api),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

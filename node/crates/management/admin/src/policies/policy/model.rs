@@ -1,0 +1,144 @@
+//! Converts between the `policy` crate's model and the state machine's rows and commands.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domain::RegionId;
+use itertools::Itertools as _;
+use policy::{Policies, PolicySettings, QuotaLimits, Setting, describe_prefix};
+use state::command::{Inherit, SetPolicy};
+use state::level::SAFETY_LEVEL;
+use state::outcome::Refusal;
+use state::rows::{Placement, Quota};
+use state::view::{Error as StateError, View};
+
+use crate::error::{Error, ErrorKind};
+use crate::parse::{parse_durability, parse_repository};
+use crate::policies::retention;
+use crate::types::SetPolicyRequest;
+
+pub fn read(view: &View) -> Result<Policies, StateError> {
+    let meta = view.meta()?;
+    let regions = view.regions()?;
+    let mut placements = BTreeMap::from_iter(view.placements()?);
+    if view.is_inheriting_placement()?
+        && let Some(moving) = view.placement_move()?
+    {
+        placements.remove(&moving.prefix);
+    }
+    let quotas = BTreeMap::from_iter(view.quotas()?);
+    let retentions = BTreeMap::from_iter(view.retentions()?);
+    let schema1 = BTreeMap::from_iter(view.schema1_policies()?);
+    let residencies = BTreeMap::from_iter(view.residency_policies()?);
+    let scanned = BTreeMap::from_iter(view.scan_policies()?);
+    let names = |placement: &Placement| {
+        let listed = regions.iter().filter(|row| *placement != Placement::Everywhere && placement.includes(row.id));
+        listed.map(|region| region.name.to_string()).sorted().collect()
+    };
+    let limits = |Quota { bytes, manifests, tags, repositories }| QuotaLimits { bytes, manifests, tags, repositories };
+    let mut own = BTreeMap::new();
+    for (prefix, row) in view.policies()? {
+        let is_own = view.own_settings(&prefix)?;
+        let (trash_prefix, trash_ms) = view.trash_period(&prefix)?;
+        let settings = PolicySettings {
+            durability: is_own.durability.then(|| row.durability.to_string()),
+            sparse: is_own.sparse.then_some(row.sparse),
+            schema1: schema1.get(&prefix).copied(),
+            immutable_tags: is_own.immutable_tags.then_some(row.immutable_tags),
+            placement: placements.get(&prefix).map(names),
+            strict_residency: residencies.get(&prefix).copied(),
+            quota: quotas.get(&prefix).map(|row| limits(row.allowed)),
+            retention: retentions.get(&prefix).map(|row| retention::rule_to_api(row.retention.clone()).into()),
+            trash_ms: trash_ms.filter(|_| trash_prefix == prefix),
+            scan: scanned.get(&prefix).copied(),
+            gc_grace_ms: meta.as_ref().filter(|_| prefix.is_empty()).map(|meta| meta.gc_grace_ms),
+        };
+        own.insert(prefix, settings);
+    }
+    let caches = view.upstreams()?.into_iter().map(|upstream| upstream.prefix).collect();
+    Ok(Policies { own, caches, stores_copies: meta.is_some_and(|meta| meta.format_level < SAFETY_LEVEL) })
+}
+
+pub(crate) fn storage_regions(view: &View) -> Result<usize, StateError> {
+    Ok(view.regions()?.iter().filter(|region| !region.is_witness()).count())
+}
+
+/// Validates a request against `policies`, and applies it to them.
+pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPolicyRequest) -> Result<SetPolicy, Error> {
+    let prefix = &request.prefix;
+    if request.remove && (prefix.is_empty() || !policies.own.contains_key(prefix)) {
+        let message = format!("`{prefix:.255}` has no policy of its own that can be removed");
+        let kind = if prefix.is_empty() { ErrorKind::Rejected } else { ErrorKind::UnknownTarget };
+        return Err(Error::new(kind, message, "run `cluster-cli policy show` to list the policies"));
+    }
+    if !prefix.is_empty() {
+        parse_repository(prefix)?;
+    }
+    let mut named = PolicySettings::from_request(request);
+    check_inherit(request, &named)?;
+    named.check()?;
+    policies.apply(request);
+    if named.strict_residency == Some(true) && policies.effective(prefix).placement.is_empty() {
+        let message = format!(
+            "strict residency needs a list of regions, but the placement of {} is everywhere",
+            describe_prefix(prefix)
+        );
+        let hint = format!("set both: cluster-cli policy set '{prefix}' --placement REGION,REGION --residency strict");
+        return Err(Error::invalid(message, hint));
+    }
+    if policies.stores_copies {
+        // These levels cannot follow a parent, and their residency and scanning are always off.
+        let copied = Setting::COPIED.into_iter().filter(|setting| setting.is_inherited_by(request));
+        named.fill(copied, &policies.inherited(prefix));
+        if [named.strict_residency.take(), named.scan.take()].contains(&Some(true)) {
+            let active = view.meta()?.map_or(0, |meta| meta.format_level);
+            return Err(Refusal::LevelNotActive { needed: SAFETY_LEVEL, active }.into());
+        }
+    }
+    let inherits = |setting: Setting| setting.is_inherited_by(request) && !named.has(setting);
+    let inherit = Inherit {
+        placement: inherits(Setting::Placement),
+        retention: inherits(Setting::Retention),
+        trash: inherits(Setting::Trash),
+        schema1: inherits(Setting::Schema1),
+        durability: inherits(Setting::Durability),
+        sparse: inherits(Setting::Sparse),
+        immutable_tags: inherits(Setting::ImmutableTags),
+        residency: inherits(Setting::Residency) && !policies.stores_copies,
+        scan: inherits(Setting::Scan) && !policies.stores_copies,
+    };
+    Ok(SetPolicy {
+        prefix: prefix.clone(),
+        durability: named.durability.as_deref().map(parse_durability).transpose()?,
+        sparse: named.sparse,
+        immutable_tags: named.immutable_tags,
+        gc_grace_ms: named.gc_grace_ms,
+        placement: named.placement.map(|names| parse_placement(view, &names)).transpose()?,
+        quota: request.quota.map(retention::quota_from_api),
+        retention: request.retention.clone().map(retention::rule_from_api),
+        remove: request.remove,
+        trash_ms: named.trash_ms,
+        inherit,
+        schema1: named.schema1,
+        strict_residency: named.strict_residency,
+        scan: named.scan,
+    })
+}
+
+fn check_inherit(request: &SetPolicyRequest, named: &PolicySettings) -> Result<(), Error> {
+    let is_valid = |name: &str| Setting::inheritable().any(|setting| setting.name() == name && !named.has(setting));
+    let Some(name) = request.inherit.iter().find(|name| !is_valid(name)) else { return Ok(()) };
+    let choices = Setting::inheritable().map(Setting::name).join(", ");
+    let hint = format!("choose from {choices}, and do not set it in the same request");
+    Err(Error::invalid(format!("cannot inherit `{name:.100}`"), hint))
+}
+
+/// Resolves region names. An empty list means every region.
+pub(crate) fn parse_placement(view: &View, names: &[String]) -> Result<Placement, Error> {
+    let regions = view.regions()?;
+    let id = |name: &String| {
+        let region = regions.iter().find(|region| region.name.as_str() == name);
+        region.map(|region| region.id).ok_or_else(|| Error::unknown_region(name))
+    };
+    let assigned: BTreeSet<RegionId> = names.iter().map(id).collect::<Result<_, _>>()?;
+    Ok(if assigned.is_empty() { Placement::Everywhere } else { Placement::Regions(assigned) })
+}

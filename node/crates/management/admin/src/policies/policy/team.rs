@@ -1,0 +1,242 @@
+//! Reads and sets the policy of a team, and explains where other policies overrule it.
+
+use domain::units::exact_duration;
+use policy::{PolicySettings, Setting, TeamSettings, describe_prefix, is_within};
+use state::command::{Command, TeamChange};
+use state::glob;
+use state::rows::{Authority, PolicyLayer, Retention, TeamPolicy, TeamPolicyRow};
+use state::view::{Error as StateError, View};
+
+use crate::error::Error;
+use crate::policies::retention::{rule_from_api, rule_to_api};
+
+/// The prefixes of operators, and of teams, that are listed below a namespace.
+const BELOW_MAX: usize = 100;
+
+pub fn to_settings(TeamPolicy { immutable_tags, trash_ms, retention }: TeamPolicy) -> TeamSettings {
+    TeamSettings { immutable_tags, trash_ms, retention: retention.map(|rules| rule_to_api(rules).into()) }
+}
+
+fn to_row(TeamSettings { immutable_tags, trash_ms, retention }: TeamSettings) -> TeamPolicy {
+    TeamPolicy { immutable_tags, trash_ms, retention: retention.map(|rules| rule_from_api(rules.into())) }
+}
+
+/// What the team has set on exactly this namespace.
+pub fn own(view: &View, namespace: &str) -> Result<TeamSettings, StateError> {
+    Ok(view.team_policy(namespace)?.map(|layer| to_settings(layer.settings)).unwrap_or_default())
+}
+
+/// What applies in the namespace, from all policies together.
+pub fn effective(view: &View, namespace: &str) -> Result<TeamSettings, StateError> {
+    let rules = view.deletion_rules(namespace)?;
+    Ok(to_settings(TeamPolicy {
+        immutable_tags: rules.immutable.to_vec(),
+        trash_ms: Some(rules.trash_ms),
+        retention: Some(rules.retention.retention),
+    }))
+}
+
+/// The settings of operators and of parent teams that apply in the namespace.
+pub fn inherited(view: &View, namespace: &str) -> Result<Vec<PolicyLayer>, StateError> {
+    let layers = view.policy_layers(namespace)?.into_iter();
+    Ok(merge(layers.filter(|layer| !layer.is_team || layer.prefix != namespace)))
+}
+
+/// The settings of operators and teams on longer prefixes.
+pub fn below(view: &View, namespace: &str) -> Result<Vec<PolicyLayer>, StateError> {
+    let start = format!("{namespace}/");
+    let mut layers = Vec::new();
+    for prefix in view.policy_prefixes(&start)?.iter().take(BELOW_MAX) {
+        let all = view.policy_layers(prefix)?.into_iter();
+        layers.extend(merge(all.filter(|layer| !layer.is_team && layer.prefix == *prefix)));
+    }
+    layers.extend(view.team_policies(&start)?.into_iter().take(BELOW_MAX));
+    Ok(layers)
+}
+
+/// Joins the settings that operators have made on the same prefix.
+fn merge(layers: impl Iterator<Item = PolicyLayer>) -> Vec<PolicyLayer> {
+    let mut merged: Vec<PolicyLayer> = Vec::new();
+    for layer in layers {
+        let is_same = |other: &PolicyLayer| other.is_team == layer.is_team && other.prefix == layer.prefix;
+        let Some(position) = merged.iter().position(is_same) else {
+            merged.push(layer);
+            continue;
+        };
+        let settings = &mut merged[position].settings;
+        settings.immutable_tags.extend(layer.settings.immutable_tags);
+        settings.trash_ms = settings.trash_ms.or(layer.settings.trash_ms);
+        settings.retention = settings.retention.take().or(layer.settings.retention);
+    }
+    merged
+}
+
+/// The inherited layers, without the values that `own` or a team above it overrides.
+fn floors(view: &View, own: &PolicyLayer) -> Result<Vec<PolicyLayer>, StateError> {
+    let mut layers = PolicyLayer::resolve(&inherited(view, &own.prefix)?);
+    for layer in &mut layers {
+        layer.yield_to(own);
+    }
+    Ok(layers)
+}
+
+/// Refuses invalid settings, and new values that ask for less protection than an inherited policy gives. A value that
+/// is already stored passes, so that the team can still change its other settings.
+///
+/// `administered` is the shortest prefix of the namespace that the caller administers.
+pub fn check(view: &View, namespace: &str, wanted: &TeamSettings, administered: &str) -> Result<(), Error> {
+    let asked = PolicySettings::from(wanted.clone());
+    asked.check()?;
+    let stored = PolicySettings::from(own(view, namespace)?);
+    let is_new = |setting: Setting| stored.differs(&asked, &[setting]);
+    let authority = Authority { trash: Some(administered.to_owned()), retention: Some(administered.to_owned()) };
+    let row = TeamPolicyRow { policy: to_row(wanted.clone()), pulls_tracked_since_ms: None, authority };
+    let team = PolicyLayer::of_team(namespace, row);
+    let layers = floors(view, &team)?;
+    let conflict = layers.iter().flat_map(|layer| conflicts(&team, layer)).find(|(setting, _)| is_new(*setting));
+    let Some((_, reason)) = conflict else { return Ok(()) };
+    let hint = "ask for at least as much, leave the setting out, or ask the owner of that policy to change it";
+    Err(Error::precondition(format!("a team cannot weaken a protection: {reason}"), hint))
+}
+
+/// One sentence for each place where the namespace's team policy does not take effect.
+pub fn overruled(view: &View, namespace: &str) -> Result<Vec<String>, StateError> {
+    let Some(team) = view.team_policy(namespace)? else { return Ok(Vec::new()) };
+    let mut layers = floors(view, &team)?;
+    let (teams_below, operators_below): (Vec<_>, Vec<_>) =
+        below(view, namespace)?.into_iter().partition(|layer| layer.is_team);
+    layers.extend(operators_below);
+    let reasons = layers.iter().flat_map(|layer| conflicts(&team, layer));
+    let mut warnings = Vec::from_iter(reasons.map(|(_, reason)| format!("{reason}, which takes precedence")));
+    for layer in teams_below.iter().filter(|layer| is_weakened_by(&team, layer)) {
+        warnings.push(format!("the team policy for `{}` keeps less, and takes precedence there", layer.prefix));
+    }
+    for cache in view.upstreams()? {
+        if is_within(namespace, &cache.prefix) || is_within(&cache.prefix, namespace) {
+            warnings.push(format!("a team's policy does not apply to the pull-through cache `{}`", cache.prefix));
+        }
+    }
+    Ok(warnings)
+}
+
+/// True if `later` asks for less than `team` protects, and overrides it.
+fn is_weakened_by(team: &PolicyLayer, later: &PolicyLayer) -> bool {
+    let mut yielded = team.clone();
+    yielded.yield_to(later);
+    let without_authority = PolicyLayer { authority: Authority::default(), ..later.clone() };
+    conflicts(later, &yielded) != conflicts(&without_authority, team)
+}
+
+/// The settings of `team` that ask for less than `layer` protects, each with the reason.
+fn conflicts(team: &PolicyLayer, layer: &PolicyLayer) -> Vec<(Setting, String)> {
+    let wanted = &team.settings;
+    let higher = &layer.settings;
+    let mut found = Vec::new();
+    if let Some(glob) = overruled_exclusion(&wanted.immutable_tags, &higher.immutable_tags) {
+        found.push((Setting::ImmutableTags, format!("`{glob}` excludes tags that are immutable under")));
+    }
+    if let Some((asked, least)) = shortfall(wanted.trash_ms, higher.trash_ms) {
+        let asked = if asked == 0 { "off".to_owned() } else { exact_duration(asked) };
+        found.push((Setting::Trash, format!("`trash={asked}` keeps less than `trash={}` in", exact_duration(least))));
+    }
+    found.extend(retention_conflict(team, layer).map(|reason| (Setting::Retention, reason)));
+    let owner = if layer.is_team { "the team policy" } else { "the operators' policy" };
+    let source = format!("{owner} for {}", describe_prefix(&layer.prefix));
+    found.into_iter().map(|(setting, reason)| (setting, format!("{reason} {source}"))).collect()
+}
+
+/// The start of a sentence that ends with the layer's name.
+fn retention_conflict(team: &PolicyLayer, layer: &PolicyLayer) -> Option<String> {
+    let wanted = team.settings.retention.as_ref()?;
+    let higher = layer.settings.retention.as_ref()?;
+    if layer.is_hold() && *wanted != Retention::default() {
+        return Some("retention would delete images, but everything is kept by".to_owned());
+    }
+    if layer.forbids_size_limits() && wanted.size_bytes.is_some() && !layer.is_retention_open_to(team) {
+        return Some("a size limit would evict images that are kept by".to_owned());
+    }
+    if let Some((asked, least)) = shortfall(wanted.last, higher.last) {
+        return Some(format!("`last={asked}` keeps less than `last={least}` in"));
+    }
+    for (rule, asked_ms, least_ms) in [
+        ("pushed", wanted.pushed_ms, higher.pushed_ms),
+        ("pulled", wanted.pulled_ms, higher.pulled_ms),
+        ("untagged", wanted.untagged_ms, higher.untagged_ms),
+    ] {
+        if let Some((asked_ms, least_ms)) = shortfall(asked_ms, least_ms) {
+            let [asked, least] = [asked_ms, least_ms].map(exact_duration);
+            return Some(format!("`{rule}={asked}` keeps less than `{rule}={least}` in"));
+        }
+    }
+    let glob = overruled_exclusion(&wanted.matching, &higher.matching)?;
+    Some(format!("`{glob}` excludes tags that are kept by"))
+}
+
+/// Both values, if both are set and `asked` is lower.
+fn shortfall<T: Ord>(asked: Option<T>, least: Option<T>) -> Option<(T, T)> {
+    asked.zip(least).filter(|(asked, least)| asked < least)
+}
+
+/// An exclusion in `wanted` of tags that `higher` selects.
+fn overruled_exclusion<'a>(wanted: &'a [String], higher: &[String]) -> Option<&'a String> {
+    wanted.iter().find(|text| text.strip_prefix('!').is_some_and(|excluded| glob::selects(higher, excluded)))
+}
+
+/// The default settings remove the policy.
+pub(crate) fn to_command(namespace: &str, settings: TeamSettings) -> Command {
+    Command::Team(TeamChange::SetPolicy { prefix: namespace.to_owned(), policy: to_row(settings) })
+}
+
+#[cfg(test)]
+mod tests {
+    use policy::RetentionRules;
+
+    use super::*;
+
+    fn retention(text: &str) -> TeamPolicy {
+        to_row(TeamSettings { retention: RetentionRules::parse(text).ok(), ..TeamSettings::default() })
+    }
+
+    fn team(policy: TeamPolicy) -> PolicyLayer {
+        PolicyLayer::of_team("a/b", TeamPolicyRow { policy, ..TeamPolicyRow::default() })
+    }
+
+    #[test]
+    fn retention_conflicts_only_with_what_the_other_policy_keeps() {
+        for (prefix, higher, wanted, is_conflict) in [
+            ("", "untagged=7d", "last=20", false),
+            ("", "untagged=7d", "last=20,untagged=1d", true),
+            ("", "untagged=7d", "size=1GB", true),
+            ("", "none", "last=1", false),
+            ("a", "none", "last=1", true),
+            ("a", "none", "none", false),
+            ("a", "last=50", "last=20", true),
+            ("a", "last=50", "last=50,pushed=1d", false),
+            ("a", "last=50", "none", false),
+            ("a", "pulled=30d", "pulled=1d", true),
+            ("a", "size=9GB,matching=v*", "size=1GB", false),
+            ("a", "last=1,matching=v*", "last=1,matching=*,matching=!v1", true),
+        ] {
+            let found = conflicts(&team(retention(wanted)), &PolicyLayer::of_operators(prefix, retention(higher)));
+            assert_eq!(!found.is_empty(), is_conflict, "{wanted} under {higher} on `{prefix}`: {found:?}");
+        }
+    }
+
+    #[test]
+    fn conflict_names_both_values_and_the_policy() {
+        let settings = |globs: &[&str], trash_ms| TeamPolicy {
+            immutable_tags: globs.iter().map(ToString::to_string).collect(),
+            trash_ms: Some(trash_ms),
+            retention: None,
+        };
+        let higher = PolicyLayer::of_operators("a", settings(&["v*"], 60_000));
+        assert!(conflicts(&team(settings(&["*", "!latest"], 60_000)), &higher).is_empty());
+        let found = conflicts(&team(settings(&["*", "!v1"], 0)), &higher);
+        let reasons = Vec::from_iter(found.into_iter().map(|(_, text)| text));
+        let expected = [
+            "`!v1` excludes tags that are immutable under the operators' policy for `a`",
+            "`trash=off` keeps less than `trash=1min` in the operators' policy for `a`",
+        ];
+        assert_eq!(reasons, expected);
+    }
+}

@@ -1,0 +1,138 @@
+//! Sets and removes the policies of operators and of teams.
+
+use boxed::boxed;
+use consensus::Origin;
+use policy::{PolicySettings, QuotaLimits, Setting, TeamSettings};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use state::Resource;
+use state::command::Command;
+use state::view::View;
+
+use crate::error::Error;
+use crate::operation::Operation;
+use crate::policies::policy::{explain_refusal, model, team};
+use crate::policies::preview;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
+use crate::syntax::{REPOSITORY, describe_prefix};
+use crate::types::{PreviewChangeRequest, SetPolicyRequest};
+
+/// Points the admins of a namespace to the route that they may use.
+pub(crate) fn authorize(context: &Context, prefix: &str, operation: Operation) -> Result<(), Error> {
+    if context.may(operation) || !context.administers(prefix) || !(REPOSITORY.is_valid)(prefix) {
+        return context.authorize(operation);
+    }
+    let hint = format!("use /api/v1/namespaces/{prefix}/policy for retention, immutable tags and the trash period");
+    Err(context.denied(format!("the operators' policies need the role `{}`", operation.role()), &hint))
+}
+
+#[boxed]
+impl Mutation for SetPolicyRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        authorize(caller, &self.prefix, Operation::SetPolicy)
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        Some(Resource::Policy(self.prefix.clone()))
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let request = self.clone();
+        let plan = context.blocking(move |context| describe(context.view(), &request)).await?;
+        if context.is_rpc {
+            return Ok(plan);
+        }
+        let change = PreviewChangeRequest { policies: vec![self.clone()], ..Default::default() };
+        let preview = preview::local(context.services(), change).await?;
+        Ok(plan.deleting(&preview).effects(preview.details))
+    }
+
+    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
+        context.propose(origin, &plan.commands).await.map_err(|error| {
+            match (error.cause.clone(), plan.commands.first()) {
+                (Some(refusal), Some(Command::SetPolicy(change))) => {
+                    explain_refusal(context.services(), (*refusal).into(), change)
+                }
+                _ => error,
+            }
+        })
+    }
+}
+
+fn describe(view: &View, request: &SetPolicyRequest) -> Result<Plan, Error> {
+    let prefix = &request.prefix;
+    let mut policies = model::read(view)?;
+    let old = policies.own.get(prefix).map(to_options);
+    let change = model::to_command(view, &mut policies, request)?;
+    let plan = if let Some(new) = policies.own.get(prefix) {
+        let action = if old.is_some() { Action::Update } else { Action::Create };
+        Plan::new(action, subject(prefix), to_command(request)).details(to_options(new).diff(old.as_ref()))
+    } else {
+        let parent = policy::ancestors(prefix).find(|above| policies.own.contains_key(*above));
+        Plan::new(Action::Remove, subject(prefix), CliCommand::new("policy remove").arg(prefix))
+            .effects([format!("The policy of {} applies instead", describe_prefix(parent.unwrap_or_default()))])
+    };
+    Ok(plan.proposing(Command::SetPolicy(change)))
+}
+
+pub(crate) fn subject(prefix: &str) -> String {
+    format!("the policy of {}", describe_prefix(prefix))
+}
+
+fn to_options(settings: &PolicySettings) -> Settings {
+    Setting::ALL
+        .into_iter()
+        .fold(Settings::default(), |options, setting| options.with(setting.name(), settings.values(setting)))
+}
+
+pub(crate) fn to_command(request: &SetPolicyRequest) -> CliCommand {
+    let mut named = PolicySettings::from_request(request);
+    if request.inherit.is_empty() && !Setting::ALL.into_iter().any(|setting| named.has(setting)) {
+        // The command needs an option, and this one sets nothing.
+        named.quota = Some(QuotaLimits::default());
+    }
+    to_options(&named).with("inherit", &request.inherit).append_to(CliCommand::new("policy set").arg(&request.prefix))
+}
+
+/// Replaces all settings of the team. An absent field counts as not set.
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+pub struct PutTeamPolicy {
+    pub namespace: String,
+    #[serde(flatten)]
+    pub settings: TeamSettings,
+}
+
+#[boxed]
+impl Mutation for PutTeamPolicy {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize_namespace(&self.namespace, Operation::SetPolicy)
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        Some(Resource::TeamPolicy(self.namespace.clone()))
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let PutTeamPolicy { namespace, settings } = self;
+        let subject = format!("the team policy of {namespace}");
+        let stored = team::own(context.view(), namespace)?;
+        let [old, new] = [&stored, settings].map(|settings| to_options(&PolicySettings::from(settings.clone())));
+        let exists = stored != TeamSettings::default();
+        let action = match exists {
+            _ if *settings == TeamSettings::default() => Action::Remove,
+            true => Action::Update,
+            false => Action::Create,
+        };
+        let plan = Plan::new(action, &subject, CliCommand::default()).details(new.diff(exists.then_some(&old)));
+        if new.diff(Some(&old)).is_empty() {
+            return Ok(plan.unchanged_if(true, &subject));
+        }
+        let is_administered = |prefix: &&str| context.may_in_namespace(prefix, Operation::SetPolicy);
+        let administered = policy::ancestors(namespace).take_while(is_administered).last().unwrap_or(namespace);
+        team::check(context.view(), namespace, settings, administered)?;
+        let preview =
+            preview::team_policy(context.services(), namespace, settings.clone(), context.visibility().clone()).await?;
+        let plan = plan.deleting(&preview).effects(preview.details);
+        Ok(plan.proposing(team::to_command(namespace, settings.clone())).pinned().rate_limited())
+    }
+}

@@ -1,0 +1,171 @@
+//! Says what a change would delete, unprotect or move, before it is made. Every front end prints this text.
+//!
+//! The change is applied to a scratch copy of the state, and the real retention rules run on the result.
+
+mod images;
+mod policies;
+mod remotes;
+mod replicas;
+mod retag;
+mod scan;
+mod team;
+mod trash;
+mod wording;
+
+use std::time::Duration;
+
+use boxed::boxed;
+use consensus::ReadConsistency;
+use futures_util::future::join_all;
+use policy::TeamSettings;
+use runtime::spawn_blocking;
+use state::command::TrashChange;
+use tokio::sync::Semaphore;
+
+use self::scan::Findings;
+use crate::error::{Error, ErrorKind};
+use crate::members::nodes_of;
+use crate::peers::{fetch_status, request_pull_report};
+use crate::phase::Services;
+use crate::policies::policy::explain_refusal;
+use crate::runner::Context;
+use crate::types::ReportPullsResponse;
+use crate::visibility::Visibility;
+pub use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
+
+const POLICY_CHANGES_MAX: usize = 10_000;
+/// How long a preview waits for a node to report its pulls.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a team's preview waits for its turn.
+const TURN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Bounds the CPU time that teams can spend on previews. Those of operators' policies do not wait here.
+static TEAM_PREVIEWS: Semaphore = Semaphore::const_new(2);
+
+/// Catches up with the leader if there is one, and previews the change.
+#[boxed]
+pub async fn current(services: &Services, request: PreviewChangeRequest) -> Result<PreviewChangeResponse, Error> {
+    services.metadata.view(ReadConsistency::Pull, None).await?;
+    local(services, request).await
+}
+
+/// Previews a change on this node's state. The caller needs a role, because any repository may be named.
+#[boxed]
+pub async fn local(services: &Services, request: PreviewChangeRequest) -> Result<PreviewChangeResponse, Error> {
+    if request.policies.len() > POLICY_CHANGES_MAX {
+        let message = format!("cannot preview more than {POLICY_CHANGES_MAX} changes of policies");
+        return Err(Error::invalid(message, "make the change in several parts"));
+    }
+    if depends_on_pulls(services, &request) {
+        collect_pulls(services).await?;
+    }
+    let view = services.metadata.local_view()?;
+    let scan = move || match request.policies.as_slice() {
+        [] => remotes::preview(&view, &request).map(Ok),
+        changes => policies::preview(&view, changes),
+    };
+    let found = spawn_blocking(scan).await??;
+    let mut findings = found.map_err(|(refusal, change)| explain_refusal(services, refusal.into(), &change))?;
+    for region in unreachable_targets(services, &findings).await? {
+        findings.warnings.push(format!(
+            "{region} is in the new placement but is unreachable; pushes may fail, and other regions keep their \
+             replicas until it has stored them"
+        ));
+    }
+    Ok(wording::describe(findings))
+}
+
+/// Previews a change of a team's policy on this node's state. Names only repositories in `visibility`.
+#[boxed]
+pub async fn team_policy(
+    services: &Services,
+    namespace: &str,
+    settings: TeamSettings,
+    visibility: Visibility,
+) -> Result<PreviewChangeResponse, Error> {
+    let has_size_limit = settings.retention.as_ref().is_some_and(|rules| rules.size_bytes.is_some());
+    if has_size_limit || services.registry.is_tracking_pulls() {
+        collect_pulls(services).await?;
+    }
+    let Ok(Ok(turn)) = tokio::time::timeout(TURN_TIMEOUT, TEAM_PREVIEWS.acquire()).await else {
+        let message = "nothing was changed, because too many previews are running";
+        return Err(Error::new(ErrorKind::ResourceExhausted, message, "retry in a minute"));
+    };
+    let view = services.metadata.local_view()?;
+    let namespace = namespace.to_owned();
+    let scan = move || {
+        // The scan continues if the client disconnects, so it holds the turn.
+        let _turn = turn;
+        team::preview(&view, &namespace, settings, &visibility)
+    };
+    Ok(wording::describe(spawn_blocking(scan).await??))
+}
+
+fn depends_on_pulls(services: &Services, request: &PreviewChangeRequest) -> bool {
+    let mut rules = request.policies.iter().filter_map(|change| change.retention.as_ref());
+    services.registry.is_tracking_pulls() || rules.any(|rule| rule.size_bytes.is_some())
+}
+
+/// Nodes report pulls in batches. A batch that arrived after the preview would change the order of eviction.
+async fn collect_pulls(services: &Services) -> Result<(), Error> {
+    if !services.metadata.quorum().has_quorum {
+        return Ok(());
+    }
+    let nodes = services.metadata.local_view()?.nodes()?;
+    let peers = nodes.iter().filter(|node| !node.removed && node.id != services.metadata.identity().node);
+    let requests = peers.map(|node| request_pull_report(services, node.id, REPORT_TIMEOUT));
+    tokio::join!(join_all(requests), report_pulls(services));
+    services.metadata.view(ReadConsistency::Pull, None).await?;
+    Ok(())
+}
+
+/// Writes this node's unreported pulls to the log, if that is possible in time.
+#[boxed]
+pub async fn report_pulls(services: &Services) -> ReportPullsResponse {
+    let _elapsed = tokio::time::timeout(REPORT_TIMEOUT, services.registry.report_pulls()).await;
+    ReportPullsResponse {}
+}
+
+/// Previews the images that rules would delete after restores from the trash, or once they lose their tags.
+pub(crate) async fn of_trash(context: &Context, changes: Vec<TrashChange>) -> Result<PreviewChangeResponse, Error> {
+    context.blocking(move |context| Ok(describe_visible(context, trash::preview(context.view(), &changes)?))).await
+}
+
+/// Previews the images that rules would delete once a tag points to an image, which may come from another repository.
+pub(crate) async fn of_retag(
+    context: &Context,
+    request: registry::retag::Request,
+) -> Result<PreviewChangeResponse, Error> {
+    if !context.view().deletion_rules(request.target.as_str())?.size_limits.is_empty() {
+        collect_pulls(context.services()).await?;
+    }
+    let scan = move |context: &Context| Ok(describe_visible(context, retag::preview(context.view(), &request)?));
+    context.refreshed()?.blocking(scan).await
+}
+
+/// A shared size limit can reach repositories that the caller may not see.
+fn describe_visible(context: &Context, mut findings: Findings) -> PreviewChangeResponse {
+    findings.deletions.retain(|deletion| context.visibility().covers(&deletion.repository));
+    wording::describe(findings)
+}
+
+async fn unreachable_targets(services: &Services, findings: &Findings) -> Result<Vec<String>, Error> {
+    let nodes = services.metadata.local_view()?.nodes()?;
+    let regions = services.metadata.local_view()?.regions()?;
+    let mut names = Vec::new();
+    let mut probes = Vec::new();
+    for region in regions.iter().filter(|region| findings.targets.contains(region.name.as_str())) {
+        let calls: Vec<_> = nodes_of(&nodes, region).map(|node| fetch_status(services, node.id)).collect();
+        if !calls.is_empty() && region.id != services.metadata.region() {
+            names.push(region.name.to_string());
+            probes.push(join_all(calls));
+        }
+    }
+    let answers = join_all(probes).await;
+    Ok(names
+        .into_iter()
+        .zip(answers)
+        .filter(|(_, answers)| answers.iter().all(Result::is_err))
+        .map(|(name, _)| name)
+        .collect())
+}

@@ -1,0 +1,78 @@
+//! Previews a list of changes to policies as one change.
+
+use std::collections::BTreeSet;
+
+use policy::{Policies, Setting};
+use state::View;
+use state::command::{Command, SetPolicy};
+use state::outcome::{InvalidCommand, Refusal};
+
+use super::scan::{Findings, outermost};
+use super::{images, replicas};
+use crate::error::Error;
+use crate::policies::policy::model::{read, storage_regions, to_command};
+use crate::types::SetPolicyRequest;
+
+/// A refusal, and the change that caused it if that is known.
+pub(super) type Refused = (Refusal, Box<SetPolicy>);
+
+pub(super) fn preview(view: &View, requests: &[SetPolicyRequest]) -> Result<Result<Findings, Refused>, Error> {
+    let mut findings = Findings::new(view);
+    let old = read(view)?;
+    let mut new = old.clone();
+    let commands = to_commands(view, &mut new, requests)?;
+    let after = match view.after(&commands)? {
+        Ok(after) => {
+            new = read(&after)?;
+            Ok(after)
+        }
+        // The real requests can wait for the move.
+        Err(Refusal::Invalid(InvalidCommand::MoveInProgress { .. })) => {
+            view.after(&to_commands(view, &mut old.clone(), &deletion_requests(&old, &new))?)?
+        }
+        refused => refused,
+    };
+    let after = match (after, commands.as_slice()) {
+        (Ok(after), _) => after,
+        (Err(refusal), [Command::SetPolicy(only)]) => return Ok(Err((refusal, Box::new(only.clone())))),
+        (Err(refusal), _) => return Ok(Err((refusal, Box::default()))),
+    };
+    findings.warnings = policy::lost_protections(&old, &new, storage_regions(view)?);
+    findings.ends_protection = !findings.warnings.is_empty();
+    findings.warnings.extend(policy::overrides(&old, &new));
+    if old.stores_copies
+        && requests.iter().any(|request| Setting::COPIED.iter().any(|setting| setting.is_inherited_by(request)))
+    {
+        let warning = "below format level 14, the parent's value is copied once; repeat this after the upgrade";
+        findings.warnings.push(warning.to_owned());
+    }
+    let has_new_rules = |name: &str| {
+        let [was, is] = [&old, &new].map(|all| all.source(name, Setting::Retention));
+        let is_named = requests.iter().any(|request| request.retention.is_some() && is == Some(&request.prefix));
+        is_named || was != is || old.resolved(name).differs(&new.resolved(name), &Setting::DELETION)
+    };
+    let changed: BTreeSet<&str> = old.prefixes_with(&new).filter(|prefix| has_new_rules(prefix)).collect();
+    for prefix in outermost(&changed) {
+        images::add_unprotected(&mut findings, view, &after, prefix)?;
+        images::add_deletions(&mut findings, view, &after, prefix, has_new_rules)?;
+    }
+    replicas::add_effects(&mut findings, view, &old, &new)?;
+    Ok(Ok(findings))
+}
+
+fn to_commands(view: &View, policies: &mut Policies, requests: &[SetPolicyRequest]) -> Result<Vec<Command>, Error> {
+    requests.iter().map(|request| to_command(view, policies, request).map(Command::SetPolicy)).collect()
+}
+
+/// The part of a change that decides what is deleted.
+fn deletion_requests(old: &Policies, new: &Policies) -> Vec<SetPolicyRequest> {
+    let mut wanted = old.clone();
+    for prefix in old.prefixes_with(new) {
+        let [mut settings, goal] = [old, new].map(|all| all.own.get(prefix).cloned().unwrap_or_default());
+        for setting in Setting::DELETION {
+            settings.copy(setting, &goal);
+        }
+        wanted.replace(prefix, settings);
+    }
+    policy::plan(old, &wanted)
+}

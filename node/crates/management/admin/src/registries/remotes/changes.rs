@@ -1,0 +1,94 @@
+//! What the changes of upstreams, imports and mirrors share.
+
+use domain::Role;
+use remotes::OperationError;
+use state::rows::RemoteKind;
+
+use super::allowlist;
+use crate::error::{Error, ErrorKind};
+use crate::phase::Services;
+use crate::runner::{CliCommand, Context, Detail, Plan, Settings, non_empty};
+use crate::types::{ChangeRemoteResponse, PreviewChangeRequest, RemoteConnection, WarningCode};
+
+/// `command` is the CLI's command group: upstream, import or mirror.
+pub(super) fn explain(services: &Services, command: &str, error: OperationError) -> Error {
+    let list_hint = format!("see `cluster-cli {command} list`");
+    match error {
+        OperationError::Invalid { message, hint } => Error::invalid(message, hint),
+        OperationError::UnknownImport(_) => Error::new(ErrorKind::NotFound, error, ""),
+        OperationError::NotFound(message) => Error::new(ErrorKind::NotFound, message, &list_hint),
+        OperationError::Conflict(message) => Error::precondition(message, ""),
+        // Not `Unavailable`, which would make the CLI repeat a wrong password on every node.
+        OperationError::Remote(error) => {
+            let hint =
+                if error.is_retryable() { "check that the nodes can reach the registry, then retry" } else { "" };
+            Error::new(ErrorKind::Aborted, error, hint)
+        }
+        OperationError::Propose(error) => services.explain(error),
+        OperationError::Read(error) => error.into(),
+    }
+}
+
+pub(super) fn unknown(kind: RemoteKind, name: &str) -> Error {
+    Error::not_found(format!("{kind} `{name:.200}` not found"), format!("see `cluster-cli {kind} list`"))
+}
+
+/// Only an owner may connect to an address outside the allowlist.
+pub(super) fn check_address(context: &Context, connection: &Option<RemoteConnection>) -> Result<(), Error> {
+    match connection {
+        Some(connection) if !context.has_role(Role::Own) => allowlist::check(&context.view().egress()?, connection),
+        _ => Ok(()),
+    }
+}
+
+/// Describes new settings. `before` are those that they replace.
+pub(super) fn put(
+    subject: &str,
+    command: CliCommand,
+    connection: &Option<RemoteConnection>,
+    settings: &Settings,
+    before: Option<Settings>,
+) -> Plan {
+    let mut details = Vec::from_iter(url(connection).map(|url| Detail::Value("address", url.to_owned())));
+    details.extend(settings.diff(before.as_ref()));
+    if connection.is_some() && details.is_empty() {
+        details.push(Detail::Value("connection", "changed".to_owned()));
+    }
+    let access = connection.as_ref().map(connection_options).unwrap_or_default();
+    let command = access.append_to(settings.append_to(command)).flag_if(before.is_some(), "--replace");
+    Plan::put(before.is_some(), subject, details, command)
+}
+
+/// A failed preview adds nothing, because the change itself explains an invalid request best.
+pub(super) async fn with_preview(plan: Plan, context: &Context, change: PreviewChangeRequest) -> Plan {
+    plan.deleting(&crate::policies::preview::local(context.services(), change).await.unwrap_or_default())
+}
+
+/// Adds the warnings from the contact with the other registry, and returns the revision.
+pub(super) fn report(
+    plan: &mut Plan,
+    context: &Context,
+    command: &str,
+    result: Result<ChangeRemoteResponse, OperationError>,
+) -> Result<u64, Error> {
+    let response = result.map_err(|error| explain(context.services(), command, error))?;
+    plan.change.warn(WarningCode::Remote, response.warnings);
+    Ok(response.revision)
+}
+
+fn connection_options(connection: &RemoteConnection) -> Settings {
+    Settings::default()
+        .with("username", non_empty(&connection.username))
+        .with("password-file", non_empty(&connection.password).map(|_| "password.txt"))
+        .with("credential-helper", non_empty(&connection.credential_helper))
+        .with("ca-file", non_empty(&connection.ca_bundle).map(|_| "ca.pem"))
+        .with("realm", non_empty(&connection.realm))
+        .with("allow-network", &connection.allow_networks)
+        .with("allow-port", &connection.allow_ports)
+        .with_flag("allow-http", connection.plain)
+        .with_flag("skip-check", connection.skip_check)
+}
+
+pub(super) fn url(connection: &Option<RemoteConnection>) -> Option<&str> {
+    non_empty(&connection.as_ref()?.url)
+}

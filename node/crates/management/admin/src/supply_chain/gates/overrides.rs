@@ -1,0 +1,102 @@
+//! Overrides, with which an operator lets one digest pass every gate for a limited time.
+
+use boxed::boxed;
+use consensus::ReadConsistency;
+use domain::units::exact_duration;
+use domain::{Digest, RepositoryName};
+use state::access::covers;
+use state::command::{Command, GateChange};
+use state::{Resource, View, rows};
+
+use crate::error::Error;
+use crate::images::inventory::parse_prefix;
+use crate::operation::Operation;
+use crate::paging::page_after;
+use crate::parse::parse_repository;
+use crate::phase::Services;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
+use crate::supply_chain::signers::author;
+use crate::types::{
+    GateOverride, ListGateOverridesRequest, ListGateOverridesResponse, SetGateOverrideRequest, WarningCode,
+};
+
+pub fn parse_image(repository: &str, digest: &str) -> Result<(RepositoryName, Digest), Error> {
+    let hint = "name the image by its complete digest. A tag can move, so it cannot have an override";
+    Ok((parse_repository(repository)?, Digest::parse(digest).map_err(|error| Error::invalid(error, hint))?))
+}
+
+/// `now_ms` is cluster time.
+pub(super) fn describe(
+    repository: &RepositoryName,
+    digest: &Digest,
+    row: &rows::GateOverride,
+    now_ms: u64,
+) -> GateOverride {
+    GateOverride {
+        repository: repository.to_string(),
+        digest: digest.to_string(),
+        reason: row.reason.clone(),
+        author: author(&row.changed),
+        created_at_ms: row.changed.at_ms,
+        expires_in_ms: row.expires_ms.saturating_sub(now_ms),
+    }
+}
+
+/// An override's position in a listing.
+pub fn cursor(item: &GateOverride) -> String {
+    format!("{}@{}", item.repository, item.digest)
+}
+
+/// The overrides under a prefix that have not expired, sorted by [`cursor`]. This is a scan, so use `spawn_blocking`.
+pub fn under(view: &View, prefix: &str) -> Result<Vec<GateOverride>, Error> {
+    let now_ms = view.cluster_time_ms()?;
+    let mut stored = view.gate_overrides()?;
+    stored.retain(|(repository, ..)| covers(prefix, repository.as_str()));
+    let mut items = Vec::from_iter(stored.iter().map(|(name, digest, row)| describe(name, digest, row, now_ms)));
+    items.sort_by_cached_key(cursor);
+    Ok(items)
+}
+
+#[boxed]
+pub async fn list(services: &Services, request: ListGateOverridesRequest) -> Result<ListGateOverridesResponse, Error> {
+    let prefix = parse_prefix(&request.prefix)?;
+    let view = services.metadata.view(ReadConsistency::Pull, None).await?;
+    let all = runtime::spawn_blocking(move || under(&view, &prefix)).await??;
+    let (items, next) = page_after(all, &request.after, request.limit, cursor)?;
+    Ok(ListGateOverridesResponse { items, next })
+}
+
+#[boxed]
+impl Mutation for SetGateOverrideRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::SetGateOverride)
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        parse_image(&self.repository, &self.digest).ok().map(|(name, digest)| Resource::GateOverride(name, digest))
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        let (repository, digest) = parse_image(&self.repository, &self.digest)?;
+        let image = format!("{repository}@{digest}");
+        let subject = format!("the override for {image}");
+        if self.remove {
+            let plan = Plan::new(Action::Revoke, subject, CliCommand::new("gate revoke").arg(image));
+            return Ok(plan.proposing(Command::Gate(GateChange::RemoveOverride { repository, digest })));
+        }
+        let view = context.view();
+        let mut warnings = Vec::new();
+        if view.manifest(&repository, &digest)?.is_none() {
+            warnings.push(format!("`{repository}` does not have this image; the override applies once it is pushed"));
+        }
+        if view.gates_of(&repository)?.is_empty() {
+            warnings.push(format!("no gate covers `{repository}`"));
+        }
+        let settings = Settings::default().with("ttl", [exact_duration(self.ttl_ms)]).with("reason", [&self.reason]);
+        let exists = context.etag(&Resource::GateOverride(repository.clone(), digest))?.is_some();
+        let command = settings.append_to(CliCommand::new("gate override").arg(image));
+        let change = GateChange::SetOverride { repository, digest, reason: self.reason.clone(), ttl_ms: self.ttl_ms };
+        let plan = Plan::put(exists, &subject, settings.diff(None), command);
+        Ok(plan.warn(WarningCode::NoEffect, warnings).proposing(Command::Gate(change)))
+    }
+}

@@ -1,0 +1,203 @@
+//! Sets, lists and removes gates.
+
+use std::time::Duration;
+
+use boxed::boxed;
+use consensus::{Origin, ReadConsistency};
+use policy::describe_prefix;
+use policy::gates::{normalize_gate, parse_deny};
+use runtime::clock;
+use state::access::covers;
+use state::command::{Command, GateChange};
+use state::rows::{self, GateRow};
+use state::{Resource, View};
+
+use super::preview;
+use crate::error::Error;
+use crate::images::inventory::parse_prefix;
+use crate::operation::Operation;
+use crate::paging::page_after;
+use crate::phase::Services;
+use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
+use crate::types::{
+    Gate, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest, SetGateResponse, WarningCode,
+};
+use crate::visibility::Visibility;
+
+/// How long a change waits for the first pass of a pull gate. That is enough for a few thousand images.
+const READY_WAIT: Duration = Duration::from_secs(3);
+const READY_POLL: Duration = Duration::from_millis(50);
+
+fn parse(settings: GateSettings) -> Result<rows::Gate, Error> {
+    let GateSettings { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe } = normalize_gate(settings)?;
+    Ok(rows::Gate { tags, signed_by, deny: parse_deny(&deny)?, fixable, allow_unscanned, pulls, observe })
+}
+
+pub fn to_message(gate: rows::Gate) -> GateSettings {
+    let rows::Gate { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe } = gate;
+    let deny = deny.map(|severity| severity.to_string()).unwrap_or_default();
+    GateSettings { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe }
+}
+
+fn is_preparing(row: &GateRow) -> bool {
+    row.gate.pulls && !row.gate.observe && !row.is_ready()
+}
+
+fn missing_signers(view: &View, gate: &rows::Gate) -> Result<Vec<String>, Error> {
+    let mut missing = Vec::new();
+    for name in &gate.signed_by {
+        if view.signer(name)?.is_none() {
+            missing.push(name.clone());
+        }
+    }
+    Ok(missing)
+}
+
+pub fn describe(view: &View, prefix: String, row: GateRow) -> Result<Gate, Error> {
+    let state = match &row {
+        row if row.gate.observe => "observing",
+        row if is_preparing(row) => "preparing",
+        _ => "enforcing",
+    };
+    let missing_signers = missing_signers(view, &row.gate)?;
+    Ok(Gate { prefix, settings: Some(to_message(row.gate)), state: state.to_owned(), missing_signers })
+}
+
+/// True if the gate of `prefix` can apply to a visible repository.
+pub fn is_visible(visibility: &Visibility, prefix: &str) -> bool {
+    // Security control: gate-visibility
+    let repositories = visibility.prefixes_within(prefix);
+    !repositories.is_empty()
+}
+
+/// A gate's position in a listing. It is never empty, because an empty cursor selects the first page.
+pub fn cursor(prefix: &str) -> String {
+    format!("/{prefix}")
+}
+
+#[boxed]
+pub async fn list(services: &Services, request: ListGatesRequest) -> Result<ListGatesResponse, Error> {
+    let scope = Visibility::under(&[parse_prefix(&request.prefix)?].into());
+    let view = services.metadata.view(ReadConsistency::Pull, None).await?;
+    let read = move || -> Result<ListGatesResponse, Error> {
+        let mut gates = view.gates()?;
+        gates.retain(|(prefix, _)| is_visible(&scope, prefix));
+        let (page, next) = page_after(gates, &request.after, request.limit, |(prefix, _)| cursor(prefix))?;
+        let items = page.into_iter().map(|(prefix, row)| describe(&view, prefix, row)).collect::<Result<_, _>>()?;
+        Ok(ListGatesResponse { items, next })
+    };
+    runtime::spawn_blocking(read).await?
+}
+
+#[boxed]
+impl Mutation<SetGateResponse> for SetGateRequest {
+    fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        caller.authorize(Operation::SetGate)
+    }
+
+    fn resource(&self, _: &Context) -> Option<Resource> {
+        parse_prefix(&self.prefix).ok().map(Resource::Gate)
+    }
+
+    async fn plan(&self, context: &Context) -> Result<Plan<SetGateResponse>, Error> {
+        let prefix = parse_prefix(&self.prefix)?;
+        let gate = (!self.remove).then(|| parse(self.settings.clone().unwrap_or_default())).transpose()?;
+        let subject = format!("the gate for {}", crate::syntax::describe_prefix(&prefix));
+        let mut response = SetGateResponse::default();
+        let plan = if let Some(gate) = &gate {
+            let old = context.view().gate(&prefix)?.map(|row| options(&to_message(row.gate)));
+            let new = options(&to_message(gate.clone()));
+            if context.is_dry_run() {
+                response.preview = Some(Box::pin(preview::run(context.services(), &prefix, gate.clone())).await?);
+            }
+            Plan::put(
+                old.is_some(),
+                &subject,
+                new.diff(old.as_ref()),
+                new.append_to(CliCommand::new("gate set").arg(&prefix)),
+            )
+        } else {
+            Plan::new(Action::Remove, subject, CliCommand::new("gate remove").arg(&prefix))
+        };
+        let plan = plan.warn(WarningCode::Gate, warnings(context.view(), &prefix, gate.as_ref())?);
+        Ok(plan.proposing(Command::Gate(GateChange::SetGate { prefix, gate })).returning(response))
+    }
+
+    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan<SetGateResponse>) -> Result<u64, Error> {
+        let revision = context.propose(origin, &plan.commands).await?;
+        if !context.is_dry_run() && !wait_until_prepared(context.services(), &parse_prefix(&self.prefix)?).await? {
+            plan.change
+                .warn(WarningCode::Gate, ["the gate refuses pulls only after it has checked the existing images"]);
+        }
+        Ok(revision)
+    }
+}
+
+fn options(gate: &GateSettings) -> Settings {
+    Settings::default()
+        .with("tags", &gate.tags)
+        .with("signed-by", &gate.signed_by)
+        .with("deny", Some(&gate.deny).filter(|deny| !deny.is_empty()))
+        .with_flag("fixable", gate.fixable)
+        .with_flag("allow-unscanned", gate.allow_unscanned)
+        .with_flag("pulls", gate.pulls)
+        .with_flag("observe", gate.observe)
+}
+
+/// False if the gate is still preparing after [`READY_WAIT`].
+async fn wait_until_prepared(services: &Services, prefix: &str) -> Result<bool, Error> {
+    let deadline = clock::now() + READY_WAIT;
+    loop {
+        let is_prepared = !services.metadata.local_view()?.gate(prefix)?.is_some_and(|row| is_preparing(&row));
+        if is_prepared || clock::now() >= deadline {
+            return Ok(is_prepared);
+        }
+        tokio::time::sleep(READY_POLL).await;
+    }
+}
+
+/// What the operator may not expect. `view` is from before the change, and `gate` is `None` for a removal.
+fn warnings(view: &View, prefix: &str, gate: Option<&rows::Gate>) -> Result<Vec<String>, Error> {
+    let scope = describe_prefix(prefix);
+    let mut warnings = Vec::new();
+    let stops_denying =
+        gate.is_none_or(|gate| gate.deny.is_none()) && view.gate(prefix)?.is_some_and(|row| row.gate.deny.is_some());
+    if stops_denying && !view.scan_setting(prefix)?.1 {
+        warnings.push(format!("scan results in {scope} are deleted, except where a policy or another gate scans"));
+    }
+    let Some(gate) = gate else { return Ok(warnings) };
+    if !prefix.is_empty() && view.next_repository_under(prefix, None)?.is_none() {
+        warnings.push(format!("there is no repository under {scope} yet"));
+    }
+    if !gate.pulls
+        && let Some(cache) = view.upstreams()?.into_iter().find(|cache| covers(&cache.prefix, prefix))
+    {
+        let cause = format!("the tags in {scope} follow the upstream `{}`", cache.name);
+        warnings.push(format!("{cause}, so only a gate with --pulls has an effect there"));
+    }
+    if gate.observe {
+        return Ok(warnings);
+    }
+    if gate.deny.is_some() && view.scan_database()?.active.is_none() {
+        warnings.push("no advisory database is active yet, and until then no image passes this gate".to_owned());
+    } else if gate.deny.is_some() && gate.pulls {
+        warnings.push("an image cannot be pulled until it has been scanned".to_owned());
+    }
+    if gate.pulls && !gate.signed_by.is_empty() {
+        warnings.push("cosign reads an image before it signs, so accounts that sign need `bypass`".to_owned());
+    }
+    Ok(warnings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gate_is_visible_above_and_below_a_visible_prefix() {
+        let visibility = Visibility::under(&["team/api".to_owned()].into());
+        assert_eq!(["", "team", "team/api", "team/api/v2"].map(|prefix| is_visible(&visibility, prefix)), [true; 4]);
+        assert_eq!(["team/web", "team/api2", "tea"].map(|prefix| is_visible(&visibility, prefix)), [false; 3]);
+        assert!(!is_visible(&Visibility::under(&std::collections::BTreeSet::new()), ""));
+    }
+}
