@@ -81,21 +81,18 @@ pub(super) fn explain(
         && error.cause == Some(Cause::DeniedByApply)
         && let Ok(access) = request.registry().access()
     {
-        return error.map_messages(|_| auth::describe_denial(&access, account, name, actions).to_string());
+        return error.with_message(auth::describe_denial(&access, account, name, actions));
     }
     adapt_steps(&request.shared, account, error)
 }
 
-/// Where login is required, a client without a role is referred to an operator instead of to `cluster-cli`. The command
-/// that waits for a scan stays, because no operator could help with that.
-pub(super) fn adapt_steps(shared: &HttpState, account: Option<&str>, error: ApiError) -> ApiError {
+/// Where login is required, a client without a role is referred to an operator instead of to `cluster-cli`.
+pub(super) fn adapt_steps(shared: &HttpState, account: Option<&str>, mut error: ApiError) -> ApiError {
     let lacks_role =
         |access: Arc<AccessControl>| access.is_login_required && account.and_then(|name| access.role(name)).is_none();
-    let has_steps = error.message().contains("cluster-cli") && !error.message().contains("wait --for scanned=");
-    if has_steps && shared.registry.access().is_ok_and(lacks_role) {
-        error.map_messages(domain::text::without_cli_steps)
-    } else {
-        error
+    match error.message_without_cli.take() {
+        Some(message) if shared.registry.access().is_ok_and(lacks_role) => error.with_message(message),
+        _ => error,
     }
 }
 

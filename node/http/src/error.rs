@@ -12,7 +12,7 @@ use registry::{QuotaExceeded, ReadFault, WriteFault, blob, listing, manifest, up
 use replication::handle::FetchError;
 use serde_json::{Value, json};
 use state::access::{AccessControl, covers};
-use state::outcome::GateDenial;
+use state::outcome::{GateCause, GateDenial};
 
 use super::header_names::{self, OUTCOME, REVISION};
 
@@ -86,6 +86,8 @@ pub(super) enum Cause {
 #[derive(Clone, Debug)]
 pub(super) struct ApiError {
     pub(super) cause: Option<Cause>,
+    /// The message for a reader without a role, if the usual one names `cluster-cli`.
+    pub(super) message_without_cli: Option<Box<str>>,
     overload: Option<Overload>,
     status: StatusCode,
     code: Code,
@@ -106,6 +108,7 @@ impl ApiError {
         let entries = vec![Entry { message: domain::text::shorten(&message.to_string()), detail: Value::Null }];
         ApiError {
             cause: None,
+            message_without_cli: None,
             overload: None,
             status,
             code,
@@ -133,7 +136,9 @@ impl ApiError {
     pub(super) fn gated(denial: &GateDenial) -> Self {
         let causes = denial.reasons.iter().map(|(prefix, cause)| json!({ "gate": prefix, "cause": cause.code() }));
         let detail = json!({ "digest": denial.digest.to_string(), "causes": Vec::from_iter(causes) });
-        ApiError::denied(denial).with_detail(detail)
+        // The command that waits for a scan stays, because no operator could help with that.
+        let is_pending = matches!(denial.reasons.first(), Some((_, GateCause::ScanPending { .. })));
+        ApiError::denied(denial).with_detail(detail).or_without_cli(denial.without_cli().filter(|_| !is_pending))
     }
 
     fn not_found(code: Code, message: impl Display) -> Self {
@@ -227,9 +232,13 @@ impl ApiError {
         is_refusal.then_some((self.status, self.code))
     }
 
-    pub(super) fn map_messages(mut self, rewrite: impl Fn(&str) -> String) -> Self {
+    pub(super) fn or_without_cli(self, message: Option<String>) -> Self {
+        Self { message_without_cli: message.map(|message| domain::text::shorten(&message).into()), ..self }
+    }
+
+    pub(super) fn with_message(mut self, message: impl Display) -> Self {
         for entry in &mut self.entries {
-            entry.message = rewrite(&entry.message);
+            entry.message = message.to_string();
         }
         self
     }
@@ -347,7 +356,7 @@ impl From<WriteFault> for ApiError {
                 ApiError { quota: Some(exceeded.clone()), ..ApiError::denied(&fault).with_detail(detail) }
             }
             WriteFault::Denied => ApiError { cause: Some(Cause::DeniedByApply), ..ApiError::denied(&fault) },
-            WriteFault::ReadOnly { .. } => ApiError::denied(&fault),
+            WriteFault::ReadOnly { without_cli, .. } => ApiError::denied(&fault).or_without_cli(without_cli.clone()),
             WriteFault::Internal { .. } => ApiError::internal(&fault),
         }
     }
@@ -460,7 +469,9 @@ impl From<PutError> for ApiError {
                 let entries = digests.iter().map(entry).collect();
                 ApiError { entries, ..ApiError::bad_request(Code::ManifestBlobUnknown, "") }
             }
-            PutError::Schema1 { .. } => ApiError::bad_request(Code::ManifestInvalid, &error),
+            PutError::Schema1 { .. } => {
+                ApiError::bad_request(Code::ManifestInvalid, &error).or_without_cli(error.without_cli())
+            }
             PutError::Size { digest, stated, held } => {
                 let detail = json!({ "digest": digest.to_string(), "stated": stated, "held": held });
                 ApiError::bad_request(Code::ManifestInvalid, &error).with_detail(detail)

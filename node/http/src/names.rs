@@ -95,12 +95,13 @@ impl Mapping {
 
 /// A local repository of the same name must not stand in for another registry's.
 fn unknown_namespace(ns: &str) -> ApiError {
+    let cause = format!("this registry does not mirror `{:.100}`", domain::text::escape(ns));
     let message = format!(
-        "this registry does not mirror `{:.100}`; add it with `cluster-cli upstream add`, or list it in \
-         `upstream.local_names` if it is a name of this registry",
-        domain::text::escape(ns)
+        "{cause}; add it with `cluster-cli upstream add`, or list it in `upstream.local_names` if it is a name of \
+         this registry"
     );
     ApiError::new(StatusCode::NOT_FOUND, Code::NameUnknown, message)
+        .or_without_cli(Some(format!("{cause}; ask an operator")))
 }
 
 /// Refuses a request that this cluster sent to what it takes for another registry, for example after a DNS switch.

@@ -58,8 +58,7 @@ pub(crate) enum Error {
     NotTls,
     #[error("it did not answer like a Longshore registry with single sign-on (HTTP {0})")]
     Unexpected(StatusCode),
-    /// The helper adds its own advice, which names the command.
-    #[error("{}", .0.error_description.as_ref().unwrap_or(&.0.error).trim_end_matches("; log in again"))]
+    #[error("{}", .0.error_description.as_ref().unwrap_or(&.0.error))]
     Refused(Refusal),
 }
 

@@ -5,7 +5,7 @@ use domain::{Digest, RepositoryName};
 use http::{Response, StatusCode, header};
 use registry::residency::Outside;
 
-use crate::error::{ApiError, Code, HttpResult};
+use crate::error::{ApiError, HttpResult};
 use crate::log_path::TICKET_PARAMETER;
 use crate::{RequestContext, headers};
 
@@ -25,7 +25,7 @@ pub(super) fn redirect(
     // The other regions of a drill are the real cluster, whose answer would hide a blob that the restore lacks.
     let may_redirect = request.query.get(TICKET_PARAMETER).is_none() && !tls::drill::is_active();
     let Some(url) = outside.urls.iter().find(is_safe).filter(|_| may_redirect) else {
-        return Err(ApiError::new(StatusCode::FORBIDDEN, Code::Denied, outside));
+        return Err(ApiError::from(outside.to_fault()));
     };
     let url = if request.is_encrypted { url.clone() } else { url.replacen(DEV_HTTPS, DEV_HTTP, 1) };
     let ticket = request.authorizer().issue_ticket(&request.client, name, &digest.to_string())?;

@@ -46,17 +46,6 @@ pub fn shorten(message: &str) -> String {
     format!("{head}…{tail}")
 }
 
-/// Replaces the advice to run `cluster-cli` at the end of a message, for a reader who is no operator.
-pub fn without_cli_steps(message: &str) -> String {
-    let before = message.split_once("`cluster-cli ").map_or("", |(before, _)| before);
-    let last_clause = ["; ", ", or "].into_iter().filter_map(|joint| Some((before.rfind(joint)?, joint))).max();
-    match last_clause {
-        Some((end, _)) if message[..end].contains("ask an operator") => message[..end].to_owned(),
-        Some((end, joint)) => format!("{}{joint}ask an operator", &message[..end]),
-        None => message.to_owned(),
-    }
-}
-
 /// Quotes an argument of a suggested command, if a shell would otherwise interpret it.
 pub fn shell_word(word: &str) -> String {
     let is_plain = word.chars().all(|char| char.is_ascii_alphanumeric() || "-_.,:/".contains(char));
@@ -92,18 +81,6 @@ mod tests {
         let short = shorten(&format!("unknown field `{}`; remove it", "é".repeat(30_000)));
         assert!(short.len() < 1010 && short.starts_with("unknown field") && short.ends_with("; remove it"));
         assert_eq!(shorten("unknown field"), "unknown field");
-    }
-
-    #[test]
-    fn cli_step_becomes_a_request_to_an_operator() {
-        for (message, expected) in [
-            ("port 9 is closed; to allow it, run `cluster-cli webhook allow`", "port 9 is closed; ask an operator"),
-            ("it is busy; wait, or run `cluster-cli import finish`", "it is busy; wait, or ask an operator"),
-            ("it is full; ask an operator; `cluster-cli status` shows how", "it is full; ask an operator"),
-            ("it failed; push `tools/cluster-cli` first", "it failed; push `tools/cluster-cli` first"),
-        ] {
-            assert_eq!(without_cli_steps(message), expected);
-        }
     }
 
     #[test]

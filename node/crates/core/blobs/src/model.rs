@@ -29,7 +29,7 @@ pub struct SessionStatus {
 
 /// The unit of fair queueing: an account, or the address of a client that has none. The default stands for all
 /// unknown tenants.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, derive_more::From)]
 pub struct TenantId(u64);
 
 impl TenantId {
@@ -44,12 +44,6 @@ impl TenantId {
 impl From<TenantId> for u64 {
     fn from(tenant: TenantId) -> u64 {
         tenant.0
-    }
-}
-
-impl From<u64> for TenantId {
-    fn from(raw: u64) -> TenantId {
-        TenantId(raw)
     }
 }
 

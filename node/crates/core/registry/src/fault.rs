@@ -82,7 +82,7 @@ pub enum WriteFault {
     /// The repository belongs to a pull-through cache, or to an import before its cut-over, or strict residency keeps
     /// its blobs out of this region. HTTP 403.
     #[error("{detail}")]
-    ReadOnly { detail: String },
+    ReadOnly { detail: String, without_cli: Option<String> },
     /// Refused for a reason that no client can cause. HTTP 500.
     #[error("the write was refused: {detail}")]
     Internal { detail: String },
@@ -183,7 +183,7 @@ impl WriteFault {
                 RemoteRefusal::CacheReadOnly { .. }
                 | RemoteRefusal::ImportReadOnly { .. }
                 | RemoteRefusal::Purging { .. },
-            ) => WriteFault::ReadOnly { detail },
+            ) => WriteFault::ReadOnly { detail, without_cli: refusal.without_cli() },
             Refusal::Denied => WriteFault::Denied,
             &Refusal::QuotaExceeded { ref prefix, resource, used, requested, allowed } => {
                 let prefix = prefix.clone();

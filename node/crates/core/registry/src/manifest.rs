@@ -78,6 +78,20 @@ pub enum PutError {
     Read(#[from] ReadFault),
 }
 
+impl PutError {
+    /// The message for a reader without a role, if the usual one names `cluster-cli`.
+    pub fn without_cli(&self) -> Option<String> {
+        match self {
+            Self::Schema1 { repository } => {
+                Refusal::Remote(RemoteRefusal::Schema1 { repository: repository.to_string() }).without_cli()
+            }
+            Self::Gated(denial) => denial.without_cli(),
+            Self::Write(WriteFault::ReadOnly { without_cli, .. }) => without_cli.clone(),
+            _ => None,
+        }
+    }
+}
+
 /// How far a manifest's blobs are from their durability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(

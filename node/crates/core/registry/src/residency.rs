@@ -18,6 +18,15 @@ pub struct Outside {
     pub advice: String,
     /// URLs that lead only to regions inside. Running and near regions come first.
     pub urls: Vec<String>,
+    has_no_region: bool,
+}
+
+impl Outside {
+    pub fn to_fault(&self) -> crate::WriteFault {
+        let without_cli =
+            self.has_no_region.then(|| format!("{}; ask an operator to set a new placement", self.reason));
+        crate::WriteFault::ReadOnly { detail: self.to_string(), without_cli }
+    }
 }
 
 /// Cheap to clone.
@@ -83,7 +92,7 @@ impl Residency {
         let names = if inside.is_empty() { "regions that have left the cluster" } else { &names };
         let own = self.reads.region_name();
         let reason = format!("strict residency keeps the layers of `{name}` in {names}, and this is {own}");
-        Ok(Some(Outside { reason, advice, urls }))
+        Ok(Some(Outside { reason, advice, urls, has_no_region: inside.is_empty() }))
     }
 
     /// See [`state::View::may_link`].

@@ -134,7 +134,7 @@ impl Uploads {
         }
         // The local state may lack a policy change that was already acknowledged.
         drop(self.metadata.view_of(ReadTarget::Everything, ReadConsistency::Linearizable, None).await);
-        outside()?.map_or(Ok(()), |outside| Err(WriteFault::ReadOnly { detail: outside.to_string() }.into()))
+        outside()?.map_or(Ok(()), |outside| Err(outside.to_fault().into()))
     }
 
     /// Opens a session on this node. Session slots are shared fairly between clients.

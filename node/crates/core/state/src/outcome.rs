@@ -423,3 +423,25 @@ pub enum QuotaResource {
     /// Repositories that are not empty.
     Repositories,
 }
+
+impl Refusal {
+    /// The message for a reader without a role, if the usual one names `cluster-cli`.
+    pub fn without_cli(&self) -> Option<String> {
+        let start = match self {
+            Self::Gated(denial) => return denial.without_cli(),
+            Self::Remote(RemoteRefusal::ImportReadOnly { job }) => {
+                format!("the repository is read-only while import `{job}` copies it; use the source registry, or")
+            }
+            Self::Remote(RemoteRefusal::Schema1 { repository }) => {
+                format!("schema 1 manifests are not accepted in `{repository}`; use a schema 2 or OCI image, or")
+            }
+            Self::Invalid(InvalidCommand::Scan(ScanRefusal::NoDatabase)) => {
+                "no advisory database is active;".to_owned()
+            }
+            Self::Invalid(InvalidCommand::Scan(ScanRefusal::Off)) => "scanning is off for this repository;".to_owned(),
+            Self::Invalid(InvalidCommand::Scan(ScanRefusal::UnknownException)) => "exception not found;".to_owned(),
+            _ => return None,
+        };
+        Some(format!("{start} ask an operator"))
+    }
+}

@@ -43,6 +43,7 @@ pub use events::ImagePresence;
 pub use eviction::CacheUsage;
 pub use inventory::{Content, ContentKind, is_immutable, tag_subject};
 pub use outlook::{TagExpiry, TagOutlook};
+pub use policies::StoredPolicy;
 pub use replicas::RemainingReplicas;
 pub use retention::{RetentionCandidates, RetentionScan, UntaggedManifest, scan_retention};
 pub use scan::ScanQueue;

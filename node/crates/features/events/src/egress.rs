@@ -37,6 +37,23 @@ pub(crate) enum EgressError {
     ClusterNode(SocketAddr),
 }
 
+impl EgressError {
+    /// The message for a reader without a role, if the usual one names `cluster-cli`.
+    pub(crate) fn without_cli(&self) -> Option<String> {
+        let cause = match self {
+            Self::PlainHttp => "webhook URLs must use https://".to_owned(),
+            Self::PortNotAllowed(port) => format!("port {port} is not allowed for webhooks"),
+            Self::PrivateAddress(address) => format!("{address} is not a public address"),
+            Self::InvalidUrl | Self::BlockedAddress(_) | Self::ClusterNode(_) => return None,
+        };
+        Some(format!("{cause}; ask an operator"))
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}; {hint}", hint = PROXY_DNS_HINT)]
+pub(crate) struct ProxyLookupError(pub(crate) io::Error);
+
 /// A URL whose syntax, scheme and port are allowed. [`Target::resolve`] checks its addresses.
 #[derive(Clone, Debug)]
 pub(crate) struct Target {
@@ -92,7 +109,7 @@ impl Target {
             // Leaving resolution to the proxy is safe here: no metadata service has a certificate for the name, and the
             // operator has allowed every private address.
             Err(_) if self.is_encrypted && allows_all_networks(&egress.networks) => Vec::new(),
-            Err(error) => return Err(io::Error::new(error.kind(), format!("{error}; {PROXY_DNS_HINT}"))),
+            Err(error) => return Err(io::Error::new(error.kind(), ProxyLookupError(error))),
         };
         addresses.iter().try_for_each(check).map_err(io::Error::other)?;
         Ok(addresses)

@@ -18,7 +18,7 @@ use crate::egress::as_egress_error;
 use crate::feed::Feed;
 use crate::notice::Notice;
 use crate::refusals::Refusals;
-use crate::secrets::{MISSING_KEY, Secrets};
+use crate::secrets::Secrets;
 use crate::sender::{self, DeliveryOutcome, Sender};
 use crate::sites::Sites;
 use crate::status::DeliveryStatus;
@@ -36,9 +36,12 @@ const TEAM_BACKLOG_SCAN_MAX: usize = 500;
 /// A failed webhook operation. Only [`ProposeError::Unknown`] may have had an effect.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The request is invalid, or this node lacks the key for the webhook's secrets. Not retryable.
+    /// The request is invalid. Not retryable.
     #[error("{0}")]
     InvalidRequest(String),
+    /// The receiver is not allowed, or this node cannot use the webhook's secrets. Not retryable.
+    #[error("{}", .0.detail)]
+    Undeliverable(DeliveryOutcome),
     /// The state could not be read. Retryable.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -180,15 +183,14 @@ impl Handle {
             Some(old) => Secrets { url, headers, keys: old.keys, authorities: ca_bundle },
             None => Secrets { url, headers, keys: secret.iter().cloned().collect(), authorities: ca_bundle },
         };
-        let target =
-            Sender::new(&self.metadata, &secrets).await.map_err(|reply| Error::InvalidRequest(reply.detail))?.target;
+        let target = Sender::new(&self.metadata, &secrets).await.map_err(Error::Undeliverable)?.target;
         let belongs_to_team = existing.as_ref().map_or(&subscription, |hook| &hook.subscription).belongs_to_team;
         let subscription = Subscription { receiver: target.origin.clone(), belongs_to_team, ..subscription };
         let lookup = sender::resolve(self.metadata.clone(), target, tls::Route::Direct);
         if let Ok(Err(error)) = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await
             && let Some(reason) = as_egress_error(&error)
         {
-            return Err(Error::InvalidRequest(reason.to_string()));
+            return Err(Error::Undeliverable(DeliveryOutcome::forbidden(reason)));
         }
         Ok((self.save(origin, name, subscription, &secrets, existing.map(|hook| hook.changed)).await?, secret))
     }
@@ -223,7 +225,7 @@ impl Handle {
     pub async fn rotate(&self, origin: Origin, name: &str, finish: bool) -> Result<(Revision, Option<String>), Error> {
         let (Webhook { subscription, changed, .. }, _) = self.find(name, consistency_for(&origin)).await?;
         let secrets = Secrets::unseal(&self.metadata.security, name, &subscription.sealed);
-        let mut secrets = secrets.ok_or_else(|| Error::InvalidRequest(MISSING_KEY.to_owned()))?;
+        let mut secrets = secrets.ok_or_else(|| Error::Undeliverable(DeliveryOutcome::missing_key()))?;
         let secret = (!finish).then(|| WebhookKey::encode_secret(&random::bytes()));
         // If a rotation is started twice, keep the oldest secret, because the receiver still uses it.
         let retained_key = if finish { secrets.keys.first() } else { secrets.keys.last() };

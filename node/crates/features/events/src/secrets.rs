@@ -3,10 +3,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Explains why [`Secrets::unseal`] failed.
-pub(crate) const MISSING_KEY: &str =
-    "this node lacks the key to decrypt the webhook's secrets; set them again with `cluster-cli webhook add --replace`";
-
 /// The URL and credentials of a receiver. Stored as encrypted JSON, so the field names must never change.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Secrets {

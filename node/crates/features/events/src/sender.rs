@@ -13,9 +13,9 @@ use runtime::clock;
 use state::view::{self, View};
 use tls::{Client, Protocol, Route, WebClient, WebError};
 
-use crate::egress::{Target, as_egress_error};
+use crate::egress::{EgressError, ProxyLookupError, Target, as_egress_error};
 use crate::format::{Message, RegistryInfo};
-use crate::secrets::{MISSING_KEY, Secrets};
+use crate::secrets::Secrets;
 use crate::status::DeliveryStatus;
 
 /// Limits on draining a response body, which lets the connection be reused.
@@ -33,13 +33,27 @@ pub struct DeliveryOutcome {
     pub status: DeliveryStatus,
     /// A description of the failure. Never includes any of the response body.
     pub detail: String,
+    /// The detail for a reader without a role, if the usual one names `cluster-cli`.
+    pub without_cli: Option<String>,
     /// The receiver's `Retry-After`, or 0 if it sent none.
     pub retry_after_ms: u64,
 }
 
 impl DeliveryOutcome {
     pub(crate) fn failed(status: DeliveryStatus, detail: impl ToString) -> DeliveryOutcome {
-        DeliveryOutcome { status, detail: detail.to_string(), retry_after_ms: 0 }
+        DeliveryOutcome { status, detail: detail.to_string(), without_cli: None, retry_after_ms: 0 }
+    }
+
+    pub(crate) fn forbidden(reason: &EgressError) -> Self {
+        Self { without_cli: reason.without_cli(), ..Self::failed(DeliveryStatus::FORBIDDEN, reason) }
+    }
+
+    /// Explains why [`Secrets::unseal`] failed.
+    pub(crate) fn missing_key() -> Self {
+        let cause = "this node lacks the key to decrypt the webhook's secrets";
+        let detail = format!("{cause}; set them again with `cluster-cli webhook add --replace`");
+        let without_cli = Some(format!("{cause}; ask an operator"));
+        Self { without_cli, ..Self::failed(DeliveryStatus::MISCONFIGURED, detail) }
     }
 }
 
@@ -90,8 +104,7 @@ impl Sender {
         name: &str,
         sealed: &[u8],
     ) -> Result<Sender, DeliveryOutcome> {
-        let secrets = Secrets::unseal(&metadata.security, name, sealed)
-            .ok_or_else(|| DeliveryOutcome::failed(DeliveryStatus::MISCONFIGURED, MISSING_KEY))?;
+        let secrets = Secrets::unseal(&metadata.security, name, sealed).ok_or_else(DeliveryOutcome::missing_key)?;
         Sender::new(metadata, &secrets).await
     }
 
@@ -100,8 +113,7 @@ impl Sender {
         let misconfigured = |reason: String| DeliveryOutcome::failed(DeliveryStatus::MISCONFIGURED, reason);
         let egress = metadata.reads.local_view().and_then(|view| view.egress());
         let egress = egress.map_err(|error| misconfigured(error.to_string()))?;
-        let target = Target::parse(&secrets.url, &egress)
-            .map_err(|reason| DeliveryOutcome::failed(DeliveryStatus::FORBIDDEN, reason))?;
+        let target = Target::parse(&secrets.url, &egress).map_err(|reason| DeliveryOutcome::forbidden(&reason))?;
         let headers = header_map(&secrets.headers).map_err(misconfigured)?;
         let is_reserved = |name: &&str| RESERVED_HEADERS.contains(name) || name.starts_with("webhook-");
         if let Some(name) = headers.keys().map(HeaderName::as_str).find(is_reserved) {
@@ -154,15 +166,18 @@ impl Sender {
         let retry_after_s = tls::retry_after_s(&head.headers, clock::wall_ms() / 1000);
         let retry_after_ms =
             retry_after_s.filter(|_| !head.status.is_success()).unwrap_or(0).min(RETRY_AFTER_S_MAX) * 1000;
-        DeliveryOutcome { status: DeliveryStatus(head.status.as_u16().into()), detail: String::new(), retry_after_ms }
+        let status = DeliveryStatus(head.status.as_u16().into());
+        DeliveryOutcome { status, detail: String::new(), without_cli: None, retry_after_ms }
     }
 }
 
 fn classify_error(error: &WebError) -> DeliveryOutcome {
-    let status = match error.cause().downcast_ref().and_then(as_egress_error) {
-        Some(_) => DeliveryStatus::FORBIDDEN,
-        None if error.is_connect() => DeliveryStatus::UNREACHABLE,
-        None => DeliveryStatus::CONNECTION_LOST,
-    };
-    DeliveryOutcome::failed(status, error)
+    let cause = error.cause().downcast_ref::<std::io::Error>();
+    if let Some(reason) = cause.and_then(as_egress_error) {
+        return DeliveryOutcome { detail: error.to_string(), ..DeliveryOutcome::forbidden(reason) };
+    }
+    let status = if error.is_connect() { DeliveryStatus::UNREACHABLE } else { DeliveryStatus::CONNECTION_LOST };
+    let lookup = cause.and_then(|cause| cause.get_ref()?.downcast_ref::<ProxyLookupError>());
+    let without_cli = lookup.map(|lookup| format!("{}; ask an operator", lookup.0));
+    DeliveryOutcome { without_cli, ..DeliveryOutcome::failed(status, error) }
 }

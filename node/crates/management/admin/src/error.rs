@@ -62,6 +62,8 @@ pub struct Error {
     pub kind: ErrorKind,
     /// What failed and why.
     pub message: String,
+    /// The message for a reader without a role, if the usual one names `cluster-cli`.
+    pub message_without_cli: Option<Box<str>>,
     pub remedy: Remedy,
     /// Set if the state machine refused a command.
     pub cause: Option<Box<Refusal>>,
@@ -71,7 +73,12 @@ pub struct Error {
 
 impl Error {
     pub fn new(kind: ErrorKind, message: impl ToString, remedy: impl Into<Remedy>) -> Error {
-        Error { kind, message: message.to_string(), remedy: remedy.into(), cause: None, is_bounded: false }
+        let message = message.to_string();
+        Error { kind, message, message_without_cli: None, remedy: remedy.into(), cause: None, is_bounded: false }
+    }
+
+    pub(crate) fn or_without_cli(self, message: Option<String>) -> Self {
+        Self { message_without_cli: message.map(|message| shorten(&message).into()), ..self }
     }
 
     /// The remedy in words. May be empty.
@@ -98,7 +105,7 @@ impl Error {
         if viewer.may_be_operator() { self } else { self.without_cli() }
     }
 
-    fn without_cli(self) -> Error {
+    fn without_cli(mut self) -> Error {
         let remedy = match (self.remedy, self.kind) {
             (advice @ Remedy::Advice(_), _) => advice,
             (Remedy::Command { instead: Some(step), .. }, _) => step.to_string().into(),
@@ -106,7 +113,7 @@ impl Error {
             (_, ErrorKind::OutcomeUnknown) => "check the result before you repeat the change".into(),
             _ => "ask an operator".into(),
         };
-        Error { remedy, message: domain::text::without_cli_steps(&self.message), ..self }
+        Error { remedy, message: self.message_without_cli.take().map_or(self.message, String::from), ..self }
     }
 
     pub fn not_found(message: impl ToString, remedy: impl Into<Remedy>) -> Error {
@@ -181,7 +188,8 @@ impl From<Refusal> for Error {
             Refusal::Denied => (ErrorKind::PermissionDenied, "ask an operator for the permission".into()),
             _ => (ErrorKind::Aborted, "".into()),
         };
-        Error { cause: Some(Box::new(refusal.clone())), ..Error::new(kind, refusal, hint) }
+        let error = Error::new(kind, &refusal, hint).or_without_cli(refusal.without_cli());
+        Error { cause: Some(Box::new(refusal)), ..error }
     }
 }
 
@@ -354,11 +362,12 @@ impl From<history::Error> for Error {
             history::Error::Put(PutError::Precondition { .. }) => {
                 Error::unavailable("the tag was changed concurrently", history_hint)
             }
-            history::Error::Put(PutError::Write(WriteFault::ReadOnly { .. })) => {
-                Error::precondition(message, "change the tag in the source registry")
+            history::Error::Put(PutError::Write(WriteFault::ReadOnly { without_cli, .. })) => {
+                Error::precondition(message, "change the tag in the source registry").or_without_cli(without_cli)
             }
-            history::Error::Put(PutError::Immutable { .. } | PutError::Schema1 { .. }) => {
+            history::Error::Put(cause @ (PutError::Immutable { .. } | PutError::Schema1 { .. })) => {
                 Error::precondition(message, Step::Policy.by("see the policy with `cluster-cli policy show`"))
+                    .or_without_cli(cause.without_cli())
             }
             history::Error::Put(PutError::Gated(denial)) => Refusal::Gated(denial).into(),
             history::Error::Put(PutError::TooManyTags { .. }) => {
@@ -448,7 +457,10 @@ impl From<WriteFault> for Error {
             WriteFault::OutcomeUnknown | WriteFault::NotYetDurable { .. } => {
                 (ErrorKind::OutcomeUnknown, "read the resource to see whether it has changed")
             }
-            WriteFault::ReadOnly { .. } => (ErrorKind::PermissionDenied, "make the change in the source registry"),
+            WriteFault::ReadOnly { detail, without_cli } => {
+                return Error::new(ErrorKind::PermissionDenied, detail, "make the change in the source registry")
+                    .or_without_cli(without_cli);
+            }
             WriteFault::Denied => (ErrorKind::PermissionDenied, "ask an operator for access"),
             WriteFault::Internal { .. } => (ErrorKind::Internal, LOG_HINT),
             // The figures of a quota may include other tenants' repositories.
@@ -486,6 +498,13 @@ mod tests {
         let error = Error::from(TransferError::NoQuorum);
         assert_eq!(error.hint(), "retry once a majority of the voting nodes is up");
         assert!(!error.message.contains("regions"), "{error}");
+    }
+
+    #[test]
+    fn reader_without_a_role_gets_a_message_that_names_no_command() {
+        let error = Error::from(Refusal::Remote(RemoteRefusal::ImportReadOnly { job: "old".to_owned() }));
+        let expected = error.message.replace("run `cluster-cli import cutover old`", "ask an operator");
+        assert_eq!(error.without_cli().message, expected);
     }
 
     #[test]

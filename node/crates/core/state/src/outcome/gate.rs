@@ -152,8 +152,21 @@ pub struct GateDenial {
     pub reasons: Vec<(String, GateCause)>,
 }
 
-impl fmt::Display for GateDenial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl GateDenial {
+    /// The message for a reader without a role, if the usual one names `cluster-cli`.
+    pub fn without_cli(&self) -> Option<String> {
+        let remedy = match self.reasons.first()?.1 {
+            GateCause::Unassessed { .. } | GateCause::MissingImage { .. } | GateCause::TooManyImages => return None,
+            GateCause::Unsigned { .. } => "push the image by digest and sign it, or ask an operator",
+            GateCause::DatabaseStale => "ask an operator to update it",
+            _ => "ask an operator",
+        };
+        let mut causes = String::new();
+        self.write_causes(&mut causes).ok()?;
+        Some(format!("{causes}; {remedy}"))
+    }
+
+    fn write_causes(&self, f: &mut impl fmt::Write) -> fmt::Result {
         let GateDenial { repository, digest, tag, reasons } = self;
         match tag {
             Some(tag) => write!(f, "tag `{repository}:{tag}` cannot move to {}", short(digest))?,
@@ -173,6 +186,14 @@ impl fmt::Display for GateDenial {
         if reasons.len() > REASONS_SHOWN_MAX {
             f.write_str(", among other causes")?;
         }
+        Ok(())
+    }
+}
+
+impl fmt::Display for GateDenial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let GateDenial { repository, digest, reasons, .. } = self;
+        self.write_causes(f)?;
         reasons.first().map_or(Ok(()), |(_, cause)| write!(f, "; {}", cause.remedy(repository, digest)))
     }
 }

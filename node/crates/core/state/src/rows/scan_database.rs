@@ -22,17 +22,11 @@ pub struct DatabaseSource {
     pub max_age_ms: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{repository}{}{reference}", if matches!(reference, Reference::Tag(_)) { ':' } else { '@' })]
 pub struct DatabaseReference {
     pub repository: RepositoryName,
     pub reference: Reference,
-}
-
-impl std::fmt::Display for DatabaseReference {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let separator = if matches!(self.reference, Reference::Tag(_)) { ':' } else { '@' };
-        write!(formatter, "{}{separator}{}", self.repository, self.reference)
-    }
 }
 
 /// The manifests that the source refers to at one time.

@@ -6,13 +6,41 @@ use domain::{RegionId, RepositoryName, Tag};
 
 use super::{Error, View};
 use crate::apply::immutability::Immutability;
-use crate::rows::{DeletionRules, OwnSettings, Placement, PolicyLayer, TeamPolicyRow};
+use crate::rows::{DeletionRules, OwnSettings, Placement, Policy, PolicyLayer, QuotaRow, RetentionRow, TeamPolicyRow};
 use crate::table::read::ReadState;
-use crate::table::remote::FlagRow;
+use crate::table::remote::{FlagRow, schema1_key};
+use crate::table::scan::setting_key;
 use crate::table::space::{self, Space};
 use crate::table::team::policy_key;
 
+/// The rows of exactly one prefix.
+#[derive(Debug)]
+pub struct StoredPolicy {
+    /// Only the values that [`View::own_settings`] names apply.
+    pub policy: Policy,
+    pub placement: Option<Placement>,
+    pub quota: Option<QuotaRow>,
+    pub retention: Option<RetentionRow>,
+    pub schema1: Option<bool>,
+    pub strict_residency: Option<bool>,
+    pub scan: Option<bool>,
+}
+
 impl View {
+    pub fn stored_policy(&self, prefix: &str) -> Result<Option<StoredPolicy>, Error> {
+        let Some(policy) = self.rows.row(&space::policy(prefix))? else { return Ok(None) };
+        let is_on = |FlagRow(is_on)| is_on;
+        Ok(Some(StoredPolicy {
+            policy,
+            placement: self.rows.row(&space::placement(prefix))?,
+            quota: self.rows.quota(prefix)?,
+            retention: self.rows.row(&space::retention(prefix))?,
+            schema1: self.rows.row(&schema1_key(prefix))?.map(is_on),
+            strict_residency: self.rows.row(&space::residency(prefix))?.map(is_on),
+            scan: self.rows.row(&setting_key(prefix))?.map(is_on),
+        }))
+    }
+
     /// True for an immutable tag, and for the signature tag of an immutable image.
     pub fn is_tag_protected(&self, repository: &RepositoryName, tag: &Tag) -> Result<bool, Error> {
         Ok(Immutability::of(&self.rows, repository)?.is_protected(tag)?)

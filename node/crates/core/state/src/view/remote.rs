@@ -15,7 +15,7 @@ use crate::command::{Ingest, PutManifest, RemoteChange};
 use crate::outcome::Refusal;
 use crate::rows::{ImportJob, ImportPhase, PushMirror, Remote, RemoteKind, TagOwnership, Upstream};
 use crate::table::read::ReadState;
-use crate::table::remote::{FlagRow, OpaqueRow, ReadRemotes as _, Section, Tombstone};
+use crate::table::remote::{OpaqueRow, ReadRemotes as _, Section, Tombstone};
 use crate::table::space::Space;
 use crate::table::undo::restored_key;
 
@@ -158,11 +158,6 @@ impl View {
     /// Returns the effective setting of a repository or prefix.
     pub fn accepts_schema1(&self, name: &str) -> Result<bool, Error> {
         Ok(self.rows.accepts_schema1(name)?)
-    }
-
-    /// Returns the prefixes that have a setting of their own, sorted.
-    pub fn schema1_policies(&self) -> Result<Vec<(String, bool)>, Error> {
-        Ok(self.rows.all(Space::Schema1)?.into_iter().map(|(prefix, FlagRow(accepts))| (prefix, accepts)).collect())
     }
 
     /// Like [`View::is_partial`], but false for a sparse manifest that a client pushed.

@@ -14,7 +14,6 @@ use crate::rows::{
 use crate::table::TABLE;
 use crate::table::identity::named;
 use crate::table::read::{ReadState, decode, parse_key};
-use crate::table::remote::FlagRow;
 use crate::table::scan::{self, QUEUE_KEY_PREFIX_BYTES, ReadScans as _};
 use crate::table::space::{self, Space};
 
@@ -32,12 +31,6 @@ impl View {
     /// Returns the prefix that turns scanning on or off for `name`, and its setting. A gate can override `false`.
     pub fn scan_setting(&self, name: &str) -> Result<(String, bool), Error> {
         Ok(self.rows.scan_setting(name)?)
-    }
-
-    /// Returns the prefixes that turn scanning on or off, sorted.
-    pub fn scan_policies(&self) -> Result<Vec<(String, bool)>, Error> {
-        let rows = self.rows.all(Space::ScanSettings)?;
-        Ok(rows.into_iter().map(|(prefix, FlagRow(is_on))| (prefix, is_on)).collect())
     }
 
     /// True if the setting, or a gate that denies by severity, turns scanning on for a repository or prefix.

@@ -205,7 +205,7 @@ impl DeliveryWorker {
 
     pub(super) fn complete(&mut self, completed: CompletedDelivery) {
         let CompletedDelivery { name: webhook, fence: _, delivery, reply, elapsed_ms } = completed;
-        let (DeliveryOutcome { status, detail, retry_after_ms }, was_down) = (reply, self.queue.is_down());
+        let (DeliveryOutcome { status, detail, retry_after_ms, .. }, was_down) = (reply, self.queue.is_down());
         let should_warn = !self.belongs_to_team();
         let dead_letter = self.queue.complete(&delivery, status, retry_after_ms, clock::elapsed_ms(self.started));
         if let Some(event) = dead_letter.filter(|_| should_warn) {

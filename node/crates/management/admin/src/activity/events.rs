@@ -41,6 +41,7 @@ fn kind_names(kinds: Kinds) -> Vec<String> {
 pub(crate) fn from_events(services: &Services, error: events::Error) -> Error {
     match error {
         events::Error::InvalidRequest(message) => invalid_argument(message),
+        events::Error::Undeliverable(outcome) => invalid_argument(outcome.detail).or_without_cli(outcome.without_cli),
         events::Error::Read(error) => Error::from(error),
         events::Error::Propose(error) => services.explain(error),
     }

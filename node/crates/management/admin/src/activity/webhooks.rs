@@ -252,7 +252,7 @@ fn new_webhook(services: &Services, add: AddWebhook) -> Result<NewWebhook, Error
 /// Fails with [`ErrorKind::Aborted`] if the receiver does not accept the ping.
 async fn ping(services: &Services, name: &str) -> Result<ChangeWebhookResponse, Error> {
     let started = runtime::clock::now();
-    let DeliveryOutcome { status: response, detail, retry_after_ms: _ } =
+    let DeliveryOutcome { status: response, detail, without_cli, .. } =
         services.events.ping(name).await.map_err(|error| from_events(services, error))?;
     let took_ms = runtime::clock::elapsed_ms(started);
     let member = &services.metadata.identity().member_name;
@@ -260,7 +260,8 @@ async fn ping(services: &Services, name: &str) -> Result<ChangeWebhookResponse, 
     if response.is_success() {
         return Ok(ChangeWebhookResponse { pinged, ..ChangeWebhookResponse::default() });
     }
+    let without_cli = without_cli.map(|detail| format!("{pinged}: {detail}"));
     let message = if detail.is_empty() { pinged } else { format!("{pinged}: {detail}") };
     let hint = Step::Receiver.by("fix the receiver, or correct the webhook with `cluster-cli webhook add --replace`");
-    Err(Error::new(ErrorKind::Aborted, message, hint))
+    Err(Error::new(ErrorKind::Aborted, message, hint).or_without_cli(without_cli))
 }

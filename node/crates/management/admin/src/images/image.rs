@@ -11,7 +11,7 @@ use state::rows::Child;
 use state::view::{Error as StateError, View};
 
 use crate::availability_watch::poll_peers;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, Step};
 use crate::local::availability::conditions::Conditions;
 use crate::local::availability::content::Checker;
 use crate::members::nodes_of;
@@ -68,7 +68,7 @@ fn read_status(
     };
     let Some(digest) = digest else {
         let message = format!("there is no image `{}` in repository `{repository}`", reference);
-        let hint = "see the tags with `cluster-cli tags list REPOSITORY`";
+        let hint = Step::Tags.by("see the tags with `cluster-cli tags list REPOSITORY`");
         return Err(Error::new(ErrorKind::NotFound, message, hint));
     };
     let Some(tree) = collect_tree(view, repository, digest)? else {

@@ -148,10 +148,13 @@ fn explain(request: &Request, error: &retag::Error) -> Error {
             return Error::new(ErrorKind::OutcomeUnknown, error, "repeat the request, which is safe");
         }
         retag::Error::Put(PutError::Invalid(_)) => Error::precondition(error, "build and push the image again"),
-        retag::Error::Put(_) | retag::Error::Unfinished => Error::unavailable(error, REPEAT_HINT),
+        retag::Error::Put(cause) => Error::unavailable(cause, REPEAT_HINT).or_without_cli(cause.without_cli()),
+        retag::Error::Unfinished => Error::unavailable(error, REPEAT_HINT),
     };
     let image = image_name(request.source.as_str(), &request.reference.to_string());
-    Error { message: format!("cannot tag {image} as {}:{}: {}", request.target, request.tag, cause.message), ..cause }
+    let describe = |cause: &str| format!("cannot tag {image} as {}:{}: {cause}", request.target, request.tag);
+    let without_cli = cause.message_without_cli.as_deref().map(describe);
+    Error { message: describe(&cause.message), ..cause }.or_without_cli(without_cli)
 }
 
 fn explain_refusal(request: &Request, refusal: &Refusal, tag: Option<&Tag>) -> Error {

@@ -112,7 +112,8 @@ async fn name_obstacles(services: &Services, origin: Origin, target: &Target, er
             obstacles.push((tag, refusal));
         }
     }
-    Error { message: target.explain_obstacles(&obstacles).unwrap_or(error.message), ..error }
+    let Some(message) = target.explain_obstacles(&obstacles) else { return error };
+    Error { message, message_without_cli: None, ..error }
 }
 
 /// During a cutover, an image may exist only at the source. Deleting it leaves a tombstone only once it is stored here.

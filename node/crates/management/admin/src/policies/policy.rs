@@ -57,7 +57,7 @@ pub(crate) fn explain_refusal(services: &Services, error: ProposeError, change: 
 
 /// The warnings about policies in `status`.
 pub(crate) fn problems(view: &View) -> Result<Vec<Problem>, StateError> {
-    let weaker = policy::weaker_policies(&read(view)?, storage_regions(view)?);
+    let weaker = policy::weaker_policies(&read(view, &[""])?, storage_regions(view)?);
     let mut problems = Vec::new();
     for (code, mut warnings, others) in [
         (ProblemCode::SingleReplica, single_replica_warnings(view)?, "prefixes have only one replica"),
@@ -109,7 +109,7 @@ pub fn policies(
     name: Option<&RepositoryName>,
     from: Option<&str>,
 ) -> Result<ShowPoliciesResponse, StateError> {
-    let all = read(view)?;
+    let all = read(view, &[name.map_or("", |name| name.as_str())])?;
     let (mut prefixes, mut teams) = match name {
         None => (Vec::from_iter(all.own.keys().cloned()), view.team_policies("")?),
         Some(name) => (vec![view.policy(name)?.0], view.policy_layers(name.as_str())?),

@@ -61,7 +61,7 @@ impl Mutation for SetPolicyRequest {
 
 fn describe(view: &View, request: &SetPolicyRequest) -> Result<Plan, Error> {
     let prefix = &request.prefix;
-    let mut policies = model::read(view)?;
+    let mut policies = model::read(view, &[prefix.as_str()])?;
     let old = policies.own.get(prefix).map(to_options);
     let change = model::to_command(view, &mut policies, request)?;
     let plan = if let Some(new) = policies.own.get(prefix) {

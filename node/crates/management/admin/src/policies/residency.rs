@@ -10,7 +10,7 @@ use registry::residency::RegionReport;
 use state::rows::Placement;
 use state::view::{Error as StateError, View, Zone, Zones};
 
-use crate::error::Error;
+use crate::error::{Error, Remedy};
 use crate::members::{nodes_of, shares_bucket};
 use crate::parse::parse_repository;
 use crate::peers::fetch_status;
@@ -88,7 +88,7 @@ pub(crate) async fn check_export(
         if !permitted.is_empty() {
             hint.push_str(&format!("; {allow_incomplete_syntax} exports the rest here"));
         }
-        Err(Error::precondition(outside.reason, hint))
+        Err(Error::precondition(outside.reason, Remedy::command(hint)))
     };
     runtime::spawn_blocking(check).await?
 }

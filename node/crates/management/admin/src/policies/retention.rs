@@ -12,7 +12,7 @@ use state::view::forecast::{ForecastItem, NextRun};
 use state::view::{Error as StateError, View};
 
 use crate::activity::audit::record_action;
-use crate::error::Error;
+use crate::error::{Error, Remedy};
 use crate::parse::parse_repository;
 use crate::peers::fetch_status;
 use crate::phase::Services;
@@ -41,7 +41,7 @@ pub async fn run(services: &Services, origin: Origin) -> Result<RunGcResponse, E
     let result = tokio::time::timeout(RUN_WAIT_MAX, services.replication.gc_schedule().run_now()).await;
     if let Ok(Err(reason)) = result {
         let message = format!("garbage collection did not finish: {reason}");
-        return Err(Error::unavailable(message, "check `cluster-cli status`, then retry"));
+        return Err(Error::unavailable(message, Remedy::command("check `cluster-cli status`, then retry")));
     }
     let view = services.metadata.local_view()?;
     Ok(RunGcResponse { running: result.is_err(), ..spawn_blocking(move || count_removals(&view, since)).await?? })

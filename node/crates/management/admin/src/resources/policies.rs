@@ -38,7 +38,7 @@ pub struct PutPolicy {
 pub async fn list(context: &Context, input: Listing) -> Result<Page<Policy>, Error> {
     context.authorize(Operation::ShowPolicies)?;
     let scan = move |context: &Context| {
-        let rows = PolicyRows::read(context.view())?;
+        let rows = PolicyRows::read(context.view(), "")?;
         // The slash keeps the cursor of the empty prefix from being empty.
         input
             .page(rows.policies.own.keys(), |prefix| format!("/{prefix}"))
@@ -50,7 +50,11 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Policy>, Err
 #[boxed]
 pub async fn get(context: &Context, PolicyName { prefix }: PolicyName) -> Result<Policy, Error> {
     authorize(context, &prefix, Operation::ShowPolicies)?;
-    context.blocking(move |context| PolicyRows::read(context.view())?.describe(context, &prefix)).await
+    context.blocking(move |context| PolicyRows::read(context.view(), &prefix)?.describe(context, &prefix)).await
+}
+
+fn reader(prefix: String) -> impl FnOnce(&Context) -> Result<Policies, Error> {
+    move |context| Ok(crate::policies::policy::read(context.view(), &[prefix.as_str()])?)
 }
 
 fn replaced(current: &Policies, prefix: &str, mut settings: PolicySettings) -> Policies {
@@ -69,7 +73,7 @@ pub async fn removes_data(context: &Context, prefix: &str, settings: PolicySetti
     if PREFIX.check(prefix).is_err() {
         return Ok(false);
     }
-    let current = context.blocking(|context| PolicyRows::read(context.view())).await?.policies;
+    let current = context.blocking(reader(prefix.to_owned())).await?;
     let old = current.effective(prefix);
     let new = replaced(&current, prefix, settings).effective(prefix);
     Ok(old.is_stored_outside(&new) || ![old.retention, RetentionRules::default()].contains(&new.retention))
@@ -79,7 +83,7 @@ pub async fn removes_data(context: &Context, prefix: &str, settings: PolicySetti
 pub async fn put(context: &Context, PutPolicy { prefix, settings, inherited }: PutPolicy) -> Result<Change, Error> {
     PREFIX.check(&prefix)?;
     let mut write = context.begin(&SetPolicyRequest { prefix: prefix.clone(), ..Default::default() }).await?;
-    let current = write.blocking(|context| Ok(crate::policies::policy::read(context.view())?)).await?;
+    let current = write.blocking(reader(prefix.clone())).await?;
     let mut wanted = replaced(&current, &prefix, inherited.unwrap_or_default().remove_from(settings));
     if let Some(request) = policy::plan(&current, &wanted).pop() {
         return write.run(&request).await;

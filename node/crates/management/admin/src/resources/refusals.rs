@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use state::access::{GROUP_PREFIX, client_actor, covers};
 use state::rows::{Policy, RefusedPush};
 
+use self::stored_reason::{is_about_immutability, is_about_quota};
 use crate::error::Error;
 use crate::operation::Operation;
 use crate::resources::paging::{Page, page_size};
@@ -100,8 +101,15 @@ pub(super) fn visible_account<'a>(context: &Context, namespace: &str, name: &'a 
     if is_foreign { FOREIGN_ROBOT } else { name }
 }
 
-fn is_about_quota(reason: &str) -> bool {
-    reason.starts_with("the quota of ")
+/// Classifies stored refusals, whose rows have a message but no typed cause.
+mod stored_reason {
+    pub(super) fn is_about_quota(reason: &str) -> bool {
+        reason.starts_with("the quota of ")
+    }
+
+    pub(super) fn is_about_immutability(reason: &str) -> bool {
+        reason.contains("` is immutable ")
+    }
 }
 
 fn describe(context: &Context, position: Position, push: RefusedPush) -> Refusal {
@@ -187,7 +195,7 @@ fn hint(push: &RefusedPush, admins: &[String]) -> String {
         "wait and push again, or ask an operator for a higher rate limit".to_owned()
     } else if is_about_quota(&push.reason) {
         "delete images that are no longer needed, or ask an operator for a larger quota".to_owned()
-    } else if push.reason.contains("` is immutable ") {
+    } else if is_about_immutability(&push.reason) {
         "push the image under a new tag".to_owned()
     } else if push.status != 403 {
         "correct the image or the client, and push again".to_owned()

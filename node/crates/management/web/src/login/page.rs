@@ -31,10 +31,8 @@ fn issuer_buttons(issuers: &[(String, String)], hidden: &[Field]) -> Markup {
     }
 }
 
-/// Shows a message of the form "what failed; what to do".
 fn alert(message: &str) -> Markup {
-    let (cause, next_step) = message.split_once("; ").unwrap_or((message, ""));
-    html! { div role="alert" { (ui::notice(Tone::Bad, &ui::sentence(cause), "", &ui::sentence(next_step))) } }
+    html! { div role="alert" { (ui::notice(Tone::Bad, &ui::sentence(message), "", "")) } }
 }
 
 pub(super) struct LoginPage<'a> {

@@ -11,45 +11,47 @@ use state::outcome::Refusal;
 use state::rows::{Placement, Quota};
 use state::view::{Error as StateError, View};
 
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, Step};
 use crate::parse::{parse_durability, parse_repository};
 use crate::policies::retention;
 use crate::types::SetPolicyRequest;
 
-pub fn read(view: &View) -> Result<Policies, StateError> {
+/// Reads the policies at, above and under `prefixes`. The empty prefix selects all.
+pub fn read(view: &View, prefixes: &[&str]) -> Result<Policies, StateError> {
+    let mut related = BTreeSet::new();
+    for prefix in prefixes {
+        // A request may not have been validated yet, and an invalid prefix has no policy.
+        if !prefix.is_empty() && parse_repository(prefix).is_err() {
+            continue;
+        }
+        related.extend(policy::ancestors(prefix).map(str::to_owned));
+        let below = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
+        related.extend(view.policy_prefixes(&below)?);
+    }
     let meta = view.meta()?;
     let regions = view.regions()?;
-    let mut placements = BTreeMap::from_iter(view.placements()?);
-    if view.is_inheriting_placement()?
-        && let Some(moving) = view.placement_move()?
-    {
-        placements.remove(&moving.prefix);
-    }
-    let quotas = BTreeMap::from_iter(view.quotas()?);
-    let retentions = BTreeMap::from_iter(view.retentions()?);
-    let schema1 = BTreeMap::from_iter(view.schema1_policies()?);
-    let residencies = BTreeMap::from_iter(view.residency_policies()?);
-    let scanned = BTreeMap::from_iter(view.scan_policies()?);
+    let inheriting = if view.is_inheriting_placement()? { view.placement_move()?.map(|row| row.prefix) } else { None };
     let names = |placement: &Placement| {
         let listed = regions.iter().filter(|row| *placement != Placement::Everywhere && placement.includes(row.id));
         listed.map(|region| region.name.to_string()).sorted().collect()
     };
     let limits = |Quota { bytes, manifests, tags, repositories }| QuotaLimits { bytes, manifests, tags, repositories };
     let mut own = BTreeMap::new();
-    for (prefix, row) in view.policies()? {
+    for prefix in related {
+        let Some(stored) = view.stored_policy(&prefix)? else { continue };
         let is_own = view.own_settings(&prefix)?;
         let (trash_prefix, trash_ms) = view.trash_period(&prefix)?;
         let settings = PolicySettings {
-            durability: is_own.durability.then(|| row.durability.to_string()),
-            sparse: is_own.sparse.then_some(row.sparse),
-            schema1: schema1.get(&prefix).copied(),
-            immutable_tags: is_own.immutable_tags.then_some(row.immutable_tags),
-            placement: placements.get(&prefix).map(names),
-            strict_residency: residencies.get(&prefix).copied(),
-            quota: quotas.get(&prefix).map(|row| limits(row.allowed)),
-            retention: retentions.get(&prefix).map(|row| retention::rule_to_api(row.retention.clone()).into()),
+            durability: is_own.durability.then(|| stored.policy.durability.to_string()),
+            sparse: is_own.sparse.then_some(stored.policy.sparse),
+            schema1: stored.schema1,
+            immutable_tags: is_own.immutable_tags.then_some(stored.policy.immutable_tags),
+            placement: stored.placement.as_ref().filter(|_| inheriting.as_ref() != Some(&prefix)).map(names),
+            strict_residency: stored.strict_residency,
+            quota: stored.quota.map(|row| limits(row.allowed)),
+            retention: stored.retention.map(|row| retention::rule_to_api(row.retention).into()),
             trash_ms: trash_ms.filter(|_| trash_prefix == prefix),
-            scan: scanned.get(&prefix).copied(),
+            scan: stored.scan,
             gc_grace_ms: meta.as_ref().filter(|_| prefix.is_empty()).map(|meta| meta.gc_grace_ms),
         };
         own.insert(prefix, settings);
@@ -68,7 +70,7 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
     if request.remove && (prefix.is_empty() || !policies.own.contains_key(prefix)) {
         let message = format!("`{prefix:.255}` has no policy of its own that can be removed");
         let kind = if prefix.is_empty() { ErrorKind::Rejected } else { ErrorKind::UnknownTarget };
-        return Err(Error::new(kind, message, "run `cluster-cli policy show` to list the policies"));
+        return Err(Error::new(kind, message, Step::Policy.by("run `cluster-cli policy show` to list the policies")));
     }
     if !prefix.is_empty() {
         parse_repository(prefix)?;

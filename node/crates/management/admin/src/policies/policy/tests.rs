@@ -141,6 +141,22 @@ fn run_plan(mut view: View, edits: BTreeMap<&str, Option<PolicySettings>>) -> Vi
     view
 }
 
+#[test]
+fn read_of_one_prefix_equals_the_full_read_without_unrelated_policies() {
+    let database = Database::in_memory(&[TABLE]).unwrap();
+    let settings = PolicySettings { schema1: Some(true), sparse: Some(true), ..Default::default() };
+    let edits = ["a", "a-b", "a/b", "a/b/c", "a/bc"].map(|prefix| (prefix, Some(settings.clone())));
+    let view = run_plan(new_cluster(&database, SAFETY_LEVEL), edits.into());
+    let all = read(&view, &[""]).unwrap();
+    let related = read(&view, &["a/b"]).unwrap();
+    assert_eq!(all.own.len(), 6);
+    assert_eq!(Vec::from_iter(related.own.keys()), ["", "a", "a/b", "a/b/c"]);
+    for (prefix, own) in &related.own {
+        assert_eq!(own, &all.own[prefix]);
+        assert_eq!(related.effective(prefix), all.effective(prefix));
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     #[test]

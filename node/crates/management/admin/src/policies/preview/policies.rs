@@ -18,12 +18,13 @@ pub(super) type Refused = (Refusal, Box<SetPolicy>);
 
 pub(super) fn preview(view: &View, requests: &[SetPolicyRequest]) -> Result<Result<Findings, Refused>, Error> {
     let mut findings = Findings::new(view);
-    let old = read(view)?;
+    let prefixes: Vec<&str> = requests.iter().map(|request| request.prefix.as_str()).collect();
+    let old = read(view, &prefixes)?;
     let mut new = old.clone();
     let commands = to_commands(view, &mut new, requests)?;
     let after = match view.after(&commands)? {
         Ok(after) => {
-            new = read(&after)?;
+            new = read(&after, &prefixes)?;
             Ok(after)
         }
         // The real requests can wait for the move.

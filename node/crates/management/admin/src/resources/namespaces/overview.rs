@@ -97,7 +97,7 @@ pub async fn get(context: &Context, NamespaceName { namespace }: NamespaceName) 
     let usage = inventory::usage(context, query).await?.summary.unwrap_or_default();
     let describe = move |context: &Context| {
         let access = context.viewer().access();
-        let policies = crate::policies::policy::read(context.view())?;
+        let policies = crate::policies::policy::read(context.view(), &[namespace.as_str()])?;
         let effective = policies.effective(&namespace);
         let has_quota = |prefix: &str| policies.own.get(prefix).is_some_and(|own| own.quota.is_some());
         let admins = summaries(access, |prefix| prefix == namespace).pop().map(|found| found.admins);

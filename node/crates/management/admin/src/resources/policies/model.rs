@@ -96,26 +96,25 @@ pub struct Policy {
     pub etag: Option<String>,
 }
 
-/// All policies, and the usage of their quotas.
+/// The policies that concern one prefix.
 pub(super) struct PolicyRows {
     pub(super) policies: Policies,
-    quotas: BTreeMap<String, rows::QuotaRow>,
     /// By the nearest prefix that has a policy.
     teams: BTreeMap<String, Vec<PolicyLayer>>,
 }
 
 impl PolicyRows {
-    pub(super) fn read(view: &View) -> Result<PolicyRows, Error> {
-        let policies = crate::policies::policy::read(view)?;
+    pub(super) fn read(view: &View, prefix: &str) -> Result<PolicyRows, Error> {
+        let policies = crate::policies::policy::read(view, &[prefix])?;
         let mut teams = BTreeMap::<String, Vec<PolicyLayer>>::new();
-        for layer in view.team_policies("")? {
+        for layer in view.team_policies(prefix)? {
             let nearest = policy::ancestors(&layer.prefix).find(|above| policies.own.contains_key(*above));
             let listed = teams.entry(nearest.unwrap_or_default().to_owned()).or_default();
             if listed.len() < TEAMS_LISTED_MAX {
                 listed.push(layer.into());
             }
         }
-        Ok(PolicyRows { policies, quotas: view.quotas()?.into_iter().collect(), teams })
+        Ok(PolicyRows { policies, teams })
     }
 
     pub(super) fn describe(&self, context: &Context, prefix: &str) -> Result<Policy, Error> {
@@ -138,7 +137,12 @@ impl PolicyRows {
             },
             effective: self.policies.effective(prefix),
             sources: self.policies.sources(prefix),
-            usage: self.quotas.get(prefix).map(PolicyUsage::from),
+            usage: context
+                .view()
+                .stored_policy(prefix)?
+                .and_then(|stored| stored.quota)
+                .as_ref()
+                .map(PolicyUsage::from),
             moving: context.view().placement_move()?.is_some_and(|moving| moving.prefix == prefix),
             teams: self.teams.get(prefix).cloned().unwrap_or_default(),
             etag: context.etag(&Resource::Policy(prefix.to_owned()))?,
