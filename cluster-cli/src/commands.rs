@@ -61,9 +61,8 @@ use clap::Subcommand;
 
 use self::activity::{audit, events, webhook};
 use self::policies::{apply, gc, policy};
-use crate::client::{Endpoints, dry_run};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
+use crate::client::dry_run;
+use crate::{CommonArgs, Endpoints, Failure};
 
 /// The sections of `--help` and of the CLI reference. Every visible command belongs to exactly one.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[

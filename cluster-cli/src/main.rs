@@ -29,7 +29,13 @@ use std::process::ExitCode;
 
 use crate::cli::parse_arguments;
 use crate::client::connect::accept_insecure;
-use crate::failure::Failure;
+
+// What most commands share. They import it from the crate root.
+use crate::client::{Client, Endpoints, READ, WRITE};
+use crate::failure::{Exit, Failure};
+use crate::keys::ConfigDirectory;
+use crate::options::{CommonArgs, Output};
+use crate::output::progress::Progress;
 
 fn run() -> Result<(), Failure> {
     let arguments = parse_arguments();

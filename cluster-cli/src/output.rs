@@ -16,7 +16,7 @@ use std::sync::Mutex;
 use domain::text::{escape_json, escape_lines};
 use serde::Serialize;
 
-use self::table::Style;
+pub(crate) use self::table::{Cell, Style};
 use crate::failure::Failure;
 
 /// Prints `value` as one line of JSON.

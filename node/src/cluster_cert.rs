@@ -11,7 +11,7 @@ mod schedule;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::phase::Services;
+use admin::Services;
 use consensus::{Origin, ProposeError, WatchTopic};
 use domain::Revision;
 use runtime::clock::{self, Instant};

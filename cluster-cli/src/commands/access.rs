@@ -9,11 +9,10 @@ use proto::admin::{RemovePrincipalRequest, RequireLoginRequest};
 
 use self::permissions::{NETWORK_PREFIX, Permissions, parse_permissions, permission_names};
 use self::rpc::{AccessOverview, AccountInfo, GrantInfo, fetch_access};
-use crate::client::{Client, Endpoints, WRITE, dry_run};
-use crate::failure::Failure;
-use crate::options::{CommonArgs, Output};
+use crate::client::dry_run;
 use crate::output::{self, errln, out, outln, print_json, table, units, warn};
 use crate::value_parsers::repository;
+use crate::{Client, CommonArgs, Endpoints, Failure, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccessCommand {
@@ -42,9 +41,7 @@ pub(crate) struct AccessExplain {
     #[arg(value_name = "REPOSITORY", value_parser = repository)]
     repository: RepositoryName,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -170,7 +167,7 @@ fn grants_table<'a>(grants: impl Iterator<Item = &'a GrantInfo>, colour: bool) -
 }
 
 pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
-    let AccessExplain { name, repository, endpoints, output } = options;
+    let AccessExplain { name, repository, common: CommonArgs { endpoints, output } } = options;
     let principal_name = if name == "*" { "" } else { name.as_str() };
     let access = fetch_access(&endpoints, Some((principal_name, &repository))).await?;
     let principal = access.principals.iter().find(|principal| principal.name == name);

@@ -12,10 +12,10 @@ use serde::Serialize;
 use tls::ClusterKey;
 use tonic::Streaming;
 
-use crate::client::{CallOptions, Client, Endpoints};
-use crate::failure::Failure;
-use crate::options::{Output, read_text};
+use crate::client::CallOptions;
+use crate::options::read_text;
 use crate::output::{errln, outln, print_json, units};
+use crate::{Client, Endpoints, Failure, Output};
 
 /// The snapshot ends with a BLAKE3 hash of all preceding bytes.
 const TRAILER_BYTES: usize = 32;

@@ -25,9 +25,8 @@ use self::http::Client;
 use self::report::Comparison;
 use self::workers::Workload;
 use crate::commands::token::new_secret;
-use crate::failure::Failure;
-use crate::options::Output;
 use crate::output::{outln, print_json};
+use crate::{Failure, Output};
 
 /// Rounds per registry when two registries are compared.
 const ROUNDS: u64 = 3;

@@ -9,10 +9,9 @@ use clap::{Args, Subcommand};
 use proto::admin::set_cert_request::Source;
 use proto::admin::{AcmeAuthority, GivenCert, SetCertRequest, ShowCertRequest, ShowCertResponse};
 
-use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::failure::{Exit, Failure, describe_io_error};
-use crate::options::{CommonArgs, Output};
+use crate::failure::describe_io_error;
 use crate::output::{errln, outln, print_json, units};
+use crate::{Client, CommonArgs, Endpoints, Exit, Failure, Output, READ, WRITE};
 
 /// Polling of an ACME order. The timeout is longer than the node's own, so that the node's error is reported.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -17,11 +17,9 @@ use self::archive::Archive;
 use super::status::StatusOutput;
 use super::status::page::render_page;
 use crate::client::fan_out::{Inventory, Target};
-use crate::client::{Client, Endpoints};
-use crate::failure::Failure;
-use crate::options::Output;
 use crate::output::private_file::PrivateFile;
 use crate::output::{errln, units};
+use crate::{Client, CommonArgs, Failure};
 
 /// Longer than a node waits for a member to which it forwards the request.
 const DEADLINE: Duration = Duration::from_secs(12);
@@ -43,9 +41,7 @@ pub(crate) struct Bundle {
     #[arg(long, short, alias = "output", value_name = "FILE")]
     output_file: Option<PathBuf>,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 /// A node's entry in `manifest.json`.
@@ -63,7 +59,7 @@ struct NodeEntry<'a> {
 type Reply = Result<Option<DebugInfoResponse>, Failure>;
 
 pub(crate) async fn run(DebugCommand::Bundle(options): DebugCommand) -> Result<(), Failure> {
-    let Bundle { output_file, endpoints, output } = options;
+    let Bundle { output_file, common: CommonArgs { endpoints, output } } = options;
     let now_s = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let created = format_rfc3339(now_s * 1000);
     let name = format!("longshore-debug-{:.15}Z", created.replace(['-', ':'], ""));

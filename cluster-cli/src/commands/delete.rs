@@ -10,12 +10,9 @@ use proto::admin::{
 };
 use tokio::time::Instant;
 
-use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::failure::Failure;
-use crate::options::Output;
 use crate::output::prompt::require_answer;
 use crate::output::{errln, units};
-use crate::value_parsers;
+use crate::{Client, Endpoints, Failure, Output, READ, WRITE, value_parsers};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -28,13 +28,13 @@ use self::args::Dev;
 use self::plan::{MemberPlan, SavedOptions};
 use self::process::MemberProcess;
 use self::screen::{Hints, MemberRow, Screen};
-use crate::client::{DEFAULT_ENDPOINTS, Endpoints};
+use crate::client::DEFAULT_ENDPOINTS;
 use crate::cluster::{Cluster, RegionState};
 use crate::commands::cert::self_signed::{CERTIFICATE_FILE, write_self_signed};
 use crate::commands::scan::worker::Worker;
-use crate::failure::{Failure, describe_io_error};
-use crate::keys::ConfigDirectory;
+use crate::failure::describe_io_error;
 use crate::output::{errln, outln, units};
+use crate::{ConfigDirectory, Endpoints, Failure};
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for the nodes of a previous run to drain and release their ports.

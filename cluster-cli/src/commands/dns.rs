@@ -14,11 +14,8 @@ use proto::admin::{DnsMapping, DnsMember, DnsName, DnsNewKey, DnsRegion, DnsText
 
 use self::args::{DnsCommand, DnsExplain, DnsMap, DnsRemoveKey, DnsSet, DnsTxt, DnsUnmap};
 use self::rpc::{DnsStatus, change_dns, dns_status};
-use crate::client::Endpoints;
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::{self, Cell, Style};
-use crate::output::{outln, print_json, units};
+use crate::output::{Cell, Style, outln, print_json, table, units};
+use crate::{CommonArgs, Endpoints, Failure};
 
 /// TTL of the NS, glue and DS records in the parent zone.
 const DELEGATION_TTL_S: u32 = 3600;

@@ -13,12 +13,11 @@ use self::report::{Outcome, Report, Row};
 use super::init::local_node;
 use super::members::NewMemberArgs;
 use super::token::JoinToken;
+use crate::client::call_uninitialized_node;
 use crate::client::fan_out::{Inventory, Target};
-use crate::client::{Client, Endpoints, call_uninitialized_node};
-use crate::failure::{Exit, Failure};
-use crate::options::Output;
 use crate::output::errln;
 use crate::value_parsers::{availability_zone, host_port, member_name, region_name};
+use crate::{Client, CommonArgs, Exit, Failure};
 
 /// Longer than a node waits for its store, or for a member to which it forwards the request.
 const DEADLINE: Duration = Duration::from_secs(22);
@@ -54,13 +53,11 @@ pub(crate) struct Doctor {
     #[command(flatten)]
     token: JoinToken,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 pub(crate) async fn run(options: Doctor) -> Result<(), Failure> {
-    let Doctor { join, node, region, member, zone, replace, token, endpoints, output } = options;
+    let Doctor { join, node, region, member, zone, replace, token, common: CommonArgs { endpoints, output } } = options;
     let rows = match (join, node) {
         (Some(address), node) => {
             let new_member = region.map(|region| NewMemberArgs { region, member, zone });

@@ -15,11 +15,8 @@ use serde::Serialize;
 
 use self::download::{Download, Received};
 use super::listing;
-use crate::client::Endpoints;
-use crate::failure::Failure;
-use crate::options::Output;
-use crate::output::progress::Progress;
 use crate::output::{errln, outln, print_json, shell_word, units};
+use crate::{Endpoints, Failure, Output, Progress};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\

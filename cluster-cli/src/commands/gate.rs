@@ -9,12 +9,10 @@ use policy::describe_prefix;
 use policy::gates::normalize_gate;
 use proto::admin::{GatePreview, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest};
 
-use crate::client::{Client, WRITE, dry_run};
+use crate::client::dry_run;
 use crate::commands::listing::{self, ListOptions};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::{self, Cell, Style};
-use crate::output::{units, warn};
+use crate::output::{Cell, Style, table, units, warn};
+use crate::{Client, CommonArgs, Failure, WRITE};
 
 const SET_HELP: &str = "\
 Examples:

@@ -4,11 +4,11 @@ use clap::Args;
 use domain::Network;
 use proto::admin::{SetGrantRequest, ShowScanDatabaseRequest};
 
-use crate::client::{Client, Endpoints, WRITE, dry_run};
+use crate::client::dry_run;
 use crate::commands::access::permissions::{Permissions, canonical_grantee, parse_permissions};
 use crate::commands::access::rpc::access_for;
-use crate::failure::{Exit, Failure};
 use crate::output::{outln, units, warn};
+use crate::{Client, Endpoints, Exit, Failure, WRITE};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\

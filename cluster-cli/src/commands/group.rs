@@ -7,12 +7,11 @@ use domain::role::team_name;
 use proto::admin::{SetGroupRequest, SetGroupResponse};
 use tonic::Code;
 
-use crate::client::{Client, Endpoints, WRITE, dry_run};
+use crate::client::dry_run;
 use crate::commands::access::rpc::{AccountInfo, access_for, fetch_access};
 use crate::commands::user::{UserGroups, set_groups};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
 use crate::output::{outln, table, units, warn};
+use crate::{Client, CommonArgs, Endpoints, Failure, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {

@@ -11,12 +11,9 @@ use proto::admin::{ImageInRegion, ImageStatusRequest, ImageStatusResponse, ListI
 pub(super) use self::contents::section;
 use super::delete;
 use super::listing::{ListOptions, QUERY, state_cell, warn_if_stale};
-use crate::client::{Client, Endpoints, READ};
-use crate::failure::Failure;
-use crate::options::{CommonArgs, Output};
-use crate::output::table::{self, Cell, Style};
-use crate::output::units;
+use crate::output::{Cell, Style, table, units};
 use crate::value_parsers::repository;
+use crate::{Client, CommonArgs, Endpoints, Failure, READ};
 
 /// An image reference: `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
 #[derive(Clone, Debug, PartialEq)]
@@ -81,9 +78,7 @@ pub(crate) struct ImageStatus {
     #[arg(value_name = "REPOSITORY:TAG", value_parser = image)]
     image: Image,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 /// Parses `team/api:v1` or `team/api@sha256:…`.
@@ -113,7 +108,7 @@ async fn show(ImageShow { image, common }: ImageShow) -> Result<(), Failure> {
     common.output.print(&response, |colour| render::show(&image.to_string(), &response, colour))
 }
 
-async fn status(ImageStatus { image, endpoints, output }: ImageStatus) -> Result<(), Failure> {
+async fn status(ImageStatus { image, common: CommonArgs { endpoints, output } }: ImageStatus) -> Result<(), Failure> {
     let replication = image_replication(&endpoints, &image).await?;
     output.print(&replication, |colour| render_status(&image.to_string(), &replication, colour))
 }

@@ -16,12 +16,10 @@ use super::remote::follow::{self, Job as _};
 use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change};
 use super::user::import::Accounts;
 use super::verify::{self, VerifyReport};
-use crate::client::{CallOptions, Client, READ};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::progress::Progress;
+use crate::client::CallOptions;
 use crate::output::units::{count, thousands};
 use crate::output::{shell_word, warn};
+use crate::{Client, CommonArgs, Failure, Progress, READ};
 
 /// The node opens the source before it answers, and may have to decompress it.
 const START: CallOptions = CallOptions { is_write: true, ..TRANSFER };

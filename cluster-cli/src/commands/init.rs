@@ -10,13 +10,11 @@ use proto::admin::{InitRequest, InitResponse, NodeStatusRequest, Place as WireCo
 use super::members::NewMemberArgs;
 use crate::client::older_node::explain_older_node;
 use crate::client::wire::node_from_wire;
-use crate::client::{Client, READ, call_uninitialized_node, connect, membership};
+use crate::client::{call_uninitialized_node, connect, membership};
 use crate::cluster::{Node, short_cluster_id};
-use crate::failure::Failure;
-use crate::keys::ConfigDirectory;
-use crate::options::Output;
 use crate::output::{errln, outln, print_json, shell_word};
 use crate::value_parsers::{coordinates, durability, host_port};
+use crate::{Client, ConfigDirectory, Failure, Output, READ};
 
 /// The first peer address of `cluster-cli dev`, and a node's default `peer.listen`.
 const LOCAL_NODES: [&str; 2] = ["127.0.0.1:7001", "127.0.0.1:7000"];

@@ -13,16 +13,16 @@ use tokio::net::UnixStream;
 use self::watch::watch_join;
 use crate::client::older_node::explain_older_node;
 use crate::client::wire::node_from_wire;
-use crate::client::{Client, Endpoints, call_uninitialized_node, membership};
+use crate::client::{call_uninitialized_node, membership};
 use crate::cluster::{Cluster, Node, short_cluster_id};
 use crate::commands::doctor;
 use crate::commands::init::{coordinates_to_wire, local_node, warn_if_keys_unencrypted};
 use crate::commands::leave::rpc::preview_leave;
 use crate::commands::members::{NewMemberArgs, Scope};
 use crate::commands::token::JoinToken;
-use crate::failure::Failure;
 use crate::output::{errln, outln, units};
 use crate::value_parsers::{coordinates, host_port};
+use crate::{Client, Endpoints, Failure};
 
 const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 

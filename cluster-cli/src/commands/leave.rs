@@ -12,15 +12,12 @@ use proto::admin::{CallOffLeaveRequest, LeaveRequest};
 
 use self::rpc::{DecommissionReport, leave_request, preview_leave, send_leave};
 use crate::client::older_node::explain_older_node;
-use crate::client::{Client, Endpoints, WRITE};
 use crate::cluster::Cluster;
 use crate::commands::members::Scope;
 use crate::commands::policies::policy::rpc::{Policy, fetch_policies};
-use crate::failure::Failure;
-use crate::options::Output;
-use crate::output::progress::Progress;
 use crate::output::prompt::require_answer;
 use crate::output::{errln, out, outln, print_json, units};
+use crate::{Client, CommonArgs, Endpoints, Failure, Output, Progress, WRITE};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -54,13 +51,11 @@ pub(crate) struct Leave {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
-    let Leave { scope, force, dry_run, cancel, yes, endpoints, output } = options;
+    let Leave { scope, force, dry_run, cancel, yes, common: CommonArgs { endpoints, output } } = options;
     if cancel {
         return cancel_leave(&endpoints, &scope, output).await;
     }

@@ -6,11 +6,9 @@ use itertools::Itertools as _;
 use policy::rate_limits::{from_message, request};
 use proto::admin::ListRateLimitsRequest;
 
-use crate::client::{Client, READ, WRITE, dry_run};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::{self, Cell};
-use crate::output::{units, warn};
+use crate::client::dry_run;
+use crate::output::{Cell, table, units, warn};
+use crate::{Client, CommonArgs, Failure, READ, WRITE};
 
 const SET_HELP: &str = "\
 Examples:

@@ -6,13 +6,11 @@ use proto::admin::{self, ContentSize, ImageSummary, QuotaUsage};
 use serde::Serialize;
 use tonic::Status;
 
-use crate::client::{CallOptions, Client, Endpoints, READ};
-use crate::failure::Failure;
-use crate::options::Output;
-use crate::output::errln;
-use crate::output::table::{self, Cell, Style};
+use crate::client::CallOptions;
 use crate::output::units::{self, DASH};
+use crate::output::{Cell, Style, errln, table};
 use crate::value_parsers::repository;
+use crate::{Client, Endpoints, Failure, Output, READ};
 
 /// A node builds its index for the first query.
 pub(super) const QUERY: CallOptions = CallOptions { deadline: std::time::Duration::from_secs(60), ..READ };

@@ -13,13 +13,11 @@ use tonic::Status;
 use self::oidc_device_flow::fetch_id_token;
 use crate::client::membership::{apply_report, save_and_select_cluster};
 use crate::client::operators::operator_overview;
-use crate::client::{Client, WRITE, connect, endpoint_failure, failure_from_status};
+use crate::client::{connect, endpoint_failure, failure_from_status};
 use crate::cluster::short_cluster_id;
-use crate::failure::Failure;
-use crate::keys::ConfigDirectory;
-use crate::options::{CommonArgs, Output};
 use crate::output::{outln, print_json, units};
 use crate::value_parsers::host_port;
+use crate::{Client, CommonArgs, ConfigDirectory, Failure, Output, WRITE};
 
 const TOKEN_REQUIRED_HINT: &str =
     "run `cluster-cli login NODE TOKEN` with the token printed by `operator invite` or `operator bind`";

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-use crate::failure::Failure;
+use crate::Failure;
 use crate::output::write_raw;
 
 #[derive(Args, Clone, Debug)]

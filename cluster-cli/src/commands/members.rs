@@ -9,9 +9,9 @@ use clap::Args;
 use domain::{AvailabilityZone, MemberName, RegionName};
 use proto::admin::{MemberRef, NewMember};
 
+use crate::Failure;
 use crate::cluster::{Cluster, MemberEntry, Region};
-use crate::failure::Failure;
-use crate::output::table::{self, Cell};
+use crate::output::{Cell, table};
 use crate::value_parsers::{availability_zone, member_name, region_name};
 
 // A whole region, or one of its members.

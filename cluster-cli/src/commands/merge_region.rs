@@ -6,12 +6,10 @@ use clap::Args;
 use domain::RegionName;
 use proto::admin::MergeRegionRequest;
 
-use crate::client::{Client, Endpoints, WRITE};
-use crate::failure::Failure;
-use crate::options::Output;
 use crate::output::prompt::require_answer;
 use crate::output::{errln, units, warn};
 use crate::value_parsers::region_name;
+use crate::{Client, CommonArgs, Failure, WRITE};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -39,13 +37,11 @@ pub(crate) struct MergeRegion {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 pub(crate) async fn merge(options: MergeRegion) -> Result<(), Failure> {
-    let MergeRegion { source, target, dry_run, yes, endpoints, output } = options;
+    let MergeRegion { source, target, dry_run, yes, common: CommonArgs { endpoints, output } } = options;
     if source == target {
         return Err(Failure::usage(format!("cannot merge {source} into itself"), "name another region with --into"));
     }

@@ -11,13 +11,11 @@ use super::remote::follow::{self, Job};
 use super::remote::{
     CONNECT, Named, TRANSFER, not_found, or_empty, print_change, render_facts, render_problems, state_cell, time,
 };
-use crate::client::{Client, READ, WRITE, dry_run};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::{self, Cell};
+use crate::client::dry_run;
 use crate::output::units::{bytes, count, thousands};
-use crate::output::{shell_word, warn};
+use crate::output::{Cell, shell_word, table, warn};
 use crate::value_parsers::{region_name, repository};
+use crate::{Client, CommonArgs, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MirrorCommand {

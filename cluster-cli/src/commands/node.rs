@@ -4,11 +4,10 @@ use clap::{Args, Subcommand};
 use proto::admin::{ReloadRequest, ReloadResponse};
 use serde::Serialize;
 
+use crate::client::call_node;
 use crate::client::wire::optional_node_id;
-use crate::client::{Client, call_node};
-use crate::failure::Failure;
-use crate::options::Output;
 use crate::value_parsers::host_port;
+use crate::{Client, Failure, Output};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {

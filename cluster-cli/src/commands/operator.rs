@@ -13,12 +13,11 @@ use serde::Serialize;
 use tls::token_id_from_secret;
 
 use crate::client::operators::{OperatorOverview, operator_overview};
-use crate::client::{Client, Endpoints, WRITE};
 use crate::commands::token::{TokenOutput, issue_token, new_secret, parse_ca_key_id, short_id};
-use crate::failure::{Failure, describe_io_error};
-use crate::options::{CommonArgs, Output};
+use crate::failure::describe_io_error;
 use crate::output::{self, errln, out, outln, print_json, table, units};
 use crate::value_parsers::{claim, duration_ms};
+use crate::{Client, CommonArgs, Endpoints, Failure, Output, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum OperatorCommand {

@@ -5,9 +5,8 @@ use proto::admin::PauseRequest;
 
 use super::members::Scope;
 use crate::client::older_node::explain_older_node;
-use crate::client::{Client, Endpoints, WRITE};
-use crate::failure::Failure;
 use crate::output::{outln, units};
+use crate::{Client, Endpoints, Failure, WRITE};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "A paused member still fetches the blobs that a client is waiting for.")]

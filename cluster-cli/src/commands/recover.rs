@@ -11,12 +11,10 @@ use health::cluster::describe_member;
 use serde::Serialize;
 
 use crate::client::connect::is_untrusted;
-use crate::client::{Endpoints, endpoint_failure, request_node_status};
+use crate::client::{endpoint_failure, request_node_status};
 use crate::cluster::Node;
-use crate::failure::Failure;
-use crate::options::Output;
-use crate::output::table::{self, Cell};
-use crate::output::units;
+use crate::output::{Cell, table, units};
+use crate::{Endpoints, Failure, Output};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -5,11 +5,9 @@ use serde::Serialize;
 
 use crate::cluster::{Cluster, Member, MemberEntry, Region, RegionState};
 use crate::commands::status::regions::Row;
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::{self, Cell};
 use crate::output::units::DASH;
-use crate::output::{self, out, print_json};
+use crate::output::{self, Cell, out, print_json, table};
+use crate::{CommonArgs, Failure};
 
 #[derive(Serialize)]
 struct RegionOutput<'a> {

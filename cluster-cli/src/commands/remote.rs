@@ -13,10 +13,8 @@ use proto::admin::{ChangeRemoteResponse, RemoteProblem};
 use serde_json::json;
 
 use crate::client::CallOptions;
-use crate::failure::Failure;
-use crate::options::{CommonArgs, Output};
-use crate::output::table::{Cell, Style};
-use crate::output::{units, warn};
+use crate::output::{Cell, Style, units, warn};
+use crate::{CommonArgs, Failure, Output};
 
 /// Longer than other writes, because the node first logs in to the other registry.
 pub(super) const CONNECT: CallOptions = CallOptions { deadline: Duration::from_secs(120), is_write: true };

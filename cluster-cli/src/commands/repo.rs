@@ -12,11 +12,11 @@ use proto::admin::{
 use super::delete;
 use super::image::section;
 use super::listing::{self, ListOptions, QUERY, bytes, describe_quota, describe_size, number, time};
-use crate::client::{Client, WRITE, dry_run};
-use crate::failure::Failure;
-use crate::options::{CommonArgs, read_text};
+use crate::client::dry_run;
+use crate::options::read_text;
 use crate::output::units;
 use crate::value_parsers::repository;
+use crate::{Client, CommonArgs, Failure, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RepoCommand {

@@ -10,13 +10,12 @@ use domain::role::team_name;
 use proto::admin::{Groups, Principal, SetPrincipalRequest};
 use serde::Serialize;
 
-use crate::client::{Endpoints, dry_run};
+use crate::client::dry_run;
 use crate::commands::access::rpc::{find_account, set_principal};
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
-use crate::failure::Failure;
-use crate::options::{CommonArgs, Output};
 use crate::output::{errln, outln, print_json, units};
 use crate::value_parsers::{claim, duration_ms};
+use crate::{CommonArgs, Failure};
 
 pub(crate) const DEFAULT_ROBOT_TTL_MS: u64 = 365 * 86_400_000;
 
@@ -73,9 +72,7 @@ pub(crate) struct RobotSecret {
     #[arg(long, value_name = "AUDIENCE", requires = "issuer")]
     audience: Option<String>,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 pub(crate) async fn run(command: RobotCommand) -> Result<(), Failure> {
@@ -125,7 +122,7 @@ fn suggest_grant(robot: &str) {
 }
 
 async fn set_robot_credential(options: RobotSecret, is_new: bool) -> Result<(), Failure> {
-    let RobotSecret { name, ttl, groups, issuer, claims, audience, endpoints, output } = options;
+    let RobotSecret { name, ttl, groups, issuer, claims, audience, common: CommonArgs { endpoints, output } } = options;
     let groups = (is_new || !groups.is_empty()).then_some(Groups { names: groups });
     let stored = if is_new { None } else { find_account(&endpoints, &name).await? };
     if let (Some(robot), None) = (&stored, ttl) {

@@ -3,10 +3,9 @@
 use clap::Subcommand;
 use proto::admin::{ListRolesRequest, SetRoleRequest};
 
-use crate::client::{Client, Endpoints, READ, WRITE, dry_run};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
+use crate::client::dry_run;
 use crate::output::{errln, outln, table, units};
+use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {

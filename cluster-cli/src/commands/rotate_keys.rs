@@ -2,9 +2,8 @@
 
 use proto::admin::RenewSecretsRequest;
 
-use crate::client::{Client, Endpoints, WRITE};
-use crate::failure::Failure;
 use crate::output::{errln, outln, units};
+use crate::{Client, Endpoints, Failure, WRITE};
 
 pub(crate) const ROTATE_KEYS_HELP: &str = "\
 This command does not rotate the nodes' own keys. An attacker with a copy of a node's `keys` file can still

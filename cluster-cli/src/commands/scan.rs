@@ -10,8 +10,7 @@ pub(crate) mod worker;
 use clap::Subcommand;
 
 use crate::client::dry_run;
-use crate::failure::Failure;
-use crate::options::CommonArgs;
+use crate::{CommonArgs, Failure};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ScanCommand {

@@ -4,8 +4,7 @@ use clap::Args;
 use proto::admin::{SearchRequest, SearchResponse, SearchResult};
 
 use super::listing::{self, ListOptions};
-use crate::client::Client;
-use crate::failure::Failure;
+use crate::{Client, Failure};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\

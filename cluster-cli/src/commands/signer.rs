@@ -8,13 +8,11 @@ use itertools::Itertools as _;
 use policy::gates::{normalize_trust, refuse_private_key};
 use proto::admin::{ListSignersRequest, ListSignersResponse, PreviewChangeResponse, SetSignerRequest, SignerTrust};
 
-use crate::client::{Client, WRITE};
 use crate::commands::listing::{self, ListOptions, QUERY};
 use crate::commands::policies::preview::Review;
-use crate::failure::Failure;
-use crate::options::{CommonArgs, read_text};
-use crate::output::table::Cell;
-use crate::output::{units, warn};
+use crate::options::read_text;
+use crate::output::{Cell, units, warn};
+use crate::{Client, CommonArgs, Failure, WRITE};
 
 const ADD_HELP: &str = "\
 Examples:

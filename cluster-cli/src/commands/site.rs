@@ -5,11 +5,9 @@ use domain::site::parse_site_name;
 use proto::admin::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest, SiteStatus};
 
 use super::listing::{self, ListOptions};
-use crate::client::{Client, WRITE, dry_run};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::{Cell, Style};
-use crate::output::units;
+use crate::client::dry_run;
+use crate::output::{Cell, Style, units};
+use crate::{Client, CommonArgs, Failure, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SiteCommand {

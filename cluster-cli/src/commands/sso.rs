@@ -9,11 +9,10 @@ use proto::admin::{
     SsoIssuer,
 };
 
-use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::failure::Failure;
-use crate::options::{CommonArgs, read_text};
+use crate::options::read_text;
 use crate::output::{errln, outln, table, units};
 use crate::value_parsers::{claim, duration_ms};
+use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SsoCommand {

@@ -11,12 +11,9 @@ use health::problems::{Problem, health_problems, warnings};
 use serde::Serialize;
 
 use self::page::render_page;
-use crate::client::Endpoints;
 use crate::cluster::Cluster;
-use crate::failure::Failure;
-use crate::options::Output;
-use crate::output::progress::Progress;
 use crate::output::{self, errln, out, print_json};
+use crate::{Endpoints, Failure, Output, Progress};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often `--check` asks again while the node is still checking images.

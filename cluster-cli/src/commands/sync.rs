@@ -8,14 +8,11 @@ use proto::admin::{ComparisonRequest, ComparisonResponse, RegionCompared, SyncRe
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::client::{Client, call_node};
+use crate::client::call_node;
 use crate::cluster::ScrubProgress;
-use crate::failure::Failure;
-use crate::options::Output;
-use crate::output::progress::Progress;
-use crate::output::table::{self, Cell, Style};
-use crate::output::{self, out, outln, print_json, units};
+use crate::output::{self, Cell, Style, out, outln, print_json, table, units};
 use crate::value_parsers::host_port;
+use crate::{Client, Failure, Output, Progress};
 
 /// The polling interval starts here and grows with the elapsed time.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -10,12 +10,9 @@ use serde::Serialize;
 
 use super::delete;
 use crate::client::wire::non_empty;
-use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::failure::Failure;
-use crate::options::Output;
-use crate::output::table::{self, Cell, Style};
-use crate::output::units;
+use crate::output::{Cell, Style, table, units};
 use crate::value_parsers::{repository, tag};
+use crate::{Client, CommonArgs, Endpoints, Failure, Output, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TagsCommand {
@@ -73,9 +70,7 @@ pub(crate) struct TagsRollback {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 pub(crate) async fn run(command: TagsCommand) -> Result<(), Failure> {
@@ -100,7 +95,7 @@ async fn history(TagsHistory { repository, tag, limit, endpoints, output }: Tags
 }
 
 async fn rollback(
-    TagsRollback { repository, tag, to, dry_run, endpoints, output }: TagsRollback,
+    TagsRollback { repository, tag, to, dry_run, common: CommonArgs { endpoints, output } }: TagsRollback,
 ) -> Result<(), Failure> {
     let request = RollbackTagRequest { repository: repository.to_string(), tag: tag.to_string(), to };
     let RollbackTagResponse { revision, from, to } = if dry_run {

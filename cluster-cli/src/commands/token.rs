@@ -15,13 +15,12 @@ use tls::token_id_from_secret;
 use super::init::NODE_ADVICE;
 use crate::client::operators::{OperatorOverview, PendingToken, operator_overview};
 use crate::client::wire::non_empty;
-use crate::client::{Client, Endpoints, WRITE};
 use crate::cluster::Region;
-use crate::failure::Failure;
-use crate::options::{CommonArgs, Output, read_text};
+use crate::options::read_text;
 use crate::output::private_file::PrivateFile;
 use crate::output::{errln, outln, print_json, shell_word, table, units};
 use crate::value_parsers::{duration_ms, host_port, region_name};
+use crate::{Client, CommonArgs, Endpoints, Failure, Output, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {

@@ -7,11 +7,10 @@ use proto::admin::TransferLeaderRequest;
 
 use super::members::{find_member, find_region};
 use crate::client::wire::optional_node_id;
-use crate::client::{Client, Endpoints, WRITE};
 use crate::cluster::Cluster;
-use crate::failure::Failure;
 use crate::output::{errln, outln};
 use crate::value_parsers::member_name;
+use crate::{Client, Endpoints, Failure, WRITE};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TransferLeader {

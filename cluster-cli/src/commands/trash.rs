@@ -4,11 +4,8 @@ use clap::{Args, Subcommand};
 use proto::admin::{ListTrashRequest, ListTrashResponse, PurgeTrashRequest, RestoreTrashRequest, TrashItem};
 
 use super::delete::{ChangeOptions, confirm, parse_target, tag_list};
-use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::failure::Failure;
-use crate::options::Output;
-use crate::output::table::{self, Cell};
-use crate::output::{errln, units};
+use crate::output::{Cell, errln, table, units};
+use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
 const PAGE_ITEMS: u32 = 1_000;
 /// Keeps a request within gRPC's message size.
@@ -37,9 +34,7 @@ pub(crate) struct TrashList {
     #[arg(long, value_name = "REVISION")]
     since: Option<u64>,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -104,7 +99,7 @@ async fn fetch(endpoints: &Endpoints, request: ListTrashRequest) -> Result<ListT
     }
 }
 
-async fn list(TrashList { prefix, since, endpoints, output }: TrashList) -> Result<(), Failure> {
+async fn list(TrashList { prefix, since, common: CommonArgs { endpoints, output } }: TrashList) -> Result<(), Failure> {
     let (prefix, since) = (prefix.unwrap_or_default(), since.unwrap_or(0));
     let trash = fetch(&endpoints, ListTrashRequest { prefix, since, ..Default::default() }).await?;
     super::listing::warn_if_stale(&endpoints).await;

@@ -4,12 +4,10 @@ use clap::{Args, Subcommand};
 use proto::admin::{CancelUploadsRequest, ListUploadsRequest, Upload};
 use serde::Serialize;
 
-use crate::client::{Client, call_node};
-use crate::failure::Failure;
-use crate::options::Output;
-use crate::output::table::{self, Cell};
-use crate::output::{outln, units};
+use crate::client::call_node;
+use crate::output::{Cell, outln, table, units};
 use crate::value_parsers::host_port;
+use crate::{Client, Failure, Output};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UploadsCommand {

@@ -14,14 +14,11 @@ use super::image::{Image, image};
 use super::policies::preview::Review;
 use super::remote::connection::Connection;
 use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change, render_facts, state_cell, time};
-use crate::client::{CallOptions, Client, READ, WRITE, dry_run};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::errln;
-use crate::output::progress::Progress;
-use crate::output::table::{self, Cell};
+use crate::client::{CallOptions, dry_run};
 use crate::output::units::{self, count, thousands};
+use crate::output::{Cell, errln, table};
 use crate::value_parsers::{bytes, duration_ms, region_name, repository};
+use crate::{Client, CommonArgs, Failure, Progress, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpstreamCommand {

@@ -4,11 +4,9 @@ use clap::Args;
 use proto::admin::{ListUnusedRequest, ListUnusedResponse, PrefixUsage, ShowUsageRequest, ShowUsageResponse};
 
 use super::listing::{self, ListOptions, bytes, describe_quota, names, number, time};
-use crate::client::Client;
-use crate::failure::Failure;
-use crate::output::table::{self, Style};
-use crate::output::units;
+use crate::output::{Style, table, units};
 use crate::value_parsers::duration_ms;
+use crate::{Client, Failure};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\

@@ -8,12 +8,11 @@ use clap::{Args, Subcommand};
 use credentials::{PASSWORD_BYTES_MAX, check_password, hash_password};
 use proto::admin::{Groups, SetPrincipalRequest, SetUserDisabledRequest};
 
-use crate::client::{Client, Endpoints, WRITE, dry_run};
+use crate::client::dry_run;
 use crate::commands::access::rpc::set_principal;
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
 use crate::output::{errln, outln, shell_word, units};
+use crate::{Client, CommonArgs, Endpoints, Failure, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {

@@ -7,12 +7,10 @@ use health::cluster::member_name;
 use proto::admin::{VerifyRequest, VerifyResponse};
 use serde::Serialize;
 
+use crate::client::CallOptions;
 use crate::client::wire::non_empty;
-use crate::client::{CallOptions, Client, Endpoints};
-use crate::failure::Failure;
-use crate::options::{CommonArgs, Output};
-use crate::output::progress::Progress;
 use crate::output::{outln, units};
+use crate::{Client, CommonArgs, Endpoints, Failure, Output, Progress};
 
 /// A batch may end with hundreds of requests to a bucket, or with thousands of reads from a cold disk.
 const VERIFY: CallOptions = CallOptions { deadline: Duration::from_secs(20), is_write: false };

@@ -10,14 +10,13 @@ use itertools::Itertools as _;
 use proto::admin::{ImageStatusResponse, ShowScanRequest, ShowScanResponse};
 use tokio::time::Instant;
 
-use crate::client::{Client, Endpoints};
 use crate::cluster::{Cluster, MemberEntry, RegionState};
 use crate::commands::image::{Image, image, image_replication, image_state};
 use crate::commands::listing::QUERY;
 use crate::commands::members::{Scope, find_member, find_region, unknown_region_error};
-use crate::failure::{Exit, Failure};
 use crate::output::{outln, units};
 use crate::value_parsers::{duration_ms, member_name, region_name};
+use crate::{Client, Endpoints, Exit, Failure};
 
 /// The polling interval starts here and grows with the elapsed time.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

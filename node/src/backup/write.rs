@@ -1,6 +1,6 @@
 //! Streams a snapshot of the state to the destination, in the format of `cluster-cli backup`, and verifies it.
 
-use admin::phase::Services;
+use admin::Services;
 use tls::ClusterKey;
 
 use super::destination::PART_BYTES;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::phase::Services;
+use admin::Services;
 use domain::{NodeId, Revision};
 use futures_util::future::join_all;
 use proto::admin::LookAroundRequest;

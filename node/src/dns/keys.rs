@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::phase::Services;
+use admin::Services;
 use consensus::{Origin, WatchTopic};
 use dns::DnssecKey;
 use state::command::{Command, DnsChange, DnsKey};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use admin::phase::Services;
+use admin::Services;
 use consensus::ChannelClass;
 use domain::{MemberId, NodeId, RegionId};
 use futures_util::future::join_all;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use admin::accounts::trust;
 use admin::cluster::join::check_repeated;
-use admin::error::{Error, ErrorKind};
 use admin::parse::parse_durability;
 use admin::types::{Coordinates as ApiCoordinates, InitRequest, InitResponse, JoinRequest, NewMember};
+use admin::{Error, ErrorKind};
 use consensus::bootstrap;
 use domain::role::is_operator_name;
 use domain::{AvailabilityZone, Coordinates, MemberName, NodeId, RegionName, StorageKind, Token, TokenKind};

@@ -1,9 +1,8 @@
 //! Admin operations for the cluster-managed TLS certificate.
 
-use admin::error::Error;
-use admin::phase::Services;
 use admin::types::set_cert_request::Source;
 use admin::types::{AcmeServer, ProvidedCert, SetCertRequest, SetCertResponse, ShowCertResponse};
+use admin::{Error, Services};
 use consensus::{Origin, ReadConsistency};
 use state::rows;
 use tls::CertificatePair;

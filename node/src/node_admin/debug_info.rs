@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::error::Error;
+use admin::Error;
 use admin::types::{DebugInfoRequest, DebugInfoResponse};
 
 use super::forward;

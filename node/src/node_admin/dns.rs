@@ -2,15 +2,14 @@
 
 use std::net::IpAddr;
 
-use admin::error::{Error, ErrorKind};
 use admin::parse::resolve_region;
-use admin::phase::Services;
 use admin::types::set_dns_request::Change;
 use admin::types::{
     DnsCandidate, DnsKey, DnsMapping, DnsMember, DnsName, DnsNewKey, DnsRegion, DnsRoundTrip, DnsRoundTrips,
     DnsRouting, DnsTxtRecords, HealthProbeRequest, HealthProbeResponse, SetDnsRequest, SetDnsResponse, ShowDnsRequest,
     ShowDnsResponse,
 };
+use admin::{Error, ErrorKind, Services};
 use consensus::Origin;
 use dns::{ProbeStatus, RoutingDecision};
 use domain::{Network, RegionId};

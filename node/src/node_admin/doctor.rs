@@ -7,9 +7,8 @@ mod names;
 pub(crate) mod responder;
 mod store;
 
-use admin::error::Error;
-use admin::phase::Services;
 use admin::types::{DiagnoseRequest, DiagnoseResponse, Finding, NodeStatusRequest};
+use admin::{Error, Services};
 use domain::KeyId;
 use futures_util::future::join_all;
 use state::rows;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::error::{Error, ErrorKind};
+use admin::{Error, ErrorKind};
 use consensus::ChannelClass;
 use domain::NodeId;
 use tonic::Status;

@@ -1,8 +1,8 @@
 //! Admin operation that reloads the configuration.
 
 use admin::activity::audit;
-use admin::error::{Error, ErrorKind};
 use admin::types::ReloadResponse;
+use admin::{Error, ErrorKind};
 use consensus::Origin;
 
 use crate::config::{ConfigChanges, format_diagnostics};

@@ -7,8 +7,7 @@ use proto::admin::{Grant, Principal, SetPrincipalRequest, SetPrincipalResponse, 
 use serde::Serialize;
 
 use super::permissions::permission_names;
-use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::failure::Failure;
+use crate::{Client, Endpoints, Failure, READ, WRITE};
 
 /// A user or a robot.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]

@@ -13,12 +13,9 @@ use proto::admin::{AuditRequest, KeepAuditRequest};
 
 use self::rpc::{AuditRecord, audit_page};
 use self::verify::{print_report, verify_cluster_log, verify_export};
-use crate::client::{Client, Endpoints, WRITE};
-use crate::failure::{Exit, Failure};
-use crate::options::Output;
-use crate::output::table::{self, Cell};
-use crate::output::{self, errln, out, outln, print_json, units};
+use crate::output::{self, Cell, errln, out, outln, print_json, table, units};
 use crate::value_parsers::duration_ms;
+use crate::{Client, Endpoints, Exit, Failure, Output, WRITE};
 
 /// How long the node holds a request open while waiting for new records. Also the delay before a retry.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(3);

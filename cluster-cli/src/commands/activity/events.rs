@@ -12,11 +12,10 @@ use proto::admin::{EventKinds, EventsRequest, EventsResponse, SetEventsRequest, 
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::client::{CallOptions, Client, Endpoints, WRITE};
-use crate::failure::{Exit, Failure};
-use crate::options::Output;
+use crate::client::CallOptions;
 use crate::output::{errln, outln, print_json, units};
 use crate::value_parsers::{duration_ms, repository};
+use crate::{Client, CommonArgs, Endpoints, Exit, Failure, WRITE};
 
 /// How long `--follow` waits before retrying when the cluster is unavailable.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -55,9 +54,7 @@ pub(crate) struct Events {
     #[command(flatten)]
     keep: EventRetention,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug, Default, PartialEq)]
@@ -77,7 +74,7 @@ pub(crate) struct EventRetention {
 }
 
 pub(crate) async fn run(options: Events) -> Result<(), Failure> {
-    let endpoints = options.endpoints.clone();
+    let endpoints = options.common.endpoints.clone();
     if options.keep == EventRetention::default() {
         return tokio::select! {
             result = print_events(endpoints.quiet(), &options) => result,
@@ -88,7 +85,7 @@ pub(crate) async fn run(options: Events) -> Result<(), Failure> {
     let record = record.map(|kinds| EventKinds { names: kind_names(&kinds) });
     let request = SetEventsRequest { events_max, age_ms_max, record, ..Default::default() };
     let rules = set_events(&endpoints, &request).await?;
-    if options.output.json {
+    if options.common.output.json {
         return print_json(&rules);
     }
     let (events, age) = (units::thousands(rules.events_max), units::duration_ms(rules.age_ms_max));
@@ -98,7 +95,7 @@ pub(crate) async fn run(options: Events) -> Result<(), Failure> {
 }
 
 async fn print_events(endpoints: Endpoints, options: &Events) -> Result<(), Failure> {
-    let (mut after, mut needs_heading, mut was_stale) = (options.after.clone(), !options.output.json, false);
+    let (mut after, mut needs_heading, mut was_stale) = (options.after.clone(), !options.common.output.json, false);
     loop {
         let page = match fetch_events(&endpoints, options, after.clone()).await {
             Ok(page) => page,
@@ -118,7 +115,7 @@ async fn print_events(endpoints: Endpoints, options: &Events) -> Result<(), Fail
         for text in &page.events {
             let event: Value = serde_json::from_str(text)
                 .map_err(|error| Failure::failed(format!("cannot parse an event from the node: {error}"), ""))?;
-            if options.output.json { print_json(&event)? } else { outln!("{}", escape(&format_event(&event))) }
+            if options.common.output.json { print_json(&event)? } else { outln!("{}", escape(&format_event(&event))) }
         }
         if !options.follow && !page.more {
             return Ok(());

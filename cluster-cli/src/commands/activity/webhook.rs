@@ -12,10 +12,9 @@ use proto::admin::{AddWebhook, RedeliverEvents, SetEventsRequest, WebhookAttempt
 use self::args::{Preset, WebhookAdd, WebhookAllow, WebhookCommand, WebhookSelector};
 use self::rpc::{WebhookStatus, change_webhook, fetch_webhooks};
 use crate::commands::activity::events::{kind_names, set_events};
-use crate::failure::Failure;
-use crate::options::{CommonArgs, read_text};
-use crate::output::table::{self, Cell, Style};
-use crate::output::{self, out, outln, print_json, units};
+use crate::options::read_text;
+use crate::output::{self, Cell, Style, out, outln, print_json, table, units};
+use crate::{CommonArgs, Failure};
 
 /// Maximum number of dead-lettered events that `webhook history` lists.
 const DEAD_LETTERS_LISTED_MAX: usize = 20;

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::login;
 use super::target::Target;
-use crate::failure::{Exit, Failure};
+use crate::{Exit, Failure};
 
 pub(crate) type Body = BoxBody<Bytes, std::convert::Infallible>;
 

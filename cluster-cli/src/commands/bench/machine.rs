@@ -9,7 +9,7 @@ use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 
 use super::report::MachineThroughput;
-use crate::failure::Failure;
+use crate::Failure;
 
 const CHUNK_BYTES: usize = 1024 * 1024;
 const HASHED_CHUNKS: usize = 256;

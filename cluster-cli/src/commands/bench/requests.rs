@@ -7,7 +7,7 @@ use ring::digest::{Context, SHA256};
 use super::blob_generator::{Blob, finish_digest};
 use super::http::{Body, Client, LOG_HINT, empty, full};
 use super::target::path_and_query;
-use crate::failure::Failure;
+use crate::Failure;
 
 /// More than any manifest that a benchmark pushes.
 const MANIFEST_BYTES_MAX: usize = 4096;

@@ -1,6 +1,6 @@
 //! Reads the CPU time of a registry that runs on this machine.
 
-use crate::failure::Failure;
+use crate::Failure;
 
 /// `USER_HZ`, the unit of times in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;

@@ -10,9 +10,8 @@ use tokio::time::Instant;
 use super::http::Client;
 use super::server_cpu;
 use super::target::Target;
-use crate::failure::Failure;
-use crate::output::progress::Progress;
 use crate::output::units;
+use crate::{Failure, Progress};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 

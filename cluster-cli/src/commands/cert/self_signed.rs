@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 use clap::Args;
 use tls::{SelfSignedCertificate, generate_self_signed};
 
-use crate::failure::Failure;
+use crate::Failure;
 use crate::output::{errln, outln};
 
 /// Names of the files that [`write_self_signed`] creates.

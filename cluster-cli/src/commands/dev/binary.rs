@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use tokio::process::Command;
 
-use crate::failure::Failure;
+use crate::Failure;
 
 /// Returns the path of the node binary. Under `cargo run`, builds it first unless a path was given.
 pub(crate) async fn find(explicit_path: Option<PathBuf>) -> Result<PathBuf, Failure> {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use domain::Durability;
 
 use super::process::MemberProcess;
-use crate::client::{Endpoints, node_status};
+use crate::client::node_status;
 use crate::cluster::{Cluster, Node, Phase};
 use crate::commands::init::init_node;
 use crate::commands::join::{JoinOptions, join_node};
 use crate::commands::token::issue_token;
-use crate::failure::{Exit, Failure};
+use crate::{Endpoints, Exit, Failure};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// All nodes must answer in the same round, also on a busy machine.

@@ -12,10 +12,10 @@ use self::image::Image;
 use super::DATA_HINT;
 use super::login::USERNAME;
 use super::plan::MemberPlan;
+use crate::Failure;
 use crate::commands::bench::http::{Client, LOG_HINT};
 use crate::commands::bench::requests::{MANIFEST_MEDIA_TYPE, push_bytes, put_manifest};
 use crate::commands::bench::target::Target;
-use crate::failure::Failure;
 use crate::output::{outln, units};
 
 /// Each repository, and the size of the file in its image.

@@ -8,13 +8,12 @@ use domain::Role;
 use proto::admin::{RequireLoginRequest, SetPrincipalRequest};
 
 use super::DATA_HINT;
-use crate::client::{Client, Endpoints, WRITE};
 use crate::commands::access::permissions::Permissions;
 use crate::commands::access::rpc::{fetch_access, set_principal};
 use crate::commands::grant::set_grant;
 use crate::commands::role::set_role;
-use crate::failure::{Exit, Failure};
 use crate::output::errln;
+use crate::{Client, Endpoints, Exit, Failure, WRITE};
 
 pub(crate) const USERNAME: &str = "dev";
 /// Relative to the data directory.

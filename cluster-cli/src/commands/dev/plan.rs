@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::args::Dev;
+use crate::Failure;
 use crate::commands::cert::self_signed::{CERTIFICATE_FILE, KEY_FILE};
 use crate::commands::members::NewMemberArgs;
-use crate::failure::Failure;
 use crate::value_parsers::{member_name, region_name};
 
 /// Region names and coordinates, in the order they are assigned.

@@ -10,7 +10,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 
 use super::plan::MemberPlan;
-use crate::failure::{Failure, describe_io_error};
+use crate::Failure;
+use crate::failure::describe_io_error;
 
 /// Time between SIGTERM and SIGKILL. Slightly longer than a node's drain timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);

@@ -11,14 +11,13 @@ use proto::admin::{SetPolicyRequest, SetPrincipalRequest};
 
 use super::DATA_HINT;
 use super::process::MemberProcess;
-use crate::client::Endpoints;
 use crate::commands::access::permissions::Permissions;
 use crate::commands::access::rpc::{fetch_access, set_principal};
 use crate::commands::grant::set_grant;
 use crate::commands::policies::policy::rpc::set_policy;
 use crate::commands::scan::worker::{ScanWorker, Worker};
-use crate::failure::Failure;
 use crate::output::{errln, outln};
+use crate::{Endpoints, Failure};
 
 const USERNAME: &str = "dev-scanner";
 /// Relative to the data directory.

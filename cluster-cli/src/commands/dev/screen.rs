@@ -3,9 +3,9 @@
 use health::problems::no_writes_reason;
 
 use super::login::USERNAME;
+use crate::Progress;
 use crate::cluster::{Cluster, MemberEntry, RegionState};
 use crate::commands::status::regions::{Row, raft_role};
-use crate::output::progress::Progress;
 use crate::output::table::{Cell, Style, render};
 use crate::output::units::{self, DASH};
 use crate::output::{outln, write_raw};

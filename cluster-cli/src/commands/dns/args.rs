@@ -8,9 +8,8 @@ use domain::{Network, RegionName};
 use super::check::DnsCheck;
 use super::export::DnsExport;
 use super::push::DnsPush;
-use crate::client::Endpoints;
-use crate::options::{CommonArgs, Output};
 use crate::value_parsers::{duration_ms, region_name};
+use crate::{CommonArgs, Endpoints, Output};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DnsCommand {

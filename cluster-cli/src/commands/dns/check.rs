@@ -11,10 +11,8 @@ use serde::Serialize;
 use super::client::{NameServer, Response, name_server};
 use super::rpc::{DnsStatus, all_addresses, current_dns_status, dns_status};
 use super::{Record, delegation_records, zone_name};
-use crate::client::Endpoints;
-use crate::failure::Failure;
-use crate::options::Output;
 use crate::output::{outln, print_json};
+use crate::{Endpoints, Failure, Output};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DnsCheck {

@@ -8,9 +8,8 @@ use serde_json::{Value, json};
 use super::nearest::args::RoutingArgs;
 use super::rpc::{DnsStatus, current_dns_status};
 use super::{Record, nearest, print_records, zone_name};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
 use crate::output::print_json;
+use crate::{CommonArgs, Failure};
 
 /// Maximum length of one string in a TXT record (RFC 1035 §3.3).
 const STRING_BYTES_MAX: usize = 255;

@@ -15,10 +15,8 @@ use proto::admin::{ClusterStatusRequest, ClusterStatusResponse, RegionState, Reg
 use self::args::{Provider, RoutingArgs};
 use self::plan::{Plan, Region};
 use super::rpc::{DnsStatus, all_addresses, dns_status};
-use crate::client::{Client, READ};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
 use crate::output::{errln, warn};
+use crate::{Client, CommonArgs, Failure, READ};
 
 pub(super) async fn run(provider: Provider, options: &RoutingArgs, common: &CommonArgs) -> Result<(), Failure> {
     let CommonArgs { endpoints, output } = common;

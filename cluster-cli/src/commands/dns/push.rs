@@ -16,10 +16,9 @@ use dns_wire::tsig::{ClientTransaction, Key};
 use super::client::{NameServer, name_server, new_message, parse_name};
 use super::rpc::current_dns_status;
 use super::{Record, export};
-use crate::client::Endpoints;
-use crate::failure::Failure;
 use crate::options::read_text;
 use crate::output::{errln, outln};
+use crate::{Endpoints, Failure};
 
 /// How often `--follow` polls the cluster.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,8 +7,7 @@ use proto::admin::{
 };
 use serde::Serialize;
 
-use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::failure::Failure;
+use crate::{Client, Endpoints, Failure, READ, WRITE};
 
 /// DNS settings and routing state, as reported by one node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]

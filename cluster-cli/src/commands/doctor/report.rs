@@ -6,8 +6,8 @@ use itertools::Itertools as _;
 use proto::admin::{CheckResult, Finding};
 use serde::Serialize;
 
+use crate::Failure;
 use crate::client::wire::non_empty;
-use crate::failure::Failure;
 use crate::output::table::{Cell, Style, render};
 use crate::output::units;
 

@@ -13,10 +13,9 @@ use proto::admin::{ExportFile, ExportPart, ExportRequest, ExportSummary};
 use tokio::time::Instant;
 use tonic::Streaming;
 
-use crate::client::{CallOptions, Client, Endpoints, failure_from_status};
-use crate::failure::{Exit, Failure};
-use crate::output::progress::Progress;
+use crate::client::{CallOptions, failure_from_status};
 use crate::output::{errln, units};
+use crate::{Client, Endpoints, Exit, Failure, Progress};
 
 /// The node scans the prefix before it answers.
 const START: CallOptions = CallOptions { deadline: Duration::from_mins(15), is_write: false };

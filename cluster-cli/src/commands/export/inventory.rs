@@ -11,7 +11,8 @@ use archive::tree::Tree;
 use domain::Digest;
 use domain::encoding::read_text;
 
-use crate::failure::{Failure, describe_io_error};
+use crate::Failure;
+use crate::failure::describe_io_error;
 
 const TAR_MAGIC_OFFSET: u64 = 257;
 

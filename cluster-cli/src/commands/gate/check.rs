@@ -6,14 +6,11 @@ use domain::text::escape;
 use policy::describe_prefix;
 use proto::admin::{CheckGateRequest, CheckGateResponse, GateDecision, GateVerdict};
 
-use crate::client::Client;
 use crate::commands::image::{Image, image};
 use crate::commands::listing::{QUERY, warn_if_stale};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::Style;
-use crate::output::{errln, units};
+use crate::output::{Style, errln, units};
 use crate::value_parsers::tag;
+use crate::{Client, CommonArgs, Failure};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\

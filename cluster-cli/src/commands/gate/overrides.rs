@@ -4,14 +4,11 @@ use clap::Args;
 use domain::Digest;
 use proto::admin::{ListGateOverridesRequest, ListGateOverridesResponse, SetGateOverrideRequest};
 
-use crate::client::{Client, WRITE};
 use crate::commands::image::{Image, image};
 use crate::commands::listing::{self, ListOptions};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::Cell;
-use crate::output::{units, warn};
+use crate::output::{Cell, units, warn};
 use crate::value_parsers::duration_ms;
+use crate::{Client, CommonArgs, Failure, WRITE};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\

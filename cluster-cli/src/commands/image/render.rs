@@ -5,8 +5,8 @@ use proto::admin::{ImageLayer, ImageManifest, ImageRegion, ListImagesResponse, P
 
 use super::contents;
 use crate::commands::listing::{self, bytes, describe_size, names, number, time};
-use crate::output::table::{self, Cell, Style};
 use crate::output::units::{self, DASH};
+use crate::output::{Cell, Style, table};
 
 pub(super) fn list(response: &ListImagesResponse, colour: bool) -> String {
     let rows = response.items.iter().map(|image| {

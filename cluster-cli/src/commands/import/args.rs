@@ -11,9 +11,9 @@ use crate::client::dry_run;
 use crate::commands::policies::preview::Review;
 use crate::commands::remote::connection::Connection;
 use crate::commands::remote::{Named, or_empty};
-use crate::failure::Failure;
-use crate::options::{CommonArgs, read_text};
+use crate::options::read_text;
 use crate::value_parsers::{duration_ms, region_name, repository};
+use crate::{CommonArgs, Failure};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImportCommand {

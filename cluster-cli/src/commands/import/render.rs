@@ -9,8 +9,8 @@ use proto::admin::{ImportStatus, ImportVerification, PlanImportResponse, Planned
 
 use crate::commands::remote::follow::Job;
 use crate::commands::remote::{or_empty, render_facts, render_problems, state_cell, time};
-use crate::output::table::{self, Cell};
 use crate::output::units::{bytes, count, thousands};
+use crate::output::{Cell, table};
 
 impl Job for ImportStatus {
     fn state(&self) -> &str {

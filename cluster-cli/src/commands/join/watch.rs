@@ -7,12 +7,10 @@ use health::cluster::member_options;
 use tokio::time::Instant;
 
 use super::attach_command;
-use crate::client::Endpoints;
 use crate::cluster::{Cluster, Member, MemberEntry, Region, RegionState, short_cluster_id};
 use crate::commands::members::{NewMemberArgs, find_member};
-use crate::failure::Failure;
-use crate::output::progress::Progress;
 use crate::output::{errln, outln, units};
+use crate::{Endpoints, Failure, Progress};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for an unreachable joining node. Long enough to cover a restart.

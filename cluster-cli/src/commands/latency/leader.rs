@@ -8,9 +8,8 @@ use serde_json::json;
 
 use super::rpc;
 use crate::cluster::{Cluster, Member};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
 use crate::value_parsers::region_name;
+use crate::{CommonArgs, Failure};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaderCommand {

@@ -9,10 +9,9 @@ use serde::Serialize;
 use super::rpc;
 use crate::cluster::{Cluster, Member, MemberEntry, Region};
 use crate::commands::members::{Scope, render_member_table};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::{Cell, Style};
 use crate::output::units::{self, DASH};
+use crate::output::{Cell, Style};
+use crate::{CommonArgs, Failure};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {

@@ -6,11 +6,9 @@ use proto::admin::SetConsensusRequest;
 use proto::admin::set_consensus_request::Change;
 
 use crate::client::older_node::explain_older_node;
-use crate::client::{Client, WRITE};
 use crate::cluster::Cluster;
-use crate::failure::Failure;
-use crate::options::CommonArgs;
 use crate::output::{errln, units};
+use crate::{Client, CommonArgs, Failure, WRITE};
 
 pub(super) const NEEDS_UPGRADE: &str = "not available until all nodes are upgraded";
 

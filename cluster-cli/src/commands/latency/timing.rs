@@ -9,11 +9,10 @@ use serde_json::json;
 use super::rpc;
 use crate::cluster::{Cluster, MemberEntry, Node};
 use crate::commands::members::render_member_table;
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::Cell;
+use crate::output::Cell;
 use crate::output::units::{self, DASH};
 use crate::value_parsers::duration_ms;
+use crate::{CommonArgs, Failure};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TimingCommand {

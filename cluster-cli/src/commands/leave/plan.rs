@@ -4,9 +4,9 @@ use domain::MemberName;
 use itertools::Itertools as _;
 
 use super::rpc::DecommissionReport;
+use crate::Failure;
 use crate::cluster::{Cluster, MemberEntry, RegionState};
 use crate::commands::members::Scope;
-use crate::failure::Failure;
 use crate::output::units;
 
 /// The members to remove one by one, before the request for `scope` itself removes the last.

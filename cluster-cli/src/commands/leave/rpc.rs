@@ -4,9 +4,8 @@ use proto::admin::{LeaveRequest, LeaveResponse};
 use serde::Serialize;
 
 use crate::client::older_node::explain_older_node;
-use crate::client::{Client, Endpoints, WRITE};
 use crate::commands::members::Scope;
-use crate::failure::Failure;
+use crate::{Client, Endpoints, Failure, WRITE};
 
 /// Limit on the example blobs, and on the repositories, listed in a [`DecommissionReport`].
 const LISTED_MAX: usize = 20;

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use tls::{Client, HttpsClient, HttpsError, HttpsLimits, Protocol};
 use tokio::time::Instant;
 
-use crate::failure::Failure;
+use crate::Failure;
 
 const LIMITS: HttpsLimits = HttpsLimits { body_bytes_max: oidc::RESPONSE_BYTES_MAX, timeout: Duration::from_secs(10) };
 /// Some providers, such as Google, require a client secret even for installed applications.

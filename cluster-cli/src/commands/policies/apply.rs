@@ -24,19 +24,22 @@ use domain::text::escape;
 use proto::admin::PreviewChangeResponse;
 use serde::Serialize;
 
-use self::document::Problem;
 use self::effects::Effect;
 use self::file::SettingsFile;
 use self::plan::{Plan, Status};
 use self::review::{Reviewed, Reviewer};
 use self::values::Environment;
-use crate::client::Endpoints;
 use crate::commands::policies::policy::placement::render_scan;
 use crate::commands::policies::preview::{self, Review};
-use crate::failure::{Exit, Failure, describe_io_error};
-use crate::options::Output;
-use crate::output::progress::Progress;
+use crate::failure::describe_io_error;
 use crate::output::{errln, out, outln, print_json, shell_word, should_use_colour, units, warn};
+use crate::{Endpoints, Exit, Failure, Output, Progress};
+
+// The types that every kind of entry uses.
+use self::document::{Problem, Table};
+use self::fields::Fields;
+use self::resource::{Entries, ResourceId, Section};
+use self::steps::{Phase, Request, Step};
 
 /// Above the export of a cluster that has as many accounts, groups and grants as it can.
 const FILE_KIB_MAX: u64 = 128 * 1024;

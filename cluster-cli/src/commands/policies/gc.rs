@@ -7,11 +7,8 @@ use proto::admin::{RemovalsRequest, RemovalsResponse, Removed, RemovedKind, RunG
 use serde::Serialize;
 
 use self::retention::{preview_retention, render_preview};
-use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::failure::Failure;
-use crate::options::{CommonArgs, Output};
-use crate::output::table::{self, Cell};
-use crate::output::{self, out, outln, print_json, units};
+use crate::output::{self, Cell, out, outln, print_json, table, units};
+use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GcCommand {
@@ -35,9 +32,7 @@ pub(crate) struct GcPreview {
     #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
     prefix: String,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -56,9 +51,7 @@ pub(crate) struct GcReport {
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 pub(crate) async fn run(command: GcCommand) -> Result<(), Failure> {
@@ -99,12 +92,12 @@ pub(crate) fn describe_next_run(next_retention_ms: Option<u64>) -> String {
     }
 }
 
-async fn preview(GcPreview { prefix, endpoints, output }: GcPreview) -> Result<(), Failure> {
+async fn preview(GcPreview { prefix, common: CommonArgs { endpoints, output } }: GcPreview) -> Result<(), Failure> {
     let preview = preview_retention(&endpoints, &prefix, None).await?;
     output.print(&preview, |_| render_preview(&preview) + &describe_next_run(preview.next_retention_ms) + "\n")
 }
 
-async fn report(GcReport { prefix, limit, endpoints, output }: GcReport) -> Result<(), Failure> {
+async fn report(GcReport { prefix, limit, common: CommonArgs { endpoints, output } }: GcReport) -> Result<(), Failure> {
     let (deletions, next_run_ms) = fetch_deletions(&endpoints, &prefix, limit as usize).await?;
     if output.json {
         return deletions.iter().try_for_each(print_json);

@@ -16,14 +16,11 @@ use serde_json::json;
 use self::args::{Admission, PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow};
 use self::placement::{placement_report, render_scan};
 use self::rpc::{Policy, PolicyList, fetch_policies, set_policy, set_policy_in_turn};
-use crate::client::Endpoints;
 use crate::commands::policies::gc::describe_next_run;
 use crate::commands::policies::gc::retention::{preview_retention, render_preview};
 use crate::commands::policies::preview::Review;
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::{self, Cell};
-use crate::output::{self, errln, out, outln, print_json, units};
+use crate::output::{self, Cell, errln, out, outln, print_json, table, units};
+use crate::{CommonArgs, Endpoints, Failure};
 
 pub(crate) async fn run(command: PolicyCommand) -> Result<(), Failure> {
     match command {

@@ -8,11 +8,10 @@ use itertools::Itertools as _;
 use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
 use tonic::Code;
 
-use crate::client::{CallOptions, Client, Endpoints};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
+use crate::client::CallOptions;
 use crate::output::prompt::require_answer;
 use crate::output::{errln, out, print_json, units, warn};
+use crate::{Client, CommonArgs, Endpoints, Failure};
 
 const PREVIEW: CallOptions = CallOptions { deadline: Duration::from_secs(60), is_write: false };
 

@@ -5,11 +5,9 @@ use std::io::{IsTerminal as _, stdin};
 use health::cluster::member_name;
 use proto::admin::{ConfirmRestoreRequest, UnconfirmedStore};
 
-use crate::client::{Client, Endpoints, WRITE};
-use crate::failure::Failure;
-use crate::options::Output;
 use crate::output::prompt::require_answer;
 use crate::output::{errln, units};
+use crate::{Client, Endpoints, Failure, Output, WRITE};
 
 pub(super) async fn run(endpoints: &Endpoints, output: Output, dry_run: bool, yes: bool) -> Result<(), Failure> {
     let should_ask = !dry_run && !yes && stdin().is_terminal();

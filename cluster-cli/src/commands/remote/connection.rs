@@ -8,7 +8,7 @@ use domain::Network;
 use domain::text::strip_bom;
 use proto::admin::RemoteConnection;
 
-use crate::failure::Failure;
+use crate::Failure;
 use crate::options::read_text;
 
 const PASSWORD_BYTES_MAX: usize = 16 * 1024;

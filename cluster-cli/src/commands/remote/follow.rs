@@ -6,10 +6,8 @@ use domain::text::escape;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::failure::{Exit, Failure};
-use crate::options::Output;
-use crate::output::progress::Progress;
 use crate::output::{errln, should_use_colour};
+use crate::{Exit, Failure, Output, Progress};
 
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);

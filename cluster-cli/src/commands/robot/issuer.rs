@@ -3,10 +3,9 @@
 use clap::{Args, Subcommand};
 use proto::admin::{ApproveIssuerRequest, ApprovedIssuer, ListApprovedIssuersRequest};
 
-use crate::client::{Client, Endpoints, READ, WRITE, dry_run};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
+use crate::client::dry_run;
 use crate::output::{outln, table, units, warn};
+use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum IssuerCommand {

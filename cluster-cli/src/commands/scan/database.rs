@@ -5,11 +5,9 @@ use domain::units::exact_duration;
 use policy::parse_period;
 use proto::admin::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseRequest};
 
-use crate::client::{Client, READ, WRITE, dry_run};
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::Style;
-use crate::output::{units, warn};
+use crate::client::dry_run;
+use crate::output::{Style, units, warn};
+use crate::{Client, CommonArgs, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DatabaseCommand {

@@ -8,13 +8,12 @@ use proto::admin::{
     ScanExceptionKey, SetScanExceptionsRequest,
 };
 
-use crate::client::{Client, WRITE, dry_run};
+use crate::client::dry_run;
 use crate::commands::listing::{self, ListOptions};
-use crate::failure::Failure;
-use crate::options::{CommonArgs, read_text};
-use crate::output::table::{Cell, Style};
-use crate::output::{errln, units, warn};
+use crate::options::read_text;
+use crate::output::{Cell, Style, errln, units, warn};
 use crate::value_parsers::duration_ms;
+use crate::{Client, CommonArgs, Failure, WRITE};
 
 const ADD_HELP: &str = "\
 Examples:

@@ -7,12 +7,11 @@ use itertools::Itertools as _;
 use proto::admin::{FindImagesRequest, FindImagesResponse, FoundImage, FoundPackage};
 
 use super::report::{render_warnings, severity_cell};
-use crate::client::Client;
 use crate::commands::listing::{self, ListOptions};
-use crate::failure::Failure;
-use crate::output::table::{self, Cell};
 use crate::output::units::{self, DASH};
+use crate::output::{Cell, table};
 use crate::value_parsers::{duration_ms, region_name};
+use crate::{Client, Failure};
 
 const HELP: &str = "\
 Examples:

@@ -4,13 +4,11 @@ use clap::Args;
 use domain::text::{escape, escape_json};
 use proto::admin::{ReadScanSbomRequest, ScanDatabaseAge, ScanFinding, ShowScanRequest, ShowScanResponse};
 
-use crate::client::{Client, Endpoints};
 use crate::commands::image::{Image, image};
 use crate::commands::listing::{self, ListOptions, QUERY};
-use crate::failure::Failure;
-use crate::output::table::{self, Cell, Style};
 use crate::output::units::{self, DASH};
-use crate::output::write_raw;
+use crate::output::{Cell, Style, table, write_raw};
+use crate::{Client, Endpoints, Failure};
 
 const HELP: &str = "\
 Examples:

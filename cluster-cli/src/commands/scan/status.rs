@@ -4,14 +4,11 @@ use clap::Args;
 use proto::admin::{RetryScansRequest, ScanStatusRequest, ScanStatusResponse, ScanWait, ScanWorker};
 
 use super::database;
-use crate::client::{Client, WRITE};
 use crate::commands::image::image;
 use crate::commands::listing::QUERY;
-use crate::failure::Failure;
-use crate::options::CommonArgs;
-use crate::output::table::{self, Cell, Style};
-use crate::output::{units, warn};
+use crate::output::{Cell, Style, table, units, warn};
 use crate::value_parsers::repository;
+use crate::{Client, CommonArgs, Failure, WRITE};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\

@@ -40,7 +40,7 @@ use self::job::{Job, Log, Tools};
 use self::registry::Registry;
 use self::scratch::Scratch;
 use self::trivy::Trivy;
-use crate::failure::Failure;
+use crate::Failure;
 use crate::output::errln;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,12 +4,9 @@ use clap::Args;
 use domain::{RepositoryName, Tag};
 use proto::admin::RetagImageRequest;
 
-use crate::client::{Client, Endpoints, WRITE};
 use crate::commands::delete::image_target;
-use crate::failure::Failure;
-use crate::options::Output;
 use crate::output::warn;
-use crate::value_parsers;
+use crate::{Client, Endpoints, Failure, Output, WRITE, value_parsers};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\

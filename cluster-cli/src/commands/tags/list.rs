@@ -4,11 +4,10 @@ use clap::Args;
 use domain::RepositoryName;
 use proto::admin::{ListTagsRequest, ListTagsResponse, TagSummary};
 
-use crate::client::Client;
 use crate::commands::listing::{self, ListOptions};
-use crate::failure::Failure;
-use crate::output::table::Cell;
+use crate::output::Cell;
 use crate::value_parsers::repository;
+use crate::{Client, Failure};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\

@@ -10,11 +10,9 @@ use credentials::htpasswd::{self, Account, FILE_BYTES_MAX, LineError};
 use proto::admin::{Groups, SetPrincipalRequest};
 use serde::Serialize;
 
-use crate::client::Endpoints;
 use crate::commands::access::rpc::{fetch_access, set_principal};
-use crate::failure::{Exit, Failure};
-use crate::options::CommonArgs;
 use crate::output::{errln, print_json, shell_word};
+use crate::{CommonArgs, Endpoints, Exit, Failure};
 
 const LISTED_FAILURES_MAX: usize = 50;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use admin::error::{Error, ErrorKind};
 use admin::types::{CheckJoinRequest, DiagnoseResponse, Finding, JoinPeer, ProbeJoinRequest, ProbeJoinResponse};
+use admin::{Error, ErrorKind};
 use bytes::Bytes;
 use domain::limits::MEMBERS_PER_REGION_MAX;
 use domain::{ClusterId, NodeId, Token, TokenKind};

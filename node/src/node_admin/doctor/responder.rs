@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use admin::error::{Error, ErrorKind};
 use admin::phase::{Phase, Services};
 use admin::types::{Finding, HelloRequest, HelloResponse, JoinPeer, ProbeJoinRequest, ProbeJoinResponse};
+use admin::{Error, ErrorKind};
 use bytes::Bytes;
 use consensus::{ReadConsistency, bootstrap};
 use domain::NodeId;

@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use admin::phase::Services;
+use admin::Services;
 use admin::types::{CheckResult, Finding};
 use domain::ClusterId;
 use rustix::fs::Access;

@@ -1,6 +1,6 @@
 //! Metrics of upstreams, imports and push mirrors. Upstream activity is this node's, and the rest is replicated.
 
-use admin::phase::Services;
+use admin::Services;
 use admin::registries::remotes::report::upstream_warning;
 use admin::types::{ImportStatus, MirrorStatus, UpstreamStatus};
 use state::view::{Error, View};

@@ -6,8 +6,7 @@ use domain::digest::encode_hex;
 use proto::admin::{AuditDetail, AuditRecord as WireRecord, AuditRequest};
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Client, Endpoints, READ};
-use crate::failure::Failure;
+use crate::{Client, Endpoints, Failure, READ};
 
 /// An audit record in the JSON format that `audit --json` writes and `audit --verify --file` reads.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

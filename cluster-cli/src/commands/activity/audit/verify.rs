@@ -11,9 +11,8 @@ use proto::admin::AuditRequest;
 use serde::Serialize;
 
 use super::rpc::{AuditRecord, audit_page};
-use crate::client::Endpoints;
-use crate::failure::Failure;
 use crate::output::{outln, print_json, units};
+use crate::{Endpoints, Failure};
 
 /// The result of verifying the audit log's hash chain.
 #[derive(Debug, Default, PartialEq, Serialize)]

@@ -7,9 +7,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use domain::event::{Format, Kind, Position};
 use domain::{Network, RegionName, RepositoryName};
 
+use crate::CommonArgs;
 use crate::client::dry_run;
 use crate::commands::activity::events::kind;
-use crate::options::CommonArgs;
 use crate::value_parsers::{duration_ms, region_name, repository};
 
 fn format() -> impl TypedValueParser<Value = Format> {

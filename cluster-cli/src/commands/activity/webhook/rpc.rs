@@ -7,8 +7,7 @@ use proto::admin::{
 };
 use serde::Serialize;
 
-use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::failure::Failure;
+use crate::{Client, Endpoints, Failure, READ, WRITE};
 
 /// See proto/events.proto for the meaning of each field.
 #[derive(Serialize)]

@@ -11,8 +11,8 @@ use itertools::Itertools as _;
 use super::args::{Provider, RoutingArgs};
 use super::cloud_regions;
 use super::target::{Target, Url};
+use crate::Failure;
 use crate::commands::dns::rpc::DnsStatus;
-use crate::failure::Failure;
 use crate::value_parsers::coordinates;
 
 /// Not `?for=push`, with which a lost quorum would fail every region.

@@ -6,7 +6,7 @@ use toml::Value;
 
 use super::fields::inline;
 use super::plan::{Action, FieldChange, Plan};
-use crate::output::table::Style;
+use crate::output::Style;
 
 pub(super) fn render_changes(plan: &Plan, colour: bool) -> String {
     let mut text = String::new();

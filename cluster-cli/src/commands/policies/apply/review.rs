@@ -10,10 +10,9 @@ use super::plan::{self, Plan};
 use super::resource::ResourceId;
 use super::rpc;
 use super::steps::Step;
-use crate::client::{Endpoints, older_node};
+use crate::client::older_node;
 use crate::commands::policies::preview;
-use crate::failure::{Exit, Failure};
-use crate::output::progress::Progress;
+use crate::{Endpoints, Exit, Failure, Progress};
 
 pub(crate) struct Reviewer<'a> {
     endpoints: &'a Endpoints,

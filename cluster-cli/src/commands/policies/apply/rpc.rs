@@ -15,12 +15,12 @@ use super::kinds::{
 };
 use super::resource::Section;
 use super::steps::Request;
-use crate::client::{CallOptions, Client, Endpoints, READ, WRITE, failure_from_status};
+use crate::client::{CallOptions, failure_from_status};
 use crate::cluster::RegionState;
 use crate::commands::policies::policy::rpc::{fetch_policies, set_policy_in_turn};
 use crate::commands::remote::CONNECT;
-use crate::failure::{Exit, Failure};
 use crate::output::errln;
+use crate::{Client, Endpoints, Exit, Failure, READ, WRITE};
 
 /// The format level from which a cluster supports every request that `apply` sends, except for the kinds below.
 const FORMAT_LEVEL_MIN: u32 = 11;

@@ -5,10 +5,9 @@ use std::time::Duration;
 use proto::admin::{ExpiringRepository, Retention, SurveyRetentionRequest, SurveyRetentionResponse};
 use serde::Serialize;
 
-use crate::client::{CallOptions, Client, Endpoints};
-use crate::failure::Failure;
-use crate::output::progress::Progress;
+use crate::client::CallOptions;
 use crate::output::units;
+use crate::{Client, Endpoints, Failure, Progress};
 
 /// One batch reads at least a whole repository, and everything under a size limit.
 const SURVEY: CallOptions = CallOptions { deadline: Duration::from_mins(10), is_write: false };

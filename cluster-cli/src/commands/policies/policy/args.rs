@@ -4,10 +4,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use domain::{Durability, RepositoryName};
 use policy::{QuotaLimits, RetentionRules, Setting, parse_trash};
 
-use crate::client::Endpoints;
 use crate::commands::policies::preview::Review;
-use crate::options::{CommonArgs, Output};
 use crate::value_parsers::{durability, duration_ms, repository};
+use crate::{CommonArgs, Endpoints, Output};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\

@@ -3,11 +3,8 @@
 use proto::admin::{RegionSurvey, SurveyPolicyRequest, SurveyPolicyResponse};
 use serde::Serialize;
 
-use crate::client::{Client, Endpoints, READ};
-use crate::failure::Failure;
-use crate::output::progress::Progress;
-use crate::output::table::{self, Cell};
-use crate::output::units;
+use crate::output::{Cell, table, units};
+use crate::{Client, Endpoints, Failure, Progress, READ};
 
 /// Maximum number of under-replicated images listed in a report.
 const EXAMPLES_MAX: usize = 20;

@@ -12,9 +12,8 @@ use proto::admin::{
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::client::{Client, Endpoints, READ, WRITE};
-use crate::failure::Failure;
 use crate::output::errln;
+use crate::{Client, Endpoints, Failure, READ, WRITE};
 
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PLACEMENT_WAIT_MAX: Duration = Duration::from_secs(600);

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::args::ScanWorker;
 use super::error::Error;
-use crate::failure::Failure;
+use crate::Failure;
 use crate::options::read_text;
 
 /// Applies to a response's headers, and to each piece of a download. Longer than the registry's own timeouts.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use crate::failure::Failure;
+use crate::Failure;
 
 const PREFIX: &str = "longshore-scan-";
 const LOCK_FILE: &str = "lock";

@@ -13,7 +13,7 @@ use super::args::ScanWorker;
 use super::error::{Error, blocking};
 use super::sandbox::{Isolation, Sandbox};
 use super::scratch::Scratch;
-use crate::failure::Failure;
+use crate::Failure;
 
 const INSTALL_HINT: &str = "install Trivy, for example with `brew install trivy` or `conda install trivy`, or as \
                             described at https://trivy.dev; then put it on the PATH";

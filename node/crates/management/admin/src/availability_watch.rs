@@ -7,11 +7,11 @@ use futures_util::future::join_all;
 use proto::admin::{DamagedReplica, ReplicaDamage};
 use runtime::clock;
 
-use crate::error::Error;
 use crate::peers::fetch_status;
-use crate::phase::{Phase, Services};
+use crate::phase::Phase;
 use crate::readiness::HealthSnapshot;
 use crate::types::NodeStatusResponse;
+use crate::{Error, Services};
 
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// Outside a scan, the pause is this multiple of a step's duration, which limits the work to a tenth of one core.

@@ -2,12 +2,13 @@
 
 use domain::{MemberName, RegionName};
 use itertools::Itertools as _;
+use state::View;
 use state::command::{Command, MemberFlag};
 use state::rows::{FailureDomains, Member, Node, Region};
-use state::view::View;
 
-use crate::error::{Error, ErrorKind, REGIONS_HINT, VERSION_HINT};
+use crate::error::{REGIONS_HINT, VERSION_HINT};
 use crate::types::MemberRef;
+use crate::{Error, ErrorKind};
 
 /// The names in a request. Without a member, it applies to the whole region.
 #[derive(Debug)]

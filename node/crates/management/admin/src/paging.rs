@@ -3,7 +3,7 @@
 use domain::limits::PAGE_ROWS_MAX;
 use serde::de::DeserializeOwned;
 
-use crate::error::{Error, ErrorKind};
+use crate::{Error, ErrorKind};
 
 /// The largest kind of item, a policy, is smaller than 8 KiB.
 const PAGE_ITEMS: usize = 400;

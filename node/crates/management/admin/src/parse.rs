@@ -2,8 +2,8 @@
 
 use domain::{Durability, RegionId, RegionName, RepositoryName, Tag};
 
-use crate::error::{Error, REGIONS_HINT};
-use crate::phase::Services;
+use crate::error::REGIONS_HINT;
+use crate::{Error, Services};
 
 pub fn parse_durability(text: &str) -> Result<Durability, Error> {
     Durability::parse(text)

@@ -9,12 +9,12 @@ use proto::admin::{AdminClient, HINT_KEY};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-use crate::error::{Error, ErrorKind, LEADER_HINT};
-use crate::phase::Services;
+use crate::error::LEADER_HINT;
 use crate::types::{
     ConfirmRestoreRequest, NodeStatusRequest, NodeStatusResponse, ReportPullsRequest, TransferLeaderRequest,
     TransferLeaderResponse, UnconfirmedStore,
 };
+use crate::{Error, ErrorKind, Services};
 
 /// Timeout for a status request to another node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);

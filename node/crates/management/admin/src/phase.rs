@@ -8,7 +8,7 @@ use consensus::{Origin, ProposeError};
 use state::command::{AuthChange, Command};
 use tokio::sync::watch;
 
-use crate::error::Error;
+use crate::Error;
 
 /// Handles of the services that run once the node is a member.
 pub struct Services {

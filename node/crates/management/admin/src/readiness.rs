@@ -5,8 +5,8 @@ use domain::Digest;
 use state::rows::MemberState;
 use state::view::{self, View};
 
+use crate::ProblemCode;
 use crate::phase::Phase;
-use crate::problem::ProblemCode;
 use crate::types::Problem;
 
 /// The node's [`Phase`] without the service handles.

@@ -4,7 +4,7 @@ use state::View;
 use state::rows::RemoteKind;
 use state::view::Error;
 
-use crate::phase::Services;
+use crate::Services;
 
 pub const DNSSEC_CONTEXT: &str = "dnssec";
 pub const CERTIFICATE_CONTEXT: &str = "certificate";

@@ -5,7 +5,7 @@ use domain::limits::REPOSITORY_NAME_BYTES_MAX;
 use domain::role::{TEAM_NAME_RULE, USER_NAME_RULE, is_operator_name, is_user_name, is_user_robot_name, team_name};
 use domain::{Digest, MemberName, RegionName, RepositoryName, Tag};
 
-use crate::error::Error;
+use crate::Error;
 
 /// Stands for the empty prefix in a path, where a segment cannot be empty.
 pub const ROOT_PREFIX: &str = "_";

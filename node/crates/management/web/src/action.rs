@@ -11,15 +11,11 @@
 
 mod steps;
 
-use admin::types::values::Resource;
-use api::{ErrorKind, Precondition};
+use api::{ErrorKind, Precondition, Resource};
 use maud::{Markup, Render};
 
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::params::Params;
-use crate::request::PageRequest;
-use crate::route::{Handler, Route};
+use crate::route::Handler;
+use crate::{Field, Nav, Page, PageRequest, Params, Route};
 
 /// The longest value of a one-line field, and the longest word of a text area.
 const VALUE_BYTES_MAX: usize = 16 * 1024;

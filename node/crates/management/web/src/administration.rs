@@ -23,7 +23,7 @@ pub(crate) mod webhooks;
 
 use api::Access;
 
-use crate::route::Route;
+use crate::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
     let mut routes = vec![

@@ -3,9 +3,7 @@
 use api::ErrorKind;
 use maud::{Markup, html};
 
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, Tone};
+use crate::{Icon, Nav, Page, PageRequest, Tone, ui};
 
 pub(crate) fn title(error: &api::Error) -> &'static str {
     match error.kind {

@@ -2,8 +2,7 @@
 
 use maud::{Markup, Render, html};
 
-use crate::params::Params;
-use crate::ui;
+use crate::{Params, ui};
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Kind {

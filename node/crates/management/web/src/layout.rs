@@ -2,10 +2,7 @@
 
 use maud::{DOCTYPE, Markup, html};
 
-use crate::assets;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, Tone};
+use crate::{Icon, Nav, Page, PageRequest, Tone, assets, ui};
 
 /// The label, URL and icon of a navigation entry.
 fn entry(nav: Nav) -> (&'static str, &'static str, Icon) {

@@ -44,3 +44,12 @@ mod ui;
 
 pub use router::{Console, failure_page};
 pub use short_link::is_short_link;
+
+// The types that most modules share. They import them from the crate root.
+use crate::action::{Form, Outcome};
+use crate::form::Field;
+use crate::page::{Nav, Page};
+use crate::params::Params;
+use crate::request::PageRequest;
+use crate::route::Route;
+use crate::ui::{Icon, NamespaceTab, Tone};

@@ -10,7 +10,7 @@ mod trash;
 mod vulnerabilities;
 mod webhooks;
 
-use crate::route::Route;
+use crate::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
     let tabs = [

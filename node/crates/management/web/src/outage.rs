@@ -5,7 +5,7 @@ use api::resources::status;
 use health::verdict::Verdict;
 use maud::{Markup, html};
 
-use crate::ui::{self, Tone};
+use crate::{Tone, ui};
 
 /// The regions that this node cannot reach, as far as the viewer may know.
 pub(crate) fn unreachable_regions(context: &api::Context) -> Vec<(String, Outage)> {

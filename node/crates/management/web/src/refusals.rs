@@ -4,8 +4,7 @@ use api::Error;
 use api::resources::refusals::{self, ListOwnRefusals, OwnRefusal, Refusal};
 use maud::{Markup, html};
 
-use crate::request::PageRequest;
-use crate::ui::{self, Tone};
+use crate::{PageRequest, Tone, ui};
 
 const ROWS_MAX: u32 = 20;
 

@@ -13,7 +13,7 @@ mod members;
 
 use api::Access;
 
-use crate::route::Route;
+use crate::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
     let mut routes = vec![

@@ -16,7 +16,7 @@ mod trashed;
 
 use api::Access;
 
-use crate::route::Route;
+use crate::Route;
 
 pub(crate) fn routes() -> Vec<Route> {
     let pages = [

@@ -6,9 +6,7 @@ use axum::body::Body;
 use futures_util::future::BoxFuture;
 use http::{Method, Response};
 
-use crate::page::Page;
-use crate::params::Params;
-use crate::request::PageRequest;
+use crate::{Page, PageRequest, Params};
 
 type PageFuture = BoxFuture<'static, Result<Page, api::Error>>;
 pub(crate) type PageHandler = Arc<dyn Fn(PageRequest) -> PageFuture + Send + Sync>;

@@ -10,11 +10,9 @@ use itertools::Itertools;
 use maud::html;
 
 use crate::live::LiveViews;
-use crate::page::Page;
-use crate::params::Params;
 use crate::request::PageTarget;
-use crate::route::{Handler, Route};
-use crate::{assets, error_page, layout, response, short_link, ui};
+use crate::route::Handler;
+use crate::{Page, Params, Route, assets, error_page, layout, response, short_link, ui};
 
 const LIVE_PATH: &str = "/console/live";
 const URL_BYTES_MAX: usize = 4096;

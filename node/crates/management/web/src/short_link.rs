@@ -9,10 +9,7 @@ use axum::body::Body;
 use domain::{Digest, RepositoryName, Tag};
 use http::{Method, Response};
 
-use crate::params::Params;
-use crate::route::Route;
-use crate::ui::{self, NamespaceTab};
-use crate::{layout, response};
+use crate::{NamespaceTab, Params, Route, layout, response, ui};
 
 /// Tells a repository from a namespace. A login can lead back here.
 const OPEN: &str = "/console/open";

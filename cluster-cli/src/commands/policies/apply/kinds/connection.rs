@@ -8,10 +8,8 @@ use proto::admin::{CheckSettingResponse, RemoteConnection, RemoteSummary};
 use toml::Value;
 
 use super::Objection;
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::ResourceId;
-use crate::commands::policies::apply::values::{Environment, boolean, word};
+use crate::commands::policies::apply::values::{boolean, word};
+use crate::commands::policies::apply::{Environment, Fields, ResourceId, Table, fields};
 use crate::commands::remote::connection::parse_password;
 
 /// Can hold secrets, so it implements neither `Debug` nor `Serialize`.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::admin::CheckSettingResponse;
 
 use super::{Settings, Snapshot};
-use crate::commands::policies::apply::resource::{Entries, ResourceId};
+use crate::commands::policies::apply::{Entries, ResourceId};
 
 /// Selects the resources of one kind.
 type Field<T> = fn(&Settings) -> &Entries<T>;

@@ -5,11 +5,10 @@ use proto::admin::{GateSettings, SetGateRequest};
 
 use super::context::{Merge, Transition};
 use super::{Kind, Objection, Settings, signers, spell};
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{self, Environment, boolean, word};
+use crate::commands::policies::apply::values::{self, boolean, word};
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
+};
 
 const KEYS: &[&str] = &["prefix", "tags", "signed_by", "deny", "fixable", "allow_unscanned", "pulls", "observe"];
 pub(crate) const SECTION: Section = Section { name: "gate", label: "gate", identity: "prefix", keys: KEYS };

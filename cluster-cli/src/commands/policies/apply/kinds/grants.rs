@@ -7,11 +7,10 @@ use toml::Value;
 use super::context::{Merge, Transition};
 use super::{Kind, Names, Objection, Settings, spell};
 use crate::commands::access::permissions::{NETWORK_PREFIX, canonical_grantee, parse_permissions, permission_names};
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{self, Environment, word};
+use crate::commands::policies::apply::values::{self, word};
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
+};
 
 const KEYS: &[&str] = &["grantee", "prefix", "permissions", "tags"];
 pub(crate) const SECTION: Section = Section { name: "grant", label: "grant to", identity: "grantee", keys: KEYS };

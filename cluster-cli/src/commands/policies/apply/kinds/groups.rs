@@ -5,11 +5,9 @@ use proto::admin::{SetGroupRequest, WarningCode};
 
 use super::context::{Merge, Transition};
 use super::{Kind, Names, Objection, Settings, note_on_accounts, spell};
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{self, Environment};
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields, values,
+};
 
 const KEYS: &[&str] = &["name", "members"];
 pub(crate) const SECTION: Section = Section { name: "group", label: "group", identity: "name", keys: KEYS };

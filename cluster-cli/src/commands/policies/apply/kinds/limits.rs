@@ -7,11 +7,10 @@ use toml::Value;
 
 use super::context::{Merge, Transition};
 use super::{Kind, Objection, Settings, note_on_accounts, spell};
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{Environment, boolean};
+use crate::commands::policies::apply::values::boolean;
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
+};
 
 const KEYS: &[&str] = &["subject", "requests", "burst", "manifest_pushes", "bandwidth", "observe", "unlimited"];
 pub(crate) const SECTION: Section = Section { name: "limit", label: "limit for", identity: "subject", keys: KEYS };

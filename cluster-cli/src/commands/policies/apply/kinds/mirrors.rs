@@ -7,11 +7,10 @@ use super::connection::Connection;
 use super::context::{Merge, Transition};
 use super::{Kind, Objection, Settings, spell};
 use crate::commands::mirror::default_name;
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{self, Environment, boolean, word};
+use crate::commands::policies::apply::values::{self, boolean, word};
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
+};
 
 #[rustfmt::skip]
 const KEYS: &[&str] = &[

@@ -10,11 +10,10 @@ use toml::Value;
 
 use super::context::{Merge, Transition};
 use super::{Kind, Names, Objection, Settings, Snapshot};
-use crate::commands::policies::apply::document::{self, Table};
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{self, Environment, switch, word};
+use crate::commands::policies::apply::values::{self, switch, word};
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, document, fields,
+};
 use crate::output::units;
 use crate::value_parsers::durability;
 

@@ -10,11 +10,10 @@ use toml::Value;
 
 use super::context::{Merge, Transition};
 use super::{Kind, Objection, Settings, spell};
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{self, Environment, word};
+use crate::commands::policies::apply::values::{self, word};
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
+};
 use crate::commands::robot::DEFAULT_ROBOT_TTL_MS;
 use crate::value_parsers::duration_ms;
 

@@ -6,11 +6,9 @@ use proto::admin::SetRoleRequest;
 
 use super::context::{Merge, Transition};
 use super::{Kind, Objection, Settings, note_on_accounts, spell};
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::Fields;
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{self, Environment};
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, values,
+};
 
 const KEYS: &[&str] = &["grantee", "role"];
 pub(crate) const SECTION: Section = Section { name: "role", label: "role of", identity: "grantee", keys: KEYS };

@@ -5,11 +5,9 @@ use proto::admin::{ScanDatabaseSettings, SetScanDatabaseRequest};
 
 use super::context::{Merge, Transition};
 use super::{Kind, Settings, spell};
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::Environment;
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
+};
 use crate::value_parsers::duration_ms;
 
 const KEYS: &[&str] = &["artifact", "java", "max_age"];

@@ -7,11 +7,10 @@ use proto::admin::{NewScanException, ScanException, ScanExceptionKey, SetScanExc
 
 use super::context::{Merge, Transition};
 use super::{Kind, Settings, spell};
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::Fields;
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{self, Environment, word};
+use crate::commands::policies::apply::values::{self, word};
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table,
+};
 use crate::value_parsers::repository;
 
 const KEYS: &[&str] = &["advisory", "scope", "package", "reason", "expires"];

@@ -5,11 +5,10 @@ use proto::admin::{SetSignerRequest, SignerTrust};
 
 use super::context::{Merge, Transition};
 use super::{Kind, Settings, spell};
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{self, Environment, word};
+use crate::commands::policies::apply::values::{self, word};
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
+};
 
 const KEYS: &[&str] = &["name", "key", "key_file", "issuer", "identity", "trusted_root", "trusted_root_file"];
 pub(crate) const SECTION: Section = Section { name: "signer", label: "signer", identity: "name", keys: KEYS };

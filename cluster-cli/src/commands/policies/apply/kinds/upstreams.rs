@@ -10,11 +10,10 @@ use proto::admin::{
 use super::connection::Connection;
 use super::context::{Merge, Transition};
 use super::{Kind, Objection, Settings, spell};
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{self, Environment, duration_ms, word};
+use crate::commands::policies::apply::values::{self, duration_ms, word};
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
+};
 use crate::value_parsers::bytes;
 
 #[rustfmt::skip]

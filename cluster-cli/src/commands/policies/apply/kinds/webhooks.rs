@@ -10,11 +10,10 @@ use proto::admin::{AddWebhook, ChangeWebhookRequest, WebhookSettings};
 
 use super::context::{Merge, Transition};
 use super::{Kind, Names, Objection, Settings, spell};
-use crate::commands::policies::apply::document::Table;
-use crate::commands::policies::apply::fields::{self, Fields};
-use crate::commands::policies::apply::resource::{Entries, ResourceId, Section};
-use crate::commands::policies::apply::steps::{Phase, Request, Step};
-use crate::commands::policies::apply::values::{self, Environment, word};
+use crate::commands::policies::apply::values::{self, word};
+use crate::commands::policies::apply::{
+    Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
+};
 
 #[rustfmt::skip]
 const KEYS: &[&str] = &[

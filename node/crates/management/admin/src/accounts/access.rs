@@ -12,15 +12,12 @@ use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, Inactivity};
 use state::command::{AuthChange, Command};
 use state::rows::{Actions, Principal, TagFilter};
 
-use crate::error::Error;
-use crate::operation::Operation;
 use crate::parse::parse_repository;
-use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
 use crate::types::{
     Actions as ApiActions, Grant as ApiGrant, Principal as ApiPrincipal, RequireLoginRequest, RequireLoginResponse,
     ShowAccessRequest, ShowAccessResponse, WarningCode,
 };
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services};
 
 #[boxed]
 impl Mutation<RequireLoginResponse> for RequireLoginRequest {

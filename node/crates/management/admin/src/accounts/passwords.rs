@@ -13,8 +13,7 @@ use state::command::{Command, TeamChange};
 use state::rows::Principal;
 use tokio::sync::Semaphore;
 
-use crate::error::{Error, ErrorKind};
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
+use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Plan};
 
 /// Per user and minute. Further passwords count as changed, so that dry runs cannot be used to guess the current one.
 const MISMATCHES_MAX: u32 = 10;

@@ -7,12 +7,10 @@ use state::Resource;
 use state::access::{AccessControl, GROUP_PREFIX};
 use state::command::{AuthChange, Command, IdentityChange};
 
-use crate::error::{Error, ErrorKind, VERSION_HINT};
-use crate::operation::Operation;
-use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
+use crate::error::VERSION_HINT;
 use crate::types::set_rate_limit_request::Change;
 use crate::types::{ListRateLimitsRequest, ListRateLimitsResponse, SetRateLimitRequest, WarningCode};
+use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Services, Settings};
 
 const RULE_HINT: &str = "correct the rule; see docs/operating/rate-limits.md";
 

@@ -5,11 +5,8 @@ use domain::Role;
 use state::access::{ALL_CLIENTS, AccessControl};
 use state::command::{AuthChange, Command, IdentityChange};
 
-use crate::error::{Error, ErrorKind};
-use crate::operation::Operation;
-use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
 use crate::types::{ListRolesResponse, RoleAssignment, SetRoleRequest};
+use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Services, Settings};
 
 #[boxed]
 impl Mutation for SetRoleRequest {

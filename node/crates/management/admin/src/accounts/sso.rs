@@ -15,13 +15,13 @@ use state::outcome::{InvalidCommand, Refusal};
 use state::rows;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::{Error, VERSION_HINT};
-use crate::phase::Services;
+use crate::error::VERSION_HINT;
 use crate::types::change_sso_request::Change;
 use crate::types::{
     AddSsoIssuerRequest, ChangeSsoRequest, ChangeSsoResponse, LinkSsoUserRequest, ListSsoIssuersResponse, SsoClaim,
     SsoGroupMapping, SsoIssuer,
 };
+use crate::{Error, Services};
 
 const DAY_MS: u64 = 86_400_000;
 const TEXT_BYTES_MAX: usize = 255;

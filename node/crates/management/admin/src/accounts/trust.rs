@@ -13,14 +13,14 @@ use state::rows::{self, AdmissionToken, OidcBinding, Operator, TokenPurpose};
 use state::view::{Error as StateError, View};
 use tls::{Caller, verify_token_proof};
 
-use crate::error::{Error, ErrorKind, VERSION_HINT};
-use crate::phase::Services;
+use crate::error::VERSION_HINT;
 use crate::types::{
     BindOidcRequest, BindOidcResponse, CreateTokenRequest, CreateTokenResponse, EnrolRequest, EnrolResponse,
     OidcBinding as ApiOidcBinding, Operator as ApiOperator, PendingToken as ApiPendingToken, RemoveOperatorRequest,
     RemoveOperatorResponse, RevokeTokenRequest, RevokeTokenResponse, RotateSecretsResponse, ShowTrustResponse,
     TrustAnchors,
 };
+use crate::{Error, ErrorKind, Services};
 
 /// Lifetime of an operator's OIDC login, in cluster time. Covers a working day.
 const SESSION_MS: u64 = 12 * 3_600_000;

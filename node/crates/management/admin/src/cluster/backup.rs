@@ -8,10 +8,8 @@ use consensus::{Origin, ReadConsistency};
 use futures_util::{Stream, stream};
 
 use crate::activity::audit::record_action;
-use crate::error::Error;
-use crate::phase::Services;
-use crate::secrets;
 use crate::types::{BackupPart, BackupRequest};
+use crate::{Error, Services, secrets};
 
 pub type BackupStream = Pin<Box<dyn Stream<Item = Result<BackupPart, Error>> + Send>>;
 

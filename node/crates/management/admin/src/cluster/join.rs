@@ -4,10 +4,8 @@ use boxed::boxed;
 use consensus::{Identity, bootstrap};
 use domain::{MemberName, RegionName};
 
-use crate::error::Error;
 use crate::peers::fetch_cluster_id;
-use crate::phase::Services;
-use crate::readiness;
+use crate::{Error, Services, readiness};
 
 /// Succeeds if the request names this node's region and member, and `address` belongs to a node of its cluster.
 #[boxed]

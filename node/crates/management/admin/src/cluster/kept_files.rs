@@ -8,11 +8,9 @@ use futures_util::future::join_all;
 use replication::handle::{FileCount, KeptFiles};
 
 use crate::activity::audit::record_action;
-use crate::error::Error;
 use crate::peers::forward_confirmation;
-use crate::phase::Services;
-use crate::problem::ProblemCode;
 use crate::types::{ConfirmRestoreRequest, ConfirmRestoreResponse, Problem, UnconfirmedStore};
+use crate::{Error, ProblemCode, Services};
 
 fn describe(count: &FileCount) -> String {
     let noun = if count.files == 1 { "file" } else { "files" };

@@ -10,10 +10,10 @@ use state::View;
 use state::command::{Command, ConsensusChange, MemberFlag};
 use state::rows::{self, LeaderPlacement, MemberState, TimingSetting};
 
-use crate::error::{Error, REGIONS_HINT};
+use crate::error::REGIONS_HINT;
 use crate::members::{Selection, Selector};
-use crate::phase::Services;
 use crate::types::{MemberRef, SetConsensusRequest, SetConsensusResponse};
+use crate::{Error, Services};
 
 #[boxed]
 pub async fn set(

@@ -7,15 +7,15 @@ use boxed::boxed;
 use consensus::{Origin, TransferError};
 use domain::{NodeId, RegionId};
 use futures_util::future::join_all;
+use state::View;
 use state::command::{Command, ConsensusChange};
 use state::rows::{LeaderPlacement, Member};
-use state::view::View;
 
 use crate::activity::audit::record_action;
-use crate::error::{Error, STATUS_HINT};
+use crate::error::STATUS_HINT;
 use crate::peers::{fetch_status, forward_transfer};
-use crate::phase::Services;
 use crate::types::{TransferLeaderRequest, TransferLeaderResponse};
+use crate::{Error, Services};
 
 const PIN_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -2,16 +2,15 @@
 
 use boxed::boxed;
 use consensus::{Origin, ProposeError, ReadConsistency};
-use state::command::Command;
+use state::Command;
 use state::outcome::{GroupingRefusal, InvalidCommand, Refusal};
 use state::rows::{ImportPhase, Placement, Region};
 use state::view::{Error as StateError, View};
 
 use crate::cluster::protections::lost_protections;
-use crate::error::Error;
 use crate::members::Selector;
-use crate::phase::Services;
 use crate::types::{MergeRegionRequest, MergeRegionResponse};
+use crate::{Error, Services};
 
 #[boxed]
 pub async fn merge(

@@ -16,10 +16,11 @@ use runtime::clock;
 use state::view::{Error as StateError, View};
 use tokio_util::sync::CancellationToken;
 
+use crate::Services;
 use crate::cluster::status::{fill_availability, fill_quorum, member_status, node_status, replicated_status};
 use crate::monitor::at_risk::Report;
 use crate::monitor::{Check, Monitor, Overview};
-use crate::phase::{Phase, Services};
+use crate::phase::Phase;
 use crate::types::NodeStatusResponse;
 
 /// Requests at the same revision share an overview for this long.

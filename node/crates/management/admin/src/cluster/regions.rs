@@ -11,11 +11,9 @@ use state::command::MemberFlag;
 
 pub use self::leave::{cancel_leave, leave};
 use self::target::Target;
-use crate::error::Error;
 use crate::members::{Selection, Selector};
-use crate::operation::Operation;
-use crate::runner::{Action, Context, Mutation, Plan};
 use crate::types::{CordonRequest, MemberRef, PauseRequest, WarningCode};
+use crate::{Action, Context, Error, Mutation, Operation, Plan};
 
 /// How long the plan of a cordon waits for the first check of a node that has just joined.
 const FIRST_CHECK_WAIT: Duration = Duration::from_secs(3);

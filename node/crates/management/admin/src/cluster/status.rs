@@ -13,20 +13,18 @@ use state::view::{Error as StateError, View};
 
 use crate::accounts::trust::trust_anchors;
 use crate::activity::events;
-use crate::availability_watch;
 use crate::cluster::latency;
-use crate::error::Error;
 use crate::members::shares_bucket;
 use crate::peers::fetch_status;
-use crate::phase::{Phase, PhaseCell, Services};
+use crate::phase::{Phase, PhaseCell};
 use crate::policies::{policy, retention};
-use crate::problem::ProblemCode;
 use crate::readiness::HealthSnapshot;
 use crate::registries::remotes::report;
 use crate::types::{
     ClusterStatusResponse, Coordinates, Link, MemberStatus, NodeStatusResponse, Phase as ApiPhase, Problem,
     RegionMember, RegionState, RegionStatus, Scrub as ApiScrub,
 };
+use crate::{Error, ProblemCode, Services, availability_watch};
 
 /// This node's status. `process` has the fields that only the server knows: configuration and certificate problems.
 pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResponse {

@@ -8,9 +8,8 @@ use state::rows::Member;
 
 use crate::activity::audit::record_action;
 use crate::cluster::status::scrub_to_api;
-use crate::error::Error;
-use crate::phase::Services;
 use crate::types::{ComparisonResponse, RegionComparison, SyncRequest, SyncResponse};
+use crate::{Error, Services};
 
 #[boxed]
 pub async fn start(services: &Services, origin: Origin, request: SyncRequest) -> SyncResponse {

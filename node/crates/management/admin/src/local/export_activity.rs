@@ -8,7 +8,7 @@ use proto::admin::{ExportActivity, ExportRun, ExportSummary};
 use runtime::{Tasks, clock};
 use tokio::sync::Semaphore;
 
-use crate::error::Error;
+use crate::Error;
 
 const FINISHED_RUNS_MAX: usize = 20;
 pub(crate) const RUNNING_MAX: usize = 4;

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use self::summaries::Summaries;
 use self::terms::{DocumentKind, Terms};
-use crate::error::Error;
+use crate::Error;
 
 /// About 150 million entries of documents.
 const TERMS_BYTES_MAX: usize = 256 << 20;

@@ -14,8 +14,7 @@ use self::scan::Scan;
 pub use self::scan::{AffectedImage, Loss};
 use super::demand::Demand;
 use super::polling::Poller;
-use crate::error::Error;
-use crate::phase::Services;
+use crate::{Error, Services};
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The pause after a scan is this multiple of its duration, which limits scans to a tenth of one core.

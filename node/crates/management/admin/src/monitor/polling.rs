@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 
 use super::demand::Demand;
+use crate::Services;
 use crate::peers::fetch_status;
-use crate::phase::Services;
 use crate::types::NodeStatusResponse;
 
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -23,11 +23,10 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use self::plan::Plan;
 use self::send::{Sender, Stop};
 use crate::activity::audit::record_action;
-use crate::error::{Error, ErrorKind};
 use crate::local::export_activity::RUNNING_MAX;
 use crate::parse::parse_repository;
-use crate::phase::Services;
 use crate::policies::residency::check_export;
+use crate::{Error, ErrorKind, Services};
 pub use proto::admin::{ExportPart, ExportRequest};
 
 pub use self::options::Options;

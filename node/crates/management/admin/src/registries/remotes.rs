@@ -11,15 +11,14 @@ pub(crate) mod upstreams;
 use boxed::boxed;
 use consensus::ReadConsistency;
 use futures_util::future::join_all;
-use state::view::View;
+use state::View;
 
-use crate::error::Error;
 use crate::peers::fetch_status;
-use crate::phase::Services;
 use crate::types::{
     ShowImportsRequest, ShowImportsResponse, ShowMirrorsRequest, ShowMirrorsResponse, ShowUpstreamsRequest,
     ShowUpstreamsResponse,
 };
+use crate::{Error, Services};
 
 async fn current_view(services: &Services) -> Result<View, Error> {
     Ok(services.metadata.view(ReadConsistency::Pull, None).await?)

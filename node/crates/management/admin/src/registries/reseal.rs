@@ -9,7 +9,7 @@ use consensus::{Origin, WatchTopic};
 use state::command::{Command, RemoteChange};
 use tokio_util::sync::CancellationToken;
 
-use crate::phase::Services;
+use crate::Services;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

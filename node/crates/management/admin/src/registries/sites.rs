@@ -7,11 +7,8 @@ use events::SiteLag;
 use itertools::Itertools as _;
 use state::command::{Command, EventsChange};
 
-use crate::error::{Error, ErrorKind};
-use crate::operation::Operation;
-use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
 use crate::types::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest, RemoveSiteResponse, SiteStatus};
+use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Services};
 
 const PAGE_ROWS_DEFAULT: usize = 100;
 const ACCOUNTS_SHOWN_MAX: usize = 10;

@@ -10,10 +10,8 @@ use serde::{Deserialize, Serialize};
 use state::rows::AuditEntry;
 
 use crate::activity::audit::AuditFilter;
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::{Page, page_size};
-use crate::runner::Context;
+use crate::resources::paging::page_size;
+use crate::{Context, Error, Operation, Page};
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 pub struct ListAudit {

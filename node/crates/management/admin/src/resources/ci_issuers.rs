@@ -4,12 +4,9 @@ use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context};
 use crate::syntax::PREFIX;
 use crate::types::{ApproveIssuerRequest, ApprovedIssuer};
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 const URL_BYTES_MAX: usize = state::rows::ApprovedIssuer::URL_BYTES_MAX;
 

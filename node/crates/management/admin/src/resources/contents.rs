@@ -9,11 +9,10 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::inventory;
-use crate::error::Error;
 use crate::images::inventory::{REQUEST_WAIT, add_contents, download_blob};
 use crate::resources::download::Download;
-use crate::runner::Context;
 use crate::types::{ShowImageRequest, ShowImageResponse};
+use crate::{Context, Error};
 
 pub fn may_pull(context: &Context, repository: &str) -> bool {
     RepositoryName::parse(repository).is_ok_and(|name| context.viewer().permissions(&name).actions.pull)

@@ -4,10 +4,9 @@ use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::error::Error;
 use crate::images::trash::{self, Scope, TrashOperation};
-use crate::runner::{Change, Context};
 use crate::syntax::TAG;
+use crate::{Change, Context, Error};
 
 pub(super) type ChangeResult = Result<Change<TrashOperation>, Error>;
 

@@ -5,10 +5,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::{Resource, rows};
 
-use crate::error::Error;
 use crate::images::description::summary;
-use crate::runner::{Change, Context};
 use crate::types::SetDescriptionRequest;
+use crate::{Change, Context, Error};
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub struct DescriptionName {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 
-use crate::error::Error;
+use crate::Error;
 
 pub struct Download {
     /// Of ASCII letters, digits and `._-`.

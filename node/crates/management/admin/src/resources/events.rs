@@ -10,9 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use state::rows::EventData;
 
-use crate::error::Error;
-use crate::resources::paging::{Page, page_size};
-use crate::runner::Context;
+use crate::resources::paging::page_size;
+use crate::{Context, Error, Page};
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 pub struct ListEvents {

@@ -7,13 +7,10 @@ use futures_util::TryStreamExt;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::error::Error;
-use crate::operation::Operation;
 use crate::registries::export::{Options, export, to_tar};
 use crate::resources::download::Download;
-use crate::runner::Context;
 use crate::syntax::describe_prefix;
-use crate::visibility::Visibility;
+use crate::{Context, Error, Operation, Visibility};
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 pub struct ExportImages {

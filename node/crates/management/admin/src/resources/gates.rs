@@ -8,12 +8,10 @@ use serde::{Deserialize, Serialize};
 use state::Resource;
 use state::rows::GateRow;
 
-use crate::error::Error;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context};
 use crate::supply_chain::gates::{check, settings};
 use crate::syntax::{NAME, POLICY_GLOB, PREFIX, describe_prefix};
 use crate::types::{CheckGateRequest, CheckGateResponse, GatePreview, GateSettings, SetGateRequest};
+use crate::{Change, Context, Error, Listing, Page};
 
 /// A gate needs `signed_by`, `deny` or both.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -12,12 +12,9 @@ use state::access::{GROUP_PREFIX, covers, is_public_grantee};
 use state::rows::{self, Actions};
 
 use crate::accounts::access::grants::{is_editable, subject};
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context};
 use crate::syntax::{GLOB, GRANTEE, PREFIX};
 use crate::types::SetGrantRequest;
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Grant {

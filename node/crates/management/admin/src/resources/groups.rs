@@ -11,12 +11,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::access::{AccessControl, covers};
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context};
 use crate::syntax::{ACCOUNT, GROUP, team_namespace};
 use crate::types::SetGroupRequest;
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct Group {

@@ -3,11 +3,9 @@
 use auth::sso::Settings;
 use boxed::boxed;
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Backend, Context};
+use crate::runner::Backend;
 use crate::types::{RoleAssignment, SsoIssuer};
+use crate::{Context, Error, Listing, Operation, Page};
 
 #[boxed]
 pub async fn roles(context: &Context, input: Listing) -> Result<Page<RoleAssignment>, Error> {

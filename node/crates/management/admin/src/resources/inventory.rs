@@ -5,10 +5,8 @@ mod history;
 
 use boxed::boxed;
 
-use crate::error::{Error, ErrorKind};
 use crate::images::inventory;
-use crate::runner::Context;
-use crate::types;
+use crate::{Context, Error, ErrorKind, types};
 pub use history::{TagInput, TagTarget, history, rollback, tag};
 
 const ATTEMPTS_MAX: usize = 4;

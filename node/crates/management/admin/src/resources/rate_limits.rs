@@ -6,11 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context};
 use crate::syntax::SUBJECT;
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 /// Each account gets these limits on each node. What is null is unlimited.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]

@@ -10,12 +10,9 @@ use serde::{Deserialize, Serialize};
 use state::rows;
 
 use super::status::{self, Region};
-use crate::error::Error;
 use crate::monitor::at_risk::Loss;
-use crate::operation::Operation;
-use crate::resources::paging::{NoInput, Page};
-use crate::runner::{Change, Context};
 use crate::types::{CordonRequest, MemberRef, PauseRequest};
+use crate::{Change, Context, Error, NoInput, Operation, Page};
 
 #[derive(Default, Deserialize, JsonSchema)]
 pub struct ListRegions {

@@ -5,10 +5,9 @@ use domain::limits::REPOSITORY_NAME_BYTES_MAX;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::error::Error;
-use crate::runner::{Change, Context};
 use crate::syntax::REPOSITORY;
 use crate::types::{RetagImageRequest, RetagImageResponse};
+use crate::{Change, Context, Error};
 
 /// `If-Match` and `If-None-Match` apply to the tag that is set.
 #[derive(Deserialize, JsonSchema)]

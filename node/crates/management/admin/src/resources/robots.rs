@@ -20,12 +20,9 @@ use state::rows::Principal;
 
 use self::first_grant::FirstGrant;
 pub use self::login::RobotLogin;
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context};
 use crate::syntax::{GLOB, NAME, ROBOT, team_namespace};
 use crate::types::{Groups, RemovePrincipalRequest, SetPrincipalRequest, WarningCode};
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 /// The default lifetime of a robot that has no owner.
 const TTL_MS: u64 = 365 * 86_400_000;

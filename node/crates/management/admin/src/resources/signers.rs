@@ -1,18 +1,16 @@
 //! Signers. A response shows a key only by its fingerprint.
 
 use boxed::boxed;
+use health::wire::non_empty;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
 use state::rows::{self, GateRow};
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context};
 use crate::supply_chain::signers;
 use crate::syntax::NAME;
 use crate::types::{self, SetSignerRequest, SignerTrust};
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "TrustedSigner")]
@@ -58,10 +56,6 @@ pub fn refuse_private_key(text: &str) -> Result<(), Error> {
     Ok(policy::gates::refuse_private_key(text)?)
 }
 
-fn present(text: String) -> Option<String> {
-    (!text.is_empty()).then_some(text)
-}
-
 fn find(context: &Context, name: &str) -> Result<rows::Signer, Error> {
     NAME.check(name)?;
     let unknown = || Error::not_found(format!("there is no signer `{name}`"), "list the signers to check the name");
@@ -72,11 +66,11 @@ fn describe(context: &Context, signer: types::Signer) -> Result<Signer, Error> {
     Ok(Signer {
         etag: context.etag(&Resource::Signer(signer.name.clone()))?,
         name: signer.name,
-        fingerprint: present(signer.fingerprint),
-        issuer: present(signer.issuer),
-        identity: present(signer.identity),
+        fingerprint: non_empty(signer.fingerprint),
+        issuer: non_empty(signer.issuer),
+        identity: non_empty(signer.identity),
         has_trusted_root: signer.has_trusted_root,
-        trusted_root: signer.trust.and_then(|trust| present(trust.trusted_root)),
+        trusted_root: signer.trust.and_then(|trust| non_empty(trust.trusted_root)),
         gates: signer.gates,
         changed_by: signer.changed_by,
         changed_at_ms: signer.changed_at_ms,

@@ -4,11 +4,9 @@ use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::runner::{Change, Context};
 use crate::syntax::REMOTE;
 use crate::types::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest};
+use crate::{Change, Context, Error, Operation};
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub struct SiteName {

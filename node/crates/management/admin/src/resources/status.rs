@@ -12,10 +12,8 @@ use runtime::clock;
 use state::Resource;
 
 pub use self::model::{ClusterFigures, Location, MemberSummary, Problem, Region, RegionFigures, RegionLink, Status};
-use crate::error::Error;
 use crate::monitor::{Outage, Overview};
-use crate::resources::paging::NoInput;
-use crate::runner::Context;
+use crate::{Context, Error, NoInput};
 
 /// What every page of the console may show to any visitor.
 pub struct Summary {

@@ -6,9 +6,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::deletions::ChangeResult;
-use crate::error::Error;
 use crate::images::trash::{self, ListTrashRequest, ListTrashResponse, Scope, TrashItem, TrashOperation};
-use crate::runner::Context;
+use crate::{Context, Error};
 
 #[derive(Deserialize, JsonSchema)]
 pub struct RestoreInput {

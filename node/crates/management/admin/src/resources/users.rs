@@ -9,12 +9,10 @@ use state::Resource;
 use state::rows::Principal;
 
 use crate::accounts::passwords::hash_if_changed;
-use crate::error::{Error, ErrorKind};
-use crate::operation::Operation;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context, Mutation as _, Precondition};
+use crate::runner::{Mutation as _, Precondition};
 use crate::syntax::{NAME, USER};
 use crate::types::{Groups, RemovePrincipalRequest, SetPrincipalRequest, SetUserDisabledRequest};
+use crate::{Change, Context, Error, ErrorKind, Listing, Operation, Page};
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct User {

@@ -13,13 +13,10 @@ use state::Resource;
 pub use self::model::{Delivery, Webhook, WebhookSettings};
 use crate::activity::webhooks::belongs_to_operators;
 pub use crate::activity::webhooks::is_repository_kind;
-use crate::error::{Error, ErrorKind};
-use crate::operation::Operation;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context, Secret};
 use crate::syntax::{EVENT, REPOSITORY};
 use crate::types::change_webhook_request::Change as Action;
 use crate::types::{AddWebhook, ChangeWebhookRequest, ChangeWebhookResponse, RedeliverEvents};
+use crate::{Change, Context, Error, ErrorKind, Listing, Operation, Page, Secret};
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub struct WebhookName {

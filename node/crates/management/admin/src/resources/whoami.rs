@@ -4,9 +4,7 @@ use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::error::Error;
-use crate::resources::paging::NoInput;
-use crate::runner::Context;
+use crate::{Context, Error, NoInput};
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct Identity {

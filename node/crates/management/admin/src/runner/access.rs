@@ -1,8 +1,7 @@
 //! The access rule that every route of the API and the console declares. Their routers enforce it.
 
 use super::context::Context;
-use crate::error::Error;
-use crate::operation::Operation;
+use crate::{Error, Operation};
 
 /// The least that a caller needs. The query or change then decides about the things that the request names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! Builds `cluster-cli` command lines that are safe to paste into a shell.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 
 /// The default is empty, for a change that no command makes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, derive_more::Display, PartialEq, Eq)]
 pub struct CliCommand(String);
 
 impl CliCommand {
@@ -43,12 +43,6 @@ impl CliCommand {
     /// Runs `next` if this command succeeds.
     pub fn and(self, next: CliCommand) -> CliCommand {
         CliCommand(format!("{self} && {next}"))
-    }
-}
-
-impl Display for CliCommand {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.0)
     }
 }
 

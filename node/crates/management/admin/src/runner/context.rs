@@ -14,11 +14,9 @@ use state::{MANAGEMENT_LEVEL, Resource, View};
 use tokio_util::sync::CancellationToken;
 
 use super::precondition::Precondition;
-use crate::error::{Error, ErrorKind, LOGIN_HINT};
-use crate::operation::Operation;
-use crate::phase::Services;
+use crate::error::LOGIN_HINT;
 use crate::syntax::REPOSITORY;
-use crate::visibility::Visibility;
+use crate::{Error, ErrorKind, Operation, Services, Visibility};
 
 /// The parts of a node that operations use.
 pub struct Backend {

@@ -1,6 +1,6 @@
 //! A change before it is made: its description, and the commands that make it.
 
-use state::command::Command;
+use state::Command;
 
 use super::change::{Action, Change, Detail, Summary};
 use super::cli_command::CliCommand;

@@ -6,14 +6,13 @@ use std::time::Duration;
 use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::Revision;
-use state::command::Command;
-use state::{Condition, Resource};
+use state::{Command, Condition, Resource};
 use tokio::time::timeout;
 
 use super::change::Change;
 use super::context::{Backend, Context};
 use super::plan::Plan;
-use crate::error::{Error, ErrorKind};
+use crate::{Error, ErrorKind};
 
 /// Attempts of a change that keeps losing against concurrent changes of the same resource.
 pub const ATTEMPTS_MAX: usize = 16;

@@ -11,14 +11,12 @@ use state::command::{Command, GateChange};
 use state::rows::{self, Gate, GateRow, LastChange};
 use state::{Resource, View};
 
-use crate::error::Error;
-use crate::operation::Operation;
 use crate::paging::page_after;
-use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings, non_empty};
+use crate::runner::non_empty;
 use crate::types::{
     ListSignersRequest, ListSignersResponse, SetSignerRequest, SetSignerResponse, Signer, SignerTrust, WarningCode,
 };
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings};
 
 /// The gates that a change's warnings name.
 const GATES_LISTED_MAX: usize = 20;

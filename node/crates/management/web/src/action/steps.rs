@@ -3,10 +3,7 @@
 use maud::{Markup, html};
 
 use super::{Flow, Outcome};
-use crate::form::Field;
-use crate::page::Page;
-use crate::ui::{self, Tone};
-use crate::{error_page, params};
+use crate::{Field, Page, Tone, error_page, params, ui};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {

@@ -6,9 +6,7 @@ use api::{Error, NoInput};
 use maud::{Markup, html};
 
 use super::{grants, input, parts, robot_actions, robots};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, NamespaceTab, Tone};
+use crate::{Icon, NamespaceTab, Nav, Page, PageRequest, Tone, ui};
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let name = request.api.require_account()?;

@@ -7,10 +7,7 @@ use api::resources::users::{self, AccountKind};
 use maud::{Markup, html};
 
 use super::{input, parts};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Icon};
+use crate::{Field, Icon, Nav, Page, PageRequest, ui};
 
 /// A longer list of tags appears only in the details of its record.
 const TAGS_BYTES_MAX: usize = 60;

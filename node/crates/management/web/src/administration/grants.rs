@@ -8,12 +8,7 @@ use itertools::Itertools as _;
 use maud::{Markup, html};
 
 use super::{input, parts};
-use crate::action::{self, Form, Outcome};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, NamespaceTab, Tone};
+use crate::{Field, Form, Icon, NamespaceTab, Nav, Outcome, PageRequest, Route, Tone, action, ui};
 
 const NEW: &str = "/console/grant/new";
 const EDIT: &str = "/console/grant/edit";

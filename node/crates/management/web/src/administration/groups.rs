@@ -1,18 +1,12 @@
 //! Lists groups and changes their members.
 
-use admin::operation::Operation;
 use api::resources::groups::{self, Group, GroupName, PutGroup};
-use api::{Access, Error};
+use api::{Access, Error, Operation};
 use domain::role::team_name;
 use maud::{Markup, html};
 
 use super::{input, parts};
-use crate::action::{self, Form, Outcome};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, NamespaceTab};
+use crate::{Field, Form, Icon, NamespaceTab, Nav, Outcome, PageRequest, Route, action, ui};
 
 pub(super) const NEW: &str = "/console/admin/group/new";
 const EDIT: &str = "/console/admin/group/edit";

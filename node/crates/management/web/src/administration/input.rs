@@ -6,7 +6,7 @@ use std::str::FromStr;
 use api::{Error, ErrorKind, Listing};
 use domain::units::{parse_duration_ms, parse_size};
 
-use crate::request::PageRequest;
+use crate::PageRequest;
 
 pub(crate) const ROWS_PER_PAGE: u32 = 50;
 /// Stands for the empty prefix in a form, so that leaving a field blank never selects every repository.

@@ -1,19 +1,13 @@
 //! Lists, approves and withdraws the issuers that teams may use for CI identities.
 
-use admin::operation::Operation;
 use api::resources::ci_issuers::{self, Approval};
 use api::resources::namespaces::{NamespaceListing, access};
-use api::{Access, Error, Listing};
+use api::{Access, Error, Listing, Operation};
 use itertools::Itertools as _;
 use maud::{Markup, html};
 
 use super::{input, parts};
-use crate::action::{self, Form, Outcome};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon};
+use crate::{Field, Form, Icon, Nav, Outcome, PageRequest, Route, action, ui};
 
 const APPROVE: &str = "/console/admin/issuer/approve";
 const WITHDRAW: &str = "/console/admin/issuer/withdraw";

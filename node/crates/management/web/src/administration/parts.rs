@@ -4,10 +4,7 @@ use api::resources::status;
 use api::{Change, Detail, Error, NoInput};
 use maud::{Markup, html};
 
-use crate::action::Outcome;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, NamespaceTab, Tone};
+use crate::{Icon, NamespaceTab, Nav, Outcome, PageRequest, Tone, ui};
 
 pub(crate) const ACCOUNT: &str = "/console/account";
 pub(crate) const AUDIT: &str = "/console/admin/audit";

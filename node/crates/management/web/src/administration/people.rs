@@ -1,14 +1,11 @@
 //! The tabs of users, robots, groups, grants, roles, CI issuers and rate limits.
 
-use admin::operation::Operation;
-use api::Error;
 use api::resources::identity;
+use api::{Error, Operation};
 use maud::{Markup, html};
 
 use super::{grants, groups, input, issuers, parts, rate_limits, robot_actions, robots, users};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui;
+use crate::{Nav, Page, PageRequest, ui};
 
 const TABS: [(&str, &str); 7] = [
     ("users", "Users"),

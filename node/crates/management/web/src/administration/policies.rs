@@ -6,9 +6,7 @@ use maud::{Markup, html};
 
 use super::policy_actions::{EDIT, NEW, REMOVE, describe_durability};
 use super::{input, parts};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, NamespaceTab, Tone};
+use crate::{Icon, NamespaceTab, Nav, Page, PageRequest, Tone, ui};
 
 const HEADINGS: &[&str] = &["Namespace", "Replication locations", "Quota", "Retention", "Immutable tags", "Trash", ""];
 const TEAM_LINKS_MAX: usize = 10;

@@ -1,18 +1,12 @@
 //! Creates, edits and removes policies.
 
-use admin::operation::Operation;
-use admin::types::values::Resource;
 use api::resources::policies::{self, Policy, PolicyName, PolicySettings, PutPolicy, QuotaLimits, RetentionRules};
-use api::{Access, Error};
+use api::{Access, Error, Operation, Resource};
 use domain::units::{exact_duration, exact_size};
 use itertools::Itertools as _;
 
 use super::{input, parts};
-use crate::action::{self, Form, Outcome};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
+use crate::{Field, Form, Nav, Outcome, PageRequest, Route, action};
 
 pub(super) const NEW: &str = "/console/admin/policies/new";
 pub(super) const EDIT: &str = "/console/admin/policies/edit";

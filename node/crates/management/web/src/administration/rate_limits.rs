@@ -1,19 +1,12 @@
 //! Lists, sets and removes rate limits.
 
-use admin::operation::Operation;
-use admin::types::values::Resource;
 use api::resources::rate_limits::{self, PutRateLimit, RateLimitName};
-use api::{Access, Error};
+use api::{Access, Error, Operation, Resource};
 use domain::rate_limit::{Rate, RateLimit, parse_bandwidth, parse_burst};
 use maud::{Markup, html};
 
 use super::{input, parts};
-use crate::action::{self, Form, Outcome};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon};
+use crate::{Field, Form, Icon, Nav, Outcome, PageRequest, Route, action, ui};
 
 pub(super) const NEW: &str = "/console/admin/limit/new";
 const EDIT: &str = "/console/admin/limit/edit";

@@ -8,7 +8,7 @@ mod mirrors;
 mod sites;
 mod upstreams;
 
-use crate::route::Route;
+use crate::Route;
 
 pub(super) fn routes() -> impl Iterator<Item = Route> {
     let areas = [

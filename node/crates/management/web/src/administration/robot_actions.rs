@@ -1,20 +1,13 @@
 //! Creates robots together with their first grant, and renews, edits and deletes them.
 
-use admin::operation::Operation;
-use admin::types::values::Resource;
 use api::resources::robots::{self, Federation, PutRobot, RenewRobot, Robot, RobotLogin, RobotName};
-use api::{Access, Error};
+use api::{Access, Error, Operation, Resource};
 use domain::RepositoryName;
 use domain::role::team_name;
 use maud::{Markup, html};
 
 use super::{grants, groups, input, issuers, parts};
-use crate::action::{self, Form, Outcome};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, NamespaceTab};
+use crate::{Field, Form, NamespaceTab, Nav, Outcome, PageRequest, Route, action, ui};
 
 pub(super) const NEW: &str = "/console/admin/robot/new";
 pub(super) const NEW_OWN: &str = "/console/account/robot/new";

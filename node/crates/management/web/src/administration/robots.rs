@@ -8,9 +8,7 @@ use maud::{Markup, html};
 
 use super::robot_actions::{DELETE, EDIT, RENEW, get};
 use super::{grants, input, parts};
-use crate::page::Page;
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, Tone};
+use crate::{Icon, Page, PageRequest, Tone, ui};
 
 /// A list reads one page of grants for all of its robots, and shows a few for each.
 const GRANTS_READ_MAX: u32 = 1000;

@@ -6,7 +6,7 @@ mod overrides;
 mod scanning;
 mod signers;
 
-use crate::route::Route;
+use crate::Route;
 
 pub(super) fn routes() -> Vec<Route> {
     [gates::routes(), signers::routes(), overrides::routes(), scanning::routes()].into_iter().flatten().collect()

@@ -8,11 +8,7 @@ use health::images::image_name;
 use maud::{Markup, html};
 
 use super::{input, parts};
-use crate::action::{self, Form, Outcome};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, Tone};
+use crate::{Form, Icon, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
 
 pub(crate) const SUBTITLE: &str = "Deleted images, tags and repositories that can still be restored.";
 const RESTORE: &str = "/console/trash/restore";

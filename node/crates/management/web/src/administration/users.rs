@@ -1,18 +1,11 @@
 //! Lists, shows and changes users.
 
-use admin::operation::Operation;
-use admin::types::values::Resource;
 use api::resources::users::{self, PutUser, User, UserName};
-use api::{Access, Error};
+use api::{Access, Error, Operation, Resource};
 use maud::{Markup, html};
 
 use super::{grants, groups, input, parts, robots};
-use crate::action::{self, Form, Outcome};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, Tone};
+use crate::{Field, Form, Icon, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
 
 pub(super) const NEW: &str = "/console/admin/user/new";
 const EDIT: &str = "/console/admin/user/edit";

@@ -1,21 +1,14 @@
 //! Creates and edits webhooks, and controls their deliveries.
 
-use admin::operation::Operation;
-use admin::types::values::Resource;
 use api::resources::status;
 use api::resources::webhooks::{self, PutWebhook, Redeliver, Replay, Rotate, Webhook, WebhookName, WebhookSettings};
-use api::{Access, Change, Error, NoInput, Secret};
+use api::{Access, Change, Error, NoInput, Operation, Resource, Secret};
 use domain::event::{Format, Kind};
 use domain::role::{TEAM_NAME_RULE, team_name};
 use domain::units::exact_duration;
 
 use super::{input, parts};
-use crate::action::{self, Form, Outcome};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, NamespaceTab};
+use crate::{Field, Form, NamespaceTab, Nav, Outcome, PageRequest, Route, action, ui};
 
 pub(crate) const NEW: &str = "/console/admin/webhook/new";
 pub(super) const EDIT: &str = "/console/admin/webhook/edit";

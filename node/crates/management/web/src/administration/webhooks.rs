@@ -6,9 +6,7 @@ use maud::{Markup, html};
 
 use super::webhook_actions::{self as actions, name};
 use super::{input, parts};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, NamespaceTab, Tone};
+use crate::{Icon, NamespaceTab, Nav, Page, PageRequest, Tone, ui};
 
 fn state(hook: &Webhook) -> Markup {
     match hook.state.as_str() {

@@ -6,11 +6,7 @@ use maud::{Markup, html};
 
 use super::frame;
 use crate::administration::input;
-use crate::form::Field;
-use crate::page::Page;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, NamespaceTab, Tone};
+use crate::{Field, Icon, NamespaceTab, Page, PageRequest, Route, Tone, ui};
 
 /// A longer value appears only in the details of its entry.
 const CHIP_BYTES_MAX: usize = 60;

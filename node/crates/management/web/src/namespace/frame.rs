@@ -1,12 +1,9 @@
 //! The heading and the tabs that all pages of a namespace share.
 
-use admin::operation::Operation;
-use api::Error;
+use api::{Error, Operation};
 use maud::{Markup, html};
 
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, NamespaceTab};
+use crate::{NamespaceTab, Nav, Page, PageRequest, ui};
 
 pub(super) const NAMESPACES: &str = "/console/namespaces";
 

@@ -6,10 +6,7 @@ use maud::{Markup, html};
 
 use super::frame;
 use crate::administration::{grants, groups, input, parts};
-use crate::page::Page;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, NamespaceTab};
+use crate::{Icon, NamespaceTab, Page, PageRequest, Route, ui};
 
 /// The cursor of the groups. That of the members is `after`.
 const GROUPS_CURSOR: &str = "groups_after";

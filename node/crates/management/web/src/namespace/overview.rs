@@ -1,23 +1,17 @@
 //! The list of namespaces, the first tab of one, and the form that creates one.
 
-use admin::operation::Operation;
 use admin::types::QuotaUsage;
 use api::resources::namespaces::NamespaceName;
 use api::resources::namespaces::overview::{self, CreateNamespace, Namespace};
 use api::resources::policies::QuotaLimits;
-use api::{Access, Error};
+use api::{Access, Error, Operation};
 use maud::{Markup, html};
 
 use super::frame::{self, NAMESPACES};
-use crate::action::{self, Form, Outcome};
 use crate::administration::policies::gauge;
 use crate::administration::policy_actions::describe_durability;
 use crate::administration::{input, parts};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, NamespaceTab, Tone};
+use crate::{Field, Form, Icon, NamespaceTab, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
 
 const NEW: &str = "/console/namespaces/new";
 

@@ -1,27 +1,20 @@
 //! Shows and edits a team's retention, immutable tags and trash period, beside what operators have set.
 
-use admin::operation::Operation;
-use admin::types::values::Resource;
 use api::resources::namespaces::NamespaceName;
 use api::resources::namespaces::policy::{
     self, AppliedQuota, OperatorStorage, PutTeamPolicy, TeamPolicy, TeamSettings,
 };
 use api::resources::policies::{PolicyLayer, RetentionRules};
-use api::{Access, Error};
+use api::{Access, Error, Operation, Resource};
 use maud::{Markup, html};
 
 use super::frame;
-use crate::action::{self, Form, Outcome};
 use crate::administration::policies::{layers_table, quota_gauges, retention, trash};
 use crate::administration::policy_actions::{
     describe_durability, immutable_tags_field, read_retention, read_trash, retention_fields, trash_field,
 };
 use crate::administration::{input, parts};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, NamespaceTab, Tone};
+use crate::{Field, Form, Icon, NamespaceTab, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
 
 const EDIT: &str = "/console/namespace/policy/edit";
 const REMOVE: &str = "/console/namespace/policy/remove";

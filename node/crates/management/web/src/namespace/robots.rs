@@ -5,10 +5,7 @@ use maud::{Markup, html};
 
 use super::frame;
 use crate::administration::{issuers, parts, robot_actions, robots};
-use crate::page::Page;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, NamespaceTab};
+use crate::{Icon, NamespaceTab, Page, PageRequest, Route, ui};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![Route::page(NamespaceTab::Robots.path(), Access::Account, page)]

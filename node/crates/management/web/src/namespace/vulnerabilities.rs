@@ -10,10 +10,7 @@ use maud::{Markup, html};
 
 use super::frame;
 use crate::administration::parts;
-use crate::page::Page;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, NamespaceTab};
+use crate::{NamespaceTab, Page, PageRequest, Route, ui};
 
 const GATES_MAX: usize = 100;
 

@@ -6,10 +6,7 @@ use maud::html;
 
 use super::frame;
 use crate::administration::{input, webhook_actions, webhooks};
-use crate::page::Page;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, NamespaceTab};
+use crate::{Icon, NamespaceTab, Page, PageRequest, Route, ui};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![Route::page(NamespaceTab::Webhooks.path(), Access::Account, page)]

@@ -4,18 +4,14 @@
 
 mod plan;
 
-use admin::operation::Operation;
-use api::NoInput;
 use api::resources::status::{self, Region, Status};
+use api::{NoInput, Operation};
 use health::cluster::{Node, RegionState};
 use maud::{Markup, html};
 
 use self::plan::Plan;
 use super::{figures, findings, labels, map};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, Tone};
+use crate::{Field, Icon, Nav, Page, PageRequest, Tone, ui};
 
 pub(super) const PATH: &str = "/console/admin/regions/add";
 

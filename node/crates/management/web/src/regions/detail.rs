@@ -9,9 +9,7 @@ use health::verdict::enumerate;
 use maud::{Markup, html};
 
 use super::{figures, findings, labels, leases, maintenance, map};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Tone};
+use crate::{Nav, Page, PageRequest, Tone, ui};
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let (status, name) = (status::get(&request.api, NoInput {}).await?, request.get("name"));

@@ -5,7 +5,7 @@ use health::cluster::{Member, RegionState};
 use health::units;
 use maud::{Markup, html};
 
-use crate::ui::{self, Tone};
+use crate::{Tone, ui};
 
 pub(super) fn blobs(count: u64) -> String {
     ui::plural(count, "blob", "blobs")

@@ -5,7 +5,7 @@ use health::verdict::is_join_progress;
 use maud::{Markup, html};
 
 use super::labels;
-use crate::ui::{self, Tone};
+use crate::{Tone, ui};
 
 /// The problems of one region, or of the whole cluster.
 pub(super) fn problems(status: &Status, region: Option<&str>) -> Markup {

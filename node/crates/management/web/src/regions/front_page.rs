@@ -8,9 +8,7 @@ use health::verdict::{Verdict, is_join_progress};
 use maud::{Markup, html};
 
 use super::{add, figures, findings, labels, leases, map, members};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Tone};
+use crate::{Nav, Page, PageRequest, Tone, ui};
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let status = status::get(&request.api, NoInput {}).await?;

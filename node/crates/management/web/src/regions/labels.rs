@@ -4,7 +4,7 @@ use api::resources::status::{MemberSummary, Region};
 use health::cluster::RegionState;
 use maud::{Markup, html};
 
-use crate::ui::{self, Tone};
+use crate::{Tone, ui};
 
 pub(super) fn url(region: &Region) -> String {
     ui::url("/console/region", &[("name", &region.name)])

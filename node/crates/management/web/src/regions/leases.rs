@@ -6,7 +6,7 @@ use health::units;
 use maud::{Markup, html};
 
 use super::figures;
-use crate::ui::{self, Tone};
+use crate::{Tone, ui};
 
 /// Empty for a single node, and for a viewer who may not see figures.
 pub(super) fn card(status: &Status) -> Markup {

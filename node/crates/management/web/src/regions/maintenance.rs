@@ -1,18 +1,13 @@
 //! The administration page for regions, and its actions: cordon and pause of a region or a member.
 
-use admin::operation::Operation;
 use api::resources::regions::{self, GetRegion, SetCordoned, SetMemberCordoned, SetMemberPaused, SetPaused};
 use api::resources::status::{self, MemberSummary, Region};
-use api::{Access, NoInput};
+use api::{Access, NoInput, Operation};
 use health::cluster::{Member, Node};
 use maud::{Markup, html};
 
 use super::{add, figures, labels, members};
-use crate::action::{self, Form, Outcome};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui;
+use crate::{Form, Nav, Outcome, Page, PageRequest, Route, action, ui};
 
 const PATH: &str = "/console/admin/regions";
 

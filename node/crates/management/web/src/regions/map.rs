@@ -8,8 +8,7 @@ use maud::{Markup, html};
 
 use self::geometry::{Canvas, Curve, Point, Rect};
 use super::{figures, labels};
-use crate::assets;
-use crate::ui::Tone;
+use crate::{Tone, assets};
 
 /// The map is laid out for each of these sizes, so that its text stays legible. The stylesheet shows one.
 const LAYOUTS: [(&str, Point); 3] =

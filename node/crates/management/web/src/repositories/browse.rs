@@ -7,9 +7,7 @@ use maud::{Markup, html};
 
 use super::parts::{self, PAGE_SIZE};
 use super::search;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, NamespaceTab};
+use crate::{Icon, NamespaceTab, Nav, Page, PageRequest, ui};
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let (prefix, view) = (request.get("prefix").trim_matches('/'), request.get("view"));

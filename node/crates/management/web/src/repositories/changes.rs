@@ -1,21 +1,15 @@
 //! Rolls back tags, and deletes tags, images and repositories.
 
 use admin::images::trash::{TAGS_MAX, TrashOperation};
-use admin::types::values::Resource;
 use admin::types::{ContentSize, RollbackTagRequest, ShowImageRequest, ShowRepositoryRequest};
-use api::Access;
 use api::resources::deletions::{self, ImageInput, RepositoryInput, TagInput, TagsInput};
 use api::resources::inventory;
+use api::{Access, Resource};
 use itertools::Itertools as _;
 use maud::{Markup, html};
 
 use super::parts;
-use crate::action::{self, Form, Outcome};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui;
+use crate::{Field, Form, Nav, Outcome, PageRequest, Route, action, ui};
 
 const LINK_HINT: &str = "start again from the page of the image";
 

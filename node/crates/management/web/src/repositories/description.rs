@@ -6,12 +6,7 @@ use api::resources::descriptions::{self, DescriptionName, PutDescription};
 use maud::{Markup, html};
 
 use super::{markdown, parts};
-use crate::action::{self, Form, Outcome};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui;
+use crate::{Field, Form, Nav, Outcome, PageRequest, Route, action, ui};
 
 const EDIT: &str = "/console/repository/describe";
 

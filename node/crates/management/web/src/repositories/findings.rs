@@ -6,7 +6,7 @@ use domain::Severity;
 use maud::{Markup, html};
 
 use super::markdown;
-use crate::ui::{self, Tone};
+use crate::{Tone, ui};
 
 fn tone(severity: Severity) -> Tone {
     match severity {

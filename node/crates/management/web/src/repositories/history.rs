@@ -6,9 +6,7 @@ use api::resources::inventory;
 use maud::{Markup, html};
 
 use super::parts::{self, PAGE_SIZE};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Tone};
+use crate::{Nav, Page, PageRequest, Tone, ui};
 
 const RECENT_MOVES: usize = 8;
 const MOVES_MAX: usize = 1000;

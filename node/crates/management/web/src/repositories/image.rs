@@ -15,10 +15,7 @@ use health::images::{ImageState, image_name};
 use maud::{Markup, html};
 
 use super::{history, parts, retag, tag_list, trashed};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Tone};
+use crate::{Nav, Page, PageRequest, Route, Tone, ui};
 
 const TAGS_SHOWN: usize = 30;
 

@@ -5,9 +5,7 @@ use admin::types::{ContentSize, PullTotals, PushInfo, QuotaUsage};
 use domain::{RepositoryName, actor};
 use maud::{Markup, html};
 
-use crate::page::Page;
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, Tone};
+use crate::{Icon, Page, PageRequest, Tone, ui};
 
 pub(super) const PAGE_SIZE: u32 = 50;
 

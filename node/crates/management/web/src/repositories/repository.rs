@@ -7,9 +7,7 @@ use maud::{Markup, html};
 
 use super::parts::{self, date};
 use super::tag_list::{manifests, tags};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui;
+use crate::{Nav, Page, PageRequest, ui};
 
 const DAY_MS: u64 = 86_400_000;
 const CHART_DAYS: u64 = 30;

@@ -1,19 +1,13 @@
 //! Gives an image another tag, or promotes it to another repository.
 
-use admin::types::values::Resource;
-use api::Access;
 use api::resources::inventory::{self, TagInput};
 use api::resources::retag::{self, RetagInput};
+use api::{Access, Resource};
 use domain::{Reference, RepositoryName, Tag};
 use maud::{Markup, html};
 
 use super::parts;
-use crate::action::{self, Form, Outcome};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui;
+use crate::{Field, Form, Nav, Outcome, PageRequest, Route, action, ui};
 
 const PATH: &str = "/console/image/retag";
 

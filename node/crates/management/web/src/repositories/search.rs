@@ -6,9 +6,7 @@ use health::images::image_name;
 use maud::{Markup, html};
 
 use super::parts::{self, PAGE_SIZE};
-use crate::error_page;
-use crate::request::PageRequest;
-use crate::ui::{self, Icon};
+use crate::{Icon, PageRequest, error_page, ui};
 
 pub(super) async fn results(request: &PageRequest, prefix: &str) -> Result<Markup, api::Error> {
     // People paste whole image names.

@@ -9,8 +9,7 @@ use maud::{Markup, html};
 
 use super::findings;
 use super::parts::{self, PAGE_SIZE};
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, Tone};
+use crate::{Icon, PageRequest, Tone, ui};
 
 const PLATFORMS_SHOWN: usize = 3;
 const IMAGE_HEADINGS: [&str; 6] = ["~Contents", "Security", "Replication", ">Size", "~>Pulls", ">Pushed"];

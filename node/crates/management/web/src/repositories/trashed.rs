@@ -6,9 +6,7 @@ use domain::actor;
 use maud::html;
 
 use super::parts;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Icon, Tone};
+use crate::{Icon, Nav, Page, PageRequest, Tone, ui};
 
 /// `None` unless the viewer can see the tag or digest in the trash.
 pub(super) async fn page(request: &PageRequest, repository: &str, reference: &str) -> Result<Option<Page>, api::Error> {

@@ -4,7 +4,7 @@ use maud::{Markup, Render, html};
 
 use super::icons::{Icon, Tone, icon};
 use super::values::{prose, text};
-use crate::request::PageRequest;
+use crate::PageRequest;
 
 /// A state as word, shape and colour.
 pub(crate) fn badge(tone: Tone, word: &str) -> Markup {

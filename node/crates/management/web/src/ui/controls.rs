@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::icons::{Icon, icon};
-use crate::request::PageRequest;
+use crate::PageRequest;
 
 pub(crate) fn button(label: &str, href: &str) -> Markup {
     html! { a.button href=(href) { (label) } }

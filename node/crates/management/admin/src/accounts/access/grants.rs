@@ -12,11 +12,10 @@ use state::rows::{Actions, Grant};
 use state::{IDENTITY_LEVEL, REMOTE_LEVEL, Resource, SAFETY_LEVEL, TEAMS_LEVEL};
 
 use super::warnings;
-use crate::error::{Error, ErrorKind};
-use crate::operation::Operation;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings, Warning};
+use crate::runner::Warning;
 use crate::syntax::describe_prefix;
 use crate::types::{Actions as ApiActions, SetGrantRequest, WarningCode};
+use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Settings};
 
 /// Operators change all grants. A user changes those in their namespaces, and those of their own robots.
 pub(crate) fn is_editable(caller: &Context, prefix: &str, grantee: &str) -> bool {

@@ -10,10 +10,8 @@ use state::command::{AuthChange, Command, IdentityChange, TeamChange};
 use state::rows::Principal;
 
 use super::warnings;
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::runner::{Action, CliCommand, Context, Detail, Mutation, Plan};
 use crate::types::{SetGroupRequest, WarningCode};
+use crate::{Action, CliCommand, Context, Detail, Error, Mutation, Operation, Plan};
 
 /// The number of accounts that a cluster can have.
 const GROUP_MEMBERS_MAX: usize = 10_000;

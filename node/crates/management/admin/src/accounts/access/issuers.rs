@@ -5,11 +5,9 @@ use boxed::boxed;
 use state::access::{AccessControl, covers};
 use state::command::{Command, TeamChange};
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan, non_empty};
+use crate::runner::non_empty;
 use crate::types::{ApproveIssuerRequest, ApprovedIssuer, ListApprovedIssuersResponse, WarningCode};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services};
 
 const ROBOTS_NAMED_MAX: usize = 20;
 

@@ -17,12 +17,12 @@ use state::rows::Principal;
 use state::{AUDIT_LEVEL, IDENTITY_LEVEL, MANAGEMENT_LEVEL, Resource, SAFETY_LEVEL, TEAMS_LEVEL};
 
 use super::warnings;
-use crate::error::{Error, Remedy, Step, VERSION_HINT};
-use crate::operation::Operation;
-use crate::runner::{Action, CliCommand, Context, Detail, Mutation, Plan, Settings, non_empty};
+use crate::error::{Remedy, Step, VERSION_HINT};
+use crate::runner::non_empty;
 use crate::types::{
     RemovePrincipalRequest, SetPrincipalRequest, SetPrincipalResponse, SetUserDisabledRequest, WarningCode,
 };
+use crate::{Action, CliCommand, Context, Detail, Error, Mutation, Operation, Plan, Settings};
 
 /// Operators manage all accounts, a user their own robots, and a namespace's admins its team robots.
 fn authorize(caller: &Context, name: &str, operation: Operation) -> Result<(), Error> {

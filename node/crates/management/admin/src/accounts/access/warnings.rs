@@ -5,9 +5,8 @@ use health::units::count;
 use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, NETWORK_PREFIX, covers};
 use state::view::{self, View};
 
-use crate::error::Error;
-use crate::runner::{Context, Plan};
 use crate::types::WarningCode;
+use crate::{Context, Error, Plan};
 
 /// Bounds the time that a count of repositories takes.
 const REPOSITORIES_MAX: usize = 100_000;

@@ -7,18 +7,17 @@ use boxed::boxed;
 use consensus::{Origin, ProposeError, Reachability, ReadConsistency, WatchTopic};
 use domain::{Digest, MemberId, NodeId, Revision};
 use runtime::clock;
-use state::command::Command;
+use state::Command;
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows::{Member, MemberState, Region};
 use state::view::{Error as StateError, View};
 
 use crate::cluster::protections::lost_protections;
-use crate::error::Error;
 use crate::members::{Selection, Selector};
 use crate::paging::decode_cursor;
-use crate::phase::Services;
 use crate::replica_scan::{BATCH_DURATION, Cursor, Scope, scan_batch};
 use crate::types::{CancelLeaveRequest, CancelLeaveResponse, LeaveRequest, LeaveResponse};
+use crate::{Error, Services};
 
 /// How long one call waits for the decommission to finish. The client then polls again.
 const POLL_WAIT_MAX: Duration = Duration::from_secs(20);

@@ -3,7 +3,7 @@
 use health::cluster::{Cluster, Member, Region, RegionState};
 use health::fault_tolerance::has_quorum_without;
 
-use crate::runner::{Action, CliCommand};
+use crate::{Action, CliCommand};
 
 /// A whole region, or one of its members.
 pub(super) struct Target {

@@ -12,7 +12,7 @@ use state::view::{Error, View};
 use super::conditions::Conditions;
 use super::content::{Dependents, Fault, PARENTS_MAX};
 use super::pushes::{blocked_prefixes, widen_placement};
-use crate::problem::ProblemCode;
+use crate::ProblemCode;
 
 /// Images or prefixes that messages name, and that the status lists.
 const NAMED_MAX: usize = 10;

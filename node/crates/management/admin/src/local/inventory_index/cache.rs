@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::bundles::Predicates;
 use super::index::{Index, Selection};
 use super::platforms::Platforms;
-use crate::error::{Error, ErrorKind};
+use crate::{Error, ErrorKind};
 
 const IDLE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Updates between queries keep the journal short.

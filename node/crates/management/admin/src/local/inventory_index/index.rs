@@ -12,7 +12,7 @@ use state::rows::Link;
 use state::view::{Content, ContentKind, Error, View};
 
 use super::sorted_list::SortedList;
-use crate::visibility::Visibility;
+use crate::Visibility;
 
 /// The first 128 bits of a digest. Only reports depend on them being unique.
 pub(crate) type ShortDigest = [u8; 16];

@@ -4,7 +4,7 @@ use domain::Digest;
 use proto::admin::ContentSize;
 
 use super::index::{Index, Repository};
-use crate::visibility::Visibility;
+use crate::Visibility;
 
 pub(crate) fn content_size(bytes: u64, shared_bytes: u64) -> ContentSize {
     ContentSize { bytes, shared_bytes, exclusive_bytes: bytes - shared_bytes }

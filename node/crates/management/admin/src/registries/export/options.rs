@@ -10,7 +10,8 @@ use futures_util::TryStreamExt as _;
 use futures_util::stream::BoxStream;
 use proto::admin::ExportRequest;
 
-use crate::error::{Error, VERSION_HINT};
+use crate::Error;
+use crate::error::VERSION_HINT;
 
 /// The deadline for all messages of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(10);

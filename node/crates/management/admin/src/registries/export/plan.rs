@@ -22,7 +22,7 @@ use state::view::Freshness;
 use state::{View, rows};
 
 use super::options::Options;
-use crate::error::{Error, ErrorKind};
+use crate::{Error, ErrorKind};
 
 const DETAILS_MAX: usize = 100;
 /// An error travels in a gRPC header, which must stay small.

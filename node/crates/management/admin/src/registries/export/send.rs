@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 
 use super::options::Options;
 use super::plan::{Plan, spool_error};
-use crate::error::Error;
+use crate::Error;
 use crate::local::export_activity::Run;
 
 /// A client that reads nothing for this long loses its slot.

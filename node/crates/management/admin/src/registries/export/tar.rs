@@ -8,7 +8,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use proto::admin::ExportPart;
 
-use crate::error::Error;
+use crate::Error;
 
 /// The stream fails unless the export reaches its final summary, so that the client sees a broken download.
 pub fn to_tar(parts: BoxStream<'static, Result<ExportPart, Error>>) -> BoxStream<'static, io::Result<Bytes>> {

@@ -3,8 +3,8 @@
 use domain::Network;
 use state::rows::Egress;
 
-use crate::error::{Error, ErrorKind};
 use crate::types::{RemoteConnection, RemoteSummary};
+use crate::{Error, ErrorKind};
 
 pub(super) fn check(allowed: &Egress, connection: &RemoteConnection) -> Result<(), Error> {
     check_helper_recipient(connection, &connection.realm)?;

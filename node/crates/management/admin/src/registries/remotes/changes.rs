@@ -5,10 +5,9 @@ use remotes::OperationError;
 use state::rows::RemoteKind;
 
 use super::allowlist;
-use crate::error::{Error, ErrorKind};
-use crate::phase::Services;
-use crate::runner::{CliCommand, Context, Detail, Plan, Settings, non_empty};
+use crate::runner::non_empty;
 use crate::types::{ChangeRemoteResponse, PreviewChangeRequest, RemoteConnection, WarningCode};
+use crate::{CliCommand, Context, Detail, Error, ErrorKind, Plan, Services, Settings};
 
 /// `command` is the CLI's command group: upstream, import or mirror.
 pub(super) fn explain(services: &Services, command: &str, error: OperationError) -> Error {

@@ -9,14 +9,14 @@ use state::rows::RemoteKind::Import;
 
 use super::allowlist;
 use super::changes::{check_address, explain, put, report, unknown, url, with_preview};
-use crate::error::{Error, VERSION_HINT};
-use crate::operation::Operation;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings, non_empty};
+use crate::error::VERSION_HINT;
+use crate::runner::non_empty;
 use crate::types::change_import_request::Change;
 use crate::types::{
     ChangeImportRequest, CutoverImport, ImportSettings, ImportStatus, PlanImportResponse, PreviewChangeRequest,
     RemoteConnection, StartImportRequest,
 };
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings};
 
 /// The status fills these in, so they count as not set when settings are compared.
 const CONCURRENCY_DEFAULT: u32 = 32;

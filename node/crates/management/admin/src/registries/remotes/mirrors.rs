@@ -6,12 +6,12 @@ use state::Resource;
 use state::rows::RemoteKind::Mirror;
 
 use super::changes::{check_address, put, report, unknown, url};
-use crate::error::{Error, VERSION_HINT};
-use crate::operation::Operation;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings, non_empty};
+use crate::error::VERSION_HINT;
+use crate::runner::non_empty;
 use crate::syntax::describe_prefix;
 use crate::types::change_mirror_request::Change;
 use crate::types::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, MirrorStatus};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings};
 
 pub(crate) fn find(context: &Context, name: &str) -> Result<Option<MirrorStatus>, Error> {
     Ok(context.services().mirrors.statuses(context.view(), Some(name))?.pop())

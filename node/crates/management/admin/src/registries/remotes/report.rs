@@ -5,11 +5,10 @@ use health::units::{bytes, count};
 use state::rows::RemoteKind;
 use state::view::{Error, View};
 
-use crate::phase::Services;
-use crate::problem::ProblemCode;
 use crate::types::{
     ImportStatus, MemberStatus, MirrorStatus, NodeStatusResponse, Problem, RemoteOverview, UpstreamStatus,
 };
+use crate::{ProblemCode, Services};
 
 /// A node contacts an upstream only on demand, so an older error says nothing about the present.
 const UPSTREAM_ERROR_AGE_MS_MAX: u64 = 10 * 60 * 1000;

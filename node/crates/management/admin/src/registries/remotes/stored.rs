@@ -7,9 +7,8 @@ use remotes::{RemoteSpec, Remotes};
 use state::View;
 use state::rows::RemoteKind;
 
-use crate::error::Error;
-use crate::phase::Services;
 use crate::types::{CheckSettingResponse, RemoteConnection};
+use crate::{Error, Services};
 
 /// The answer confirms a guess of the password, so the caller must have the right to replace it.
 pub fn is_stored(services: &Services, view: &View, kind: RemoteKind, name: &str, given: &RemoteConnection) -> bool {

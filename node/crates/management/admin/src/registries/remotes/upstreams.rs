@@ -8,13 +8,12 @@ use state::Resource;
 use state::rows::RemoteKind::Upstream;
 
 use super::changes::{check_address, explain, put, report, unknown, url, with_preview};
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::runner::{Action, CliCommand, Context, Detail, Mutation, Plan, Settings, non_empty};
+use crate::runner::non_empty;
 use crate::types::{
     AddUpstreamRequest, PreviewChangeRequest, RemoveUpstreamRequest, UpstreamSettings, UpstreamStatus,
     WarmUpstreamRequest, WarmUpstreamResponse,
 };
+use crate::{Action, CliCommand, Context, Detail, Error, Mutation, Operation, Plan, Settings};
 
 /// A default counts as not set, because the status fills the defaults in.
 fn options(settings: &UpstreamSettings) -> Settings {

@@ -5,12 +5,9 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use state::rows;
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context};
 use crate::supply_chain::gates::overrides;
 use crate::types::{GateOverride, SetGateOverrideRequest};
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 const REASON_BYTES_MAX: usize = rows::GateOverride::REASON_BYTES_MAX;
 const TTL_MS_MAX: u64 = rows::GateOverride::TTL_MS_MAX;

@@ -8,11 +8,11 @@ use http::request::Parts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, ErrorKind, LOGIN_HINT};
+use crate::error::LOGIN_HINT;
 use crate::images::inventory::QUERY_CHARS_MAX;
 use crate::resources::descriptions;
-use crate::runner::Context;
 use crate::types::SearchRequest;
+use crate::{Context, Error, ErrorKind};
 
 pub(super) const PATH: &str = "/v1/search";
 const RESULTS_DEFAULT: u32 = 25;

@@ -6,10 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
 
-use crate::error::Error;
 use crate::images::tags::unknown_tag;
-use crate::runner::{Change, Context};
 use crate::types::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagHistoryResponse};
+use crate::{Change, Context, Error};
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub struct TagInput {

@@ -7,12 +7,11 @@ use serde::Serialize;
 use state::Resource;
 use state::rows::RemoteKind;
 
-use crate::error::Error;
-use crate::operation::Operation;
 use crate::registries::remotes::stored::is_stored;
-use crate::runner::{Context, Write};
+use crate::runner::Write;
 use crate::syntax::REMOTE;
 use crate::types::RemoteConnection;
+use crate::{Context, Error, Operation};
 
 /// A request pins pages of the state file, and load balancers give up after a minute.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(50);

@@ -5,11 +5,8 @@ use health::cluster::member_name;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::{NoInput, Page};
-use crate::runner::Context;
 use crate::types::ExportRun;
+use crate::{Context, Error, NoInput, Operation, Page};
 
 #[derive(Serialize, JsonSchema)]
 pub struct Export {

@@ -7,16 +7,14 @@ use state::Resource;
 use state::rows::RemoteKind::Import;
 
 use super::common::{Subject, Versioned, transfer};
-use crate::error::Error;
-use crate::operation::Operation;
 use crate::registries::remotes::imports::{find, survey};
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context, Mutation as _, Summary, Write};
+use crate::runner::{Mutation as _, Summary, Write};
 use crate::types::change_import_request::Change as Action;
 use crate::types::{
     ChangeImportRequest, CutoverImport, FinishImport, ImportSettings, ImportStatus, PlanImportResponse,
     RemoteConnection, StartImportRequest,
 };
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 #[derive(Deserialize, JsonSchema)]
 pub struct ImportName {

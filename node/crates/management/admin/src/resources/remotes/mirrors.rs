@@ -6,13 +6,10 @@ use serde::Deserialize;
 use state::rows::RemoteKind::Mirror;
 
 use super::common::{Subject, Versioned};
-use crate::error::Error;
-use crate::operation::Operation;
 use crate::registries::remotes::mirrors::find;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context};
 use crate::types::change_mirror_request::Change as Action;
 use crate::types::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, MirrorStatus, RemoteConnection};
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 #[derive(Deserialize, JsonSchema)]
 pub struct MirrorName {

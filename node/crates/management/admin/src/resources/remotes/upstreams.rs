@@ -6,16 +6,14 @@ use serde::Deserialize;
 use state::rows::RemoteKind::Upstream;
 
 use super::common::{Subject, Versioned, transfer};
-use crate::error::Error;
-use crate::operation::Operation;
 use crate::registries::remotes::upstreams::stored;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context, Mutation as _, Precondition};
+use crate::runner::{Mutation as _, Precondition};
 use crate::syntax::{REFERENCE, REPOSITORY};
 use crate::types::{
     AddUpstreamRequest, RemoteConnection, RemoveUpstreamRequest, UpstreamSettings, UpstreamStatus, WarmUpstreamRequest,
     WarmUpstreamResponse,
 };
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 #[derive(Deserialize, JsonSchema)]
 pub struct UpstreamName {

@@ -3,11 +3,11 @@
 use domain::role::team_name;
 
 use super::PutRobot;
-use crate::error::Error;
 use crate::resources::grants::{self, PutGrant};
-use crate::runner::{Change, Context, Precondition};
+use crate::runner::Precondition;
 use crate::syntax::describe_prefix;
 use crate::types::WarningCode;
+use crate::{Change, Context, Error};
 
 pub(super) struct FirstGrant {
     /// Without the request's precondition, which is about the robot.

@@ -1,15 +1,13 @@
 //! The settings and the state of the advisory database.
 
 use boxed::boxed;
+use health::wire::non_empty;
 use policy::scanning::{MAX_AGE_DEFAULT_MS, MAX_AGE_MS_MAX, MAX_AGE_MS_MIN};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::NoInput;
-use crate::runner::{Change, Context};
 use crate::types::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest};
+use crate::{Change, Context, Error, NoInput, Operation};
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "AdvisoryDatabase")]
@@ -43,10 +41,6 @@ pub struct PutDatabase {
     pub max_age_ms: Option<u64>,
 }
 
-fn present(text: String) -> Option<String> {
-    (!text.is_empty()).then_some(text)
-}
-
 fn find(context: &Context) -> Result<ScanDatabase, Error> {
     let unknown = || Error::not_found("no advisory database is set", "choose one with a PUT");
     crate::supply_chain::scan::database::describe(context.view())?.ok_or_else(unknown)
@@ -59,14 +53,14 @@ pub async fn get(context: &Context, _: NoInput) -> Result<Database, Error> {
     let ScanDatabaseSettings { artifact, java, max_age_ms } = settings.unwrap_or_default();
     Ok(Database {
         artifact,
-        java: present(java),
+        java: non_empty(java),
         max_age_ms,
-        digest: present(digest),
+        digest: non_empty(digest),
         generation,
         built_ms,
         stale,
-        candidate: present(candidate),
-        rejection: present(rejection),
+        candidate: non_empty(candidate),
+        rejection: non_empty(rejection),
         warnings: crate::supply_chain::scan::database::warnings(context.services(), context.view())?,
     })
 }

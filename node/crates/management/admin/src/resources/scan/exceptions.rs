@@ -4,8 +4,6 @@ use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::error::Error;
-use crate::runner::{Change, Context};
 use crate::supply_chain::scan::exceptions::{
     self, ADVISORY_BYTES_MAX, PACKAGE_BYTES_MAX, REASON_BYTES_MAX, TTL_MS_MAX,
 };
@@ -13,6 +11,7 @@ use crate::types::{
     ImportScanExceptionsRequest, ListScanExceptionsRequest, ListScanExceptionsResponse, NewScanException,
     ScanExceptionKey, SetScanExceptionsRequest,
 };
+use crate::{Change, Context, Error};
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub struct ExceptionName {

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use boxed::boxed;
 
-use crate::error::Error;
-use crate::runner::Context;
 use crate::supply_chain::scan::find::{self, REQUEST_WAIT};
 use crate::types::{FindImagesRequest, FindImagesResponse};
+use crate::{Context, Error};
 
 /// Waits up to `wait` for the index. The coverage counts the images that it still lacks.
 #[boxed]

@@ -9,10 +9,10 @@ use scans::protocol::{Claim, ClaimRequest, DatabaseCheck, Extension};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, ErrorKind};
 use crate::resources::download::Download;
-use crate::runner::{Context, Write};
+use crate::runner::Write;
 use crate::supply_chain::scan::worker::Worker;
+use crate::{Context, Error, ErrorKind};
 
 const RESULTS_PATH: &str = "/api/v1/scan/jobs/results";
 /// The largest body of a submission.

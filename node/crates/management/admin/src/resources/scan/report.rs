@@ -8,12 +8,11 @@ use domain::Digest;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::error::Error;
 use crate::resources::contents::{authorize_pull, file_name};
 use crate::resources::download::Download;
-use crate::runner::Context;
 use crate::supply_chain::scan::report::{self, Overview, REQUEST_WAIT};
 use crate::types::{ShowScanRequest, ShowScanResponse};
+use crate::{Context, Error};
 
 /// Waits up to `wait` for the findings. If they are not read by then, a warning says so.
 #[boxed]

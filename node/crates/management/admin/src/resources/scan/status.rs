@@ -4,11 +4,8 @@ use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::resources::paging::NoInput;
-use crate::runner::{Change, Context};
 use crate::types::{RetryScansRequest, ScanStatusResponse};
+use crate::{Change, Context, Error, NoInput, Operation};
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub struct RetryScans {

@@ -7,9 +7,7 @@ use domain::{Digest, RepositoryName};
 use state::access::covers;
 use state::rows::GateRow;
 
-use crate::error::Error;
-use crate::operation::Operation;
-use crate::runner::Context;
+use crate::{Context, Error, Operation};
 pub use gates::Explanation;
 
 /// `None` unless a gate covers the repository. What cannot be examined within `wait` is among the problems.

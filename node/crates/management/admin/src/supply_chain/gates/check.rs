@@ -11,10 +11,9 @@ use state::outcome::GateCause as Cause;
 use state::view::{GateExemption, GateResult, Verdict};
 
 use super::overrides;
-use crate::error::{Error, ErrorKind};
 use crate::parse::{parse_repository, parse_tag};
-use crate::phase::Services;
 use crate::types::{CheckGateRequest, CheckGateResponse, CheckedSignature, GateCause, GateDecision, GateVerdict};
+use crate::{Error, ErrorKind, Services};
 
 /// For signatures and findings that another region holds.
 const WAIT: Duration = Duration::from_secs(5);

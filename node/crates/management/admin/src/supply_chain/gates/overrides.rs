@@ -8,17 +8,14 @@ use state::access::covers;
 use state::command::{Command, GateChange};
 use state::{Resource, View, rows};
 
-use crate::error::Error;
 use crate::images::inventory::parse_prefix;
-use crate::operation::Operation;
 use crate::paging::page_after;
 use crate::parse::parse_repository;
-use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
 use crate::supply_chain::signers::author;
 use crate::types::{
     GateOverride, ListGateOverridesRequest, ListGateOverridesResponse, SetGateOverrideRequest, WarningCode,
 };
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings};
 
 pub fn parse_image(repository: &str, digest: &str) -> Result<(RepositoryName, Digest), Error> {
     let hint = "name the image by its complete digest. A tag can move, so it cannot have an override";

@@ -11,9 +11,8 @@ use state::View;
 use state::rows::Gate;
 use state::view::{GatePurpose, GateQuery};
 
-use crate::error::Error;
-use crate::phase::Services;
 use crate::types::{FailingImage, GatePreview};
+use crate::{Error, Services};
 
 const WINDOW_MS: u64 = 7 * 86_400_000;
 const IMAGES_MAX: usize = 1000;

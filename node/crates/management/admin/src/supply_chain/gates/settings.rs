@@ -13,16 +13,12 @@ use state::rows::{self, GateRow};
 use state::{Resource, View};
 
 use super::preview;
-use crate::error::Error;
 use crate::images::inventory::parse_prefix;
-use crate::operation::Operation;
 use crate::paging::page_after;
-use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
 use crate::types::{
     Gate, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest, SetGateResponse, WarningCode,
 };
-use crate::visibility::Visibility;
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings, Visibility};
 
 /// How long a change waits for the first pass of a pull gate. That is enough for a few thousand images.
 const READY_WAIT: Duration = Duration::from_secs(3);

@@ -17,11 +17,10 @@ use state::rows::{DatabaseArtifact, DatabaseCandidate, DatabaseReference, Databa
 use state::view::{Error as StateError, View};
 
 use super::worker::{Worker, explain, parse_digest, refused};
-use crate::error::{Error, VERSION_HINT};
-use crate::operation::Operation;
-use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings, non_empty};
+use crate::error::VERSION_HINT;
+use crate::runner::non_empty;
 use crate::types::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseResponse, WarningCode};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings};
 
 const GRANTS_LISTED_MAX: usize = 10;
 

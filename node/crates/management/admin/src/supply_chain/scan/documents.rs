@@ -11,14 +11,14 @@ use gates::scan_documents;
 use registry::ingest;
 use replication::handle::DurabilityRequirement;
 use runtime::clock::Instant;
+use state::View;
 use state::command::ScanChange;
-use state::view::View;
 
 use super::database;
 use super::worker::{Worker, parse_digest};
-use crate::error::{Error, ErrorKind, Remedy};
+use crate::error::Remedy;
 use crate::parse::parse_repository;
-use crate::phase::Services;
+use crate::{Error, ErrorKind, Services};
 
 impl From<scan_documents::Error> for Error {
     fn from(error: scan_documents::Error) -> Error {

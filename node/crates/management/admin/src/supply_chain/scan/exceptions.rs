@@ -20,18 +20,15 @@ use state::access::covers;
 use state::command::{Command, NewException, ScanChange};
 use state::rows::{self, ExceptionKey};
 
-use crate::error::{Error, VERSION_HINT};
+use crate::error::VERSION_HINT;
 use crate::images::inventory::parse_prefix;
-use crate::operation::Operation;
 use crate::paging::{page_limit, unknown_cursor};
 use crate::parse::parse_repository;
-use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
 use crate::types::{
     ImportScanExceptionsRequest, ImportScanExceptionsResponse, ListScanExceptionsRequest, ListScanExceptionsResponse,
     NewScanException, ScanException, ScanExceptionKey, SetScanExceptionsRequest, WarningCode,
 };
-use crate::visibility::Visibility;
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Visibility};
 
 pub const ADVISORY_BYTES_MAX: usize = rows::NewAdvisory::ID_BYTES_MAX;
 pub const PACKAGE_BYTES_MAX: usize = rows::ScanException::PACKAGE_BYTES_MAX;

@@ -25,13 +25,11 @@ use state::rows::ScanException;
 
 use self::query::Query;
 pub use self::query::TERM_CHARS_MAX;
-use crate::error::Error;
 use crate::local::findings_index::Tables;
 use crate::local::findings_index::summaries::{SetSummary, Summary};
 use crate::local::findings_index::terms::{Entry, Terms};
-use crate::phase::Services;
 use crate::types::{FindImagesRequest, FindImagesResponse, FoundImage, FoundPackage, ScanCoverage};
-use crate::visibility::Visibility;
+use crate::{Error, Services, Visibility};
 
 /// How long a client without live updates waits for the index.
 pub const REQUEST_WAIT: Duration = Duration::from_secs(20);

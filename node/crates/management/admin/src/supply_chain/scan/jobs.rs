@@ -4,16 +4,15 @@ use boxed::boxed;
 use domain::{Digest, RepositoryName, Revision};
 use scans::document::printable;
 use scans::protocol::{CatalogJob, Claim, ClaimRequest, Extension, NAME_BYTES_MAX, RescanJob};
+use state::View;
 use state::command::ScanChange;
 use state::outcome::ScanRefusal;
 use state::rows::{ScanJobId, ScanJobKind, ScanWorkerReport};
-use state::view::View;
 
 use super::database;
 use super::worker::{Worker, deleted_image, parse_digest, refused};
-use crate::error::Error;
-use crate::phase::Services;
 use crate::types::ScanWorker;
+use crate::{Error, Services};
 
 /// In an idle cluster, cluster time advances a minute at once. Workers extend a lease every 30 s.
 const LEASE_MS: u64 = 120_000;

@@ -12,9 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::database::references;
 use super::worker::propose;
-use crate::error::Error;
-use crate::phase::Services;
 use crate::types::WarmUpstreamRequest;
+use crate::{Error, Services};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Between the steps of a backfill, so that other proposals are not starved.

@@ -23,13 +23,13 @@ use state::View;
 use state::rows::ScanDatabase;
 
 use self::status::{Combined, Platform, Status};
-use crate::error::{Error, ErrorKind, Remedy};
+use crate::error::Remedy;
 use crate::paging::{page_limit, unknown_cursor};
 use crate::parse::parse_repository;
-use crate::phase::Services;
 use crate::types::{
     ReadScanSbomRequest, ReadScanSbomResponse, ScanDatabaseAge, SeverityCounts, ShowScanRequest, ShowScanResponse,
 };
+use crate::{Error, ErrorKind, Services};
 
 /// How long a client without live updates waits for a document.
 pub const REQUEST_WAIT: Duration = Duration::from_secs(10);

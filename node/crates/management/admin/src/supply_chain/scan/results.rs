@@ -18,8 +18,7 @@ use state::rows::{FindingCounts, NewAdvisory, ScanDocuments, ScanFindings, ScanJ
 use super::documents::{Document, check_residency};
 use super::jobs::obstacle;
 use super::worker::{Worker, parse_digest, refused};
-use crate::error::{Error, ErrorKind};
-use crate::phase::Services;
+use crate::{Error, ErrorKind, Services};
 
 /// The results in one log entry. Each can name 200 advisories.
 const BATCH_SIZE: usize = 32;

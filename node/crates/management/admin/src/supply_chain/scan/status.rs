@@ -17,15 +17,11 @@ use state::view::{Error as StateError, View};
 
 use super::database;
 use super::worker::{deleted_image, explain};
-use crate::error::{Error, ErrorKind};
 use crate::local::scan_activity::LISTED_MS;
-use crate::operation::Operation;
 use crate::parse::parse_repository;
 use crate::peers::fetch_status;
-use crate::phase::Services;
-use crate::problem::ProblemCode;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
 use crate::types::{Problem, RetryScansRequest, RetryScansResponse, ScanStatusResponse, ScanWait, ScanWorker};
+use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, ProblemCode, Services};
 
 const JOBS_EXAMINED_MAX: usize = 50_000;
 const WAITS_LISTED_MAX: usize = 100;

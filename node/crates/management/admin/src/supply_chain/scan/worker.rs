@@ -9,9 +9,8 @@ use state::access::AccessControl;
 use state::command::{Command, ScanChange};
 use state::outcome::{InvalidCommand, Refusal, ScanRefusal};
 
-use crate::error::{Error, ErrorKind};
 use crate::parse::parse_repository;
-use crate::phase::Services;
+use crate::{Error, ErrorKind, Services};
 
 /// An account that has `scan` on at least one prefix.
 #[derive(Clone)]

@@ -7,10 +7,7 @@ use itertools::Itertools as _;
 use maud::{Markup, html};
 
 use crate::administration::{input, parts};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui::{self, Tone};
+use crate::{Field, Nav, Page, PageRequest, Tone, ui};
 
 pub(super) const UPSTREAMS: &str = "/console/admin/upstreams";
 pub(super) const IMPORTS: &str = "/console/admin/imports";

@@ -1,17 +1,12 @@
 //! Shows running and recent exports, and downloads a new one.
 
-use admin::operation::Operation;
 use api::resources::remotes::exports::{self, Export};
-use api::{Access, Error, NoInput};
+use api::{Access, Error, NoInput, Operation};
 use maud::{Markup, html};
 
 use super::common::{self, EXPORTS};
 use crate::administration::parts;
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, Tone};
+use crate::{Field, Icon, Nav, Page, PageRequest, Route, Tone, ui};
 
 const NEW: &str = "/console/admin/export/new";
 

@@ -1,20 +1,15 @@
 //! Starts and edits imports, and takes them through verification and cutover.
 
-use admin::operation::Operation;
 use admin::types::change_import_request::Change as Action;
 use admin::types::values::{RemoteKind, Resource};
 use admin::types::{CutoverImport, FinishImport, ImportSettings, ImportStatus};
 use api::resources::remotes::imports::{self, ImportName, PutImport};
-use api::{Access, Error};
+use api::{Access, Error, Operation};
 use domain::units::exact_duration;
 
 use super::common::{self, IMPORTS, words_field};
-use crate::action::{self, Form, Outcome};
 use crate::administration::{input, parts};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
+use crate::{Field, Form, Nav, Outcome, PageRequest, Route, action};
 
 pub(super) const IMPORT: &str = "/console/admin/import";
 pub(super) const NEW: &str = "/console/admin/import/new";

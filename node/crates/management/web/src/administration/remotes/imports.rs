@@ -1,9 +1,8 @@
 //! Lists imports, and shows the progress and problems of one.
 
-use admin::operation::Operation;
 use admin::types::ImportStatus;
 use api::resources::remotes::imports;
-use api::{Access, Error};
+use api::{Access, Error, Operation};
 use health::remotes::{
     import_problem_count, import_settings, import_summary, is_working, seconds, verification_summary,
 };
@@ -13,10 +12,7 @@ use maud::{Markup, html};
 use super::common::{self, IMPORTS, buttons};
 use super::import_actions::{CUTOVER, EDIT, FINISH, IMPORT, NEW, PAUSE, REMOVE, RESUME, SYNC, VERIFY, find};
 use crate::administration::{input, parts};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, Tone};
+use crate::{Icon, Nav, Page, PageRequest, Route, Tone, ui};
 
 pub(super) fn routes() -> Vec<Route> {
     vec![

@@ -1,22 +1,16 @@
 //! Lists, shows and changes push mirrors.
 
-use admin::operation::Operation;
 use admin::types::change_mirror_request::Change as Action;
 use admin::types::values::{RemoteKind, Resource};
 use admin::types::{MirrorSettings, MirrorStatus};
 use api::resources::remotes::mirrors::{self, MirrorName, PutMirror};
-use api::{Access, Error};
+use api::{Access, Error, Operation};
 use health::remotes::{mirror_settings, mirror_summary, seconds};
 use maud::html;
 
 use super::common::{self, MIRRORS, buttons};
-use crate::action::{self, Form, Outcome};
 use crate::administration::{input, parts};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon};
+use crate::{Field, Form, Icon, Nav, Outcome, Page, PageRequest, Route, action, ui};
 
 const MIRROR: &str = "/console/admin/mirror";
 const NEW: &str = "/console/admin/mirror/new";

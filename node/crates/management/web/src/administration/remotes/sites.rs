@@ -1,18 +1,13 @@
 //! Lists edge sites with their lag, and removes retired ones.
 
-use admin::operation::Operation;
 use admin::types::{ListSitesRequest, SiteStatus};
 use api::resources::sites::{self, SiteName};
-use api::{Access, Error};
+use api::{Access, Error, Operation};
 use maud::{Markup, html};
 
 use super::common::{self, SITES};
-use crate::action::{self, Form, Outcome};
 use crate::administration::{input, parts};
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, Tone};
+use crate::{Form, Icon, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
 
 const REMOVE: &str = "/console/admin/site/remove";
 

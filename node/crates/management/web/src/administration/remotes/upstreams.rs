@@ -1,22 +1,16 @@
 //! Lists, shows and changes the upstreams of the pull-through cache.
 
-use admin::operation::Operation;
 use admin::types::values::{RemoteKind, Resource};
 use admin::types::{UpstreamSettings, UpstreamStatus};
 use api::resources::remotes::upstreams::{self, DeleteUpstream, PutUpstream, UpstreamName, Warm};
-use api::{Access, Error};
+use api::{Access, Error, Operation};
 use domain::units::{exact_duration, exact_size};
 use health::remotes::{hit_ratio, upstream_settings};
 use maud::html;
 
 use super::common::{self, UPSTREAMS, buttons, words_field};
-use crate::action::{self, Form, Outcome};
 use crate::administration::{input, parts};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon};
+use crate::{Field, Form, Icon, Nav, Outcome, Page, PageRequest, Route, action, ui};
 
 const UPSTREAM: &str = "/console/admin/upstream";
 const NEW: &str = "/console/admin/upstream/new";

@@ -2,9 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::ui;
+use crate::{Nav, Page, PageRequest, ui};
 
 pub(super) const GATES: &str = "/console/admin/gates";
 pub(super) const SIGNERS: &str = "/console/admin/signers";

@@ -1,22 +1,15 @@
 //! Lists, sets and removes gates.
 
-use admin::operation::Operation;
 use admin::types::GatePreview;
-use admin::types::values::Resource;
 use api::resources::gates::{self, Gate, GateName, GateRules, PutGate};
 use api::resources::signers;
-use api::{Access, Error, Listing};
+use api::{Access, Error, Listing, Operation, Resource};
 use domain::Severity;
 use maud::{Markup, html};
 
 use super::frame::{self, GATES};
-use crate::action::{self, Form, Outcome};
 use crate::administration::{input, parts};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon, Tone};
+use crate::{Field, Form, Icon, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
 
 const NEW: &str = "/console/admin/gate/new";
 const EDIT: &str = "/console/admin/gate/edit";

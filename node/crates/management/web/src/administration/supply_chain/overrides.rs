@@ -1,19 +1,13 @@
 //! Lists, adds and revokes the overrides of gates.
 
-use admin::operation::Operation;
 use admin::types::GateOverride;
 use api::resources::gates::overrides::{self, OverrideName, PutOverride};
-use api::{Access, Error};
+use api::{Access, Error, Operation};
 use maud::{Markup, html};
 
 use super::frame::{self, OVERRIDES};
-use crate::action::{self, Form, Outcome};
 use crate::administration::{input, parts};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon};
+use crate::{Field, Form, Icon, Nav, Outcome, Page, PageRequest, Route, action, ui};
 
 const NEW: &str = "/console/admin/override/new";
 const REVOKE: &str = "/console/admin/override/revoke";

@@ -1,21 +1,15 @@
 //! The advisory database, the scan queue and the workers.
 
-use admin::operation::Operation;
 use admin::types::{ScanDatabase, ScanStatusResponse, ScanWorker};
 use api::resources::scan::database::{self, PutDatabase};
 use api::resources::scan::status::{self, RetryScans};
-use api::{Access, Error, ErrorKind, NoInput};
+use api::{Access, Error, ErrorKind, NoInput, Operation};
 use domain::units::exact_duration;
 use maud::{Markup, html};
 
 use super::frame::{self, SCANNING};
-use crate::action::{self, Form, Outcome};
 use crate::administration::{input, parts};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Tone};
+use crate::{Field, Form, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
 
 const SET: &str = "/console/admin/scanning/database";
 const REMOVE: &str = "/console/admin/scanning/remove";

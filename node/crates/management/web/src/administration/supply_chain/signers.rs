@@ -1,19 +1,12 @@
 //! Lists, adds, replaces and removes signers.
 
-use admin::operation::Operation;
-use admin::types::values::Resource;
 use api::resources::signers::{self, PutSigner, Signer, SignerName};
-use api::{Access, Error};
+use api::{Access, Error, Operation, Resource};
 use maud::{Markup, html};
 
 use super::frame::{self, SIGNERS};
-use crate::action::{self, Form, Outcome};
 use crate::administration::{input, parts};
-use crate::form::Field;
-use crate::page::{Nav, Page};
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, Icon};
+use crate::{Field, Form, Icon, Nav, Outcome, Page, PageRequest, Route, action, ui};
 
 const NEW: &str = "/console/admin/signer/new";
 const REPLACE: &str = "/console/admin/signer/replace";

@@ -1,18 +1,12 @@
 //! Lists a namespace's exceptions. Operators also add, import and remove them.
 
-use admin::operation::Operation;
 use admin::types::{ListScanExceptionsRequest, ScanException};
 use api::resources::scan::exceptions::{self, AddException, ExceptionName, ImportExceptions};
-use api::{Access, Error};
+use api::{Access, Error, Operation};
 use maud::{Markup, html};
 
-use crate::action::{self, Form, Outcome};
 use crate::administration::{input, parts};
-use crate::form::Field;
-use crate::page::Nav;
-use crate::request::PageRequest;
-use crate::route::Route;
-use crate::ui::{self, NamespaceTab, Tone};
+use crate::{Field, Form, NamespaceTab, Nav, Outcome, PageRequest, Route, Tone, action, ui};
 
 const NEW: &str = "/console/exception/new";
 const IMPORT: &str = "/console/exception/import";

@@ -6,10 +6,8 @@ use api::{Error, ErrorKind};
 use maud::{Markup, html};
 
 use crate::administration::input::ROWS_PER_PAGE;
-use crate::form::Field;
 use crate::repositories::findings;
-use crate::request::PageRequest;
-use crate::ui::{self, Tone};
+use crate::{Field, PageRequest, Tone, ui};
 
 const WINDOWS: [(&str, &str); 4] =
     [("", "Any image"), ("1d", "In the last day"), ("7d", "In the last 7 days"), ("30d", "In the last 30 days")];

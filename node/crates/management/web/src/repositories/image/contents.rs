@@ -6,7 +6,7 @@ use itertools::Itertools as _;
 use maud::{Markup, html};
 
 use crate::repositories::parts;
-use crate::ui::{self, Icon, Tone};
+use crate::{Icon, Tone, ui};
 
 const ITEMS_MAX: usize = 50;
 /// Divided among the platforms of an index.

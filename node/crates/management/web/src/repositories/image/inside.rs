@@ -5,8 +5,7 @@ use maud::{Markup, html};
 
 use super::contents::{entries, one_line, shortened};
 use crate::repositories::markdown;
-use crate::request::PageRequest;
-use crate::ui::{self, Tone};
+use crate::{PageRequest, Tone, ui};
 
 const LABELS_MAX: usize = 200;
 

@@ -5,10 +5,8 @@ use api::resources::contents;
 use maud::html;
 
 use super::contents::download_url;
-use crate::page::{Nav, Page};
 use crate::repositories::parts;
-use crate::request::PageRequest;
-use crate::ui::{self, Tone};
+use crate::{Nav, Page, PageRequest, Tone, ui};
 
 pub(super) const PATH: &str = "/console/image/manifest";
 const SHOWN_BYTES_MAX: usize = 256 << 10;

@@ -4,9 +4,7 @@ use admin::monitor::Outage;
 use admin::types::ImageRegion;
 use maud::{Markup, html};
 
-use crate::outage;
-use crate::request::PageRequest;
-use crate::ui::{self, Tone};
+use crate::{PageRequest, Tone, outage, ui};
 
 pub(super) fn card(request: &PageRequest, regions: &[ImageRegion]) -> Markup {
     let outages = outage::unreachable_regions(&request.api);

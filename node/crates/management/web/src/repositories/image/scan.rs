@@ -8,8 +8,7 @@ use maud::{Markup, html};
 use super::contents::{download_url, shortened};
 use crate::repositories::findings;
 use crate::repositories::parts::{self, PAGE_SIZE};
-use crate::request::PageRequest;
-use crate::ui::{self, Tone};
+use crate::{PageRequest, Tone, ui};
 
 const TITLE: &str = "Vulnerabilities";
 const PLATFORMS_MAX: usize = 50;

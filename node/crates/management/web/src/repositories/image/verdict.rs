@@ -7,8 +7,7 @@ use domain::{Digest, RepositoryName};
 use maud::{Markup, html};
 
 use crate::repositories::parts;
-use crate::request::PageRequest;
-use crate::ui::{self, Tone};
+use crate::{PageRequest, Tone, ui};
 
 const TITLE: &str = "Gates";
 /// For each of a gate's causes, and of the signatures that do not count.

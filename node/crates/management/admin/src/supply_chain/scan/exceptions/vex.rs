@@ -8,7 +8,7 @@ use scans::vex::{Subject, Vex};
 use state::View;
 use state::access::covers;
 
-use crate::error::Error;
+use crate::Error;
 use crate::types::NewScanException;
 
 /// The repositories in the scope, by the last component of their names.

@@ -4,7 +4,7 @@ use health::units::{count, duration_ms, thousands};
 use state::View;
 
 use super::query::Query;
-use crate::error::Error;
+use crate::Error;
 use crate::supply_chain::scan::report::database_age;
 use crate::types::{FindImagesResponse, ScanCoverage, ScanDatabaseAge};
 

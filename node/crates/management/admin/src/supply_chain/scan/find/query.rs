@@ -5,12 +5,12 @@ use domain::{Digest, RegionId, RegionName, RepositoryName};
 use runtime::clock;
 use state::View;
 
-use crate::error::{Error, ErrorKind, REGIONS_HINT};
+use crate::error::REGIONS_HINT;
 use crate::images::inventory::parse_prefix;
 use crate::local::findings_index::terms::{DocumentKind, Entry, Term};
 use crate::paging::{page_limit, unknown_cursor};
 use crate::types::FindImagesRequest;
-use crate::visibility::Visibility;
+use crate::{Error, ErrorKind, Visibility};
 
 /// For an advisory, and for a package with its version.
 pub const TERM_CHARS_MAX: usize = 1024;
