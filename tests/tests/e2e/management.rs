@@ -5,6 +5,7 @@ mod cli;
 mod cli_bench;
 mod console;
 pub(crate) mod console_admin;
+mod front_ends;
 mod inventory;
 pub(crate) mod management_api;
 pub(crate) mod overview;

@@ -1,6 +1,6 @@
 //! Lists which crates may use each library, and checks which files do.
 
-use crate::{assert_tidy, read, sources};
+use crate::{assert_tidy, members, metadata, read, sources};
 
 /// General-purpose libraries that any crate may use.
 pub(crate) const COMMON_LIBRARIES: &[&str] = &[
@@ -29,7 +29,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("anstyle", &["cluster-cli"]),
     ("argon2", &["credentials"]),
     ("axum", &["api", "web", "node-http", "node"]),
-    ("base64", &["api", "blobs", "credentials", "tests", "proto"]),
+    ("base64", &["admin", "blobs", "credentials", "tests", "proto"]),
     (
         "blake3",
         &[
@@ -44,7 +44,6 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
             "tests",
             "identity",
             "node",
-            "api",
             "web",
         ],
     ),
@@ -117,7 +116,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("schemars", &["scans", "proto", "health", "policy", "auth", "admin", "api"]),
     ("sd-notify", &["node"]),
     ("serde_urlencoded", &["web", "tests"]),
-    ("shlex", &["api", "web"]),
+    ("shlex", &["admin", "web"]),
     ("sigstore-verify", &["signatures"]),
     ("sled", &["kv"]),
     ("socket2", &["node-http", "tests"]),
@@ -192,6 +191,28 @@ fn restricted_paths_appear_only_in_allowed_files() {
                 if uses_path(line, library) && !prefixes.iter().any(|prefix| relative.starts_with(prefix)) {
                     findings.push(format!("{relative}:{}: {library} is allowed only in {prefixes:?}", number + 1));
                 }
+            }
+        }
+    }
+    assert_tidy(&findings);
+}
+
+#[test]
+fn api_and_web_reach_the_state_only_through_admin() {
+    let mut findings = Vec::new();
+    for package in members(&metadata()).into_iter().filter(|it| ["api", "web"].contains(&it.name.as_str())) {
+        let forbidden = package.dependencies.iter().filter(|it| ["state", "consensus"].contains(&it.name.as_str()));
+        findings.extend(forbidden.map(|it| format!("{} depends on {}", package.name, it.name)));
+    }
+    let is_front_end = |file: &str| file.contains("management/api/src/") || file.contains("management/web/src/");
+    for (relative, path) in sources().iter().filter(|(file, _)| is_front_end(file) && file.ends_with(".rs")) {
+        let text = read(path).replace("Role::View", "");
+        let has_own_view = text.contains("struct View ");
+        for (number, line) in text.lines().enumerate() {
+            let code: String = strip_comment(line).split('"').step_by(2).collect();
+            let names_view = !has_own_view && code.split(|c: char| !c.is_alphanumeric()).any(|word| word == "View");
+            if names_view || code.contains(".access()") || code.contains(".metadata") {
+                findings.push(format!("{relative}:{}: read the state through a query of admin", number + 1));
             }
         }
     }

@@ -2,7 +2,6 @@
 
 pub(crate) mod visitor;
 
-use serde_json::Value;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::image::Manifest;
 use tests::operator::Operator;
@@ -11,7 +10,6 @@ use tests::registry::Registry;
 use tests::{binaries, environment, wait};
 
 use self::visitor::{Visitor, code_after};
-use crate::management::management_api::fixture::source_with_image;
 
 const PASSWORD: &str = "correct-horse";
 const COMMAND: &str = "Equivalent command";
@@ -65,78 +63,6 @@ impl Site {
             self.operator.run(&format!("image delete app:{tag} --yes")).await;
         }
     }
-
-    /// The action, target and details of every audit record since the start, newest first.
-    async fn changes(&self) -> Vec<String> {
-        let log: Value = serde_json::from_str(&self.admin.api("audit?limit=1000").await).expect("JSON");
-        let records = log["items"].as_array().expect("records").iter().take_while(|item| item["action"] != "role.set");
-        let describe = |item: &Value| format!("{} {} {}", item["action"], item["target"], item["details"]);
-        // For a new robot without groups, the CLI sends an empty list and the console sends none.
-        let normalize = |text: String| text.replace(&self.receiver.url, "RECEIVER").replace(r#""groups":"","#, "");
-        records.map(describe).map(normalize).collect()
-    }
-}
-
-/// The path of each action, what is entered, and the name that a destructive one asks for.
-#[rustfmt::skip]
-const ACTIONS: &[(&str, &str, &str)] = &[
-    ("admin/policies/new", "prefix=team/&size=1.5GB&tags=9&immutable_tags=!latest *&trash=36h&durability=all", ""),
-    ("admin/policies/edit?prefix=team", "retention=rules&keep_last=5&keep_matching=v*&keep_untagged=7d", "team"),
-    ("admin/policies/edit?prefix=team", "placement=selected&regions=paris&sparse=true&schema1=true", "team"),
-    ("admin/policies/edit?prefix=team", "placement=&retention=&trash=&size=&tags=&immutable_tags=&schema1=", ""),
-    ("admin/policies/edit?prefix=*", "trash=7d&gc_grace=2d", ""),
-    ("admin/policies/remove?prefix=team", "", "team"),
-    ("admin/user/new", "name=web-dev&password=correct-horse&groups=web", ""),
-    ("admin/user/edit?name=web-dev", "groups=web, docs", ""),
-    ("admin/robot/new", "name=ci&prefix=team&permissions=push&tags=v*", ""),
-    ("admin/robot/new", "name=job&login=oidc&issuer=https://ci.example.com&claims=ref=it's $(false) \"x\"", ""),
-    ("robot/edit?name=ci", "groups=web", ""),
-    ("robot/renew?name=ci", "ttl=12h", "ci"),
-    ("admin/group/new", "name=build&members=ci job", ""),
-    ("admin/group/edit?name=build", "members=ci", ""),
-    ("admin/group/delete?name=build", "", "build"),
-    ("grant/new", "grantee=*&prefix=*", "*"),
-    ("admin/issuer/approve", "url=https://ci.example.com&prefix=*", ""),
-    ("admin/issuer/withdraw?url=https://ci.example.com&prefix=*", "", "*"),
-    ("grant/edit?grantee=ci&prefix=team", "permissions=admin&tags=", ""),
-    ("grant/revoke?grantee=*&prefix=*", "", "*"),
-    ("admin/limit/new", "name=*&requests=120/min&burst=500&bandwidth=1.5GiB/s&observe=on", ""),
-    ("admin/limit/edit?name=*", "bandwidth=&manifest_pushes=200/h", ""),
-    ("admin/limit/new", "name=ci", ""),
-    ("admin/limit/remove?name=*", "", ""),
-    ("robot/delete?name=ci", "", "ci"),
-    ("admin/user/delete?name=web-dev", "", "web-dev"),
-    ("trash/restore?repository=app&reference=v1", "", ""),
-    ("trash/purge?repository=app", "", "app"),
-    ("admin/webhook/new", "name=ci&url=RECEIVER&kinds=tag-moved&prefix=team&tags=v*&region=paris", ""),
-    ("admin/webhook/edit?name=ci", "timeout=5s&skip_backfill=on", ""),
-    ("admin/webhook/pause?name=ci", "", ""),
-    ("admin/webhook/resume?name=ci", "", ""),
-    ("admin/webhook/rotate?name=ci", "", ""),
-    ("admin/webhook/rotate?name=ci", "finish=on", "ci"),
-    ("admin/webhook/replay?name=ci", "from=1", "ci"),
-    ("admin/webhook/discard?name=ci", "", "ci"),
-    ("admin/webhook/delete?name=ci", "", "ci"),
-];
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn printed_commands_have_the_same_effect_as_the_actions() {
-    let (clicked, typed) = tokio::join!(Site::start(), Site::start());
-    tokio::join!(clicked.fill_trash(), typed.fill_trash());
-    for (path, entered, name) in ACTIONS {
-        let before = clicked.changes().await;
-        let preview = clicked.admin.preview(path, &entered.replace("RECEIVER", &clicked.receiver.url)).await;
-        assert_eq!(clicked.changes().await, before, "the dry run of {path} made a change");
-        let command = code_after(&preview, COMMAND);
-        tokio::join!(clicked.admin.confirm(&preview, name), typed.shell(&command));
-        assert_ne!(clicked.changes().await, before, "{path} made no change");
-        assert_eq!(clicked.changes().await, typed.changes().await, "{command}");
-        let export = "apply --export --json";
-        let (by_action, by_command) = tokio::join!(clicked.operator.run(export), typed.operator.run(export));
-        assert_eq!(by_action, by_command, "{command}");
-    }
-    tokio::join!(clicked.cluster.finish(), typed.cluster.finish());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -239,49 +165,4 @@ async fn audit_log_lists_matching_records_newest_first() {
     assert!(page.find("team/second").expect(&page) < page.find("team/first").expect(&page));
     assert!(!page.contains("elsewhere"), "{page}");
     site.cluster.finish().await;
-}
-
-/// Like [`ACTIONS`], for other registries.
-#[rustfmt::skip]
-const REMOTE_ACTIONS: &[(&str, &str, &str)] = &[
-    ("upstream/new", "name=hub&SOURCE&allow=app lib/*&size=1.5GB&follow=on", ""),
-    ("upstream/edit?name=hub", "ttl=0s&unused=0s&via=paris", ""),
-    ("upstream/warm?name=hub", "repository=app&reference=v1", ""),
-    ("upstream/remove?name=hub", "keep_images=on", "hub"),
-    ("import/new", "name=old&SOURCE&prefix=old&exclude=tmp/*&every=1h&prune=on", ""),
-    ("import/edit?name=old", "every=&tags=v*", ""),
-    ("import/verify?name=old", "", ""),
-    ("import/cutover?name=old", "", ""),
-    ("import/finish?name=old", "", "old"),
-    ("import/remove?name=old", "", "old"),
-    ("mirror/new", "name=copy&SOURCE&prefix=team&deletes=on", ""),
-    ("mirror/edit?name=copy", "strip_prefix=on", ""),
-    ("mirror/remove?name=copy", "", "copy"),
-];
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn printed_commands_for_other_registries_have_the_same_effect_as_the_actions() {
-    let (clicked, typed, source) = tokio::join!(Site::start(), Site::start(), source_with_image());
-    let connection = format!("url={}&plain=on&allow_networks=127.0.0.1", source.url());
-    let settled = async |site: &Site, kind: &str| {
-        wait::until("the work to end", WAIT_TIMEOUT, async || {
-            let page: Value = serde_json::from_str(&site.admin.api(&format!("{kind}s")).await).expect("JSON");
-            let item = &page["items"][0];
-            let fields = ["remote", "settings", "state", "cutover", "cached_bytes"].map(|name| item[name].clone());
-            let is_idle = item["busy"] != true && item["state"] != "syncing";
-            is_idle.then_some((fields, item["verification"].is_null())).ok_or(item.to_string())
-        })
-        .await
-    };
-    for (path, entered, name) in REMOTE_ACTIONS {
-        let kind = path.split('/').next().unwrap();
-        let preview = clicked.admin.preview(&format!("admin/{path}"), &entered.replace("SOURCE", &connection)).await;
-        let (command, before) = (code_after(&preview, COMMAND), settled(&clicked, kind).await);
-        tokio::join!(clicked.admin.confirm(&preview, name), typed.shell(&command));
-        let after = settled(&clicked, kind).await;
-        assert_ne!(after, before, "{path} made no change");
-        assert_eq!(after, settled(&typed, kind).await, "{command}");
-    }
-    tokio::join!(clicked.cluster.finish(), typed.cluster.finish());
 }

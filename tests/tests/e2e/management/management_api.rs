@@ -52,33 +52,6 @@ async fn repeated_put_and_put_of_a_get_change_nothing() {
 }
 
 #[tokio::test]
-async fn dry_run_prints_the_command_that_makes_the_change() {
-    let fixture = Fixture::start(1).await;
-    for (path, body) in resources(&fixture) {
-        let plan = fixture.operator.call(200, &format!("PUT {path}?dry_run=true"), body.clone()).await;
-        assert!(plan["created"] == true && plan["result"]["secret"].is_null(), "{plan}");
-        for plan in [Some(plan), None] {
-            let (is_creation, delete) = (plan.is_some(), format!("DELETE {path}?dry_run=true"));
-            let deletion = fixture.operator.call(if is_creation { 404 } else { 200 }, &delete, Null).await;
-            run_printed(&fixture, &plan.unwrap_or(deletion));
-            let again = fixture.operator.call(200, &format!("PUT {path}?dry_run=true"), body.clone()).await;
-            assert_eq!(again["changed"], !is_creation, "{again}");
-        }
-    }
-}
-
-/// Runs the command of a change, split into words by a real shell.
-fn run_printed(fixture: &Fixture, change: &Value) {
-    let script = format!("printf '%s\\n' {}", change["command"].as_str().expect("a command"));
-    let url = format!("{}/hook", fixture.receiver.url);
-    let output =
-        std::process::Command::new("sh").args(["-c", &script]).env("WEBHOOK_URL", url).output().expect("sh runs");
-    let text = String::from_utf8_lossy(&output.stdout);
-    let words = text.lines().skip(1).chain(script.contains("user add").then_some("--password-stdin"));
-    access_control::cli(&fixture.cluster, &Vec::from_iter(words));
-}
-
-#[tokio::test]
 async fn omitted_policy_settings_follow_the_parent_again() {
     let fixture = Fixture::start(1).await;
     let (api, [(path, policy), ..]) = (&fixture.operator, resources(&fixture));

@@ -90,12 +90,12 @@ async fn preview(fixture: &Fixture, command: &str) -> Value {
     fixture.cli.json(&format!("{command} --dry-run")).await.expect("a preview").remove(0)
 }
 
-fn lines(list: &Value) -> Vec<&str> {
+pub(super) fn lines(list: &Value) -> Vec<&str> {
     list.as_array().expect("a list").iter().filter_map(Value::as_str).collect()
 }
 
 /// The text of a page or message, without markup and case.
-fn plain(html: &str) -> String {
+pub(super) fn plain(html: &str) -> String {
     let pieces = html.split('<').map(|piece| piece.split_once('>').map_or(piece, |(_, text)| text));
     pieces.collect::<String>().replace('`', "").to_lowercase()
 }

@@ -9,7 +9,6 @@ use tests::source_registry::{Auth, Fault, Match, SourceRegistry};
 use tests::wait;
 
 use super::fixture::{Fixture, add_commands, request, source_image, source_with_image};
-use super::run_printed;
 
 const PATHS: [&str; 3] = ["/upstreams/old", "/imports/old", "/mirrors/old"];
 const WARNINGS: [&str; 3] = ["upstream_failing", "import_failing", "mirror_failing"];
@@ -27,13 +26,11 @@ async fn start_with_remotes(regions: usize) -> (Fixture, SourceRegistry) {
 }
 
 #[tokio::test]
-async fn put_changes_nothing_after_the_command_of_its_dry_run() {
+async fn repeated_put_of_a_remote_changes_nothing() {
     let (fixture, source) = (Fixture::start(1).await, source_with_image().await);
     let api = &fixture.operator;
     for path in PATHS {
-        let plan = api.call(200, &format!("PUT {path}?dry_run=true"), body(&source, path)).await;
-        api.call(404, &format!("GET {path}"), Null).await;
-        run_printed(&fixture, &plan);
+        api.create(path, body(&source, path)).await;
         for body in [body(&source, path), api.get(path).await] {
             let repeated = api.call(200, &format!("PUT {path}"), body).await;
             assert_eq!(repeated["changed"], false, "{repeated}");
