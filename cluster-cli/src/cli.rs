@@ -9,7 +9,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _, Parser};
 
-use crate::client::Endpoints;
+use crate::client::{Endpoints, dry_run};
 use crate::commands::{CliCommand, GROUPS};
 use crate::keys::ConfigDirectory;
 use crate::options::Output;
@@ -62,7 +62,7 @@ pub(crate) fn parse_arguments() -> Arguments {
 fn try_parse(mut command: Command, words: impl Iterator<Item = OsString>) -> Result<Arguments, clap::Error> {
     let matches = command.try_get_matches_from_mut(words)?;
     reject_unsupported(&mut command, &matches)?;
-    crate::client::dry_run::configure(&matches);
+    dry_run::configure(&matches);
     Arguments::from_arg_matches(&matches)
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn definition(saved_endpoints: &'static str) -> Command {
         shared.get_arguments().map(|arg| arg.clone().global(true).env(None).default_value(None)).collect();
     let root = Arguments::command().mut_subcommands(|command| apply_globals(command, &globals, saved_endpoints));
     let template = help_template(&root);
-    root.args(globals).help_template(template)
+    dry_run::add_flags(root).args(globals).help_template(template)
 }
 
 /// Hides each global option from the commands that do not declare it, and sets the default of `--endpoint`.

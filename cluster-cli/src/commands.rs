@@ -61,7 +61,6 @@ use clap::Subcommand;
 
 use self::activity::{audit, events, webhook};
 use self::policies::{apply, gc, policy};
-use crate::client::dry_run;
 use crate::{CommonArgs, Endpoints, Failure};
 
 /// The sections of `--help` and of the CLI reference. Every visible command belongs to exactly one.
@@ -123,10 +122,8 @@ pub(crate) enum CliCommand {
     #[command(subcommand)]
     Sso(sso::SsoCommand),
     /// Grant repository permissions to a user, a robot, a group or all clients
-    #[command(arg(dry_run::flag()))]
     Grant(grant::GrantSet),
     /// Revoke repository permissions
-    #[command(arg(dry_run::flag()))]
     Revoke(grant::GrantRevoke),
     /// Check whether a user or robot has a permission on a repository
     CanI(access::CanI),
@@ -151,10 +148,8 @@ pub(crate) enum CliCommand {
     /// Make the members of one region members of another
     MergeRegion(merge_region::MergeRegion),
     /// Steer client traffic away from a region or a member, for example before maintenance
-    #[command(arg(dry_run::flag()))]
     Cordon(cordon::Cordon),
     /// Return a cordoned region or member to service
-    #[command(arg(dry_run::flag()))]
     Uncordon(cordon::Cordon),
     /// Manage the registry's TLS certificate: ACME, your own or self-signed
     #[command(subcommand)]
@@ -180,10 +175,8 @@ pub(crate) enum CliCommand {
     #[command(subcommand)]
     Dns(dns::args::DnsCommand),
     /// Pause background replication to a region or a member to save bandwidth
-    #[command(arg(dry_run::flag()))]
     Pause(pause::Pause),
     /// Resume background replication to a region or a member
-    #[command(arg(dry_run::flag()))]
     Resume(pause::Pause),
     /// List regions and their members
     Regions(CommonArgs),

@@ -21,6 +21,7 @@ use std::path::PathBuf;
 
 use blobs::BucketConfig;
 use derive_more::Display;
+pub(crate) use domain::text::describe_io_error;
 use domain::text::escape;
 use itertools::Itertools as _;
 
@@ -218,23 +219,6 @@ impl Config {
 fn location_sort_key(location: &str) -> (String, u64) {
     let (file, line) = location.rsplit_once(':').unwrap_or((location, ""));
     (file.to_owned(), line.parse().unwrap_or(0))
-}
-
-/// Describes an I/O error for users.
-pub(crate) fn describe_io_error(error: &std::io::Error) -> String {
-    match error.kind() {
-        std::io::ErrorKind::NotFound => "no such file".to_owned(),
-        std::io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
-        std::io::ErrorKind::NotADirectory => "a part of the path is not a directory".to_owned(),
-        std::io::ErrorKind::ReadOnlyFilesystem => "the file system is read-only".to_owned(),
-        std::io::ErrorKind::StorageFull => "the disk is full".to_owned(),
-        std::io::ErrorKind::InvalidData => error.to_string(),
-        // Use the OS message without the errno suffix.
-        _ => {
-            let text = error.to_string();
-            text.split(" (os error").next().unwrap_or(&text).to_lowercase()
-        }
-    }
 }
 
 #[cfg(test)]

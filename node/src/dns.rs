@@ -22,7 +22,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use admin::phase::{PhaseCell, Services};
+use admin::Services;
+use admin::phase::PhaseCell;
 use admin::readiness::{HealthSnapshot, Traffic};
 use consensus::{Origin, WatchTopic};
 use dns::{
@@ -44,15 +45,16 @@ use state::view::Error;
 use tokio::sync::Notify;
 
 use self::eligibility::Cause;
-pub(crate) use self::eligibility::Exclusion;
 use self::health::Health;
-pub(crate) use self::listener::Sockets;
-pub(crate) use self::network::query_node;
 use self::round_trips::{Report, Reports};
-pub(crate) use self::status::{MemberStatus, RegionStatus};
 use crate::certificate::Certificate;
 use crate::swappable::Swappable;
 use crate::telemetry::{DNS_ANSWERS, Metrics};
+
+pub(crate) use self::eligibility::Exclusion;
+pub(crate) use self::listener::Sockets;
+pub(crate) use self::network::query_node;
+pub(crate) use self::status::{MemberStatus, RegionStatus};
 
 /// Interval between the starts of two health check rounds. A dead member is dropped after four to six rounds.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(1500);

@@ -1,6 +1,7 @@
 //! The liveness (`/healthz`), readiness (`/readyz`) and Prometheus (`/metrics`) endpoints.
 
-use admin::phase::{PhaseCell, Services};
+use admin::Services;
+use admin::phase::PhaseCell;
 use admin::readiness::{HealthSnapshot, Traffic};
 use axum::Router;
 use axum::extract::{RawQuery, State};

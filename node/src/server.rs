@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin::Services;
 use admin::accounts::trust::IdTokenVerifier;
-use admin::phase::{Phase, PhaseCell, Services};
+use admin::phase::{Phase, PhaseCell};
 use auth::oidc::OidcVerifier;
 use axum::Router;
 use boxed::boxed;
@@ -128,7 +129,7 @@ impl Server {
             metrics,
             backups,
             monitor: Arc::default(),
-            backend: Swappable::default(),
+            backend: Swappable::new(None),
             dns_server,
             certificate,
             seals,
@@ -484,14 +485,7 @@ impl Server {
             "reseal",
             admin::registries::reseal::remote_secrets(services.clone(), self.tasks.token()),
         );
-        let stale_max = self.limits.settings().stale_permissions_max;
-        let backend = Arc::new(api::Backend {
-            services: services.clone(),
-            authorizer: Arc::new(auth::Authorizer::new(&services.registry, self.oidc.clone(), stale_max)),
-            monitor: self.monitor.clone(),
-            shutdown: self.requests.token(),
-        });
-        self.backend.set(Some(Arc::clone(&backend)));
+        let backend = self.start_management(&services);
         // A node with a persisted removal marker must not serve even briefly, so do not wait for the removal task.
         self.registry_routes.set(match services.metadata.removal() {
             Some(removal) => self.unavailable_routes(&removal.describe(identity.node)),
@@ -510,7 +504,18 @@ impl Server {
         Ok(())
     }
 
-    /// The registry, the management API and the console. They share one authorizer, and so its limits on logins.
+    /// All front ends share one authorizer, and so its limits on logins.
+    fn start_management(&self, services: &Arc<Services>) -> Arc<api::Backend> {
+        let stale_max = self.limits.settings().stale_permissions_max;
+        let authorizer = Arc::new(auth::Authorizer::new(&services.registry, self.oidc.clone(), stale_max));
+        let monitor = self.monitor.clone();
+        let backend =
+            Arc::new(api::Backend { services: services.clone(), authorizer, monitor, shutdown: self.requests.token() });
+        self.backend.set(Some(Arc::clone(&backend)));
+        backend
+    }
+
+    /// The registry, the management API and the console.
     fn client_routes(&self, backend: Arc<api::Backend>) -> node_http::Routes {
         let api::Backend { services, authorizer, .. } = &*backend;
         let (registry, limits, requests) = (&services.registry, &self.limits, &self.requests);

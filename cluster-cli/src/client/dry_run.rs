@@ -3,7 +3,7 @@
 
 use std::sync::OnceLock;
 
-use clap::{Arg, ArgAction, ArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 use domain::text::escape;
 use proto::admin::Change;
 use serde_json::json;
@@ -16,8 +16,33 @@ const ID: &str = "plan_only";
 /// Set in a dry run.
 static PRINTS_JSON: OnceLock<bool> = OnceLock::new();
 
-pub(crate) fn flag() -> Arg {
-    Arg::new(ID).long("dry-run").action(ArgAction::SetTrue).help("Show what would change, without changing anything")
+/// The commands that get the flag, by their parent. The others that make a change have a dry run with more output.
+const COMMANDS: &[(&str, &[&str])] = &[
+    ("cluster-cli", &["grant", "revoke", "cordon", "uncordon", "pause", "resume"]),
+    ("access", &["require-login", "open"]),
+    ("user", &["add", "passwd", "groups", "disable", "enable", "remove"]),
+    ("robot", &["create", "renew", "remove"]),
+    ("issuer", &["approve", "withdraw"]),
+    ("group", &["add", "remove", "set"]),
+    ("role", &["set", "remove"]),
+    ("limit", &["set", "remove"]),
+    ("gate", &["override", "revoke"]),
+    ("webhook", &["add", "ping", "redeliver", "discard", "replay", "pause", "resume", "rotate-secret", "remove"]),
+    ("repo", &["describe"]),
+    ("site", &["remove"]),
+    ("scan", &["retry"]),
+    ("database", &["set", "remove"]),
+    ("exception", &["add", "remove"]),
+    ("mirror", &["push", "pause", "sync", "remove"]),
+    ("import", &["sync", "verify", "cutover", "pause"]),
+    ("upstream", &["warm"]),
+];
+
+pub(crate) fn add_flags(parent: Command) -> Command {
+    let names = COMMANDS.iter().find(|(name, _)| *name == parent.get_name()).map_or(&[][..], |(_, names)| names);
+    let flag =
+        Arg::new(ID).long("dry-run").action(ArgAction::SetTrue).help("Show what would change, and change nothing");
+    parent.mut_subcommands(|it| if names.contains(&it.get_name()) { it.arg(&flag) } else { add_flags(it) })
 }
 
 pub(crate) fn configure(matches: &ArgMatches) {

@@ -9,7 +9,6 @@ use proto::admin::{RemovePrincipalRequest, RequireLoginRequest};
 
 use self::permissions::{NETWORK_PREFIX, Permissions, parse_permissions, permission_names};
 use self::rpc::{AccessOverview, AccountInfo, GrantInfo, fetch_access};
-use crate::client::dry_run;
 use crate::output::{self, errln, out, outln, print_json, table, units, warn};
 use crate::value_parsers::repository;
 use crate::{Client, CommonArgs, Endpoints, Failure, WRITE};
@@ -21,10 +20,8 @@ pub(crate) enum AccessCommand {
     /// Show an account's effective permissions on a repository, and the grants that apply
     Explain(AccessExplain),
     /// Turn authentication on: registry clients have only the permissions granted to them
-    #[command(arg(dry_run::flag()))]
     RequireLogin(Endpoints),
     /// Turn authentication off: any client can pull, push and delete
-    #[command(arg(dry_run::flag()))]
     Open(Endpoints),
 }
 

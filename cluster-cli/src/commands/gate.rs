@@ -9,7 +9,6 @@ use policy::describe_prefix;
 use policy::gates::normalize_gate;
 use proto::admin::{GatePreview, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest};
 
-use crate::client::dry_run;
 use crate::commands::listing::{self, ListOptions};
 use crate::output::{Cell, Style, table, units, warn};
 use crate::{Client, CommonArgs, Failure, WRITE};
@@ -34,12 +33,10 @@ pub(crate) enum GateCommand {
     /// Explain what the gates say about an image. Exits with 4 if one refuses it
     Check(check::GateCheck),
     /// Let one image pass every gate for a limited time
-    #[command(arg(dry_run::flag()))]
     Override(overrides::GateOverride),
     /// List the overrides that have not expired
     Overrides(PrefixList),
     /// End an override before it expires
-    #[command(arg(dry_run::flag()))]
     Revoke(overrides::GateRevoke),
 }
 
@@ -178,5 +175,5 @@ fn render_list(response: &ListGatesResponse, colour: bool) -> String {
         vec![Cell::from(prefix), Cell::from(describe_targets(&settings)), requirements, Cell::from(&gate.state)]
     });
     let empty = "no gates found; set one with `cluster-cli gate set PREFIX --tags GLOB --signed-by NAME`";
-    listing::table_or(empty, &["PREFIX", "GUARDS", "REQUIRES", "STATE"], rows, colour)
+    table::render_or(empty, &["PREFIX", "GUARDS", "REQUIRES", "STATE"], rows, colour)
 }

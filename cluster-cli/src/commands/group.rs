@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use domain::role::team_name;
-use proto::admin::{SetGroupRequest, SetGroupResponse};
+use proto::admin::SetGroupRequest;
 use tonic::Code;
 
 use crate::client::dry_run;
@@ -18,13 +18,10 @@ pub(crate) enum GroupCommand {
     /// List groups and their members
     List(CommonArgs),
     /// Add a user or robot to a group. A group exists as long as it has members
-    #[command(arg(dry_run::flag()))]
     Add(GroupMember),
     /// Remove a user or robot from a group
-    #[command(arg(dry_run::flag()))]
     Remove(GroupMember),
     /// Replace all members of a group, except those from single sign-on
-    #[command(arg(dry_run::flag()))]
     Set {
         /// Group name, without the @ prefix used in grants. A team's group is named NAMESPACE/NAME
         group: String,
@@ -56,17 +53,13 @@ pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::Set { group, names, endpoints } => {
             let members = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
             let request = SetGroupRequest { group, replace: true, add: names, remove: Vec::new() };
-            let revision = report(&endpoints.call(WRITE, &request, Client::set_group).await?);
+            let response = endpoints.call(WRITE, &request, Client::set_group).await?;
+            warn(&response.warnings);
+            let revision = units::thousands(response.revision);
             outln!("members of {} as of revision {revision}: {members}", request.group);
             Ok(())
         }
     }
-}
-
-/// Prints the warnings, and returns the formatted revision.
-fn report(response: &SetGroupResponse) -> String {
-    warn(&response.warnings);
-    units::thousands(response.revision)
 }
 
 async fn list_groups(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
@@ -76,13 +69,7 @@ async fn list_groups(CommonArgs { endpoints, output }: CommonArgs) -> Result<(),
         principal.all_groups().for_each(|group| groups.entry(group).or_default().push(&principal.name));
     }
     let rows = groups.iter().map(|(&group, names)| vec![group.into(), names.join(" ").into()]);
-    output.print(&groups, |colour| {
-        if groups.is_empty() {
-            "no groups found\n".to_owned()
-        } else {
-            table::render(&["GROUP", "MEMBERS"], rows, colour)
-        }
-    })
+    output.print(&groups, |colour| table::render_or("no groups found", &["GROUP", "MEMBERS"], rows, colour))
 }
 
 async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(), Failure> {
@@ -121,8 +108,9 @@ async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(
     let Some(response) = endpoints.call(WRITE, &request, send).await? else {
         return set_groups(UserGroups { name, groups, endpoints }).await;
     };
+    warn(&response.warnings);
     let none = if is_team_group { "no team group" } else { "no group" };
     let groups = if groups.is_empty() { none.to_owned() } else { groups.join(", ") };
-    outln!("{name} belongs to {groups} as of revision {}", report(&response));
+    outln!("{name} belongs to {groups} as of revision {}", units::thousands(response.revision));
     Ok(())
 }

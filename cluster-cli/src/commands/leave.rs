@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::commands::members::Scope;
 use crate::commands::policies::policy::rpc::{Policy, fetch_policies};
 use crate::output::prompt::require_answer;
-use crate::output::{errln, out, outln, print_json, units};
+use crate::output::{errln, out, outln, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, Output, Progress, WRITE};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,12 +89,13 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     }
     let removal = Removal { endpoints: &endpoints, force, is_quiet: output.json };
     let revision = removal.run(&earlier, &scope, &impact).await?;
-    if output.json {
-        return print_json(&DecommissionReport { revision, ..impact });
-    }
+
     let nodes = if earlier.is_empty() { "node" } else { "nodes" };
-    outln!("{name} removed from the cluster at revision {}; its {nodes} can be stopped", units::thousands(revision));
-    Ok(())
+    let text = format!(
+        "{name} removed from the cluster at revision {}; its {nodes} can be stopped\n",
+        units::thousands(revision)
+    );
+    output.print(&DecommissionReport { revision, ..impact }, |_| text)
 }
 
 async fn cancel_leave(endpoints: &Endpoints, scope: &Scope, output: Output) -> Result<(), Failure> {

@@ -6,7 +6,6 @@ use itertools::Itertools as _;
 use policy::rate_limits::{from_message, request};
 use proto::admin::ListRateLimitsRequest;
 
-use crate::client::dry_run;
 use crate::output::{Cell, table, units, warn};
 use crate::{Client, CommonArgs, Failure, READ, WRITE};
 
@@ -32,10 +31,8 @@ pub(crate) enum LimitCommand {
     },
     /// Create or replace a rate limit. Excess requests wait for up to 10 s, and are then refused
     #[command(after_help = SET_HELP)]
-    #[command(arg(dry_run::flag()))]
     Set(LimitSet),
     /// Remove a rate limit
-    #[command(arg(dry_run::flag()))]
     Remove {
         /// User or robot name, @GROUP, `anonymous`, or '*' for the default
         #[arg(value_parser = parse_subject)]
@@ -113,9 +110,7 @@ async fn list(client: Option<String>, CommonArgs { endpoints, output }: CommonAr
     let query = ListRateLimitsRequest { client: client.unwrap_or_default() };
     let rules = endpoints.call(READ, &query, Client::list_rate_limits).await?.limits;
     output.print_each(&rules, |colour| {
-        if rules.is_empty() {
-            return "no rate limits found; set one with `cluster-cli limit set NAME --requests 50/s`\n".to_owned();
-        }
+        let empty = "no rate limits found; set one with `cluster-cli limit set NAME --requests 50/s`";
         let rows = rules.iter().map(|rule| {
             let mut row = vec![Cell::from(&rule.subject)];
             for (_, value) in from_message(rule).effective_options() {
@@ -124,6 +119,6 @@ async fn list(client: Option<String>, CommonArgs { endpoints, output }: CommonAr
             row.push(Cell::from(if rule.observe { "observed" } else { "enforced" }));
             row
         });
-        table::render(&["SUBJECT", "REQUESTS", "BURST", "MANIFEST PUSHES", "BANDWIDTH", "MODE"], rows, colour)
+        table::render_or(empty, &["SUBJECT", "REQUESTS", "BURST", "MANIFEST PUSHES", "BANDWIDTH", "MODE"], rows, colour)
     })
 }

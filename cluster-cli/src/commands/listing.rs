@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::client::CallOptions;
 use crate::output::units::{self, DASH};
-use crate::output::{Cell, Style, errln, table};
+use crate::output::{Cell, Style, errln};
 use crate::value_parsers::repository;
 use crate::{Client, Endpoints, Failure, Output, READ};
 
@@ -64,11 +64,7 @@ impl ListOptions {
         rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
         render: impl FnOnce(&T, bool) -> String,
     ) -> Result<(), Failure> {
-        let page_size = |count| self.limit.unwrap_or(u32::MAX).saturating_sub(count as u32).min(PAGE_ITEMS);
-        let mut all = self.endpoints.call(QUERY, &request(String::new(), page_size(0_usize)), &rpc).await?;
-        while let (Some(after), limit @ 1..) = (all.next(), page_size(all.count())) {
-            all.append(self.endpoints.call(QUERY, &request(after, limit), &rpc).await?);
-        }
+        let all = fetch_pages(&self.endpoints, self.limit, request, rpc).await?;
         warn_if_stale(&self.endpoints).await;
         let note = if all.next().is_some() { "The list stops at --limit.\n" } else { "" };
         self.output.print(&all, |colour| render(&all, colour) + note)
@@ -90,12 +86,6 @@ pub(super) fn prefix(text: &str) -> Result<String, String> {
         "" => Ok(String::new()),
         name => repository(name).map(|name| name.to_string()),
     }
-}
-
-/// Renders a table, or the sentence `empty` if it has no rows.
-pub(super) fn table_or(empty: &str, heading: &[&str], rows: impl Iterator<Item = Vec<Cell>>, colour: bool) -> String {
-    let rows = Vec::from_iter(rows);
-    if rows.is_empty() { format!("{empty}\n") } else { table::render(heading, rows, colour) }
 }
 
 /// Renders labelled values, without the empty ones.
@@ -158,4 +148,19 @@ pub(super) fn state_cell(state: ImageState) -> Cell {
         ImageState::MissingLayers | ImageState::Unavailable => Style::Bad,
     };
     Cell::styled(state.label().to_lowercase(), style)
+}
+
+/// Merges the pages of a listing, up to `limit` items.
+pub(super) async fn fetch_pages<Q: Clone, T: Paged>(
+    endpoints: &Endpoints,
+    limit: Option<u32>,
+    request: impl Fn(String, u32) -> Q,
+    rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
+) -> Result<T, Failure> {
+    let page_size = |count| limit.unwrap_or(u32::MAX).saturating_sub(count as u32).min(PAGE_ITEMS);
+    let mut all = endpoints.call(QUERY, &request(String::new(), page_size(0_usize)), &rpc).await?;
+    while let (Some(after), limit @ 1..) = (all.next(), page_size(all.count())) {
+        all.append(endpoints.call(QUERY, &request(after, limit), &rpc).await?);
+    }
+    Ok(all)
 }

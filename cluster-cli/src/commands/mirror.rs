@@ -11,7 +11,6 @@ use super::remote::follow::{self, Job};
 use super::remote::{
     CONNECT, Named, TRANSFER, not_found, or_empty, print_change, render_facts, render_problems, state_cell, time,
 };
-use crate::client::dry_run;
 use crate::output::units::{bytes, count, thousands};
 use crate::output::{Cell, shell_word, table, warn};
 use crate::value_parsers::{region_name, repository};
@@ -20,7 +19,6 @@ use crate::{Client, CommonArgs, Failure, READ, WRITE};
 #[derive(Debug, Subcommand)]
 pub(crate) enum MirrorCommand {
     /// Push the images under a prefix to another registry, now and after every change
-    #[command(arg(dry_run::flag()))]
     Push(Box<MirrorPush>),
     /// List mirrors and their lag
     #[command(after_help = "Examples:\n  cluster-cli mirror list --json")]
@@ -41,7 +39,6 @@ pub(crate) enum MirrorCommand {
     },
     /// Stop pushing until `mirror resume`
     #[command(after_help = "Examples:\n  cluster-cli mirror pause team")]
-    #[command(arg(dry_run::flag()))]
     Pause(Named),
     /// Continue a paused mirror, including the changes that it missed
     #[command(after_help = "Examples:\n  cluster-cli mirror resume team")]
@@ -54,7 +51,6 @@ pub(crate) enum MirrorCommand {
     },
     /// Compare every tag with the target, and push what differs
     #[command(after_help = "Examples:\n  cluster-cli mirror sync team --wait")]
-    #[command(arg(dry_run::flag()))]
     Sync {
         #[command(flatten)]
         mirror: Named,
@@ -64,7 +60,6 @@ pub(crate) enum MirrorCommand {
     },
     /// Delete a mirror. The target keeps its images
     #[command(after_help = "Examples:\n  cluster-cli mirror remove team")]
-    #[command(arg(dry_run::flag()))]
     Remove(Named),
 }
 

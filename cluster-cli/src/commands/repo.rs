@@ -12,9 +12,8 @@ use proto::admin::{
 use super::delete;
 use super::image::section;
 use super::listing::{self, ListOptions, QUERY, bytes, describe_quota, describe_size, number, time};
-use crate::client::dry_run;
 use crate::options::read_text;
-use crate::output::units;
+use crate::output::{table, units};
 use crate::value_parsers::repository;
 use crate::{Client, CommonArgs, Failure, WRITE};
 
@@ -25,7 +24,6 @@ pub(crate) enum RepoCommand {
     /// Show a repository's size, quotas, placement and pulls
     Show(RepoShow),
     /// Set or remove a repository's description
-    #[command(arg(dry_run::flag()))]
     Describe(RepoDescribe),
     /// Delete a repository with all of its images
     Delete(delete::RepositoryArgs),
@@ -124,7 +122,7 @@ fn render_list(response: &ListRepositoriesResponse, colour: bool) -> String {
         vec![name, number(item.tags), bytes(size.bytes), bytes(size.shared_bytes), number(pulls), pushed, access]
     });
     let heading = ["REPOSITORY", "TAGS", "SIZE", "SHARED", "PULLS", "LAST PUSH", "ACCESS"];
-    listing::table_or("No repositories found.", &heading, rows, colour)
+    table::render_or("No repositories found.", &heading, rows, colour)
 }
 
 fn render(response: &ShowRepositoryResponse) -> String {

@@ -10,7 +10,6 @@ use domain::role::team_name;
 use proto::admin::{Groups, Principal, SetPrincipalRequest};
 use serde::Serialize;
 
-use crate::client::dry_run;
 use crate::commands::access::rpc::{find_account, set_principal};
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::output::{errln, outln, print_json, units};
@@ -24,14 +23,11 @@ pub(crate) enum RobotCommand {
     /// List robots
     List(CommonArgs),
     /// Create a robot account and print its secret
-    #[command(arg(dry_run::flag()))]
     Create(RobotSecret),
     /// Renew a robot's lifetime, and replace its secret if it has one
     #[command(after_help = "Example:\n  cluster-cli robot renew ci-app --ttl 90d")]
-    #[command(arg(dry_run::flag()))]
     Renew(RobotSecret),
     /// Delete a robot and its grants
-    #[command(arg(dry_run::flag()))]
     Remove(PrincipalRemove),
     /// Manage the OIDC issuers that teams may use for their robots
     #[command(subcommand)]

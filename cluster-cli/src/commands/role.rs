@@ -3,7 +3,6 @@
 use clap::Subcommand;
 use proto::admin::{ListRolesRequest, SetRoleRequest};
 
-use crate::client::dry_run;
 use crate::output::{errln, outln, table, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
@@ -13,7 +12,6 @@ pub(crate) enum RoleCommand {
     List(CommonArgs),
     /// Assign a role to a user, a robot or a group. A role does not allow pulling or pushing
     #[command(after_help = "Examples:\n  cluster-cli role set admin operate\n  cluster-cli role set @support view")]
-    #[command(arg(dry_run::flag()))]
     Set {
         /// User or robot name, or @GROUP
         grantee: String,
@@ -24,7 +22,6 @@ pub(crate) enum RoleCommand {
         endpoints: Endpoints,
     },
     /// Remove the role of a user, a robot or a group
-    #[command(arg(dry_run::flag()))]
     Remove {
         /// User or robot name, or @GROUP
         grantee: String,
@@ -60,10 +57,8 @@ pub(crate) async fn set_role(endpoints: &Endpoints, grantee: &str, role: &str) -
 async fn list(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let roles = endpoints.call(READ, &ListRolesRequest {}, Client::list_roles).await?.roles;
     output.print_each(&roles, |colour| {
-        if roles.is_empty() {
-            return "no roles found; assign one with `cluster-cli role set NAME view`\n".to_owned();
-        }
+        let empty = "no roles found; assign one with `cluster-cli role set NAME view`";
         let rows = roles.iter().map(|entry| vec![(&entry.grantee).into(), (&entry.role).into()]);
-        table::render(&["GRANTEE", "ROLE"], rows, colour)
+        table::render_or(empty, &["GRANTEE", "ROLE"], rows, colour)
     })
 }

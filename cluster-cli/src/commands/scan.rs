@@ -9,7 +9,6 @@ pub(crate) mod worker;
 
 use clap::Subcommand;
 
-use crate::client::dry_run;
 use crate::{CommonArgs, Failure};
 
 #[derive(Debug, Subcommand)]
@@ -24,7 +23,6 @@ pub(crate) enum ScanCommand {
     /// Show the queue, the workers, the database's age, and why scans wait
     Status(CommonArgs),
     /// Scan images again
-    #[command(arg(dry_run::flag()))]
     Retry(status::ScanRetry),
     /// Manage the advisory database
     #[command(subcommand)]

@@ -4,6 +4,7 @@ use clap::Args;
 use proto::admin::{SearchRequest, SearchResponse, SearchResult};
 
 use super::listing::{self, ListOptions};
+use crate::output::table;
 use crate::{Client, Failure};
 
 #[derive(Args, Clone, Debug)]
@@ -42,5 +43,5 @@ fn render(response: &SearchResponse, colour: bool) -> String {
         };
         vec![kind.into(), listing::time(*pushed_at_ms).into(), name.into()]
     });
-    listing::table_or("Nothing matches.", &["KIND", "PUSHED", "NAME"], rows, colour)
+    table::render_or("Nothing matches.", &["KIND", "PUSHED", "NAME"], rows, colour)
 }

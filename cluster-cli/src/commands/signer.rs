@@ -11,7 +11,7 @@ use proto::admin::{ListSignersRequest, ListSignersResponse, PreviewChangeRespons
 use crate::commands::listing::{self, ListOptions, QUERY};
 use crate::commands::policies::preview::Review;
 use crate::options::read_text;
-use crate::output::{Cell, units, warn};
+use crate::output::{Cell, table, units, warn};
 use crate::{Client, CommonArgs, Failure, WRITE};
 
 const ADD_HELP: &str = "\
@@ -155,5 +155,5 @@ fn render_list(response: &ListSignersResponse, colour: bool) -> String {
         ]
     });
     let empty = "no signers found; add one with `cluster-cli signer add NAME --key cosign.pub`";
-    listing::table_or(empty, &["NAME", "KEY OR IDENTITY", "ROOT", "GATES", "CHANGED (UTC)"], rows, colour)
+    table::render_or(empty, &["NAME", "KEY OR IDENTITY", "ROOT", "GATES", "CHANGED (UTC)"], rows, colour)
 }

@@ -5,8 +5,7 @@ use domain::site::parse_site_name;
 use proto::admin::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest, SiteStatus};
 
 use super::listing::{self, ListOptions};
-use crate::client::dry_run;
-use crate::output::{Cell, Style, units};
+use crate::output::{Cell, Style, table, units};
 use crate::{Client, CommonArgs, Failure, WRITE};
 
 #[derive(Debug, Subcommand)]
@@ -14,7 +13,6 @@ pub(crate) enum SiteCommand {
     /// List edge sites with their lag
     List(SiteList),
     /// Remove a retired site from the list. It keeps its access, and appears again if it still polls
-    #[command(arg(dry_run::flag()))]
     Remove(SiteRemove),
 }
 
@@ -77,7 +75,7 @@ fn render(response: &ListSitesResponse, colour: bool) -> String {
         count => format!("no site matches; the registry has {}", units::count(count, "site")),
     };
     let heading = ["SITE", "ACCOUNT", "STATE", "LAG", "PENDING", "LAST CONTACT"];
-    listing::table_or(&empty, &heading, response.items.iter().map(row), colour)
+    table::render_or(&empty, &heading, response.items.iter().map(row), colour)
 }
 
 fn row(site: &SiteStatus) -> Vec<Cell> {

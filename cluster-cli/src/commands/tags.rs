@@ -99,7 +99,7 @@ async fn rollback(
 ) -> Result<(), Failure> {
     let request = RollbackTagRequest { repository: repository.to_string(), tag: tag.to_string(), to };
     let RollbackTagResponse { revision, from, to } = if dry_run {
-        endpoints.call(READ, &request, Client::preview_rollback).await?
+        endpoints.call(super::listing::QUERY, &request, Client::preview_rollback).await?
     } else {
         endpoints.call(WRITE, &request, Client::rollback_tag).await?
     };

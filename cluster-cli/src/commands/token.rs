@@ -201,9 +201,7 @@ async fn list_tokens(CommonArgs { endpoints, output }: CommonArgs) -> Result<(),
 }
 
 pub(crate) fn tokens_table(trust: &OperatorOverview, colour: bool) -> String {
-    if trust.invitations.is_empty() {
-        return "no active tokens\n".to_owned();
-    }
+    let empty = "no active tokens";
     let row = |token: &PendingToken| {
         let purpose = match (&token.role, &token.name) {
             (Some(role), Some(name)) => format!("{name} ({role})"),
@@ -216,7 +214,7 @@ pub(crate) fn tokens_table(trust: &OperatorOverview, colour: bool) -> String {
         let remaining = units::duration_ms(token.left_ms);
         vec![short_id(&token.id).into(), purpose.into(), remaining.into(), token.by.clone().into()]
     };
-    table::render(&["ID", "FOR", "EXPIRES IN", "CREATED BY"], trust.invitations.iter().map(row), colour)
+    table::render_or(empty, &["ID", "FOR", "EXPIRES IN", "CREATED BY"], trust.invitations.iter().map(row), colour)
 }
 
 /// Abbreviates an id for display.

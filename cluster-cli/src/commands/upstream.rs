@@ -47,7 +47,6 @@ pub(crate) enum UpstreamCommand {
         review: Review,
     },
     /// Download an image into the cache before a client asks for it
-    #[command(arg(dry_run::flag()))]
     Warm(UpstreamWarm),
 }
 

@@ -63,7 +63,7 @@ fn render_unused(response: &ListUnusedResponse, colour: bool) -> String {
         vec![image.into(), bytes(size.bytes), bytes(size.exclusive_bytes), pushed, used, tags.into()]
     });
     let heading = ["IMAGE", "SIZE", "EXCLUSIVE", "PUSHED", "LAST USE", "TAGS"];
-    let mut page = listing::table_or("No unused images.", &heading, rows, colour);
+    let mut page = table::render_or("No unused images.", &heading, rows, colour);
     if !response.items.is_empty() {
         let freed = response.items.iter().map(|item| item.size.unwrap_or_default().exclusive_bytes).sum();
         page += &format!(

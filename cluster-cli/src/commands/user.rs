@@ -8,7 +8,6 @@ use clap::{Args, Subcommand};
 use credentials::{PASSWORD_BYTES_MAX, check_password, hash_password};
 use proto::admin::{Groups, SetPrincipalRequest, SetUserDisabledRequest};
 
-use crate::client::dry_run;
 use crate::commands::access::rpc::set_principal;
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::output::{errln, outln, shell_word, units};
@@ -19,24 +18,18 @@ pub(crate) enum UserCommand {
     /// List users
     List(CommonArgs),
     /// Create a user who logs in with a password
-    #[command(arg(dry_run::flag()))]
     Add(UserAdd),
     /// Create users from the htpasswd file of another registry
     Import(import::UserImport),
     /// Change a user's password and invalidate tokens issued for the old one
-    #[command(arg(dry_run::flag()))]
     Passwd(UserPasswd),
     /// Replace the group memberships of a user or robot
-    #[command(arg(dry_run::flag()))]
     Groups(UserGroups),
     /// End all access of a user and their robots at once, and keep their grants
-    #[command(arg(dry_run::flag()))]
     Disable(UserName),
     /// Let a disabled user and their robots log in again
-    #[command(arg(dry_run::flag()))]
     Enable(UserName),
     /// Delete a user and their grants
-    #[command(arg(dry_run::flag()))]
     Remove(PrincipalRemove),
 }
 

@@ -84,6 +84,12 @@ pub(crate) fn render(heading: &[&str], rows: impl IntoIterator<Item = Vec<Cell>>
     table.trim_fmt() + "\n"
 }
 
+/// Like [`render`], but returns the line `empty` if there are no rows.
+pub(crate) fn render_or(empty: &str, heading: &[&str], rows: impl Iterator<Item = Vec<Cell>>, colour: bool) -> String {
+    let rows = Vec::from_iter(rows);
+    if rows.is_empty() { format!("{empty}\n") } else { render(heading, rows, colour) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

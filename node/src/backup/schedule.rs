@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::phase::{PhaseCell, Services};
+use admin::Services;
+use admin::phase::PhaseCell;
 use admin::readiness::HealthSnapshot;
 use consensus::ReadConsistency;
 use futures_util::FutureExt as _;

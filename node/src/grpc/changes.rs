@@ -1,9 +1,8 @@
 //! The gRPC methods that make a change. Each hands its request to the runner of `admin`.
 
-use admin::error::Error;
 use admin::images::trash::Scope;
 use admin::runner::{Change, Context};
-use admin::types;
+use admin::{Error, types};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;

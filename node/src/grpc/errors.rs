@@ -1,7 +1,7 @@
 //! Converts errors to gRPC statuses. The code determines the CLI's exit code, the message gives the cause, and metadata
 //! carries a hint.
 
-use admin::error::{Error, ErrorKind};
+use admin::{Error, ErrorKind};
 use proto::admin::HINT_KEY;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};

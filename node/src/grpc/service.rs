@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use admin::accounts::{access, trust};
+use admin::accounts::{access, rate_limits, roles, sso, trust};
 use admin::activity::{audit, events};
-use admin::cluster::{backup, leader, regions, status, sync};
-use admin::error::Error;
-use admin::images::{image, inventory, tags, uploads, verify};
+use admin::cluster::{backup, kept_files, latency, leader, merge, regions, status, sync};
+use admin::images::{image, inventory, tags, trash, uploads, verify};
 use admin::operation::Operation;
-use admin::phase::Services;
-use admin::policies::{policy, retention};
+use admin::policies::{policy, preview, residency, retention};
 use admin::registries::export::{self, ExportPart, ExportRequest};
+use admin::registries::{remotes, sites};
 use admin::runner::Context;
-use admin::types;
+use admin::supply_chain::{gates, scan, signers};
+use admin::{Error, Services, types};
 use axum::extract::Request;
 use bytes::Bytes;
 use consensus::{CallerIdentity, Origin};
@@ -156,54 +156,46 @@ admin_methods! {
     reload(ReloadRequest) -> ReloadResponse = reload(server, caller.origin).await;
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse =
         leader::transfer(services?, caller.origin, caller.is_forwarded, request).await;
-    set_consensus(SetConsensusRequest) -> SetConsensusResponse =
-        admin::cluster::latency::set(services?, caller.origin, request).await;
+    set_consensus(SetConsensusRequest) -> SetConsensusResponse = latency::set(services?, caller.origin, request).await;
     leave(LeaveRequest) -> LeaveResponse = regions::leave(services?, caller.origin, request).await;
     call_off_leave(CancelLeaveRequest) -> CancelLeaveResponse =
         regions::cancel_leave(services?, caller.origin, request).await;
-    merge_region(MergeRegionRequest) -> MergeRegionResponse =
-        admin::cluster::merge::merge(services?, caller.origin, request).await;
+    merge_region(MergeRegionRequest) -> MergeRegionResponse = merge::merge(services?, caller.origin, request).await;
     show_policies(ShowPoliciesRequest) -> ShowPoliciesResponse = policy::show(services?, request).await;
-    preview_change(PreviewChangeRequest) -> PreviewChangeResponse = admin::policies::preview::current(services?, request).await;
-    report_pulls(ReportPullsRequest) -> ReportPullsResponse = Ok(admin::policies::preview::report_pulls(services?).await);
+    preview_change(PreviewChangeRequest) -> PreviewChangeResponse = preview::current(services?, request).await;
+    report_pulls(ReportPullsRequest) -> ReportPullsResponse = Ok(preview::report_pulls(services?).await);
     survey_policy(PreviewPolicyRequest) -> PreviewPolicyResponse = policy::dry_run(services?, request).await;
     survey_retention(PreviewRetentionRequest) -> PreviewRetentionResponse =
         retention::dry_run(services?, request).await;
     removals(RemovalsRequest) -> RemovalsResponse = retention::removals(services?, request).await;
     run_gc(RunGcRequest) -> RunGcResponse = retention::run(services?, caller.origin).await;
-    locate(LocateRequest) -> LocateResponse = admin::policies::residency::locate(services?, request).await;
+    locate(LocateRequest) -> LocateResponse = residency::locate(services?, request).await;
     image_status(ImageStatusRequest) -> ImageStatusResponse = image::status(services?, request).await;
     list_repositories(ListRepositoriesRequest) -> ListRepositoriesResponse =
         inventory::as_operator(services?, inventory::repositories, request).await;
     show_repository(ShowRepositoryRequest) -> ShowRepositoryResponse =
         inventory::as_operator(services?, inventory::repository, request).await;
-    list_tags(ListTagsRequest) -> ListTagsResponse =
-        inventory::as_operator(services?, inventory::tags, request).await;
+    list_tags(ListTagsRequest) -> ListTagsResponse = inventory::as_operator(services?, inventory::tags, request).await;
     list_images(ListImagesRequest) -> ListImagesResponse =
         inventory::as_operator(services?, inventory::images, request).await;
     show_image(ShowImageRequest) -> ShowImageResponse =
         inventory::image_as_operator(services?, caller.role >= Operation::Export.role(), request).await;
-    search(SearchRequest) -> SearchResponse =
-        inventory::as_operator(services?, inventory::search, request).await;
+    search(SearchRequest) -> SearchResponse = inventory::as_operator(services?, inventory::search, request).await;
     show_usage(ShowUsageRequest) -> ShowUsageResponse =
         inventory::as_operator(services?, inventory::usage, request).await;
     list_unused(ListUnusedRequest) -> ListUnusedResponse =
         inventory::as_operator(services?, inventory::unused, request).await;
-    show_scan(ShowScanRequest) -> ShowScanResponse = admin::supply_chain::scan::report::show_as_operator(services?, request).await;
-    read_scan_sbom(ReadScanSbomRequest) -> ReadScanSbomResponse =
-        admin::supply_chain::scan::report::sbom_part(services?, request).await;
-    find_images(FindImagesRequest) -> FindImagesResponse =
-        admin::supply_chain::scan::find::find_as_operator(services?, request).await;
+    show_scan(ShowScanRequest) -> ShowScanResponse = scan::report::show_as_operator(services?, request).await;
+    read_scan_sbom(ReadScanSbomRequest) -> ReadScanSbomResponse = scan::report::sbom_part(services?, request).await;
+    find_images(FindImagesRequest) -> FindImagesResponse = scan::find::find_as_operator(services?, request).await;
     list_scan_exceptions(ListScanExceptionsRequest) -> ListScanExceptionsResponse =
-        admin::supply_chain::scan::exceptions::list(services?, request).await;
+        scan::exceptions::list(services?, request).await;
     tag_history(TagHistoryRequest) -> TagHistoryResponse = tags::history(services?, request).await;
-    show_trash_operation(ShowTrashOperationRequest) -> TrashOperation =
-        admin::images::trash::show_operation(services?, request).await;
-    list_trash(ListTrashRequest) -> ListTrashResponse =
-        admin::images::trash::list(services?, request).await;
+    show_trash_operation(ShowTrashOperationRequest) -> TrashOperation = trash::show_operation(services?, request).await;
+    list_trash(ListTrashRequest) -> ListTrashResponse = trash::list(services?, request).await;
     sync(SyncRequest) -> SyncResponse = Ok(sync::start(services?, caller.origin, request).await);
     confirm_restore(ConfirmRestoreRequest) -> ConfirmRestoreResponse =
-        admin::cluster::kept_files::confirm_restore(services?, caller.origin, request).await;
+        kept_files::confirm_restore(services?, caller.origin, request).await;
     comparison(ComparisonRequest) -> ComparisonResponse = sync::last_result(services?);
     verify(VerifyRequest) -> VerifyResponse = verify::verify(services?, request).await;
     list_uploads(ListUploadsRequest) -> ListUploadsResponse = Ok(uploads::list(services?, request).await);
@@ -218,22 +210,20 @@ admin_methods! {
     show_trust(ShowTrustRequest) -> ShowTrustResponse = trust::show(services?);
     renew_secrets(RotateSecretsRequest) -> RotateSecretsResponse =
         trust::rotate_secrets(services?, caller.origin).await;
-    list_roles(ListRolesRequest) -> ListRolesResponse = admin::accounts::roles::show(services?);
+    list_roles(ListRolesRequest) -> ListRolesResponse = roles::show(services?);
     list_approved_issuers(ListApprovedIssuersRequest) -> ListApprovedIssuersResponse = access::issuers::show(services?);
-    list_rate_limits(ListRateLimitsRequest) -> ListRateLimitsResponse = admin::accounts::rate_limits::list(services?, request);
-    list_signers(ListSignersRequest) -> ListSignersResponse = admin::supply_chain::signers::list(services?, request).await;
-    list_gates(ListGatesRequest) -> ListGatesResponse = admin::supply_chain::gates::settings::list(services?, request).await;
-    check_gate(CheckGateRequest) -> CheckGateResponse =
-        admin::supply_chain::gates::check::check_as_operator(services?, request).await;
+    list_rate_limits(ListRateLimitsRequest) -> ListRateLimitsResponse = rate_limits::list(services?, request);
+    list_signers(ListSignersRequest) -> ListSignersResponse = signers::list(services?, request).await;
+    list_gates(ListGatesRequest) -> ListGatesResponse = gates::settings::list(services?, request).await;
+    check_gate(CheckGateRequest) -> CheckGateResponse = gates::check::check_as_operator(services?, request).await;
     list_gate_overrides(ListGateOverridesRequest) -> ListGateOverridesResponse =
-        admin::supply_chain::gates::overrides::list(services?, request).await;
-    show_scan_database(ShowScanDatabaseRequest) -> ShowScanDatabaseResponse =
-        admin::supply_chain::scan::database::show(services?).await;
-    scan_status(ScanStatusRequest) -> ScanStatusResponse = admin::supply_chain::scan::status::show(services?).await;
-    list_sites(ListSitesRequest) -> ListSitesResponse = admin::registries::sites::list(services?, request).await;
+        gates::overrides::list(services?, request).await;
+    show_scan_database(ShowScanDatabaseRequest) -> ShowScanDatabaseResponse = scan::database::show(services?).await;
+    scan_status(ScanStatusRequest) -> ScanStatusResponse = scan::status::show(services?).await;
+    list_sites(ListSitesRequest) -> ListSitesResponse = sites::list(services?, request).await;
     change_sso(ChangeSsoRequest) -> ChangeSsoResponse =
-        admin::accounts::sso::change(services?, &server.oidc, caller.origin, request).await;
-    list_sso_issuers(ListSsoIssuersRequest) -> ListSsoIssuersResponse = admin::accounts::sso::show(services?);
+        sso::change(services?, &server.oidc, caller.origin, request).await;
+    list_sso_issuers(ListSsoIssuersRequest) -> ListSsoIssuersResponse = sso::show(services?);
     show_access(ShowAccessRequest) -> ShowAccessResponse = access::show(services?, request);
     audit(AuditRequest) -> AuditResponse = audit::show(services?, request).await;
     keep_audit(SetAuditRetentionRequest) -> SetAuditRetentionResponse =
@@ -244,14 +234,11 @@ admin_methods! {
         admin::check_setting::check(caller.context(server)?.for_rpc(), request).await;
     dry_run(DryRunRequest) -> ChangeReport = dry_run(caller.context(server)?, request).await;
     show_webhooks(ShowWebhooksRequest) -> ShowWebhooksResponse = events::show(services?).await;
-    show_upstreams(ShowUpstreamsRequest) -> ShowUpstreamsResponse =
-        admin::registries::remotes::upstreams(services?, request).await;
+    show_upstreams(ShowUpstreamsRequest) -> ShowUpstreamsResponse = remotes::upstreams(services?, request).await;
     plan_import(StartImportRequest) -> PlanImportResponse =
-        admin::registries::remotes::imports::survey(&caller.context(server)?, request).await;
-    show_imports(ShowImportsRequest) -> ShowImportsResponse =
-        admin::registries::remotes::imports(services?, request).await;
-    show_mirrors(ShowMirrorsRequest) -> ShowMirrorsResponse =
-        admin::registries::remotes::mirrors(services?, request).await;
+        remotes::imports::survey(&caller.context(server)?, request).await;
+    show_imports(ShowImportsRequest) -> ShowImportsResponse = remotes::imports(services?, request).await;
+    show_mirrors(ShowMirrorsRequest) -> ShowMirrorsResponse = remotes::mirrors(services?, request).await;
     set_cert(SetCertRequest) -> SetCertResponse = cert::set(services?, caller.origin, request).await;
     show_cert(ShowCertRequest) -> ShowCertResponse = cert::show(services?, server.certificate.as_ref()).await;
     set_dns(SetDnsRequest) -> SetDnsResponse = dns::set(services?, caller.origin, request).await;

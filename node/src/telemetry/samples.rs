@@ -9,7 +9,8 @@ mod robots;
 mod scans;
 mod sites;
 
-use admin::phase::{Phase, Services};
+use admin::Services;
+use admin::phase::Phase;
 use admin::readiness::{HealthSnapshot, Traffic};
 use consensus::DivergenceStatus;
 use events::WebhookStatus;

@@ -85,13 +85,12 @@ pub(crate) async fn run(options: Events) -> Result<(), Failure> {
     let record = record.map(|kinds| EventKinds { names: kind_names(&kinds) });
     let request = SetEventsRequest { events_max, age_ms_max, record, ..Default::default() };
     let rules = set_events(&endpoints, &request).await?;
-    if options.common.output.json {
-        return print_json(&rules);
-    }
+
     let (events, age) = (units::thousands(rules.events_max), units::duration_ms(rules.age_ms_max));
     let kinds = if rules.recorded.is_empty() { "none".to_owned() } else { rules.recorded.join(", ") };
-    outln!("event retention: at most {events} events and {age}\nrecorded event kinds: {kinds}");
-    Ok(())
+    options.common.output.print(&rules, |_| {
+        format!("event retention: at most {events} events and {age}\nrecorded event kinds: {kinds}\n")
+    })
 }
 
 async fn print_events(endpoints: Endpoints, options: &Events) -> Result<(), Failure> {

@@ -5,8 +5,8 @@ use domain::Digest;
 use proto::admin::{ListGateOverridesRequest, ListGateOverridesResponse, SetGateOverrideRequest};
 
 use crate::commands::image::{Image, image};
-use crate::commands::listing::{self, ListOptions};
-use crate::output::{Cell, units, warn};
+use crate::commands::listing::ListOptions;
+use crate::output::{Cell, table, units, warn};
 use crate::value_parsers::duration_ms;
 use crate::{Client, CommonArgs, Failure, WRITE};
 
@@ -82,5 +82,5 @@ fn render_list(response: &ListGateOverridesResponse, colour: bool) -> String {
             Cell::from(&item.reason),
         ]
     });
-    listing::table_or("no overrides found", &["IMAGE", "EXPIRES IN", "AUTHOR", "REASON"], rows, colour)
+    table::render_or("no overrides found", &["IMAGE", "EXPIRES IN", "AUTHOR", "REASON"], rows, colour)
 }

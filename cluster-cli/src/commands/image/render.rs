@@ -15,7 +15,7 @@ pub(super) fn list(response: &ListImagesResponse, colour: bool) -> String {
         [vec![image.digest.clone().into(), pushed.into()], listing::image_cells(image), vec![tags.into()]].concat()
     });
     let heading = ["DIGEST", "PUSHED", "CONTENT", "SIZE", "PULLS", "REPLICATION", "TAGS"];
-    listing::table_or("No images found.", &heading, rows, colour)
+    table::render_or("No images found.", &heading, rows, colour)
 }
 
 pub(super) fn show(name: &str, response: &ShowImageResponse, colour: bool) -> String {

@@ -7,7 +7,6 @@ use domain::site::parse_site_name;
 use domain::{RegionName, RepositoryName};
 use proto::admin::{ImportSettings, StartImportRequest};
 
-use crate::client::dry_run;
 use crate::commands::policies::preview::Review;
 use crate::commands::remote::connection::Connection;
 use crate::commands::remote::{Named, or_empty};
@@ -35,7 +34,6 @@ pub(crate) enum ImportCommand {
     },
     /// Run another pass, which copies what has changed and retries failed images
     #[command(after_help = "Examples:\n  cluster-cli import sync old --wait")]
-    #[command(arg(dry_run::flag()))]
     Sync {
         #[command(flatten)]
         import: Named,
@@ -46,11 +44,9 @@ pub(crate) enum ImportCommand {
     /// Compare tags, digests and referrers with the source, and check the stored blobs
     #[command(after_help = "Examples:\n  cluster-cli import verify old\n\n\
         Exit codes: 0 no differences, 1 differences, problems or unchecked images, 3 a member did not respond.")]
-    #[command(arg(dry_run::flag()))]
     Verify(Named),
     /// Accept pushes to the imported repositories, and fall back to the source for reads
     #[command(after_help = "Examples:\n  cluster-cli import cutover old --source-url https://old.example.com")]
-    #[command(arg(dry_run::flag()))]
     Cutover {
         #[command(flatten)]
         import: Named,
@@ -74,7 +70,6 @@ pub(crate) enum ImportCommand {
     List(CommonArgs),
     /// Stop copying until `import resume`
     #[command(after_help = "Examples:\n  cluster-cli import pause old")]
-    #[command(arg(dry_run::flag()))]
     Pause(Named),
     /// Continue a paused import where it stopped
     #[command(after_help = "Examples:\n  cluster-cli import resume old")]

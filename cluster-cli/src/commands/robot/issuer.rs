@@ -3,7 +3,6 @@
 use clap::{Args, Subcommand};
 use proto::admin::{ApproveIssuerRequest, ApprovedIssuer, ListApprovedIssuersRequest};
 
-use crate::client::dry_run;
 use crate::output::{outln, table, units, warn};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
@@ -18,10 +17,8 @@ Examples:
   cluster-cli robot issuer approve https://gitlab.example.com payments
 
 Every node fetches the issuer's keys from that address.")]
-    #[command(arg(dry_run::flag()))]
     Approve(Approval),
     /// Withdraw an approval. The team robots that rely on it can no longer log in
-    #[command(arg(dry_run::flag()))]
     Withdraw(Approval),
 }
 
@@ -52,14 +49,12 @@ async fn fetch(endpoints: &Endpoints) -> Result<Vec<ApprovedIssuer>, Failure> {
 async fn list(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let issuers = fetch(&endpoints).await?;
     output.print_each(&issuers, |colour| {
-        if issuers.is_empty() {
-            return "no issuers found; approve one with `cluster-cli robot issuer approve URL PREFIX`\n".to_owned();
-        }
+        let empty = "no issuers found; approve one with `cluster-cli robot issuer approve URL PREFIX`";
         let row = |issuer: &ApprovedIssuer| {
             let prefix = if issuer.prefix.is_empty() { "(all)" } else { &issuer.prefix };
             vec![(&issuer.url).into(), prefix.into()]
         };
-        table::render(&["ISSUER", "PREFIX"], issuers.iter().map(row), colour)
+        table::render_or(empty, &["ISSUER", "PREFIX"], issuers.iter().map(row), colour)
     })
 }
 

@@ -5,19 +5,16 @@ use domain::units::exact_duration;
 use policy::parse_period;
 use proto::admin::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseRequest};
 
-use crate::client::dry_run;
 use crate::output::{Style, units, warn};
 use crate::{Client, CommonArgs, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DatabaseCommand {
     /// Choose the advisory database. Whenever its tag moves, a worker checks it, and all images are rescanned
-    #[command(arg(dry_run::flag()))]
     Set(DatabaseSet),
     /// Show the database in use, its age, and who can replace it
     Show(CommonArgs),
     /// Stop using a database. Scans wait until another one is set
-    #[command(arg(dry_run::flag()))]
     Remove(CommonArgs),
 }
 

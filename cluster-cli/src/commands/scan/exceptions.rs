@@ -8,10 +8,9 @@ use proto::admin::{
     ScanExceptionKey, SetScanExceptionsRequest,
 };
 
-use crate::client::dry_run;
 use crate::commands::listing::{self, ListOptions};
 use crate::options::read_text;
-use crate::output::{Cell, Style, errln, units, warn};
+use crate::output::{Cell, Style, errln, table, units, warn};
 use crate::value_parsers::duration_ms;
 use crate::{Client, CommonArgs, Failure, WRITE};
 
@@ -26,7 +25,6 @@ The finding stays visible, but gates ignore it until the exception expires.";
 pub(crate) enum ExceptionCommand {
     /// Create or replace an exception
     #[command(after_help = ADD_HELP)]
-    #[command(arg(dry_run::flag()))]
     Add {
         #[command(flatten)]
         key: Key,
@@ -42,7 +40,6 @@ pub(crate) enum ExceptionCommand {
     /// List the exceptions
     List(ExceptionList),
     /// Remove an exception
-    #[command(arg(dry_run::flag()))]
     Remove {
         #[command(flatten)]
         key: Key,
@@ -148,7 +145,7 @@ async fn import(Import { file, scope, ttl, dry_run, common }: Import) -> Result<
         let count = units::count(response.imported.len() as u64, "exception");
         let verb = if dry_run { "would import" } else { "imported" };
         let rows = response.imported.iter().map(|key| key_cells(&key.advisory, &key.scope, &key.package));
-        let table = listing::table_or("no statement applies", &["ADVISORY", "SCOPE", "PACKAGE"], rows, colour);
+        let table = table::render_or("no statement applies", &["ADVISORY", "SCOPE", "PACKAGE"], rows, colour);
         format!("{table}{verb} {count} for {}\n", units::duration_ms(ttl))
     })
 }
@@ -166,5 +163,5 @@ fn render_list(response: &ListScanExceptionsResponse, colour: bool) -> String {
         row
     });
     let heading = ["ADVISORY", "SCOPE", "PACKAGE", "EXPIRES (UTC)", "AUTHOR", "REASON"];
-    listing::table_or("no exceptions found", &heading, rows, colour)
+    table::render_or("no exceptions found", &heading, rows, colour)
 }

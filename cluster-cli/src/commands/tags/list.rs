@@ -5,7 +5,7 @@ use domain::RepositoryName;
 use proto::admin::{ListTagsRequest, ListTagsResponse, TagSummary};
 
 use crate::commands::listing::{self, ListOptions};
-use crate::output::Cell;
+use crate::output::{Cell, table};
 use crate::value_parsers::repository;
 use crate::{Client, Failure};
 
@@ -51,7 +51,7 @@ fn render(response: &ListTagsResponse, colour: bool) -> String {
         cells.chain([Cell::from(expiry(tag))]).collect()
     });
     let heading = ["TAG", "DIGEST", "PUSHED", "BY", "CONTENT", "SIZE", "PULLS", "REPLICATION", "EXPIRES"];
-    listing::table_or("No tags found.", &heading, rows, colour)
+    table::render_or("No tags found.", &heading, rows, colour)
 }
 
 fn expiry(tag: &TagSummary) -> String {

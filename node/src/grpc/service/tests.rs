@@ -12,7 +12,9 @@ use crate::server::tests::new_server;
 async fn new_member(directory: &tempfile::TempDir) -> AdminService {
     let service = AdminService::new(new_server(directory.path()).0, &Request::default());
     service.init(types::InitRequest { region: "paris".into(), ..Default::default() }).await.unwrap();
-    AdminService::new(service.server, &Request::default())
+    let mut request = Request::default();
+    request.extensions_mut().insert(CallerIdentity::Operator { name: "operator".into(), role: Role::Own });
+    AdminService::new(service.server, &request)
 }
 
 #[tokio::test]
@@ -73,7 +75,8 @@ async fn refusals_name_their_subject() {
         "immutable_tags": { "globs": ["v*"] },
         "retention": { "last": 1, "matching": ["stable", "a b"] },
     });
-    let error = service.set_policy(serde_json::from_value(policy).unwrap()).await.unwrap_err();
+    let policy: types::SetPolicyRequest = serde_json::from_value(policy).unwrap();
+    let error = service.unary("SetPolicy", policy.encode_to_vec().into()).await.unwrap_err();
     assert!(error.code() == Code::InvalidArgument && error.message().ends_with(": `a b`"), "{error}");
     service.server.close(Duration::from_secs(10)).await;
 }

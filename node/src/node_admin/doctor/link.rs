@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use runtime::clock;
-use state::rows;
-use state::view::{self, View};
+use state::{View, rows, view};
 
 use crate::peer_probe::ProbeError;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use admin::phase::{Phase, Services};
+use admin::phase::Phase;
 use admin::types::{Finding, HelloRequest, HelloResponse, JoinPeer, ProbeJoinRequest, ProbeJoinResponse};
-use admin::{Error, ErrorKind};
+use admin::{Error, ErrorKind, Services};
 use bytes::Bytes;
 use consensus::{ReadConsistency, bootstrap};
 use domain::NodeId;

@@ -8,7 +8,6 @@ use domain::event::{Format, Kind, Position};
 use domain::{Network, RegionName, RepositoryName};
 
 use crate::CommonArgs;
-use crate::client::dry_run;
 use crate::commands::activity::events::kind;
 use crate::value_parsers::{duration_ms, region_name, repository};
 
@@ -19,17 +18,14 @@ fn format() -> impl TypedValueParser<Value = Format> {
 #[derive(Debug, Subcommand)]
 pub(crate) enum WebhookCommand {
     /// Create a webhook that sends new events to a URL
-    #[command(arg(dry_run::flag()))]
     Add(Box<WebhookAdd>),
     /// List webhooks and their delivery progress
     List(CommonArgs),
     /// Send a test request to the receiver from the node that handles this command
-    #[command(arg(dry_run::flag()))]
     Ping(WebhookSelector),
     /// Show the last 100 delivery attempts and the dead-lettered events
     History(WebhookSelector),
     /// Resend the given events, or all dead-lettered events
-    #[command(arg(dry_run::flag()))]
     Redeliver {
         #[command(flatten)]
         hook: WebhookSelector,
@@ -38,10 +34,8 @@ pub(crate) enum WebhookCommand {
         events: Vec<Position>,
     },
     /// Clear recorded gaps, dead-lettered events and pending redeliveries. The events remain in the feed
-    #[command(arg(dry_run::flag()))]
     Discard(WebhookSelector),
     /// Restart delivery at a revision. An earlier revision resends events, and a later one skips events
-    #[command(arg(dry_run::flag()))]
     Replay {
         #[command(flatten)]
         hook: WebhookSelector,
@@ -50,13 +44,10 @@ pub(crate) enum WebhookCommand {
         from: u64,
     },
     /// Pause delivery. The webhook keeps its position in the feed
-    #[command(arg(dry_run::flag()))]
     Pause(WebhookSelector),
     /// Resume delivery for a paused webhook
-    #[command(arg(dry_run::flag()))]
     Resume(WebhookSelector),
     /// Create a new signing secret. Requests are signed with both secrets until you use --finish
-    #[command(arg(dry_run::flag()))]
     RotateSecret {
         #[command(flatten)]
         hook: WebhookSelector,
@@ -65,7 +56,6 @@ pub(crate) enum WebhookCommand {
         finish: bool,
     },
     /// Delete a webhook
-    #[command(arg(dry_run::flag()))]
     Remove(WebhookSelector),
     /// Allow webhooks to use private networks, extra ports or plain HTTP. With no options, show the allowlist
     Allow(WebhookAllow),

@@ -21,11 +21,11 @@ struct Entry {
 
 fn entries(settings: &Settings) -> Vec<Entry> {
     let mut entries = Vec::new();
-    for kind in KINDS {
+    for (section, kind) in KINDS {
         for (id, all) in kind.entries(settings).into_iter().filter(|(id, _)| !kind.is_self_service(id, settings)) {
             let mut fields: Fields = id.keys().map(|(key, value)| (key, value.into())).collect();
             fields.extend(kind.without_implied(&id, settings, all));
-            fields.retain(|(key, _)| kind.section().keys.contains(key));
+            fields.retain(|(key, _)| section.keys.contains(key));
             entries.push(Entry { note: kind.export_note(&id, settings), id, fields });
         }
     }
@@ -47,7 +47,7 @@ pub(crate) fn to_toml(settings: &Settings) -> String {
 }
 
 pub(crate) fn to_json(settings: &Settings) -> BTreeMap<&'static str, Vec<Value>> {
-    let mut sections = BTreeMap::from(KINDS.map(|kind| (kind.section().name, Vec::new())));
+    let mut sections = BTreeMap::from(KINDS.map(|(section, _)| (section.name, Vec::new())));
     for entry in entries(settings) {
         sections.entry(entry.id.section).or_default().extend(fields::table(entry.fields));
     }

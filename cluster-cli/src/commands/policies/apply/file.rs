@@ -32,13 +32,13 @@ pub(crate) fn parse(text: &str, environment: &Environment<'_>) -> Result<Setting
     let root = document::parse(text).map_err(|problem| vec![problem])?;
     let mut file = SettingsFile::default();
     let mut problems = Vec::new();
-    let names = KINDS.map(|kind| kind.section().name);
+    let names = KINDS.map(|(section, _)| section.name);
     let sections = Table::open(&root, &names, &mut problems).map(|root| names.map(|name| root.get(name)));
-    for (entries, kind) in sections.into_iter().flatten().zip(KINDS) {
+    for (entries, (section, kind)) in sections.into_iter().flatten().zip(KINDS) {
         let Some(entries) = entries else { continue };
-        file.sections.insert(kind.section().name);
+        file.sections.insert(section.name);
         for entry in entries.items() {
-            let Some(mut table) = Table::open(entry, kind.section().keys, &mut problems) else { continue };
+            let Some(mut table) = Table::open(entry, section.keys, &mut problems) else { continue };
             let Some(id) = kind.read(&mut table, environment, &mut file.settings) else { continue };
             let keys = table.members.iter().map(|(key, node)| (key.clone(), node.line)).collect();
             if let Some((first, _)) = file.lines.insert(id.clone(), (entry.line, keys)) {

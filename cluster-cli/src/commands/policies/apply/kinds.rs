@@ -35,20 +35,20 @@ use super::steps::{Request, Step};
 use super::values::Environment;
 
 /// In the order of the export and the diff.
-pub(crate) const KINDS: [&dyn Kind; 13] = [
-    &policies::PolicyKind,
-    &robots::RobotKind,
-    &groups::GroupKind,
-    &grants::GrantKind,
-    &roles::RoleKind,
-    &webhooks::WebhookKind,
-    &limits::LimitKind,
-    &upstreams::UpstreamKind,
-    &mirrors::MirrorKind,
-    &signers::SignerKind,
-    &gates::GateKind,
-    &scan_database::ScanDatabaseKind,
-    &scan_exceptions::ScanExceptionKind,
+pub(crate) const KINDS: [(&Section, &dyn Kind); 13] = [
+    (&policies::SECTION, &policies::PolicyKind),
+    (&robots::SECTION, &robots::RobotKind),
+    (&groups::SECTION, &groups::GroupKind),
+    (&grants::SECTION, &grants::GrantKind),
+    (&roles::SECTION, &roles::RoleKind),
+    (&webhooks::SECTION, &webhooks::WebhookKind),
+    (&limits::SECTION, &limits::LimitKind),
+    (&upstreams::SECTION, &upstreams::UpstreamKind),
+    (&mirrors::SECTION, &mirrors::MirrorKind),
+    (&signers::SECTION, &signers::SignerKind),
+    (&gates::SECTION, &gates::GateKind),
+    (&scan_database::SECTION, &scan_database::ScanDatabaseKind),
+    (&scan_exceptions::SECTION, &scan_exceptions::ScanExceptionKind),
 ];
 
 pub(crate) type Names = BTreeSet<String>;
@@ -126,8 +126,6 @@ impl Objection {
 }
 
 pub(crate) trait Kind {
-    fn section(&self) -> &'static Section;
-
     /// Adds one entry to `file`. It must accept whatever [`Kind::entries`] can write, so a rule that a stored value may
     /// break belongs in [`Kind::validate`].
     fn read(&self, table: &mut Table<'_, '_>, environment: &Environment<'_>, file: &mut Settings)

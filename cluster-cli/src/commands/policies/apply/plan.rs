@@ -77,7 +77,7 @@ pub(crate) struct Plan {
 pub(crate) fn plan(file: &SettingsFile, cluster: &Snapshot, prune: bool) -> Plan {
     let target = target(file, cluster, prune);
     let mut plan = Plan::default();
-    for kind in KINDS {
+    for (_, kind) in KINDS {
         add_changes(&mut plan, kind, file, cluster, &target);
     }
     for section in plan.unmanaged.iter().filter(|_| prune).map(|id| id.section).dedup() {
@@ -87,7 +87,7 @@ pub(crate) fn plan(file: &SettingsFile, cluster: &Snapshot, prune: bool) -> Plan
     }
     let changed = plan.changes.iter().map(|change| change.id.clone()).collect();
     let transition = Transition { file: &file.settings, cluster, target: &target, changed };
-    for kind in KINDS {
+    for (_, kind) in KINDS {
         for Objection { id, key, reason } in kind.validate(&transition) {
             plan.problems.push(file.problem(&id, key, &reason));
         }
@@ -109,7 +109,7 @@ pub(crate) fn has_drift(plan: &Plan, current: &Settings) -> bool {
 fn target(file: &SettingsFile, cluster: &Snapshot, prune: bool) -> Settings {
     let current = &cluster.settings;
     let mut pruned = BTreeSet::<ResourceId>::new();
-    for kind in KINDS.into_iter().filter(|kind| prune && file.sections.contains(kind.section().name)) {
+    for (_, kind) in KINDS.into_iter().filter(|(section, _)| prune && file.sections.contains(section.name)) {
         pruned
             .extend(kind.entries(current).into_keys().filter(|id| !file.declares(id) && kind.is_prunable(id, current)));
     }
@@ -117,7 +117,7 @@ fn target(file: &SettingsFile, cluster: &Snapshot, prune: bool) -> Settings {
     let pruned_robots = robot_ids.map(|id| id.name.clone()).collect();
     let merge = Merge { file: &file.settings, cluster, pruned, pruned_robots };
     let mut target = current.clone();
-    for kind in KINDS {
+    for (_, kind) in KINDS {
         kind.merge(&merge, &mut target);
     }
     target

@@ -41,7 +41,7 @@ impl<'a> Reviewer<'a> {
 
     /// The node's refusals become problems of the plan.
     pub(crate) async fn review(mut self, cluster: &mut Snapshot, prune: bool) -> Result<Reviewed, Failure> {
-        let comparisons = KINDS.map(|kind| kind.comparisons(&self.file.settings, &cluster.settings)).concat();
+        let comparisons = KINDS.map(|(_, kind)| kind.comparisons(&self.file.settings, &cluster.settings)).concat();
         let has_secrets = !comparisons.is_empty();
         for (id, request) in comparisons {
             let found = self.ask(&id, CheckSettingRequest { setting: Some(request), compare_only: true }).await?;

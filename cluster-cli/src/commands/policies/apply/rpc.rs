@@ -17,6 +17,7 @@ use super::resource::Section;
 use super::steps::Request;
 use crate::client::{CallOptions, failure_from_status};
 use crate::cluster::RegionState;
+use crate::commands::listing::fetch_pages;
 use crate::commands::policies::policy::rpc::{fetch_policies, set_policy_in_turn};
 use crate::commands::remote::CONNECT;
 use crate::output::errln;
@@ -89,45 +90,23 @@ pub(crate) async fn read_cluster(
         settings.scan_database.extend(stored.map(|stored| (scan_database::SECTION.id(""), stored)));
     }
     if cluster.format_level >= GATES_LEVEL && is_needed(&scan_exceptions::SECTION) {
-        read_exceptions(endpoints, settings).await?;
+        let request = |after, limit| ListScanExceptionsRequest { after, limit, ..Default::default() };
+        let stored = fetch_pages(endpoints, None, request, Client::list_scan_exceptions).await?.items;
+        let stored = stored.into_iter().map(scan_exceptions::stored);
+        settings.scan_exceptions.extend(stored.map(|exception| (scan_exceptions::id(&exception), exception)));
     }
     Ok(snapshot)
 }
 
 /// Also reads the signers.
 async fn read_gates(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
-    let mut next = Some(String::new());
-    while let Some(after) = next {
-        let request = ListSignersRequest { after, limit: PAGE_ITEMS, with_trust: true };
-        let page = endpoints.call(SLOW_READ, &request, Client::list_signers).await?;
-        for signer in page.items {
-            let trust = signers::stored(signer.trust.unwrap_or_default());
-            settings.signers.insert(signers::SECTION.id(&signer.name), trust);
-        }
-        next = page.next;
+    let request = |after, _| ListSignersRequest { after, limit: PAGE_ITEMS, with_trust: true };
+    for signer in fetch_pages(endpoints, None, request, Client::list_signers).await?.items {
+        settings.signers.insert(signers::SECTION.id(&signer.name), signers::stored(signer.trust.unwrap_or_default()));
     }
-    next = Some(String::new());
-    while let Some(after) = next {
-        let request = ListGatesRequest { prefix: String::new(), after, limit: PAGE_ITEMS };
-        let page = endpoints.call(SLOW_READ, &request, Client::list_gates).await?;
-        for gate in page.items {
-            settings.gates.insert(gates::SECTION.id(&gate.prefix), gate.settings.unwrap_or_default());
-        }
-        next = page.next;
-    }
-    Ok(())
-}
-
-async fn read_exceptions(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
-    let mut next = Some(String::new());
-    while let Some(after) = next {
-        let limit = domain::limits::PAGE_ROWS_MAX as u32;
-        let request = ListScanExceptionsRequest { after, limit, ..ListScanExceptionsRequest::default() };
-        let page = endpoints.call(SLOW_READ, &request, Client::list_scan_exceptions).await?;
-        for exception in page.items.into_iter().map(scan_exceptions::stored) {
-            settings.scan_exceptions.insert(scan_exceptions::id(&exception), exception);
-        }
-        next = page.next;
+    let request = |after, _| ListGatesRequest { prefix: String::new(), after, limit: PAGE_ITEMS };
+    for gate in fetch_pages(endpoints, None, request, Client::list_gates).await?.items {
+        settings.gates.insert(gates::SECTION.id(&gate.prefix), gate.settings.unwrap_or_default());
     }
     Ok(())
 }

@@ -63,6 +63,26 @@ fn replace(text: &str, should_escape: fn(char) -> bool, escaped: fn(char) -> Str
     Cow::Owned(safe)
 }
 
+/// Describes an I/O error in lower case, for use inside a message.
+pub fn describe_io_error(error: &std::io::Error) -> String {
+    match error.kind() {
+        std::io::ErrorKind::NotFound => "no such file or directory".to_owned(),
+        std::io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
+        std::io::ErrorKind::StorageFull => "the disk is full".to_owned(),
+        std::io::ErrorKind::ReadOnlyFilesystem => "the file system is read-only".to_owned(),
+        std::io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
+        std::io::ErrorKind::AlreadyExists => "file already exists".to_owned(),
+        std::io::ErrorKind::NotADirectory => "a path component is not a directory".to_owned(),
+        std::io::ErrorKind::AddrInUse => "address already in use".to_owned(),
+        std::io::ErrorKind::InvalidData => error.to_string(),
+        // Use the operating system's message without the error number.
+        _ => {
+            let text = error.to_string();
+            text.split(" (os error").next().unwrap_or(&text).to_lowercase()
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,6 @@ mod security;
 mod writes;
 
 use std::collections::BTreeSet;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,20 +39,13 @@ use crate::server;
 /// Starts, administers and stops a node. Cheap to clone. Dereferences to [`Reads`].
 ///
 /// Crates that do not administer the node hold only the narrow handles that they need.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Deref)]
 pub struct Handle {
+    #[deref]
     pub reads: Reads,
     pub writes: Writes,
     pub peers: PeerChannels,
     pub security: Security,
-}
-
-impl Deref for Handle {
-    type Target = Reads;
-
-    fn deref(&self) -> &Reads {
-        &self.reads
-    }
 }
 
 /// The result of [`Handle::open`].

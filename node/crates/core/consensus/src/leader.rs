@@ -20,14 +20,11 @@ use identity::{Keys, contains_key};
 use openraft::async_runtime::watch::WatchReceiver;
 use runtime::clock::{self, Instant};
 use runtime::random;
-use state::command::{AuthChange, Command};
-use state::rows;
-use state::view::{self, View};
+use state::command::AuthChange;
+use state::{Command, View, rows, view};
 
 use self::action::{Action, Description};
 use self::lag_limit::LagLimit;
-pub(crate) use self::placement::place_leader;
-pub(crate) use self::plan::{RaftMembership, choose_voters};
 use self::plan::{level_to_raise, plan, plan_policy_work, protect_stores_in_handover};
 use crate::key_sharing;
 use crate::model::{Origin, ProposeError};
@@ -35,6 +32,9 @@ use crate::network::responses::ProposeAttempt;
 use crate::propose::{Proposer, TickMark, next_deadline_in_ms};
 use crate::raft::types::RaftMetrics;
 use crate::raft_node::RaftNode;
+
+pub(crate) use self::placement::place_leader;
+pub(crate) use self::plan::{RaftMembership, choose_voters};
 
 /// Delay before the first tick of a term. It doubles with each tick, up to `TICK_BUSY`. Without a short first delay,
 /// frequent leader changes would stop cluster time, and garbage collection with it.

@@ -29,19 +29,19 @@ use runtime::ThreadPool;
 use state::scope::ReadScope;
 use tokio::sync::{mpsc, oneshot};
 
-pub(crate) use self::conflicts::LogPosition;
 use self::conflicts::{ConflictIndex, Effect};
 use self::layout::{BYTES, COMMITTED, LAST, METADATA, PURGED, VOTE};
+use self::writer::{SharedLog, SharedState, WriteRequest};
+use crate::model::FreeSpace;
+use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
+use crate::raft::{storage_error, wire};
+
+pub(crate) use self::conflicts::LogPosition;
 pub(crate) use self::reader::{LogError, for_each_entry};
 pub use self::recent_replicas::{LoggedReplica, RecentReplicas};
 pub(crate) use self::repair::{EntryFetcher, LogRepair, PeerEntry};
 pub(crate) use self::reset::reset_after;
 pub(crate) use self::vote_lease::{set_vote_lease_duration, stored_vote_lease};
-use self::writer::{SharedLog, SharedState, WriteRequest};
-use crate::model::FreeSpace;
-use crate::raft::storage_error;
-use crate::raft::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
-use crate::raft::wire;
 
 /// Limit on concurrent file reads. Each lagging peer needs one, and so does the state machine.
 const READS_MAX: usize = 32;

@@ -20,7 +20,6 @@ mod transfer;
 mod unknown_peers;
 mod vote_lease;
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -31,7 +30,6 @@ use tokio::sync::watch;
 use self::access::AccessCache;
 use self::authentication::PeerAuthenticator;
 use self::client_writes::ClientWrites;
-pub(crate) use self::context::Context;
 use self::disks::DiskHealth;
 use self::fenced::FencedNodes;
 use self::leader_check::LeaderCheck;
@@ -40,14 +38,19 @@ use self::quorum::QuorumTracker;
 use self::stop_check::StopCheck;
 use self::topology::TopologyCache;
 use self::transfer::LeadershipTransfer;
-pub(crate) use self::transfer::Successors;
 use self::vote_lease::VoteLease;
 
+pub(crate) use self::context::Context;
+pub(crate) use self::transfer::Successors;
+
 /// A running node. Cheap to clone. Dereferences to its [`Components`], and through them to its [`Context`].
-#[derive(Clone)]
+#[derive(Clone, derive_more::Deref)]
+#[deref(forward)]
 pub(crate) struct RaftNode(OpaqueArc<Components>);
 
+#[derive(derive_more::Deref)]
 pub(crate) struct Components {
+    #[deref(forward)]
     context: Arc<Context>,
     pub(crate) disks: Arc<DiskHealth>,
     pub(crate) quorum: Arc<QuorumTracker>,
@@ -64,22 +67,6 @@ pub(crate) struct Components {
     pub(crate) placement_transfers: AtomicU64,
     pub(crate) fenced: FencedNodes,
     pub(crate) claims: watch::Sender<Option<StoreClaim>>,
-}
-
-impl Deref for RaftNode {
-    type Target = Components;
-
-    fn deref(&self) -> &Components {
-        &self.0
-    }
-}
-
-impl Deref for Components {
-    type Target = Context;
-
-    fn deref(&self) -> &Context {
-        &self.context
-    }
 }
 
 impl RaftNode {

@@ -13,8 +13,7 @@ use domain::NodeId;
 use futures_util::future::join_all;
 use runtime::Backoff;
 use runtime::clock::{self, Instant};
-use state::rows;
-use state::view;
+use state::{rows, view};
 
 use crate::model::{ChannelClass, Removal};
 use crate::network::calls;

@@ -5,10 +5,9 @@ use boxed::boxed;
 use consensus::Origin;
 use domain::{ByteRange, Digest, Reference, ReplicaId, RepositoryName, Revision, StoreId};
 use replication::handle::FetchError;
-use state::command::Command;
 use state::outcome::Refusal;
 use state::scope::ReadTarget;
-use state::{View, rows, view};
+use state::{Command, View, rows, view};
 
 use crate::condition::{Condition, current_text};
 use crate::deletion::Deletions;

@@ -8,17 +8,16 @@ use boxed::boxed;
 use bytes::Bytes;
 use consensus::{Origin, ProposeError};
 use domain::{Digest, Reference, RepositoryName, Revision, Tag};
-pub use replication::handle::{DeferredFetch, FetchError};
 use runtime::{TaskKind, Tasks};
-use state::command::Command;
 use state::outcome::Refusal;
-use state::view;
+use state::{Command, view};
 
 use crate::blob;
 use crate::condition::Condition;
 use crate::manifest::{self, Attempt, Manifests, PutError, WaitPolicy};
 use crate::read::MetadataClient;
 use crate::upload::pins::{self, Pins};
+pub use replication::handle::{DeferredFetch, FetchError};
 
 /// The limit for a blob whose size is not known in advance.
 const UNSIZED_BYTES_MAX: u64 = 128 << 30;

@@ -13,11 +13,9 @@ use consensus::{Origin, WatchTopic};
 use domain::limits::REPORT_DIGESTS_MAX;
 use domain::{Digest, RepositoryName};
 use parking_lot::Mutex;
-use runtime::Tasks;
-use runtime::clock;
-use state::PULL_REPORTS_PER_WINDOW;
-use state::command::Command;
-use state::view::{Error, View};
+use runtime::{Tasks, clock};
+use state::view::Error;
+use state::{Command, PULL_REPORTS_PER_WINDOW, View};
 use tokio::sync::Notify;
 use tracing::debug;
 

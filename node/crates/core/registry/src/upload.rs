@@ -24,21 +24,19 @@ use blobs::handle::{OpenUpload, SessionKey, UploadError, Uploader};
 use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::{Digest, NodeId, RepositoryName};
-use runtime::{TaskKind, Tasks, clock};
-use state::command::Command;
-use state::outcome::Refusal;
-use state::scope::ReadTarget;
-
-pub use model::{BlobCommit, Body, BodyError, CloseRequest, DigestMismatch, Error, MountOutcome, Patch, Session};
-
-use crate::blob;
-use crate::fault::{self, ReadFault, WriteFault};
-use crate::listing;
-use crate::read::{MetadataClient, ReadOptions};
 use local::LocalSessions;
 use model::map_upload_error;
 use remote::OwnerActivity;
+use runtime::{TaskKind, Tasks, clock};
 use session_id::{SessionContent, SessionId, SessionIdSigner};
+use state::Command;
+use state::outcome::Refusal;
+use state::scope::ReadTarget;
+
+use crate::fault::{self, ReadFault, WriteFault};
+use crate::read::{MetadataClient, ReadOptions};
+use crate::{blob, listing};
+pub use model::{BlobCommit, Body, BodyError, CloseRequest, DigestMismatch, Error, MountOutcome, Patch, Session};
 
 /// Maximum repositories searched for a mount request without `from`.
 const MOUNT_SOURCES_MAX: usize = 1000;

@@ -7,9 +7,8 @@ use std::time::Duration;
 use consensus::{Origin, ReadConsistency, WatchTopic};
 use domain::Digest;
 use runtime::Tasks;
-use state::command::Command;
 use state::rows::{Member, MemberState};
-use state::view;
+use state::{Command, view};
 use tracing::{debug, info, warn};
 
 use crate::backlog_stats::BacklogStats;

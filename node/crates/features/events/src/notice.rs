@@ -1,6 +1,5 @@
 //! The entries of the event stream: events, and gaps that replace expired events.
 
-use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use domain::ClusterId;
@@ -28,19 +27,12 @@ pub enum Notice {
 }
 
 /// An event shared by all webhooks that read it in the same page.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, derive_more::Deref)]
 pub struct SharedEvent {
+    #[deref]
     event: Event,
     /// The serialized CloudEvent, cached by the first webhook that sends it.
     pub(crate) cloud_event: OnceLock<String>,
-}
-
-impl Deref for SharedEvent {
-    type Target = Event;
-
-    fn deref(&self) -> &Event {
-        &self.event
-    }
 }
 
 impl From<Event> for Notice {

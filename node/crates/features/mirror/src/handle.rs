@@ -10,8 +10,7 @@ use proto::admin::change_mirror_request::Change;
 use proto::admin::{
     AddMirrorRequest, ChangeMirrorRequest, ChangeRemoteResponse, MirrorSettings, MirrorStatus, RemoteProblem,
 };
-use remotes::supervisor;
-use remotes::{OperationError, Remotes};
+use remotes::{OperationError, Remotes, supervisor};
 use runtime::{Tasks, clock};
 use state::command::{RemoteChange, WorkerChange};
 use state::rows::{PushMirror, RemoteKind};

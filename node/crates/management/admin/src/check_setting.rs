@@ -6,10 +6,10 @@ use state::rows::RemoteKind;
 
 use crate::error::VERSION_HINT;
 use crate::registries::remotes;
-use crate::runner::Mutation as _;
+use crate::runner::{Mutation as _, WarningCode};
 use crate::types::change_webhook_request::Change as WebhookChange;
 use crate::types::check_setting_request::Setting;
-use crate::types::{CheckSettingRequest, CheckSettingResponse, SetGateRequest, SetPrincipalRequest, WarningCode};
+use crate::types::{CheckSettingRequest, CheckSettingResponse, SetGateRequest, SetPrincipalRequest};
 use crate::{Change, Context, Error, Operation, Services};
 
 /// The response confirms a guess of a resource's secrets, so the caller must have the right to replace them.

@@ -61,9 +61,8 @@ pub mod visibility;
 
 // The types that most modules share. They import them from the crate root.
 pub use crate::error::{Error, ErrorKind};
-use crate::operation::Operation;
 pub use crate::phase::Services;
 use crate::problem::ProblemCode;
 use crate::resources::paging::{Listing, NoInput, Page};
-use crate::runner::{Action, Change, CliCommand, Context, Detail, Mutation, Plan, Secret, Settings};
+use crate::runner::{Action, Change, CliCommand, Context, Detail, Mutation, Operation, Plan, Secret, Settings};
 use crate::visibility::Visibility;

@@ -32,3 +32,14 @@ pub mod trash;
 pub mod users;
 pub mod webhooks;
 pub mod whoami;
+
+/// Defines resource functions that only name an action for the function `act` of their module.
+macro_rules! actions {
+    ($($name:ident($input:ident { $subject:ident $(, $field:ident)* }) = $action:expr;)*) => {$(
+        #[boxed]
+        pub async fn $name(context: &Context, $input { $subject $(, $field)* }: $input) -> Result<Change, Error> {
+            Ok(act(context, &$subject, $action).await?.map(drop))
+        }
+    )*};
+}
+use actions;

@@ -19,3 +19,5 @@ pub use self::plan::Plan;
 pub use self::precondition::Precondition;
 pub(crate) use self::settings::{Settings, non_empty};
 pub use self::write::{ATTEMPTS_MAX, Mutation, Write};
+pub use crate::operation::Operation;
+pub use crate::types::WarningCode;

@@ -1,6 +1,6 @@
 //! Refuses a change whose path names several things, because the slashes in a name need not be encoded.
 
-use admin::error::Error;
+use admin::Error;
 use admin::runner::Context;
 use admin::types::values::Resource;
 use domain::Tag;

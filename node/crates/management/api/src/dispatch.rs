@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, LazyLock};
 
-use admin::error::{Error, ErrorKind};
 use admin::runner::{ATTEMPTS_MAX, Backend, Context, Precondition};
+use admin::{Error, ErrorKind};
 use axum::body::Body;
 use boxed::boxed;
 use domain::Revision;

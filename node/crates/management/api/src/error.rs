@@ -1,6 +1,6 @@
 //! The stable code, the HTTP status and the JSON form of an error.
 
-use admin::error::{Error, ErrorKind};
+use admin::{Error, ErrorKind};
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -39,47 +39,33 @@ pub(crate) struct ErrorBody {
 impl From<Error> for ErrorBody {
     fn from(error: Error) -> ErrorBody {
         let error = error.shortened();
-        ErrorBody { code: code(error.kind), hint: error.hint().to_owned(), message: error.message }
+        ErrorBody { code: classify(error.kind).0, hint: error.hint().to_owned(), message: error.message }
     }
 }
 
-fn code(kind: ErrorKind) -> Code {
+fn classify(kind: ErrorKind) -> (Code, StatusCode) {
     match kind {
-        ErrorKind::NotFound | ErrorKind::UnknownTarget => Code::NotFound,
+        ErrorKind::NotFound | ErrorKind::UnknownTarget => (Code::NotFound, StatusCode::NOT_FOUND),
         ErrorKind::OutOfRange | ErrorKind::FailedPrecondition | ErrorKind::Aborted | ErrorKind::Rejected => {
-            Code::Conflict
+            (Code::Conflict, StatusCode::CONFLICT)
         }
         // Another region would refuse as well, so this is no reason for a load balancer to fail over.
-        ErrorKind::Blocked => Code::Conflict,
-        ErrorKind::InvalidArgument => Code::InvalidArgument,
-        ErrorKind::Unauthenticated => Code::Unauthenticated,
-        ErrorKind::PermissionDenied => Code::PermissionDenied,
-        ErrorKind::CrossSiteRequest => Code::CrossSiteRequest,
-        ErrorKind::MethodNotAllowed => Code::MethodNotAllowed,
-        ErrorKind::PreconditionFailed => Code::PreconditionFailed,
-        ErrorKind::TooLarge => Code::TooLarge,
-        ErrorKind::UnsupportedMediaType => Code::UnsupportedMediaType,
-        ErrorKind::ResourceExhausted => Code::ResourceExhausted,
-        ErrorKind::Internal => Code::Internal,
-        ErrorKind::Unavailable => Code::Unavailable,
-        ErrorKind::OutcomeUnknown => Code::OutcomeUnknown,
+        ErrorKind::Blocked => (Code::Conflict, StatusCode::CONFLICT),
+        ErrorKind::InvalidArgument => (Code::InvalidArgument, StatusCode::BAD_REQUEST),
+        ErrorKind::Unauthenticated => (Code::Unauthenticated, StatusCode::UNAUTHORIZED),
+        ErrorKind::PermissionDenied => (Code::PermissionDenied, StatusCode::FORBIDDEN),
+        ErrorKind::CrossSiteRequest => (Code::CrossSiteRequest, StatusCode::FORBIDDEN),
+        ErrorKind::MethodNotAllowed => (Code::MethodNotAllowed, StatusCode::METHOD_NOT_ALLOWED),
+        ErrorKind::PreconditionFailed => (Code::PreconditionFailed, StatusCode::PRECONDITION_FAILED),
+        ErrorKind::TooLarge => (Code::TooLarge, StatusCode::PAYLOAD_TOO_LARGE),
+        ErrorKind::UnsupportedMediaType => (Code::UnsupportedMediaType, StatusCode::UNSUPPORTED_MEDIA_TYPE),
+        ErrorKind::ResourceExhausted => (Code::ResourceExhausted, StatusCode::TOO_MANY_REQUESTS),
+        ErrorKind::Internal => (Code::Internal, StatusCode::INTERNAL_SERVER_ERROR),
+        ErrorKind::Unavailable => (Code::Unavailable, StatusCode::SERVICE_UNAVAILABLE),
+        ErrorKind::OutcomeUnknown => (Code::OutcomeUnknown, StatusCode::GATEWAY_TIMEOUT),
     }
 }
 
 pub fn status(error: &Error) -> StatusCode {
-    match code(error.kind) {
-        Code::InvalidArgument => StatusCode::BAD_REQUEST,
-        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-        Code::PermissionDenied | Code::CrossSiteRequest => StatusCode::FORBIDDEN,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
-        Code::Conflict => StatusCode::CONFLICT,
-        Code::PreconditionFailed => StatusCode::PRECONDITION_FAILED,
-        Code::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        Code::UnsupportedMediaType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
-        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Code::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
-    }
+    classify(error.kind).1
 }

@@ -1,7 +1,7 @@
 //! Merges a request's path, query and body into the validated input of a resource function.
 
-use admin::error::{Error, ErrorKind};
 use admin::syntax::ROOT_PREFIX;
+use admin::{Error, ErrorKind};
 use domain::query::Query;
 use http::header;
 use http::request::Parts;

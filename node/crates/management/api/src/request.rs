@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use admin::error::{Error, ErrorKind};
 use admin::runner::{Backend, Context};
+use admin::{Error, ErrorKind};
 use bytes::Bytes;
 
 use crate::browser::is_cross_site;

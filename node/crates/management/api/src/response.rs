@@ -1,6 +1,6 @@
 //! Encodes results and errors as HTTP responses.
 
-use admin::error::Error;
+use admin::Error;
 use axum::body::Body;
 use axum::response::IntoResponse as _;
 use domain::query::{Query, escape};

@@ -1,6 +1,6 @@
 //! One entry of the route table, from which both dispatch and the OpenAPI document are generated.
 
-use admin::error::Error;
+use admin::Error;
 use admin::resources::download::Download;
 use admin::resources::paging::NoInput;
 use admin::runner::{Access, Context};

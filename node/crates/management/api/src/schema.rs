@@ -1,7 +1,7 @@
 //! Completes the schemas of inputs, and validates requests against them, so that the OpenAPI document states exactly
 //! the limits that are enforced. Only the keywords that the input types use are supported.
 
-use admin::error::Error;
+use admin::Error;
 use admin::resources::paging::PAGE_ITEMS_MAX;
 use admin::syntax::{self, Syntax};
 use domain::limits::REPOSITORY_NAME_BYTES_MAX;

@@ -22,12 +22,6 @@ impl Visitor {
         between(&page, "<main", "</main>").expect(&page).to_owned()
     }
 
-    /// `path` is relative to `/api/v1/`.
-    pub(crate) async fn api(&self, path: &str) -> String {
-        let request = HttpRequest::new(Method::GET, format!("/api/v1/{path}"));
-        self.client.send(request.header("authorization", &self.authorization)).await.expect("a response").text()
-    }
-
     /// `path` is relative to `/console/`.
     pub(crate) async fn open(&self, path: &str) -> String {
         self.send(HttpRequest::new(Method::GET, format!("/console/{path}"))).await

@@ -20,10 +20,6 @@ fn has_signer(settings: &Settings, name: &str) -> bool {
 }
 
 impl Kind for GateKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["prefix"]);
         let gate = GateSettings {

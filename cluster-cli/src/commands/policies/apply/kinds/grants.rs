@@ -49,10 +49,6 @@ impl Grant {
 pub(crate) struct GrantKind;
 
 impl Kind for GrantKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["grantee", "prefix", "permissions"]);
         let words: Option<Vec<String>> = table.list("permissions", word);

@@ -15,10 +15,6 @@ pub(crate) const SECTION: Section = Section { name: "group", label: "group", ide
 pub(crate) struct GroupKind;
 
 impl Kind for GroupKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
         table.require(KEYS);
         let members = table.list("members", values::account).unwrap_or_default();

@@ -18,10 +18,6 @@ pub(crate) const SECTION: Section = Section { name: "limit", label: "limit for",
 pub(crate) struct LimitKind;
 
 impl Kind for LimitKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
         let earlier_problems = table.problems.len();
         table.require(&["subject"]);

@@ -54,10 +54,6 @@ impl Mirror {
 pub(crate) struct MirrorKind;
 
 impl Kind for MirrorKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(
         &self,
         table: &mut Table<'_, '_>,

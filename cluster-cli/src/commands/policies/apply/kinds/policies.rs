@@ -27,10 +27,6 @@ pub(crate) const SECTION: Section = Section { name: "policy", label: "policy", i
 pub(crate) struct PolicyKind;
 
 impl Kind for PolicyKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["prefix"]);
         let durability = table.value("durability", |text| durability(text.strip_suffix(".0").unwrap_or(text)));

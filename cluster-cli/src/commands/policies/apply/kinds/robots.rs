@@ -87,10 +87,6 @@ impl Robot {
 pub(crate) struct RobotKind;
 
 impl Kind for RobotKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(
         &self,
         table: &mut Table<'_, '_>,

@@ -16,10 +16,6 @@ pub(crate) const SECTION: Section = Section { name: "role", label: "role of", id
 pub(crate) struct RoleKind;
 
 impl Kind for RoleKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
         table.require(KEYS);
         let role = table.value("role", parse_role).unwrap_or_default();

@@ -21,10 +21,6 @@ fn artifact(text: &str) -> Result<String, String> {
 }
 
 impl Kind for ScanDatabaseKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["artifact"]);
         let settings = ScanDatabaseSettings {

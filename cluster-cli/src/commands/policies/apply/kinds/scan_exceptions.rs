@@ -41,10 +41,6 @@ fn parse_expiry(text: &str) -> Result<u64, String> {
 }
 
 impl Kind for ScanExceptionKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["advisory", "scope", "reason", "expires"]);
         let advisory = table.value("advisory", word);

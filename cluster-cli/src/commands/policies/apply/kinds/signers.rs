@@ -31,10 +31,6 @@ fn read_inline_or_file(table: &mut Table<'_, '_>, environment: &Environment<'_>,
 }
 
 impl Kind for SignerKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(
         &self,
         table: &mut Table<'_, '_>,

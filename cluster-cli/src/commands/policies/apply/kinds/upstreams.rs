@@ -88,10 +88,6 @@ impl Upstream {
 pub(crate) struct UpstreamKind;
 
 impl Kind for UpstreamKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(
         &self,
         table: &mut Table<'_, '_>,

@@ -78,10 +78,6 @@ impl Webhook {
 pub(crate) struct WebhookKind;
 
 impl Kind for WebhookKind {
-    fn section(&self) -> &'static Section {
-        &SECTION
-    }
-
     fn read(
         &self,
         table: &mut Table<'_, '_>,

@@ -301,7 +301,7 @@ proptest! {
             prop_assert!(planned.changes.is_empty() && planned.steps.is_empty(), "{:?}", planned.changes);
             prop_assert!(planned.problems.is_empty(), "{:?}", planned.problems);
             // The role `view` cannot ask for a comparison.
-            prop_assert!(KINDS.iter().all(|kind| kind.comparisons(&file.settings, &current.settings).is_empty()));
+            prop_assert!(KINDS.iter().all(|(_, kind)| kind.comparisons(&file.settings, &current.settings).is_empty()));
         }
     }
 }

@@ -2,9 +2,8 @@
 //! `STORE` file and rechecked at each start, because a server may be upgraded, replaced or put behind a proxy.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use domain::StoreId;
 use itertools::Itertools as _;

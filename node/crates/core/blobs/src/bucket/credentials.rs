@@ -1,11 +1,10 @@
 //! Reads bucket credentials from a file, and reloads it periodically so that rotation needs no restart.
 
-use std::fs;
 use std::future::ready;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use domain::encoding::read_text;
 use futures_util::future::BoxFuture;

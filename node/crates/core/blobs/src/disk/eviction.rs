@@ -1,9 +1,8 @@
 //! Evicts the oldest files of a directory. All I/O here blocks.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use runtime::threads::report_responsive;
 

@@ -23,10 +23,9 @@
 //! at a time to share one sync. A process always syncs a prefix directory's parent before it writes a file there.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use domain::digest::decode_hex;
 use domain::upload_id::parse_uuid;

@@ -1,11 +1,10 @@
 //! The local disk backend. Opening, range reads and deletion go through `object_store`.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::Path as FsPath;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::{fs, io};
 
 use bytes::Bytes;
 use domain::{Algorithm, Digest, ReplicaId};

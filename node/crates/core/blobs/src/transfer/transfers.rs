@@ -1,10 +1,9 @@
 //! Gives each transfer exclusive access to its staging file, and deletes abandoned files.
 
 use std::collections::HashSet;
-use std::fs;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::{fs, io};
 
 use domain::Digest;
 use parking_lot::Mutex;

@@ -16,10 +16,9 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::append::{self, AppendRequest};
 use super::batch::Batch;
-use super::sessions;
-use super::small;
 use super::table::SessionGuard;
 use super::uploads::Uploads;
+use super::{sessions, small};
 use crate::disk::{OpenFile, Source};
 use crate::hash::HashState;
 use crate::model::{BodyFault, CommittedBlob, SessionKey, TenantId, UploadError};

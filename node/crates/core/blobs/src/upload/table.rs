@@ -1,11 +1,10 @@
 //! The in-memory table of upload sessions, with their locks and admission limits.
 
 use std::collections::HashMap;
-use std::fs;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
+use std::{fs, io};
 
 use domain::fair_share::{Client, FairSharePool};
 use domain::{ReplicaId, RepositoryName};

@@ -7,9 +7,8 @@ use domain::injected::{Bug, is_active};
 use identity::Keys;
 use kv::database::{self, CommitMode, Database};
 
-use super::Error;
-use super::crash_marker;
 use super::identity_file::IdentityFile;
+use super::{Error, crash_marker};
 use crate::log::layout::{self, IDENTITY_HEADER, METADATA};
 use crate::model::{Config, FreeSpace};
 use crate::state_machine::{self, write_identity_header};

@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use domain::{NodeId, Revision};
-use state::Divergence;
-use state::command::Command;
+use state::{Command, Divergence};
 
 use super::verdict::{Verdict, compare_hashes};
 use super::{RETRY_BACKOFF, poll_voters};

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use domain::{Digest, MemberId, NodeId, RepositoryName, StoreId};
-use state::command::Command;
 use state::rows::MemberState;
-use state::view::View;
+use state::{Command, View};
 
 use crate::model::format_nodes;
 

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use domain::{KeyId, NodeId};
 use runtime::Backoff;
-use state::command::Command;
-use state::rows;
+use state::{Command, rows};
 
 use crate::model::{Origin, WatchTopic};
 use crate::network::address_book;

@@ -9,8 +9,7 @@ use std::time::Duration;
 use domain::KeyId;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use state::rows;
-use state::view;
+use state::{rows, view};
 use tls::{PeerClient, PeerTrust};
 
 use super::accept_removal;

@@ -8,10 +8,8 @@ use bytes::Bytes;
 use domain::{InvitationId, JoinAttemptId, KeyId, MemberId, NodeId, Revision};
 use identity::{InitialPeer, Keys, contains_key};
 use proto::raft as pb;
-use state::command::Command;
-use state::outcome::{InvalidCommand, Outcome, Refusal};
-use state::rows;
-use state::view::{self, View};
+use state::outcome::{InvalidCommand, Refusal};
+use state::{Command, Outcome, View, rows, view};
 use tls::{Caller, PublicKey, verify_token_proof};
 use tonic::{Request, Response, Status};
 

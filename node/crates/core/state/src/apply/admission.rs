@@ -7,10 +7,9 @@ use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::NewNode;
 use crate::outcome::{GroupingRefusal, InvalidCommand, Outcome};
 use crate::rows::{MemberState, region_started_by};
-use crate::table::Error;
 use crate::table::cluster::{Marker, MemberRow, NodeRow};
 use crate::table::read::ReadState;
-use crate::table::space;
+use crate::table::{Error, space};
 
 /// The parameters of a node's attempt to join.
 pub(super) struct JoinAttempt {

@@ -7,10 +7,9 @@ use super::replicas::BlobInfo;
 use super::{ApplyContext, ApplyResult};
 use crate::outcome::{InvalidCommand, Outcome};
 use crate::rows::MemberState;
-use crate::table::Error;
 use crate::table::cluster::{BlobTotals, MemberCounters};
 use crate::table::read::ReadState;
-use crate::table::space;
+use crate::table::{Error, space};
 
 impl ApplyContext<'_> {
     /// Starts the scan from the first blob. The member does not count towards durability until the backfill completes.

@@ -8,9 +8,8 @@ use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
 use crate::command::{ReplicaRef, StoreClaim};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{Blob, EventData, Holder, ReplicaAccess};
-use crate::table::Error;
 use crate::table::read::ReadState;
-use crate::table::space;
+use crate::table::{Error, space};
 
 impl ApplyContext<'_> {
     pub(super) fn record_blob(

@@ -7,11 +7,10 @@ use domain::{Digest, RepositoryName};
 use super::{ApplyContext, ApplyResult};
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{EventData, Link, Repository};
-use crate::table::Error;
 use crate::table::cluster::Marker;
 use crate::table::read::ReadState;
-use crate::table::space;
 use crate::table::trash::{self, CountRow};
+use crate::table::{Error, space};
 
 impl ApplyContext<'_> {
     /// Returns the repository row. For a new repository, returns an empty row and emits the creation event.

@@ -6,12 +6,11 @@ use domain::event::Position;
 use super::{ApplyContext, ApplyError, check_limit};
 use crate::outcome::LimitKind;
 use crate::rows::RefusedPush;
-use crate::table::Error;
 use crate::table::read::ReadState;
 use crate::table::refusals::{
     RefusalCount, RefusalOrderRow, account_prefix, count_key, order_key, order_prefix, refusal_key,
 };
-use crate::table::space;
+use crate::table::{Error, space};
 
 /// An account that keeps failing only evicts its own refusals.
 const PER_ACCOUNT_MAX: usize = 20;

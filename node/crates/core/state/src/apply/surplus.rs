@@ -15,12 +15,11 @@ use crate::command::{ReplicaRef, StoreClaim};
 use crate::level::{PLACEMENT_LEVEL, SAFETY_LEVEL};
 use crate::outcome::Outcome;
 use crate::rows::{Holder, MemberState, ReplicaAccess};
-use crate::table::Error;
 use crate::table::cluster::Marker;
 use crate::table::content::CondemnedRow;
 use crate::table::placement::BlobPlacementRow;
 use crate::table::read::{ReadState, TargetMembers};
-use crate::table::space;
+use crate::table::{Error, space};
 
 /// What the rows say would remain of a blob without one store's replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,13 +8,12 @@ use super::{ApplyContext, ApplyResult};
 use crate::command::Precondition;
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{EventData, TagRow};
-use crate::table::Error;
 use crate::table::cluster::Marker;
 use crate::table::content::{DeletedTagRow, TagMoveRow};
 use crate::table::read::{ReadState, decode};
 use crate::table::remote::Tombstone;
-use crate::table::space;
 use crate::table::trash::Item;
+use crate::table::{Error, space};
 
 impl ApplyContext<'_> {
     /// Moves a tag, or deletes it if `to` is `None`. The target must differ from the current one.

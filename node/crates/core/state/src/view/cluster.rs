@@ -3,12 +3,11 @@
 use domain::{Digest, MemberId, MemberName, NodeId, RegionId, RepositoryName, StoreId};
 
 use super::{Error, View};
-use crate::apply;
-use crate::rows;
 use crate::table::cluster::{MemberCounters, MemberRow, NodeRow, StoreRow};
 use crate::table::placement::BlobPlacementRow;
 use crate::table::read::ReadState;
 use crate::table::space;
+use crate::{apply, rows};
 
 impl View {
     /// Returns all members, sorted by id.

@@ -103,7 +103,8 @@ impl Handle {
         let reference = if request.reference.is_empty() { "latest" } else { &request.reference };
         let reference = Reference::parse(reference).map_err(|error| OperationError::invalid(error, ""))?;
         let wanted = parse_platforms(&request.platforms)?;
-        self.reads.view(ReadConsistency::Linearizable, None).await.map(drop)?;
+        let consistency = if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable };
+        self.reads.view(consistency, None).await.map(drop)?;
         let source = self.upstream_source(&request.repository)?;
         if let Some(outside) = self.registry.residency().outside(source.repository.as_str())? {
             return Err(OperationError::Conflict(outside.to_string()));

@@ -8,10 +8,9 @@ use std::time::Duration;
 use consensus::{Origin, ProposeError};
 use domain::site::SiteId;
 use parking_lot::Mutex;
-use state::command::{Command, EventsChange, SiteReport};
-use state::level::SAFETY_LEVEL;
+use state::command::{EventsChange, SiteReport};
 use state::rows::{SiteContact, SiteCounts};
-use state::view;
+use state::{Command, SAFETY_LEVEL, view};
 use tokio::sync::Notify;
 
 /// How long a poll that says nothing new may stay unreported.

@@ -15,10 +15,9 @@ use state::rows::Subscription;
 
 use crate::activity::events::{from_events, invalid_argument, parse_all};
 use crate::error::{Error, ErrorKind, Step};
-use crate::operation::Operation;
 use crate::parse::resolve_region;
 use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Detail, Mutation, Plan, Settings, non_empty};
+use crate::runner::{Action, CliCommand, Context, Detail, Mutation, Operation, Plan, Settings, non_empty};
 use crate::types::change_webhook_request::Change;
 use crate::types::{AddWebhook, ChangeWebhookRequest, ChangeWebhookResponse, RedeliverEvents, WebhookSettings};
 

@@ -7,9 +7,8 @@ use state::command::{Command, TeamChange};
 use state::rows::{Actions, Description};
 
 use crate::error::Error;
-use crate::operation::Operation;
 use crate::parse::parse_repository;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
+use crate::runner::{Action, CliCommand, Context, Mutation, Operation, Plan};
 use crate::types::SetDescriptionRequest;
 
 const SUMMARY_CHARS_MAX: usize = 100;

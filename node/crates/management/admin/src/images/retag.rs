@@ -13,11 +13,10 @@ use state::outcome::{InvalidCommand, LimitKind, Refusal, RemoteRefusal};
 use state::rows::Actions;
 
 use crate::error::{Error, ErrorKind};
-use crate::operation::Operation;
 use crate::parse::{parse_repository, parse_tag};
 use crate::policies::preview;
-use crate::runner::{CliCommand, Context, Mutation, Plan, non_empty};
-use crate::types::{RetagImageRequest, RetagImageResponse, WarningCode};
+use crate::runner::{CliCommand, Context, Mutation, Operation, Plan, WarningCode, non_empty};
+use crate::types::{RetagImageRequest, RetagImageResponse};
 
 const CLIENT_HINT: &str = "pull the image with a registry client, and push it to the target";
 const REPEAT_HINT: &str = "the tag is unchanged; repeat the request, which skips what was already copied";

@@ -16,11 +16,10 @@ use state::view::TagExpiry;
 use state::{Resource, View};
 
 use crate::error::{Error, ErrorKind};
-use crate::operation::Operation;
 use crate::parse::{parse_repository, parse_tag};
 use crate::phase::Services;
 use crate::policies::preview;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan};
+use crate::runner::{Action, CliCommand, Context, Mutation, Operation, Plan};
 use crate::types::{RollbackTagRequest, RollbackTagResponse, TagChange, TagHistoryRequest, TagHistoryResponse};
 
 /// The `expiry` and `expires_at_ms` of a tag in a response.

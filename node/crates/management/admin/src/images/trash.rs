@@ -19,11 +19,10 @@ use state::{Outcome, Resource, View};
 use self::request::parse_target;
 use self::wording::{Target, describe_job};
 use crate::error::{Error, ErrorKind, Remedy, Step};
-use crate::operation::Operation;
 use crate::parse::{parse_repository, parse_tag};
 use crate::phase::Services;
 use crate::policies::preview;
-use crate::runner::{Context, Mutation, Plan};
+use crate::runner::{Context, Mutation, Operation, Plan};
 use crate::visibility::Visibility;
 pub use proto::admin::{ListTrashRequest, ListTrashResponse, ShowTrashOperationRequest, TrashItem, TrashOperation};
 

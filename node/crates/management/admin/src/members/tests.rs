@@ -49,7 +49,7 @@ fn member_name_in_place_of_a_region_is_refused_with_the_right_arguments() {
     let mut fixture = fixture_with_blobs(0);
     fixture.join("paris", "paris-2");
     let view = fixture.view().unwrap();
-    let hint = |name: &str| Selector::parse(name, None).unwrap().resolve(&view).unwrap_err().hint();
+    let hint = |name: &str| Selector::parse(name, None).unwrap().resolve(&view).unwrap_err().hint().to_owned();
     assert!(hint("paris-2").ends_with("`paris --member paris-2`"));
-    assert_eq!(hint("oslo"), REGIONS_HINT);
+    assert_eq!(hint("oslo"), Error::unknown_region("oslo").hint());
 }

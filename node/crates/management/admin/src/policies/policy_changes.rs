@@ -5,15 +5,12 @@ use consensus::Origin;
 use policy::{PolicySettings, QuotaLimits, Setting, TeamSettings};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use state::Resource;
-use state::command::Command;
-use state::view::View;
+use state::{Command, Resource, View};
 
 use crate::error::Error;
-use crate::operation::Operation;
 use crate::policies::policy::{explain_refusal, model, team};
 use crate::policies::preview;
-use crate::runner::{Action, CliCommand, Context, Mutation, Plan, Settings};
+use crate::runner::{Action, CliCommand, Context, Mutation, Operation, Plan, Settings};
 use crate::syntax::{REPOSITORY, describe_prefix};
 use crate::types::{PreviewChangeRequest, SetPolicyRequest};
 

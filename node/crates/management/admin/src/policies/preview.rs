@@ -128,7 +128,9 @@ pub async fn report_pulls(services: &Services) -> ReportPullsResponse {
 
 /// Previews the images that rules would delete after restores from the trash, or once they lose their tags.
 pub(crate) async fn of_trash(context: &Context, changes: Vec<TrashChange>) -> Result<PreviewChangeResponse, Error> {
-    context.blocking(move |context| Ok(describe_visible(context, trash::preview(context.view(), &changes)?))).await
+    context
+        .blocking(move |context| Ok(describe_visible(context, trash::preview(context.view(), &changes)?, false)))
+        .await
 }
 
 /// Previews the images that rules would delete once a tag points to an image, which may come from another repository.
@@ -136,16 +138,22 @@ pub(crate) async fn of_retag(
     context: &Context,
     request: registry::retag::Request,
 ) -> Result<PreviewChangeResponse, Error> {
-    if !context.view().deletion_rules(request.target.as_str())?.size_limits.is_empty() {
+    let limits = context.view().deletion_rules(request.target.as_str())?.size_limits;
+    // This depends only on the settings, so it says nothing about the images of others.
+    let is_shared = limits.iter().any(|(prefix, _)| !context.visibility().covers(prefix));
+    if !limits.is_empty() {
         collect_pulls(context.services()).await?;
     }
-    let scan = move |context: &Context| Ok(describe_visible(context, retag::preview(context.view(), &request)?));
+    let scan =
+        move |context: &Context| Ok(describe_visible(context, retag::preview(context.view(), &request)?, is_shared));
     context.refreshed()?.blocking(scan).await
 }
 
 /// A shared size limit can reach repositories that the caller may not see.
-fn describe_visible(context: &Context, mut findings: Findings) -> PreviewChangeResponse {
+fn describe_visible(context: &Context, mut findings: Findings, is_shared: bool) -> PreviewChangeResponse {
     findings.deletions.retain(|deletion| context.visibility().covers(&deletion.repository));
+    let warning = "a size limit that is shared with other repositories may also delete images there";
+    findings.warnings.extend(is_shared.then(|| warning.to_owned()));
     wording::describe(findings)
 }
 

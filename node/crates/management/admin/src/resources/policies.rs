@@ -10,10 +10,9 @@ use state::Resource;
 
 use self::model::PolicyRows;
 use crate::error::Error;
-use crate::operation::Operation;
 use crate::policies::policy_changes::{authorize, subject, to_command};
 use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context, Plan};
+use crate::runner::{Change, Context, Operation, Plan};
 use crate::syntax::PREFIX;
 use crate::types::SetPolicyRequest;
 pub use policy::{PolicySettings, QuotaLimits, RetentionRules};

@@ -14,9 +14,8 @@ use state::rows::{Policy, RefusedPush};
 
 use self::stored_reason::{is_about_immutability, is_about_quota};
 use crate::error::Error;
-use crate::operation::Operation;
 use crate::resources::paging::{Page, page_size};
-use crate::runner::Context;
+use crate::runner::{Context, Operation};
 use crate::syntax::EVENT;
 
 /// Stands in for a name that would reveal another namespace.

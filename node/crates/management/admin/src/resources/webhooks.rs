@@ -116,12 +116,12 @@ pub async fn put(context: &Context, input: PutWebhook) -> Result<Change<Secret>,
     let headers = headers.iter().map(|(name, value)| format!("{name}: {value}")).collect();
     let settings = Some(settings.into());
     let add = AddWebhook { url: url.unwrap_or_default(), headers, authorities, settings, replace: true, for_team };
-    Ok(act(context, webhook, Action::Add(add)).await?.map(to_secret))
+    Ok(act(context, &webhook, Action::Add(add)).await?.map(to_secret))
 }
 
-async fn act(context: &Context, name: String, action: Action) -> Result<Change<ChangeWebhookResponse>, Error> {
-    REPOSITORY.check(&name)?;
-    context.run(&ChangeWebhookRequest { name, change: Some(action) }).await
+async fn act(context: &Context, name: &str, action: Action) -> Result<Change<ChangeWebhookResponse>, Error> {
+    REPOSITORY.check(name)?;
+    context.run(&ChangeWebhookRequest { name: name.to_owned(), change: Some(action) }).await
 }
 
 fn to_secret(response: ChangeWebhookResponse) -> Secret {
@@ -129,49 +129,28 @@ fn to_secret(response: ChangeWebhookResponse) -> Secret {
 }
 
 #[boxed]
-pub async fn delete(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
-    Ok(act(context, webhook, Action::Remove(true)).await?.map(drop))
-}
-
-#[boxed]
-pub async fn pause(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
-    Ok(act(context, webhook, Action::Pause(true)).await?.map(drop))
-}
-
-#[boxed]
-pub async fn resume(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
-    Ok(act(context, webhook, Action::Pause(false)).await?.map(drop))
-}
-
-#[boxed]
-pub async fn discard(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change, Error> {
-    Ok(act(context, webhook, Action::Discard(true)).await?.map(drop))
-}
-
-#[boxed]
-pub async fn replay(context: &Context, Replay { webhook, from }: Replay) -> Result<Change, Error> {
-    Ok(act(context, webhook, Action::ReplayFrom(from)).await?.map(drop))
-}
-
-#[boxed]
-pub async fn redeliver(context: &Context, Redeliver { webhook, events }: Redeliver) -> Result<Change, Error> {
-    Ok(act(context, webhook, Action::Redeliver(RedeliverEvents { events })).await?.map(drop))
-}
-
-#[boxed]
 pub async fn rotate(context: &Context, Rotate { webhook, finish }: Rotate) -> Result<Change<Secret>, Error> {
-    Ok(act(context, webhook, Action::FinishRotation(finish)).await?.map(to_secret))
+    Ok(act(context, &webhook, Action::FinishRotation(finish)).await?.map(to_secret))
 }
 
 /// A receiver that fails is a result of the test, not an error.
 #[boxed]
 pub async fn test(context: &Context, WebhookName { webhook }: WebhookName) -> Result<Change<TestResult>, Error> {
-    match act(context, webhook.clone(), Action::Ping(true)).await {
+    match act(context, &webhook, Action::Ping(true)).await {
         Err(error) if error.kind == ErrorKind::Aborted => {
-            let planned = act(&context.clone().with_dry_run(true), webhook, Action::Ping(true)).await?;
+            let planned = act(&context.clone().with_dry_run(true), &webhook, Action::Ping(true)).await?;
             let message = error.for_viewer(context.viewer()).message;
             Ok(Change { dry_run: false, ..planned }.map(|_| TestResult { delivered: false, message }))
         }
         sent => Ok(sent?.map(|response| TestResult { delivered: !context.is_dry_run(), message: response.pinged })),
     }
+}
+
+crate::resources::actions! {
+    delete(WebhookName { webhook }) = Action::Remove(true);
+    pause(WebhookName { webhook }) = Action::Pause(true);
+    resume(WebhookName { webhook }) = Action::Pause(false);
+    discard(WebhookName { webhook }) = Action::Discard(true);
+    replay(Replay { webhook, from }) = Action::ReplayFrom(from);
+    redeliver(Redeliver { webhook, events }) = Action::Redeliver(RedeliverEvents { events });
 }

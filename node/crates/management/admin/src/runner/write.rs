@@ -1,6 +1,5 @@
 //! The steps that all changes share: authorizing, catching up with the leader, preconditions, dry runs and retries.
 
-use std::ops::Deref;
 use std::time::Duration;
 
 use boxed::boxed;
@@ -50,7 +49,9 @@ pub trait Mutation<T: Send = ()>: Sync {
 }
 
 /// A change in progress. It dereferences to a context that includes every change acknowledged in any region.
+#[derive(derive_more::Deref)]
 pub struct Write {
+    #[deref]
     context: Context,
     /// The resource, and its version in `context`.
     observed: Option<Condition>,
@@ -221,13 +222,5 @@ impl Write {
             return Error::new(ErrorKind::PreconditionFailed, OUTDATED.0, OUTDATED.1);
         }
         Error { kind, ..error }
-    }
-}
-
-impl Deref for Write {
-    type Target = Context;
-
-    fn deref(&self) -> &Context {
-        &self.context
     }
 }

@@ -12,10 +12,8 @@ use state::rows::{self, Gate, GateRow, LastChange};
 use state::{Resource, View};
 
 use crate::paging::page_after;
-use crate::runner::non_empty;
-use crate::types::{
-    ListSignersRequest, ListSignersResponse, SetSignerRequest, SetSignerResponse, Signer, SignerTrust, WarningCode,
-};
+use crate::runner::{WarningCode, non_empty};
+use crate::types::{ListSignersRequest, ListSignersResponse, SetSignerRequest, SetSignerResponse, Signer, SignerTrust};
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings};
 
 /// The gates that a change's warnings name.

@@ -11,10 +11,9 @@ use crate::command::ScanChange;
 use crate::level::GATES_LEVEL;
 use crate::outcome::{Refusal, ScanRefusal};
 use crate::rows::{ImageScan, ScanJobKind, ScanPriority, ScanStatus};
-use crate::table::Error;
 use crate::table::read::ReadState;
 use crate::table::scan::{Outdated, ReadScans as _};
-use crate::table::space;
+use crate::table::{Error, space};
 
 const IMAGE_CONFIGS: [&str; 2] =
     ["application/vnd.docker.container.image.v1+json", "application/vnd.oci.image.config.v1+json"];

@@ -8,11 +8,10 @@ use crate::rows::{
     ImageScan, PackageSet, Placement, ScanFindings, ScanJob, ScanJobId, ScanJobKind, ScanOrigin, ScanPriority,
     ScanStatus,
 };
-use crate::table::Error;
 use crate::table::read::ReadState;
 use crate::table::remote::FlagRow;
 use crate::table::scan::{self, Index, ReadScans as _};
-use crate::table::space;
+use crate::table::{Error, space};
 
 /// These limits are part of format level 14. This one is for the repositories that are searched for a result.
 const SOURCES_MAX: usize = 64;

@@ -12,9 +12,9 @@ use state::rows::{Actions, Grant};
 use state::{IDENTITY_LEVEL, REMOTE_LEVEL, Resource, SAFETY_LEVEL, TEAMS_LEVEL};
 
 use super::warnings;
-use crate::runner::Warning;
+use crate::runner::{Warning, WarningCode};
 use crate::syntax::describe_prefix;
-use crate::types::{Actions as ApiActions, SetGrantRequest, WarningCode};
+use crate::types::{Actions as ApiActions, SetGrantRequest};
 use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Settings};
 
 /// Operators change all grants. A user changes those in their namespaces, and those of their own robots.

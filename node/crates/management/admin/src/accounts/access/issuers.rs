@@ -5,8 +5,8 @@ use boxed::boxed;
 use state::access::{AccessControl, covers};
 use state::command::{Command, TeamChange};
 
-use crate::runner::non_empty;
-use crate::types::{ApproveIssuerRequest, ApprovedIssuer, ListApprovedIssuersResponse, WarningCode};
+use crate::runner::{WarningCode, non_empty};
+use crate::types::{ApproveIssuerRequest, ApprovedIssuer, ListApprovedIssuersResponse};
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services};
 
 const ROBOTS_NAMED_MAX: usize = 20;

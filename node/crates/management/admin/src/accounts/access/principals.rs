@@ -18,10 +18,8 @@ use state::{AUDIT_LEVEL, IDENTITY_LEVEL, MANAGEMENT_LEVEL, Resource, SAFETY_LEVE
 
 use super::warnings;
 use crate::error::{Remedy, Step, VERSION_HINT};
-use crate::runner::non_empty;
-use crate::types::{
-    RemovePrincipalRequest, SetPrincipalRequest, SetPrincipalResponse, SetUserDisabledRequest, WarningCode,
-};
+use crate::runner::{WarningCode, non_empty};
+use crate::types::{RemovePrincipalRequest, SetPrincipalRequest, SetPrincipalResponse, SetUserDisabledRequest};
 use crate::{Action, CliCommand, Context, Detail, Error, Mutation, Operation, Plan, Settings};
 
 /// Operators manage all accounts, a user their own robots, and a namespace's admins its team robots.

@@ -152,7 +152,7 @@ fn read_of_one_prefix_equals_the_full_read_without_unrelated_policies() {
     assert_eq!(all.own.len(), 6);
     assert_eq!(Vec::from_iter(related.own.keys()), ["", "a", "a/b", "a/b/c"]);
     for (prefix, own) in &related.own {
-        assert_eq!(own, &all.own[prefix]);
+        assert!(!own.differs(&all.own[prefix], &Setting::ALL), "{prefix}");
         assert_eq!(related.effective(prefix), all.effective(prefix));
     }
 }

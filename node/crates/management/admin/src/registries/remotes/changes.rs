@@ -5,8 +5,8 @@ use remotes::OperationError;
 use state::rows::RemoteKind;
 
 use super::allowlist;
-use crate::runner::non_empty;
-use crate::types::{ChangeRemoteResponse, PreviewChangeRequest, RemoteConnection, WarningCode};
+use crate::runner::{WarningCode, non_empty};
+use crate::types::{ChangeRemoteResponse, PreviewChangeRequest, RemoteConnection};
 use crate::{CliCommand, Context, Detail, Error, ErrorKind, Plan, Services, Settings};
 
 /// `command` is the CLI's command group: upstream, import or mirror.
@@ -58,9 +58,12 @@ pub(super) fn put(
     Plan::put(before.is_some(), subject, details, command)
 }
 
-/// A failed preview adds nothing, because the change itself explains an invalid request best.
+/// A failed preview is only a warning, because the change itself explains an invalid request best.
 pub(super) async fn with_preview(plan: Plan, context: &Context, change: PreviewChangeRequest) -> Plan {
-    plan.deleting(&crate::policies::preview::local(context.services(), change).await.unwrap_or_default())
+    match crate::policies::preview::local(context.services(), change).await {
+        Ok(preview) => plan.deleting(&preview),
+        Err(error) => plan.warn(WarningCode::DataLoss, [format!("cannot preview what this deletes: {error}")]),
+    }
 }
 
 /// Adds the warnings from the contact with the other registry, and returns the revision.

@@ -115,10 +115,8 @@ impl Mutation<WarmUpstreamResponse> for WarmUpstreamRequest {
         origin: Origin,
         plan: &mut Plan<WarmUpstreamResponse>,
     ) -> Result<u64, Error> {
-        if !origin.is_dry_run {
-            let warmed = context.services().cache.warm(origin, self.clone()).await;
-            plan.change.result = warmed.map_err(|error| explain(context.services(), "upstream", error))?;
-        }
+        let warmed = context.services().cache.warm(origin, self.clone()).await;
+        plan.change.result = warmed.map_err(|error| explain(context.services(), "upstream", error))?;
         Ok(0)
     }
 }

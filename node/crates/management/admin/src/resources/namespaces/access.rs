@@ -5,13 +5,12 @@ use state::access::covers;
 
 use super::NamespaceListing;
 use crate::error::Error;
-use crate::operation::Operation;
 use crate::resources::grants::{self, Grant};
 use crate::resources::groups::Group;
 use crate::resources::paging::Page;
 use crate::resources::robots::Robot;
 use crate::resources::{self, ci_issuers};
-use crate::runner::Context;
+use crate::runner::{Context, Operation};
 use crate::types::ApprovedIssuer;
 
 /// The grants on the namespace's parents, on the namespace and under it.

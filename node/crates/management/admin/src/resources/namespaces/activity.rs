@@ -13,10 +13,9 @@ use serde::{Deserialize, Serialize};
 use state::access::client_name;
 
 use crate::error::Error;
-use crate::operation::Operation;
 use crate::resources::paging::{Page, page_size};
 use crate::resources::refusals::{Refusal, account_type, describe_for_admin, parse_cursor, visible_account};
-use crate::runner::Context;
+use crate::runner::{Context, Operation};
 use crate::syntax::EVENT;
 
 pub const REFUSED_PUSH: &str = "push.refused";

@@ -9,11 +9,10 @@ use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, NETWORK_PREFIX};
 
 use super::NamespaceName;
 use crate::error::Error;
-use crate::operation::Operation;
 use crate::resources::grants::{self, PutGrant};
 use crate::resources::inventory;
 use crate::resources::paging::{Listing, Page};
-use crate::runner::{Action, Change, Context, Detail, Summary, Write};
+use crate::runner::{Action, Change, Context, Detail, Operation, Summary, Write};
 use crate::syntax::{GRANTEE, GRANTEE_CHARS_MAX, REPOSITORY};
 use crate::types::{QuotaUsage, ShowUsageRequest};
 

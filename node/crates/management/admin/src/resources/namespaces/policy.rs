@@ -10,10 +10,9 @@ use state::rows::{Placement, Quota, QuotaRow};
 
 use super::NamespaceName;
 use crate::error::Error;
-use crate::operation::Operation;
 use crate::policies::policy::team;
 use crate::resources::policies::{PolicyLayer, PolicyUsage};
-use crate::runner::{Change, Context};
+use crate::runner::{Change, Context, Operation};
 use crate::visibility::Visibility;
 pub use policy::TeamSettings;
 

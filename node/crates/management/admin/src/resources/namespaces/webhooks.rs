@@ -4,10 +4,9 @@ use boxed::boxed;
 
 use super::NamespaceListing;
 use crate::error::Error;
-use crate::operation::Operation;
 use crate::resources::paging::Page;
 use crate::resources::webhooks::{Webhook, describe};
-use crate::runner::Context;
+use crate::runner::{Context, Operation};
 
 #[boxed]
 pub async fn list(context: &Context, input: NamespaceListing) -> Result<Page<Webhook>, Error> {

@@ -92,37 +92,12 @@ pub async fn act(context: &Context, name: &str, action: Action) -> Result<Change
     context.run(&ChangeImportRequest { name: name.to_owned(), change: Some(action) }).await
 }
 
-#[boxed]
-pub async fn cancel(context: &Context, input: ImportName) -> Result<Change, Error> {
-    act(context, &input.import, Action::Cancel(true)).await
-}
-
-#[boxed]
-pub async fn sync(context: &Context, input: ImportName) -> Result<Change, Error> {
-    act(context, &input.import, Action::Sync(true)).await
-}
-
-#[boxed]
-pub async fn verify(context: &Context, input: ImportName) -> Result<Change, Error> {
-    act(context, &input.import, Action::Verify(true)).await
-}
-
-#[boxed]
-pub async fn cutover(context: &Context, Cutover { import, source_url }: Cutover) -> Result<Change, Error> {
-    act(context, &import, Action::Cutover(CutoverImport { source_url })).await
-}
-
-#[boxed]
-pub async fn finish(context: &Context, Finish { import, force }: Finish) -> Result<Change, Error> {
-    act(context, &import, Action::Finish(FinishImport { force })).await
-}
-
-#[boxed]
-pub async fn pause(context: &Context, input: ImportName) -> Result<Change, Error> {
-    act(context, &input.import, Action::Pause(true)).await
-}
-
-#[boxed]
-pub async fn resume(context: &Context, input: ImportName) -> Result<Change, Error> {
-    act(context, &input.import, Action::Pause(false)).await
+crate::resources::actions! {
+    cancel(ImportName { import }) = Action::Cancel(true);
+    sync(ImportName { import }) = Action::Sync(true);
+    verify(ImportName { import }) = Action::Verify(true);
+    cutover(Cutover { import, source_url }) = Action::Cutover(CutoverImport { source_url });
+    finish(Finish { import, force }) = Action::Finish(FinishImport { force });
+    pause(ImportName { import }) = Action::Pause(true);
+    resume(ImportName { import }) = Action::Pause(false);
 }

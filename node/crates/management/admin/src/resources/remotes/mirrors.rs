@@ -53,22 +53,9 @@ pub async fn act(context: &Context, name: &str, action: Action) -> Result<Change
     context.run(&ChangeMirrorRequest { name: name.to_owned(), change: Some(action) }).await
 }
 
-#[boxed]
-pub async fn delete(context: &Context, input: MirrorName) -> Result<Change, Error> {
-    act(context, &input.mirror, Action::Remove(true)).await
-}
-
-#[boxed]
-pub async fn sync(context: &Context, input: MirrorName) -> Result<Change, Error> {
-    act(context, &input.mirror, Action::Sync(true)).await
-}
-
-#[boxed]
-pub async fn pause(context: &Context, input: MirrorName) -> Result<Change, Error> {
-    act(context, &input.mirror, Action::Pause(true)).await
-}
-
-#[boxed]
-pub async fn resume(context: &Context, input: MirrorName) -> Result<Change, Error> {
-    act(context, &input.mirror, Action::Pause(false)).await
+crate::resources::actions! {
+    delete(MirrorName { mirror }) = Action::Remove(true);
+    sync(MirrorName { mirror }) = Action::Sync(true);
+    pause(MirrorName { mirror }) = Action::Pause(true);
+    resume(MirrorName { mirror }) = Action::Pause(false);
 }

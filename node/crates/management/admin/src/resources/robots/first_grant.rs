@@ -4,9 +4,8 @@ use domain::role::team_name;
 
 use super::PutRobot;
 use crate::resources::grants::{self, PutGrant};
-use crate::runner::Precondition;
+use crate::runner::{Precondition, WarningCode};
 use crate::syntax::describe_prefix;
-use crate::types::WarningCode;
 use crate::{Change, Context, Error};
 
 pub(super) struct FirstGrant {

@@ -18,8 +18,8 @@ use state::view::{Error as StateError, View};
 
 use super::worker::{Worker, explain, parse_digest, refused};
 use crate::error::VERSION_HINT;
-use crate::runner::non_empty;
-use crate::types::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseResponse, WarningCode};
+use crate::runner::{WarningCode, non_empty};
+use crate::types::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseResponse};
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings};
 
 const GRANTS_LISTED_MAX: usize = 10;

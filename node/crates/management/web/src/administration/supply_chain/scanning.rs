@@ -17,10 +17,10 @@ const RETRY: &str = "/console/admin/scanning/retry";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::page(SCANNING, Access::Role(Operation::ListGates), page),
-        action::route(SET, Access::Role(Operation::ListGates), form, set),
-        action::route(REMOVE, Access::Role(Operation::ListGates), form, remove),
-        action::route(RETRY, Access::Role(Operation::ListGates), form, retry),
+        Route::page(SCANNING, Access::Role(Operation::ScanStatus), page),
+        action::route(SET, Access::Role(Operation::SetScanDatabase), form, set),
+        action::route(REMOVE, Access::Role(Operation::SetScanDatabase), form, remove),
+        action::route(RETRY, Access::Role(Operation::RetryScans), form, retry),
     ]
 }
 
@@ -123,14 +123,12 @@ fn workers_card(workers: &[ScanWorker]) -> Markup {
 async fn form(request: PageRequest) -> Result<Form, Error> {
     let form = |title: &str, submit: &str| Form::new(Nav::SupplyChain, title, submit, SCANNING);
     if request.path == RETRY {
-        request.api.authorize(Operation::RetryScans)?;
         let help = "This image is scanned again, whatever its status. Without it, the failed and incomplete scans in \
                     the repository and under it are repeated.";
         return Ok(form("Retry scans", "Scan again")
             .field(Field::text("repository", "Repository").value(request.get("repository")).required())
             .field(Field::text("reference", "Tag or digest").value(request.get("reference")).help(help)));
     }
-    request.api.authorize(Operation::SetScanDatabase)?;
     if request.path == REMOVE {
         return Ok(form("Remove the advisory database", "Remove database"));
     }
