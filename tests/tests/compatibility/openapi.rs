@@ -51,6 +51,15 @@ fn needs_less(line: &str, after: &BTreeSet<String>) -> bool {
     lower.any(|level| after.contains(&format!("{operation} x-longshore-access {level}")))
 }
 
+/// True if `line` limits the length of an input, and `after` has a higher limit.
+fn allows_more(line: &str, after: &BTreeSet<String>) -> bool {
+    let parse = |line: &str| {
+        line.rsplit_once(" maxLength ").and_then(|(field, limit)| Some((field.to_owned(), limit.parse::<u64>().ok()?)))
+    };
+    let Some((field, limit)) = parse(line).filter(|_| !line.contains(" responses ")) else { return false };
+    after.iter().filter_map(|new| parse(new)).any(|(other, higher)| other == field && higher > limit)
+}
+
 /// What an operation no longer offers, or newly demands.
 fn breaks(old: &Value, new: &Value) -> Vec<String> {
     let is_demand = |line: &&String| {
@@ -64,7 +73,9 @@ fn breaks(old: &Value, new: &Value) -> Vec<String> {
                 collect(document, &document["paths"][path][method], &format!("{method} {path}"), 0, &mut lines);
                 lines
             });
-            let is_relaxed = |line: &&String| is_demand(line) || is_widened(line, &after) || needs_less(line, &after);
+            let is_relaxed = |line: &&String| {
+                is_demand(line) || is_widened(line, &after) || needs_less(line, &after) || allows_more(line, &after)
+            };
             let removed = before.difference(&after).filter(|line| !is_relaxed(line));
             found.extend(removed.map(|line| format!("- {line}")));
             found.extend(after.difference(&before).filter(is_demand).map(|line| format!("+ {line}")));

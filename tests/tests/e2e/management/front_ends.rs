@@ -25,8 +25,12 @@ const WITHOUT_CASE: &[&str] = &[
     "changePassword",
 ];
 
+fn read(path: &str) -> String {
+    std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).expect("a file of the repository")
+}
+
 fn table() -> BTreeMap<String, Vec<Case>> {
-    toml::from_str(include_str!("front_ends/cases.toml")).expect("valid cases")
+    toml::from_str(&read("tests/e2e/management/front_ends/cases.toml")).expect("valid cases")
 }
 
 /// Runs the cases on a new cluster. Returns the state after each, and the failures.
@@ -103,8 +107,9 @@ async fn every_change_of_the_api_has_a_case() {
 #[test]
 fn every_command_with_the_shared_dry_run_flag_has_a_case() {
     let cases = Vec::from_iter(table().into_values().flatten());
-    let sections = include_str!("../../../../docs/reference/cli.md").split("Usage: cluster-cli ").skip(1);
-    let flagged = sections.filter(|text| text.contains("Show what would change, without changing anything"));
+    let reference = read("../docs/reference/cli.md");
+    let sections = reference.split("Usage: cluster-cli ").skip(1);
+    let flagged = sections.filter(|text| text.contains("Show what would change, and change nothing"));
     let mut commands = Vec::from_iter(flagged.filter_map(|text| text.split(" [OPTIONS]").next()));
     assert!(commands.contains(&"cordon"), "regenerate the CLI reference");
     commands.retain(|name| *name != "apply" && !cases.iter().any(|it| it.prints == *name || it.cli.starts_with(*name)));

@@ -13,6 +13,17 @@ async fn push(fixture: &Fixture, repository: &str, tag: &str, seed: u64) {
     fixture.operator.0.push_image(repository, tag, &Image::new(seed, &[10_000])).await.expect("a push");
 }
 
+/// A plan also lists the manifests of these tags, by digest.
+fn deleted_tags(plan: &Value) -> Vec<&str> {
+    plan["deletions"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .filter_map(Value::as_str)
+        .filter(|name| !name.contains('@'))
+        .collect()
+}
+
 /// Fills the repository up to its rule. Every front end must then name only the oldest image, and only that may go.
 async fn check_deletion(site: &Site, driver: Driver, repository: &str, rule: &str, case: &Case) {
     let fixture = &site.fixture;
@@ -21,7 +32,7 @@ async fn check_deletion(site: &Site, driver: Driver, repository: &str, rule: &st
     fixture.cli.run(&format!("policy set {repository} --retention {rule}")).await;
     let [deleted, kept] = ["first", "second"].map(|tag| format!("{repository}:{tag}"));
     let plan = site.api(case, true).await.1;
-    assert_eq!(plan["deletions"], json!([deleted]), "{plan}");
+    assert_eq!(deleted_tags(&plan), [&deleted], "{plan}");
     for (driver, is_dry_run) in [(Driver::Cli, true), (Driver::Console, true), (driver, false)] {
         let (is_accepted, output) = site.drive(driver, case, &Value::Null, is_dry_run).await;
         assert!(is_accepted && output.contains(&deleted) && !output.contains(&kept), "{driver:?}: {output}");
@@ -83,9 +94,10 @@ async fn preview_of_a_copy_names_no_hidden_repository() {
     }
     let line = "POST /repositories/staging/images/v1/retag?dry_run=true";
     let body = json!({ "target_repository": "shared/own", "tag": "new" });
-    assert_eq!(fixture.operator.call(200, line, body.clone()).await["deletions"], json!(["shared/hidden:v1"]));
+    assert_eq!(deleted_tags(&fixture.operator.call(200, line, body.clone()).await), ["shared/hidden:v1"]);
     let plan = tenant.call(200, line, body).await;
     assert!(!plan.to_string().contains("shared/hidden"), "{plan}");
+    assert!(plan["warnings"].to_string().contains("may also delete images there"), "{plan}");
 }
 
 #[tokio::test]

@@ -73,7 +73,12 @@ pub struct DeletionForecast {
 impl View {
     /// Returns the state as it would be after the commands, or the first refusal. Changes nothing.
     pub fn after(&self, commands: &[Command]) -> Result<Result<View, Refusal>, Error> {
-        let mut scratch = Scratch::new(self)?;
+        self.after_at(0, commands)
+    }
+
+    /// Like [`View::after`], for commands that push images. Eviction orders those by the Unix time `wall_ms`.
+    pub fn after_at(&self, wall_ms: u64, commands: &[Command]) -> Result<Result<View, Refusal>, Error> {
+        let mut scratch = Scratch { wall_ms, ..Scratch::new(self)? };
         for command in commands {
             if let Outcome::Refused(refusal) = scratch.run(command.clone())? {
                 return Ok(Err(refusal));
@@ -171,18 +176,19 @@ impl<'a> NextRun<'a> {
 struct Scratch {
     batch: Batch,
     revision: Revision,
+    wall_ms: u64,
 }
 
 impl Scratch {
     fn new(view: &View) -> Result<Self, Error> {
-        Ok(Scratch { batch: Batch::dry_run(view.rows.clone())?, revision: view.revision })
+        Ok(Scratch { batch: Batch::dry_run(view.rows.clone())?, revision: view.revision, wall_ms: 0 })
     }
 
     fn run(&mut self, command: Command) -> Result<Outcome, Error> {
         let proposal = Proposal {
             request: RequestId((u128::MAX - u128::from(self.revision.0)).to_be_bytes()),
             as_of: self.revision,
-            wall_ms: 0,
+            wall_ms: self.wall_ms,
             actor: "preview".to_owned(),
             member: MemberId(0),
             source: ProposalSource::default(),

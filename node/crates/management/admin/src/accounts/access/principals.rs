@@ -44,7 +44,7 @@ impl Mutation<SetPrincipalResponse> for SetPrincipalRequest {
         }
         // Only operators assign groups and passwords. A namespace's admins may also choose how its robots log in.
         let needs_role = self.groups.is_some()
-            || StoredCredential(&self.kept).is_slow_to_verify()
+            || non_empty(&self.kept).is_some_and(|kept| StoredCredential(kept).is_slow_to_verify())
             || (self.kept.starts_with(OIDC_PREFIX) && caller.namespace_of(&self.name).is_none());
         if needs_role { caller.authorize(Operation::SetPrincipal) } else { Ok(()) }
     }

@@ -20,7 +20,7 @@ pub(super) fn preview(view: &View, request: &registry::retag::Request) -> Result
     let mut commands =
         Vec::from_iter(gates.map(|(prefix, _)| Command::Gate(GateChange::SetGate { prefix, gate: None })));
     commands.extend(request.commands(view).unwrap_or_default());
-    if let Ok(after) = view.after(&commands)? {
+    if let Ok(after) = view.after_at(runtime::clock::wall_ms(), &commands)? {
         let widest_limit =
             rules.size_limits.iter().map(|(prefix, _)| prefix.as_str()).min_by_key(|prefix| prefix.len());
         images::add_deletions(&mut findings, view, &after, widest_limit.unwrap_or(request.target.as_str()), |_| false)?;
