@@ -60,8 +60,9 @@ pub(crate) async fn run(command: ImportCommand) -> Result<(), Failure> {
         ImportCommand::Pause(import) => (import, Change::Pause(true), "is paused"),
         ImportCommand::Resume { import, dry_run: true } => {
             let request = ChangeImportRequest { name: import.name.clone(), change: Some(Change::PreviewResume(true)) };
-            return import
-                .print_preview(&import.common.endpoints.call(TRANSFER, &request, Client::change_import).await?);
+            return import.print_preview(
+                &import.common.endpoints.clone().quiet().call(TRANSFER, &request, Client::change_import).await?,
+            );
         }
         ImportCommand::Resume { import, dry_run: false } => (import, Change::Pause(false), "is resumed"),
         ImportCommand::Cancel { import, review } => return cancel(&import, review).await,

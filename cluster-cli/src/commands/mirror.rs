@@ -131,8 +131,9 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<(), Failure> {
         MirrorCommand::Pause(mirror) => (mirror, Change::Pause(true), "is paused", false),
         MirrorCommand::Resume { mirror, dry_run: true } => {
             let request = ChangeMirrorRequest { name: mirror.name.clone(), change: Some(Change::PreviewResume(true)) };
-            return mirror
-                .print_preview(&mirror.common.endpoints.call(TRANSFER, &request, Client::change_mirror).await?);
+            return mirror.print_preview(
+                &mirror.common.endpoints.clone().quiet().call(TRANSFER, &request, Client::change_mirror).await?,
+            );
         }
         MirrorCommand::Resume { mirror, dry_run: false } => (mirror, Change::Pause(false), "is resumed", false),
         MirrorCommand::Sync { mirror, wait } => (mirror, Change::Sync(true), "will run a full sync", wait),

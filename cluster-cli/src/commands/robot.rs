@@ -10,6 +10,7 @@ use domain::role::team_name;
 use proto::admin::{Groups, Principal, SetPrincipalRequest};
 use serde::Serialize;
 
+use crate::client::dry_run;
 use crate::commands::access::rpc::{find_account, set_principal};
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::output::{errln, outln, print_json, units};
@@ -121,7 +122,7 @@ async fn set_robot_credential(options: RobotSecret, is_new: bool) -> Result<(), 
     let RobotSecret { name, ttl, groups, issuer, claims, audience, common: CommonArgs { endpoints, output } } = options;
     let groups = (is_new || !groups.is_empty()).then_some(Groups { names: groups });
     let stored = if is_new { None } else { find_account(&endpoints, &name).await? };
-    if let (Some(robot), None) = (&stored, ttl) {
+    if let Some(robot) = stored.as_ref().filter(|_| ttl.is_none() && !dry_run::is_requested()) {
         warn_if_ttl_extended(robot);
     }
     let ttl = ttl.unwrap_or(DEFAULT_ROBOT_TTL_MS);

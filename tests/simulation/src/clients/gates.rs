@@ -163,7 +163,7 @@ fn gather_evidence(view: &View, repository: &RepositoryName) -> Option<Evidence>
 
 /// If the exception has expired in this state, the revision that set it and that of the state.
 fn expired_exception(view: &View) -> Option<(Revision, Revision)> {
-    let exception = view.scan_exception(&exception_key()).ok()??;
+    let exception = view.scan_exceptions("").ok()?.into_iter().find(|it| it.key == exception_key())?;
     let set_at = view.exceptions_revision(&GUARDED.repository()).ok()?;
     (exception.until_ms <= view.meta().ok()??.cluster_time_ms).then_some((set_at, view.revision()))
 }

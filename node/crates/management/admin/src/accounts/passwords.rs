@@ -57,11 +57,12 @@ impl Mutation for ChangePassword {
             }
             other => other.into(),
         })?;
+        context.count_change()?;
         let after = hash_if_changed(None, self.new_password.clone()).await?.unwrap_or_default();
         let change = TeamChange::ChangePassword { name: name.to_owned(), before: user.credential.clone(), after };
         let plan =
             Plan::new(Action::Change, format!("the password of {name}"), CliCommand::new("user passwd").arg(name));
-        Ok(plan.effects(["End all sessions and tokens"]).proposing(Command::Team(change)).rate_limited())
+        Ok(plan.effects(["End all sessions and tokens"]).proposing(Command::Team(change)))
     }
 }
 

@@ -127,9 +127,10 @@ impl Mutation for PutTeamPolicy {
         let is_administered = |prefix: &&str| context.may_in_namespace(prefix, Operation::SetPolicy);
         let administered = policy::ancestors(namespace).take_while(is_administered).last().unwrap_or(namespace);
         team::check(context.view(), namespace, settings, administered)?;
+        context.count_change()?;
         let preview =
             preview::team_policy(context.services(), namespace, settings.clone(), context.visibility().clone()).await?;
         let plan = plan.deleting(&preview).effects(preview.details);
-        Ok(plan.proposing(team::to_command(namespace, settings.clone())).pinned().rate_limited())
+        Ok(plan.proposing(team::to_command(namespace, settings.clone())).pinned())
     }
 }

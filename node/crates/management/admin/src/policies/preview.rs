@@ -28,7 +28,7 @@ use crate::members::nodes_of;
 use crate::peers::{fetch_status, request_pull_report};
 use crate::phase::Services;
 use crate::policies::policy::explain_refusal;
-use crate::runner::Context;
+use crate::runner::{Context, Operation};
 use crate::types::ReportPullsResponse;
 use crate::visibility::Visibility;
 pub use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
@@ -87,10 +87,7 @@ pub async fn team_policy(
     if has_size_limit || services.registry.is_tracking_pulls() {
         collect_pulls(services).await?;
     }
-    let Ok(Ok(turn)) = tokio::time::timeout(TURN_TIMEOUT, TEAM_PREVIEWS.acquire()).await else {
-        let message = "nothing was changed, because too many previews are running";
-        return Err(Error::new(ErrorKind::ResourceExhausted, message, "retry in a minute"));
-    };
+    let turn = take_turn().await?;
     let view = services.metadata.local_view()?;
     let namespace = namespace.to_owned();
     let scan = move || {
@@ -99,6 +96,12 @@ pub async fn team_policy(
         team::preview(&view, &namespace, settings, &visibility)
     };
     Ok(wording::describe(spawn_blocking(scan).await??))
+}
+
+async fn take_turn() -> Result<tokio::sync::SemaphorePermit<'static>, Error> {
+    let message = "nothing was changed, because too many previews are running";
+    let turn = tokio::time::timeout(TURN_TIMEOUT, TEAM_PREVIEWS.acquire()).await.ok().and_then(Result::ok);
+    turn.ok_or_else(|| Error::new(ErrorKind::ResourceExhausted, message, "retry in a minute"))
 }
 
 fn depends_on_pulls(services: &Services, request: &PreviewChangeRequest) -> bool {
@@ -141,11 +144,14 @@ pub(crate) async fn of_retag(
     let limits = context.view().deletion_rules(request.target.as_str())?.size_limits;
     // This depends only on the settings, so it says nothing about the images of others.
     let is_shared = limits.iter().any(|(prefix, _)| !context.visibility().covers(prefix));
+    let turn = if limits.is_empty() || context.may(Operation::RetagImage) { None } else { Some(take_turn().await?) };
     if !limits.is_empty() {
         collect_pulls(context.services()).await?;
     }
-    let scan =
-        move |context: &Context| Ok(describe_visible(context, retag::preview(context.view(), &request)?, is_shared));
+    let scan = move |context: &Context| {
+        let _turn = turn;
+        Ok(describe_visible(context, retag::preview(context.view(), &request)?, is_shared))
+    };
     context.refreshed()?.blocking(scan).await
 }
 

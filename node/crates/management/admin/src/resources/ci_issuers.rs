@@ -34,16 +34,13 @@ pub async fn list(context: &Context, listing: Listing) -> Result<Page<ApprovedIs
 }
 
 #[boxed]
-pub async fn approve(context: &Context, approval: Approval) -> Result<Change, Error> {
-    set(context, approval, true).await
+pub async fn approve(context: &Context, Approval { url, prefix }: Approval) -> Result<Change, Error> {
+    PREFIX.check(&prefix)?;
+    context.run(&ApproveIssuerRequest { url, prefix, is_approved: true }).await
 }
 
 #[boxed]
-pub async fn withdraw(context: &Context, approval: Approval) -> Result<Change, Error> {
-    set(context, approval, false).await
-}
-
-async fn set(context: &Context, Approval { url, prefix }: Approval, is_approved: bool) -> Result<Change, Error> {
+pub async fn withdraw(context: &Context, Approval { url, prefix }: Approval) -> Result<Change, Error> {
     PREFIX.check(&prefix)?;
-    context.run(&ApproveIssuerRequest { url, prefix, is_approved }).await
+    context.run(&ApproveIssuerRequest { url, prefix, is_approved: false }).await
 }

@@ -95,5 +95,6 @@ pub async fn put(context: &Context, PutPolicy { prefix, settings, inherited }: P
 #[boxed]
 pub async fn delete(context: &Context, PolicyName { prefix }: PolicyName) -> Result<Change, Error> {
     PREFIX.check(&prefix)?;
-    context.run(&SetPolicyRequest { prefix, remove: true, ..Default::default() }).await
+    let request = SetPolicyRequest { prefix, remove: true, ..Default::default() };
+    context.begin(&request).await?.run(&request).await
 }

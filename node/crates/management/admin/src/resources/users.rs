@@ -147,7 +147,7 @@ pub async fn delete(context: &Context, UserName { user }: UserName) -> Result<Ch
 pub enum AccountKind {
     PasswordUser,
     SsoUser,
-    OtherUser,
+
     Robot,
 }
 
@@ -157,7 +157,6 @@ pub fn kind_of(context: &Context, name: &str) -> Option<AccountKind> {
     Some(match context.access().account(name).filter(|_| is_visible)? {
         account if crate::accounts::passwords::has_password(account) => AccountKind::PasswordUser,
         account if account.sso.is_some() => AccountKind::SsoUser,
-        account if account.is_user() => AccountKind::OtherUser,
         _ => AccountKind::Robot,
     })
 }

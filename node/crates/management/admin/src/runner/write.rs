@@ -92,6 +92,11 @@ impl Context {
         self.services().metadata.local_view().map_or(0, |view| view.revision().0)
     }
 
+    /// Counts against the limit of an account without a role. A costly plan calls this itself, before its work.
+    pub(crate) fn count_change(&self) -> Result<(), Error> {
+        if self.is_dry_run() { Ok(()) } else { Ok(self.backend().authorizer.count_change(self.viewer())?) }
+    }
+
     pub(crate) async fn propose(&self, origin: Origin, commands: &[Command]) -> Result<u64, Error> {
         let mut revision = 0;
         for command in commands {
@@ -163,8 +168,8 @@ impl Write {
         plan.change.dry_run = self.is_dry_run();
         plan.change.etag = self.observed_etag();
         if plan.change.changed || self.is_rpc {
-            if plan.is_rate_limited && !self.is_dry_run() {
-                self.backend().authorizer.count_change(self.viewer())?;
+            if plan.is_rate_limited {
+                self.count_change()?;
             }
             let revision = input.commit(self, self.origin(), &mut plan).await.map_err(|error| self.refused(error))?;
             if self.is_rpc || (plan.change.changed && !self.is_dry_run()) {

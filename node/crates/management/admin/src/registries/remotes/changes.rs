@@ -9,6 +9,8 @@ use crate::runner::{WarningCode, non_empty};
 use crate::types::{ChangeRemoteResponse, PreviewChangeRequest, RemoteConnection};
 use crate::{CliCommand, Context, Detail, Error, ErrorKind, Plan, Services, Settings};
 
+type Outcome = Result<ChangeRemoteResponse, OperationError>;
+
 /// `command` is the CLI's command group: upstream, import or mirror.
 pub(super) fn explain(services: &Services, command: &str, error: OperationError) -> Error {
     let list_hint = format!("see `cluster-cli {command} list`");
@@ -67,12 +69,7 @@ pub(super) async fn with_preview(plan: Plan, context: &Context, change: PreviewC
 }
 
 /// Adds the warnings from the contact with the other registry, and returns the revision.
-pub(super) fn report(
-    plan: &mut Plan,
-    context: &Context,
-    command: &str,
-    result: Result<ChangeRemoteResponse, OperationError>,
-) -> Result<u64, Error> {
+pub(super) fn report(plan: &mut Plan, context: &Context, command: &str, result: Outcome) -> Result<u64, Error> {
     let response = result.map_err(|error| explain(context.services(), command, error))?;
     plan.change.warn(WarningCode::Remote, response.warnings);
     Ok(response.revision)
@@ -93,4 +90,13 @@ fn connection_options(connection: &RemoteConnection) -> Settings {
 
 pub(super) fn url(connection: &Option<RemoteConnection>) -> Option<&str> {
     non_empty(&connection.as_ref()?.url)
+}
+
+/// Adds what a resumed import or mirror would move and delete. The other registry may be down, and must not block it.
+pub(super) async fn add_next_pass(plan: &mut Plan, preview: impl Future<Output = Outcome>) {
+    const WAIT: std::time::Duration = std::time::Duration::from_secs(10);
+    match tokio::time::timeout(WAIT, preview).await {
+        Ok(Ok(found)) => plan.change.details.extend(found.warnings.into_iter().map(Detail::Effect)),
+        _ => plan.change.warn(WarningCode::Remote, ["cannot preview what the next pass moves or deletes"]),
+    }
 }

@@ -8,7 +8,7 @@ use state::Resource;
 use state::rows::RemoteKind::Import;
 
 use super::allowlist;
-use super::changes::{check_address, explain, put, report, unknown, url, with_preview};
+use super::changes::{add_next_pass, check_address, explain, put, report, unknown, url, with_preview};
 use crate::error::VERSION_HINT;
 use crate::runner::non_empty;
 use crate::types::change_import_request::Change;
@@ -158,6 +158,10 @@ impl Mutation for ChangeImportRequest {
     }
 
     async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
+        if origin.is_dry_run && self.change == Some(Change::Pause(false)) {
+            let preview = Self { name: self.name.clone(), change: Some(Change::PreviewResume(true)) };
+            add_next_pass(plan, context.services().imports.change(origin.clone(), preview)).await;
+        }
         report(plan, context, "import", context.services().imports.change(origin, self.clone()).await)
     }
 }

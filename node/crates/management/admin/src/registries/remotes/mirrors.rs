@@ -5,7 +5,7 @@ use consensus::Origin;
 use state::Resource;
 use state::rows::RemoteKind::Mirror;
 
-use super::changes::{check_address, put, report, unknown, url};
+use super::changes::{add_next_pass, check_address, put, report, unknown, url};
 use crate::error::VERSION_HINT;
 use crate::runner::non_empty;
 use crate::syntax::describe_prefix;
@@ -76,6 +76,10 @@ impl Mutation for ChangeMirrorRequest {
     }
 
     async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
+        if origin.is_dry_run && self.change == Some(Change::Pause(false)) {
+            let preview = Self { name: self.name.clone(), change: Some(Change::PreviewResume(true)) };
+            add_next_pass(plan, context.services().mirrors.change(origin.clone(), preview)).await;
+        }
         report(plan, context, "mirror", context.services().mirrors.change(origin, self.clone()).await)
     }
 }

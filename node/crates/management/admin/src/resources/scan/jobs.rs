@@ -68,11 +68,11 @@ pub async fn extend(context: &Context, extension: Extension) -> Result<Accepted,
 #[boxed]
 pub async fn submit(context: &Context, body: Bytes) -> Result<Accepted, Error> {
     let worker = current_worker(context).await?;
-    match Box::pin(crate::supply_chain::scan::results::submit(context.services(), &worker, body)).await {
-        Ok(()) => Ok(Accepted {}),
-        Err(error) if error.kind == ErrorKind::OutOfRange => Err(Error { kind: ErrorKind::TooLarge, ..error }),
-        Err(error) => Err(error),
-    }
+    let submitted = crate::supply_chain::scan::results::submit(context.services(), &worker, body).await;
+    submitted.map(|()| Accepted {}).map_err(|error| match error.kind {
+        ErrorKind::OutOfRange => Error { kind: ErrorKind::TooLarge, ..error },
+        _ => error,
+    })
 }
 
 #[boxed]
