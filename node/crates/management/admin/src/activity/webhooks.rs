@@ -118,8 +118,8 @@ impl Mutation<ChangeWebhookResponse> for ChangeWebhookRequest {
     }
 }
 
-fn command(verb: &str, name: &str) -> CliCommand {
-    CliCommand::new("webhook").flag(verb).arg(name)
+fn command(action: &str, name: &str) -> CliCommand {
+    CliCommand::new("webhook").flag(action).arg(name)
 }
 
 /// Fills in the defaults, and confines a team's webhook. Also returns the stored settings.

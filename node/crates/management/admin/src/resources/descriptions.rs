@@ -1,4 +1,4 @@
-//! The description of a repository. Whoever sees the repository reads it, and whoever may push changes it.
+//! The description of a repository. Anyone who sees the repository can read it. Changing it needs `push`.
 
 use boxed::boxed;
 use schemars::JsonSchema;

@@ -43,7 +43,7 @@ pub struct Secret {
     pub secret: Option<String>,
 }
 
-/// The name of each variant is the verb that begins a summary.
+/// The name of each variant is the first word of a summary.
 #[derive(Clone, Copy, Debug, Display, PartialEq, Eq)]
 pub enum Action {
     Accept,

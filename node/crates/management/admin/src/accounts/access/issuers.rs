@@ -20,7 +20,7 @@ impl Mutation for ApproveIssuerRequest {
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         let ApproveIssuerRequest { url, prefix, is_approved } = self.clone();
         let subject = format!("the issuer {url:.200} for {}", non_empty(&prefix).unwrap_or("all namespaces"));
-        let command = |verb| CliCommand::new("robot issuer").flag(verb).arg(&url).arg(&prefix);
+        let command = |action| CliCommand::new("robot issuer").flag(action).arg(&url).arg(&prefix);
         let plan = if is_approved {
             Plan::new(Action::Approve, &subject, command("approve"))
         } else {

@@ -21,8 +21,8 @@ impl Target {
         }
     }
 
-    pub(super) fn command(&self, verb: Action) -> CliCommand {
-        CliCommand::new(&verb.to_string().to_lowercase()).arg(&self.region).options("--member", &self.member)
+    pub(super) fn command(&self, action: Action) -> CliCommand {
+        CliCommand::new(&action.to_string().to_lowercase()).arg(&self.region).options("--member", &self.member)
     }
 
     fn covers(&self, region: &Region, member: &Member) -> bool {

@@ -134,7 +134,7 @@ impl Mutation for ChangeImportRequest {
         let change =
             self.change.as_ref().ok_or_else(|| Error::invalid("the request contains no change", VERSION_HINT))?;
         let before = find(context, name)?.ok_or_else(|| unknown(Import, name))?;
-        let command = |verb| CliCommand::new("import").flag(verb).arg(name);
+        let command = |action| CliCommand::new("import").flag(action).arg(name);
         let (action, what, command) = match change {
             Change::Pause(true) => (Action::Pause, "", command("pause")),
             Change::Pause(false) => (Action::Resume, "", command("resume")),

@@ -13,7 +13,7 @@ use crate::syntax::REMOTE;
 use crate::types::RemoteConnection;
 use crate::{Context, Error, Operation};
 
-/// A request pins pages of the state file, and load balancers give up after a minute.
+/// A request pins pages of the state file, and load balancers time out after a minute.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(50);
 
 #[derive(Clone, Serialize, JsonSchema)]
