@@ -6,13 +6,12 @@
 //! images                           follows an image from its push to its purge
 //! results                          claims and results
 //! reuse                            finishes jobs with the results of other repositories
-//! coverage                         marks the images whose release the database lacks
+//! stored_reason                    marks the images whose release the database lacks
 //! events                           announces new findings
 //! records                          writes rows together with their indexes, counters and blob references
 //! ```
 
 mod backfill;
-mod coverage;
 mod database;
 mod events;
 mod exceptions;
@@ -20,6 +19,7 @@ pub(crate) mod images;
 mod records;
 mod results;
 mod reuse;
+mod stored_reason;
 mod workers;
 
 use super::{ApplyContext, ApplyError, ApplyResult, names};

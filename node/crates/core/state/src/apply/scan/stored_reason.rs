@@ -1,5 +1,5 @@
 //! Keeps an image `incomplete` while the database has no advisories for its distribution's release. A rescan can change
-//! that in both directions.
+//! that in both directions. A row records this only in the text of its reason, which no other module parses.
 
 use domain::{Digest, RepositoryName};
 
