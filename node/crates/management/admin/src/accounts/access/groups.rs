@@ -86,7 +86,7 @@ impl Mutation for SetGroupRequest {
                 .details(details)
                 .effects((grants > 0).then(|| format!("Grants to revoke: {grants}")))
         } else {
-            let warning = Some("grants to the group remain, and apply to anyone who is added later");
+            let warning = (grants > 0).then_some("grants to the group remain, and apply to anyone who is added later");
             Plan::new(Action::Remove, format!("all members from {subject}"), command)
                 .details(details)
                 .warn(WarningCode::Unclaimed, warning)
