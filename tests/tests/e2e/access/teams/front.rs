@@ -99,6 +99,38 @@ async fn password_change_needs_the_current_password_and_keeps_the_browser_logged
     assert_eq!(user.get("/whoami").await["name"], "dev");
 }
 
+#[tokio::test]
+async fn api_and_console_agree_on_password_changes() {
+    let fixture = Fixture::start(1).await;
+    let user = add_user(&fixture, "by-api", "pull shop").await;
+    add_user(&fixture, "by-form", "pull shop").await;
+    let session = cookie(&log_in(&fixture, "by-form", PASSWORD).await);
+    let change = async |current: &str, new: &str| {
+        let body = json!({ "current_password": current, "new_password": new });
+        let fields = [("current_password", current), ("new_password", new), ("repeated_password", new)];
+        let posted = form("/console/account/password", &fields).header("cookie", session.as_str());
+        [user.send(request("POST /whoami/password", &body)).await, fixture.anonymous().send(posted).await]
+    };
+    let new = " spaces & ümlauts+% ";
+    let too_long = "p".repeat(1025);
+    for (current, new, reason) in [
+        ("a wrong password", new, "current password"),
+        (PASSWORD, "short", "at least 8"),
+        (PASSWORD, too_long.as_str(), "at most 1024"),
+    ] {
+        let [api, console] = change(current, new).await;
+        assert!(api.status.is_client_error() && api.status == console.status, "{}: {}", console.status, api.text());
+        for text in [api.text(), console.text()] {
+            assert!(text.contains(reason), "{text}");
+        }
+    }
+    assert_eq!(change(PASSWORD, new).await.map(|response| response.status.as_u16()), [200, 303]);
+    for name in ["by-api", "by-form"] {
+        assert_eq!(fixture.login(name, new).get("/whoami").await["name"], name);
+        fixture.login(name, PASSWORD).call(401, "GET /whoami", Null).await;
+    }
+}
+
 /// The answers of every endpoint that takes a secret.
 async fn login_answers(fixture: &Fixture, name: &str, secret: &str) -> Vec<String> {
     let client = fixture.login(name, secret);

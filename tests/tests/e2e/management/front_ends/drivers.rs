@@ -105,6 +105,7 @@ impl Site {
         text.replace("PASSWORD", &case.password())
             .replace("RECEIVER", &self.fixture.receiver.url)
             .replace("DIGEST", &self.digest)
+            .replace("REMOTE", &format!(r#""url":"{}","allow_http":true,"allow_networks":["127.0.0.1"]"#, self.source))
             .replace("CONNECTION", &connection.to_string())
             .replace("SOURCE", &format!("url={}&plain=on&allow_networks=127.0.0.1", self.source))
     }
@@ -177,8 +178,11 @@ impl Site {
                 (is_accepted, text)
             }
             Driver::File => {
-                let (file, prune) =
-                    if case.applies_export { (export.to_string(), "--prune") } else { (case.file.clone(), "") };
+                let (file, prune) = if case.applies_export {
+                    (export.to_string(), "--prune")
+                } else {
+                    (self.fill(case, &case.file), "")
+                };
                 let (code, output) = apply(&self.fixture.cli, &file, &format!("{prune} {flag}")).await;
                 (code == 0, output)
             }

@@ -100,6 +100,24 @@ async fn preview_of_a_copy_names_no_hidden_repository() {
     assert!(plan["warnings"].to_string().contains("may also delete images there"), "{plan}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn copy_is_previewed_while_one_of_three_regions_is_down() {
+    let mut fixture = Fixture::start(3).await;
+    for (seed, repository, tag) in [(1, "prod", "first"), (2, "prod", "second"), (3, "staging", "v1")] {
+        push(&fixture, repository, tag, seed).await;
+    }
+    // With a size limit, the preview asks every node for its pulls.
+    fixture.cli.run("policy set prod --retention size=25KB").await;
+    fixture.cluster.await_empty_backlog(WAIT_TIMEOUT).await;
+    fixture.cluster.make_leader(1).await;
+    fixture.cluster.kill(2);
+    let (code, output) = fixture.cli.exit_code_and_errors("tags copy staging:v1 prod:new --dry-run").await;
+    assert_eq!(code, Some(0), "{output}");
+    assert!(output.contains("prod:first") && !output.contains("prod:second"), "{output}");
+    assert_eq!(fixture.operator.0.tags("prod").await.unwrap(), ["first", "second"]);
+}
+
 #[tokio::test]
 async fn grpc_dry_run_needs_a_change_and_its_role() {
     let fixture = Fixture::start(1).await;
