@@ -1,6 +1,6 @@
 //! Uploads layers that span several checkpoints. The client interrupts some requests, and faults interrupt others.
 //!
-//! It abandons no upload, so every one must complete after healing, and the buckets must end without parts.
+//! Every upload with acknowledged bytes must complete after healing, and the buckets must end without parts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +20,8 @@ use crate::testbed::WAIT_TIMEOUT;
 const REPOSITORY: &str = "uploads/large";
 /// More than two checkpoints of 16 MiB.
 const LAYER_BYTES_MIN: u64 = 34 * PIECE_BYTES;
+/// A session is durable from its first acknowledged chunk. A small one gets through between two faults.
+const FIRST_CHUNK_BYTES: u64 = 1000;
 /// Together, the layers fill less than half of a node's disk.
 const UPLOADS_MAX: u32 = 48;
 /// The pause between uploads grows by this much, so that they spread over short and long runs.
@@ -78,7 +80,10 @@ impl Client {
             }
             let layer = Content::new(self.random.next(), LAYER_BYTES_MIN + self.random.below(6 * PIECE_BYTES));
             let registry = self.pick(registries);
-            let Ok(upload) = Upload::open(registry, REPOSITORY, &layer).await else { continue };
+            let Ok(mut upload) = Upload::open(registry, REPOSITORY, &layer).await else { continue };
+            if upload.patch(0..FIRST_CHUNK_BYTES).await.is_err() {
+                continue;
+            }
             let mut image = tokio::task::block_in_place(|| Image::from_layers(0, std::slice::from_ref(&layer)));
             let sent = self.send(upload, layer.len(), registries).await;
             sent.map_err(|reason| (Invariant::ResumableUploads, format!("the upload of {} {reason}", layer.digest())))?;
@@ -104,7 +109,7 @@ impl Client {
 
     /// Drives an upload until its session ends. Each step goes to a random member.
     async fn send<'a>(&mut self, mut upload: Upload<'a>, len: u64, registries: &'a [Registry]) -> Result<(), String> {
-        let mut acknowledged = 0;
+        let mut acknowledged = FIRST_CHUNK_BYTES;
         let mut may_be_closed = false;
         let mut last_error = None;
         let mut deadline = Instant::now() + WAIT_TIMEOUT;
@@ -117,8 +122,7 @@ impl Client {
             sleep(REQUEST_PAUSE).await;
             upload.registry = self.pick(registries);
             let result = match upload.offset().await {
-                // A session is durable from its first acknowledged byte.
-                Ok(None) if may_be_closed || acknowledged == 0 => return Ok(()),
+                Ok(None) if may_be_closed => return Ok(()),
                 Ok(Some(offset)) if offset == len => {
                     may_be_closed = true;
                     let Err(error) = upload.close().await else { return Ok(()) };
