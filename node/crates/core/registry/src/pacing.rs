@@ -7,6 +7,7 @@
 mod window;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use blobs::handle::{ByteStream, TenantId};
@@ -22,16 +23,20 @@ const TICK: Duration = Duration::from_millis(200);
 /// A longer wait for a timer, or for the processing of one chunk, shows that the node is the bottleneck.
 const DELAY_MAX: Duration = Duration::from_millis(50);
 /// A waiting body is read in steps of this size. The first needs no admission.
-const STEP_BYTES: u32 = 64 * 1024;
-/// Well below the time after which proxies and forwarding nodes drop a stalled transfer.
-const STEP_INTERVAL: Duration = Duration::from_secs(7);
+const STEP_BYTES: u32 = 128 * 1024;
+/// Well below the time after which proxies and forwarding nodes drop a stalled transfer. A client may see
+/// progress only after several steps, when TCP reopens its window.
+const STEP_INTERVAL: Duration = Duration::from_secs(6);
 /// Without an announced length, the client may have sent its last byte at any time. This interval empties the socket
 /// buffers of a burst before its response timer expires.
-const STREAMED_STEP_INTERVAL: Duration = Duration::from_millis(3500);
+const STREAMED_STEP_INTERVAL: Duration = Duration::from_secs(4);
 /// The end of a body is not slowed, because the client has probably sent it and is waiting for the response.
-const TAIL_BYTES: u64 = 512 * 1024;
+const TAIL_BYTES: u64 = 768 * 1024;
 /// After this many bytes a body leaves the window, so that small layers do not wait for the whole of a large one.
 const TURN_BYTES: u64 = 16 * 1024 * 1024;
+/// A body that has waited is replicated during its upload only beyond this size. The pauses for its receivers would
+/// otherwise add to a wait in which the client's response timer may be running.
+const LATE_REPLICATION_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Shared by all pushes of a node. Cheap to clone.
 #[derive(Clone, Default)]
@@ -66,7 +71,12 @@ impl Pacer {
 
     pub(crate) fn begin(&self) -> Arc<PacedRequest> {
         let id = self.window.lock().next_id();
-        Arc::new(PacedRequest { pacer: self.clone(), id, admitted: CancellationToken::new() })
+        Arc::new(PacedRequest {
+            pacer: self.clone(),
+            id,
+            admitted: CancellationToken::new(),
+            may_replicate: Arc::default(),
+        })
     }
 }
 
@@ -75,6 +85,7 @@ pub(crate) struct PacedRequest {
     pacer: Pacer,
     id: u64,
     admitted: CancellationToken,
+    may_replicate: Arc<AtomicBool>,
 }
 
 impl PacedRequest {
@@ -83,16 +94,24 @@ impl PacedRequest {
         self.pacer.window.lock().mark_finishing(self.id, clock::now());
     }
 
-    /// A function that tells whether the body has been admitted.
+    /// A function that tells whether the body may be streamed to other members.
     pub(crate) fn admission(&self) -> impl Fn() -> bool + Send + use<> {
-        let admitted = self.admitted.clone();
-        move || admitted.is_cancelled()
+        let may_replicate = self.may_replicate.clone();
+        move || may_replicate.load(Ordering::Relaxed)
     }
 
     /// Returns the same body, slowed until it is admitted.
     pub(crate) fn pace<E: Send + 'static>(self: &Arc<Self>, traits: BodyTraits, body: ByteStream<E>) -> ByteStream<E> {
         let now = clock::now();
-        let reader = Reader { request: self.clone(), traits, bytes: 0, paced_bytes: 0, last_read: now, last_step: now };
+        let reader = Reader {
+            request: self.clone(),
+            traits,
+            bytes: 0,
+            paced_bytes: 0,
+            pauses: 0,
+            last_read: now,
+            last_step: now,
+        };
         let paced = stream::unfold((body, reader), async |(mut body, mut reader)| {
             reader.wait_to_read().await;
             let Some(chunk) = body.next().await else {
@@ -119,15 +138,19 @@ struct Reader {
     bytes: u64,
     /// The bytes of the completed steps.
     paced_bytes: u64,
+    pauses: u32,
     last_read: Instant,
     last_step: Instant,
 }
 
 impl Reader {
     async fn wait_to_read(&mut self) {
-        let PacedRequest { pacer, id, admitted } = &*self.request;
+        let PacedRequest { pacer, id, admitted, may_replicate } = &*self.request;
         let BodyTraits { tenant, length, is_patient, is_continuation } = self.traits;
         if admitted.is_cancelled() {
+            if self.pauses <= 1 || self.bytes > LATE_REPLICATION_BYTES {
+                may_replicate.store(true, Ordering::Relaxed);
+            }
             if self.bytes - self.paced_bytes > TURN_BYTES {
                 pacer.window.lock().remove(*id);
                 self.paced_bytes = self.bytes;
@@ -143,10 +166,12 @@ impl Reader {
         let is_tail = length.is_some_and(|length| length.saturating_sub(self.bytes) <= TAIL_BYTES);
         if self.paced_bytes == 0 {
             pacer.window.lock().enter(*id, tenant, admitted.clone(), is_continuation || is_tail, clock::now());
+            may_replicate.store(admitted.is_cancelled(), Ordering::Relaxed);
             pacer.queued.notify_one();
         }
         self.paced_bytes += steps * u64::from(STEP_BYTES);
         if !is_tail {
+            self.pauses += 1;
             let interval = if length.is_some() || is_patient { STEP_INTERVAL } else { STREAMED_STEP_INTERVAL };
             // Time spent on the link or in this node's other queues counts towards the interval.
             self.last_step = (self.last_step + interval).max(clock::now());
@@ -181,7 +206,7 @@ mod tests {
         let streamed = BodyTraits::default();
         assert_eq!(time_to_read(&pacer, streamed).await, STREAMED_STEP_INTERVAL * STEPS);
         let announced = BodyTraits { length: Some(u64::from(STEPS * STEP_BYTES)), ..streamed };
-        assert_eq!(time_to_read(&pacer, announced).await, STEP_INTERVAL * (STEPS - 9));
+        assert_eq!(time_to_read(&pacer, announced).await, STEP_INTERVAL * (STEPS - 7));
         assert_eq!(time_to_read(&pacer, BodyTraits { is_continuation: true, ..streamed }).await, Duration::ZERO);
         drop(backlog);
         assert_eq!(time_to_read(&pacer, streamed).await, Duration::ZERO);
