@@ -87,6 +87,6 @@ mod tests {
             hasher.update(&[7; 200]);
             Algorithm::Sha256.digest(&hasher.save()).hex()[..16].to_owned()
         });
-        assert_eq!(fingerprints, ["A", "B"]);
+        assert_eq!(fingerprints, ["cf876bbae8442b10", "9d90c95f0905a1dc"]);
     }
 }

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use proto::blobs::stage_request::Part;
 use proto::blobs::{RelayChain, StageKind, StageOptions, StageReply, StageRequest};
-use runtime::Backoff;
+use runtime::{Backoff, TaskKind};
 use runtime::clock::{self, Instant};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;

@@ -201,6 +201,8 @@ mod tests {
     use http::Uri;
     use test_support::ports::Ports;
 
+    use object_store::client::HttpRequestBody;
+
     use super::*;
 
     /// Refuses a request to any other host or port than the endpoint's, and every request if there is no endpoint.
