@@ -114,15 +114,8 @@ impl Handle {
             requests,
             owner_wait_max,
         );
-        let manifests = Manifests::new(
-            metadata.clone(),
-            replication.clone(),
-            durability_wait_max,
-            serve_stale_head,
-            pulls,
-            gates,
-            uploads.pacer(),
-        );
+        let manifests =
+            Manifests::new(metadata.clone(), replication.clone(), durability_wait_max, serve_stale_head, pulls, gates);
         let manifests = Arc::new(manifests);
         let ingester = Ingester {
             metadata: metadata.clone(),

@@ -5,7 +5,6 @@ pub mod image;
 pub mod inventory;
 pub mod retag;
 pub mod tags;
-mod transfer;
 pub mod trash;
 pub mod uploads;
 pub mod verify;
