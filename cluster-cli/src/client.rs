@@ -32,6 +32,9 @@ pub(crate) type Client = AdminClient;
 const WRITE_DEADLINE: Duration = Duration::from_secs(40);
 pub(crate) const READ: CallOptions = CallOptions { deadline: Duration::from_secs(5), is_write: false };
 pub(crate) const WRITE: CallOptions = CallOptions { deadline: WRITE_DEADLINE, is_write: true };
+/// For a call that responds only after a node has read whole blobs. The largest takes six days at 2 MiB/s. Keepalives
+/// detect a lost node sooner.
+pub(crate) const BLOB_READ: CallOptions = CallOptions { deadline: Duration::from_hours(7 * 24), is_write: false };
 /// gRPC metadata key under which an error carries a hint on what to do next. See proto/admin.proto.
 const HINT_METADATA_KEY: &str = "longshore-next-bin";
 

@@ -153,6 +153,14 @@ fn member_endpoints(testbed: &Testbed) -> Vec<MemberEndpoints> {
     testbed.members.iter().map(endpoint).collect()
 }
 
+async fn finish_large_uploads(testbed: &Testbed, uploads: Option<workload::LargeUploads>) {
+    if let Some(uploads) = uploads
+        && let Err((invariant, description)) = uploads.finish().await
+    {
+        testbed.recorder.record_violation(invariant, "", description);
+    }
+}
+
 async fn run_phases(
     testbed: &Testbed,
     canary: &Canary,
@@ -173,6 +181,7 @@ async fn run_phases(
     if spec.scenario.has_cutovers {
         running.add_cutovers(endpoints.clone(), HARNESS_ADDRESS.into(), spec.seed, clock);
     }
+    let large_uploads = spec.scenario.has_large_uploads.then(|| workload::LargeUploads::start(&endpoints, spec.seed));
     let mut plan = Plan::new(spec.seed, spec.scenario.rules());
     let faults = async {
         nemesis::run_plan(testbed, canary, &mut plan, begin + spec.seconds * 1_000_000_000).await?;
@@ -201,6 +210,7 @@ async fn run_phases(
     testbed.recorder.record_phase(PhaseKind::Heal, begin);
 
     let begin = clock.now();
+    finish_large_uploads(testbed, large_uploads).await;
     canary.settle(testbed).await;
     testbed.verify_removed_nodes_rejected().await;
     testbed.recorder.record_phase(PhaseKind::Settle, begin);

@@ -47,6 +47,8 @@ pub(crate) struct Scenario {
     pub(crate) shares_bucket: bool,
     /// Adds webhooks with an unreliable receiver.
     pub(crate) has_hooks: bool,
+    /// Adds large uploads that are interrupted and resumed. No fault may remove a node, which would end its sessions.
+    pub(crate) has_large_uploads: bool,
     /// Adds migrations from other registries.
     pub(crate) has_cutovers: bool,
     /// Length of the main phase in `jepsen smoke`, or 0 if this is not a smoke scenario.

@@ -8,6 +8,7 @@ mod connection;
 mod cutover;
 mod disks;
 mod first_pulls;
+mod large_uploads;
 mod policies;
 mod pushes;
 mod read_back;
@@ -38,6 +39,7 @@ use crate::observations::{
 
 pub(crate) use self::cutover::pull_migrated_images;
 pub(crate) use self::disks::inspect_disks;
+pub(crate) use self::large_uploads::LargeUploads;
 pub(crate) use self::read_back::final_reads;
 pub(crate) use self::webhooks::Webhooks;
 

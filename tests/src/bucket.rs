@@ -186,6 +186,14 @@ impl MinioServer {
         ]
     }
 
+    /// The parameters of Distribution's `s3` storage driver for `bucket`.
+    pub fn distribution_driver(&self, bucket: &str) -> serde_json::Value {
+        serde_json::json!({
+            "regionendpoint": format!("http://{}", self.address), "secure": false, "forcepathstyle": true,
+            "region": "us-east-1", "bucket": bucket, "accesskey": USER, "secretkey": SECRET,
+        })
+    }
+
     /// Paths of the objects whose key contains `part`. MinIO stores each object as a directory.
     pub fn objects(&self, part: &str) -> Vec<PathBuf> {
         let (mut found, mut pending) = (Vec::new(), vec![self.directory.join("objects")]);

@@ -42,4 +42,5 @@ pub mod source_registry;
 pub mod stolen_keys;
 pub mod strace;
 pub mod tripwire;
+pub mod upload;
 pub mod wait;

@@ -72,6 +72,16 @@ impl Mesh {
         self.links_of(index).for_each(|proxy| proxy.throttle(bytes_per_second));
     }
 
+    /// Gives each pair of nodes this bandwidth in each direction, which all their connections share.
+    pub fn limit_all(&self, bytes_per_second: u64) {
+        for from in 0..self.regions.len() {
+            for to in 0..self.regions.len() {
+                let pairs = self.between(from, to).zip(self.between(to, from));
+                pairs.for_each(|(link, reverse)| link.limit_direction(reverse, bytes_per_second));
+            }
+        }
+    }
+
     /// The links for which `is_selected` holds. It gets the index that opens the connections, and their target.
     fn select(&self, is_selected: impl Fn(usize, usize) -> bool) -> impl Iterator<Item = &Proxy> {
         let links = self.links.iter();

@@ -32,11 +32,21 @@ struct State {
     one_way: Duration,
     /// Bytes per second for each connection and direction.
     rate_max: Option<u64>,
+    request_limit: Option<Arc<SharedLimit>>,
     reply_limit: Option<Arc<SharedLimit>>,
     is_partitioned: bool,
     are_replies_held: bool,
     resets: u64,
     counters: Arc<Counters>,
+}
+
+impl State {
+    fn shared_limit(&self, flow: Flow) -> Option<&SharedLimit> {
+        match flow {
+            Flow::Request => self.request_limit.as_deref(),
+            Flow::Reply => self.reply_limit.as_deref(),
+        }
+    }
 }
 
 /// A bandwidth that all connections share.
@@ -124,6 +134,13 @@ impl Proxy {
     pub fn limit_replies(&self, bytes_per_second: u64) {
         let limit = Arc::new(SharedLimit { bytes_per_second, free_at: Mutex::new(Instant::now()) });
         self.state.send_modify(|state| state.reply_limit = Some(limit));
+    }
+
+    /// Limits the total bandwidth towards the target: this proxy's requests, and the replies of the `reverse` one.
+    pub fn limit_direction(&self, reverse: &Proxy, bytes_per_second: u64) {
+        reverse.limit_replies(bytes_per_second);
+        let limit = reverse.state.borrow().reply_limit.clone();
+        self.state.send_modify(|state| state.request_limit = limit);
     }
 
     /// Holds all traffic until the link is healed.
@@ -258,9 +275,7 @@ async fn write_from_queue(
         let rate_max = state.borrow().rate_max;
         let transfer_seconds = rate_max.map_or(0.0, |rate| held.bytes.len() as f64 / rate as f64);
         free_at = free_at.max(held.due) + Duration::from_secs_f64(transfer_seconds);
-        if flow == Flow::Reply
-            && let Some(limit) = &state.borrow().reply_limit
-        {
+        if let Some(limit) = state.borrow().shared_limit(flow) {
             free_at = limit.reserve(free_at, held.bytes.len());
         }
         tokio::time::sleep_until(free_at).await;

@@ -1,7 +1,8 @@
 //! Generates the load of a rollout: many machines pull one image, or many jobs each push their own, all at once.
 //!
-//! A client follows the steps of dockerd, transfers three layers in parallel, and never retries. The generator shares
-//! its cores with the registry, so its only work per byte is TLS and a comparison with the expected content.
+//! A client transfers three layers in parallel, and waits 30 s for each response, as containerd does. It retries only
+//! a manifest PUT that got 429. The generator shares its cores with the registry, so its only work per byte is TLS and
+//! a comparison with the expected content.
 //!
 //! ```text
 //! testbed, tenant  a cluster to run the load against; a second tenant who pulls meanwhile
@@ -98,6 +99,7 @@ impl Rollout {
             failures: self.failures(),
             duration: self.started.elapsed(),
             peak_transfers: self.progress.peak_transfers(),
+            longest_waits: self.progress.longest_waits(),
         }
     }
 }

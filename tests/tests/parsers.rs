@@ -139,9 +139,9 @@ proptest! {
     }
 
     #[test]
-    fn number_of_ranges_is_bounded(count in 120..140usize) {
+    fn number_of_ranges_is_bounded(count in 2040..2060usize) {
         let header = format!("bytes={}", vec!["0-0"; count].join(","));
-        prop_assert_eq!(matches!(parse_range(&header, 1), RangeSelection::Many(_)), count <= 128);
+        prop_assert_eq!(matches!(parse_range(&header, 1), RangeSelection::Many(_)), count <= 2048);
         fuzz::range::check(format!("1\n{header}").as_bytes());
     }
 

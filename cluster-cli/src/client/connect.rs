@@ -18,6 +18,8 @@ use crate::keys::ConfigDirectory;
 
 const UNIX_SOCKET_PREFIX: &str = "unix:";
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
+/// During a call, a silent node is pinged after this time, and has as long to answer.
+const KEEPALIVE: Duration = Duration::from_mins(5);
 
 /// Whether `--insecure` was given.
 static INSECURE: OnceLock<bool> = OnceLock::new();
@@ -89,6 +91,7 @@ fn admin_client(channel: Channel) -> Client {
 pub(crate) fn tcp_endpoint(endpoint: &str) -> Result<Endpoint, String> {
     let target = Endpoint::from_shared(format!("http://{endpoint}"))
         .map_err(|_| "invalid address; expected host:port".to_owned())?;
+    let target = target.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
     Ok(target.connect_timeout(CONNECT_DEADLINE).tcp_nodelay(true))
 }
 

@@ -5,7 +5,7 @@ mod render;
 
 use clap::{Args, Subcommand};
 use domain::{Reference, RepositoryName};
-use health::images::{ImageState, image_name};
+use health::images::{ImageState, image_name, transfer_estimate};
 use proto::admin::{ImageInRegion, ImageStatusRequest, ImageStatusResponse, ListImagesRequest, ShowImageRequest};
 
 pub(super) use self::contents::section;
@@ -124,7 +124,7 @@ fn render_status(name: &str, image: &ImageStatusResponse, colour: bool) -> Strin
             Some(_) => state_cell(state),
             None if region.excluded => "excluded".into(),
             None if !region.keeps => "on demand".into(),
-            None => Cell::styled(units::percent(region.held_bytes, image.bytes), Style::Warn),
+            None => Cell::styled(units::percent(arrived_bytes(region), image.bytes), Style::Warn),
         };
         // Cluster time advances in steps of seconds, so a recent completion has an age of zero.
         let age = region.complete_ms.map_or(units::DASH.to_owned(), |ms| match ms {
@@ -136,6 +136,9 @@ fn render_status(name: &str, image: &ImageStatusResponse, colour: bool) -> Strin
     };
     page.push_str(&table::render(&["REGION", "STATUS", "BLOBS", "AGE"], image.regions.iter().map(row), colour));
     for region in &image.regions {
+        if region.transfer.is_some() {
+            page.push_str(&format!("  {}\n", progress_line(image, region)));
+        }
         if let Some(cached @ 1..) = region.cached_blobs {
             page.push_str(&format!("  {} has a cached copy of {}\n", region.region, units::count(cached, "blob")));
         }
@@ -152,6 +155,17 @@ fn render_status(name: &str, image: &ImageStatusResponse, colour: bool) -> Strin
         page.push('\n');
     }
     page
+}
+
+pub(super) fn arrived_bytes(region: &ImageInRegion) -> u64 {
+    region.transfer.map_or(region.held_bytes, |transfer| transfer.arrived_bytes)
+}
+
+/// Such as `tokyo has 1.20 GB of 6.00 GB, 25.0 MB/s, 3 min left`.
+pub(super) fn progress_line(image: &ImageStatusResponse, region: &ImageInRegion) -> String {
+    let arrived = units::bytes(arrived_bytes(region));
+    let outlook = if region.offline { ", and is offline".to_owned() } else { transfer_estimate(region.transfer) };
+    format!("{} has {arrived} of {}{outlook}", region.region, units::bytes(image.bytes))
 }
 
 /// Whether the image can be pulled. An older node sends no `availability`.
@@ -185,6 +199,7 @@ mod tests {
             cached_blobs: None,
             excluded: false,
             offline: false,
+            transfer: None,
         };
         let image = ImageStatusResponse {
             revision: 9,

@@ -18,7 +18,7 @@ use crate::{CommonArgs, Failure, Output};
 
 /// Longer than other writes, because the node first logs in to the other registry.
 pub(super) const CONNECT: CallOptions = CallOptions { deadline: Duration::from_secs(120), is_write: true };
-/// For a call that downloads an image or lists a registry, and is safe to repeat.
+/// For a call that lists a registry, and is safe to repeat.
 pub(super) const TRANSFER: CallOptions = CallOptions { deadline: Duration::from_secs(3600), is_write: false };
 
 #[derive(Args, Clone, Debug)]

@@ -13,8 +13,8 @@ use proto::admin::{
 use super::image::{Image, image};
 use super::policies::preview::Review;
 use super::remote::connection::Connection;
-use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change, render_facts, state_cell, time};
-use crate::client::{CallOptions, dry_run};
+use super::remote::{CONNECT, Named, not_found, or_empty, print_change, render_facts, state_cell, time};
+use crate::client::{BLOB_READ, CallOptions, dry_run};
 use crate::output::units::{self, count, thousands};
 use crate::output::{Cell, errln, table};
 use crate::value_parsers::{bytes, duration_ms, region_name, repository};
@@ -193,7 +193,7 @@ async fn warm(UpstreamWarm { image, platforms, common }: UpstreamWarm) -> Result
     let progress = Progress::stderr();
     progress.show(&format!("downloading {}", request.repository));
     let warmed = endpoints
-        .call(CallOptions { is_write: dry_run::is_requested(), ..TRANSFER }, &request, Client::warm_upstream)
+        .call(CallOptions { is_write: dry_run::is_requested(), ..BLOB_READ }, &request, Client::warm_upstream)
         .await?;
     drop(progress);
     let totals = [count(warmed.manifests, "manifest"), count(warmed.blobs, "blob"), units::bytes(warmed.bytes)];

@@ -7,15 +7,13 @@ use health::cluster::member_name;
 use proto::admin::{VerifyRequest, VerifyResponse};
 use serde::Serialize;
 
-use crate::client::CallOptions;
 use crate::client::wire::non_empty;
+use crate::client::{BLOB_READ, CallOptions};
 use crate::output::{outln, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, Output, Progress};
 
 /// A batch may end with hundreds of requests to a bucket, or with thousands of reads from a cold disk.
 const VERIFY: CallOptions = CallOptions { deadline: Duration::from_secs(20), is_write: false };
-/// The deadline is long because the regions read every blob in a page before the node responds.
-const DEEP_VERIFY: CallOptions = CallOptions { deadline: Duration::from_secs(15 * 60), is_write: false };
 /// Maximum number of problems listed in a report.
 const PROBLEMS_MAX: usize = 1000;
 
@@ -204,7 +202,7 @@ async fn scan_integrity(
     let mut request = VerifyRequest { prefix: repo.clone(), deep: *deep, repair: *repair, ..Default::default() };
     let mut report = VerifyReport::default();
     loop {
-        let page = endpoints.call(if *deep { DEEP_VERIFY } else { VERIFY }, &request, Client::verify).await?;
+        let page = endpoints.call(if *deep { BLOB_READ } else { VERIFY }, &request, Client::verify).await?;
         request.after = page.next.clone();
         let problems = report.add_page(page);
         on_progress(&report, &problems);

@@ -7,20 +7,23 @@ use clap::Args;
 use domain::{MemberName, RegionName};
 use health::problems::{PUSHES_BLOCKED, availability_problems};
 use itertools::Itertools as _;
-use proto::admin::{ImageStatusResponse, ShowScanRequest, ShowScanResponse};
+use proto::admin::{ImageInRegion, ImageStatusResponse, ShowScanRequest, ShowScanResponse};
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, MemberEntry, RegionState};
-use crate::commands::image::{Image, image, image_replication, image_state};
+use crate::commands::image::{Image, arrived_bytes, image, image_replication, image_state, progress_line};
 use crate::commands::listing::QUERY;
 use crate::commands::members::{Scope, find_member, find_region, unknown_region_error};
-use crate::output::{outln, units};
+use crate::output::{errln, outln, units};
 use crate::value_parsers::{duration_ms, member_name, region_name};
-use crate::{Client, Endpoints, Exit, Failure};
+use crate::{Client, Endpoints, Exit, Failure, Progress};
 
 /// The polling interval starts here and grows with the elapsed time.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
+const DEFAULT_TIMEOUT_MS: u64 = 10 * 60 * 1000;
+/// The time between progress lines without a terminal.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The value of `wait --for`.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,9 +60,9 @@ pub(crate) struct Wait {
     /// With ready=REGION or synced=REGION, wait for this member of the region
     #[arg(long, value_name = "NAME", value_parser = member_name)]
     member: Option<MemberName>,
-    /// Maximum time to wait
-    #[arg(long, value_name = "DURATION", default_value = "10min", value_parser = duration_ms)]
-    timeout: u64,
+    /// Maximum time to wait [default: 10min, which starts again whenever more of the image arrives]
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    timeout: Option<u64>,
     #[command(flatten)]
     endpoints: Endpoints,
 }
@@ -95,14 +98,42 @@ fn with_member(mut condition: Condition, member: Option<MemberName>) -> Result<C
     Ok(condition)
 }
 
+/// An explicit timeout is a total. The default one counts from the last progress, because a large image can take hours.
+struct Deadline {
+    timeout_ms: Option<u64>,
+    since: Instant,
+    /// The highest count so far, so that a transfer that keeps starting over still times out.
+    arrived_bytes: u64,
+}
+
+impl Deadline {
+    fn record_progress(&mut self, arrived_bytes: u64, now: Instant) {
+        if self.timeout_ms.is_none() && arrived_bytes > self.arrived_bytes {
+            self.arrived_bytes = arrived_bytes;
+            self.since = now;
+        }
+    }
+
+    fn limit_ms(&self) -> u64 {
+        self.timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS)
+    }
+
+    fn has_passed(&self, now: Instant) -> bool {
+        now - self.since > Duration::from_millis(self.limit_ms())
+    }
+}
+
 pub(crate) async fn wait(Wait { condition, member, timeout, endpoints }: Wait) -> Result<(), Failure> {
     let condition = with_member(condition, member)?;
     let endpoints = endpoints.quiet();
     let started = Instant::now();
-    let deadline = started + Duration::from_millis(timeout);
+    let mut deadline = Deadline { timeout_ms: timeout, since: started, arrived_bytes: 0 };
+    let progress = Progress::stderr();
+    let mut logged = started;
     loop {
-        let reason = match check_condition(&endpoints, &condition).await {
+        let reason = match check_condition(&endpoints, &condition, &mut deadline).await {
             Ok(ControlFlow::Break(message)) => {
+                drop(progress);
                 outln!("{message}");
                 return Ok(());
             }
@@ -112,10 +143,17 @@ pub(crate) async fn wait(Wait { condition, member, timeout, endpoints }: Wait) -
             Err(failure) => return Err(failure),
         };
         let delay = (started.elapsed() / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX);
-        if Instant::now() + delay > deadline {
-            let message = format!("timed out after {}: {reason}", units::duration_ms(timeout));
+        if deadline.has_passed(Instant::now() + delay) {
+            let stalled = if deadline.since > started { " without progress" } else { "" };
+            let message = format!("timed out after {}{stalled}: {reason}", units::duration_ms(deadline.limit_ms()));
             let status = if matches!(condition, Condition::Scanned(_)) { "scan status" } else { "status" };
             return Err(Failure::unavailable(message, format!("increase --timeout, or check `cluster-cli {status}`")));
+        }
+        if progress.is_visible() {
+            progress.show(&reason);
+        } else if logged.elapsed() >= LOG_INTERVAL {
+            logged = Instant::now();
+            errln!("waiting: {reason}");
         }
         tokio::time::sleep(delay).await;
     }
@@ -135,11 +173,17 @@ fn success_message(condition: &Condition) -> String {
 }
 
 /// Breaks with the message of success, or continues with the reason why the condition is not met yet.
-async fn check_condition(endpoints: &Endpoints, condition: &Condition) -> Result<ControlFlow<String, String>, Failure> {
+async fn check_condition(
+    endpoints: &Endpoints,
+    condition: &Condition,
+    deadline: &mut Deadline,
+) -> Result<ControlFlow<String, String>, Failure> {
     let unmet = match condition {
         Condition::Complete(image, region) => {
             let status = image_replication(endpoints, image).await?;
-            let unmet = check_complete(&status, region.as_ref().map(|region| region.as_str()))?;
+            let region = region.as_ref().map(|region| region.as_str());
+            deadline.record_progress(awaited_regions(&status, region).map(arrived_bytes).sum(), Instant::now());
+            let unmet = check_complete(&status, region)?;
             if let (None, Some(reason)) = (&unmet, image_state(&status).reason()) {
                 return Ok(ControlFlow::Break(format!("only the stored parts of {image} are replicated: {reason}")));
             }
@@ -160,9 +204,15 @@ async fn check_condition(endpoints: &Endpoints, condition: &Condition) -> Result
     Ok(unmet.map_or_else(|| ControlFlow::Break(success_message(condition)), ControlFlow::Continue))
 }
 
+fn awaited_regions<'a>(
+    image: &'a ImageStatusResponse,
+    region: Option<&str>,
+) -> impl Iterator<Item = &'a ImageInRegion> {
+    image.regions.iter().filter(move |status| region.map_or(status.keeps, |region| region == status.region))
+}
+
 fn check_complete(image: &ImageStatusResponse, region: Option<&str>) -> Result<Option<String>, Failure> {
-    let selected = image.regions.iter().filter(|status| region.map_or(status.keeps, |region| region == status.region));
-    let mut selected = selected.peekable();
+    let mut selected = awaited_regions(image, region).peekable();
     if selected.peek().is_none() {
         let hint = "set a placement with `cluster-cli policy set PREFIX --placement REGION`";
         let unplaced = || Failure::usage("the image's placement contains no active region", hint);
@@ -172,11 +222,9 @@ fn check_complete(image: &ImageStatusResponse, region: Option<&str>) -> Result<O
     if let Some(reason) = state.reason().filter(|_| state.is_broken()) {
         return Ok(Some(format!("the image cannot be pulled: {reason}")));
     }
-    let lagging = selected.find(|status| status.complete_ms.is_none());
-    Ok(lagging.map(|status| {
-        let held = units::bytes(status.held_bytes);
-        format!("{} has {held} of {}", status.region, units::bytes(image.bytes))
-    }))
+    let lagging = selected.filter(|status| status.complete_ms.is_none());
+    let reason = lagging.map(|status| progress_line(image, status)).join("; ");
+    Ok((!reason.is_empty()).then_some(reason))
 }
 
 /// Fails if waiting would not help.
@@ -298,5 +346,19 @@ mod tests {
             check_synced(&cluster, Some(&scope("paris", None))).unwrap().unwrap().starts_with("paris-3 has 1 blob")
         );
         assert_eq!(check_synced(&cluster, Some(&scope("paris", Some("paris-2")))), Ok(None));
+    }
+
+    #[test]
+    fn progress_extends_only_the_default_timeout() {
+        let start = Instant::now();
+        let minute = |count| start + Duration::from_mins(count);
+        let has_passed = |timeout_ms, arrived_bytes| {
+            let mut deadline = Deadline { timeout_ms, since: start, arrived_bytes: 5 };
+            deadline.record_progress(arrived_bytes, minute(9));
+            [11, 20].map(|count| deadline.has_passed(minute(count)))
+        };
+        assert_eq!(has_passed(None, 6), [false, true]);
+        assert_eq!(has_passed(None, 5), [true, true]);
+        assert_eq!(has_passed(Some(DEFAULT_TIMEOUT_MS), 6), [true, true]);
     }
 }

@@ -48,6 +48,7 @@ pub(super) const DEFAULTS: Scenario = Scenario {
     has_buckets: false,
     shares_bucket: false,
     has_hooks: false,
+    has_large_uploads: false,
     has_cutovers: false,
     smoke_seconds: 0,
     common_invariants: REGISTRY_INVARIANTS,
@@ -342,6 +343,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "power",
         about: "repeated power loss on any number of regions",
         kinds: &[FaultSpec::PowerLoss],
+        has_large_uploads: true,
         faulty_max: 3,
         period_ms: (500, 1500),
         ..DEFAULTS
@@ -462,6 +464,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
             FaultSpec::StoreKilled,
             FaultSpec::Kill,
         ],
+        has_large_uploads: true,
         has_buckets: true,
         smoke_seconds: 40,
         specific_invariants: &[Invariant::ResumableUploads],

@@ -50,7 +50,14 @@ pub(super) async fn authorize(
     if !matches!(caller.credentials, Credentials::Absent) && is_host_alias(shared, parts) {
         Box::pin(shared.authorizer.drop_foreign_credentials(&mut caller)).await;
     }
-    shared.authorizer.authorize(&caller, &request).await.map_err(to_api_error(shared, parts))
+    shared.authorizer.authorize(&caller, &request).await.map_err(|error| {
+        let error = to_api_error(shared, parts)(error);
+        if shared.authorizer.should_challenge_with_forbidden(&caller) {
+            error.challenge_with_forbidden()
+        } else {
+            error
+        }
+    })
 }
 
 /// What the client of a manifest request is exempt from.

@@ -6,20 +6,19 @@ mod residency;
 use std::net::IpAddr;
 
 use axum::body::Body;
-use bytes::Bytes;
 use domain::range::{RangeSelection, parse_range};
 use domain::{ByteRange, Digest, RepositoryName};
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt as _, stream};
 use http::response::Builder;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body as _;
 use registry::blob::{BlobInfo, ReadError};
 use registry::{AsOf, Consistency, ReadFault};
 
-use super::byteranges::{MultipartLayout, content_range};
+use super::byteranges::{MultipartLayout, content_range, merge_ranges};
 use super::error::{ApiError, HttpResult};
 use super::rate_limit::Charge;
-use super::{RequestContext, header_names, headers, parse_digest};
+use super::{RequestContext, header_names, headers, ollama, parse_digest};
 
 /// Serving a smaller blob directly is faster than a redirect.
 const REDIRECTED_BYTES_MIN: u64 = 4 * 1024 * 1024;
@@ -103,10 +102,9 @@ async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) ->
                 .header(header::CONTENT_LENGTH, range.bytes());
             headers::finish(response, body)
         }
-        RangeSelection::Many(ranges) => match MultipartLayout::new(&digest, size, &ranges) {
-            Some(layout) => Box::pin(multipart_response(request, name, response, digest, blob, layout)).await,
-            None => full_response(request, name, response, digest, blob).await,
-        },
+        RangeSelection::Many(ranges) => {
+            Box::pin(multipart_response(request, name, response, digest, blob, &ranges)).await
+        }
         RangeSelection::Unsatisfiable => unsatisfiable(request, blob.as_of, size),
     }
 }
@@ -123,6 +121,9 @@ fn unsatisfiable(request: &RequestContext, as_of: AsOf, size: u64) -> HttpResult
 
 /// Whether to redirect the client to the bucket. Requests with `If-Range` are served here, because the bucket uses
 /// different ETags.
+///
+/// Ollama uses the target of its first request for the whole download, which may outlast a signed URL. Its range
+/// requests have another `User-Agent`, so each of them is redirected.
 fn should_redirect(request: &RequestContext, size: u64) -> bool {
     let settings = request.shared.limits.settings();
     let is_redirected = |address: IpAddr| settings.redirected_networks.iter().any(|network| network.contains(&address));
@@ -130,7 +131,15 @@ fn should_redirect(request: &RequestContext, size: u64) -> bool {
         && request.address.is_some_and(is_redirected)
         && request.read_options.consistency != Some(Consistency::Strict)
         && !request.headers.contains_key(header::IF_RANGE)
+        && request.headers.get(header::RANGE).is_none_or(is_supported_by_buckets)
+        && !ollama::is_client(&request.headers)
         && !request.rate_limit.as_ref().is_some_and(|limiter| limiter.limits_bandwidth())
+}
+
+/// Only `FIRST-` and `FIRST-LAST` work with every kind of bucket. For other ranges a bucket may send the whole object.
+fn is_supported_by_buckets(range: &HeaderValue) -> bool {
+    let list = range.as_bytes().strip_prefix(b"bytes=").unwrap_or_default();
+    list.first().is_some_and(u8::is_ascii_digit) && !list.contains(&b',')
 }
 
 fn redirect(request: &RequestContext, digest: Digest, blob: &BlobInfo, address: String) -> HttpResult {
@@ -178,38 +187,21 @@ async fn multipart_response(
     response: Builder,
     digest: Digest,
     blob: BlobInfo,
-    layout: MultipartLayout,
+    ranges: &[ByteRange],
 ) -> HttpResult {
-    let response = response
-        .status(StatusCode::PARTIAL_CONTENT)
-        .header(header::CONTENT_TYPE, layout.content_type())
-        .header(header::CONTENT_LENGTH, layout.content_length());
-    let (blobs, name) = (request.cache().blobs().clone(), name.clone());
-    let mut first = match layout.parts.first() {
-        Some((_, range)) => Some(blobs.read(&name, digest, blob.row.clone(), *range).await?),
-        None => None,
+    let spans = merge_ranges(ranges, 0);
+    let Some((layout, first)) = MultipartLayout::new(&digest, blob.row.size, ranges).zip(spans.first()) else {
+        return full_response(request, name, response, digest, blob).await;
     };
-    let end = Bytes::from(layout.end);
-    let parts = layout.parts.into_iter().map(move |(head, range)| (head, range, first.take()));
-    let parts = stream::iter(parts).then(move |(head, range, opened)| {
+    let blobs = request.cache().blobs().clone();
+    let name = name.clone();
+    let first = blobs.read(&name, digest, blob.row.clone(), *first).await?;
+    let rest = stream::iter(spans.clone()).skip(1).then(move |span| {
         let (blobs, name, row) = (blobs.clone(), name.clone(), blob.row.clone());
-        async move {
-            let body = match opened {
-                Some(body) => body,
-                None => match blobs.read(&name, digest, row, range).await {
-                    Ok(body) => body,
-                    Err(ReadError::Fetch(error)) => stream::iter([Err(error)]).boxed(),
-                    Err(error @ (ReadError::Unknown { .. } | ReadError::Read(_))) => {
-                        let detail = error.to_string();
-                        stream::iter([Err(replication::handle::FetchError::Local { digest, detail })]).boxed()
-                    }
-                },
-            };
-            stream::iter([Ok(Bytes::from(head))]).chain(body)
-        }
+        async move { blobs.read(&name, digest, row, span).await.map(|body| body.map_err(ReadError::Fetch)) }
     });
-    let body = parts.flatten().chain(stream::iter([Ok(end)]));
-    headers::finish(response, Body::from_stream(body))
+    let content = first.map_err(ReadError::Fetch).chain(rest.try_flatten());
+    layout.into_response(response, spans, content).map_err(|error| ApiError::internal(&error))
 }
 
 async fn read(

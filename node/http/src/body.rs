@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
+use domain::limits::BLOB_BYTES_MAX;
 use futures_util::{Stream, StreamExt};
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, StatusCode, Version, header};
 use http_body::{Body as _, Frame, SizeHint};
 use registry::upload::BodyError;
 use runtime::{TaskKind, Tasks};
@@ -25,6 +26,10 @@ use super::pools::RequestPermit;
 /// How much of a rejected body is read, so that the client receives the response instead of a connection reset.
 const DRAIN_BYTES_MAX: usize = 16 * 1024 * 1024;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A long drain continues for up to this long, while the client keeps a minimum rate.
+const LONG_DRAIN_TIMEOUT: Duration = Duration::from_mins(10);
+/// The bytes that a long drain must receive within each [`DRAIN_TIMEOUT`].
+const LONG_DRAIN_STEP_BYTES: usize = 256 * 1024;
 /// The time limit for a body that is read before authentication.
 const UNAUTHENTICATED_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -42,6 +47,7 @@ pub(super) struct RequestBody {
     tasks: Tasks,
     is_untouched: bool,
     waits_for_continue: bool,
+    has_long_drain: bool,
     /// Set if the body was dropped before its end. The response must then carry `Connection: close` (RFC 9112 §9.6).
     pub(super) abandoned: Arc<AtomicBool>,
     pub(super) timer: ResponseTimer,
@@ -57,10 +63,19 @@ impl RequestBody {
             tasks,
             is_untouched: true,
             waits_for_continue: headers.contains_key(header::EXPECT),
+            has_long_drain: false,
             abandoned: Arc::default(),
             timer: ResponseTimer::new(!body.is_end_stream(), content_length),
             body: Some(body),
         }
+    }
+
+    /// Drains a rejected body to its announced end, because Python's HTTP/1 client reads the response only after it has
+    /// sent the whole body. Other clients stop sending when they see the response.
+    pub(super) fn with_long_drain(mut self, version: Version) -> Self {
+        self.has_long_drain =
+            version < Version::HTTP_2 && self.content_length.is_some_and(|length| length <= BLOB_BYTES_MAX);
+        self
     }
 
     /// The length, if it is known before the body is read.
@@ -184,27 +199,39 @@ impl Stream for RequestBody {
 impl Drop for RequestBody {
     fn drop(&mut self) {
         self.timer.record_end();
-        let Some(mut body) = self.body.take().filter(|body| !body.is_end_stream()) else { return };
+        let Some(body) = self.body.take().filter(|body| !body.is_end_stream()) else { return };
         // A request sent right after an abandoned body was sometimes never read, for unknown reasons. Close the
         // connection.
         self.abandoned.store(true, Ordering::Relaxed);
         if self.is_untouched && self.waits_for_continue {
             return;
         }
-        self.tasks.spawn(TaskKind::Request, "drain body", async move {
-            let drain = async {
-                let mut bytes = 0;
-                while let Some(Ok(frame)) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-                    bytes += frame.data_ref().map_or(0, Bytes::len);
-                    if bytes > DRAIN_BYTES_MAX {
-                        return;
-                    }
-                }
-            };
-            // After the timeout the connection is closed. The client has received its response by then.
-            let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
-        });
+        self.tasks.spawn(TaskKind::Request, "drain body", drain(body, self.has_long_drain));
     }
+}
+
+/// The connection is closed when this returns.
+async fn drain(mut body: Body, is_long: bool) {
+    if !is_long {
+        discard(&mut body, DRAIN_BYTES_MAX).await;
+        return;
+    }
+    let deadline = runtime::clock::now() + LONG_DRAIN_TIMEOUT;
+    while discard(&mut body, LONG_DRAIN_STEP_BYTES).await && runtime::clock::now() < deadline {}
+}
+
+/// Discards more than `bytes`. Returns false if the body ends or [`DRAIN_TIMEOUT`] passes before that.
+async fn discard(body: &mut Body, bytes: usize) -> bool {
+    let discarding = async {
+        let mut discarded = 0;
+        while discarded <= bytes
+            && let Some(Ok(frame)) = std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await
+        {
+            discarded += frame.data_ref().map_or(0, Bytes::len);
+        }
+        discarded > bytes
+    };
+    tokio::time::timeout(DRAIN_TIMEOUT, discarding).await.unwrap_or(false)
 }
 
 /// Observes a body's progress, or just holds a resource until the body is dropped.
@@ -272,6 +299,20 @@ mod tests {
         let refused = body(pieces(), &tasks).collect(2, &[&budget], Duration::ZERO).await;
         assert!(matches!(refused, Err(CollectError::TooLarge { given: 3 })));
         assert_eq!(budget.available_permits(), 5);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_drain_has_a_minimum_rate_and_a_deadline() {
+        for (piece_bytes, expected) in [(1, DRAIN_TIMEOUT), (LONG_DRAIN_STEP_BYTES, LONG_DRAIN_TIMEOUT)] {
+            let pieces = futures_util::stream::repeat(Bytes::from(vec![0; piece_bytes])).take(1000);
+            let pieces = pieces.then(|piece| async move {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                Ok::<_, std::io::Error>(piece)
+            });
+            let started = runtime::clock::now();
+            drain(Body::from_stream(pieces), true).await;
+            assert_eq!(started.elapsed().as_secs(), expected.as_secs());
+        }
     }
 
     #[tokio::test(start_paused = true)]

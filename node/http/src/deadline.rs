@@ -115,11 +115,12 @@ impl ResponseTimer {
         if let Some(body) = &self.body {
             body.ended.cancelled().await;
         }
+        // In a burst, the socket buffers are small, so the client was still sending during most of `waited`.
+        let due = clock::now() + limit;
         tokio::time::sleep(limit.saturating_sub(self.waited()).max(AFTER_BODY_MIN)).await;
         let Some(push) = self.push.get() else { return };
         tokio::time::sleep(push.grace()).await;
-        let due = clock::now();
-        while push.may_wait_longer() && due.elapsed() < push.overtime_max() {
+        while push.may_wait_longer() && clock::now() < due + push.overtime_max() {
             tokio::time::sleep(OVERTIME_POLL).await;
         }
     }

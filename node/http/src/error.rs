@@ -216,6 +216,14 @@ impl ApiError {
         }
     }
 
+    /// Turns a 401 into a 403 with the same challenge.
+    pub(super) fn challenge_with_forbidden(mut self) -> Self {
+        if self.status == StatusCode::UNAUTHORIZED {
+            self.status = StatusCode::FORBIDDEN;
+        }
+        self
+    }
+
     pub(super) fn message(&self) -> &str {
         self.entries.first().map_or("", |entry| &entry.message)
     }
@@ -226,7 +234,7 @@ impl ApiError {
         let is_refusal = match self.status {
             StatusCode::UNAUTHORIZED | StatusCode::REQUEST_TIMEOUT | StatusCode::PRECONDITION_FAILED => false,
             StatusCode::TOO_MANY_REQUESTS => self.overload == Some(Overload::RateLimit),
-            _ if matches!(self.code, Code::BlobUploadInvalid | Code::BlobUploadUnknown) => false,
+            _ if matches!(self.code, Code::BlobUploadInvalid | Code::BlobUploadUnknown | Code::Unauthorized) => false,
             status => status.is_client_error(),
         };
         is_refusal.then_some((self.status, self.code))
@@ -418,6 +426,7 @@ impl From<upload::Error> for ApiError {
             }
             Error::Body { .. } | Error::Preempted => ApiError::bad_request(Code::BlobUploadInvalid, &error),
             Error::Length { .. } => ApiError::bad_request(Code::SizeInvalid, &error),
+            Error::TooLarge => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, Code::SizeInvalid, &error),
             Error::Digest(ref mismatch) => {
                 let detail =
                     json!({ "expected": mismatch.expected.to_string(), "actual": mismatch.actual.to_string() });
@@ -501,6 +510,8 @@ impl From<domain::manifest::Error> for ApiError {
             | Error::MissingField { .. }
             | Error::Ambiguous { .. }
             | Error::TooManyChildren
+            | Error::TooManyEntries { .. }
+            | Error::DescriptorSize { .. }
             | Error::ArtifactType { .. }
             | Error::SizeMismatch { .. }
             | Error::Digest(_) => ApiError::bad_request(Code::ManifestInvalid, &error),

@@ -16,6 +16,7 @@
 //! account, token, feed                              logins; the event feed
 //! admission, refusals, site_feed                    waits for a permit; records refused pushes; polls of edge sites
 //! limits, names                                     the limits of a listener; names of mirrored repositories
+//! ollama                                            responses for Ollama
 //! access, body                                      authorization; request bodies
 //! pools, rate_limit, scheduler, unauthenticated     queues and limits
 //! endpoint, framing, headers, paging                parts of a request
@@ -53,6 +54,7 @@ mod log_path;
 mod management;
 mod manifests;
 mod names;
+mod ollama;
 mod paging;
 mod pools;
 mod rate_limit;
@@ -243,6 +245,7 @@ async fn respond(shared: Arc<HttpState>, request: Request<Body>) -> Response<Bod
     // Wrap the body before any check can fail. Dropping it drains it, so that a client that is still sending receives
     // the response.
     let body = RequestBody::new(body, &parts.headers, shared.limits.settings().body_idle_max, shared.tasks.clone());
+    let body = body.with_long_drain(parts.version);
     let abandoned = body.abandoned.clone();
     let mut mapping = Mapping::default();
     refusals::watch(&mut parts);
@@ -261,6 +264,7 @@ async fn respond(shared: Arc<HttpState>, request: Request<Body>) -> Response<Bod
     }
     let mut response = result.unwrap_or_else(ApiError::into_response);
     mapping.restore(response.headers_mut());
+    ollama::adapt_response(&parts, &mut response);
     response.headers_mut().insert(header_names::API_VERSION, header_names::API_VERSION_VALUE);
     headers::forbid_rendering(response.headers_mut());
     if abandoned.load(Ordering::Relaxed) {

@@ -100,10 +100,11 @@ fn code_table() -> String {
         ManifestUnknown => "404", "The repository does not have this manifest or tag";
         NameInvalid => "400", "The repository name is invalid";
         NameUnknown => "404", "The repository does not exist";
-        SizeInvalid => "400", "The body does not have the declared length";
+        SizeInvalid => "400, 413", "The body does not have the declared length, or the blob is too large (413)";
         Denied => "403, 405, 412", "A missing permission, a quota or limit, or an immutable tag (403); deleting a \
             blob that a manifest references (405); a failed precondition (412)";
-        Unauthorized => "401", "Credentials are missing, wrong or expired, or the token lacks a scope";
+        Unauthorized => "401, 403",
+            "Credentials are missing, wrong or expired, or the token lacks a scope. Only oras-py gets 403";
         Unsupported => "400, 404, 405, 408, 409, 414, 431, 501",
             "The path, method, parameters, headers or body are not accepted. The message says which";
         TooManyRequests => "429", "A rate or concurrency limit was reached, or blobs are still replicating. Retry";
@@ -115,6 +116,7 @@ fn code_table() -> String {
 
 fn limit_table() -> String {
     let rows = [
+        ("Blob size", (limits::BLOB_BYTES_MAX >> 40) as usize, " TiB", "413"),
         ("Manifest size", limits::MANIFEST_BYTES_MAX >> 20, " MiB", "413"),
         ("Layers, configs and index entries per manifest", limits::MANIFEST_CHILDREN_MAX, "", "400"),
         ("Artifact type", limits::MEDIA_TYPE_BYTES_MAX, " bytes", "400"),

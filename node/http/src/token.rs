@@ -5,13 +5,13 @@
 use auth::{Credentials, TokenRequest};
 use domain::limits::CREDENTIALS_BYTES_MAX;
 use domain::query::Query;
-use http::Method;
 use http::request::Parts;
+use http::{Method, header};
 use serde_json::json;
 
 use super::body::RequestBody;
 use super::error::HttpResult;
-use super::{HttpState, access, request_source, uncached_json};
+use super::{HttpState, access, ollama, request_source, uncached_json};
 
 pub(super) async fn serve(shared: &HttpState, parts: &Parts, body: RequestBody) -> HttpResult {
     let form = match parts.method {
@@ -28,11 +28,16 @@ pub(super) async fn serve(shared: &HttpState, parts: &Parts, body: RequestBody) 
     if access::is_host_alias(shared, parts) {
         shared.authorizer.drop_foreign_credentials(&mut caller).await;
     }
+    if matches!(caller.credentials, Credentials::Unrecognized) && ollama::is_client(&parts.headers) {
+        return Err(access::to_api_error(shared, parts)(auth::Error::LoginFailed(ollama::LOGIN_UNSUPPORTED)));
+    }
     let request = TokenRequest {
         has_upstreams: shared.cache.names().current().is_ok_and(|namespaces| !namespaces.is_empty()),
         scopes: form.all("scope").flat_map(|text| text.split(' ')).filter(|text| !text.is_empty()).collect(),
         is_refresh_grant: form.get("grant_type") == Some("refresh_token"),
         wants_refresh_token: form.get("offline_token") == Some("true") || form.get("access_type") == Some("offline"),
+        // oras-py names itself only in this request. Source: `do_request` and `request_token` in oras-py 0.2.43.
+        renews_on_forbidden: parts.headers.get(header::USER_AGENT).is_some_and(|agent| agent == "oras-py"),
     };
     let issued =
         shared.authorizer.issue_tokens(&caller, &request).await.map_err(access::to_api_error(shared, parts))?;

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use blobs::handle::{TenantId, Uploader};
+use bytes::Bytes;
 use domain::content_range::{self, Chunk};
+use domain::limits::BLOB_BYTES_MAX;
 use domain::{Algorithm, Digest, RepositoryName};
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream};
 use http::response::Builder;
 use http::{Method, Response, StatusCode, header};
 use registry::overtime::{ActivePush, PushKind};
@@ -16,15 +18,12 @@ use tokio_util::sync::CancellationToken;
 use super::body::RequestBody;
 use super::error::{ApiError, Code, HttpResult};
 use super::rate_limit::Charge;
-use super::{RequestContext, header_names, headers, parse_digest};
+use super::{RequestContext, header_names, headers, ollama, parse_digest};
 
 /// `POST /v2/NAME/blobs/uploads/`.
 pub(super) async fn begin(request: &RequestContext, name: RepositoryName, body: RequestBody) -> HttpResult {
     let push = begin_push(request, &body);
-    if let Some(algorithm) = request.query.get("digest-algorithm") {
-        // Only validate it. The final digest may use any supported algorithm.
-        Algorithm::parse(algorithm).map_err(|error| ApiError::bad_request(Code::DigestInvalid, error))?;
-    }
+    announced_algorithm(request)?;
     if let Some(text) = request.query.get("mount") {
         let digest = parse_digest(text)?;
         // Treat an invalid source name like a repository that lacks the blob.
@@ -46,6 +45,12 @@ pub(super) async fn begin(request: &RequestContext, name: RepositoryName, body: 
     let recorded = request.registry().uploads().upload_monolithic(&name, &uploader, closing).await?;
     push.record_upload();
     created(&name, digest, recorded)
+}
+
+/// A hint for hashing during the upload. The final digest may use any supported algorithm.
+fn announced_algorithm(request: &RequestContext) -> Result<Option<Algorithm>, ApiError> {
+    let algorithm = request.query.get("digest-algorithm").map(Algorithm::parse).transpose();
+    algorithm.map_err(|error| ApiError::bad_request(Code::DigestInvalid, error))
 }
 
 fn uploader(request: &RequestContext) -> Uploader {
@@ -70,7 +75,12 @@ pub(super) async fn serve(
             let push = begin_push(request, &body);
             let length = body.length();
             let body = revocable_upload(request, &name, body);
-            let patch = Patch { chunk, length, is_patient: push.is_patient(), body };
+            let mut patch = Patch { chunk, length, is_patient: push.is_patient(), body };
+            if ollama::is_client(&request.headers)
+                && let Ok(session) = request.registry().uploads().status(&name, id).await
+            {
+                patch = Box::pin(skip_received(patch, session.offset)).await?;
+            }
             let session = request.registry().uploads().append(&name, id, &uploader(request), patch).await;
             let session = session.map_err(|error| upload_error(error, &location(request, &name, id)))?;
             push.record_upload();
@@ -86,6 +96,23 @@ pub(super) async fn serve(
             headers::finish(session_response(request, StatusCode::NO_CONTENT, &name, &session), Body::empty())
         }
     }
+}
+
+/// Discards the bytes of a chunk before `offset`. After a broken connection, Ollama repeats its whole chunk without
+/// asking for the offset. The final digest still covers every stored byte.
+async fn skip_received(mut patch: Patch, offset: u64) -> Result<Patch, Error> {
+    let overlaps = |chunk: &Chunk| chunk.offset < offset && offset - chunk.offset <= chunk.length;
+    let Some(chunk) = patch.chunk.filter(overlaps).filter(|_| patch.length.is_some()) else { return Ok(patch) };
+    let mut repeated = offset - chunk.offset;
+    let length = chunk.length - repeated;
+    let mut rest = Bytes::new();
+    while repeated > 0 {
+        let piece = patch.body.next().await.and_then(Result::ok);
+        rest = piece.ok_or_else(|| Error::Body { detail: "the repeated chunk is incomplete".to_owned() })?;
+        repeated -= rest.split_to(rest.len().min(usize::try_from(repeated).unwrap_or(usize::MAX))).len() as u64;
+    }
+    let body: UploadBody = Box::pin(stream::iter((!rest.is_empty()).then_some(Ok(rest))).chain(patch.body));
+    Ok(Patch { chunk: (length > 0).then_some(Chunk { offset, length }), length: Some(length), body, ..patch })
 }
 
 async fn close(request: &RequestContext, name: &RepositoryName, id: &str, body: RequestBody) -> HttpResult {
@@ -149,6 +176,9 @@ async fn start_session(request: &RequestContext, name: &RepositoryName) -> HttpR
 }
 
 fn new_session_response(request: &RequestContext, name: &RepositoryName, session: &Session) -> HttpResult {
+    if let Some(algorithm) = announced_algorithm(request)? {
+        request.registry().uploads().announce_algorithm(session, algorithm);
+    }
     let mut response = session_response(request, StatusCode::ACCEPTED, name, session);
     if let Some(bytes) = request.shared.limits.settings().chunk_bytes_min {
         response = response.header(header_names::CHUNK_MIN, bytes);
@@ -169,12 +199,17 @@ fn non_empty_body(request: &RequestContext, name: &RepositoryName, body: Request
     if body.is_empty() { None } else { Some(revocable_upload(request, name, body)) }
 }
 
-/// Parses `Content-Range`, which must agree with `Content-Length` if both are present.
+/// Parses `Content-Range`, which must agree with `Content-Length` if both are present. Neither may exceed the limit
+/// of a blob.
 fn parse_chunk(request: &RequestContext, body: &RequestBody) -> Result<Option<Chunk>, ApiError> {
+    if body.content_length.is_some_and(|length| length > BLOB_BYTES_MAX) {
+        return Err(Error::TooLarge.into());
+    }
     let Some(value) = request.headers.get(header::CONTENT_RANGE) else { return Ok(None) };
     let chunk = content_range::parse(value.to_str().unwrap_or_default())?;
     match body.content_length {
         Some(given) if given != chunk.length => Err(Error::Length { expected: chunk.length, given }.into()),
+        _ if chunk.offset.saturating_add(chunk.length) > BLOB_BYTES_MAX => Err(Error::TooLarge.into()),
         _ => Ok(Some(chunk)),
     }
 }
@@ -225,7 +260,7 @@ mod tests {
 
     #[test]
     fn dropping_body_cancels_token() {
-        let (body, has_ended) = notify_on_drop(Some(Box::pin(futures_util::stream::empty())));
+        let (body, has_ended) = notify_on_drop(Some(Box::pin(stream::empty())));
         assert!(!has_ended.is_cancelled());
         drop(body);
         assert!(has_ended.is_cancelled());

@@ -48,7 +48,7 @@ fn oracle(header: &str, size: u128) -> Option<Vec<(u128, u128)>> {
     let unit = value.get(..6).filter(|unit| unit.to_lowercase() == "bytes=")?;
     let specs: Vec<&str> = value[unit.len()..].split(',').map(|spec| spec.trim_matches(['\t', ' '])).collect();
     let specs: Vec<&str> = specs.into_iter().filter(|spec| !spec.is_empty()).collect();
-    if specs.is_empty() || specs.len() > 128 {
+    if specs.is_empty() || specs.len() > RANGES_MAX {
         return None;
     }
     let mut satisfiable = Vec::new();

@@ -16,6 +16,8 @@ pub(super) enum Body {
 }
 
 pub(super) const OCTET_STREAM: &str = "application/octet-stream";
+/// The registry infers the response timeout from this.
+const USER_AGENT: &str = "containerd/v2.1.0";
 
 pub(super) struct Request {
     /// Names the request in a failure.
@@ -34,7 +36,7 @@ impl Request {
 
     /// All headers except `Host` and `Transfer-Encoding`, which only HTTP/1.1 has.
     pub(super) fn headers(&self, authorization: Option<&str>) -> Vec<(&'static str, String)> {
-        let mut headers = vec![("accept", MANIFEST.to_owned())];
+        let mut headers = vec![("accept", MANIFEST.to_owned()), ("user-agent", USER_AGENT.to_owned())];
         headers.extend(authorization.map(|value| ("authorization", value.to_owned())));
         match self.body {
             Body::Empty if self.method.is_safe() => {}

@@ -11,6 +11,8 @@ pub struct Outcome {
     pub duration: Duration,
     /// The most layers that were being transferred at once.
     pub peak_transfers: usize,
+    /// For a connection, for a piece of a body, and for the response headers of each step.
+    pub longest_waits: BTreeMap<&'static str, Duration>,
 }
 
 /// Why one client gave up.

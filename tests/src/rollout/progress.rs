@@ -1,5 +1,6 @@
 //! What the clients of one rollout share: it throttles, holds and counts their transfers, and collects their failures.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -29,6 +30,7 @@ pub(super) struct Progress {
     /// Has no permits until [`Progress::release`].
     continuing: Semaphore,
     failures: Mutex<Failures>,
+    longest_waits: Mutex<BTreeMap<&'static str, Duration>>,
 }
 
 impl Progress {
@@ -41,6 +43,7 @@ impl Progress {
             connecting: Semaphore::new(TURNS),
             continuing: Semaphore::new(0),
             failures: Mutex::default(),
+            longest_waits: Mutex::default(),
         }
     }
 
@@ -76,6 +79,16 @@ impl Progress {
 
     pub(super) fn record(&self, failure: Failure) {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).add(failure);
+    }
+
+    pub(super) fn record_wait(&self, step: &'static str, wait: Duration) {
+        let mut waits = self.longest_waits.lock().unwrap_or_else(PoisonError::into_inner);
+        let longest = waits.entry(step).or_default();
+        *longest = wait.max(*longest);
+    }
+
+    pub(super) fn longest_waits(&self) -> BTreeMap<&'static str, Duration> {
+        self.longest_waits.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(super) fn failures(&self) -> Failures {

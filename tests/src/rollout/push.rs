@@ -1,7 +1,6 @@
 //! The steps of a job that pushes an image of its own.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
@@ -15,8 +14,8 @@ use crate::content::{Content, Sha256, sha256};
 use crate::image::{MANIFEST, config_and_manifest};
 use crate::registry::with_digest;
 
-/// A manifest waits until its layers are durable. dockerd, which does not retry it, has no timeout for that.
-const MANIFEST_TIMEOUT: Duration = Duration::from_mins(5);
+/// containerd repeats a request immediately after a 429.
+const MANIFEST_ATTEMPTS: usize = 5;
 /// A layer ends with its number.
 const SUFFIX_BYTES: u64 = size_of::<u64>() as u64;
 
@@ -66,9 +65,18 @@ pub(super) async fn run(progress: Arc<Progress>, builds: Arc<Builds>, job: usize
     let (config, manifest) = config_and_manifest(job as u64, &descriptors);
     let digest = sha256(&config);
     let location = start_upload(&mut session, repository, &digest).await?;
-    put(&mut session, "config PUT", with_digest(&location, &digest), OCTET_STREAM, config).await?;
-    session.extend_timeout(MANIFEST_TIMEOUT);
-    put(&mut session, "manifest PUT", format!("/v2/{repository}/manifests/job-{job}"), MANIFEST, manifest.body).await
+    send_put(&mut session, "config PUT", with_digest(&location, &digest), OCTET_STREAM, config).await?;
+    session.response(&[201]).await?;
+    for attempt in 1..=MANIFEST_ATTEMPTS {
+        let step = if attempt == 1 { "manifest PUT" } else { "repeated manifest PUT" };
+        let target = format!("/v2/{repository}/manifests/job-{job}");
+        send_put(&mut session, step, target, MANIFEST, manifest.body.clone()).await?;
+        let statuses: &[u16] = if attempt < MANIFEST_ATTEMPTS { &[201, 429] } else { &[201] };
+        if session.response(statuses).await?.0.status == 201 {
+            break;
+        }
+    }
+    Ok(())
 }
 
 async fn push_layer(
@@ -96,7 +104,7 @@ async fn push_layer(
     }
     if is_streamed {
         let (patched, _) = session.response(&[202]).await?;
-        session.send(closing(&patched.location)).await?;
+        session.send(Request { step: "closing PUT", ..closing(&patched.location) }).await?;
     }
     let (created, _) = session.response(&[201]).await?;
     session.check(created.digest == digest, "wrong digest")?;
@@ -112,7 +120,7 @@ async fn start_upload(session: &mut Session, repository: &str, digest: &str) -> 
     Ok(started.location)
 }
 
-async fn put(
+async fn send_put(
     session: &mut Session,
     step: &'static str,
     target: String,
@@ -121,6 +129,5 @@ async fn put(
 ) -> Result<(), Failure> {
     let body = Body::Sized { content_type, length: content.len() };
     session.send(Request { step, method: Method::PUT, target, body }).await?;
-    session.write(content).await?;
-    session.response(&[201]).await.map(drop)
+    session.write(content).await.map(drop)
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use domain::query::escape;
 use http::Method;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::connection::Connection;
 use super::fleet::LAYERS;
@@ -89,11 +90,6 @@ impl Session {
         Ok(last.expect("an image has layers"))
     }
 
-    /// Lets each further step take `timeout`, if that is longer than the fleet's.
-    pub(super) fn extend_timeout(&mut self, timeout: Duration) {
-        self.step.timeout = self.step.timeout.max(timeout);
-    }
-
     fn fork(&self) -> Session {
         Session {
             progress: self.progress.clone(),
@@ -120,7 +116,9 @@ impl Session {
             let _turn = self.progress.turn_to_connect().await;
             // Boxed, so that a task needs the memory of a TLS handshake only while that runs.
             let opening = Box::pin(Connection::open(&self.progress.fleet));
+            let started = Instant::now();
             self.connection = Some(self.step.wait_for("a connection", opening).await?);
+            self.progress.record_wait("connection", started.elapsed());
         }
         let connection = self.connection.as_mut().expect("the connection is open");
         self.step.wait_for("the request to be read", connection.send(&request, self.authorization.as_deref())).await
@@ -129,7 +127,11 @@ impl Session {
     /// Sends a piece of the request body. Returns false if the registry has stopped reading; its response says why.
     pub(super) async fn write(&mut self, piece: Bytes) -> Result<bool, Failure> {
         let connection = self.connection.as_mut().expect("a request was sent");
-        self.step.wait_for("the body to be read", async move { Ok(connection.write(piece).await.is_ok()) }).await
+        let started = Instant::now();
+        let written =
+            self.step.wait_for("the body to be read", async move { Ok(connection.write(piece).await.is_ok()) }).await;
+        self.progress.record_wait("piece of a body", started.elapsed());
+        written
     }
 
     /// Ends the request, and returns the headers and the small body of the response.
@@ -142,7 +144,9 @@ impl Session {
     /// Ends the request, and leaves the response body unread. Fails unless the status is one of `statuses`.
     pub(super) async fn response_head(&mut self, statuses: &[u16]) -> Result<Head, Failure> {
         let connection = self.connection.as_mut().expect("a request was sent");
+        let started = Instant::now();
         let head = self.step.wait_for("the response headers", connection.response()).await?;
+        self.progress.record_wait(self.step.name, started.elapsed());
         self.is_closing = head.is_last;
         if statuses.contains(&head.status) {
             return Ok(head);
@@ -175,7 +179,10 @@ impl Session {
 
     async fn read(&mut self, length: usize, consume: &mut impl FnMut(&[u8])) -> Result<(), Failure> {
         let connection = self.connection.as_mut().expect("a response has arrived");
-        self.step.wait_for("the response body", connection.read(length, consume)).await
+        let started = Instant::now();
+        let read = self.step.wait_for("the response body", connection.read(length, consume)).await;
+        self.progress.record_wait("piece of a body", started.elapsed());
+        read
     }
 
     /// Fails the current step with `reason` unless `is_expected`.

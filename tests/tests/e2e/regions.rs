@@ -7,4 +7,5 @@ mod push_round_trips;
 mod replication;
 mod residency;
 mod slow_links;
+mod transfer_progress;
 mod wan_latency;

@@ -1,6 +1,7 @@
 //! Pushes, pulls and deletions, and their limits.
 
 mod bounded_memory;
+mod large_clients;
 mod listeners;
 mod pull_counts;
 mod quota_and_retention;

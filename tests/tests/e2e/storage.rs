@@ -8,5 +8,6 @@ mod corruption;
 mod disk_failures;
 mod durability;
 mod index_loss;
+mod large_blobs;
 mod shared_bucket;
 mod store_migration;

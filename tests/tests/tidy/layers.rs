@@ -23,6 +23,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("credentials", 1),
     ("dns", 1),
     ("allocator", 1),
+    ("resumable-hash", 1),
     ("signatures", 1),
     ("archive", 1),
     ("scans", 1),

@@ -44,14 +44,14 @@ fn crates_inherit_versions_and_lints() {
         let manifest: toml::Table =
             toml::from_str(&read(package.manifest_path.as_std_path())).expect("the manifest is TOML");
         let inherits = manifest.get("lints").and_then(|lints| lints.get("workspace")).and_then(toml::Value::as_bool);
-        if package.name.as_str() == "allocator" {
-            // Cargo cannot override one inherited lint, so the only crate with unsafe code repeats the others.
+        if matches!(package.name.as_str(), "allocator" | "resumable-hash") {
+            // Cargo cannot override one inherited lint, so a crate with unsafe code repeats the others.
             let workspace: toml::Table =
                 toml::from_str(&read(&root().join("Cargo.toml"))).expect("the manifest is TOML");
             let mut expected = workspace["workspace"]["lints"].clone();
             expected["rust"]["unsafe_code"] = "deny".into();
             if manifest.get("lints") != Some(&expected) {
-                findings.push(format!("the lints of allocator must be {expected}"));
+                findings.push(format!("the lints of {} must be {expected}", package.name));
             }
         } else if inherits != Some(true) {
             findings.push(format!("{} does not inherit the workspace's lints", package.name));

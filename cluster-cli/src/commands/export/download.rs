@@ -20,7 +20,7 @@ use crate::{Client, Endpoints, Exit, Failure, Progress};
 /// The node scans the prefix before it answers.
 const START: CallOptions = CallOptions { deadline: Duration::from_mins(15), is_write: false };
 const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
-/// Consecutive attempts that complete no file.
+/// Consecutive attempts that get no further than an earlier one.
 const ATTEMPTS_MAX: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const DIGESTS_PER_MESSAGE: usize = 10_000;
@@ -54,7 +54,9 @@ pub(super) fn protocol_failure(reason: &str) -> Failure {
 
 impl Download {
     pub(super) async fn run(&self, mut destination: Option<&mut Destination>) -> Result<Received, Failure> {
-        let (mut attempts, mut files_before) = (0, 0);
+        let mut attempts = 0;
+        // The complete files, and the bytes of the next one.
+        let mut furthest = (0, 0);
         loop {
             let parts = self.endpoints.call(START, &self.requests(destination.as_deref()), Client::export).await;
             let mut parts = parts.map_err(|mut failure| {
@@ -64,7 +66,9 @@ impl Download {
             let result = self.receive(&mut parts, destination.as_deref_mut()).await;
             drop(parts);
             let files = destination.as_ref().map_or(0, |destination| destination.received().len());
-            (attempts, files_before) = (if files > files_before { 1 } else { attempts + 1 }, files);
+            let bytes = destination.as_deref().and_then(Destination::partial).map_or(0, |(_, bytes)| bytes);
+            attempts = if (files, bytes) > furthest { 1 } else { attempts + 1 };
+            furthest = furthest.max((files, bytes));
             match result {
                 Err(failure) if failure.exit == Exit::Unavailable && attempts < ATTEMPTS_MAX => {
                     errln!("{}; resuming", failure.message);

@@ -9,7 +9,7 @@ use registry::blob::ReadError;
 use registry::{AsOf, Consistency};
 
 use super::{blob_headers, requested_ranges, unsatisfiable};
-use crate::byteranges::content_range;
+use crate::byteranges::{MultipartLayout, content_range, merge_ranges};
 use crate::error::{ApiError, Code, HttpResult, Overload};
 use crate::{RequestContext, headers};
 
@@ -42,8 +42,21 @@ pub(super) async fn get(
         return headers::finish(response.header(header::CONTENT_LENGTH, size), Body::empty());
     }
     let blob = blobs.open(&source, digest).await.map_err(failed)?;
-    let (size, response) = (blob.size(), response.header(header::CONTENT_TYPE, "application/octet-stream"));
-    let (response, range) = match requested_ranges(request, &digest, size) {
+    let size = blob.size();
+    let selection = requested_ranges(request, &digest, size);
+    // A blob that is being fetched is read once, so only ascending ranges can be served.
+    if let RangeSelection::Many(ranges) = &selection
+        && blob.supports_ranges()
+        && let [span] = merge_ranges(ranges, u64::MAX)[..]
+        // A read of the whole blob does not wait for its verification, as parts must.
+        && span.bytes() < size
+        && let Some(layout) = MultipartLayout::new(&digest, size, ranges)
+    {
+        let content = blob.read(span).await.map_err(failed)?;
+        return layout.into_response(response, vec![span], content).map_err(|error| ApiError::internal(&error));
+    }
+    let response = response.header(header::CONTENT_TYPE, "application/octet-stream");
+    let (response, range) = match selection {
         RangeSelection::Unsatisfiable => return unsatisfiable(request, as_of, size),
         RangeSelection::One(range) if blob.supports_ranges() => {
             let response = response.status(StatusCode::PARTIAL_CONTENT);

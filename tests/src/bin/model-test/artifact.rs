@@ -6,8 +6,11 @@ use tests::content::Content;
 use tests::image::{Blob, Image, Manifest};
 use tests::registry::{Registry, RegistryError};
 use tests::source_registry::{SourceRegistry, referrer};
+use tests::upload::Upload;
 
 pub(crate) const LAYER_BYTES: u64 = 10_000;
+/// More than two checkpoints of 16 MiB.
+pub(crate) const LARGE_LAYER_BYTES: u64 = 36_000_000;
 
 /// An image, an index with its platforms, or a signature.
 pub(crate) struct Artifact {
@@ -67,7 +70,12 @@ impl Artifact {
 
     pub(crate) async fn push(&self, registry: &Registry, repository: &str, tag: &str) -> Result<(), RegistryError> {
         for blob in self.images.iter().flat_map(|image| &image.blobs) {
-            registry.push_blob(repository, blob).await?;
+            match blob {
+                Blob::Generated(layer) if layer.len() == LARGE_LAYER_BYTES => {
+                    push_with_interruption(registry, repository, layer).await?
+                }
+                _ => drop(registry.push_blob(repository, blob).await?),
+            }
         }
         for platform in self.platforms() {
             registry.put_manifest(repository, &platform.digest, platform).await?;
@@ -90,4 +98,18 @@ impl Artifact {
         }
         Ok(())
     }
+}
+
+/// Breaks the connection in the second chunk, and resumes at the offset that the registry reports.
+async fn push_with_interruption(registry: &Registry, repository: &str, layer: &Content) -> Result<(), RegistryError> {
+    let mut upload = Upload::open(registry, repository, layer).await?;
+    upload.patch(0..LAYER_BYTES).await?;
+    upload.interrupt(LAYER_BYTES..layer.len() * 2 / 3, async {}).await;
+    match upload.offset().await? {
+        Some(offset) if offset >= LAYER_BYTES => upload.patch(offset..layer.len()).await?,
+        offset => {
+            return Err(RegistryError::Unexpected(format!("acknowledged bytes are lost; the offset is {offset:?}")));
+        }
+    }
+    upload.close().await
 }

@@ -108,6 +108,7 @@ const OPERATIONS: &[Operation] = operations! {
     Teams 1 images::delete_and_undo,
     Scans 4 scanning::work,
     Scans 1 images::delete_and_undo,
+    LargeLayers 4 images::push_large,
 };
 
 /// Turns a seed's features on before its first step. Here the number says how often the operation runs.

@@ -54,6 +54,7 @@ pub(crate) enum Feature {
     Promotions,
     Teams,
     Scans,
+    LargeLayers,
 }
 
 pub(crate) struct Swarm {
@@ -74,7 +75,7 @@ impl Swarm {
         let mut random = Random::new(seed);
         let mut weights = BTreeMap::new();
         let rarity = 2 + random.below(2);
-        // These five do not use up random numbers, so that a seed makes its other choices with or without them.
+        // These six do not use up random numbers, so that a seed makes its other choices with or without them.
         if chosen.contains(&Feature::Limits) || chosen.is_empty() && seed.is_multiple_of(3) {
             weights.insert(Feature::Limits, 1);
         }
@@ -90,11 +91,21 @@ impl Swarm {
         if is_on(Feature::Scans, seed % 13 < 4) {
             weights.insert(Feature::Scans, 2);
         }
+        if is_on(Feature::LargeLayers, seed % 17 < 2) {
+            weights.insert(Feature::LargeLayers, 2);
+        }
         let has_siblings = is_on(Feature::Siblings, seed % 5 < 2);
         if has_siblings {
             weights.insert(Feature::Siblings, 2);
         }
-        let decided = [Feature::Limits, Feature::Siblings, Feature::Promotions, Feature::Teams, Feature::Scans];
+        let decided = [
+            Feature::Limits,
+            Feature::Siblings,
+            Feature::Promotions,
+            Feature::Teams,
+            Feature::Scans,
+            Feature::LargeLayers,
+        ];
         for feature in Feature::value_variants().iter().filter(|feature| !decided.contains(feature)) {
             let is_drawn = random.below(if *feature == Feature::Buckets { 6 } else { rarity }) == 0;
             let weight = 1 + random.below(3);

@@ -1,4 +1,4 @@
-//! A rollout by clients that never retry has no failure. The benchmark runs the same loads at full size.
+//! A rollout has no failure. The benchmark runs the same loads at full size.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

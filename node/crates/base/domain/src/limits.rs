@@ -41,6 +41,8 @@ pub const UPLOAD_IDLE_MS: u64 = 300_000;
 /// Bytes of a request that can wait in socket buffers after the client has sent its last byte and started its response
 /// timer: the defaults of Linux allow 4 MiB at the sender and 6 MiB at the receiver.
 pub const SOCKET_BUFFER_BYTES: u64 = 10 * 1024 * 1024;
+/// The largest blob. The part sizes of every kind of bucket are chosen to reach it.
+pub const BLOB_BYTES_MAX: u64 = 1 << 40;
 /// Upper bound for the configurable idle timeout of a request body. An upload's owner waits one minute longer for
 /// forwarded bodies.
 pub const BODY_IDLE_MS_MAX: u64 = 300_000;

@@ -20,11 +20,13 @@ mod object;
 mod schema1;
 pub mod walk;
 
-use document::{Annotations, Descriptor, Document, SchemaVersion, Text};
+use document::{Annotations, BoundedList, Descriptor, Document, SchemaVersion, Text};
 use object::Object;
 
 /// The size of a schema 1 layer, which its manifest does not declare.
 pub const UNKNOWN_SIZE: u64 = u64::MAX;
+/// Clients parse sizes as signed 64-bit integers and could not pull a manifest with a larger one.
+const DESCRIPTOR_SIZE_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// A config, layer or index entry that a manifest references.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +97,10 @@ pub enum Error {
     Ambiguous { media_type: &'static str, field: &'static str },
     #[error("manifest references more than {MANIFEST_CHILDREN_MAX} blobs or manifests")]
     TooManyChildren,
+    #[error("`{field}` in the manifest has {given} entries, at most {MANIFEST_CHILDREN_MAX} are allowed")]
+    TooManyEntries { field: &'static str, given: usize },
+    #[error("a descriptor has a size of {given} bytes, at most {DESCRIPTOR_SIZE_MAX} are allowed")]
+    DescriptorSize { given: u64 },
     #[error("the artifact type has {given} bytes, at most {MEDIA_TYPE_BYTES_MAX} are allowed")]
     ArtifactType { given: usize },
     /// A client that verifies sizes could not pull this manifest.
@@ -132,7 +138,7 @@ pub fn parse(body: &[u8], content_type: Option<&str>) -> Result<Manifest, Error>
     }
     // serde_json accepts invalid UTF-8 in ignored values, but other parsers reject it (RFC 8259 §8.1).
     let text = std::str::from_utf8(body).map_err(|error| Error::Json { detail: error.to_string() })?;
-    let Object(document) = serde_json::from_str::<Object<Document<'_>>>(text).map_err(json_error)?;
+    let document = parse_document(text)?;
     match document.schema_version {
         _ if header.as_deref().is_some_and(is_schema1) => return Ok(schema1::parse(text)?.0),
         Some(SchemaVersion(Ok(2))) => {}
@@ -178,7 +184,7 @@ pub fn digest_of(algorithm: Algorithm, body: &[u8]) -> Digest {
 /// The entries of an index, for referrers stored under a fallback tag. Empty for anything that is not an index.
 pub fn index_entries(body: &[u8]) -> Vec<IndexEntry> {
     let Ok(text) = std::str::from_utf8(body) else { return Vec::new() };
-    let Ok(Object(document)) = serde_json::from_str::<Object<Document<'_>>>(text) else { return Vec::new() };
+    let Ok(document) = parse_document(text) else { return Vec::new() };
     let to_entry = |Object(descriptor): Object<Descriptor<'_>>| {
         Some(IndexEntry {
             digest: descriptor.digest.0.ok()?,
@@ -221,6 +227,28 @@ fn resolve_type(header: Option<String>, body: Option<&str>) -> Result<&'static s
         (Some(header), _) => supported_type(&header),
         (None, Some(body)) => supported_type(body),
         (None, None) => Err(Error::NoType),
+    }
+}
+
+/// Limits are checked after deserialization, so that they are not reported as invalid JSON.
+fn parse_document(text: &str) -> Result<Document<'_>, Error> {
+    let Object(document) = serde_json::from_str::<Object<Document<'_>>>(text).map_err(json_error)?;
+    check_length("layers", &document.layers)?;
+    check_length("manifests", &document.manifests)?;
+    let listed = document.layers.items.iter().chain(&document.manifests.items);
+    for Object(descriptor) in listed.chain(&document.config).chain(&document.subject) {
+        check_length("urls", &descriptor.urls)?;
+        if descriptor.size > DESCRIPTOR_SIZE_MAX {
+            return Err(Error::DescriptorSize { given: descriptor.size });
+        }
+    }
+    Ok(document)
+}
+
+fn check_length<T>(field: &'static str, list: &BoundedList<T>) -> Result<(), Error> {
+    match list.excess {
+        0 => Ok(()),
+        excess => Err(Error::TooManyEntries { field, given: list.items.len() + excess as usize }),
     }
 }
 

@@ -28,8 +28,8 @@ pub enum RangeSelection {
     Unsatisfiable,
 }
 
-/// A request with more ranges gets the full content.
-pub const RANGES_MAX: usize = 128;
+/// A request with more ranges gets the full content. podman aims for at most 1,024 in a partial pull.
+pub const RANGES_MAX: usize = 2048;
 
 /// Optional whitespace around values and list elements (RFC 9110 §5.6.3).
 const SPACES: [char; 2] = [' ', '\t'];
@@ -115,6 +115,6 @@ mod tests {
             parse_range("bytes=0-0, 5-6", 10),
             RangeSelection::Many(vec![ByteRange { start: 0, end: 1 }, ByteRange { start: 5, end: 7 }])
         );
-        assert_eq!(parse_range(&format!("bytes={}", "0-0,".repeat(129)), 10), RangeSelection::Full);
+        assert_eq!(parse_range(&format!("bytes={}", "0-0,".repeat(RANGES_MAX + 1)), 10), RangeSelection::Full);
     }
 }

@@ -36,6 +36,9 @@ pub struct BearerToken {
     /// The actions in scope, by repository.
     #[serde(rename = "a", default)]
     access: BTreeMap<String, String>,
+    /// The holder replaces its token after a 403, but not after a 401.
+    #[serde(rename = "f", skip_serializing_if = "std::ops::Not::not", default)]
+    pub(crate) renews_on_forbidden: bool,
 }
 
 impl BearerToken {
@@ -65,7 +68,7 @@ impl BearerToken {
     /// Creates a token that is valid from now.
     pub(crate) fn new(holder: Option<(String, Revision)>, access: BTreeMap<String, String>) -> BearerToken {
         let holder = holder.map(|(name, generation)| (name, generation.0));
-        BearerToken { holder, expires: now() + LIFETIME.as_secs(), access }
+        BearerToken { holder, expires: now() + LIFETIME.as_secs(), access, renews_on_forbidden: false }
     }
 
     pub(crate) fn sign(&self, signer: &Signer) -> String {
@@ -74,8 +77,12 @@ impl BearerToken {
 
     /// Checks the signature and expiry. Requests that continue an upload get a longer grace period.
     pub(crate) fn verify(signer: &Signer, text: &str, is_upload: bool) -> Option<BearerToken> {
-        let token: BearerToken = serde_json::from_slice(&signer.verify(text)?).ok()?;
-        unless_expired(token, is_upload)
+        unless_expired(BearerToken::decode(signer, text)?, is_upload)
+    }
+
+    /// Checks only the signature, so the result must not authenticate a request.
+    pub(crate) fn decode(signer: &Signer, text: &str) -> Option<BearerToken> {
+        serde_json::from_slice(&signer.verify(text)?).ok()
     }
 }
 
@@ -152,7 +159,7 @@ mod tests {
         assert_eq!(flags(token.actions("team/app")), (true, true, false));
         assert_eq!(flags(token.actions("team")), (false, false, false));
         let is_valid = |seconds: u64, is_upload| {
-            let token = BearerToken { holder: None, expires: now() - seconds, access: access.clone() };
+            let token = BearerToken { expires: now() - seconds, access: access.clone(), ..BearerToken::default() };
             BearerToken::verify(&signer, &token.sign(&signer), is_upload).is_some()
         };
         assert!(is_valid(30, false), "clock skew is tolerated");

@@ -32,6 +32,8 @@ pub struct TokenRequest<'a> {
     pub wants_refresh_token: bool,
     /// A name in `scopes` may be the name of a repository at an upstream.
     pub has_upstreams: bool,
+    /// The client replaces its token after a 403, but not after a 401.
+    pub renews_on_forbidden: bool,
 }
 
 pub struct IssuedTokens {
@@ -71,8 +73,16 @@ impl Authorizer {
             .as_ref()
             .filter(|(name, _)| should_issue_refresh_token(&access, name, caller, request))
             .map(|(name, generation)| refresh::issue(&signer, name, *generation, clock::wall_ms() / 1000));
-        let access_token = BearerToken::new(holder, granted_scopes(&access, &client, request)).sign(&signer);
-        Ok(IssuedTokens { access_token, expires_in: LIFETIME, refresh_token })
+        let mut token = BearerToken::new(holder, granted_scopes(&access, &client, request));
+        token.renews_on_forbidden = request.renews_on_forbidden;
+        Ok(IssuedTokens { access_token: token.sign(&signer), expires_in: LIFETIME, refresh_token })
+    }
+
+    /// Whether the caller's token, which may have expired, was issued with [`TokenRequest::renews_on_forbidden`].
+    pub fn should_challenge_with_forbidden(&self, caller: &Caller<'_>) -> bool {
+        let Credentials::Bearer(text) = caller.credentials else { return false };
+        let token = self.registry.token_signer().ok().and_then(|signer| BearerToken::decode(&signer, text));
+        token.is_some_and(|token| token.renews_on_forbidden)
     }
 
     async fn authenticate_for_token(

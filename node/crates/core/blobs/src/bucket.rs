@@ -12,7 +12,7 @@
 //! ```
 //!
 //! The data of a large blob is keyed by copy id, because its upload may start before the digest is known. The backend
-//! never copies or renames objects, ignores entity tags, and never deletes blob data based on a listing alone.
+//! never copies or renames objects, needs no entity tags, and never deletes blob data based on a listing alone.
 //!
 //! ```text
 //! folder           named objects outside a blob store
@@ -22,6 +22,8 @@
 //! check            the list of probes, and how they are run
 //! probe            the individual probes
 //! multipart        multipart uploads
+//! open_uploads     which multipart uploads exist; cleanup of abandoned ones
+//! part_queue       which parts to send next
 //! parts            how a blob is split into parts
 //! integrity        verification of written objects
 //! object           range reads of one object
@@ -29,6 +31,7 @@
 //! errors           classification and formatting of errors
 //! object_keys      object keys
 //! driver           clients for each provider
+//! file_part        parts that are streamed from their file
 //! credentials      reloading of the credentials file
 //! profile          the syntax of credentials files
 //! interceptor      observes and corrupts requests for probes
@@ -41,13 +44,16 @@ mod circuit_breaker;
 mod credentials;
 mod driver;
 mod errors;
+mod file_part;
 mod folder;
 mod integrity;
 mod interceptor;
 mod multipart;
 mod object;
 mod object_keys;
+mod open_uploads;
 mod ownership;
+mod part_queue;
 mod parts;
 mod probe;
 mod profile;
@@ -78,6 +84,7 @@ use runtime::threads::{expect_long_step, report_responsive};
 use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 
+use self::integrity::Expected;
 use crate::disk::{
     Backend, ClassifyUploads, IsPinned, OpenFile, ReplicaEntry, Source, StoreMarker, if_exists, parse_prefix,
     prefix_number,
@@ -91,11 +98,14 @@ use driver::{AdminClient, BucketClients, Driver, IntegrityClients, IntegrityMode
 use errors::{is_normal_response, to_io_error, to_write_error};
 pub use folder::{BucketFolder, FolderUpload};
 use interceptor::Interceptor;
-use multipart::MultipartUploads;
+pub(crate) use multipart::{MultipartUpload, SavedUpload};
 use object::ObjectSource;
-use object_keys::{Entry, ObjectKeys, SINGLE_BYTES_MAX};
+pub(crate) use object_keys::SINGLE_BYTES_MAX;
+use object_keys::{Entry, ObjectKeys};
+use open_uploads::OpenUploads;
 pub(crate) use ownership::OwnershipError;
 pub use ownership::{format, storage_kind};
+pub(crate) use part_queue::Backlog;
 pub use reader::BucketReader;
 
 /// Memory limit for data in flight to the bucket, across all uploads.
@@ -124,7 +134,7 @@ pub(crate) struct Bucket {
     /// Memory budget for uploads, one permit per MiB.
     memory: Arc<Semaphore>,
     threads: ThreadPool,
-    uploads: Arc<MultipartUploads>,
+    uploads: Arc<OpenUploads>,
     admin: AdminClient,
     /// Multipart uploads that failed or that an earlier process left unfinished.
     abandoned: Arc<Mutex<BTreeSet<ReplicaId>>>,
@@ -207,6 +217,11 @@ impl Bucket {
         Bucket { keys, expected: Some(identity), ..self }
     }
 
+    /// The bytes of all parts that this process has stored.
+    pub(crate) fn stored_part_bytes(&self) -> u64 {
+        self.uploads.stored_bytes.load(Ordering::Relaxed)
+    }
+
     /// A client for another store in the same bucket.
     fn for_section(&self, section: BucketSection) -> Bucket {
         Bucket { keys: self.keys.for_section(section), expected: None, ..self.clone() }
@@ -214,7 +229,7 @@ impl Bucket {
 
     /// Tracks multipart uploads with marker files in the given directory, and loads the markers of earlier processes.
     pub(crate) fn with_marker_directory(self, directory: &FsPath) -> io::Result<Bucket> {
-        let uploads = MultipartUploads::with_marker_directory(directory.to_path_buf());
+        let uploads = OpenUploads::with_marker_directory(directory.to_path_buf());
         let abandoned = Arc::new(Mutex::new(uploads.list_markers()?));
         Ok(Bucket { uploads: Arc::new(uploads), abandoned, ..self })
     }
@@ -375,8 +390,7 @@ impl Backend for Bucket {
             file.read_exact_at(&mut bytes, 0)?;
             self.put(&self.keys.blob(&digest, copy), bytes.into())?;
         } else {
-            self.put_large(&file, copy, size)?;
-            self.commit_large(committed)?;
+            self.put_large(&Arc::new(file), copy, size)?.commit(committed)?;
         }
         if is_active(Bug::TrustLists) {
             self.large_size(&digest, copy)?;
@@ -390,10 +404,11 @@ impl Backend for Bucket {
     }
 
     fn matches_staged(&self, staged: &FsPath, committed: &CommittedBlob) -> io::Result<bool> {
-        // The staged file is only deleted after verification.
-        let Some(file) = if_exists(File::open(staged))? else { return Ok(true) };
+        // The pointer of a large replica is written after verification, and any staged file is deleted after it.
+        let unverified = if_exists(File::open(staged))?.filter(|_| committed.size <= SINGLE_BYTES_MAX);
+        let Some(file) = unverified else { return Ok(true) };
         let key = self.keys.data(&committed.digest, committed.copy, committed.size);
-        self.run_write(self.read_back(&key, &file, committed.size)).map_err(to_write_error)
+        self.run_write(self.read_back(&key, Expected::File(&file), 0..committed.size)).map_err(to_write_error)
     }
 
     fn sync_prefix(&self, _digest: &Digest) -> io::Result<()> {
@@ -457,18 +472,6 @@ impl Backend for Bucket {
         // With the wrong bucket, the replicas of other members would be reported as missing.
         self.require_ownership()?;
         Ok(Arc::new(self.for_section(section)))
-    }
-
-    fn upload_ahead(&self, copy: ReplicaId, staged: &Arc<OpenFile>, written: u64, announced: u64) -> bool {
-        self.send_parts(copy, staged, written, announced)
-    }
-
-    fn is_uploading(&self, copy: ReplicaId) -> bool {
-        self.uploads.contains(copy)
-    }
-
-    fn abort_upload(&self, copy: ReplicaId) {
-        self.abort_in_background(copy);
     }
 
     fn clean_up(&self, classify: ClassifyUploads<'_>) -> io::Result<()> {

@@ -20,11 +20,12 @@ pub(crate) use backend::{Backend, ClassifyUploads, IsPinned, ReplicaEntry};
 pub(crate) use errors::{BucketUnavailable, WriteError, is_bucket_unavailable, is_transient, is_unreadable};
 #[cfg(test)]
 pub(crate) use files::DIRECTORY_SYNCS;
-pub(crate) use files::{if_exists, make_directory, sync_directory, sync_written, write_synced};
+pub(crate) use files::{allocated_bytes, if_exists, make_directory, sync_directory, sync_written, write_synced};
 pub(crate) use identity::{StoreMarker, encode_identity, parse_identity, read_identity, refuse_newer};
 pub(crate) use layout::{
-    ALGORITHMS, DataName, Layout, MIGRATION_PREFIX, PREFIXES, StagingName, blob_key, chunk_hashes_key, parse_data,
-    parse_download, parse_fetch, parse_prefix, parse_staged, parse_suspect, prefix_number,
+    ALGORITHMS, DataName, JOURNAL_EXTENSION, Layout, MIGRATION_PREFIX, PREFIXES, StagingName, blob_key,
+    chunk_hashes_key, parse_data, parse_download, parse_fetch, parse_prefix, parse_staged, parse_suspect,
+    prefix_number,
 };
 pub(crate) use local::LocalBackend;
 pub(crate) use open_file::OpenFile;

@@ -41,11 +41,6 @@ impl FairSemaphore {
         Arc::clone(&self.permits).acquire_owned().await.ok()
     }
 
-    /// The number of the tenant's pending calls of [`FairSemaphore::acquire`].
-    pub(crate) fn waiters(&self, tenant: TenantId) -> usize {
-        self.places.lock().get(&tenant).map_or(0, Weak::strong_count)
-    }
-
     fn places_of(&self, tenant: TenantId) -> Arc<Semaphore> {
         let mut by_tenant = self.places.lock();
         if let Some(places) = by_tenant.get(&tenant).and_then(Weak::upgrade) {

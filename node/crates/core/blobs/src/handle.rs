@@ -1,7 +1,7 @@
 //! The public API of the blob store.
 
-mod downloads;
 mod leftovers;
+mod transfers;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -11,7 +11,7 @@ use boxed::boxed;
 use bytes::Bytes;
 use domain::fair_share::Client;
 use domain::injected::{Bug, is_active};
-use domain::{Blake3Root, ByteRange, Digest, ReplicaId, RepositoryName, StoreId};
+use domain::{Algorithm, Blake3Root, ByteRange, Digest, ReplicaId, RepositoryName, StoreId};
 use runtime::{OpaqueArc, Tasks, ThreadPool};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -25,12 +25,13 @@ pub use crate::pins::{Pin, RemovalClaim};
 use crate::read::{Audience, Queue, Readers};
 pub use crate::read::{BlobReader, RemoteSource};
 use crate::sketch::{self, Sketch};
+pub use crate::staging::UploadReader;
+pub use crate::staging::journal::CHECKPOINT_BYTES;
 use crate::store::{Config, OpenError, Store};
 use crate::transfer::Transfers;
 pub use crate::transfer::{IncomingBlob, Spool, SpoolReader, StagedReader, StagedReplica, VerifiedSpool};
-pub use crate::upload::UploadReader;
 use crate::upload::{AppendRequest, Uploads};
-use crate::{maintenance, read, replicas, transfer, upload};
+use crate::{maintenance, read, replicas, upload};
 
 /// The size of the disk I/O thread pool. A disk serves many requests concurrently, and batches concurrent syncs.
 const THREADS_MAX: usize = 256;
@@ -209,9 +210,27 @@ impl Handle {
     pub async fn uploads(&self) -> Vec<OpenUpload> {
         upload::list(&self.0.uploads).await
     }
-    /// Hints at the size that an upload will have after the next request. Only used to size multipart uploads.
+    /// Announces the size that an upload will have after the next request, which fails early if that cannot fit.
     pub fn announce_upload_size(&self, session: SessionKey, bytes: u64) {
         upload::announce_size(&self.0.uploads, session, bytes);
+    }
+
+    /// Without this, a chunked upload whose digest is not SHA-256 is read again at its end.
+    pub fn announce_upload_algorithm(&self, session: SessionKey, algorithm: Algorithm) {
+        upload::announce_algorithm(&self.0.uploads, session, algorithm);
+    }
+
+    /// If a restart has interrupted a request, advances the session to that request's last checkpoint. Call this when
+    /// the client asks for the offset. A client that only repeats its request must find the offset unchanged.
+    #[boxed]
+    pub async fn recover_upload(&self, session: SessionKey) -> Result<(), UploadError> {
+        upload::recover(&self.0.uploads, session).await
+    }
+
+    /// The length of a session's staging file, including unacknowledged bytes.
+    #[boxed]
+    pub async fn staged_upload_bytes(&self, session: SessionKey) -> u64 {
+        self.0.store.run_io(move |store| Ok(std::fs::metadata(store.layout.upload(session))?.len())).await.unwrap_or(0)
     }
     /// The tenant that opened a session. Unknown after a restart.
     pub fn upload_tenant(&self, session: SessionKey) -> TenantId {
@@ -288,29 +307,7 @@ impl Handle {
     /// Opens a session's staged data for reading. None if it has no staging file.
     #[boxed]
     pub async fn read_upload(&self, session: SessionKey) -> Result<Option<UploadReader>, UploadError> {
-        Ok(UploadReader::open(&self.0.store, session).await?)
-    }
-    /// Creates a file for the bytes of an upload that is running in another member.
-    #[boxed]
-    pub async fn stage_replica(&self) -> Result<StagedReplica, UploadError> {
-        StagedReplica::create(&self.0.transfers, None).await
-    }
-    /// Creates a file for a blob from another registry, if the disk has space for `size` bytes.
-    #[boxed]
-    pub async fn spool(&self, digest: Digest, size: u64) -> Result<Spool, UploadError> {
-        Spool::create(&self.0.transfers, digest, size).await.map_err(|error| self.with_space_details(error))
-    }
-    /// Reads the start of a written range, as [`Handle::read_for_client`] would, and checks that the disk returns what
-    /// was written.
-    #[boxed]
-    pub async fn read_spool(&self, reader: &SpoolReader, range: ByteRange) -> Result<Bytes, ReadError> {
-        reader.read_piece(&self.0.client_reads.context, range).await
-    }
-    /// Whether [`Handle::receive_blob`] would find bytes of this blob to resume from.
-    #[boxed]
-    pub async fn has_partial_transfer(&self, digest: Digest) -> bool {
-        let length = self.0.store.run_io(move |store| Ok(std::fs::metadata(store.layout.fetch(&digest))?.len()));
-        length.await.is_ok_and(|length| length > 0)
+        Ok(upload::read(&self.0.uploads, session).await?)
     }
     /// Deletes sessions older than `expiry_ms` in cluster time, and returns their number.
     #[boxed]
@@ -485,18 +482,6 @@ impl Handle {
         let ReplicaDescriptor { digest, copy, size, .. } = replica;
         let length = self.0.store.run_io(move |store| store.backend_for(&replica)?.length(&digest, copy, Some(size)));
         Ok(length.await.map_err(ReadError::storage)? == Some(size))
-    }
-    /// Starts a verified transfer into staging, after checking `chunk_hashes` (32 bytes each) against `root`. Resumes
-    /// an interrupted transfer of the same digest if its staged data remains.
-    #[boxed]
-    pub async fn receive_blob(
-        &self,
-        digest: Digest,
-        size: u64,
-        root: Blake3Root,
-        chunk_hashes: Bytes,
-    ) -> Result<IncomingBlob, UploadError> {
-        transfer::begin(&self.0.transfers, digest, size, root, chunk_hashes).await
     }
     /// Deletes a replica and its chunk hashes, if present. Returns false if it is pinned. After a power failure it may
     /// reappear in the inventory as an orphan.

@@ -3,10 +3,8 @@
 mod cache;
 mod checksums;
 mod chunks;
-mod digest;
 
 pub(crate) use cache::ChunkHashCache;
 pub(crate) use checksums::{ChecksumTable, Checksums, GrowingChecksums, SLICE_BYTES, slice_index};
-pub(crate) use chunks::{ChunkHasher, HASH_BYTES, HasherCheckpoint, chunk_range};
+pub(crate) use chunks::{ChunkHasher, HASH_BYTES, chunk_hash, chunk_range};
 pub use chunks::{ChunkHashes, chunk_count};
-pub(crate) use digest::HashState;

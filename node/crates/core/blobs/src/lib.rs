@@ -8,6 +8,7 @@
 //! handle                            the public API
 //! maintenance                       background tasks
 //! upload, transfer                  client uploads; transfers from peers
+//! staging                           hashes, syncs, uploads and checkpoints a blob while it arrives
 //! read                              verified reads, shared by any number of readers
 //! replicas                          deletion, quarantine and scrubbing of replicas
 //! migration                         moves a store to another disk or bucket
@@ -37,6 +38,7 @@ mod pipeline;
 mod read;
 mod replicas;
 pub mod sketch;
+mod staging;
 mod store;
 mod transfer;
 mod upload;

@@ -10,6 +10,7 @@ use runtime::threads::expect_long_step;
 use runtime::{TaskKind, Tasks};
 
 use crate::bucket::{Bucket, BucketConfig};
+use crate::staging::journal;
 use crate::store::{Config, Store};
 use crate::transfer::Transfers;
 use crate::upload;
@@ -105,15 +106,15 @@ async fn poll_recovery(store: &Arc<Store>, bucket: &Bucket) {
     }
 }
 
-/// Returns which of `wanted` are in the inventory, and which replicas finalized uploads may still commit. The uploads
+/// Returns which of `wanted` are in the inventory, and which replicas staged uploads may still commit. The uploads
 /// are read first, so one that finishes in between shows up in the inventory.
 fn classify_uploads(
     store: &Store,
     wanted: &BTreeSet<ReplicaId>,
 ) -> io::Result<(BTreeSet<ReplicaId>, BTreeSet<ReplicaId>)> {
-    let pending = upload::finalized_copy_ids(&store.layout)?;
+    let pending = &journal::saved_uploads(&store.layout)? | &upload::finalized_copy_ids(&store.layout)?;
     let (mut found, mut last) = (BTreeSet::new(), None);
-    while !wanted.is_empty() {
+    while !wanted.is_subset(&pending) {
         let page = store.inventory.page(last, PAGE)?;
         found.extend(page.iter().map(|(_, copy, _)| *copy).filter(|copy| wanted.contains(copy)));
         match page.last() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use domain::fair_share::Client;
+use domain::limits::BLOB_BYTES_MAX;
 use domain::{Blake3Root, Digest, MemberId, ReplicaId, RepositoryName};
 use futures_util::Stream;
 
@@ -150,6 +151,8 @@ pub enum UploadError {
     /// Too many sessions are open. HTTP 429.
     #[error("too many uploads are open on this node")]
     TooMany,
+    #[error("a blob can have at most {} TiB; split the content into several layers", BLOB_BYTES_MAX >> 40)]
+    TooLarge,
     /// Free space has dropped to the reserve. HTTP 503.
     #[error("the region's blob storage is full: {free} bytes free, {reserve} are kept in reserve")]
     Full { free: u64, reserve: u64 },

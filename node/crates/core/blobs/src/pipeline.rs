@@ -52,10 +52,15 @@ impl<S: Send + 'static> PipelineStage<S> {
         result
     }
 
-    /// Waits for the running job and returns the state, which is `None` after a panic.
-    pub(crate) async fn finish(mut self) -> (Option<S>, Result<(), WriteError>) {
-        let result = self.flush().await;
-        (self.state, result)
+    /// Waits for the running job, and returns the state.
+    pub(crate) async fn state(&mut self) -> Result<&S, WriteError> {
+        self.flush().await?;
+        self.state.as_ref().ok_or_else(lost_job_error)
+    }
+
+    pub(crate) async fn finish(mut self) -> Result<S, WriteError> {
+        self.flush().await?;
+        self.state.ok_or_else(lost_job_error)
     }
 }
 

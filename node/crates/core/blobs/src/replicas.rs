@@ -13,7 +13,7 @@ use crate::hash::ChunkHashes;
 use crate::model::{ReadError, ReplicaDescriptor};
 use crate::pins::RemovalClaim;
 use crate::store::Store;
-pub(crate) use rehash::rehash;
+pub(crate) use rehash::{read_pieces, rehash};
 pub(crate) use scrub::scrub;
 
 /// See [`crate::Handle::probe`].

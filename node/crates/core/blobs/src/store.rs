@@ -2,7 +2,7 @@
 
 use std::fs::{File, TryLockError};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::disk::{
 };
 use crate::hash::{ChecksumTable, ChunkHashCache};
 use crate::inventory::Inventory;
-use crate::model::{CommittedBlob, ReplicaDescriptor, UploadError};
+use crate::model::{ReplicaDescriptor, UploadError};
 use crate::pins::Pins;
 
 #[derive(Clone, Debug)]
@@ -209,11 +209,6 @@ impl Store {
     /// The backend that holds a replica, which may be another member's section of the bucket.
     pub(crate) fn backend_for(&self, replica: &ReplicaDescriptor) -> io::Result<Arc<dyn Backend>> {
         replica.section.map_or_else(|| Ok(Arc::clone(&self.backend)), |section| self.backend.shared_section(section))
-    }
-
-    /// Commits a staged file as a replica, and adds it to the inventory. Blocks.
-    pub(crate) fn commit_staged(&self, staged: &Path, blob: &CommittedBlob) -> io::Result<()> {
-        self.backend.commit_staged(staged, blob).map(|()| self.inventory.insert(blob.digest, blob.copy, blob.size))
     }
 
     /// Runs blocking or CPU-heavy work on the store's thread pool. The work continues if the caller is cancelled. A

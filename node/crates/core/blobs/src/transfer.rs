@@ -1,5 +1,6 @@
 //! Transfers of blobs from other members and registries into this store.
 
+mod claimed_file;
 mod incoming;
 mod replica;
 mod spool;
@@ -8,6 +9,7 @@ mod transfers;
 
 pub use incoming::IncomingBlob;
 pub(crate) use incoming::begin;
+pub(crate) use replica::Resume;
 pub use replica::StagedReplica;
 pub use spool::{Spool, SpoolReader, VerifiedSpool};
 pub use staged::StagedReader;

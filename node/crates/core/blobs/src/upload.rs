@@ -4,21 +4,20 @@ mod append;
 mod batch;
 mod empty_sessions;
 mod finalize;
-mod pacing;
-mod reader;
+
 mod record;
 mod sessions;
 mod small;
 mod table;
 mod uploads;
-mod writer;
 
 pub(crate) use append::{AppendRequest, append};
 pub(crate) use finalize::{append_and_complete, complete};
-pub use reader::UploadReader;
+
 #[cfg(test)]
 pub(crate) use sessions::ensure_committed;
 pub(crate) use sessions::{
-    announce_size, cancel, create, expire, finalized_copy_ids, finish, list, mark_moved, status, tenant,
+    announce_algorithm, announce_size, cancel, create, expire, finalized_copy_ids, finish, list, mark_moved, read,
+    recover, status, tenant,
 };
 pub(crate) use uploads::Uploads;

@@ -15,8 +15,6 @@ use crate::model::TenantId;
 /// Unsynced bytes at which an idle disk starts a sync. The client waits for whatever is left at the end, so the disk
 /// must work while the body arrives. A slow disk gets larger steps, because only one sync runs at a time.
 const EAGER_SYNC_BYTES: u64 = 2 * 1024 * 1024;
-/// Bytes that a throttled writer writes between background syncs.
-const SYNC_BYTES: u64 = 32 * 1024 * 1024;
 /// The unsynced bytes that concurrent writers share. Without a limit, the kernel would write gigabytes at once, and a
 /// sync of the Raft log would wait behind them.
 const SHARED_UNSYNCED_BYTES: u64 = 256 * 1024 * 1024;
@@ -41,18 +39,8 @@ impl Writeback {
         self.unsynced >= EAGER_SYNC_BYTES && self.running.as_ref().is_none_or(JobHandle::is_finished)
     }
 
-    /// Starts a sync if enough is unsynced and none is running. Never waits for the disk.
-    pub(crate) async fn record_write(&mut self, bytes: u64) -> io::Result<()> {
-        self.unsynced += bytes;
-        if self.should_sync_early() {
-            self.wait().await?;
-            self.start(None);
-        }
-        Ok(())
-    }
-
-    /// Like [`Writeback::record_write`], for one of `writers` whose syncs each need a permit. Waits for the disk only
-    /// once this writer has used up its share of the unsynced bytes.
+    /// Starts a sync if enough is unsynced, for one of `writers` whose syncs each need a permit. Waits for the disk
+    /// only once this writer has used up its share of the unsynced bytes.
     pub(crate) async fn record_shared_write(
         &mut self,
         bytes: u64,
@@ -75,14 +63,16 @@ impl Writeback {
         Ok(())
     }
 
-    /// Starts a sync if enough is unsynced, after waiting for the previous one. This slows the writer to the disk's
-    /// speed, and bounds the unsynced data.
-    pub(crate) async fn record_write_throttled(&mut self, bytes: u64) -> io::Result<()> {
-        self.unsynced += bytes;
-        if self.unsynced >= SYNC_BYTES {
-            self.wait().await?;
-            self.start(None);
-        }
+    /// Waits for the previous sync, and starts another that `then` follows. This slows the writer to the disk's speed.
+    pub(crate) async fn sync_then(
+        &mut self,
+        bytes: u64,
+        then: impl FnOnce(&OpenFile) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        self.wait().await?;
+        self.unsynced = 0;
+        let file = Arc::clone(&self.file);
+        self.running = Some(self.threads.start(move || sync_written(&file, bytes).and_then(|()| then(&file))));
         Ok(())
     }
 
@@ -94,7 +84,7 @@ impl Writeback {
         }));
     }
 
-    async fn wait(&mut self) -> io::Result<()> {
+    pub(crate) async fn wait(&mut self) -> io::Result<()> {
         let Some(running) = self.running.as_mut() else { return Ok(()) };
         // Keep the job until it completes. The kernel reports a sync error only once, and this future may be cancelled.
         let synced = running.await;
@@ -116,16 +106,6 @@ impl Writeback {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn idle_disk_starts_syncing_before_a_full_step() {
-        let file = Arc::new(tempfile::tempfile().unwrap().into());
-        let mut writeback = Writeback::new(&ThreadPool::new("test", 1), &file);
-        writeback.record_write(EAGER_SYNC_BYTES - 1).await.unwrap();
-        assert!(writeback.running.is_none());
-        writeback.record_write(1).await.unwrap();
-        assert!(writeback.running.is_some() && writeback.unsynced == 0);
-    }
 
     #[tokio::test]
     async fn one_of_many_writers_waits_for_a_sync_once_its_share_is_unsynced() {
@@ -152,13 +132,11 @@ mod tests {
         let mut writeback = Writeback::new(&threads, &file);
         let (release, held) = std::sync::mpsc::channel::<()>();
         let hanging = threads.start(move || held.recv().is_err());
-        writeback.record_write_throttled(SYNC_BYTES - 1).await.unwrap();
-        assert!(writeback.running.is_none());
-        writeback.record_write_throttled(1).await.unwrap();
+        writeback.sync_then(1, |_| Ok(())).await.unwrap();
         assert!(writeback.running.is_some() && writeback.unsynced == 0, "a sync runs in the background");
-        writeback.record_write(SYNC_BYTES - 1).await.unwrap();
+
         {
-            let mut waiting = std::pin::pin!(writeback.record_write_throttled(1));
+            let mut waiting = std::pin::pin!(writeback.sync_then(1, |_| Ok(())));
             assert!(futures_util::poll!(&mut waiting).is_pending(), "the previous sync is still running");
             drop(release);
             waiting.await.unwrap();

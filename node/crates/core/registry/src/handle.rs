@@ -114,8 +114,15 @@ impl Handle {
             requests,
             owner_wait_max,
         );
-        let manifests =
-            Manifests::new(metadata.clone(), replication.clone(), durability_wait_max, serve_stale_head, pulls, gates);
+        let manifests = Manifests::new(
+            metadata.clone(),
+            replication.clone(),
+            durability_wait_max,
+            serve_stale_head,
+            pulls,
+            gates,
+            uploads.pacer(),
+        );
         let manifests = Arc::new(manifests);
         let ingester = Ingester {
             metadata: metadata.clone(),

@@ -19,9 +19,6 @@ use crate::read::MetadataClient;
 use crate::upload::pins::{self, Pins};
 pub use replication::handle::{DeferredFetch, FetchError};
 
-/// The limit for a blob whose size is not known in advance.
-const UNSIZED_BYTES_MAX: u64 = 128 << 30;
-
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]
@@ -131,7 +128,10 @@ impl Ingester {
             }
             None => self.store.spool(digest, size.unwrap_or(0)).await?,
         };
-        spool.append(body, size.unwrap_or(UNSIZED_BYTES_MAX)).await?.map_err(|detail| Error::Source { detail })?;
+        spool
+            .append(body, size.unwrap_or(domain::limits::BLOB_BYTES_MAX))
+            .await?
+            .map_err(|detail| Error::Source { detail })?;
         let given = spool.length();
         if let Some(expected) = size.filter(|expected| *expected != given) {
             spool.discard();

@@ -79,12 +79,15 @@ impl ActivePush {
         self.client == ClientTimeout::Never && self.tracker.overtime_max.is_some()
     }
 
+    fn is_in_burst(&self, load: &Load) -> bool {
+        load.active >= BURST_REQUESTS_MIN || load.last_burst.is_some_and(|time| self.started <= time + BURST_AFTERMATH)
+    }
+
     /// True if the request may continue although its response is due. A manifest's wait for durability checks its own
     /// progress.
     pub fn may_wait_longer(&self) -> bool {
         let load = self.tracker.load.lock();
-        let is_in_burst = load.active >= BURST_REQUESTS_MIN
-            || load.last_burst.is_some_and(|time| self.started <= time + BURST_AFTERMATH);
+        let is_in_burst = self.is_in_burst(&load);
         let is_worth_waiting = match (self.kind, self.client) {
             (PushKind::Blob, _) => is_in_burst && load.last_upload.is_some_and(|time| time.elapsed() < PROGRESS_WITHIN),
             (PushKind::Manifest, ClientTimeout::Never) => true,
@@ -95,10 +98,12 @@ impl ActivePush {
     }
 
     /// True if a manifest may still wait for replication, although that wait was `due` to end. An unknown client may
-    /// never retry, and on a slow link the end of its last layer is still replicating.
+    /// never retry, and on a slow link the end of its last layer is still replicating. In a burst, a client with a
+    /// short timeout could run out of retries.
     pub fn claim_grace(&self, due: Instant) -> bool {
         let grace = self.overtime_max().min(SHORT_OVERTIME_MAX);
-        let is_granted = self.client == ClientTimeout::Unknown && (due..due + grace).contains(&clock::now());
+        let is_eligible = self.client == ClientTimeout::Unknown || self.is_in_burst(&self.tracker.load.lock());
+        let is_granted = is_eligible && (due..due + grace).contains(&clock::now());
         if is_granted {
             self.grace.get_or_init(|| grace);
         }
@@ -197,5 +202,12 @@ mod tests {
         others[0].record_upload();
         assert_eq!([PushKind::Blob, PushKind::Manifest].map(|kind| may_wait_longer(&tracker, kind)), [[false; 3]; 2]);
         assert!(!tracker.begin(PushKind::Blob, ClientTimeout::Never).is_patient());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn client_with_a_short_timeout_gets_the_grace_in_a_burst() {
+        let tracker = PushTracker::new(Some(OVERTIME_MAX));
+        let _others = burst(&tracker);
+        assert!(tracker.begin(PushKind::Manifest, ClientTimeout::Short).claim_grace(clock::now()));
     }
 }

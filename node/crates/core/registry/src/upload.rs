@@ -34,6 +34,7 @@ use state::outcome::Refusal;
 use state::scope::ReadTarget;
 
 use crate::fault::{self, ReadFault, WriteFault};
+use crate::pacing::Pacer;
 use crate::read::{MetadataClient, ReadOptions};
 use crate::{blob, listing};
 pub use model::{BlobCommit, Body, BodyError, CloseRequest, DigestMismatch, Error, MountOutcome, Patch, Session};
@@ -69,6 +70,8 @@ impl Uploads {
     ) -> Self {
         let local = LocalSessions::new(metadata.clone(), blobs.clone(), replication.clone(), tasks.clone());
         tasks.spawn(TaskKind::Worker, "pins", local.clone().run_pin_cleanup(tasks.token()));
+        let pacing = tasks.token().run_until_cancelled_owned(local.pacer.clone().run());
+        tasks.spawn(TaskKind::Worker, "pacing", async { pacing.await.unwrap_or_default() });
         let (id_signer, owner_activity) = Default::default();
         Uploads { metadata, blobs, replication, local, requests, id_signer, owner_wait_max, owner_activity }
     }
@@ -80,6 +83,10 @@ impl Uploads {
 
     pub(crate) fn pins(&self) -> pins::Pins {
         self.local.pins.clone()
+    }
+
+    pub(crate) fn pacer(&self) -> Pacer {
+        self.local.pacer.clone()
     }
 
     fn node(&self) -> NodeId {
@@ -144,6 +151,13 @@ impl Uploads {
         let created = self.create_when_free(repository, uploader).await;
         let key = created.map_err(|error| map_upload_error(error, &self.metadata.member()))?;
         self.session(SessionId { key, node: self.node() }, repository, 0)
+    }
+
+    /// Lets a new session hash its bytes with the algorithm that its digest will have.
+    pub fn announce_algorithm(&self, session: &Session, algorithm: domain::Algorithm) {
+        if let Some(key) = domain::upload_id::parse_uuid(&session.uuid) {
+            self.blobs.announce_upload_algorithm(SessionKey(key), algorithm);
+        }
     }
 
     /// At the session limit, waits for another session to end.

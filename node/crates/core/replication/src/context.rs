@@ -5,6 +5,7 @@ use std::sync::Arc;
 use domain::NodeId;
 use runtime::Tasks;
 use runtime::clock::{self, Instant};
+use tokio::sync::watch;
 
 use crate::model::config::Config;
 use crate::model::metadata::Peer;
@@ -29,6 +30,8 @@ pub(crate) struct Context {
     pub(crate) tasks: Tasks,
     pub(crate) traces: Arc<BlobTraces>,
     pub(crate) unrecorded: Arc<UnrecordedFiles>,
+    /// Counts the streams that send uploads from this node: each holds one subscription.
+    pub(crate) upload_streams: watch::Sender<()>,
     nodes: Arc<NodeCache>,
     started: Instant,
 }
@@ -43,6 +46,7 @@ impl Context {
             tasks,
             traces: Arc::default(),
             unrecorded: Arc::default(),
+            upload_streams: watch::Sender::new(()),
             started: clock::now(),
         }
     }

@@ -1,4 +1,5 @@
-//! Replicates a blob while it is being uploaded, to the members that its durability needs.
+//! Replicates a blob while it is being uploaded, to the members that its durability needs. The first of them relays
+//! a large blob to the other regions of its placement, which the client never waits for.
 //!
 //! The request body is paused while the receivers are behind. A client's response timer does not run while it sends, so
 //! the wait for a slow link is moved to where it cannot time out. This only saves time: a receiver verifies the staged
@@ -7,16 +8,17 @@
 mod pause;
 mod push;
 mod receivers;
+mod relay;
 mod sender;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{ByteStream, CommittedBlob, SessionKey, TenantId};
+use blobs::handle::{ByteStream, CHECKPOINT_BYTES, CommittedBlob, SessionKey, TenantId};
 use boxed::boxed;
 use domain::fair_share::FairSharePool;
-use domain::{Digest, NodeId, RepositoryName};
+use domain::{Algorithm, Digest, NodeId, RepositoryName};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use runtime::TaskKind;
@@ -28,7 +30,8 @@ use self::pause::PauseBudget;
 use self::push::Pusher;
 pub use self::push::RunningPush;
 use self::receivers::{Receivers, RecentRates};
-use self::sender::{Input, Sender};
+pub(crate) use self::relay::UploadRelay;
+use self::sender::{Input, Origin, Sender};
 use crate::context::Context;
 use crate::model::config::CHUNK_BYTES;
 use crate::model::metadata::Peer;
@@ -76,7 +79,7 @@ pub struct EagerUploads {
     context: Context,
     running: Arc<Mutex<HashMap<SessionKey, SenderTask>>>,
     pub(crate) slots: SlotPool,
-    streams: watch::Sender<()>,
+
     rates: Arc<Mutex<RecentRates>>,
     pusher: Pusher,
 }
@@ -105,7 +108,6 @@ impl EagerUploads {
             running: Arc::default(),
             slots: Arc::new(Mutex::new(FairSharePool::new(STREAMED_UPLOADS_MAX))),
             rates: Arc::default(),
-            streams: watch::Sender::new(()),
         }
     }
 
@@ -120,6 +122,7 @@ impl EagerUploads {
             request,
             running: None,
             is_disabled: false,
+            is_background: false,
         };
         throttle.publish().await;
         EagerUpload(Arc::new(throttle.into()))
@@ -140,12 +143,23 @@ impl EagerUploads {
         }
     }
 
-    fn spawn(&self, session: SessionKey, sender: Sender, slot: StreamSlot) -> SenderTask {
+    /// Like [`EagerUploads::end`], for a session whose `length` bytes are gone. The receivers delete theirs too.
+    pub fn discard(&self, session: SessionKey, length: u64) {
+        let streamed = self.running.lock().get(&session).map_or(0, |running| running.sender.input.borrow().length);
+        self.end(session);
+        if length.max(streamed) >= CHECKPOINT_BYTES {
+            let peers = self.context.cluster.peers().unwrap_or_default();
+            sender::discard_at(&self.context, session, peers.iter().map(|peer| peer.node));
+        }
+    }
+
+    fn spawn(&self, sender: Sender, resume_max: u64, slot: StreamSlot) -> SenderTask {
+        let session = sender.session;
         let running = SenderTask { sender: Arc::new(sender), stop: self.context.tasks.token().child_token() };
         self.running.lock().insert(session, running.clone());
         let (table, task) = (self.running.clone(), running.clone());
         self.context.tasks.spawn(TaskKind::Transfer, "replicate upload", async move {
-            task.stop.run_until_cancelled(task.sender.clone().run()).await;
+            task.stop.run_until_cancelled(task.sender.clone().run(resume_max)).await;
             task.stop.cancel();
             table.lock().retain(|_, running| !running.stop.is_cancelled());
             drop(slot);
@@ -158,17 +172,23 @@ impl EagerUploads {
 pub struct EagerUpload(Arc<tokio::sync::Mutex<Throttle>>);
 
 impl EagerUpload {
-    /// Returns the same body, paused while the receivers are behind.
-    pub fn throttle<E: Send + 'static>(&self, body: ByteStream<E>) -> ByteStream<E> {
-        let paused = stream::unfold((body, self.0.clone(), 0), async |(mut body, throttle, delivered)| {
+    /// Returns the same body, paused while the receivers are behind. No stream starts until `is_admitted`, because a
+    /// body that an overloaded node reads slowly would keep its slot for minutes.
+    pub fn throttle<E: Send + 'static>(
+        &self,
+        body: ByteStream<E>,
+        is_admitted: impl Fn() -> bool + Send + 'static,
+    ) -> ByteStream<E> {
+        let state = (body, self.0.clone(), is_admitted, 0);
+        let paused = stream::unfold(state, |(mut body, throttle, is_admitted, mut delivered)| async move {
             // The pause comes after a chunk is delivered: holding one would make the connection allocate another
             // buffer.
-            if delivered > 0 {
-                throttle.lock().await.admit(delivered).await;
+            if delivered > 0 && is_admitted() {
+                throttle.lock().await.admit(std::mem::take(&mut delivered)).await;
             }
             let chunk = body.next().await?;
             let length = chunk.as_ref().map_or(0, |bytes| bytes.len() as u64);
-            Some((chunk, (body, throttle, length)))
+            Some((chunk, (body, throttle, is_admitted, delivered + length)))
         });
         Box::pin(paused.fuse())
     }
@@ -201,8 +221,10 @@ struct Throttle {
     /// When the last read and its pause ended.
     last_read: Instant,
     running: Option<SenderTask>,
-    /// The repository's durability needs no other member.
+    /// The placement has no other member.
     is_disabled: bool,
+    /// The repository's durability needs no other member.
+    is_background: bool,
 }
 
 impl Throttle {
@@ -211,7 +233,11 @@ impl Throttle {
         self.budget.record_read(bytes);
         self.publish().await;
         let length = self.length;
-        self.wait_until(self.budget.next_pause(), |receivers| receivers.keep_up_with(length, clock::now())).await;
+        let lead_max = self.uploads.context.blobs.window_bytes() / 2;
+        let is_ready = |receivers: &Receivers| {
+            receivers.keep_up_with(length, clock::now()) && receivers.is_within(lead_max, length, clock::now())
+        };
+        self.wait_until(self.budget.next_pause(), is_ready).await;
         self.last_read = clock::now();
     }
 
@@ -220,7 +246,12 @@ impl Throttle {
         if self.is_disabled || self.length <= CHUNK_BYTES {
             return;
         }
-        let input = Input { length: self.length, digest: self.request.digest, changed: clock::now() };
+        let UploadRequest { offset, length, digest, .. } = self.request;
+        let size = digest.and(length).map(|length| offset.saturating_add(length));
+        let input = Input { length: self.length, size, digest, changed: clock::now() };
+        if self.is_background && !input.is_worth_relaying() {
+            return;
+        }
         if self.running.as_ref().is_none_or(|running| running.stop.is_cancelled()) {
             let existing = self.uploads.running.lock().get(&self.request.session).cloned();
             self.running = match existing.filter(|running| !running.stop.is_cancelled()) {
@@ -238,27 +269,40 @@ impl Throttle {
         let tenant = self.uploads.context.blobs.upload_tenant(self.request.session);
         let slot = StreamSlot::try_acquire(&self.uploads.slots, tenant)?;
         let context = self.uploads.context.clone();
-        // Without a digest, a random one spreads the uploads over the members of a region.
-        let digest = self.request.digest.unwrap_or_else(|| Digest::Sha256(runtime::random::bytes()));
+        let session = self.request.session;
+        // Without a digest, the session's key spreads uploads over the members of a region, the same way each time.
+        let digest = self.request.digest.filter(|_| self.request.offset <= CHECKPOINT_BYTES);
+        let digest = digest.unwrap_or_else(|| Algorithm::Sha256.digest(&session.0));
         let targets = context.cluster.replica_targets(&self.request.repository, &digest).unwrap_or_default();
-        self.is_disabled = targets.needed == 0 || targets.groups.is_empty();
-        if self.is_disabled {
+        self.is_disabled = targets.groups.is_empty();
+        self.is_background = targets.needed == 0;
+        if self.is_disabled || self.is_background && !input.is_worth_relaying() {
             return None;
         }
         let file = context.blobs.read_upload(self.request.session).await.ok()??;
-        let mut receivers = Receivers::new(targets, clock::now());
+        let origin = Some(Origin { repository: self.request.repository.clone(), nodes: targets.groups.concat() });
+        let mut receivers =
+            if self.is_background { Receivers::background() } else { Receivers::new(targets, clock::now()) };
         let uploads = self.uploads.running.lock().len() as u64 + 1;
         receivers.assume_rates(&self.uploads.rates.lock(), uploads, clock::now());
         let receivers = watch::Sender::new(receivers);
-        let streams = self.uploads.streams.clone();
-        let sender = Sender { context, file, input: watch::Sender::new(input), receivers, streams };
-        Some(self.uploads.spawn(self.request.session, sender, slot))
+        let sender = Sender {
+            context,
+            file,
+            session,
+            origin,
+            chain: Mutex::default(),
+            input: watch::Sender::new(input),
+            receivers,
+        };
+        let resume_max = if self.running.is_some() { self.length } else { self.request.offset };
+        Some(self.uploads.spawn(sender, resume_max, slot))
     }
 
     /// If the blob's record overtook its digest, a receiver could not tell its siblings that it has the bytes, and one
     /// of them would fetch the blob again.
     async fn await_digest_acks(&mut self, limit: Duration) {
-        if self.running.is_none() || self.request.digest.is_none() {
+        if self.running.is_none() || self.request.digest.is_none() || self.is_background {
             return;
         }
         let length = self.length;

@@ -8,6 +8,7 @@ use blobs::handle::{ByteStream, ReplicaDescriptor, TenantId};
 use boxed::boxed;
 use domain::{ByteRange, Digest, MemberId, NodeId};
 use parking_lot::Mutex;
+use proto::blobs::ProgressReply;
 use runtime::clock::{self, Instant};
 use runtime::histogram::HistogramSnapshot;
 use runtime::{OpaqueArc, Tasks};
@@ -23,9 +24,9 @@ pub use crate::deletion_guard::DeletionGuard;
 use crate::durability::DurabilityWaiter;
 pub use crate::durability::ResponseDeadline;
 pub use crate::eager::{EagerUpload, EagerUploads, RunningPush, UploadRequest};
-use crate::fetch::backlog;
 pub use crate::fetch::deferred::DeferredFetch;
 use crate::fetch::fetcher::Fetcher;
+use crate::fetch::{backlog, progress};
 use crate::gc::collector;
 pub use crate::gc::collector::GcSchedule;
 pub use crate::health::ReplicaHealth;
@@ -255,6 +256,12 @@ impl Handle {
             return context.count_cached(digests).await.ok();
         }
         network::count_cached(context, node, digests).await.ok()
+    }
+
+    /// How much of `digests` has arrived at a node, possibly this one. `None` if it does not say within a second.
+    #[boxed]
+    pub async fn transfer_progress(&self, node: NodeId, digests: &[Digest]) -> Option<ProgressReply> {
+        progress::query(&self.services.fetcher, node, digests).await
     }
 
     /// The replica that this node can read without a peer.

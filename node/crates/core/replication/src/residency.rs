@@ -63,6 +63,10 @@ impl Sweeper {
 
     async fn sweep(&self) -> Result<ResidencyReport, BoxError> {
         let zones = self.reads.zones()?;
+        let has_changed = self.report.lock().zones.as_ref().is_some_and(|previous| *previous != zones);
+        if has_changed && zones.excluding(self.reads.region()).next().is_some() {
+            self.context.blobs.discard_interrupted_streams().await?;
+        }
         let cached: Vec<Digest> = self.context.blobs.cached_blobs().await?.iter().map(|blob| blob.digest).collect();
         let mut items_read = cached.len();
         let temporary = self.cancel_uploads(&zones).await + self.discard_copies(zones.clone(), cached).await?;

@@ -5,12 +5,14 @@
 //! cold, service    serving a flight to clients; serving it, and leases, to other nodes
 //! fetch            runs a flight
 //! stored, reader   reuse of blobs that the cluster holds; following a growing file
+//! catch_up         serves a reader that is too far behind a download to a bucket
 //! peers            calls to other nodes
 //! context          shared handles
 //! flight, lease    this node's fetches; the leader's table of downloaders
 //! error
 //! ```
 
+mod catch_up;
 mod cold;
 mod context;
 mod error;

@@ -14,6 +14,12 @@ const CHUNK_BYTES_MIN: u64 = 4 * 1024;
 const CHUNKS_PREFERRED_MAX: u64 = 1000;
 /// A request up to this size fits the socket buffers, so a proxy's 413 arrives before the connection breaks.
 const BUFFERED_BYTES: u64 = 256 * 1024;
+/// A registry may store each chunk as one part of an S3 multipart upload, which has at most this many.
+const PARTS_MAX: u64 = 10_000;
+
+fn chunk_bytes_max(blob_bytes: u64) -> u64 {
+    blob_bytes.div_ceil(PARTS_MAX).next_power_of_two().max(CHUNK_BYTES_MAX)
+}
 
 /// The chunk size of a registry that refuses larger requests. Its uploads share it.
 #[derive(Debug, Default)]
@@ -47,7 +53,7 @@ impl Plan {
     pub(crate) fn new(size: u64, limit: &UploadLimit, chunk_bytes_min: u64) -> Plan {
         let request_bytes = match limit.bytes() {
             0 => size,
-            bytes => bytes.max((size / CHUNKS_PREFERRED_MAX).min(CHUNK_BYTES_MAX)).max(chunk_bytes_min).min(size),
+            bytes => bytes.max((size / CHUNKS_PREFERRED_MAX).min(chunk_bytes_max(size))).max(chunk_bytes_min).min(size),
         };
         Plan {
             size,
@@ -104,7 +110,7 @@ impl Plan {
         }
         // Limits are usually powers of two.
         let next = 1u64 << (self.request_bytes - 1).ilog2();
-        self.request_bytes = next.min(CHUNK_BYTES_MAX).max(smallest);
+        self.request_bytes = next.min(chunk_bytes_max(self.size)).max(smallest);
         self.has_changed = true;
         Ok(())
     }
@@ -178,5 +184,13 @@ mod tests {
         let respond = |plan: &Plan| Some(refusal(if plan.is_chunked() { 405 } else { 413 }));
         let (_, outcome) = attempts(Plan::new(30 * MIB, &UploadLimit::new(MIB), 0), respond);
         assert_eq!(outcome.err().unwrap().message, "413; an upload in chunks failed too: 405");
+    }
+
+    #[test]
+    fn chunks_of_the_largest_blob_fit_a_multipart_upload() {
+        let respond = |plan: &Plan| (!plan.is_chunked()).then(|| refusal(413));
+        let (sizes, _) = attempts(Plan::new(1 << 40, &UploadLimit::default(), 0), respond);
+        assert_eq!(sizes, [1 << 40, 128 * MIB]);
+        assert_eq!(Plan::new(1 << 40, &UploadLimit::new(16 * MIB), 0).request_bytes, 128 * MIB);
     }
 }

@@ -5,6 +5,7 @@ pub mod image;
 pub mod inventory;
 pub mod retag;
 pub mod tags;
+mod transfer;
 pub mod trash;
 pub mod uploads;
 pub mod verify;

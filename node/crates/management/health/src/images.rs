@@ -1,5 +1,9 @@
 //! The name of an image and whether it can be pulled, in the words that every front end uses.
 
+use proto::admin::ImageTransfer;
+
+use crate::units;
+
 /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`. Without a reference, only the repository.
 pub fn image_name(repository: &str, reference: &str) -> String {
     match reference {
@@ -71,4 +75,10 @@ impl ImageState {
     pub fn is_broken(self) -> bool {
         self >= ImageState::MissingLayers
     }
+}
+
+/// The end of a progress line, such as `, 25.0 MB/s, 3 min left`. Empty without an estimate.
+pub fn transfer_estimate(transfer: Option<ImageTransfer>) -> String {
+    let Some(ImageTransfer { bytes_per_second, eta_ms: Some(eta_ms), .. }) = transfer else { return String::new() };
+    format!(", {}, {} left", units::rate(bytes_per_second as f64), units::duration_ms(eta_ms.max(1000)))
 }

@@ -7,7 +7,7 @@ use http::{Method, StatusCode};
 use tests::client::HttpRequest;
 use tests::registry::RegistryError;
 
-use crate::artifact::{Artifact, LAYER_BYTES};
+use crate::artifact::{Artifact, LARGE_LAYER_BYTES, LAYER_BYTES};
 use crate::checks::check_tags;
 use crate::checks::members::{check_durability, ready_members};
 use crate::model::{IMPORTED, Name, Tagged};
@@ -39,6 +39,18 @@ pub(super) async fn push(world: &mut World) -> Step {
         }
     };
     upload(world, member, name, artifact).await;
+    Ok(())
+}
+
+/// The checks pull every image after each step, so a seed has at most two large ones.
+pub(super) async fn push_large(world: &mut World) -> Step {
+    require(world.model.artifacts.values().filter(|artifact| artifact.bytes() > LARGE_LAYER_BYTES).count() < 2)?;
+    let name = Name::new(world.pick(world.swarm.repositories.clone())?, world.pick(TAGS)?);
+    let member = world.pick(world.serving(name.repository))?;
+    let image = world.generate(|id| Artifact::image(id, LARGE_LAYER_BYTES));
+    world.model.confined.extend(image.blobs().last().map(|layer| (layer, name.repository)));
+    world.testbed.note(format!("# {} has a large layer, whose upload is interrupted and resumed", image.label));
+    upload(world, member, name, image).await;
     Ok(())
 }
 

@@ -8,6 +8,7 @@
 //! gates                           the section on signature and pull gates
 //! rollout                         the section on thousands of clients at once
 //! scan_find                       the section on searches by advisory and package
+//! large_blobs                     the section on layers of gigabytes
 //! large_registry                  the section on the size of a registry
 //! servers                         Longshore and the servers that it is compared with
 //! load                            load from `cluster-cli bench`
@@ -20,6 +21,7 @@ mod console;
 mod edge;
 mod gates;
 mod import;
+mod large_blobs;
 mod large_registry;
 mod load;
 mod members;
@@ -81,6 +83,7 @@ async fn run(options: &Options) -> Result<(), String> {
     let subjects = if has(Section::Rollout) { Some(rollout::subjects(options).await?) } else { None };
     let import_tools = if has(Section::Import) { import::tools(options).await } else { None };
     let cache_tools = if has(Section::Cache) { cache::tools(options).await } else { None };
+    let blob_tools = if has(Section::LargeBlobs) { Some(large_blobs::tools(options).await) } else { None };
     let member_storages = if has(Section::Members) { members::storages() } else { Vec::new() };
     // This section is first, because the files that the others delete would slow its pushes.
     let scratch = tools::scratch_directory()?;
@@ -97,6 +100,9 @@ async fn run(options: &Options) -> Result<(), String> {
     }
     if let Some(tools) = import_tools {
         import::measure(options, &tools).await?;
+    }
+    if let Some(tools) = blob_tools {
+        large_blobs::measure(options, &tools).await?;
     }
     if has(Section::Edge) {
         edge::measure(options).await?;

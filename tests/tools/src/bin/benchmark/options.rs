@@ -33,6 +33,23 @@ pub(crate) enum Section {
     Import,
     /// An edge site that follows a central registry over a slow link with cuts. Always one round
     Edge,
+    /// Layers of up to 20 GiB, with TLS and login. Needs 45 GiB of disk space
+    LargeBlobs,
+}
+
+/// A case of the large-blobs section.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Case {
+    /// From the last byte to the manifest's 201, in three regions with disks. 1 and 10 GiB
+    LastByteDisks,
+    /// The same with buckets
+    LastByteBuckets,
+    /// The time until three regions have a layer, at 200 Mbit/s and 100 ms. 1 GiB
+    Link,
+    /// The time and the local disk space of a push into a bucket, beside Distribution. 20 GiB
+    Bucket,
+    /// A push and a pull on one node, beside Distribution and zot. 1 GiB, and at most 8 GiB
+    OneNode,
 }
 
 /// A situation of the rollout section.
@@ -108,6 +125,13 @@ pub(crate) struct Options {
     /// Keep a copy of the filled node of the large-registry section here, and start from it if it exists
     #[arg(long, value_name = "DIR")]
     pub(crate) keep: Option<PathBuf>,
+    /// The cases of the large-blobs section, separated by commas
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    #[arg(default_values = ["last-byte-disks", "last-byte-buckets", "link", "bucket", "one-node"])]
+    pub(crate) cases: Vec<Case>,
+    /// The sizes in the large-blobs section, separated by commas. Default: those of each case, or 64MiB with --quick
+    #[arg(long, value_name = "SIZE", value_delimiter = ',', value_parser = blob_size)]
+    pub(crate) blob_sizes: Vec<u64>,
     /// The situations of the rollout section, separated by commas
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     #[arg(default_values = ["plain", "tls", "bucket", "region", "cache", "distribution"])]
@@ -157,6 +181,11 @@ impl Options {
 fn layer_size(text: &str) -> Result<u64, String> {
     let bytes = domain::units::parse_size(text).map_err(|error| error.to_string())?;
     if (1 << 10..=256 << 20).contains(&bytes) { Ok(bytes) } else { Err("use a size from 1KiB to 256MiB".to_owned()) }
+}
+
+fn blob_size(text: &str) -> Result<u64, String> {
+    let bytes = domain::units::parse_size(text).map_err(|error| error.to_string())?;
+    if (1 << 20..=1 << 40).contains(&bytes) { Ok(bytes) } else { Err("use a size from 1MiB to 1TiB".to_owned()) }
 }
 
 fn programs(text: &str) -> Result<PathBuf, String> {

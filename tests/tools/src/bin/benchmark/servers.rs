@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use http::Method;
 use rustix::fs::{Advice, fadvise, syncfs};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
-use serde_json::json;
+use serde_json::{Value, json};
 use test_support::ports::Ports;
 use tests::client::{Client, HttpRequest};
 use tests::cluster::{self, Cluster, HttpTransport, WAIT_TIMEOUT};
@@ -38,6 +38,8 @@ pub(crate) enum Security {
 pub(crate) enum Product {
     Longshore(cluster::Options),
     Distribution(PathBuf),
+    /// With the parameters of its storage driver.
+    DistributionWithS3(PathBuf, Value),
     Zot(PathBuf),
     Nginx(PathBuf),
 }
@@ -47,7 +49,7 @@ impl Product {
     pub(crate) fn login(&self) -> &'static str {
         match self {
             Product::Longshore(_) => "a bearer token on every request",
-            Product::Distribution(_) | Product::Zot(_) => {
+            Product::Distribution(_) | Product::DistributionWithS3(..) | Product::Zot(_) => {
                 "no login, because htpasswd runs a slow hash for every request, and tokens need a separate server"
             }
             Product::Nginx(_) => "Basic authentication on every request, against an unhashed password",
@@ -82,7 +84,13 @@ impl Server {
                 };
                 return Ok(Server::Longshore(Box::new(Cluster::start(1, options).await)));
             }
-            Product::Distribution(program) => (program, &["serve"][..], distribution_config(address, &data, secrets)),
+            Product::Distribution(program) => {
+                let driver = json!({ "filesystem": { "rootdirectory": data } });
+                (program, &["serve"][..], distribution_config(address, driver, secrets))
+            }
+            Product::DistributionWithS3(program, parameters) => {
+                (program, &["serve"][..], distribution_config(address, json!({ "s3": parameters }), secrets))
+            }
             Product::Zot(program) => (program, &["serve"][..], zot_config(address, &data, secrets)),
             Product::Nginx(program) => (program, &["-p", ".", "-c"][..], nginx_config(address, secrets)),
         };
@@ -219,11 +227,12 @@ fn write_secrets(directory: &Path) -> io::Result<()> {
     fs::write(directory.join(PASSWORDS), format!("{USER}:{{PLAIN}}{PASSWORD}\n"))
 }
 
-fn distribution_config(address: SocketAddr, data: &Path, secrets: Option<&Path>) -> String {
+fn distribution_config(address: SocketAddr, mut storage: Value, secrets: Option<&Path>) -> String {
+    storage["cache"] = json!({ "blobdescriptor": "inmemory" });
     let mut config = json!({
         "version": "0.1",
         "log": { "level": "error", "accesslog": { "disabled": true } },
-        "storage": { "filesystem": { "rootdirectory": data }, "cache": { "blobdescriptor": "inmemory" } },
+        "storage": storage,
         "http": { "addr": address },
     });
     if let Some(secrets) = secrets {

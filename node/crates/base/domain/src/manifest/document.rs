@@ -44,7 +44,6 @@ pub(super) struct Descriptor<'b> {
     #[serde(borrow)]
     pub(super) media_type: Option<Text<'b>>,
     pub(super) digest: DigestField,
-    #[serde(deserialize_with = "size")]
     pub(super) size: u64,
     #[serde(default)]
     pub(super) urls: BoundedList<IgnoredAny>,
@@ -71,15 +70,6 @@ struct Platform {
     os_features: Option<IgnoredAny>,
     variant: Option<IgnoredAny>,
     features: Option<IgnoredAny>,
-}
-
-/// Clients parse sizes as signed 64-bit integers and could not pull a manifest with a larger one.
-fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    let size = u64::deserialize(deserializer)?;
-    if i64::try_from(size).is_err() {
-        return Err(Error::custom(format_args!("a size of {size} bytes does not fit into 63 bits")));
-    }
-    Ok(size)
 }
 
 /// A string that is copied only if it contains escapes.
@@ -206,11 +196,13 @@ impl<'de> Visitor<'de> for SchemaVersionVisitor {
 pub(super) struct BoundedList<T> {
     pub(super) present: bool,
     pub(super) items: Vec<T>,
+    /// The number of elements beyond the limit, which were discarded. The caller must refuse such a list.
+    pub(super) excess: u32,
 }
 
 impl<T> Default for BoundedList<T> {
     fn default() -> Self {
-        BoundedList { present: false, items: Vec::new() }
+        BoundedList { present: false, items: Vec::new(), excess: 0 }
     }
 }
 
@@ -230,17 +222,19 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ListVisitor<T> {
     }
 
     fn visit_unit<E: Error>(self) -> Result<BoundedList<T>, E> {
-        Ok(BoundedList { present: true, items: Vec::new() })
+        Ok(BoundedList { present: true, items: Vec::new(), excess: 0 })
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<BoundedList<T>, A::Error> {
         let mut items = Vec::new();
+        let mut excess = 0_u32;
         while let Some(item) = elements.next_element()? {
-            if items.len() == MANIFEST_CHILDREN_MAX {
-                return Err(Error::custom(format_args!("more than {MANIFEST_CHILDREN_MAX} elements")));
+            if items.len() < MANIFEST_CHILDREN_MAX {
+                items.push(item);
+            } else {
+                excess = excess.saturating_add(1);
             }
-            items.push(item);
         }
-        Ok(BoundedList { present: true, items })
+        Ok(BoundedList { present: true, items, excess })
     }
 }

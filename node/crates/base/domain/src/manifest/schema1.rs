@@ -13,7 +13,7 @@ use serde::de::IgnoredAny;
 
 use super::document::{BoundedList, DigestField, SchemaVersion, Text};
 use super::object::Object;
-use super::{Child, Error, Manifest, UNKNOWN_SIZE, json_error};
+use super::{Child, Error, Manifest, UNKNOWN_SIZE, check_length, json_error};
 use crate::media_type::{DOCKER_SCHEMA_1, DOCKER_SCHEMA_1_SIGNED, is_schema1};
 
 #[derive(Deserialize)]
@@ -68,6 +68,9 @@ fn invalid(reason: &str) -> Error {
 /// Returns the manifest and its payload.
 pub(super) fn parse(text: &str) -> Result<(Manifest, Cow<'_, [u8]>), Error> {
     let Object(document) = serde_json::from_str::<Object<Document<'_>>>(text).map_err(json_error)?;
+    check_length("fsLayers", &document.fs_layers)?;
+    check_length("history", &document.history)?;
+    check_length("signatures", &document.signatures)?;
     if !matches!(document.schema_version, Some(SchemaVersion(Ok(1)))) {
         return Err(invalid("must have schemaVersion 1"));
     }

@@ -43,7 +43,7 @@ const RETRIES_MAX: usize = 5;
 type SetupError = Box<dyn std::error::Error + Send + Sync>;
 
 /// How a write is verified.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub(super) enum IntegrityMode {
     /// The server verifies a checksum: CRC64NVME for S3, MD5 for Google and Azure.
     Checksum,

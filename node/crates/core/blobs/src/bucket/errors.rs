@@ -69,3 +69,10 @@ pub(super) fn detail(error: &Error) -> String {
     let summary = summary.split_whitespace().join(" ");
     format!("object store error: {:.300}", domain::text::escape(&summary))
 }
+
+/// True if the server no longer has a multipart upload or one of its parts, for example because it has expired.
+pub(super) fn is_upload_lost(error: &Error) -> bool {
+    let has_code = |code| detail(error).contains(code);
+    let is_unknown = matches!(error, Error::NotFound { .. }) && !has_code("NoSuchBucket");
+    is_unknown || ["NoSuchUpload", "InvalidPart", "InvalidBlockList"].into_iter().any(has_code)
+}

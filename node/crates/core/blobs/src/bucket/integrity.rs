@@ -2,16 +2,18 @@
 //! copy, is deleted.
 //!
 //! A server that rejected a corrupted request during probing is trusted to verify writes. Some servers ignore
-//! checksums, so all others have each object read back.
+//! checksums, so all others have each object read back, unless they report the right MD5 for each of its parts.
 
 use std::fs::File;
 use std::future::ready;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use domain::injected::{Bug, is_active};
+use domain::limits::HASH_CHUNK_BYTES;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt as _, PutPayload, PutResult};
@@ -20,6 +22,7 @@ use runtime::threads::{expect_long_step, report_responsive};
 use super::Bucket;
 use super::driver::{Driver, IntegrityMode, REQUEST_MAX};
 use super::errors::{disk_error, to_write_error, verbatim_error};
+use crate::hash::ChunkHashes;
 
 /// Size of one read-back request.
 const READ_BACK_BYTES: usize = 4 * 1024 * 1024;
@@ -32,7 +35,15 @@ const READ_BACK_ATTEMPTS: usize = 3;
 #[derive(Clone)]
 pub(super) struct ObjectWriter {
     pub(super) objects: Arc<dyn Driver>,
-    integrity: IntegrityMode,
+    pub(super) integrity: IntegrityMode,
+}
+
+/// What an object is compared with.
+#[derive(Clone, Copy)]
+pub(super) enum Expected<'a> {
+    File(&'a File),
+    /// For a file that may have released its start.
+    Hashes(&'a ChunkHashes),
 }
 
 impl ObjectWriter {
@@ -45,7 +56,10 @@ impl ObjectWriter {
 impl Bucket {
     /// A writer for the current integrity mode. A multipart upload keeps the writer that it started with.
     pub(super) fn writer(&self) -> ObjectWriter {
-        let integrity = self.write_settings.lock().integrity;
+        self.writer_for(self.write_settings.lock().integrity)
+    }
+
+    pub(super) fn writer_for(&self, integrity: IntegrityMode) -> ObjectWriter {
         match self.integrity_clients.get(&integrity).filter(|_| !is_active(Bug::TrustTags)) {
             Some(objects) => ObjectWriter { objects: Arc::clone(objects), integrity },
             None => ObjectWriter { objects: Arc::clone(&self.objects), integrity: IntegrityMode::ReadBack },
@@ -59,7 +73,8 @@ impl Bucket {
             let response = writer.objects.put(key, PutPayload::from(bytes.clone())).await?;
             if !writer.is_server_verified(&response) {
                 for (number, sent) in bytes.chunks(READ_BACK_BYTES).enumerate() {
-                    require_match(self.range_matches(key, (number * READ_BACK_BYTES) as u64, sent).await?)?;
+                    let offset = (number * READ_BACK_BYTES) as u64;
+                    require_match(self.range_matches(key, offset, sent.len(), &|actual| actual == sent).await?)?;
                 }
             }
             Ok(())
@@ -67,24 +82,41 @@ impl Bucket {
         put.map_err(to_write_error)
     }
 
-    /// Returns whether the object matches its source file.
-    pub(super) async fn read_back(&self, key: &Path, file: &File, size: u64) -> Result<bool, Error> {
-        let comparisons = stream::iter((0..size).step_by(READ_BACK_BYTES)).map(async |offset| {
-            let length = usize::try_from(size - offset).unwrap_or(usize::MAX).min(READ_BACK_BYTES);
+    /// Returns whether a range of the object is as expected. It must start at a chunk, and end with the object.
+    pub(super) async fn read_back(&self, key: &Path, expected: Expected<'_>, range: Range<u64>) -> Result<bool, Error> {
+        let comparisons = stream::iter(range.clone().step_by(READ_BACK_BYTES)).map(async |offset| {
+            let length = usize::try_from(range.end - offset).unwrap_or(usize::MAX).min(READ_BACK_BYTES);
             let _permit = self.reserve_memory(2 * length as u64).await;
-            let mut sent = vec![0; length];
-            file.read_exact_at(&mut sent, offset).map_err(disk_error)?;
-            self.range_matches(key, offset, &sent).await
+            match expected {
+                Expected::File(file) => {
+                    let mut sent = vec![0; length];
+                    file.read_exact_at(&mut sent, offset).map_err(disk_error)?;
+                    self.range_matches(key, offset, length, &|actual| actual == sent).await
+                }
+                Expected::Hashes(hashes) => {
+                    let is_intact = |actual: &[u8]| {
+                        let mut chunks = (offset / HASH_CHUNK_BYTES as u64..).zip(actual.chunks(HASH_CHUNK_BYTES));
+                        chunks.all(|(index, chunk)| hashes.verify(index, chunk))
+                    };
+                    self.range_matches(key, offset, length, &is_intact).await
+                }
+            }
         });
         comparisons.buffer_unordered(READ_BACK_CONCURRENCY).try_all(ready).await
     }
 
-    async fn range_matches(&self, key: &Path, offset: u64, sent: &[u8]) -> Result<bool, Error> {
+    async fn range_matches(
+        &self,
+        key: &Path,
+        offset: u64,
+        length: usize,
+        is_intact: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<bool, Error> {
         for _ in 0..READ_BACK_ATTEMPTS {
             expect_long_step(REQUEST_MAX);
-            let actual = self.objects.get_range(key, offset..offset + sent.len() as u64).await?;
+            let actual = self.objects.get_range(key, offset..offset + length as u64).await?;
             report_responsive();
-            if actual == sent {
+            if actual.len() == length && is_intact(&actual) {
                 return Ok(true);
             }
         }

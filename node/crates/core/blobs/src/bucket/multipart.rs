@@ -1,116 +1,110 @@
-//! Multipart uploads of large blobs. The first parts are sent while the rest of the blob is still arriving.
+//! Multipart uploads of large blobs. Parts are sent while the rest of the blob is still arriving.
 //!
 //! An error from the completion request is ambiguous: the response may be lost, or a retry may fail because the first
 //! attempt succeeded. So the object itself is checked.
-//!
-//! The data stays staged on local disk until the replica is committed. The only persistent upload state is therefore a
-//! marker file in the staging directory, named after the copy id. After a crash, all parts are sent again, and the
-//! uploads that the markers name are cleaned up. The digest and size are written to the marker before the pointer
-//! object is created, so cleanup deletes data only if that pointer is absent.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use bytes::Bytes;
+use domain::ReplicaId;
 use domain::injected::{Bug, is_active};
-use domain::{Digest, ReplicaId};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use md5::{Digest as _, Md5};
 use object_store::multipart::PartId;
 use object_store::path::Path;
-use object_store::{Error, MultipartId, PutPayload};
-use parking_lot::Mutex;
-use runtime::threads::{JobHandle, expect_long_step, report_responsive};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use object_store::{Error, MultipartId, ObjectStoreExt as _, PutPayload};
+use parking_lot::{Condvar, Mutex};
+use runtime::clock::{self, Instant};
+use runtime::threads::{expect_long_step, report_responsive};
+use serde::{Deserialize, Serialize};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::Bucket;
-use super::driver::{BODY_BUFFERS, COMPLETION_MAX, REQUEST_MAX};
-use super::errors::{disk_error, to_io_error, to_write_error};
-use super::integrity::{ObjectWriter, require_match};
+use super::driver::{BODY_BUFFERS, COMPLETION_MAX, IntegrityMode, REQUEST_MAX};
+use super::errors::{detail, disk_error, is_upload_lost, to_io_error, to_write_error, verbatim_error};
+use super::file_part::FilePart;
+use super::integrity::{Expected, ObjectWriter, require_match};
+use super::object::ObjectSource;
 use super::object_keys::SINGLE_BYTES_MAX;
-use super::parts::{MIB, PartPlan};
-use crate::disk::{ClassifyUploads, OpenFile, if_exists, sync_directory, sync_written};
+use super::open_uploads::{UPLOAD_ID_PREFIX, UploadClaim};
+use super::part_queue::{Backlog, PartQueue, StoredPart};
+use super::parts::{MIB, PART_BYTES_MIN, PartPlan};
+use crate::disk::{OpenFile, if_exists};
+use crate::hash::ChunkHashes;
 use crate::model::CommittedBlob;
 
-/// Concurrent part uploads per blob.
-const PART_CONCURRENCY: usize = 4;
-/// Parts that all uploads together send ahead. A commit waits for its own parts, so their queue must stay short.
-const PARTS_AHEAD_MAX: usize = 32;
-/// Staged but unsent bytes above which an upload gets backpressure.
-const BACKLOG_BYTES_MAX: u64 = 32 * MIB;
-const MARKER_PREFIX: &str = "sending-";
+/// The pause after a failed part.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-type PartTask = JobHandle<Result<PartId, Error>>;
+/// An upload as a journal records it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SavedUpload {
+    copy: String,
+    id: MultipartId,
+    integrity: IntegrityMode,
+    plan: PartPlan,
+    /// Earlier checkpoints have the parts before this one.
+    first_part: usize,
+    parts: Vec<StoredPart>,
+}
 
-pub(super) struct MultipartUpload {
+impl SavedUpload {
+    pub(crate) fn copy(&self) -> Option<ReplicaId> {
+        ReplicaId::from_hex(&self.copy)
+    }
+
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.plan.range(self.first_part + self.parts.len()).start
+    }
+
+    /// Adds the parts of the earlier checkpoints.
+    pub(crate) fn after(mut self, earlier: Option<SavedUpload>) -> SavedUpload {
+        let mut parts = earlier.map(|earlier| earlier.parts).unwrap_or_default();
+        parts.truncate(self.first_part);
+        parts.append(&mut self.parts);
+        SavedUpload { first_part: 0, parts, ..self }
+    }
+}
+
+/// Dropping it aborts the upload, unless it has been saved or completed.
+pub(crate) struct MultipartUpload(Arc<Shared>);
+
+struct Shared {
+    bucket: Bucket,
+    copy: ReplicaId,
     key: Path,
     writer: ObjectWriter,
-    plan: PartPlan,
-    id: Mutex<Option<MultipartId>>,
-    /// The parts that were started before the blob was complete, by part number.
-    parts: Mutex<BTreeMap<u64, PartTask>>,
+    id: OnceLock<MultipartId>,
+    /// Other parts wait for the one that creates the upload.
+    creation_lock: Mutex<()>,
+    state: Mutex<State>,
+    part_ended: Condvar,
+    _claim: UploadClaim,
 }
 
-/// The multipart uploads in progress, and their marker files.
-pub(super) struct MultipartUploads {
-    table: Mutex<HashMap<ReplicaId, Arc<MultipartUpload>>>,
-    parts_ahead: Arc<Semaphore>,
-    /// Committed replicas whose markers are not cleaned up yet.
-    committed: Mutex<BTreeSet<ReplicaId>>,
-    /// None disables marker files.
-    marker_directory: Option<PathBuf>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    /// No request has been sent.
+    New,
+    Started,
+    /// A journal names the upload.
+    Saved,
+    Completed,
+    Committed,
 }
 
-impl Default for MultipartUploads {
-    fn default() -> Self {
-        MultipartUploads {
-            table: Mutex::default(),
-            parts_ahead: Arc::new(Semaphore::new(PARTS_AHEAD_MAX)),
-            committed: Mutex::default(),
-            marker_directory: None,
-        }
-    }
-}
-
-impl MultipartUploads {
-    pub(super) fn with_marker_directory(marker_directory: PathBuf) -> MultipartUploads {
-        MultipartUploads { marker_directory: Some(marker_directory), ..MultipartUploads::default() }
-    }
-
-    fn marker_path(&self, copy: ReplicaId) -> Option<PathBuf> {
-        Some(self.marker_directory.as_ref()?.join(format!("{MARKER_PREFIX}{copy}")))
-    }
-
-    /// Opens or creates a marker file without truncating it.
-    fn open_marker(&self, copy: ReplicaId) -> io::Result<Option<File>> {
-        let open = |path| File::options().write(true).create(true).truncate(false).open(path);
-        self.marker_path(copy).map(open).transpose()
-    }
-
-    /// A marker is empty, or holds the digest and size of the replica that was about to be committed.
-    fn read_marker(&self, copy: ReplicaId) -> io::Result<String> {
-        let bytes = self.marker_path(copy).map(|marker| if_exists(fs::read(marker))).transpose()?.flatten();
-        Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
-    }
-
-    pub(super) fn contains(&self, copy: ReplicaId) -> bool {
-        self.table.lock().contains_key(&copy)
-    }
-
-    /// The uploads that have a marker file. At startup, these were left by an earlier process.
-    pub(super) fn list_markers(&self) -> io::Result<BTreeSet<ReplicaId>> {
-        let Some(marker_directory) = &self.marker_directory else { return Ok(BTreeSet::new()) };
-        let mut abandoned = BTreeSet::new();
-        for entry in fs::read_dir(marker_directory)? {
-            let name = entry?.file_name();
-            abandoned.extend(name.to_str().and_then(|name| ReplicaId::from_hex(name.strip_prefix(MARKER_PREFIX)?)));
-        }
-        Ok(abandoned)
-    }
+struct State {
+    queue: PartQueue,
+    phase: Phase,
+    saved_parts: usize,
+    /// Set from a failure until the next success.
+    failure: Option<(Instant, Error)>,
+    /// The stored parts cannot become the blob.
+    is_lost: bool,
+    is_dropped: bool,
 }
 
 impl Bucket {
@@ -120,237 +114,339 @@ impl Bucket {
         self.memory.clone().acquire_many_owned(mib).await.ok()
     }
 
-    /// `plan` is used only if the upload is new.
-    fn get_or_insert_upload(&self, copy: ReplicaId, plan: PartPlan) -> Arc<MultipartUpload> {
-        let (key, writer) = (self.keys.large_data(copy), self.writer());
-        let new = || MultipartUpload { key, writer, plan, id: Mutex::default(), parts: Mutex::default() };
-        self.uploads.table.lock().entry(copy).or_insert_with(|| Arc::new(new())).clone()
+    /// Sends no request. None while the blob may still fit in a single object.
+    pub(crate) fn begin_upload(&self, length: u64, size: Option<u64>) -> Option<MultipartUpload> {
+        if size.unwrap_or(length) <= SINGLE_BYTES_MAX {
+            return None;
+        }
+        let plan = PartPlan::new(size, self.write_settings.lock().allows_unequal_parts);
+        self.open_upload(runtime::random::copy_id(), self.writer(), plan, Vec::new(), None).ok()
     }
 
-    /// See [`crate::disk::Backend::upload_ahead`].
-    pub(super) fn send_parts(&self, copy: ReplicaId, file: &Arc<OpenFile>, written: u64, announced: u64) -> bool {
-        if written <= SINGLE_BYTES_MAX {
-            // The blob may still fit in a single object.
-            return false;
-        }
-        let plan = PartPlan::ahead(announced, self.write_settings.lock().allows_unequal_parts);
-        let upload = self.get_or_insert_upload(copy, plan);
-        let mut parts = upload.parts.lock();
-        let running = parts.values().filter(|part| !part.is_finished()).count();
-        let next = parts.len() as u64;
-        for number in (next..).take(PART_CONCURRENCY.saturating_sub(running)) {
-            // Hold back a part that may turn out to be the last one.
-            let Some(range) = upload.plan.range(number).filter(|range| range.end < written) else { break };
-            // A later write or the commit sends the part instead.
-            let Ok(permit) = Arc::clone(&self.uploads.parts_ahead).try_acquire_owned() else { break };
-            let (bucket, upload, file) = (self.clone(), Arc::clone(&upload), Arc::clone(file));
-            let sent = self.threads.start(move || {
-                let _permit = permit;
-                let id = bucket.ensure_upload_id(copy, &upload)?;
-                let part = bucket.send_part(&file, &upload, &id, number, range);
-                bucket.run_write(part)
-            });
-            parts.insert(number, sent);
-        }
-        upload.plan.range(parts.len() as u64).is_some_and(|next| next.end + BACKLOG_BYTES_MAX < written)
+    pub(crate) fn resume_upload(&self, saved: SavedUpload) -> io::Result<MultipartUpload> {
+        let copy = saved.copy().ok_or(io::ErrorKind::InvalidData)?;
+        self.open_upload(copy, self.writer_for(saved.integrity), saved.plan, saved.parts, Some(saved.id))
     }
 
-    /// Aborts an upload in the background.
-    pub(super) fn abort_in_background(&self, copy: ReplicaId) {
-        let Some(upload) = self.uploads.table.lock().remove(&copy) else { return };
-        let bucket = self.clone();
-        drop(self.threads.start(move || bucket.abort_multipart(copy, &upload)));
+    /// Uploads a whole file as the data of a large replica.
+    pub(super) fn put_large(&self, file: &Arc<OpenFile>, copy: ReplicaId, size: u64) -> io::Result<MultipartUpload> {
+        let upload = self.open_upload(copy, self.writer(), PartPlan::new(Some(size), false), Vec::new(), None)?;
+        upload.complete(file, size, None)?;
+        Ok(upload)
     }
 
-    fn abort_multipart(&self, copy: ReplicaId, upload: &MultipartUpload) {
-        // Wait for parts in flight, which could otherwise arrive after the abort.
-        for (_, part) in std::mem::take(&mut *upload.parts.lock()) {
-            expect_long_step(REQUEST_MAX);
-            drop(self.runtime.block_on(part));
-        }
-        let id = upload.id.lock().take();
-        if let Some(id) = id
-            && let Err(error) =
-                if_exists(self.wait(self.objects.abort_multipart(&upload.key, &id)).map_err(to_io_error))
-        {
-            tracing::warn!(
-                code = "multipart_abort_failed",
-                %copy,
-                %error,
-                "failed to abort a multipart upload; its parts remain in the bucket until cleanup"
-            );
-        }
-        if is_active(Bug::DeleteEarly) {
-            drop(self.remove(&upload.key));
-        }
-        // The response to the create or complete request may have been lost, so data may remain. Delete it only once
-        // this replica cannot be uploaded again: a delayed delete could destroy the data of a retry.
-        self.mark_abandoned(copy);
+    fn open_upload(
+        &self,
+        copy: ReplicaId,
+        writer: ObjectWriter,
+        plan: PartPlan,
+        parts: Vec<StoredPart>,
+        id: Option<MultipartId>,
+    ) -> io::Result<MultipartUpload> {
+        let claim = self.uploads.claim(copy)?;
+        self.abandoned.lock().remove(&copy);
+        let phase = if id.is_some() { Phase::Saved } else { Phase::New };
+        let saved_parts = parts.len();
+        let queue = PartQueue::new(plan, parts);
+        Ok(MultipartUpload(Arc::new(Shared {
+            bucket: self.clone(),
+            copy,
+            key: self.keys.large_data(copy),
+            writer,
+            id: id.map(OnceLock::from).unwrap_or_default(),
+            creation_lock: Mutex::default(),
+            state: Mutex::new(State { queue, phase, saved_parts, failure: None, is_lost: false, is_dropped: false }),
+            part_ended: Condvar::new(),
+            _claim: claim,
+        })))
+    }
+}
+
+impl MultipartUpload {
+    /// None until a part has been sent.
+    pub(crate) fn copy(&self) -> Option<ReplicaId> {
+        (self.0.state.lock().phase > Phase::New).then_some(self.0.copy)
     }
 
-    /// Commits a large replica by writing its pointer object.
-    pub(super) fn commit_large(&self, committed: &CommittedBlob) -> io::Result<()> {
-        let CommittedBlob { digest, size, copy, .. } = *committed;
-        let result = self.uploads.open_marker(copy).and_then(|marker| {
-            if let Some(marker) = marker {
-                marker.write_all_at(format!("{digest} {size}\n").as_bytes(), 0)?;
-                sync_written(&marker, 0)?;
+    /// Sends the parts within the first `length` bytes of the file, in the background.
+    pub(crate) fn advance(&self, file: &Arc<OpenFile>, length: u64) -> Backlog {
+        self.0.state.lock().queue.length = length;
+        self.0.start_parts(file);
+        self.0.state.lock().queue.backlog(clock::now())
+    }
+
+    /// The error of the last part, if it failed.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.0.state.lock().failure.as_ref().map(|(_, error)| detail(error))
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        let state = self.0.state.lock();
+        state.is_lost || state.queue.length > state.queue.plan.capacity()
+    }
+
+    /// What has changed since the last call. None until the server has created the upload.
+    pub(crate) fn save(&self) -> Option<SavedUpload> {
+        let id = self.0.id.get()?.clone();
+        let state = &mut *self.0.state.lock();
+        state.phase = state.phase.max(Phase::Saved);
+        let first_part = std::mem::replace(&mut state.saved_parts, state.queue.stored.len());
+        Some(SavedUpload {
+            copy: self.0.copy.to_string(),
+            id,
+            integrity: self.0.writer.integrity,
+            plan: state.queue.plan.clone(),
+            first_part,
+            parts: state.queue.stored[first_part..].to_vec(),
+        })
+    }
+
+    /// Aborts the upload in the background, even if it has been saved.
+    pub(crate) fn abort(self) {
+        let mut state = self.0.state.lock();
+        if state.phase == Phase::Saved {
+            state.phase = Phase::Started;
+        }
+    }
+
+    /// The data of a completed upload.
+    pub(crate) fn source(&self) -> Arc<dyn crate::disk::Source> {
+        Arc::new(ObjectSource { bucket: self.0.bucket.clone(), key: self.0.key.clone() })
+    }
+
+    /// Sends the remaining parts, and creates and verifies the object. Without `hashes`, the file must be whole.
+    pub(crate) fn complete(&self, file: &Arc<OpenFile>, size: u64, hashes: Option<&ChunkHashes>) -> io::Result<()> {
+        if self.0.state.lock().phase < Phase::Completed {
+            let completed = self.0.complete(file, size, hashes);
+            if completed.is_err() && is_active(Bug::DeleteEarly) {
+                drop(self.0.bucket.remove(&self.0.key));
             }
-            self.put(&self.keys.large_pointer(&digest, copy, size), Bytes::new())
-        });
-        result.inspect_err(|_| self.mark_abandoned(copy))?;
-        // A crash or a lost response may have created a duplicate upload. Cleanup aborts it later.
-        self.uploads.committed.lock().insert(copy);
+            completed.map_err(to_write_error)?;
+            self.0.state.lock().phase = Phase::Completed;
+        }
         Ok(())
     }
 
-    /// Whether a pointer object may refer to the uploaded data. Avoids listings, which can be stale.
-    fn may_be_committed(&self, copy: ReplicaId) -> io::Result<bool> {
-        let marker = self.uploads.read_marker(copy)?;
-        let parse = |(digest, size): (&str, &str)| Some((Digest::parse(digest).ok()?, size.parse().ok()?));
-        match marker.strip_suffix('\n').and_then(|line| line.split_once(' ')).and_then(parse) {
-            Some((digest, size)) => Ok(self.size_of(&self.keys.large_pointer(&digest, copy, size))?.is_some()),
-            // Keep the data if the marker is malformed.
-            None => Ok(!marker.is_empty()),
+    /// Makes the completed upload a replica.
+    pub(crate) fn commit(&self, committed: &CommittedBlob) -> io::Result<()> {
+        self.0.bucket.require_ownership()?;
+        self.0.bucket.commit_large(committed)?;
+        self.0.state.lock().phase = Phase::Committed;
+        if is_active(Bug::TrustLists) {
+            self.0.bucket.large_size(&committed.digest, committed.copy)?;
         }
+        Ok(())
     }
+}
 
-    fn remove_marker(&self, copy: ReplicaId) {
-        if let Some(marker) = self.uploads.marker_path(copy)
-            && let Err(error) = if_exists(fs::remove_file(marker))
+impl Drop for MultipartUpload {
+    fn drop(&mut self) {
+        self.0.state.lock().is_dropped = true;
+    }
+}
+
+/// Runs after the parts in flight, which could otherwise arrive after the abort.
+impl Drop for Shared {
+    fn drop(&mut self) {
+        let phase = self.state.get_mut().phase;
+        let copy = self.copy;
+        if !matches!(phase, Phase::New | Phase::Committed) {
+            // A response may have been lost, so data may remain. Cleanup deletes it once the replica cannot be
+            // uploaded again: a delayed delete could destroy the data of a retry.
+            self.bucket.abandoned.lock().insert(copy);
+        }
+        let Some(id) = self.id.take().filter(|_| phase == Phase::Started) else { return };
+        let bucket = self.bucket.clone();
+        drop(self.bucket.threads.start(move || {
+            let aborted = bucket.wait(bucket.objects.abort_multipart(&bucket.keys.large_data(copy), &id));
+            if let Err(error) = if_exists(aborted.map_err(to_io_error)) {
+                tracing::warn!(
+                    code = "multipart_abort_failed",
+                    %copy,
+                    %error,
+                    "failed to abort a multipart upload; its parts remain in the bucket until cleanup"
+                );
+            }
+        }));
+    }
+}
+
+/// Records a part's outcome on drop, also if its job never runs.
+struct RunningPart {
+    upload: Arc<Shared>,
+    number: usize,
+    outcome: Option<Result<StoredPart, Error>>,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Drop for RunningPart {
+    fn drop(&mut self) {
+        let mut state = self.upload.state.lock();
+        match self.outcome.take().unwrap_or_else(|| Err(verbatim_error("no thread could send a part".to_owned()))) {
+            Ok(part) => {
+                state.queue.record_stored(self.number, part, clock::now());
+                if !state.queue.is_final {
+                    state.failure = None;
+                }
+            }
+            Err(error) => {
+                state.queue.running.remove(&self.number);
+                state.is_lost |= self.upload.id.get().is_some() && is_upload_lost(&error);
+                state.failure = Some((clock::now(), error));
+            }
+        }
+        self.upload.part_ended.notify_all();
+    }
+}
+
+impl Shared {
+    fn take_part(self: &Arc<Self>) -> Option<(RunningPart, Range<u64>)> {
+        let mut state = self.state.lock();
+        let is_final = state.queue.is_final;
+        if state.is_dropped || state.failure.as_ref().is_some_and(|(time, _)| is_final || time.elapsed() < RETRY_AFTER)
         {
-            tracing::warn!(
-                code = "multipart_marker_removal_failed",
-                %copy,
-                %error,
-                "failed to remove the marker file of a multipart upload"
-            );
+            return None;
+        }
+        let (number, range) = state.queue.next(clock::now())?;
+        let permit =
+            if is_final { None } else { Some(self.bucket.uploads.parts_ahead.clone().try_acquire_owned().ok()?) };
+        state.queue.running.insert(number);
+        state.phase = state.phase.max(Phase::Started);
+        Some((RunningPart { upload: Arc::clone(self), number, outcome: None, _permit: permit }, range))
+    }
+
+    fn start_parts(self: &Arc<Self>, file: &Arc<OpenFile>) {
+        while let Some((mut part, range)) = self.take_part() {
+            let file = Arc::clone(file);
+            drop(self.bucket.threads.start(move || {
+                let upload = Arc::clone(&part.upload);
+                let send = |id| upload.bucket.run_write(upload.send_part(&file, id, part.number, range));
+                part.outcome = Some(upload.ensure_id().and_then(send));
+                drop(part);
+                upload.start_parts(&file);
+            }));
         }
     }
 
-    /// Creates the multipart upload on first use, and returns its id.
-    fn ensure_upload_id(&self, copy: ReplicaId, upload: &MultipartUpload) -> Result<MultipartId, Error> {
-        // Other parts of this upload wait on the lock.
-        let mut upload_id = upload.id.lock();
-        if let Some(id) = &*upload_id {
-            return Ok(id.clone());
+    /// Creates the multipart upload on first use.
+    fn ensure_id(&self) -> Result<&MultipartId, Error> {
+        let _creating = self.creation_lock.lock();
+        if let Some(id) = self.id.get() {
+            return Ok(id);
         }
-        if let Some(marker_directory) = &self.uploads.marker_directory {
-            self.uploads.open_marker(copy).and_then(|_| sync_directory(marker_directory)).map_err(disk_error)?;
+        let marker = self.bucket.uploads.create_marker(self.copy).map_err(disk_error)?;
+        let id = self.bucket.run_write(self.writer.objects.create_multipart(&self.key))?;
+        let id = self.id.get_or_init(|| id);
+        if let Some(marker) = marker {
+            marker.write_all_at(format!("{UPLOAD_ID_PREFIX}{id}\n").as_bytes(), 0).map_err(disk_error)?;
         }
-        let id = self.run_write(upload.writer.objects.create_multipart(&upload.key))?;
-        Ok(upload_id.insert(id).clone())
+        Ok(id)
     }
 
     async fn send_part(
         &self,
-        file: &File,
-        upload: &MultipartUpload,
+        file: &Arc<OpenFile>,
         id: &MultipartId,
-        number: u64,
+        number: usize,
         range: Range<u64>,
-    ) -> Result<PartId, Error> {
-        let _permit = self.reserve_memory(range.end - range.start).await;
-        let step = BODY_BUFFERS.block_bytes();
-        let read = |offset: u64| {
-            let length = usize::try_from(range.end - offset).unwrap_or(step).min(step);
-            let mut block = BODY_BUFFERS.take_for(length);
-            block.fill(length, |bytes| file.read_exact_at(bytes, offset)).map(|()| block.freeze())
+    ) -> Result<StoredPart, Error> {
+        let length = range.end - range.start;
+        let part = FilePart::new(file, range.clone(), &self.bucket.uploads.part_readers);
+        let put = async |payload| self.writer.objects.put_part(&self.key, id, number, payload).await;
+        let PartId { content_id: id } = if length > PART_BYTES_MIN {
+            part.send(put).await?
+        } else {
+            let _permit = self.bucket.reserve_memory(length).await;
+            put(read_payload(file, range).map_err(disk_error)?).await?
         };
-        let part: PutPayload = range.clone().step_by(step).map(read).collect::<io::Result<_>>().map_err(disk_error)?;
-        // The range is rarely read again, so free its page cache for incoming data.
-        crate::disk::Source::drop_cache(file, &range);
-        expect_long_step(REQUEST_MAX);
-        let number = usize::try_from(number).unwrap_or(usize::MAX);
-        let sent = upload.writer.objects.put_part(&upload.key, id, number, part).await?;
-        report_responsive();
-        Ok(sent)
-    }
-
-    /// Uploads a file as the data of a large replica, skipping parts that were already sent. After a failure, cleanup
-    /// removes the remains.
-    pub(super) fn put_large(&self, file: &File, copy: ReplicaId, size: u64) -> io::Result<()> {
-        self.abandoned.lock().remove(&copy);
-        let upload = self.get_or_insert_upload(copy, PartPlan::equal(size));
-        let sent = self.put_parts(file, copy, &upload, size);
-        self.uploads.table.lock().remove(&copy);
-        if sent.is_err() {
-            self.abort_multipart(copy, &upload);
+        let mut is_verified = self.writer.integrity != IntegrityMode::ReadBack || is_active(Bug::TrustTags);
+        if !is_verified {
+            // Many servers that check no checksum still return the MD5 of what they received.
+            let mut md5 = Md5::new();
+            part.read(|bytes| md5.update(bytes))?;
+            is_verified =
+                u128::from_str_radix(id.trim_matches('"'), 16) == Ok(u128::from_be_bytes(md5.finalize().into()));
+            require_match(
+                is_verified || !self.state.lock().queue.stored.first().is_some_and(|first| first.is_verified),
+            )?;
         }
-        sent.map_err(to_write_error)
+        self.bucket.uploads.stored_bytes.fetch_add(length, Ordering::Relaxed);
+        Ok(StoredPart { id, is_verified })
     }
 
-    fn put_parts(&self, file: &File, copy: ReplicaId, upload: &MultipartUpload, size: u64) -> Result<(), Error> {
-        let id = self.ensure_upload_id(copy, upload)?;
-        let mut sent_parts = BTreeMap::new();
-        for (number, part) in std::mem::take(&mut *upload.parts.lock()) {
-            expect_long_step(REQUEST_MAX);
-            // A failed part is sent again below.
-            if let Ok(Ok(part)) = self.runtime.block_on(part) {
-                sent_parts.insert(number, part);
+    /// Returns once all parts are stored, or one has failed and no other is in flight.
+    fn send_rest(self: &Arc<Self>, file: &Arc<OpenFile>, size: u64) -> Result<(), Error> {
+        let mut state = self.state.lock();
+        state.queue.length = size;
+        state.queue.is_final = true;
+        state.failure = None;
+        loop {
+            parking_lot::MutexGuard::unlocked(&mut state, || self.start_parts(file));
+            if !state.queue.running.is_empty() {
+                expect_long_step(2 * REQUEST_MAX);
+                self.part_ended.wait_for(&mut state, REQUEST_MAX);
+            } else if let Some((_, error)) = &mut state.failure {
+                return Err(std::mem::replace(error, verbatim_error(detail(error))));
+            } else if state.queue.next(clock::now()).is_none() {
+                report_responsive();
+                return require_match(state.queue.stored_bytes() >= size);
             }
         }
-        let key = &upload.key;
-        self.run_write(async {
-            let (sent_parts, id) = (&sent_parts, &id);
-            let ranges = (0..).zip(upload.plan.finish(size));
-            let parts = stream::iter(ranges).map(async |(number, range)| match sent_parts.get(&number) {
-                Some(part) if upload.plan.range(number).as_ref() == Some(&range) => Ok(part.clone()),
-                _ => self.send_part(file, upload, id, number, range).await,
-            });
-            let parts: Vec<PartId> = parts.buffered(PART_CONCURRENCY).try_collect().await?;
+    }
+
+    fn complete(self: &Arc<Self>, file: &Arc<OpenFile>, size: u64, hashes: Option<&ChunkHashes>) -> Result<(), Error> {
+        // A part that was already in flight gets a second attempt.
+        let may_retry = !self.state.lock().queue.running.is_empty();
+        let sent =
+            self.send_rest(file, size).or_else(|error| if may_retry { self.send_rest(file, size) } else { Err(error) });
+        let state = self.state.lock();
+        // The server also forgets an upload that an earlier attempt has completed.
+        if sent.is_err() && !state.is_lost {
+            return sent;
+        }
+        let parts = state.queue.stored.iter().map(|part| PartId { content_id: part.id.clone() }).collect();
+        let is_verified = state.queue.stored.iter().all(|part| part.is_verified);
+        let is_checked = self.writer.integrity != IntegrityMode::ReadBack && hashes.is_some();
+        let unchecked = if is_checked { state.queue.stored_bytes().min(size) } else { 0 };
+        drop(state);
+        let id = self.ensure_id()?;
+        self.bucket.run_write(async {
             expect_long_step(COMPLETION_MAX + REQUEST_MAX);
-            match upload.writer.objects.complete_multipart(key, id, parts).await {
-                Ok(response) if upload.writer.is_server_verified(&response) => return Ok(()),
+            match async {
+                sent?;
+                self.writer.objects.complete_multipart(&self.key, id, parts).await
+            }
+            .await
+            {
+                Ok(_) if is_verified => return Ok(()),
                 Ok(_) => {}
-                // The response may have been lost, or the error may come from the retry of a successful request.
-                Err(error) => match object_store::ObjectStoreExt::head(&*self.objects, key).await {
-                    Ok(object) if object.size == size && !is_active(Bug::TrustAnswer) => {}
-                    _ => return Err(error),
+                Err(error) => match self.bucket.objects.head(&self.key).await {
+                    Ok(object) if object.size == size && !is_active(Bug::TrustAnswer) => {
+                        self.state.lock().is_lost = false
+                    }
+                    found => {
+                        let is_conclusive = matches!(found, Ok(_) | Err(Error::NotFound { .. }));
+                        self.state.lock().is_lost = is_conclusive && is_upload_lost(&error);
+                        return Err(error);
+                    }
                 },
             }
-            require_match(self.read_back(key, file, size).await?)
+            let expected = hashes.map_or(Expected::File(file), Expected::Hashes);
+            let is_intact = self.bucket.read_back(&self.key, expected, unchecked..size).await?;
+            self.state.lock().is_lost = !is_intact;
+            require_match(is_intact)
         })
     }
+}
 
-    /// Schedules an uncommitted upload for cleanup.
-    fn mark_abandoned(&self, copy: ReplicaId) {
-        self.abandoned.lock().insert(copy);
-    }
-
-    /// Aborts all incomplete uploads for a replica, if the server can list them.
-    pub(crate) fn abort_incomplete_uploads(&self, copy: ReplicaId) -> io::Result<()> {
-        let key = &self.keys.large_data(copy);
-        for id in self.wait(self.admin.list_uploads(key)).map_err(to_write_error)?.unwrap_or_default() {
-            if_exists(self.wait(self.objects.abort_multipart(key, &id)).map_err(to_io_error))?;
-        }
-        Ok(())
-    }
-
-    /// Cleans up after committed and abandoned uploads. `classify` reports which abandoned ones became replicas or
-    /// still can. The others will never be retried, so their data is deleted.
-    pub(super) fn clean_up_uploads(&self, classify: ClassifyUploads<'_>) -> io::Result<()> {
-        let committed = self.uploads.committed.lock().clone();
-        for copy in committed {
-            self.abort_incomplete_uploads(copy)?;
-            self.remove_marker(copy);
-            self.uploads.committed.lock().remove(&copy);
-        }
-        let abandoned = self.abandoned.lock().clone();
-        if abandoned.is_empty() {
-            return Ok(());
-        }
-        let (replicas, pending) = classify(&abandoned)?;
-        for copy in abandoned.into_iter().filter(|copy| !pending.contains(copy)) {
-            self.abort_incomplete_uploads(copy)?;
-            if !replicas.contains(&copy) && !self.may_be_committed(copy)? {
-                self.remove(&self.keys.large_data(copy))?;
-            }
-            self.remove_marker(copy);
-            self.abandoned.lock().remove(&copy);
-        }
-        Ok(())
-    }
+fn read_payload(file: &OpenFile, range: Range<u64>) -> io::Result<PutPayload> {
+    let step = BODY_BUFFERS.block_bytes();
+    let read = |offset: u64| {
+        let length = usize::try_from(range.end - offset).unwrap_or(step).min(step);
+        let mut block = BODY_BUFFERS.take_for(length);
+        block.fill(length, |bytes| file.read_exact_at(bytes, offset)).map(|()| block.freeze())
+    };
+    range.clone().step_by(step).map(read).collect()
 }
 
 #[cfg(test)]
@@ -363,12 +459,11 @@ mod tests {
     fn uploads_together_send_a_bounded_number_of_parts_ahead() {
         let bucket = Bucket::new(Arc::new(InMemory::new()), "").unwrap();
         let file = Arc::new(tempfile::tempfile().unwrap().into());
+        let limit = bucket.uploads.parts_ahead.available_permits();
         // No part finishes while all memory is taken.
         let _memory = bucket.runtime.block_on(bucket.reserve_memory(u64::MAX));
-        for number in 0..20 {
-            bucket.send_parts(ReplicaId([number; 16]), &file, 100 * MIB, 0);
-        }
-        let started: usize = bucket.uploads.table.lock().values().map(|upload| upload.parts.lock().len()).sum();
-        assert_eq!(started, PARTS_AHEAD_MAX);
+        let uploads = Vec::from_iter((0..limit).map(|_| bucket.begin_upload(0, Some(100 * MIB)).unwrap()));
+        assert!(uploads.iter().all(|upload| upload.advance(&file, 100 * MIB).unsent > 0));
+        assert_eq!(uploads.iter().map(|upload| upload.0.state.lock().queue.running.len()).sum::<usize>(), limit);
     }
 }

@@ -7,7 +7,7 @@ use crate::disk::{DataName, blob_key, chunk_hashes_key, parse_data};
 use crate::model::BucketSection;
 
 /// The largest blob that is stored as a single object under its digest.
-pub(super) const SINGLE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+pub(crate) const SINGLE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Builds the keys of one store.
 #[derive(Clone, Debug)]

@@ -288,7 +288,7 @@ impl Prober {
         let bytes = b"eleven byte".repeat(LARGE_BYTES / 11);
         file.write_all(&bytes)?;
         let started = clock::now();
-        bucket.put_large(&file, COPY, bytes.len() as u64)?;
+        bucket.put_large(&Arc::new(file.into()), COPY, bytes.len() as u64)?;
         let (sent, started) = (started.elapsed(), clock::now());
         if self.read(&key, None)? != bytes {
             return fail("parts were assembled incorrectly");

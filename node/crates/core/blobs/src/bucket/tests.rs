@@ -1,5 +1,7 @@
 //! Runs the `Backend` contract tests on a disk, in memory, and on the server that `LONGSHORE_TEST_BUCKET` names.
 
+mod window;
+
 use std::collections::BTreeSet;
 
 use domain::{ClusterId, MemberId};
@@ -131,71 +133,44 @@ fn in_memory_bucket_satisfies_backend_contract() {
     assert!(remaining.is_empty(), "{remaining:?}");
 }
 
-/// Uploads one replica while it is being staged, and aborts another.
-fn check_upload_ahead(bucket: &Bucket, staging: &FsPath) {
-    let (bytes, committed, _) = content(50 * 1024 * 1024 + 3, 5);
-    let CommittedBlob { copy, size, .. } = committed;
-    let path = staging.join("staged");
-    fs::write(&path, &bytes).unwrap();
-    let file = Arc::new(File::open(&path).unwrap().into());
-    for aborted in [true, false] {
-        // A copy id is never reused.
-        let copy = if aborted { runtime::random::copy_id() } else { copy };
-        for written in [SINGLE_BYTES_MAX, SINGLE_BYTES_MAX + 1, size / 2, size] {
-            bucket.upload_ahead(copy, &file, written, 0);
-        }
-        assert!(bucket.is_uploading(copy));
-        if aborted {
-            bucket.abort_upload(copy);
-            assert!(!bucket.is_uploading(copy));
-        }
-    }
-    bucket.commit_staged(&path, &committed).unwrap();
-    assert!(!bucket.is_uploading(copy));
+/// Uploads a replica while it is being staged, with a restart after which the stored bytes are no longer on the disk.
+fn check_upload_ahead(bucket: &Bucket, announced: u64) {
+    let (bytes, committed, _) = content(30 * 1024 * 1024 + 3, 5);
+    let file = tempfile::tempfile().unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, &bytes, 0).unwrap();
+    let file: Arc<OpenFile> = Arc::new(file.into());
+    let upload = bucket.begin_upload(0, Some(announced)).unwrap();
+    let with_part = |_| {
+        upload.advance(&file, committed.size / 2);
+        std::thread::sleep(Duration::from_millis(10));
+        upload.save().filter(|saved| saved.stored_bytes() > 0)
+    };
+    let saved = (0..6000).find_map(with_part).unwrap_or_else(|| panic!("no part was stored: {:?}", upload.failure()));
+    drop(upload);
+    std::os::unix::fs::FileExt::write_all_at(&**file, &vec![0; saved.stored_bytes() as usize], 0).unwrap();
+    let committed = CommittedBlob { copy: saved.copy().unwrap(), ..committed };
+    let upload = bucket.resume_upload(saved).unwrap();
+    let mut hasher = crate::hash::ChunkHasher::default();
+    hasher.update(&bytes);
+    upload.complete(&file, committed.size, Some(&hasher.finish().1)).unwrap();
+    upload.commit(&committed).unwrap();
     let mut read = vec![0; bytes.len()];
     bucket.open(&descriptor(&committed)).unwrap().0.read_exact_at(&mut read, 0).unwrap();
     assert!(read == bytes, "the parts are assembled in order");
+    bucket.delete(&committed.digest, committed.copy).unwrap();
 }
 
 #[test]
-#[ignore = "long"]
-fn parts_are_sent_while_the_rest_arrives() {
-    let (objects, staging) = (Arc::new(InMemory::new()), staging());
-    check_upload_ahead(
-        &Bucket::new(objects, "").unwrap().with_marker_directory(staging.path()).unwrap(),
-        staging.path(),
-    );
+fn stored_parts_are_not_sent_again_after_a_restart() {
+    check_upload_ahead(&Bucket::new(Arc::new(InMemory::new()), "").unwrap(), 1 << 30);
 }
 
 #[test]
-fn slow_bucket_applies_backpressure() {
+fn placeholder_never_counts_as_a_part() {
     let bucket = Bucket::new(Arc::new(InMemory::new()), "").unwrap();
-    let (file, copy) = (Arc::new(tempfile::tempfile().unwrap().into()), ReplicaId([1; 16]));
-    // No part finishes while all memory is taken.
-    let _memory = bucket.runtime.block_on(bucket.reserve_memory(u64::MAX));
-    assert_eq!([20, 70, 80].map(|mib| bucket.upload_ahead(copy, &file, mib << 20, 0)), [false, false, true]);
-}
-
-#[test]
-fn parts_sent_ahead_are_not_sent_again() {
-    let bucket = Bucket::new(Arc::new(InMemory::new()), "").unwrap();
-    let (size, copy) = (20 << 20, ReplicaId([1; 16]));
-    let [early, late] = [1, 2].map(|byte| {
-        let mut file = tempfile::tempfile().unwrap();
-        io::Write::write_all(&mut file, &vec![byte; size as usize]).unwrap();
-        file
-    });
-    let integrity_clients = Arc::new(IntegrityClients::from([(IntegrityMode::Checksum, Arc::clone(&bucket.objects))]));
-    let bucket = Bucket { integrity_clients, ..bucket };
-    bucket.write_settings.lock().integrity = IntegrityMode::Checksum;
-    // A blob of 100 GiB has parts of 11 MiB.
-    bucket.upload_ahead(copy, &Arc::new(early.into()), size, 100 << 30);
-    bucket.put_large(&late, copy, size).unwrap();
-    let boundary = 11 << 20;
-    assert_eq!(
-        bucket.read_range(&bucket.keys.large_data(copy), boundary - 1..boundary + 1).unwrap(),
-        [1, 2].as_slice()
-    );
+    let file = Arc::new(tempfile::tempfile().unwrap().into());
+    let error = bucket.begin_upload(0, Some(100 << 30)).unwrap().complete(&file, 11 << 20, None).unwrap_err();
+    assert!(error.to_string().contains("cannot send a part from a file"), "{error}");
 }
 
 #[test]
@@ -312,8 +287,9 @@ fn check_cleanup_after_crash(bucket: &Bucket, staging: &FsPath) {
     let restart = || bucket.clone().with_marker_directory(staging).unwrap();
     let path = staging.join("crashed");
     fs::write(&path, vec![7; 40 * 1024 * 1024]).unwrap();
-    let (before, copy) = (restart(), runtime::random::copy_id());
-    before.upload_ahead(copy, &Arc::new(File::open(&path).unwrap().into()), 40 * 1024 * 1024, 0);
+    let before = restart().begin_upload(0, Some(40 << 20)).unwrap();
+    before.advance(&Arc::new(File::open(&path).unwrap().into()), 8 << 20);
+    let copy = before.copy().unwrap();
     let key = bucket.keys.large_data(copy);
     let open_uploads = || bucket.wait(bucket.admin.list_uploads(&key)).unwrap().unwrap().len();
     let has_started = |_| {
@@ -576,8 +552,14 @@ fn real_server_satisfies_backend_contract() {
     let applicant = domain::StoreApplicant { member: MEMBER, has_siblings: false, stores: Vec::new() };
     assert_eq!(format(&root, &config, CLUSTER, applicant).unwrap(), first.to_store_identity());
     assert!(fs::read_to_string(Layout::new(&root).capabilities()).unwrap().contains("\nparts = yes\n"));
-    let staging = staging();
-    check_upload_ahead(&bucket.clone().with_marker_directory(staging.path()).unwrap(), staging.path());
+    for integrity in bucket.integrity_clients.keys().copied().chain([IntegrityMode::ReadBack]) {
+        let write_settings = Arc::new(Mutex::new(WriteSettings { integrity, ..WriteSettings::default() }));
+        // A blob of 100 GiB has parts of 11 MiB, which are sent from the file.
+        check_upload_ahead(
+            &Bucket { write_settings, abandoned: Arc::default(), uploads: Arc::default(), ..bucket.clone() },
+            100 << 30,
+        );
+    }
     // Only the S3 driver can list incomplete uploads.
     if config.url.starts_with("s3://") {
         check_cleanup_after_crash(&bucket, tempfile::tempdir().unwrap().path());

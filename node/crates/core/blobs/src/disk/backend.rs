@@ -10,7 +10,6 @@ use bytes::Bytes;
 use domain::{Algorithm, Digest, ReplicaId};
 
 use super::identity::StoreMarker;
-use super::open_file::OpenFile;
 use super::source::Source;
 use crate::model::{BucketSection, CommittedBlob, ReadError, ReplicaDescriptor};
 
@@ -20,7 +19,7 @@ pub(crate) type ReplicaEntry = (Digest, ReplicaId, u64);
 /// Returns whether a replica is pinned.
 pub(crate) type IsPinned<'a> = &'a dyn Fn(Digest, ReplicaId) -> bool;
 
-/// For a set of copy ids, returns those that exist as replicas, and those that a finalized upload may still commit.
+/// For a set of copy ids, returns those that exist as replicas, and those that a staged blob may still become.
 pub(crate) type ClassifyUploads<'a> =
     &'a dyn Fn(&BTreeSet<ReplicaId>) -> io::Result<(BTreeSet<ReplicaId>, BTreeSet<ReplicaId>)>;
 
@@ -92,24 +91,10 @@ pub(crate) trait Backend: Send + Sync {
         Ok(None)
     }
 
-    /// Lets a remote backend start uploading the first `written` bytes of a file that is still being staged.
-    /// `announced` is the size that the client has declared so far, or 0. Returns true if the upload has fallen behind.
-    fn upload_ahead(&self, _copy: ReplicaId, _staged: &Arc<OpenFile>, _written: u64, _announced: u64) -> bool {
-        false
-    }
-
     /// Another member's store in the same bucket, for reading only.
     fn shared_section(&self, _section: BucketSection) -> io::Result<Arc<dyn Backend>> {
         Err(io::Error::other("this store is not in a bucket"))
     }
-
-    /// Whether [`Backend::upload_ahead`] has started an upload for this replica.
-    fn is_uploading(&self, _copy: ReplicaId) -> bool {
-        false
-    }
-
-    /// Discards the parts that were uploaded ahead.
-    fn abort_upload(&self, _copy: ReplicaId) {}
 
     /// Deletes the remains of uploads that were never committed.
     fn clean_up(&self, _classify: ClassifyUploads<'_>) -> io::Result<()> {

@@ -19,6 +19,7 @@ pub(crate) fn is_bucket_unavailable(error: &io::Error) -> bool {
 #[derive(Debug)]
 pub(crate) enum WriteError {
     Full { free: u64, reserve: u64 },
+    TooLarge,
     Failed(io::Error),
 }
 
@@ -35,6 +36,7 @@ impl From<WriteError> for UploadError {
     fn from(failure: WriteError) -> Self {
         match failure {
             WriteError::Full { free, reserve } => UploadError::Full { free, reserve },
+            WriteError::TooLarge => UploadError::TooLarge,
             WriteError::Failed(error) if is_bucket_unavailable(&error) => {
                 UploadError::Unavailable { detail: error.to_string() }
             }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -81,4 +81,9 @@ pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// The bytes that deleting a file frees. A staging file may have holes.
+pub(crate) fn allocated_bytes(metadata: &fs::Metadata) -> u64 {
+    metadata.len().min(metadata.blocks() * 512)
 }

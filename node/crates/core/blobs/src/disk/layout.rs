@@ -9,7 +9,9 @@
 //! staging/<session uuid>.record              its acknowledged state
 //! staging/fetch-<algorithm>-<hex>            the data of a verified transfer
 //! staging/download-<owner>-<algorithm>-<hex> unverified data of a resumable download from another registry
-//! staging/replica-<random id>                unverified data of an upload that is running in another member
+//! staging/stream-<uuid>                      unverified data of another member's upload, or of a cache's download
+//! staging/replica-<random id>                unverified data that cannot be resumed
+//! staging/….journal                          the checkpoints of any such data above 16 MiB
 //! staging/moved-<session uuid>               empty marker: the upload was handed to another node
 //! data/<algorithm>/<3 hex>/<hex>-<copy id>   a replica
 //! data/<algorithm>/<3 hex>/….groups          its chunk hashes, above 1 MiB
@@ -46,6 +48,8 @@ const REBUILD_PREFIX: &str = "regroup-";
 const DOWNLOAD_PREFIX: &str = "download-";
 const REPLICA_PREFIX: &str = "replica-";
 const MOVED_PREFIX: &str = "moved-";
+const STREAM_PREFIX: &str = "stream-";
+pub(crate) const JOURNAL_EXTENSION: &str = "journal";
 /// The algorithms, in key order.
 pub(crate) const ALGORITHMS: [Algorithm; 2] = [Algorithm::Sha256, Algorithm::Sha512];
 /// Suffix of a cache file for a blob in the bucket.
@@ -66,6 +70,8 @@ pub(crate) enum StagingName {
     Download,
     Temporary,
     Replica,
+    Stream,
+    Journal,
     Moved,
     Foreign,
 }
@@ -159,6 +165,22 @@ impl Layout {
 
     pub(crate) fn replica(&self, id: ReplicaId) -> PathBuf {
         self.staging().join(format!("{REPLICA_PREFIX}{id}"))
+    }
+
+    pub(crate) fn stream(&self, key: SessionKey) -> PathBuf {
+        self.staging().join(format!("{STREAM_PREFIX}{key}"))
+    }
+
+    /// The files of one kind in `staging/`. Blocks.
+    pub(crate) fn list_staged(&self, kind: StagingName) -> io::Result<Vec<PathBuf>> {
+        let mut paths = Vec::new();
+        for entry in fs::read_dir(self.staging())? {
+            let entry = entry?;
+            if entry.file_name().to_str().map(parse_staged) == Some(kind) {
+                paths.push(entry.path());
+            }
+        }
+        Ok(paths)
     }
 
     pub(crate) fn moved(&self, session: SessionKey) -> PathBuf {
@@ -325,6 +347,8 @@ pub(crate) fn parse_staged(name: &str) -> StagingName {
     match parse_uuid(stem.unwrap_or(name)).map(SessionKey) {
         Some(session) if stem.is_some() => StagingName::Record(session),
         Some(session) => StagingName::Upload(session),
+        None if Path::new(name).extension() == Some(JOURNAL_EXTENSION.as_ref()) => StagingName::Journal,
+        None if name.starts_with(STREAM_PREFIX) => StagingName::Stream,
         None if name.starts_with(FETCH_PREFIX) => StagingName::Fetch,
         None if name.starts_with(DOWNLOAD_PREFIX) => StagingName::Download,
         None if name.starts_with(REBUILD_PREFIX) || name.starts_with(MIGRATION_PREFIX) => StagingName::Temporary,

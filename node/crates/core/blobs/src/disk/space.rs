@@ -131,6 +131,12 @@ impl DiskMonitor {
         (state.space(), permit)
     }
 
+    /// The free space outside the reserve at the last measurement. Does not block.
+    pub(crate) fn headroom(&self) -> u64 {
+        let space = self.state.lock().space();
+        space.free.saturating_sub(space.reserve)
+    }
+
     /// Returns the cached reclaimable bytes per category, with a refresh permit as in [`DiskMonitor::space`]. Refreshes
     /// are less frequent, because they stat every file. Does not block.
     pub(crate) fn report(&self) -> (Vec<(&'static str, u64)>, Option<OwnedSemaphorePermit>) {

@@ -8,7 +8,7 @@ use boxed::boxed;
 use domain::Digest;
 
 use super::Handle;
-use crate::disk::{if_exists, parse_fetch, parse_suspect};
+use crate::disk::{StagingName, if_exists, parse_fetch, parse_suspect};
 use crate::model::ReadError;
 use crate::store::Store;
 
@@ -27,6 +27,17 @@ fn quarantined(store: &Store) -> io::Result<Vec<(Digest, PathBuf)>> {
 }
 
 impl Handle {
+    /// Deletes the bytes of interrupted streams, whose blobs and repositories are not known.
+    #[boxed]
+    pub async fn discard_interrupted_streams(&self) -> Result<(), ReadError> {
+        let transfers = Arc::clone(&self.0.transfers);
+        let discarding = self.0.store.run_io(move |store| {
+            let streams = store.layout.list_staged(StagingName::Stream)?;
+            streams.into_iter().try_for_each(|path| transfers.discard_path(path).map(drop))
+        });
+        Ok(discarding.await?)
+    }
+
     /// The blobs that have a partial transfer or a quarantined replica.
     #[boxed]
     pub async fn leftovers(&self) -> Result<Vec<Digest>, ReadError> {

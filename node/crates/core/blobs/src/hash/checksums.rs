@@ -2,6 +2,8 @@
 //! at a fraction of the cost. They detect faults of disks and memory, but not forgery, so data that arrives over the
 //! network always needs BLAKE3. No I/O.
 
+use std::collections::BTreeMap;
+
 use crc_fast::{CrcAlgorithm, Digest, crc32_iscsi};
 use domain::limits::HASH_CHUNK_BYTES;
 use parking_lot::Mutex;
@@ -14,6 +16,8 @@ pub(crate) const SLICE_BYTES: usize = 32 * 1024;
 const SLICES_PER_CHUNK: usize = HASH_CHUNK_BYTES / SLICE_BYTES;
 /// Covers 48 GiB of blobs with about 10 MiB.
 const CHUNKS_MAX: usize = 48 * 1024;
+/// Covers the last 4 GiB of a growing file.
+const GROWING_CHUNKS_MAX: usize = 4 * 1024;
 
 /// The position within its chunk of the slice that contains a blob's `offset`.
 pub(crate) fn slice_index(offset: u64) -> usize {
@@ -42,14 +46,16 @@ impl Checksums {
 
 /// The checksums of a file that is still being written. The last one covers the part of its slice that exists.
 pub(crate) struct GrowingChecksums {
-    chunks: Vec<Checksums>,
+    /// The most recent chunks.
+    chunks: BTreeMap<u64, Checksums>,
     last_slice: Digest,
     length: u64,
 }
 
 impl GrowingChecksums {
-    pub(crate) fn new() -> Self {
-        GrowingChecksums { chunks: Vec::new(), last_slice: Digest::new(CrcAlgorithm::Crc32Iscsi), length: 0 }
+    /// `length` is the start of a chunk.
+    pub(crate) fn new(length: u64) -> Self {
+        GrowingChecksums { chunks: BTreeMap::new(), last_slice: Digest::new(CrcAlgorithm::Crc32Iscsi), length }
     }
 
     pub(crate) fn update(&mut self, mut bytes: &[u8]) {
@@ -60,9 +66,11 @@ impl GrowingChecksums {
             }
             let (head, rest) = bytes.split_at(bytes.len().min(SLICE_BYTES - filled));
             self.last_slice.update(head);
-            let index = (self.length / HASH_CHUNK_BYTES as u64) as usize;
-            self.chunks.resize(index + 1, Checksums::default());
-            self.chunks[index].0[slice_index(self.length)] = self.last_slice.finalize() as u32;
+            if self.chunks.len() > GROWING_CHUNKS_MAX {
+                self.chunks.pop_first();
+            }
+            let chunk = self.chunks.entry(self.length / HASH_CHUNK_BYTES as u64).or_default();
+            chunk.0[slice_index(self.length)] = self.last_slice.finalize() as u32;
             self.length += head.len() as u64;
             bytes = rest;
         }
@@ -73,7 +81,7 @@ impl GrowingChecksums {
     }
 
     pub(crate) fn chunk(&self, index: u64) -> Option<Checksums> {
-        self.chunks.get(usize::try_from(index).ok()?).copied()
+        self.chunks.get(&index).copied()
     }
 }
 
@@ -140,7 +148,7 @@ mod tests {
     #[test]
     fn growing_checksums_cover_every_length() {
         let bytes = content(HASH_CHUNK_BYTES + 3 * SLICE_BYTES + 5);
-        let mut growing = GrowingChecksums::new();
+        let mut growing = GrowingChecksums::new(0);
         for part in bytes.chunks(100_003) {
             growing.update(part);
             for (index, chunk) in bytes[..growing.length() as usize].chunks(HASH_CHUNK_BYTES).enumerate() {

@@ -24,6 +24,11 @@ pub(crate) fn chunk_range(size: u64, index: u64) -> std::ops::Range<u64> {
     index * CHUNK..((index + 1) * CHUNK).min(size)
 }
 
+/// The hash of a chunk of a blob that has several. `bytes` must be neither empty nor longer than a chunk.
+pub(crate) fn chunk_hash(index: u64, bytes: &[u8]) -> [u8; HASH_BYTES] {
+    Hasher::new().set_input_offset(index * CHUNK).update(bytes).finalize_non_root()
+}
+
 /// A blob's chunk hashes, verified against its root.
 #[derive(Clone, Debug)]
 pub struct ChunkHashes {
@@ -73,7 +78,7 @@ impl ChunkHashes {
         if self.count() == 1 {
             return blake3::hash(bytes).as_bytes() == expected;
         }
-        Hasher::new().set_input_offset(range.start).update(bytes).finalize_non_root() == *expected
+        chunk_hash(index, bytes) == *expected
     }
 }
 
@@ -111,13 +116,6 @@ pub(crate) struct ChunkHasher {
     size: u64,
 }
 
-/// A rollback point of a [`ChunkHasher`]. Its size does not depend on the blob's.
-pub(crate) struct HasherCheckpoint {
-    finalized: usize,
-    current: Box<Hasher>,
-    size: u64,
-}
-
 impl ChunkHasher {
     pub(crate) fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
@@ -141,15 +139,34 @@ impl ChunkHasher {
         self.size
     }
 
-    pub(crate) fn checkpoint(&self) -> HasherCheckpoint {
-        HasherCheckpoint { finalized: self.finalized.len(), current: self.current.clone(), size: self.size }
+    /// The hashes of all chunks but the last.
+    pub(crate) fn finalized(&self) -> &[u8] {
+        &self.finalized
     }
 
-    /// Discards the input since the checkpoint.
-    pub(crate) fn roll_back(&mut self, checkpoint: &HasherCheckpoint) {
-        self.finalized.truncate(checkpoint.finalized);
-        self.current.clone_from(&checkpoint.current);
-        self.size = checkpoint.size;
+    /// The hash of the last chunk so far, which must not be empty.
+    pub(crate) fn last_hash(&self) -> [u8; HASH_BYTES] {
+        self.current.finalize_non_root()
+    }
+
+    /// Continues after these chunks. At least one more byte must follow them.
+    pub(crate) fn resume(finalized: Vec<u8>) -> Self {
+        let size = (finalized.len() / HASH_BYTES) as u64 * CHUNK;
+        let mut current = Box::new(Hasher::new());
+        current.set_input_offset(size);
+        ChunkHasher { finalized, current, size }
+    }
+
+    /// The length of the leading chunks that are also those of `expected`.
+    pub(crate) fn matching_bytes(&self, expected: &ChunkHashes) -> u64 {
+        let last = match self.size {
+            0 => return 0,
+            1..=CHUNK if expected.count() == 1 => *self.current.finalize().as_bytes(),
+            _ => self.current.finalize_non_root(),
+        };
+        let own = self.finalized.chunks(HASH_BYTES).chain([last.as_slice()]);
+        let count = own.zip(expected.hashes.chunks(HASH_BYTES)).take_while(|(own, other)| own == other).count();
+        (count as u64 * CHUNK).min(expected.size)
     }
 
     pub(crate) fn finish(&self) -> (Blake3Root, ChunkHashes) {
@@ -228,18 +245,6 @@ mod tests {
             prop_assert!(ChunkHashes::from_untrusted(size as u64, &root, short).is_none());
         }
 
-        #[test]
-        fn hasher_rolls_back_to_checkpoint(first in sizes(), second in sizes(), seed in any::<u64>()) {
-            let (kept, lost) = (content(first, seed), content(second, seed ^ 1));
-            let mut hasher = ChunkHasher::default();
-            hasher.update(&kept);
-            let checkpoint = hasher.checkpoint();
-            hasher.update(&lost);
-            hasher.roll_back(&checkpoint);
-            hasher.update(&lost[..lost.len() / 2]);
-            let whole = [&kept[..], &lost[..lost.len() / 2]].concat();
-            prop_assert_eq!(hasher.finish().0.0, *blake3::hash(&whole).as_bytes());
-        }
     }
 
     #[test]

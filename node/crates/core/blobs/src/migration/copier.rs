@@ -174,6 +174,7 @@ impl Copier {
             None
         } else {
             self.disk.admit(size).map_err(|refused| match refused {
+                WriteError::TooLarge => io::ErrorKind::FileTooLarge.into(),
                 WriteError::Full { .. } => {
                     io::Error::other(format!("not enough free space on the disk of `{}`", self.staging.display()))
                 }

@@ -163,7 +163,7 @@ impl ReadContext {
     }
 
     /// Runs blocking work when its turn comes. A waiting caller occupies no thread.
-    pub(super) async fn run<T, F>(self: &Arc<Self>, queue: Queue, work: F) -> Result<T, ReadError>
+    pub(crate) async fn run<T, F>(self: &Arc<Self>, queue: Queue, work: F) -> Result<T, ReadError>
     where
         T: Send + 'static,
         F: FnOnce() -> Result<T, ReadError> + Send + 'static,

@@ -52,7 +52,7 @@ impl SharedFile {
     }
 
     /// Blocks.
-    pub(super) fn open(&self) -> Result<Arc<dyn Source>, ReadError> {
+    pub(crate) fn open(&self) -> Result<Arc<dyn Source>, ReadError> {
         match self.held() {
             Some(file) => Ok(Arc::clone(file)),
             None => Ok(self.keep_open((self.opener)()?)),

@@ -40,8 +40,8 @@ pub(crate) async fn rehash(
 }
 
 /// Passes a range to `consume` in small pieces. Blocks.
-pub(super) fn read_pieces(file: &dyn Source, range: Range<u64>, mut consume: impl FnMut(&[u8])) -> io::Result<()> {
-    let mut buffer = vec![0; READ_BYTES];
+pub(crate) fn read_pieces(file: &dyn Source, range: Range<u64>, mut consume: impl FnMut(&[u8])) -> io::Result<()> {
+    let mut buffer = vec![0; if range.is_empty() { 0 } else { READ_BYTES }];
     for offset in range.clone().step_by(READ_BYTES) {
         let piece = &mut buffer[..usize::try_from(range.end - offset).unwrap_or(READ_BYTES).min(READ_BYTES)];
         file.read_exact_at(piece, offset)?;

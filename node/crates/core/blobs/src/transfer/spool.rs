@@ -1,10 +1,7 @@
 //! Stages a blob from another registry. Only its digest is known, so nothing is verified before the last byte. Readers
 //! can follow a spool as it grows.
-//!
-//! A resumable spool needs no progress record: if a crash has torn its bytes, they fail the digest.
 
-use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use boxed::boxed;
@@ -14,18 +11,19 @@ use domain::{ByteRange, Digest};
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
-use ring::digest::Context;
 use tokio::sync::watch;
 
-use super::replica::StagedReplica;
+use super::claimed_file::ClaimedFile;
+use super::replica::{Resume, StagedReplica};
 use super::transfers::Transfers;
-use crate::disk::{Source, WriteError};
-use crate::hash::{ChunkHasher, ChunkHashes, GrowingChecksums};
-use crate::model::{CommittedBlob, DownloadKey, ReadError, UploadError};
+use crate::disk::{OpenFile, WriteError, sync_written};
+use crate::hash::{Checksums, GrowingChecksums, chunk_range};
+use crate::model::{CommittedBlob, ReadError, UploadError};
 use crate::pins::Pin;
-use crate::pipeline::PipelineStage;
-use crate::read::{Piece, ReadContext, SharedFile};
-use crate::replicas::{rehash, write_chunk_hashes};
+use crate::read::{Piece, Queue, ReadContext, SharedFile};
+use crate::replicas::read_pieces;
+use crate::staging::journal::CHECKPOINT_BYTES;
+use crate::staging::{Progress, Purpose, Window};
 
 /// Limits on what is collected from the source while the previous batch is being written.
 const BATCH_BYTES_MAX: u64 = 512 * 1024;
@@ -36,60 +34,62 @@ const BATCH_PIECES_MAX: usize = 256;
 pub struct Spool {
     staged: StagedReplica,
     digest: Digest,
-    hashing: PipelineStage<Context>,
-    writing: PipelineStage<ChunkHasher>,
+
     written: watch::Sender<u64>,
     file: Arc<SharedFile>,
-    /// Covers at least the bytes that `written` announces.
+    /// Covers at least the bytes from the last checkpoint to what `written` announces.
     checksums: Arc<Mutex<GrowingChecksums>>,
-    /// The hashes and checksums lack the start of the file.
-    is_resumed: bool,
 }
 
 impl Spool {
-    pub(crate) async fn create(transfers: &Arc<Transfers>, digest: Digest, size: u64) -> Result<Self, UploadError> {
-        Ok(Spool::new(transfers, StagedReplica::create(transfers, Some(size)).await?, digest))
-    }
-
-    pub(crate) async fn resume(transfers: &Arc<Transfers>, key: DownloadKey, size: u64) -> Result<Self, UploadError> {
-        Ok(Spool::new(transfers, StagedReplica::resume(transfers, key, size).await?, key.digest))
-    }
-
-    fn new(transfers: &Transfers, staged: StagedReplica, digest: Digest) -> Spool {
-        let store = &transfers.store;
-        Spool {
-            is_resumed: staged.length > 0,
-            file: SharedFile::of_writer(&store.read_descriptors, staged.file.clone()),
-            checksums: Arc::new(Mutex::new(GrowingChecksums::new())),
+    pub(crate) async fn open(
+        transfers: &Arc<Transfers>,
+        path: PathBuf,
+        resume: Resume,
+        digest: Digest,
+    ) -> Result<Spool, UploadError> {
+        let staged = StagedReplica::open(transfers, path, resume, digest.algorithm(), Purpose::Transfer).await?;
+        let recent = staged.writer.window.hashed_bytes()..staged.length();
+        let mut checksums = GrowingChecksums::new(recent.start);
+        if !recent.is_empty() {
+            let file = Arc::clone(&staged.writer.file);
+            let read = move |_: &_| read_pieces(&*file, recent, |bytes| checksums.update(bytes)).map(|()| checksums);
+            checksums = transfers.store.run_io(read).await?;
+        }
+        Ok(Spool {
+            file: SharedFile::of_writer(&transfers.store.read_descriptors, staged.writer.file.clone()),
+            checksums: Arc::new(Mutex::new(checksums)),
+            written: watch::Sender::new(staged.length()),
             staged,
             digest,
-            hashing: PipelineStage::new(digest.algorithm().hasher(), &store.hash_permits, &store.threads),
-            writing: PipelineStage::new(ChunkHasher::default(), &store.write_permits, &store.threads),
-            written: watch::Sender::new(0),
-        }
+        })
     }
 
     /// Fails if the disk has no space for the spool to reach `size`.
     #[boxed]
     pub async fn admit(&mut self, size: u64) -> Result<(), UploadError> {
-        let missing = size.saturating_sub(self.length());
-        Ok(self.staged.transfers.store.admit(missing).await?)
+        self.staged.admit(size).await
     }
 
     /// Deletes the bytes, even those of a resumable spool.
-    pub fn discard(mut self) {
-        self.staged.name.is_kept = false;
+    pub fn discard(self) {
+        self.staged.discard();
     }
 
     /// The bytes appended so far.
     pub fn length(&self) -> u64 {
-        self.staged.length
+        self.staged.length()
     }
 
-    /// A reader that stays valid after the spool is committed or dropped. Not for a resumable spool.
+    /// A reader that stays valid after the spool is committed or dropped.
     pub fn reader(&self) -> SpoolReader {
         let checksums = Arc::clone(&self.checksums);
-        SpoolReader { file: Arc::clone(&self.file), checksums, written: self.written.subscribe() }
+        SpoolReader {
+            file: Arc::clone(&self.file),
+            checksums,
+            written: self.written.subscribe(),
+            window: Arc::clone(&self.staged.writer.window),
+        }
     }
 
     /// Appends a body. If the body fails, the inner result has its error and another body may continue at
@@ -97,17 +97,7 @@ impl Spool {
     /// exceed `length_max`.
     pub async fn append<E>(
         &mut self,
-        body: BoxStream<'_, Result<Bytes, E>>,
-        length_max: u64,
-    ) -> Result<Result<(), E>, UploadError> {
-        let result = self.append_batches(body, length_max).await;
-        // A failed sync is reported only once, so a later download would not learn of it.
-        self.staged.name.is_kept &= result.is_ok();
-        result
-    }
 
-    async fn append_batches<E>(
-        &mut self,
         mut body: BoxStream<'_, Result<Bytes, E>>,
         length_max: u64,
     ) -> Result<Result<(), E>, UploadError> {
@@ -122,88 +112,55 @@ impl Spool {
                     Ok(Some(bytes)) => {
                         length += bytes.len() as u64;
                         if length > length_max {
+                            self.staged.file.set_kept(false);
                             return Err(UploadError::Length { expected: length_max, given: length });
                         }
                         batch.push(bytes);
                     }
                     end => return self.write(batch).await.map(|()| end.map(drop)),
                 },
-                idle = async { self.hashing.flush().await?; self.writing.flush().await }, if !batch.is_empty() => {
-                    idle?;
+                idle = self.staged.writer.flush(), if !batch.is_empty() => {
+                    self.staged.file.check(idle)?;
                     self.write(std::mem::take(&mut batch)).await?;
                 }
             }
         }
     }
 
-    async fn write(&mut self, batch: Vec<Bytes>) -> Result<(), UploadError> {
-        let bytes: u64 = batch.iter().map(|piece| piece.len() as u64).sum();
-        if bytes == 0 {
-            return Ok(());
-        }
-        let (hashed, written, mut offset) = (batch.clone(), self.written.clone(), self.length());
-        let (store, file) = (Arc::clone(&self.staged.transfers.store), Arc::clone(&self.staged.file));
+    async fn write(&mut self, mut batch: Vec<Bytes>) -> Result<(), UploadError> {
+        batch.retain(|piece| !piece.is_empty());
+        let written = self.written.clone();
         let checksums = Arc::clone(&self.checksums);
-        let claim = self.staged.name.claim.clone();
-        self.staged.name.is_kept = claim.is_some();
-        let hash = move |context: &mut Context| {
-            hashed.iter().for_each(|piece| context.update(piece));
-            Ok(())
+        let publish = move |batch: &[Bytes]| {
+            batch.iter().for_each(|piece| checksums.lock().update(piece));
+            written.send_replace(checksums.lock().length());
         };
-        let write = move |hasher: &mut ChunkHasher| -> Result<(), WriteError> {
-            let _claim = claim;
-            store.disk.admit(bytes)?;
-            for piece in &batch {
-                file.write_all_at(piece, offset)?;
-                checksums.lock().update(piece);
-                offset += piece.len() as u64;
-            }
-            written.send_replace(offset);
-            batch.iter().for_each(|piece| hasher.update(piece));
-            Ok(())
-        };
-        self.hashing.push(hash).await?;
-        self.writing.push(write).await?;
-        self.staged.length += bytes;
-        Ok(self.staged.writeback.record_write(bytes).await?)
+        self.staged.write(batch.into(), publish).await
     }
 
-    /// Compares the bytes with the digest. Does not wait for a sync.
+    /// Compares the bytes with the digest. Does not sync them.
     #[boxed]
     pub async fn verify(self) -> Result<VerifiedSpool, UploadError> {
-        let Spool { mut staged, digest, hashing, writing, checksums, is_resumed, .. } = self;
-        let ((context, hashed), (hasher, written)) = tokio::join!(hashing.finish(), writing.finish());
-        written.and(hashed).inspect_err(|_| staged.name.is_kept = false)?;
-        let (context, hasher) = context.zip(hasher).ok_or(UploadError::Stopping)?;
-        let (actual, hasher) = if is_resumed {
-            let file: Arc<dyn Source> = staged.file.clone();
-            let rehashed = rehash(&staged.transfers.store, &file, staged.length, digest.algorithm()).await;
-            rehashed.inspect_err(|_| staged.name.is_kept = false)?
-        } else {
-            (digest.algorithm().finish(context), hasher)
-        };
-        if actual != digest {
-            staged.name.is_kept = false;
-            return Err(UploadError::DigestMismatch { expected: digest, actual });
+        let StagedReplica { file, writer, resume, .. } = self.staged;
+        let data = Arc::clone(&writer.file);
+        let progress = file.check(writer.finish(false).await)?;
+        let (progress, blob) = file.verify(progress, self.digest).await?;
+        let (_, hashes) = progress.chunks.finish();
+        for index in (0..hashes.count()).rev() {
+            let Some(chunk) = self.checksums.lock().chunk(index) else { break };
+            file.transfers.store.checksums.insert(&hashes, index, chunk);
         }
-        let (root, hashes) = hasher.finish();
-        let chunks_with_checksums = if is_resumed { 0 } else { hashes.count() };
-        for index in 0..chunks_with_checksums {
-            let chunk = checksums.lock().chunk(index);
-            if let Some(chunk) = chunk {
-                staged.transfers.store.checksums.insert(&hashes, index, chunk);
-            }
-        }
-        let blob = CommittedBlob { digest, size: staged.length, root, copy: runtime::random::copy_id() };
-        Ok(VerifiedSpool { staged, blob, hashes })
+        file.set_kept(matches!(resume, Resume::FromAnyByte(_)));
+        Ok(VerifiedSpool { file, data, progress: Box::new(progress), blob })
     }
 }
 
-/// A spool whose bytes match their digest. It is deleted on drop, unless it is resumable.
+/// A spool whose bytes match their digest. It is deleted on drop, unless it belongs to an import.
 pub struct VerifiedSpool {
-    staged: StagedReplica,
+    file: Arc<ClaimedFile>,
+    data: Arc<OpenFile>,
+    progress: Box<Progress>,
     blob: CommittedBlob,
-    hashes: ChunkHashes,
 }
 
 impl VerifiedSpool {
@@ -215,19 +172,16 @@ impl VerifiedSpool {
     /// Makes the bytes a durable replica. The caller must hold the pin until its Raft proposal is resolved.
     #[boxed]
     pub async fn commit(self) -> Result<Pin, UploadError> {
-        let VerifiedSpool { staged: StagedReplica { transfers, mut name, writeback, .. }, blob, hashes } = self;
-        let store = &transfers.store;
-        writeback.finish(true).await.inspect_err(|_| name.is_kept = false)?;
-        let pin = store.pins.pin(blob.digest, blob.copy).ok_or(UploadError::Unknown)?;
-        write_chunk_hashes(store, blob.digest, blob.copy, &hashes).await?;
-        store.run_io(move |store| store.commit_staged(name.path(), &blob)).await?;
-        Ok(pin)
+        let VerifiedSpool { file, data, progress, blob } = self;
+        let synced = file.transfers.store.run_io(move |_| sync_written(&data, CHECKPOINT_BYTES)).await;
+        file.check(synced.map_err(WriteError::from))?;
+        file.commit(*progress, blob).await
     }
 
     /// Hands the bytes to replication, which then need not fetch them from another member.
     #[boxed]
-    pub async fn keep_for_transfer(self) -> io::Result<()> {
-        self.staged.keep_for(self.blob.digest).await
+    pub async fn keep_for_transfer(self) -> Result<(), UploadError> {
+        self.file.keep_for(*self.progress, self.blob.digest).await
     }
 }
 
@@ -237,6 +191,7 @@ pub struct SpoolReader {
     file: Arc<SharedFile>,
     checksums: Arc<Mutex<GrowingChecksums>>,
     written: watch::Receiver<u64>,
+    window: Arc<Window>,
 }
 
 impl SpoolReader {
@@ -252,20 +207,45 @@ impl SpoolReader {
         self.file.reserve_descriptor()
     }
 
+    /// True if the byte at `offset` has left the local disk. It can be read again once the blob is committed.
+    pub fn is_released(&self, offset: u64) -> bool {
+        offset < self.window.start()
+    }
+
+    /// Whether these are the bytes of a chunk that the spool has released.
+    pub fn verify_released(&self, index: u64, chunk: &[u8]) -> bool {
+        self.window.verify(index, chunk)
+    }
+
     /// See [`crate::Handle::read_spool`].
     pub(crate) async fn read_piece(&self, context: &Arc<ReadContext>, range: ByteRange) -> Result<Bytes, ReadError> {
-        let piece = self.first_piece(range).ok_or(ReadError::Missing)?;
+        let index = range.start / HASH_CHUNK_BYTES as u64;
+        let (recent, length) = {
+            let checksums = self.checksums.lock();
+            (checksums.chunk(index), checksums.length())
+        };
+        let wanted = range.start..range.end.min(length);
+        if wanted.is_empty() || self.is_released(range.start) {
+            return Err(ReadError::Missing);
+        }
+        let checksums = match recent {
+            Some(checksums) => checksums,
+            None => {
+                let reader = self.clone();
+                context.run(Queue::Disk, move || reader.read_checksums(index)).await?
+            }
+        };
+        let piece = Piece::new(&wanted, checksums, length);
         match piece.read_cached(context, &self.file) {
             Some(bytes) => Ok(bytes),
             None => piece.read(context, &self.file).await,
         }
     }
 
-    /// None if the start of `range` is not written yet.
-    fn first_piece(&self, range: ByteRange) -> Option<Piece> {
-        let checksums = self.checksums.lock();
-        let chunk = checksums.chunk(range.start / HASH_CHUNK_BYTES as u64)?;
-        let wanted = range.start..range.end.min(checksums.length());
-        (!wanted.is_empty()).then(|| Piece::new(&wanted, chunk, checksums.length()))
+    /// For a chunk that was written long ago, or by an earlier download. Blocks.
+    fn read_checksums(&self, index: u64) -> Result<Checksums, ReadError> {
+        let chunk = self.file.open()?.read_range(&chunk_range(u64::MAX, index))?;
+        let corrupt = || ReadError::Corrupt { detail: format!("staged chunk {index} does not match its hash") };
+        self.window.verify(index, &chunk).then(|| Checksums::of(&chunk)).ok_or_else(corrupt)
     }
 }

@@ -14,6 +14,7 @@ use crate::disk::{OpenFile, Source, read_with_uncached_retry};
 use crate::hash::{ChunkHashes, chunk_range};
 use crate::model::ReadError;
 use crate::read::{Cursor, LocalFile, OpenBlob, ReadContext, SharedFile};
+use crate::staging::{StagingWriter, Window};
 use crate::store::Store;
 
 const CHUNK_BYTES: u64 = HASH_CHUNK_BYTES as u64;
@@ -28,13 +29,20 @@ pub(super) struct StagingFile {
     pub(super) hashes: ChunkHashes,
     pub(super) written: AtomicU64,
     shared: Arc<SharedFile>,
+    pub(super) window: Arc<Window>,
     /// Set by the first client.
     blob: OnceLock<Arc<OpenBlob>>,
 }
 
 impl StagingFile {
-    pub(super) fn new(store: &Store, digest: Digest, file: OpenFile, hashes: ChunkHashes, written: u64) -> Self {
-        let file = Arc::new(file);
+    pub(super) fn new(
+        store: &Store,
+        digest: Digest,
+        writer: &StagingWriter,
+        hashes: ChunkHashes,
+        written: u64,
+    ) -> Self {
+        let file = Arc::clone(&writer.file);
         StagingFile {
             digest,
             threads: store.threads.clone(),
@@ -43,6 +51,7 @@ impl StagingFile {
             hashes,
             written: AtomicU64::new(written),
             blob: OnceLock::new(),
+            window: Arc::clone(&writer.window),
         }
     }
 }
@@ -59,6 +68,11 @@ impl StagedReader {
         self.staged.hashes.as_bytes().clone()
     }
 
+    /// True if the byte at `offset` has left the local disk. It can be read again once the blob is committed.
+    pub fn is_released(&self, offset: u64) -> bool {
+        offset < self.staged.window.start()
+    }
+
     /// Charges the file to the descriptor budget of readers, so that they may keep it after the transfer. Returns false
     /// if the budget is exhausted.
     pub fn reserve_descriptor(&self) -> bool {
@@ -70,7 +84,7 @@ impl StagedReader {
         let StagingFile { digest, hashes, written, shared, blob, .. } = &*self.staged;
         let chunk_end = (range.start / CHUNK_BYTES + 1) * CHUNK_BYTES;
         let wanted = range.start..range.end.min(chunk_end).min(written.load(Ordering::Acquire));
-        if wanted.is_empty() {
+        if wanted.is_empty() || self.is_released(range.start) {
             return Err(ReadError::Missing);
         }
         let blob = blob.get_or_init(|| {
@@ -91,7 +105,10 @@ impl StagedReader {
         if range.start >= range.end {
             return Ok(Bytes::new());
         }
-        if range.end > self.staged.written.load(Ordering::Acquire) || range.bytes() > CHUNK_BYTES {
+        if range.end > self.staged.written.load(Ordering::Acquire)
+            || range.bytes() > CHUNK_BYTES
+            || self.is_released(range.start)
+        {
             return Err(ReadError::Missing);
         }
         let (first, last) = (range.start / CHUNK_BYTES, (range.end - 1) / CHUNK_BYTES);

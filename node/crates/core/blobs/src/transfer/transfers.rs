@@ -1,6 +1,6 @@
 //! Gives each transfer exclusive access to its staging file, and deletes abandoned files.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io};
@@ -9,8 +9,10 @@ use domain::Digest;
 use parking_lot::Mutex;
 use runtime::threads::report_responsive;
 
-use crate::disk::{Reclaimable, StagingName, if_exists, parse_download, parse_staged};
+use crate::disk::{Reclaimable, StagingName, allocated_bytes, if_exists, parse_download, parse_staged};
+use crate::hash::ChunkHashes;
 use crate::model::PartialDownload;
+use crate::staging::{Progress, journal};
 use crate::store::Store;
 
 /// The age at which an abandoned staging file is deleted. Wall time is good enough, because a mistake only repeats a
@@ -18,10 +20,14 @@ use crate::store::Store;
 const STAGING_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 /// The same for a download from another registry, which may be unreachable for weeks.
 const DOWNLOAD_TTL_MS: u64 = 30 * STAGING_TTL_MS;
+/// Further files are restored from their last checkpoint.
+const PARKED_MAX: usize = 1024;
 
 pub(crate) struct Transfers {
     pub(crate) store: Arc<Store>,
     active: Arc<ClaimedPaths>,
+    /// The progress of files that wait for their fetch.
+    parked: Mutex<HashMap<PathBuf, Progress>>,
 }
 
 /// The staging files that are being written or deleted. The lock is never held during I/O.
@@ -29,7 +35,7 @@ type ClaimedPaths = Mutex<HashSet<PathBuf>>;
 
 impl Transfers {
     pub(crate) fn new(store: &Arc<Store>) -> Self {
-        Transfers { store: Arc::clone(store), active: Arc::default() }
+        Transfers { store: Arc::clone(store), active: Arc::default(), parked: Mutex::default() }
     }
 
     /// Claims a digest's staging file, or returns None if it is in use.
@@ -49,7 +55,31 @@ impl Transfers {
 
     pub(crate) fn discard_path(&self, path: PathBuf) -> io::Result<bool> {
         let Some(claim) = self.claim_path(path) else { return Ok(false) };
-        if_exists(fs::remove_file(&claim.path)).map(|_| true)
+        self.unpark(&claim).into_iter().for_each(Progress::abort);
+        journal::remove_with_data(&claim.path).map(|()| true)
+    }
+
+    pub(super) fn park(&self, claim: &StagingClaim, progress: Progress) {
+        let mut parked = self.parked.lock();
+        if parked.len() < PARKED_MAX {
+            parked.insert(claim.path.clone(), progress);
+        }
+    }
+
+    pub(super) fn unpark(&self, claim: &StagingClaim) -> Option<Progress> {
+        self.parked.lock().remove(&claim.path)
+    }
+
+    /// Takes over the file of a stream that broke before it named its digest, if it begins like the blob. Blocks.
+    pub(super) fn adopt_stream(&self, claim: &StagingClaim, blob: &ChunkHashes) -> io::Result<()> {
+        for path in self.store.layout.list_staged(StagingName::Stream)? {
+            let Some(stream) = self.claim_path(path) else { continue };
+            let hashes = journal::read(&stream.path, u64::MAX)?.chunk_hashes;
+            if !hashes.is_empty() && blob.as_bytes().starts_with(&hashes) {
+                return journal::rename_with_data(&stream.path, &claim.path);
+            }
+        }
+        Ok(())
     }
 
     /// Blocks.
@@ -76,13 +106,16 @@ impl Transfers {
             let entry = entry?;
             let name = entry.file_name().to_str().map(parse_staged);
             // Markers of moved uploads expire the same way.
-            if !matches!(name, Some(StagingName::Fetch | StagingName::Download | StagingName::Moved)) {
+            if !matches!(
+                name,
+                Some(StagingName::Fetch | StagingName::Download | StagingName::Stream | StagingName::Moved)
+            ) {
                 continue;
             }
             let Some(metadata) = if_exists(entry.metadata())? else { continue };
             let since = metadata.modified()?.duration_since(std::time::UNIX_EPOCH).map_err(io::Error::other)?;
             let modified_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-            files.push(StagingEntry { modified_ms, bytes: metadata.len(), path: entry.path() });
+            files.push(StagingEntry { modified_ms, bytes: allocated_bytes(&metadata), path: entry.path() });
         }
         files.sort_unstable();
         Ok(files)
@@ -90,11 +123,9 @@ impl Transfers {
 
     /// Deletes a staging file unless it is in use. Returns the bytes freed.
     fn remove(&self, file: &StagingEntry) -> io::Result<u64> {
-        // The claim keeps a transfer from resuming during the deletion.
-        let Some(_claim) = self.claim_path(file.path.clone()) else { return Ok(0) };
-        let removed = if_exists(fs::remove_file(&file.path))?;
+        let is_removed = self.discard_path(file.path.clone())?;
         report_responsive();
-        Ok(removed.map_or(0, |()| file.bytes))
+        Ok(if is_removed { file.bytes } else { 0 })
     }
 }
 
@@ -140,7 +171,7 @@ impl Reclaimable for Transfers {
 /// Exclusive access to a staging file, released on drop.
 pub(super) struct StagingClaim {
     active: Arc<ClaimedPaths>,
-    path: PathBuf,
+    pub(super) path: PathBuf,
 }
 
 impl Drop for StagingClaim {

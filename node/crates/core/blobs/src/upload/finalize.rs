@@ -8,10 +8,10 @@
 //! acknowledged data. After a crash the session is empty, and a staging file or replica that remains is an orphan. A
 //! bucket needs the record, because it protects the parts of an interrupted commit from cleanup.
 
-use std::fs::File;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use domain::{Algorithm, Digest, ReplicaId};
+use domain::Digest;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::append::{self, AppendRequest};
@@ -19,11 +19,11 @@ use super::batch::Batch;
 use super::table::SessionGuard;
 use super::uploads::Uploads;
 use super::{sessions, small};
-use crate::disk::{OpenFile, Source};
-use crate::hash::HashState;
+use crate::buffers::BLOCK_BYTES;
 use crate::model::{BodyFault, CommittedBlob, SessionKey, TenantId, UploadError};
 use crate::pins::Pin;
-use crate::replicas::{rehash, write_chunk_hashes};
+use crate::replicas::write_chunk_hashes;
+use crate::staging::Progress;
 
 /// See [`crate::Handle::complete`].
 pub(crate) async fn complete(
@@ -39,15 +39,13 @@ pub(crate) async fn complete(
     if state.empty_slot.is_some() {
         return small::complete(uploads, guard, Batch::default(), expected).await;
     }
-    let size = state.record.offset;
-    if sessions::reopen(uploads, &mut guard, None).await?.is_none() {
+    *guard.session.algorithm.lock() = expected.algorithm();
+    let Some(progress) = sessions::reopen(uploads, &mut guard, None).await?.map(|(_, progress)| progress) else {
         sessions::delete(uploads, guard).await;
         return Err(UploadError::Unknown);
-    }
-    let tenant = guard.session.tenant;
-    let state = guard.state()?;
-    let verification = prepare_replica(uploads, key, tenant, size, state.hash.as_ref(), (state.copy, expected)).await;
-    commit(uploads, guard, verification?, expected).await
+    };
+    let verification = prepare_replica(uploads, key, guard.session.tenant, progress, expected).await?;
+    commit(uploads, guard, verification, expected).await
 }
 
 /// See [`crate::Handle::append_and_complete`].
@@ -59,29 +57,29 @@ pub(crate) async fn append_and_complete<E: BodyFault>(
 ) -> Result<(CommittedBlob, Pin), UploadError> {
     let mut guard = sessions::acquire(uploads, key).await?;
     let tenant = guard.session.tenant;
+    let may_be_small = guard.session.announced_bytes.load(Ordering::Relaxed) <= BLOCK_BYTES as u64;
+    *guard.session.algorithm.lock() = expected.algorithm();
     let state = guard.state()?;
     if let Some(committed) = state.record.committed {
         return handle_retry(uploads, guard, committed, expected).await;
     }
-    if state.empty_slot.is_some() {
+    if state.empty_slot.is_some() && may_be_small {
         append::check_offset(state, request.offset)?;
         if let Some(batch) = small::try_buffer(uploads, tenant, &mut request).await {
             drop(request);
             return small::complete(uploads, guard, batch, expected).await;
         }
     }
-    let mut received = append::receive(uploads, guard, request).await?;
-    let state = received.guard.state()?;
-    let (size, copy) = (state.record.offset + received.bytes, state.copy);
-    match prepare_replica(uploads, key, tenant, size, received.hash.as_ref(), (copy, expected)).await {
+    let received = append::receive(uploads, guard, request, true).await?;
+    match prepare_replica(uploads, key, tenant, received.progress, expected).await {
         Ok(verification) => commit(uploads, received.guard, verification, expected).await,
-        Err(error) => Err(received.roll_back(uploads, error).await),
+        Err(error) => Err(append::roll_back(uploads, received.guard, error).await),
     }
 }
 
 enum Verification {
     /// The permit covers all steps of the commit, so that the upload queues only once.
-    Match(CommittedBlob, Pin, Option<OwnedSemaphorePermit>),
+    Match(CommittedBlob, Box<Progress>, Pin, Option<OwnedSemaphorePermit>),
     /// The data has this digest instead of the expected one.
     Mismatch(Digest),
 }
@@ -91,31 +89,21 @@ async fn prepare_replica(
     uploads: &Arc<Uploads>,
     key: SessionKey,
     tenant: TenantId,
-    size: u64,
-    hash: Option<&HashState>,
-    (ahead_copy, expected): (ReplicaId, Digest),
+    progress: Progress,
+    expected: Digest,
 ) -> Result<Verification, UploadError> {
-    let algorithm = expected.algorithm();
-    let running = hash.filter(|hash| algorithm == Algorithm::Sha256 && hash.chunks.size() == size);
-    let (actual, (root, hashes)) = match running {
-        Some(running) => (algorithm.finish(running.sha256.clone()), running.chunks.finish()),
-        None => {
-            let file = uploads.store.run_io(move |store| File::open(store.layout.upload(key))).await?;
-            let file: Arc<dyn Source> = Arc::new(OpenFile::from(file));
-            let (digest, chunks) = rehash(&uploads.store, &file, size, algorithm).await?;
-            (digest, chunks.finish())
-        }
-    };
+    let (progress, actual) =
+        progress.digest(&uploads.store, &uploads.store.layout.upload(key), expected.algorithm()).await?;
     if actual != expected {
+        progress.abort();
         return Ok(Verification::Mismatch(actual));
     }
     let permit = uploads.jobs.commits.acquire(tenant).await;
-    // Each attempt gets a new copy id, unless parts were already uploaded under one.
-    let copy = if uploads.store.backend.is_uploading(ahead_copy) { ahead_copy } else { runtime::random::copy_id() };
-    let committed = CommittedBlob { digest: actual, size, root, copy };
+    let (root, hashes) = progress.chunks.finish();
+    let committed = CommittedBlob { digest: actual, size: progress.length(), root, copy: progress.copy_id() };
     let pin = uploads.store.pins.pin(committed.digest, committed.copy).ok_or(UploadError::Unknown)?;
     write_chunk_hashes(&uploads.store, committed.digest, committed.copy, &hashes).await?;
-    Ok(Verification::Match(committed, pin, permit))
+    Ok(Verification::Match(committed, Box::new(progress), pin, permit))
 }
 
 /// Records and commits the replica, or deletes the session after a digest mismatch.
@@ -125,8 +113,8 @@ async fn commit(
     verification: Verification,
     expected: Digest,
 ) -> Result<(CommittedBlob, Pin), UploadError> {
-    let (committed, pin, _permit) = match verification {
-        Verification::Match(committed, pin, permit) => (committed, pin, permit),
+    let (committed, progress, pin, _permit) = match verification {
+        Verification::Match(committed, progress, pin, permit) => (committed, progress, pin, permit),
         Verification::Mismatch(actual) => {
             sessions::delete(uploads, guard).await;
             return Err(UploadError::DigestMismatch { expected, actual });
@@ -134,7 +122,7 @@ async fn commit(
     };
     let (key, state) = (guard.session.key, guard.state()?);
     let record = state.record.committing(committed, uploads.now_ms());
-    state.hash = None;
+
     let needs_record = state.empty_slot.is_none() || uploads.store.bucket.is_some();
     if needs_record {
         if let Err(error) = sessions::update_record(uploads, key, state, record.clone()).await {
@@ -143,7 +131,7 @@ async fn commit(
         // From here on, a retry of the final request completes any remaining steps.
         guard.publish();
     }
-    let moved = uploads.store.run_io(move |store| store.commit_staged(&store.layout.upload(key), &committed));
+    let moved = uploads.store.run_io(move |store| progress.commit(store, &store.layout.upload(key), &committed));
     if let Err(error) = moved.await {
         return Err(sessions::handle_io_error(uploads, guard, error).await);
     }
@@ -187,12 +175,12 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use domain::{ClusterId, RepositoryName};
+    use domain::{Algorithm, ClusterId, RepositoryName};
     use futures_util::{StreamExt as _, stream};
     use runtime::{Tasks, ThreadPool};
 
     use super::*;
-    use crate::buffers::BLOCK_BYTES;
+
     use crate::disk::Reserve;
     use crate::disk::format::format;
     use crate::store::{Config, Store};

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! slot:  version u8 = 1 | sequence u64 | offset u64 | touched_ms u64 | repository length u8 | repository
-//!        | committed u8 (0, 1) [| digest key | size u64 | root 32 | copy 16]
+//!        | committed u8 (0, 1, 2) [| digest key | size u64 | root 32 | copy 16]
 //!        | first 16 bytes of the BLAKE3 of the preceding fields
 //! ```
 //!
@@ -19,11 +19,14 @@ use domain::{Blake3Root, Digest, ReplicaId, RepositoryName};
 
 use crate::disk::sync_written;
 use crate::model::CommittedBlob;
+use crate::staging::window::WINDOW_BYTES_MIN;
 
 const SLOT_BYTES: usize = 4096;
 const FILE_BYTES: usize = 2 * SLOT_BYTES;
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 16;
+/// The staging file may have holes. A release that knows no journals ignores this record, and cannot commit them.
+const COMMITTED_SPARSE: u8 = 2;
 
 /// The durable state of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +97,7 @@ impl SessionRecord {
         match committed {
             None => bytes.push(0),
             Some(CommittedBlob { digest, size, root, copy }) => {
-                bytes.push(1);
+                bytes.push(if *size > WINDOW_BYTES_MIN { COMMITTED_SPARSE } else { 1 });
                 bytes.extend_from_slice(&digest.to_key());
                 bytes.extend_from_slice(&size.to_le_bytes());
                 bytes.extend_from_slice(&root.0);
@@ -123,7 +126,7 @@ fn decode(slot: &[u8]) -> Option<SessionRecord> {
     let repository = RepositoryName::parse(std::str::from_utf8(take(length)?).ok()?).ok()?;
     let committed = match take(1)?[0] {
         0 => None,
-        1 => {
+        1 | COMMITTED_SPARSE => {
             let (digest, tail) = Digest::split_key(rest).ok()?;
             let (size, tail) = tail.split_first_chunk()?;
             let (root, tail) = tail.split_first_chunk()?;

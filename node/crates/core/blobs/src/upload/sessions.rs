@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use domain::fair_share::Client;
-use domain::{ReplicaId, RepositoryName};
+use domain::{Algorithm, ReplicaId, RepositoryName};
 use runtime::threads::report_responsive;
 
 use super::empty_sessions::EmptySlot;
@@ -18,11 +18,11 @@ use super::record::SessionRecord;
 use super::table::{Session, SessionGuard, SessionLimit, SessionState, Slot};
 use super::uploads::Uploads;
 use crate::disk::{
-    BucketUnavailable, Layout, OpenFile, Reclaimable, StagingName, if_exists, is_transient, parse_staged,
-    sync_directory,
+    BucketUnavailable, Layout, OpenFile, Reclaimable, StagingName, allocated_bytes, if_exists, is_transient,
+    parse_staged, sync_directory,
 };
-use crate::hash::HashState;
 use crate::model::{CommittedBlob, OpenUpload, SessionKey, SessionStatus, TenantId, UploadError};
+use crate::staging::{Progress, UploadReader, journal, window};
 use crate::store::Store;
 
 /// Idle sessions to try when looking for one to evict.
@@ -149,8 +149,7 @@ async fn acquire_without_touch(uploads: &Arc<Uploads>, session: Arc<Session>) ->
             delete(uploads, guard).await;
             return Err(UploadError::Unknown);
         };
-        let hash = (record.offset == 0).then(HashState::new);
-        let state = SessionState { hash, ..SessionState::new(record, None) };
+        let state = SessionState::new(record, None);
         guard.session.publish(&state);
         uploads.sessions.recount(key);
         *guard.slot = Slot::Open(Box::new(state));
@@ -164,6 +163,28 @@ pub(crate) fn announce_size(uploads: &Uploads, key: SessionKey, bytes: u64) {
     if let Some(session) = uploads.sessions.get(key) {
         session.announced_bytes.store(bytes, Ordering::Relaxed);
     }
+}
+
+/// See [`crate::Handle::announce_upload_algorithm`].
+pub(crate) fn announce_algorithm(uploads: &Uploads, key: SessionKey, algorithm: Algorithm) {
+    if let Some(session) = uploads.sessions.get(key) {
+        *session.algorithm.lock() = algorithm;
+    }
+}
+
+/// See [`crate::Handle::read_upload`].
+pub(crate) async fn read(uploads: &Uploads, key: SessionKey) -> io::Result<Option<UploadReader>> {
+    let Some(session) = uploads.sessions.get(key) else { return Ok(None) };
+    let store = Arc::clone(&uploads.store);
+    let opened = uploads.store.run_io(move |_| {
+        let Some(file) = if_exists(File::open(store.layout.upload(key)))? else { return Ok(None) };
+        if store.bucket.is_some() && session.is_from_earlier_run.load(Ordering::Relaxed) {
+            session.window.find_start(&file, file.metadata()?.len())?;
+        }
+        let algorithm = *session.algorithm.lock();
+        Ok(Some(UploadReader { store, file: Arc::new(file.into()), window: Arc::clone(&session.window), algorithm }))
+    });
+    opened.await
 }
 
 /// See [`crate::Handle::upload_tenant`].
@@ -197,47 +218,82 @@ fn load(store: &Store, key: SessionKey) -> io::Result<Option<SessionRecord>> {
     if let Some(committed) = record.committed {
         return Ok(ensure_committed(store, key, &committed)?.then_some(record));
     }
-    Ok(open_staged(layout, key, record.offset)?.map(|_| record))
+    let Some(file) = open_staged(layout, key, record.offset)? else { return Ok(None) };
+    // Unacknowledged data may be garbage, except up to a checkpoint.
+    let path = layout.upload(key);
+    let checkpoint = journal::read(&path, file.metadata()?.len())?.offset;
+    journal::truncate(&path, &file, checkpoint.max(record.offset))?;
+    Ok(Some(record))
 }
 
-/// Opens the staging file and truncates it to `offset`, because unacknowledged data may be garbage. `None` if the file
-/// is missing or too short. Blocks.
+/// `None` if the staging file is missing, or shorter than `offset`. Blocks.
 fn open_staged(layout: &Layout, key: SessionKey, offset: u64) -> io::Result<Option<File>> {
     let opened = OpenOptions::new().read(true).write(true).open(layout.upload(key));
     let Some(staged) = if_exists(opened)? else { return Ok(None) };
-    let length = staged.metadata()?.len();
-    if length > offset {
-        staged.set_len(offset)?;
-        staged.sync_all()?;
-    }
-    Ok((length >= offset).then_some(staged))
+    Ok((staged.metadata()?.len() >= offset).then_some(staged))
 }
 
-/// Opens a session's staging file at its recorded offset, or creates it for the first data. `None` if the data is lost.
-/// With `incoming`, first checks that the disk has space for that many bytes.
+/// See [`crate::Handle::recover_upload`].
+pub(crate) async fn recover(uploads: &Arc<Uploads>, key: SessionKey) -> Result<(), UploadError> {
+    let session = uploads.sessions.get(key).ok_or(UploadError::Unknown)?;
+    if !session.is_from_earlier_run.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+    let mut guard = acquire_without_touch(uploads, session).await?;
+    let is_untouched = guard.session.is_from_earlier_run.swap(false, Ordering::Relaxed);
+    let state = guard.state()?;
+    let offset = uploads.store.run_io(move |store| journal::read(&store.layout.upload(key), u64::MAX)).await?.offset;
+    if is_untouched && offset > state.record.offset {
+        let record = SessionRecord { offset, ..state.record.next(uploads.now_ms()) };
+        update_record(uploads, key, state, record).await?;
+        guard.publish();
+    }
+    Ok(())
+}
+
+/// Opens a session's staging file at its recorded offset, or creates it for the first data, and takes its progress.
+/// `None` if the data is lost. With `size`, first checks that the upload can reach it.
 pub(super) async fn reopen(
     uploads: &Uploads,
     guard: &mut SessionGuard,
-    incoming: Option<u64>,
-) -> Result<Option<OpenFile>, UploadError> {
-    let key = guard.session.key;
-    let _permit = uploads.jobs.opens.acquire(guard.session.tenant).await;
+    size: Option<u64>,
+) -> Result<Option<(OpenFile, Progress)>, UploadError> {
+    let session = Arc::clone(&guard.session);
+    let key = session.key;
+    let _permit = uploads.jobs.opens.acquire(session.tenant).await;
     let state = guard.state()?;
     if state.is_record_uncertain {
-        // Unrecorded data is truncated below, and a retry may send different data.
-        uploads.store.backend.abort_upload(state.copy);
-        state.copy = runtime::random::copy_id();
         let next = state.record.next(uploads.now_ms());
         update_record(uploads, key, state, next).await?;
     }
     state.has_files = true;
     let offset = state.record.offset;
     let is_new = state.empty_slot.is_some();
+    let progress = state.progress.take().filter(|_| offset > 0);
+    let algorithm = *session.algorithm.lock();
+    session.is_from_earlier_run.store(false, Ordering::Relaxed);
     let opened = uploads.store.run(move |store| {
-        incoming.map_or(Ok(()), |bytes| store.disk.admit(bytes))?;
-        let file =
-            if is_new { Some(create_staged(&store.layout, key)?) } else { open_staged(&store.layout, key, offset)? };
-        Ok::<_, UploadError>(file.map(OpenFile::from))
+        let path = store.layout.upload(key);
+        let admit = || size.map_or(Ok(()), |size| window::admit(store, offset, size));
+        let file = if is_new {
+            admit()?;
+            Some(create_staged(&store.layout, key)?)
+        } else {
+            open_staged(&store.layout, key, offset)?
+        };
+        let Some(file) = file else { return Ok(None) };
+        let progress = match progress {
+            Some(progress) if file.metadata()?.len() == offset => Some(progress),
+            outdated => {
+                drop(outdated);
+                Progress::restore(store, &path, &file, offset, algorithm, Arc::clone(&session.window))?
+            }
+        };
+        if !is_new {
+            // The restore may have freed space.
+            admit()?;
+        }
+        Ok::<_, UploadError>(progress.map(|progress| (file.into(), progress)))
     });
     opened.await?
 }
@@ -311,8 +367,11 @@ pub(crate) fn ensure_committed(store: &Store, key: SessionKey, committed: &Commi
     match store.backend.length(&digest, copy, Some(size))? {
         Some(length) if length != size => return Ok(false),
         Some(_) if store.backend.matches_staged(&staged, committed)? => store.backend.sync_prefix(&digest)?,
-        _ => match if_exists(fs::metadata(&staged))? {
-            Some(metadata) if metadata.len() == size => store.backend.commit_staged(&staged, committed)?,
+        _ => match restore_finalized(store, key, committed)? {
+            Some(progress) => match progress.commit(store, &staged, committed) {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(false),
+                other => other?,
+            },
             // The data only counts as lost if the store itself is present.
             _ if store.backend.identity()? == Some(store.identity) => return Ok(false),
             _ => {
@@ -326,9 +385,18 @@ pub(crate) fn ensure_committed(store: &Store, key: SessionKey, committed: &Commi
     Ok(true)
 }
 
+/// `None` unless the staged data is that of the record. Blocks.
+fn restore_finalized(store: &Store, key: SessionKey, committed: &CommittedBlob) -> io::Result<Option<Progress>> {
+    let CommittedBlob { digest, size, root, .. } = *committed;
+    let Some(file) = open_staged(&store.layout, key, size)? else { return Ok(None) };
+    let progress =
+        Progress::restore(store, &store.layout.upload(key), &file, size, digest.algorithm(), Arc::default())?;
+    Ok(progress.filter(|progress| progress.chunks.finish().0 == root))
+}
+
 /// Deletes a session. The record goes first, so that a crash leaves only a staging file, which the next start removes.
 pub(crate) async fn delete(uploads: &Arc<Uploads>, mut guard: SessionGuard) {
-    abort_upload_ahead(uploads, &guard.slot);
+    abort_upload_ahead(&mut guard.slot);
     let key = guard.session.key;
     // Do this before any await, in case the caller is cancelled.
     uploads.sessions.remove(key);
@@ -354,15 +422,17 @@ pub(crate) async fn delete(uploads: &Arc<Uploads>, mut guard: SessionGuard) {
 }
 
 /// Discards the parts that a session has uploaded to the bucket ahead of its commit.
-fn abort_upload_ahead(uploads: &Uploads, slot: &Slot) {
-    if let Slot::Open(state) = slot {
-        uploads.store.backend.abort_upload(state.copy);
+fn abort_upload_ahead(slot: &mut Slot) {
+    if let Slot::Open(state) = slot
+        && let Some(progress) = state.progress.take()
+    {
+        progress.abort();
     }
 }
 
 fn remove_files(layout: &Layout, key: SessionKey) -> io::Result<()> {
     if_exists(fs::remove_file(layout.record(key)))?;
-    if_exists(fs::remove_file(layout.upload(key))).map(|_| ())
+    journal::remove_with_data(&layout.upload(key))
 }
 
 /// Idle uploads are reclaimed last, because their clients may resume them.
@@ -374,7 +444,8 @@ impl Reclaimable for Uploads {
     fn bytes(&self) -> io::Result<u64> {
         let mut bytes = 0;
         for key in self.sessions.idle_sessions(|session| !session.is_locked()) {
-            bytes += if_exists(fs::metadata(self.store.layout.upload(key)))?.map_or(0, |staged| staged.len());
+            bytes +=
+                if_exists(fs::metadata(self.store.layout.upload(key)))?.map_or(0, |staged| allocated_bytes(&staged));
         }
         Ok(bytes)
     }
@@ -392,7 +463,7 @@ impl Reclaimable for Uploads {
             };
             // Without a staging file the session may be committed, with its Raft proposal pending.
             let Some(staged) = if_exists(fs::metadata(self.store.layout.upload(key)))? else { continue };
-            abort_upload_ahead(self, &slot);
+            abort_upload_ahead(&mut slot);
             *slot = Slot::Deleted;
             self.sessions.remove(key);
             remove_files(&self.store.layout, key)?;
@@ -400,10 +471,10 @@ impl Reclaimable for Uploads {
             tracing::warn!(
                 code = "idle_upload_evicted",
                 upload_id = %key,
-                bytes = staged.len(),
+                bytes = allocated_bytes(&staged),
                 "evicted an idle upload because the disk is full"
             );
-            freed += staged.len();
+            freed += allocated_bytes(&staged);
         }
         Ok(freed)
     }

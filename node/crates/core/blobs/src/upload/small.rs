@@ -29,7 +29,8 @@ pub(super) async fn try_buffer<E: BodyFault>(
     if request.length.is_some_and(|length| length > BLOCK_BYTES as u64) {
         return None;
     }
-    let share = uploads.budget.join(tenant);
+    // A queue of its own keeps a config from waiting behind its tenant's layers.
+    let share = uploads.budget.join(TenantId::of((tenant, "small")));
     let stop = uploads.store.tasks.token();
     let mut batch = Batch::default();
     let event = loop {

@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{fs, io};
 
 use domain::fair_share::{Client, FairSharePool};
-use domain::{ReplicaId, RepositoryName};
+use domain::{Algorithm, RepositoryName};
 use parking_lot::Mutex;
 use runtime::clock::Instant;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
@@ -15,8 +15,8 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use super::empty_sessions::{EmptySessions, EmptySlot};
 use super::record::SessionRecord;
 use crate::disk::{Layout, StagingName, parse_staged, sync_directory};
-use crate::hash::HashState;
 use crate::model::{SessionKey, SessionStatus, TenantId, UploadError};
+use crate::staging::{Progress, Window, journal};
 
 /// The data behind a session's lock.
 pub(super) enum Slot {
@@ -30,14 +30,12 @@ pub(super) enum Slot {
 /// The state of an open session.
 pub(super) struct SessionState {
     pub(super) record: SessionRecord,
-    /// Hashes of exactly the bytes up to the record's offset: about 2 KiB, and 32 bytes per MiB. Without them, as after
-    /// a restart, the file is rehashed when it is finalized.
-    pub(super) hash: Option<HashState>,
+    /// Covers exactly the bytes up to the record's offset. The next request restores it after a restart or a failure.
+    pub(super) progress: Option<Progress>,
     /// A record write failed, so the file may hold the old or the new record. The staged data must not be truncated
     /// until the record is rewritten.
     pub(super) is_record_uncertain: bool,
-    /// The copy id under which parts are uploaded ahead to a bucket.
-    pub(super) copy: ReplicaId,
+
     /// Set while the session has no record file: it is empty, or its whole blob arrived in the final request.
     pub(super) empty_slot: Option<Arc<EmptySlot>>,
     /// The session may have files in `staging/`.
@@ -52,6 +50,11 @@ pub(super) struct Session {
     pub(super) tenant: TenantId,
     /// See [`crate::Handle::announce_upload_size`].
     pub(super) announced_bytes: AtomicU64,
+    /// The algorithm that the client has announced for its digest.
+    pub(super) algorithm: Mutex<Algorithm>,
+    pub(super) window: Arc<Window>,
+    /// The session was found at startup, and no request has written to it since.
+    pub(super) is_from_earlier_run: AtomicBool,
     /// A copy of the record that can be read without the session lock.
     status: Mutex<Option<SessionStatus>>,
     /// The time of the last request, or of startup if there has been none since.
@@ -75,9 +78,21 @@ impl Session {
             Slot::Open(state) => Some(state.status()),
             Slot::Unloaded | Slot::Deleted => None,
         };
+        let is_from_earlier_run = AtomicBool::new(status.is_none());
         let last_used = Mutex::new(runtime::clock::now());
         let (slot, status) = (Arc::new(AsyncMutex::new(slot)), Mutex::new(status));
-        Session { key, client, tenant, announced_bytes: AtomicU64::new(0), slot, status, last_used }
+        Session {
+            key,
+            client,
+            tenant,
+            announced_bytes: AtomicU64::new(0),
+            algorithm: Mutex::new(Algorithm::Sha256),
+            window: Arc::default(),
+            is_from_earlier_run,
+            slot,
+            status,
+            last_used,
+        }
     }
 
     pub(super) fn touch(&self) {
@@ -109,9 +124,8 @@ impl Session {
 
 impl SessionState {
     pub(super) fn new(record: SessionRecord, empty_slot: Option<Arc<EmptySlot>>) -> Self {
-        let copy = runtime::random::copy_id();
         let has_files = empty_slot.is_none();
-        SessionState { record, hash: None, is_record_uncertain: false, copy, empty_slot, has_files }
+        SessionState { record, progress: None, is_record_uncertain: false, empty_slot, has_files }
     }
 
     pub(super) fn status(&self) -> SessionStatus {
@@ -220,8 +234,7 @@ impl Sessions {
                     table.insert(Arc::new(Session::new(key, None, TenantId::default(), Slot::Unloaded)))
                 }
                 Some(StagingName::Temporary | StagingName::Replica) => fs::remove_file(layout.staging().join(name))?,
-                Some(StagingName::Fetch | StagingName::Download | StagingName::Moved | StagingName::Foreign) | None => {
-                }
+                Some(_) | None => {}
             }
         }
         for key in uploads {
@@ -229,6 +242,7 @@ impl Sessions {
                 fs::remove_file(layout.upload(key))?;
             }
         }
+        journal::remove_orphans(layout)?;
         let (empty_sessions, recovered) = EmptySessions::open(&layout.empty_sessions());
         for (key, record, empty_slot) in recovered {
             if table.sessions.contains_key(&key) {

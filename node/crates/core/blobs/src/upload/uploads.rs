@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::batch::UploadBudget;
 use super::table::Sessions;
-use super::writer::LargeUploads;
 use crate::fair_semaphore::FairSemaphore;
+use crate::staging::LargeUploads;
 use crate::store::{Config, OpenError, Store};
 
 /// Limits the blocking jobs of uploads, by kind. A burst of uploads then waits without threads, leaves most of the
@@ -22,8 +22,6 @@ pub(super) struct JobLimits {
     pub(super) commits: FairSemaphore,
     /// Separate, so that an image's config does not wait for other images' layers.
     pub(super) small_commits: FairSemaphore,
-    /// Uploads to a bucket that [`super::pacing`] does not slow.
-    pub(super) full_speed: FairSemaphore,
 }
 
 impl Default for JobLimits {
@@ -34,7 +32,6 @@ impl Default for JobLimits {
             syncs: FairSemaphore::new(16),
             commits: FairSemaphore::new(32),
             small_commits: FairSemaphore::new(32),
-            full_speed: FairSemaphore::new(128),
         }
     }
 }

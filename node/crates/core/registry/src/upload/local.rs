@@ -4,12 +4,14 @@ mod handover;
 
 use std::time::Duration;
 
-use blobs::handle::{CommittedBlob, SessionKey, SessionStatus, UploadError};
-use consensus::{Origin, ProposeError};
+use blobs::handle::{CHECKPOINT_BYTES, CommittedBlob, SessionKey, SessionStatus, UploadError};
+use consensus::{Origin, ProposeError, ReadConsistency};
 use domain::{Digest, NodeId, RepositoryName};
 use replication::handle::{EagerUploads, UploadRequest};
 use runtime::{TaskKind, Tasks, clock};
 use state::command::Command;
+use state::outcome::{QuotaResource, Refusal};
+use state::scope::ReadTarget;
 use tokio_util::sync::CancellationToken;
 
 use super::model::{BlobCommit, CloseRequest, DigestMismatch, Error, Patch, map_upload_error};
@@ -18,6 +20,7 @@ use super::session_id::SessionId;
 use super::session_lock::{RequestKind, SessionGuard, SessionLocks};
 use crate::bounded_map::BoundedMap;
 use crate::fault::{self, ReadFault, WriteFault};
+use crate::pacing::{BodyTraits, Pacer};
 use crate::read::MetadataClient;
 
 /// How long a PATCH or closing PUT waits for the session lock. The holder may be an earlier attempt that is still
@@ -60,6 +63,7 @@ pub(super) struct LocalSessions {
     blobs: blobs::Handle,
     tasks: Tasks,
     pub(super) pins: Pins,
+    pub(super) pacer: Pacer,
     locks: SessionLocks,
     /// The digest that each recent session completed with, or `None` if it was cancelled or failed permanently. A
     /// closing PUT for a finished session may succeed only if it retries the successful one. For an evicted session, as
@@ -79,7 +83,8 @@ impl LocalSessions {
     ) -> Self {
         let (pins, locks, outcomes, handover) = Default::default();
         let eager = replication.eager_uploads();
-        LocalSessions { metadata, blobs, tasks, pins, locks, outcomes, eager, replication, handover }
+        let pacer = Pacer::default();
+        LocalSessions { metadata, blobs, tasks, pins, pacer, locks, outcomes, eager, replication, handover }
     }
 
     pub(super) fn node(&self) -> NodeId {
@@ -110,6 +115,7 @@ impl LocalSessions {
     /// made.
     pub(super) async fn abandon(&self, id: SessionId, repository: &RepositoryName) {
         let committed = self.blobs.upload_status(id.key).await.ok().and_then(|status| status.committed);
+        self.eager.discard(id.key, self.blobs.staged_upload_bytes(id.key).await);
         // A session that failed during completion may already be gone.
         match self.blobs.cancel_upload(id.key).await {
             Ok(_) | Err(UploadError::Unknown) => {}
@@ -161,6 +167,8 @@ impl LocalSessions {
     }
 
     pub(super) async fn status(&self, id: SessionId, repository: &RepositoryName) -> Result<u64, Error> {
+        // After an error, the offset only stays where it is.
+        drop(self.blobs.recover_upload(id.key).await);
         Ok(self.find(id, repository).await?.offset)
     }
 
@@ -170,7 +178,7 @@ impl LocalSessions {
             let guard = local.lock_session(id, RequestKind::Chunk, LOCK_TIMEOUT).await?;
             let result = local.write_chunk(id, repository, Patch { body: guard.wrap_body(patch.body), ..patch }).await;
             if result.as_ref().is_err_and(|error| !matches!(error, Error::Offset { .. })) {
-                local.eager.end(id.key);
+                local.end_replication(id.key).await;
             }
             result.map_err(|error| map_preempted(error, &guard))
         };
@@ -194,10 +202,13 @@ impl LocalSessions {
             }
             let request = CloseRequest { body, ..request };
             let finished = local.finish(id, repository.clone(), request).await;
-            local.eager.end(id.key);
             if matches!(finished, Err(Error::Write(WriteFault::Quota(_) | WriteFault::ReadOnly { .. }))) {
                 // Keeping these uploads for a retry would fill the disk.
                 local.abandon(id, &repository).await;
+            }
+            match finished {
+                Ok(_) => local.eager.end(id.key),
+                Err(_) => local.end_replication(id.key).await,
             }
             local.record_outcome(id, digest, finished.as_ref().err()).await;
             finished.map_err(|error| map_preempted(error, &guard))
@@ -210,7 +221,7 @@ impl LocalSessions {
         self.find(id, repository).await?;
         let guard = self.lock_session(id, RequestKind::Cancellation, CANCEL_LOCK_TIMEOUT).await?;
         guard.mark_body_complete();
-        self.eager.end(id.key);
+        self.eager.discard(id.key, self.blobs.staged_upload_bytes(id.key).await);
         let cancelled = retry_while_busy(CANCEL_LOCK_TIMEOUT, || self.blobs.cancel_upload(id.key)).await;
         let cancelled = cancelled.ok_or_else(store_busy_error)?;
         let existed = cancelled.map_err(|error| map_upload_error(error, &self.metadata.member()))?;
@@ -238,6 +249,52 @@ impl LocalSessions {
         }
     }
 
+    /// After a failed request, other members keep their bytes only if the upload can continue.
+    async fn end_replication(&self, key: SessionKey) {
+        let has_data = self.blobs.upload_status(key).await.is_ok_and(|status| status.offset > 0);
+        if has_data || self.blobs.staged_upload_bytes(key).await > 0 {
+            self.eager.end(key);
+        } else {
+            self.eager.discard(key, 0);
+        }
+    }
+
+    /// Refuses a large body that would exceed a quota, before it is sent. The blob's record checks the quota again.
+    async fn announce_size(
+        &self,
+        key: SessionKey,
+        status: &SessionStatus,
+        length: Option<u64>,
+        digest: Option<Digest>,
+    ) -> Result<(), Error> {
+        let size = status.offset.saturating_add(length.unwrap_or(0));
+        self.blobs.announce_upload_size(key, size);
+        if size <= CHECKPOINT_BYTES || size == status.offset || status.committed.is_some() {
+            return Ok(());
+        }
+        let exceeded = || {
+            let view = self.metadata.reads.local_view().ok()?;
+            if digest.is_some_and(|digest| view.is_linked(&status.repository, &digest).unwrap_or(true)) {
+                return None;
+            }
+            view.quotas_of(&status.repository).ok()?.into_iter().find_map(|(prefix, quota)| {
+                let used = quota.used.bytes;
+                // Without a digest, the blob may be one that is already counted.
+                let total = if digest.is_some() || size > used { used.saturating_add(size) } else { 0 };
+                let allowed = quota.allowed.bytes.filter(|allowed| total > *allowed)?;
+                Some(Refusal::QuotaExceeded { prefix, resource: QuotaResource::Bytes, used, requested: size, allowed })
+            })
+        };
+        // The local state may lack a change that was already acknowledged.
+        if exceeded().is_some()
+            && self.metadata.view_of(ReadTarget::Everything, ReadConsistency::Linearizable, None).await.is_ok()
+            && let Some(refusal) = exceeded()
+        {
+            return Err(WriteFault::from_refusal(&refusal, &self.metadata.unavailable("")).into());
+        }
+        Ok(())
+    }
+
     async fn write_chunk(&self, id: SessionId, repository: RepositoryName, patch: Patch) -> Result<u64, Error> {
         let Patch { chunk, length, is_patient, body } = patch;
         let status = self.find(id, &repository).await?;
@@ -245,11 +302,14 @@ impl LocalSessions {
             // The upload is complete, so only a closing PUT may follow.
             return Err(Error::Offset { offset: status.offset });
         }
-        self.blobs.announce_upload_size(id.key, status.offset.saturating_add(length.unwrap_or(0)));
+        self.announce_size(id.key, &status, length, None).await?;
         let wait_max = (!is_patient).then(|| self.metadata.wait_max());
         let request =
             UploadRequest { session: id.key, repository, offset: status.offset, length, digest: None, wait_max };
-        let body = self.eager.begin(request).await.throttle(body);
+        let paced = self.pacer.begin();
+        let tenant = self.blobs.upload_tenant(id.key);
+        let body = paced.pace(BodyTraits { tenant, length, is_patient, is_continuation: status.offset > 0 }, body);
+        let body = self.eager.begin(request).await.throttle(body, paced.admission());
         let (offset, length) = (chunk.map(|chunk| chunk.offset), chunk.map(|chunk| chunk.length));
         let appended = self.blobs.append(id.key, offset, length, body).await;
         appended.map_err(|error| map_upload_error(error, &self.metadata.member()))
@@ -266,7 +326,7 @@ impl LocalSessions {
         if let (None, None, Some(chunk)) = (status.committed, &body, chunk) {
             return Err(Error::Length { expected: chunk.length, given: 0 });
         }
-        self.blobs.announce_upload_size(id.key, status.offset.saturating_add(length.unwrap_or(0)));
+        self.announce_size(id.key, &status, length, Some(digest)).await?;
         let request = UploadRequest {
             session: id.key,
             repository: repository.clone(),
@@ -276,16 +336,21 @@ impl LocalSessions {
             wait_max: Some(self.metadata.wait_max()),
         };
         let replication = self.eager.begin(request).await;
+        let paced = self.pacer.begin();
         let completed = match (status.committed, body) {
             (Some(committed), _) if committed.digest != digest => {
                 return Err(Error::Digest(Box::new(DigestMismatch { expected: digest, actual: committed.digest })));
             }
             (None, Some(body)) => {
+                let tenant = self.blobs.upload_tenant(id.key);
+                let traits = BodyTraits { tenant, length, is_patient: false, is_continuation: status.offset > 0 };
+                let body = replication.throttle(paced.pace(traits, body), paced.admission());
                 let (offset, length) = (chunk.map(|chunk| chunk.offset), chunk.map(|chunk| chunk.length));
-                self.blobs.append_and_complete(id.key, offset, length, replication.throttle(body), digest).await
+                self.blobs.append_and_complete(id.key, offset, length, body, digest).await
             }
             // On a retry the blob is already stored, and the resent body is ignored.
             (Some(_), _) | (None, None) => {
+                paced.mark_finishing();
                 let completed = retry_while_busy(CANCEL_LOCK_TIMEOUT, || self.blobs.complete(id.key, digest)).await;
                 completed.ok_or_else(store_busy_error)?
             }

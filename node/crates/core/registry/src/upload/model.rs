@@ -83,7 +83,9 @@ pub enum Error {
     Digest(Box<DigestMismatch>),
     #[error("too many uploads are open in this region, retry in a moment")]
     TooMany,
-    /// Free disk space has dropped to the reserve.
+    #[error("{}", UploadError::TooLarge)]
+    TooLarge,
+    /// The bytes do not fit outside the disk's reserve.
     #[error(
         "the blob storage of {member} is full ({free} bytes free, {reserve} kept in reserve); pulls work; push to \
          another region or retry later"
@@ -134,7 +136,7 @@ pub enum MountOutcome {
 pub struct Patch {
     /// From `Content-Range`.
     pub chunk: Option<Chunk>,
-    /// The body's length, if the client declared it. Used only to throttle for replication.
+    /// The body's length, if the client declared it.
     pub length: Option<u64>,
     /// The client has no response timeout, so it may be throttled for as long as replication needs.
     pub is_patient: bool,
@@ -175,6 +177,7 @@ impl Error {
             | Error::Length { .. }
             | Error::Digest(_)
             | Error::TooMany
+            | Error::TooLarge
             | Error::Full { .. }
             | Error::Storage { .. }
             | Error::Read(_) => false,
@@ -196,6 +199,7 @@ pub(super) fn map_upload_error(error: UploadError, own: &OwnMember) -> Error {
             Error::Digest(Box::new(DigestMismatch { expected, actual }))
         }
         UploadError::TooMany => Error::TooMany,
+        UploadError::TooLarge => Error::TooLarge,
         UploadError::Full { free, reserve } => Error::Full { member: own.name.clone(), free, reserve },
         UploadError::Storage { detail } => Error::Storage { detail },
         UploadError::Unavailable { detail } => unavailable(detail).into(),

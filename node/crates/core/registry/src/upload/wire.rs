@@ -164,6 +164,7 @@ fn write_failure(error: Error) -> Kind {
             Kind::Digest(wire::WrongDigest { expected: expected.to_string(), actual: actual.to_string() })
         }
         Error::TooMany => Kind::TooMany(wire::Empty {}),
+        Error::TooLarge => Kind::TooLarge(wire::Empty {}),
         Error::Full { member, free, reserve } => Kind::Full(wire::Full { region: member.to_string(), free, reserve }),
         Error::OwnerUnreachable { member, owner } => {
             Kind::Unreachable(wire::Unreachable { region: member.to_string(), owner: owner.to_string() })
@@ -198,6 +199,7 @@ fn read_failure(kind: Kind) -> Result<Error, MalformedMessage> {
             Error::Digest(Box::new(DigestMismatch { expected: read_digest(&expected)?, actual: read_digest(&actual)? }))
         }
         Kind::TooMany(wire::Empty {}) => Error::TooMany,
+        Kind::TooLarge(wire::Empty {}) => Error::TooLarge,
         Kind::Full(wire::Full { region, free, reserve }) => {
             Error::Full { member: read_member(&region)?, free, reserve }
         }

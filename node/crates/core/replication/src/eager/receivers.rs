@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use blobs::handle::CHECKPOINT_BYTES;
 use domain::NodeId;
+use proto::blobs::StageKind;
 use runtime::clock::Instant;
 
-use crate::model::metadata::ReplicaTargets;
+use crate::model::metadata::{Peer, ReplicaTargets};
 
 /// The period over which a receiver's speed is measured.
 const RATE_PERIOD: Duration = Duration::from_secs(1);
@@ -21,6 +23,9 @@ const PROBE_AFTER: Duration = Duration::from_secs(2);
 const PROBE_DURATION: Duration = Duration::from_secs(3);
 /// A node that failed is tried again after this time, if there are too few receivers.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// A receiver that fails with a checkpoint may only be restarting. For this long, nodes are tried again sooner.
+const RESTART_WAIT_MAX: Duration = Duration::from_secs(60);
+const RESTART_RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// How long the speed of one upload is assumed for the next.
 const RATE_AGE_MAX: Duration = Duration::from_secs(30);
@@ -32,6 +37,7 @@ pub(super) type RecentRates = BTreeMap<NodeId, (Instant, u64)>;
 struct Receiver {
     node: NodeId,
     acked: u64,
+    resumed_at: u64,
     has_digest: bool,
     /// Earlier values of `acked`, with the time at which each was replaced.
     history: VecDeque<(Instant, u64)>,
@@ -71,6 +77,17 @@ pub(super) struct Receivers {
     failed: Vec<(NodeId, Instant)>,
     probe: Option<SpeedProbe>,
     paused: Duration,
+    /// No client waits for these receivers.
+    is_background: bool,
+    interrupted: Option<Interrupted>,
+}
+
+/// The failed receiver that had the most bytes.
+#[derive(Clone, Copy, Debug)]
+struct Interrupted {
+    node: NodeId,
+    acked: u64,
+    failed_at: Instant,
 }
 
 impl Receivers {
@@ -79,6 +96,67 @@ impl Receivers {
         let mut receivers = Receivers { needed, unused: groups.concat().into(), groups, ..Receivers::default() };
         receivers.rebalance(now);
         receivers
+    }
+
+    /// Streams to one node at a time, which passes the upload on. See [`Receivers::set_chain`].
+    pub(super) fn background() -> Self {
+        Receivers { needed: 1, is_background: true, ..Receivers::default() }
+    }
+
+    /// Replaces the candidates of background receivers.
+    pub(super) fn set_chain(&mut self, chain: &[NodeId]) {
+        if self.is_background {
+            self.retain(chain);
+            let known = self.groups.concat();
+            self.unused.extend(chain.iter().filter(|node| !known.contains(node)));
+            self.groups = chain.iter().map(|node| vec![*node]).collect();
+        }
+    }
+
+    /// Stops using all other nodes.
+    pub(super) fn retain(&mut self, nodes: &[NodeId]) {
+        self.active.retain(|receiver| nodes.contains(&receiver.node));
+        self.unused.retain(|node| nodes.contains(node));
+        self.failed.retain(|(node, _)| nodes.contains(node));
+    }
+
+    pub(super) fn kind(&self, node: NodeId) -> StageKind {
+        match &self.probe {
+            _ if self.is_background => StageKind::Background,
+            Some(probe) if probe.node == node => StageKind::Probe,
+            _ => StageKind::Required,
+        }
+    }
+
+    /// The nodes of `chain` that `node` should pass the upload on to: those whose regions get no stream from here. Only
+    /// the first receiver relays.
+    pub(super) fn relayed_by(&self, node: NodeId, chain: &[NodeId], peers: &[Peer]) -> Vec<NodeId> {
+        let region = |node: NodeId| peers.iter().find(|peer| peer.node == node).map(|peer| peer.region);
+        // A probe that is refused must not interrupt the chain.
+        let streamed = self.active.iter().filter(|other| other.acked > 0 || self.kind(other.node) != StageKind::Probe);
+        let regions = Vec::from_iter(streamed.map(|receiver| region(receiver.node)));
+        let is_first = self.active.first().is_some_and(|first| first.node == node);
+        chain.iter().copied().filter(|next| is_first && !regions.contains(&region(*next))).collect()
+    }
+
+    /// Records the bytes that a node had before its stream began.
+    pub(super) fn record_resume(&mut self, node: NodeId, offset: u64) {
+        if let Some(receiver) = self.active.iter_mut().find(|receiver| receiver.node == node) {
+            receiver.acked = offset;
+            receiver.resumed_at = offset;
+        }
+    }
+
+    fn restarting(&self, now: Instant) -> Option<Interrupted> {
+        self.interrupted.filter(|receiver| now < receiver.failed_at + RESTART_WAIT_MAX)
+    }
+
+    /// False if a client that has sent `length` bytes is more than `lead_max` ahead of the receiver that it depends on,
+    /// even if that one is restarting. With a bucket, the bytes that the receiver needs would leave the local disk.
+    pub(super) fn is_within(&self, lead_max: u64, length: u64, now: Instant) -> bool {
+        let oldest = length.saturating_sub(lead_max);
+        let awaited = self.restarting(now).filter(|_| !self.is_background && self.active.len() < self.needed);
+        self.have(oldest) && awaited.is_none_or(|receiver| receiver.acked >= oldest)
     }
 
     /// Starts with a share of the speed of earlier uploads. Otherwise each layer would spend several round trips on
@@ -135,6 +213,10 @@ impl Receivers {
     }
 
     pub(super) fn record_failure(&mut self, node: NodeId, now: Instant) {
+        let acked = self.acked(node);
+        if acked > self.interrupted.map_or(CHECKPOINT_BYTES, |earlier| earlier.acked) {
+            self.interrupted = Some(Interrupted { node, acked, failed_at: now });
+        }
         self.active.retain(|receiver| receiver.node != node);
         self.failed.push((node, now));
         self.rebalance(now);
@@ -157,7 +239,7 @@ impl Receivers {
     fn limiting(&self) -> Option<&Receiver> {
         let mut ranked: Vec<&Receiver> = self.active.iter().collect();
         ranked.sort_by_key(|receiver| std::cmp::Reverse(receiver.acked));
-        ranked.into_iter().take(self.needed).next_back()
+        ranked.into_iter().take(self.needed).next_back().filter(|_| !self.is_background)
     }
 
     /// Whether the receivers have `length` bytes. True if there are none to wait for.
@@ -187,6 +269,15 @@ impl Receivers {
             let Some(node) = self.take_unused().or_else(|| self.take_retryable(now)) else { break };
             self.start(node);
         }
+        // A replacement that has far fewer bytes is dropped again if the interrupted receiver returns.
+        if let Some(Interrupted { node, acked, .. }) = self.restarting(now)
+            && !self.have(acked.saturating_sub(2 * CHECKPOINT_BYTES))
+            && let Some(index) =
+                self.failed.iter().position(|(failed, at)| *failed == node && now >= *at + RESTART_RETRY_AFTER)
+        {
+            self.failed.remove(index);
+            self.start(node);
+        }
         if self.active.len() > self.needed {
             self.paused = Duration::ZERO;
         } else if self.paused >= PROBE_AFTER
@@ -199,7 +290,14 @@ impl Receivers {
     }
 
     fn start(&mut self, node: NodeId) {
-        self.active.push(Receiver { node, acked: 0, has_digest: false, history: VecDeque::new(), assumed: None });
+        self.active.push(Receiver {
+            node,
+            acked: 0,
+            resumed_at: 0,
+            has_digest: false,
+            history: VecDeque::new(),
+            assumed: None,
+        });
     }
 
     fn is_group_active(&self, node: NodeId) -> bool {
@@ -213,10 +311,12 @@ impl Receivers {
     }
 
     fn take_retryable(&mut self, now: Instant) -> Option<NodeId> {
+        let pause =
+            if self.is_background || self.restarting(now).is_some() { RESTART_RETRY_AFTER } else { RETRY_AFTER };
         let index = self
             .failed
             .iter()
-            .position(|(node, at)| now.saturating_duration_since(*at) >= RETRY_AFTER && !self.is_group_active(*node))?;
+            .position(|(node, at)| now.saturating_duration_since(*at) >= pause && !self.is_group_active(*node))?;
         Some(self.failed.remove(index).0)
     }
 
@@ -226,7 +326,8 @@ impl Receivers {
         let is_over = |probe: &mut SpeedProbe| now.saturating_duration_since(probe.started) >= PROBE_DURATION;
         let Some(probe) = self.probe.take_if(is_over) else { return };
         let gains = probe.starts.iter().filter_map(|(node, start)| Some(self.get(*node)?.acked.saturating_sub(*start)));
-        let is_faster = gains.min().is_none_or(|slowest| self.acked(probe.node) / 2 > slowest);
+        let gain = self.get(probe.node).map_or(0, |receiver| receiver.acked - receiver.resumed_at);
+        let is_faster = gains.min().is_none_or(|slowest| gain / 2 > slowest);
         if !is_faster && self.active.len() > self.needed {
             self.active.retain(|receiver| receiver.node != probe.node);
             self.failed.push((probe.node, now));
@@ -336,5 +437,41 @@ mod tests {
     #[test]
     fn node_of_similar_speed_is_dropped_after_probe() {
         assert_eq!(after_probe(5 * MIB).0.active(), [NODES[0]]);
+    }
+
+    #[test]
+    fn restarted_receiver_replaces_a_substitute_that_began_at_zero() {
+        let now = runtime::clock::now();
+        let mut receivers = Receivers::new(ReplicaTargets { needed: 1, groups: vec![vec![NodeId(2), NodeId(3)]] }, now);
+        receivers.record_ack(NodeId(2), 1 << 30, now);
+        receivers.record_failure(NodeId(2), now);
+        assert_eq!(receivers.active(), [NodeId(3)]);
+        receivers.rebalance(now + RESTART_RETRY_AFTER);
+        receivers.record_resume(NodeId(2), 1 << 29);
+        receivers.rebalance(now + RESTART_RETRY_AFTER);
+        assert_eq!(receivers.active(), [NodeId(2)]);
+    }
+
+    #[test]
+    fn client_stays_near_a_restarting_receiver_for_a_limited_time() {
+        let now = runtime::clock::now();
+        let mut receivers = Receivers::new(ReplicaTargets { needed: 1, groups: vec![vec![NodeId(2)]] }, now);
+        receivers.record_ack(NodeId(2), 1 << 30, now);
+        receivers.record_failure(NodeId(2), now);
+        assert!(receivers.is_within(10, (1 << 30) + 10, now) && !receivers.is_within(10, (1 << 30) + 11, now));
+        assert!(receivers.is_within(10, 2 << 30, now + RESTART_WAIT_MAX));
+    }
+
+    #[test]
+    fn background_receiver_never_holds_the_client() {
+        let now = runtime::clock::now();
+        let mut receivers = Receivers::background();
+        receivers.set_chain(&[NodeId(2), NodeId(3)]);
+        receivers.rebalance(now);
+        assert_eq!(receivers.active(), [NodeId(2)]);
+        assert!(receivers.keep_up_with(1 << 30, now) && receivers.is_within(10, 1 << 30, now));
+        receivers.set_chain(&[NodeId(3)]);
+        receivers.rebalance(now);
+        assert_eq!(receivers.active(), [NodeId(3)]);
     }
 }

@@ -6,29 +6,34 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use blobs::handle::UploadReader;
+use blobs::handle::{SessionKey, UploadReader};
 use consensus::ChannelClass;
-use domain::{Digest, NodeId, limits};
+use domain::{Digest, NodeId, RepositoryName, limits};
 use futures_util::StreamExt as _;
 use futures_util::future::{AbortHandle, abortable};
 use futures_util::stream::FuturesUnordered;
+use itertools::Itertools as _;
+use parking_lot::Mutex;
+use prost::Message as _;
 use proto::blobs::stage_request::Part;
-use proto::blobs::{StageReply, StageRequest};
-use runtime::Backoff;
+use proto::blobs::{RelayChain, StageKind, StageOptions, StageReply, StageRequest};
+use runtime::{Backoff, TaskKind};
 use runtime::clock::{self, Instant};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
+use tonic::metadata::MetadataValue;
 
 use super::receivers::Receivers;
 use crate::context::Context;
-use crate::model::config::EAGER_IDLE_MAX;
+use crate::model::config::{EAGER_IDLE_MAX, STAGE_OPTIONS_KEY, STAGED_BYTES_KEY};
 use crate::model::error::BoxError;
 use crate::peers::{network, wire};
 
 /// A receiver that acknowledges nothing for this long is replaced.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 const REBALANCE_INTERVAL: Duration = Duration::from_millis(250);
+const RELAYED_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// Messages shrink to this size on slow links, so that acknowledgements stay frequent.
 const MESSAGE_BYTES_MIN: usize = 16 * 1024;
 /// Up to this many streams of a node send as fast as their links allow. Each then holds about 2 MiB in gRPC's buffers.
@@ -41,18 +46,37 @@ const SHARED_WINDOW_BYTES: usize = 8 * 1024 * 1024;
 pub(super) struct Input {
     /// The file may be shorter, because uploads write in batches.
     pub(super) length: u64,
+    /// The blob's size, if the client has announced it.
+    pub(super) size: Option<u64>,
     pub(super) digest: Option<Digest>,
     pub(super) changed: Instant,
+}
+
+impl Input {
+    /// Smaller blobs reach the other regions soon enough after their commit.
+    pub(super) fn is_worth_relaying(&self) -> bool {
+        self.size.unwrap_or(self.length) > RELAYED_BYTES_MIN
+    }
+}
+
+/// What only the node with the upload session knows.
+pub(super) struct Origin {
+    pub(super) repository: RepositoryName,
+    /// The possible receivers, nearest first.
+    pub(super) nodes: Vec<NodeId>,
 }
 
 /// The replication of one upload session.
 pub(super) struct Sender {
     pub(super) context: Context,
     pub(super) file: UploadReader,
+    pub(super) session: SessionKey,
+    /// `None` at a relay.
+    pub(super) origin: Option<Origin>,
+    /// One node of each further region that should get the upload.
+    pub(super) chain: Mutex<Vec<NodeId>>,
     pub(super) input: watch::Sender<Input>,
     pub(super) receivers: watch::Sender<Receivers>,
-    /// Counts this node's open streams: each holds one subscription.
-    pub(super) streams: watch::Sender<()>,
 }
 
 fn window_max(streams: usize) -> u64 {
@@ -63,23 +87,57 @@ fn window_max(streams: usize) -> u64 {
     }
 }
 
+/// Tells nodes to delete their bytes of an upload. One that does not answer deletes them when they expire.
+pub(super) fn discard_at(context: &Context, session: SessionKey, nodes: impl Iterator<Item = NodeId>) {
+    for node in nodes {
+        let options = StageOptions {
+            session: session.0.to_vec().into(),
+            kind: StageKind::Discard.into(),
+            ..StageOptions::default()
+        };
+        let owned = context.clone();
+        context.tasks.spawn(TaskKind::Transfer, "discard upload", async move {
+            owned.tasks.token().run_until_cancelled(open(&owned, node, &options, mpsc::channel(1).1)).await;
+        });
+    }
+}
+
+async fn open(
+    context: &Context,
+    node: NodeId,
+    options: &StageOptions,
+    parts: mpsc::Receiver<StageRequest>,
+) -> Result<tonic::Response<Streaming<StageReply>>, BoxError> {
+    // Concurrent uploads use different connections, because one connection cannot saturate a high-latency link.
+    let class = ChannelClass::bulk_connection(usize::from(runtime::random::bytes::<1>()[0]));
+    let mut request = tonic::Request::new(ReceiverStream::new(parts));
+    request.metadata_mut().insert_bin(STAGE_OPTIONS_KEY, MetadataValue::from_bytes(&options.encode_to_vec()));
+    Ok(tokio::time::timeout(ACK_TIMEOUT, network::client(context, node, class)?.stage(request)).await??)
+}
+
 impl Sender {
-    /// Keeps a stream open to each active receiver, until the upload has been idle for too long.
-    pub(super) async fn run(self: Arc<Self>) {
+    /// Keeps a stream open to each active receiver, until the upload has been idle for too long. Beyond `resume_max`,
+    /// the first receivers may have the bytes of a request that has failed.
+    pub(super) async fn run(self: Arc<Self>, mut resume_max: u64) {
         let mut open: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
         let mut streams = FuturesUnordered::new();
         while self.input.borrow().changed.elapsed() < EAGER_IDLE_MAX {
-            self.receivers.send_modify(|receivers| receivers.rebalance(clock::now()));
+            self.follow_placement();
+            self.receivers.send_modify(|receivers| {
+                receivers.set_chain(&self.chain.lock());
+                receivers.rebalance(clock::now());
+            });
             let active = self.receivers.borrow().active();
             open.extract_if(.., |node, _| !active.contains(node)).for_each(|(_, stream)| stream.abort());
             for node in active {
                 open.entry(node).or_insert_with(|| {
                     let sender = self.clone();
-                    let (stream, handle) = abortable(async move { (node, sender.stream_to(node).await) });
+                    let (stream, handle) = abortable(async move { (node, sender.stream_to(node, resume_max).await) });
                     streams.push(stream);
                     handle
                 });
             }
+            resume_max = u64::MAX;
             tokio::select! {
                 Some(ended) = streams.next() => if let Ok((node, Err(error))) = ended {
                     let peer = self.context.cluster.peer_name(node);
@@ -95,20 +153,58 @@ impl Sender {
         }
     }
 
+    /// Applies changes of the placement and of pauses to a large upload.
+    fn follow_placement(&self) {
+        let Some(origin) = self.origin.as_ref().filter(|_| self.input.borrow().is_worth_relaying()) else { return };
+        let cluster = &self.context.cluster;
+        let Ok(targets) = cluster.replica_targets(&origin.repository, &Digest::Sha256([0; 32])) else { return };
+        let placed = targets.groups.concat();
+        let active = self.receivers.borrow().active();
+        let served = active.into_iter().chain(self.chain.lock().clone()).unique();
+        discard_at(&self.context, self.session, served.filter(|node| !placed.contains(node)));
+        self.receivers.send_modify(|receivers| receivers.retain(&placed));
+        let peers = self.context.nodes();
+        let usable = origin.nodes.iter().filter(|node| placed.contains(node) && cluster.round_trip(**node).is_some());
+        let usable = usable.filter_map(|node| peers.iter().find(|peer| peer.node == *node));
+        let chain = usable.filter(|peer| !peer.is_sibling && !peer.is_paused).unique_by(|peer| peer.region);
+        *self.chain.lock() = chain.map(|peer| peer.node).collect();
+    }
+
     /// Succeeds if the node needs no more bytes.
-    async fn stream_to(&self, node: NodeId) -> Result<(), BoxError> {
-        // Concurrent uploads use different connections, because one connection cannot saturate a high-latency link.
-        let class = ChannelClass::bulk_connection(usize::from(runtime::random::bytes::<1>()[0]));
-        let mut client = network::client(&self.context, node, class)?;
+    async fn stream_to(&self, node: NodeId, resume_max: u64) -> Result<(), BoxError> {
+        let Input { length, size, .. } = *self.input.borrow();
+        let kind = self.receivers.borrow().kind(node);
+        // A relay may be behind its receiver.
+        let resume_max = if self.origin.is_some() { resume_max.min(length) } else { resume_max };
+        let algorithm = self.file.algorithm.name().to_owned();
+        let options =
+            StageOptions { session: self.session.0.to_vec().into(), resume_max, size, algorithm, kind: kind.into() };
         let (parts, stream) = mpsc::channel(1);
         let sent = AtomicU64::new(0);
+        let opened = Notify::new();
+        if resume_max == 0 && kind == StageKind::Required {
+            // The offset is known, so the first bytes need not wait for a round trip.
+            opened.notify_one();
+        }
         let acknowledging = async {
-            let replies = tokio::time::timeout(ACK_TIMEOUT, client.stage(ReceiverStream::new(stream))).await??;
-            self.read_replies(node, replies.into_inner(), &sent).await
+            let response = open(&self.context, node, &options, stream).await?;
+            let offset = match response.metadata().get(STAGED_BYTES_KEY) {
+                Some(offset) => offset.to_str()?.parse()?,
+                None if kind == StageKind::Background => return Err("the node needs an upgrade to relay".into()),
+                None => 0,
+            };
+            sent.fetch_max(offset, Ordering::Relaxed);
+            self.receivers.send_modify(|receivers| receivers.record_resume(node, offset));
+            opened.notify_one();
+            self.read_replies(node, response.into_inner(), &sent).await
+        };
+        let sending = async {
+            opened.notified().await;
+            self.send_parts(node, &parts, &sent).await
         };
         tokio::select! {
             acknowledged = acknowledging => acknowledged,
-            Err(error) = self.send_parts(node, &parts, &sent) => Err(error.into()),
+            Err(error) = sending => Err(error.into()),
         }
     }
 
@@ -116,14 +212,15 @@ impl Sender {
     async fn send_parts(&self, node: NodeId, parts: &mpsc::Sender<StageRequest>, sent: &AtomicU64) -> io::Result<()> {
         let (mut input, mut receivers) = (self.input.subscribe(), self.receivers.subscribe());
         let mut backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
-        let (mut sent_digest, _counted) = (None, self.streams.subscribe());
+        let (mut sent_digest, _counted) = (None, self.context.upload_streams.subscribe());
+        let mut sent_chain = Vec::new();
         loop {
             let Input { length, digest, .. } = *input.borrow_and_update();
             let (acked, window) = {
                 let receivers = receivers.borrow_and_update();
                 (receivers.acked(node), receivers.window(node, clock::now()))
             };
-            let window = window.min(window_max(self.streams.receiver_count()));
+            let window = window.min(window_max(self.context.upload_streams.receiver_count()));
             let offset = sent.load(Ordering::Relaxed);
             let part = if let Some(digest) = digest.filter(|digest| sent_digest != Some(*digest)) {
                 sent_digest = Some(digest);
@@ -145,7 +242,10 @@ impl Sender {
                 sent.fetch_add(data.len() as u64, Ordering::Relaxed);
                 Part::Data(data)
             };
-            if parts.send(StageRequest { part: Some(part) }).await.is_err() {
+            let chain = self.receivers.borrow().relayed_by(node, &self.chain.lock(), &self.context.nodes());
+            let relay = (chain != sent_chain).then(|| RelayChain { nodes: chain.iter().map(|node| node.0).collect() });
+            sent_chain = chain;
+            if parts.send(StageRequest { part: Some(part), relay }).await.is_err() {
                 return Ok(());
             }
         }
@@ -157,7 +257,8 @@ impl Sender {
         mut replies: Streaming<StageReply>,
         sent: &AtomicU64,
     ) -> Result<(), BoxError> {
-        let (mut acked, mut waiting_since) = (0, clock::now());
+        let mut acked = self.receivers.borrow().acked(node);
+        let mut waiting_since = clock::now();
         loop {
             let Ok(reply) = tokio::time::timeout(REBALANCE_INTERVAL, replies.message()).await else {
                 if sent.load(Ordering::Relaxed) == acked {

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use blobs::handle::{CommittedBlob, IncomingBlob, Pin};
+use blobs::handle::{CHECKPOINT_BYTES, CommittedBlob, IncomingBlob, Pin};
 use bytes::Bytes;
 use domain::{ReplicaId, Revision};
 use runtime::trace::Span;
@@ -47,10 +47,20 @@ pub(super) async fn open_staging(
     hashes: Bytes,
 ) -> Result<IncomingBlob, AttemptError> {
     let (size, root) = (fetch.blob.size, fetch.blob.root);
-    if blobs::ChunkHashes::from_untrusted(size, &root, hashes.clone()).is_none() {
+    let Some(verified) = blobs::ChunkHashes::from_untrusted(size, &root, hashes.clone()) else {
         return Err(SourceError::BadReplica("chunk hashes do not match the blob's root hash".to_owned()).into());
+    };
+    let is_large = size > CHECKPOINT_BYTES;
+    if is_large {
+        fetcher.replicas.take_over_matching(fetch.digest, &verified).await;
     }
-    let result = fetcher.context.blobs.receive_blob(fetch.digest, size, root, hashes).await;
+    let is_for_cache = |(info, bad): (BlobInfo, _)| info.blob.is_some() && !should_store(&info, bad, fetch);
+    let blobs = &fetcher.context.blobs;
+    let result = if is_large && fetcher.health.blob_info(&fetch.digest).is_ok_and(is_for_cache) {
+        blobs.receive_for_cache(fetch.digest, size, root, hashes).await
+    } else {
+        blobs.receive_blob(fetch.digest, size, root, hashes).await
+    };
     result.map_err(|error| AttemptError::Local(error.to_string()))
 }
 

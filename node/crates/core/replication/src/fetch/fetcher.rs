@@ -153,7 +153,9 @@ impl Fetcher {
     }
 
     fn read_progress(&self, digests: &[Digest]) -> Result<FetchProgress, FetchError> {
-        let arrived = self.counters.arrived_bytes.load(Ordering::Relaxed);
+        // A fetch that has all its bytes still makes progress while the bucket stores its last parts.
+        let stored = if self.inflight.is_storing() { self.context.blobs.stored_part_bytes() } else { 0 };
+        let arrived = self.counters.arrived_bytes.load(Ordering::Relaxed) + stored;
         let mut progress = FetchProgress { arrived, ..FetchProgress::default() };
         for digest in digests {
             if self.health.blob_info(digest)?.0.is_local() {

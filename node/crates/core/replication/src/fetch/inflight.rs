@@ -18,6 +18,7 @@ use state::rows;
 use tokio::sync::watch;
 
 use super::priorities::PRIORITY_TTL_MS;
+use super::throughput::{Sample, Throughput};
 use crate::model::error::FetchError;
 use crate::model::order::Supply;
 
@@ -89,6 +90,7 @@ pub(crate) struct InflightFetch {
     path: Mutex<FetchPath>,
     /// The attempts since the last progress that did not reach a source in another region.
     unreachable_sources: AtomicU32,
+    throughput: Mutex<Option<Throughput>>,
 }
 
 impl InflightFetch {
@@ -105,6 +107,7 @@ impl InflightFetch {
             wanted: AtomicBool::new(false),
             path: Mutex::default(),
             unreachable_sources: AtomicU32::new(0),
+            throughput: Mutex::default(),
         })
     }
 
@@ -120,6 +123,8 @@ impl InflightFetch {
     /// Makes `written` bytes readable.
     pub(crate) fn publish(&self, reader: &StagedReader, written: u64) {
         self.unreachable_sources.store(0, Ordering::Relaxed);
+        let sample = Sample { at_ms: clock::elapsed_ms(self.started), offset: written };
+        self.throughput.lock().get_or_insert_with(|| Throughput::new(sample)).record(sample);
         self.state.send_modify(|state| {
             state.written = written;
             state.reader.get_or_insert_with(|| reader.clone());
@@ -169,11 +174,19 @@ impl InflightFetch {
     /// True if the staging file is open, and has the byte at `offset`.
     pub(crate) fn has_staged(&self, offset: u64) -> bool {
         let state = self.state.borrow();
-        state.reader.is_some() && offset < state.written
+        state.reader.as_ref().is_some_and(|reader| !reader.is_released(offset)) && offset < state.written
     }
 
     pub(crate) fn written(&self) -> u64 {
         self.state.borrow().written
+    }
+
+    /// The recent rate. Zero if it is unknown, or the fetch has ended.
+    pub(super) fn bytes_per_second(&self) -> u64 {
+        if !self.is_running() {
+            return 0;
+        }
+        self.throughput.lock().as_ref().map_or(0, |meter| meter.bytes_per_second(clock::elapsed_ms(self.started)))
     }
 
     pub(crate) fn clients(&self) -> usize {

@@ -59,13 +59,14 @@ pub(crate) async fn receive(
     replied.await.map_err(|_| Status::unavailable("the node is shutting down"))?
 }
 
-/// Why the scheduler must decide when this member transfers a blob.
-fn refusal_reason(fetcher: &Fetcher, is_from_sibling: bool) -> Option<&'static str> {
+/// Why the scheduler must decide when this member transfers a blob. `is_within_limit` is true if the transfer cannot
+/// exceed the bandwidth limit.
+pub(crate) fn refusal_reason(fetcher: &Fetcher, is_within_limit: bool) -> Option<&'static str> {
     let (cluster, space) = (&fetcher.context.cluster, fetcher.context.blobs.space());
     let shares_bucket = fetcher.context.nodes().iter().any(|peer| peer.shares_bucket && !peer.is_sibling);
     let reasons = [
         (cluster.is_paused(), "its replication is paused"),
-        (fetcher.rate_limiter.rate().is_some() && !is_from_sibling, "its bandwidth is limited"),
+        (fetcher.rate_limiter.rate().is_some() && !is_within_limit, "its bandwidth is limited"),
         (shares_bucket, "it shares a bucket with another region"),
         (space.free <= space.reserve, "its disk is full"),
         (fetcher.inflight.uncommitted() >= UNCOMMITTED_MAX, "too many replicas await their commit"),

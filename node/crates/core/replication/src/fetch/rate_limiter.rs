@@ -44,7 +44,7 @@ impl RateLimiter {
     }
 
     /// Reserves bandwidth for `bytes` and returns the time at which the request may start.
-    pub(super) fn reserve(&self, bytes: u64) -> Instant {
+    pub(crate) fn reserve(&self, bytes: u64) -> Instant {
         self.rate().map_or_else(clock::now, |rate| self.limiter.reserve(bytes, rate, Duration::ZERO).start)
     }
 }

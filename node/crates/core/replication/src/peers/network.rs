@@ -20,8 +20,10 @@ use crate::model::order::Supply;
 
 /// Timeout for a request that makes the peer scan many replicas.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for a check that also reads the replicas' contents.
+/// Timeout for a check that also reads the replicas' contents, in addition to the time for their bytes.
 const DEEP_CHECK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// The slowest rate, in bytes per second, at which a store may verify contents.
+const READ_RATE_MIN: u64 = 2 << 20;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 const COUNTED_DIGESTS_MAX: usize = 500;
 /// Maximum size of a sketch response.
@@ -192,6 +194,13 @@ pub(crate) async fn prioritize(context: &Context, node: NodeId, digests: &[Diges
     super::wire::decode_progress(digests, reply.into_inner()).map_err(SourceError::from)
 }
 
+/// Asks how much of these blobs has arrived at a peer. Fails if its release lacks this call.
+pub(crate) async fn progress(context: &Context, node: NodeId, digests: &[Digest]) -> Result<wire::ProgressReply> {
+    let request = wire::ProgressRequest { digests: digests.iter().map(digest_to_wire).collect() };
+    let mut client = client(context, node, ChannelClass::Forward)?;
+    Ok(within(COUNT_TIMEOUT, "progress query", client.progress(request)).await?.into_inner())
+}
+
 /// A sibling's answer to [`locate`].
 pub(crate) struct Located {
     /// One for each digest.
@@ -289,7 +298,12 @@ pub(crate) async fn check(
     digests: &[Digest],
     CheckOptions { deep, repair }: CheckOptions,
 ) -> Result<Vec<ReplicaCondition>> {
-    let timeout = if deep { DEEP_CHECK_TIMEOUT } else { SCAN_TIMEOUT };
+    let timeout = if deep {
+        let blobs = digests.iter().filter_map(|digest| context.cluster.blob_info(digest).ok()?.blob);
+        DEEP_CHECK_TIMEOUT + Duration::from_secs(blobs.map(|blob| blob.size).sum::<u64>() / READ_RATE_MIN)
+    } else {
+        SCAN_TIMEOUT
+    };
     send_check(context, node, digests, wire::CheckRequest { deep, repair, ..Default::default() }, timeout).await
 }
 

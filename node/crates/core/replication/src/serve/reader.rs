@@ -253,6 +253,9 @@ impl Reader {
                 self.source = ReadSource::Inflight(fetch.subscribe_client());
                 return self.stream().await;
             }
+            if bad.is_none() && !self.shared.context.blobs.should_stage_for_cache(self.blob.size) {
+                return self.stream().await;
+            }
         }
         self.fetch_through(bad).await
     }

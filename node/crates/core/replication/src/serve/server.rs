@@ -21,7 +21,7 @@ use super::server_relay::Relay;
 use super::sketches::{self, Cells};
 use super::{ServeState, presign, read_error_status, server_sibling, unavailable};
 use crate::context::residency::BARRED;
-use crate::fetch::siblings;
+use crate::fetch::{progress, siblings};
 use crate::model::config::{SIBLING_METADATA_KEY, SMALL_BLOB_BYTES};
 use crate::model::findings::{CheckOptions, ConfirmOptions};
 use crate::peers::network::Located;
@@ -201,7 +201,7 @@ impl Blobs for Server {
         &self,
         request: Request<tonic::Streaming<wire::StageRequest>>,
     ) -> Result<Response<Self::StageStream>, Status> {
-        Ok(Response::new(super::server_stage::begin(&self.shared, request.into_inner()).await?))
+        super::server_stage::begin(&self.shared, request).await
     }
 
     async fn push(
@@ -310,6 +310,11 @@ impl Blobs for Server {
         let progress = self.shared.fetcher.progress(digests.clone()).await.map_err(unavailable)?;
         self.shared.fetcher.prioritize(&progress.missing);
         Ok(Response::new(ours::encode_progress(&digests, &progress)))
+    }
+
+    async fn progress(&self, request: Request<wire::ProgressRequest>) -> Result<Response<wire::ProgressReply>, Status> {
+        let digests = ours::digests(&request.get_ref().digests).map_err(|error| invalid(&error))?;
+        Ok(Response::new(progress::read_local(self.shared.fetcher.clone(), digests).await.map_err(unavailable)?))
     }
 
     async fn sketch(&self, request: Request<wire::SketchRequest>) -> Result<Response<wire::SketchReply>, Status> {

@@ -1,20 +1,25 @@
 //! Receives the bytes of an upload that is running in another member. `eager` is the sending side.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use domain::Digest;
+use blobs::handle::{CHECKPOINT_BYTES, SessionKey, StagedReplica};
+use domain::{Algorithm, Digest, NodeId};
+use prost::Message as _;
 use proto::blobs::stage_request::Part;
-use proto::blobs::{StageReply, StageRequest};
+use proto::blobs::{StageKind, StageOptions, StageReply, StageRequest};
 use runtime::{TaskKind, clock};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::{ServeState, unavailable};
-use crate::fetch::staged_replicas::{self, SharedReplica};
-use crate::model::config::EAGER_IDLE_MAX;
+use crate::eager::UploadRelay;
+use crate::fetch::pushed::refusal_reason;
+use crate::fetch::staged_replicas::SharedReplica;
+use crate::model::config::{EAGER_IDLE_MAX, STAGE_OPTIONS_KEY, STAGED_BYTES_KEY};
 use crate::peers::wire;
 
 const QUEUED_REPLIES: usize = 16;
@@ -27,17 +32,22 @@ type Replies = mpsc::Sender<Result<StageReply, Status>>;
 /// Starts to stage a stream, and returns its replies.
 pub(super) async fn begin(
     shared: &Arc<ServeState>,
-    parts: Streaming<StageRequest>,
-) -> Result<ReceiverStream<Result<StageReply, Status>>, Status> {
+    request: Request<Streaming<StageRequest>>,
+) -> Result<Response<ReceiverStream<Result<StageReply, Status>>>, Status> {
     let slot = shared.stage_slots.clone().try_acquire_owned();
     let slot = slot.map_err(|_| Status::resource_exhausted("too many uploads are being replicated to this node"))?;
-    let replica = shared.context.blobs.stage_replica().await.map_err(unavailable)?;
+    // A sender of an earlier release has no options.
+    let options = request.metadata().get_bin(STAGE_OPTIONS_KEY).and_then(|value| value.to_bytes().ok());
+    let options = StageOptions::decode(options.unwrap_or_default());
+    let options = options.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let mut receiver = Receiver::open(shared, &options).await?;
     let (replies, stream) = mpsc::channel(QUEUED_REPLIES);
-    let mut receiver = Receiver { shared: shared.clone(), replica: Arc::new(Some(replica).into()), digest: None };
+    let mut response = Response::new(ReceiverStream::new(stream));
+    response.metadata_mut().insert(STAGED_BYTES_KEY, receiver.staged_bytes.into());
     let stopping = shared.context.tasks.token();
     shared.context.tasks.spawn(TaskKind::Transfer, "stage replica", async move {
         let work = async {
-            if let Err(status) = receiver.receive(parts, &replies).await {
+            if let Err(status) = receiver.receive(request.into_inner(), &replies).await {
                 drop(replies.try_send(Err(status)));
             }
             drop(replies);
@@ -46,69 +56,132 @@ pub(super) async fn begin(
         stopping.run_until_cancelled(work).await;
         drop(slot);
     });
-    Ok(ReceiverStream::new(stream))
+    Ok(response)
 }
 
 struct Receiver {
     shared: Arc<ServeState>,
-    replica: SharedReplica,
+    replica: Arc<SharedReplica>,
+    kind: StageKind,
+    staged_bytes: u64,
     digest: Option<Digest>,
+    relay: UploadRelay,
+}
+
+fn replaced() -> Status {
+    Status::aborted("another stream has taken the upload over")
 }
 
 impl Receiver {
+    async fn open(shared: &Arc<ServeState>, options: &StageOptions) -> Result<Receiver, Status> {
+        let session = SessionKey(options.session[..].try_into().unwrap_or_else(|_| runtime::random::bytes()));
+        let kind = options.kind();
+        let fetcher = &shared.fetcher;
+        let refusal = match kind {
+            StageKind::Required | StageKind::Discard => None,
+            StageKind::Background if fetcher.replicas.is_awaited(session) => Some("it is already receiving it"),
+            StageKind::Background | StageKind::Probe => refusal_reason(fetcher, kind == StageKind::Background),
+        };
+        if let Some(reason) = refusal {
+            return Err(Status::failed_precondition(format!("this node refuses the upload because {reason}")));
+        }
+        let replica =
+            Arc::new(SharedReplica { is_awaited: (kind != StageKind::Background).into(), ..SharedReplica::default() });
+        let mut data = replica.data.lock().await;
+        let mut previous = fetcher.replicas.replace(session, &replica).await;
+        previous.take_if(|_| options.resume_max == 0).into_iter().for_each(StagedReplica::discard);
+        let algorithm = Algorithm::parse(&options.algorithm).unwrap_or(Algorithm::Sha256);
+        let mut staged = match previous.filter(|previous| previous.length() <= options.resume_max) {
+            Some(previous) => previous,
+            None => {
+                shared.context.blobs.stage_replica(session, algorithm, options.resume_max).await.map_err(unavailable)?
+            }
+        };
+        if let Some(size) = options.size {
+            staged.admit(size).await.map_err(unavailable)?;
+        }
+        let staged_bytes = staged.length();
+        let reader = replica.reader.get_or_init(|| staged.reader()).clone();
+        let relay = UploadRelay::new(&shared.context, session, reader, staged_bytes, options.size);
+        *data = Some(staged);
+        drop(data);
+        Ok(Receiver { shared: shared.clone(), replica, kind, staged_bytes, digest: None, relay })
+    }
+
     async fn receive(&mut self, mut parts: Streaming<StageRequest>, replies: &Replies) -> Result<(), Status> {
         let timed_out = |_| Status::deadline_exceeded("timed out waiting for the sender");
-        let done = StageReply { staged_bytes: 0, done: true };
-        let mut staged_bytes = 0;
-        while let Some(request) = timeout(EAGER_IDLE_MAX * 2, parts.message()).await.map_err(timed_out)?? {
-            let reply = match request.part {
-                Some(Part::Data(data)) => self.append(data).await?.unwrap_or(done),
+        loop {
+            let next = self.replica.replaced.run_until_cancelled(timeout(EAGER_IDLE_MAX * 2, parts.message())).await;
+            let Some(request) = next.ok_or_else(replaced)?.map_err(timed_out)?? else { return Ok(()) };
+            let needs_more = match request.part {
+                Some(Part::Data(data)) => self.append(data).await?,
+                // A reply without new bytes acknowledges the digest.
                 Some(Part::Digest(raw)) => {
-                    let digest = wire::digest(&raw).map_err(|error| Status::invalid_argument(error.to_string()))?;
-                    // A reply without new bytes acknowledges the digest.
-                    if self.offer(digest) { StageReply { staged_bytes, done: false } } else { done }
+                    self.offer(wire::digest(&raw).map_err(|error| Status::invalid_argument(error.to_string()))?)
                 }
                 None => return Err(Status::invalid_argument("unknown part")),
             };
-            staged_bytes = reply.staged_bytes;
+            self.relay.publish(self.staged_bytes, self.digest);
+            if let Some(chain) = request.relay.filter(|_| needs_more) {
+                self.relay.set_chain(chain.nodes.into_iter().map(NodeId).collect());
+            }
+            let reply = StageReply { staged_bytes: self.staged_bytes, done: !needs_more };
             let is_sent = timeout(EAGER_IDLE_MAX, replies.send(Ok(reply))).await.map_err(timed_out)?.is_ok();
             if reply.done || !is_sent {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
     }
 
-    /// Returns `None` if a fetch has taken the replica over.
-    async fn append(&self, data: bytes::Bytes) -> Result<Option<StageReply>, Status> {
-        let mut shared = self.replica.lock().await;
-        // Move the replica out of the mutex, so that a failed or cancelled write drops and deletes it.
-        let Some(mut replica) = shared.take() else { return Ok(None) };
-        let staged_bytes = replica.append(data).await.map_err(unavailable)?;
+    /// Returns false if a fetch has taken the replica over.
+    async fn append(&mut self, data: bytes::Bytes) -> Result<bool, Status> {
+        if self.kind == StageKind::Background {
+            // The sender's window follows the acknowledgements, so delaying them limits its rate.
+            let start = self.shared.fetcher.rate_limiter.reserve(data.len() as u64);
+            if start > clock::now() {
+                tokio::time::sleep_until(start).await;
+            }
+        }
+        let mut shared = self.replica.data.lock().await;
+        // Move the replica out of the mutex, so that a failed or cancelled write drops it.
+        let Some(mut replica) = shared.take() else {
+            return if self.replica.replaced.is_cancelled() { Err(replaced()) } else { Ok(false) };
+        };
+        self.staged_bytes = replica.append(data).await.map_err(unavailable)?;
         *shared = Some(replica);
-        Ok(Some(StageReply { staged_bytes, done: false }))
+        Ok(true)
     }
 
     /// Offers the replica to fetches of `digest`. False if this member has the blob already.
     fn offer(&mut self, digest: Digest) -> bool {
-        if self.shared.health.blob_info(&digest).is_ok_and(|(info, _)| info.is_local()) {
-            return false;
-        }
         self.digest = Some(digest);
-        self.shared.fetcher.replicas.offer(digest, &self.replica);
-        true
+        let is_local = self.shared.health.blob_info(&digest).is_ok_and(|(info, _)| info.is_local());
+        if !is_local {
+            self.shared.fetcher.replicas.offer(digest, &self.replica);
+        }
+        !is_local
     }
 
-    /// Keeps the bytes if the blob turns out to be wanted here. Otherwise the upload failed, and they are deleted.
+    /// Waits for the blob's record or for another stream. After that, only what a checkpoint covers is kept.
     async fn linger(&self) {
-        let Some(digest) = self.digest else { return };
-        let started = clock::now();
-        while started.elapsed() < LINGER && self.replica.lock().await.is_some() {
-            if self.shared.health.blob_info(&digest).is_ok_and(|(info, _)| info.is_wanted()) {
-                self.shared.fetcher.head_starts.insert(digest);
-                return staged_replicas::keep_for_resume(&self.replica, digest).await;
+        self.replica.is_awaited.store(false, Ordering::Relaxed);
+        let deadline = clock::now() + LINGER;
+        let may_continue = self.digest.is_some() || self.staged_bytes >= CHECKPOINT_BYTES;
+        while may_continue && clock::now() < deadline && self.replica.data.lock().await.is_some() {
+            match self.digest.and_then(|digest| Some((digest, self.shared.health.blob_info(&digest).ok()?.0))) {
+                Some((_, info)) if info.is_local() => {
+                    self.replica.data.lock().await.take().into_iter().for_each(StagedReplica::discard)
+                }
+                Some((digest, info)) if info.is_wanted() => {
+                    self.shared.fetcher.head_starts.insert(digest);
+                    self.replica.keep_for(digest).await;
+                }
+                _ => tokio::time::sleep(LINGER_POLL).await,
             }
-            tokio::time::sleep(LINGER_POLL).await;
+        }
+        if self.relay.is_running() && self.digest.is_some() {
+            // The next region still needs the last bytes and the digest.
+            self.replica.replaced.run_until_cancelled(tokio::time::sleep_until(deadline)).await;
         }
     }
 }

@@ -32,7 +32,7 @@ pub(super) async fn upload(node: &Node, bytes: &Bytes, digest: Option<Digest>) -
     let length = Some(bytes.len() as u64);
     let request = UploadRequest { session, repository, offset: 0, length, digest, wait_max: None };
     let replication = node.eager.begin(request).await;
-    node.context.blobs.append(session, None, None, replication.throttle(body(bytes))).await.unwrap();
+    node.context.blobs.append(session, None, None, replication.throttle(body(bytes), || true)).await.unwrap();
     replication.catch_up().await;
     (session, replication)
 }

@@ -30,7 +30,8 @@ use crate::source::Source;
 
 /// How long a download waits while too many are running.
 pub(super) const SLOT_WAIT: Duration = Duration::from_secs(10);
-const FLIGHT_TIMEOUT: Duration = Duration::from_hours(6);
+/// Enough for the largest blob at 100 Mbit/s. The next flight continues at the last checkpoint.
+const FLIGHT_TIMEOUT: Duration = Duration::from_hours(30);
 /// After losing this many lease holders, a node downloads without a lease.
 const ATTEMPTS_MAX: usize = 8;
 /// The limit for a blob whose size the source reports neither for GET nor for HEAD.
@@ -113,7 +114,7 @@ impl Fetch {
 
     async fn run(mut self, guard: FlightGuard) {
         let outcome = timeout(FLIGHT_TIMEOUT, self.fetch_and_keep()).await;
-        let outcome = outcome.unwrap_or_else(|_| Err(Error::unavailable("the download took more than 6 hours")));
+        let outcome = outcome.unwrap_or_else(|_| Err(Error::unavailable("the download took more than 30 hours")));
         let (context, flight) = (self.context.clone(), &guard.flight);
         drop(self);
         let (repo, digest) = (&flight.source.repository, flight.digest);
@@ -142,6 +143,9 @@ impl Fetch {
     }
 
     async fn fetch_and_keep(&mut self) -> Result<(), Error> {
+        if self.context.store.has_source_spool(&self.spool_owner(), self.flight.digest).await {
+            self.spool = Some(self.open_spool().await?);
+        }
         let supplier = self.fill().await?;
         let Some(spool) = self.spool.take() else { return Ok(()) };
         let (content, size) = (Content::Spool(spool.reader()), spool.length());
@@ -161,6 +165,15 @@ impl Fetch {
 
     fn offset(&self) -> u64 {
         self.spool.as_ref().map_or(0, Spool::length)
+    }
+
+    /// The bytes of one source and repository prove nothing about another.
+    fn spool_owner(&self) -> String {
+        format!("{} {}", self.flight.source_key, self.flight.source.repository)
+    }
+
+    async fn open_spool(&mut self) -> Result<Spool, Error> {
+        Ok(self.context.store.source_spool(&self.spool_owner(), self.flight.digest).await?)
     }
 
     async fn fill(&mut self) -> Result<Supplier, Error> {
@@ -321,17 +334,17 @@ impl Fetch {
         size: Option<u64>,
         body: BoxStream<'_, Result<Bytes, E>>,
     ) -> Result<(), E> {
-        let spool = match &mut self.spool {
+        let mut spool = match self.spool.take() {
             Some(spool) => spool,
-            empty => {
-                let spool =
-                    self.context.store.spool(self.flight.digest, size.unwrap_or(0)).await.map_err(Error::from)?;
-                self.size = size;
-                let content = size.map(|size| (Content::Spool(spool.reader()), size));
-                self.flight.progress.send_modify(|progress| progress.content = content);
-                empty.insert(spool)
-            }
+            None => self.open_spool().await?,
         };
+        if self.size.is_none() {
+            spool.admit(size.unwrap_or(0)).await.map_err(Error::from)?;
+            self.size = size;
+            let content = size.map(|size| (Content::Spool(spool.reader()), size));
+            self.flight.progress.send_modify(|progress| progress.content = content);
+        }
+        let spool = self.spool.insert(spool);
         spool.append(body, self.size.unwrap_or(UNSIZED_BYTES_MAX)).await.map_err(Error::from)?
     }
 
@@ -378,11 +391,11 @@ async fn move_to_pull_cache(context: &Context, digest: Digest) {
     drop(timeout(STORED_WAIT, context.registry.blobs().read(digest, row, range)).await);
 }
 
-/// Moves the readers of a recorded blob to its replica, unless their descriptor budget covers the spool.
+/// Moves the readers of a recorded blob to its replica, unless their descriptor budget covers a whole spool.
 fn limit_open_spools(context: &Context, flight: &Flight) {
     let content = flight.progress.borrow().content.clone();
     let Some((Content::Spool(spool), size)) = content else { return };
-    if !spool.reserve_descriptor()
+    if (spool.is_released(0) || !spool.reserve_descriptor())
         && let Ok(Some(row)) = context.reads.local_view().and_then(|view| view.blob(&flight.digest))
     {
         flight.progress.send_modify(|progress| progress.content = Some((Content::Stored(row), size)));

@@ -9,6 +9,7 @@ use domain::ByteRange;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use registry::ingest::FetchError;
 
+use super::catch_up::CatchUp;
 use super::context::Context;
 use super::error::Error;
 use super::flight::{Content, Flight};
@@ -27,7 +28,10 @@ pub(super) fn read(
         if verify_first || range.start >= range.end {
             flight.verified().await?;
         }
-        Ok::<_, Error>(stream::try_unfold(Reader { context, flight, range, stored: None }, Reader::next))
+        Ok::<_, Error>(stream::try_unfold(
+            Reader { context, flight, range, stored: None, catch_up: CatchUp::default() },
+            Reader::next,
+        ))
     };
     stream::once(open).try_flatten().boxed()
 }
@@ -39,6 +43,7 @@ struct Reader {
     range: ByteRange,
     /// The rest of the range, if it comes from a stored blob.
     stored: Option<ByteStream<FetchError>>,
+    catch_up: CatchUp,
 }
 
 impl Reader {
@@ -59,8 +64,22 @@ impl Reader {
             }
             let (content, _) = self.flight.content().await?;
             match content {
-                Content::Spool(spool) => return self.read_spool(spool).await,
+                Content::Spool(spool) if spool.is_released(self.range.start) => {
+                    if let Some(bytes) =
+                        Box::pin(self.catch_up.read(&self.context, &self.flight, &spool, self.range)).await?
+                    {
+                        return Ok(bytes);
+                    }
+                }
+                Content::Spool(spool) => {
+                    self.catch_up.close();
+                    let read = self.read_spool(spool.clone()).await;
+                    if read.is_ok() || !spool.is_released(self.range.start) {
+                        return read;
+                    }
+                }
                 Content::Stored(row) => {
+                    self.catch_up.close();
                     let body = self.context.registry.blobs().read(self.flight.digest, row, self.range).await;
                     self.stored = Some(body.map_err(Error::storage)?);
                 }

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use state::rows::Child;
 use state::view::{Error as StateError, View};
 
+use super::transfer::TransferQuery;
 use crate::availability_watch::poll_peers;
 use crate::error::{Error, ErrorKind, Step};
 use crate::local::availability::conditions::Conditions;
@@ -29,6 +30,14 @@ struct ImageTree {
     blobs: BTreeSet<Digest>,
 }
 
+/// The status according to the metadata, and what to ask the regions.
+struct StoredStatus {
+    response: ImageStatusResponse,
+    blobs: Vec<Digest>,
+    /// One for each region.
+    transfers: Vec<TransferQuery>,
+}
+
 #[boxed]
 pub async fn status(services: &Services, request: ImageStatusRequest) -> Result<ImageStatusResponse, Error> {
     let ImageStatusRequest { repository, reference } = request;
@@ -41,27 +50,26 @@ pub async fn status(services: &Services, request: ImageStatusRequest) -> Result<
     let nodes = view.nodes()?;
     let regions = view.regions()?;
     let reading = runtime::spawn_blocking(move || read_status(&view, &conditions, &repository, &reference));
-    let (mut response, blobs) = reading.await??;
+    let StoredStatus { mut response, blobs, transfers } = reading.await??;
     let mut queries = Vec::new();
-    for (status, region) in response.regions.iter_mut().zip(&regions) {
-        if status.keeps {
-            continue;
-        }
-        let counts: Vec<_> =
-            nodes_of(&nodes, region).map(|node| services.replication.count_cached(node.id, &blobs)).collect();
-        queries.push(async move { status.cached_blobs = join_all(counts).await.into_iter().flatten().max() });
+    for ((status, region), transfer) in response.regions.iter_mut().zip(&regions).zip(&transfers) {
+        let caches = nodes_of(&nodes, region).filter(|_| !status.keeps);
+        let counts: Vec<_> = caches.map(|node| services.replication.count_cached(node.id, &blobs)).collect();
+        queries.push(async move {
+            status.cached_blobs = join_all(counts).await.into_iter().flatten().max();
+            status.transfer = transfer.run(services).await;
+        });
     }
     join_all(queries).await;
     Ok(response)
 }
 
-/// Also returns the image's blobs.
 fn read_status(
     view: &View,
     conditions: &Conditions,
     repository: &RepositoryName,
     reference: &Reference,
-) -> Result<(ImageStatusResponse, Vec<Digest>), Error> {
+) -> Result<StoredStatus, Error> {
     let digest = match reference {
         Reference::Tag(tag) => view.tag(repository, tag)?.map(|row| row.digest),
         Reference::Digest(digest) => view.manifest(repository, digest)?.map(|_| *digest),
@@ -75,7 +83,7 @@ fn read_status(
         let message = format!("the image references more than {REFERENCES_MAX} manifests and blobs");
         return Err(Error::new(ErrorKind::OutOfRange, message, "query one of its child manifests by digest"));
     };
-    Ok((count_replicas(view, conditions, repository, digest, &tree)?, Vec::from_iter(tree.blobs)))
+    Ok(count_replicas(view, conditions, repository, digest, tree)?)
 }
 
 /// Collects everything that `root` references, recursively. Returns `None` above `REFERENCES_MAX`.
@@ -99,7 +107,7 @@ fn collect_tree(view: &View, repository: &RepositoryName, root: Digest) -> Resul
     Ok(Some(tree))
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct MemberTotals {
     blobs: u64,
     bytes: u64,
@@ -107,6 +115,17 @@ struct MemberTotals {
     last_ms: u64,
     /// Blobs that the placement does not assign to the member's region.
     unassigned: u64,
+    /// The blobs that the member lacks, with their sizes.
+    missing: Vec<(Digest, u64)>,
+}
+
+impl MemberTotals {
+    fn add(&mut self, digest: Digest, size: u64, held_since_ms: Option<u64>) {
+        let Some(since_ms) = held_since_ms else { return self.missing.push((digest, size)) };
+        self.blobs += 1;
+        self.bytes += size;
+        self.last_ms = self.last_ms.max(since_ms);
+    }
 }
 
 fn count_replicas(
@@ -114,8 +133,8 @@ fn count_replicas(
     conditions: &Conditions,
     name: &RepositoryName,
     digest: Digest,
-    tree: &ImageTree,
-) -> Result<ImageStatusResponse, StateError> {
+    tree: ImageTree,
+) -> Result<StoredStatus, StateError> {
     let state = Checker::new(view, conditions, name)?.image(digest)?;
     let mut response = ImageStatusResponse {
         availability: state.code().to_owned(),
@@ -141,13 +160,8 @@ fn count_replicas(
         response.lost_blobs += u64::from(holders.is_empty());
         let holders = conditions.intact(digest, &holders);
         for (member, held) in &mut held {
-            let held_since =
-                holders.iter().filter(|holder| holder.member == *member).map(|holder| holder.since_ms).min();
-            if let Some(since_ms) = held_since {
-                held.blobs += 1;
-                held.bytes += blob.size;
-                held.last_ms = held.last_ms.max(since_ms);
-            }
+            let own = holders.iter().filter(|holder| holder.member == *member);
+            held.add(*digest, blob.size, own.map(|holder| holder.since_ms).min());
             held.unassigned += u64::from(!view.is_target(*member, digest)?);
         }
     }
@@ -159,21 +173,26 @@ fn count_replicas(
     response.copies_needed = if requirement.is_within_region() { 1 } else { requirement.need() };
     let resident = view.resident_regions(name.as_str())?;
     let nodes = view.nodes()?;
-    let statuses = regions.iter().map(|region| {
-        let totals = region.current_members().filter_map(|member| Some((member.id, *held.get(&member.id)?)));
+    let mut transfers = Vec::new();
+    for region in &regions {
+        let totals = region.current_members().filter_map(|member| Some((member.id, held.remove(&member.id)?)));
         let best = totals.max_by_key(|(id, own)| (conditions.is_serving(&nodes, *id), own.blobs, Reverse(own.last_ms)));
-        let MemberTotals { blobs, bytes, last_ms, unassigned } = best.map(|(_, own)| own).unwrap_or_default();
-        ImageInRegion {
+        let MemberTotals { blobs, bytes, last_ms, unassigned, missing } = best.map(|(_, own)| own).unwrap_or_default();
+        let keeps = unassigned == 0 && !region.is_witness();
+        let is_replicating = keeps && !missing.is_empty() && !state.is_broken();
+        let transfer = is_replicating.then(|| TransferQuery::new(view, conditions, region, bytes, missing));
+        transfers.push(transfer.transpose()?.unwrap_or_default());
+        response.regions.push(ImageInRegion {
             region: region.name.to_string(),
-            keeps: unassigned == 0 && !region.is_witness(),
+            keeps,
             held_blobs: blobs,
             held_bytes: bytes,
             cached_blobs: None,
             excluded: resident.as_ref().is_some_and(|resident| !resident.contains(&region.id)),
             offline: conditions.region_fault(&nodes, region).is_some(),
             complete_ms: (blobs == response.blobs && !state.is_broken()).then(|| now_ms.saturating_sub(last_ms)),
-        }
-    });
-    response.regions = statuses.collect();
-    Ok(response)
+            transfer: None,
+        });
+    }
+    Ok(StoredStatus { response, blobs: Vec::from_iter(tree.blobs), transfers })
 }

@@ -1,6 +1,7 @@
 //! Lists, measures and searches the repositories, tags and images that a caller may see.
 //!
-//! Queries read the local state and never wait for a peer. Each module depends only on modules listed below it:
+//! Queries read the local state, and ask peers only for the progress of an image that is still replicating. Each module
+//! depends only on modules listed below it:
 //!
 //! ```text
 //! image, images, unused          one image; listings of tags and manifests; images that nothing pulls

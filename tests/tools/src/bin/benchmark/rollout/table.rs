@@ -4,7 +4,7 @@ use super::probes::{NodeObservation, Observation, Samples};
 use super::{Direction, Load};
 use crate::report::{number, print_header};
 
-const COLUMNS: [&str; 14] = [
+const COLUMNS: [&str; 15] = [
     "Situation",
     "Load",
     "Failed clients",
@@ -19,6 +19,7 @@ const COLUMNS: [&str; 14] = [
     "Health, metrics port",
     "Raft",
     "Origin",
+    "Longest waits, s",
 ];
 const ABSENT: &str = "–";
 
@@ -55,6 +56,7 @@ impl Table {
             of_node(|node| node.metrics_port.each_ref().map(slowest).join(" / ")),
             of_node(raft),
             origin(load, observation),
+            longest_waits(observation),
         ];
         println!("| {} |", cells.join(" | "));
         for cause in causes(observation) {
@@ -73,6 +75,11 @@ impl Table {
 
 fn count(value: u64) -> String {
     if value < 1000 { value.to_string() } else { number(value as f64) }
+}
+
+fn longest_waits(observation: &Observation) -> String {
+    let waits = observation.outcome.longest_waits.iter();
+    waits.map(|(step, wait)| format!("{step} {:.1}", wait.as_secs_f64())).collect::<Vec<_>>().join(", ")
 }
 
 fn slowest(samples: &Samples) -> String {

@@ -13,16 +13,19 @@ use http_body_util::BodyExt as _;
 use md5::{Digest as _, Md5};
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
-use tls::{Client, Protocol, WebClient};
+use tls::{Client, Protocol, WebBody, WebClient};
 
 use super::{BODY_BUFFERS, BucketConfig, COMPLETION_MAX, REQUEST_MAX};
+use crate::bucket::file_part::FilePart;
 use crate::bucket::interceptor::Interceptor;
 
 /// Google and Cloudflare R2 accept one write a second to an object. All of the library's retries can fall within that
 /// second.
 const THROTTLED_WRITE_PAUSE: Duration = Duration::from_millis(1100);
+/// The time that each MiB of a long part may take.
+const SLOWEST_MIB: Duration = Duration::from_secs(2);
 
 /// Changes a request after the library has built and signed it.
 type Hook = dyn Fn(HttpRequest) -> BoxFuture<'static, object_store::Result<HttpRequest>> + Send + Sync;
@@ -31,7 +34,7 @@ type Hook = dyn Fn(HttpRequest) -> BoxFuture<'static, object_store::Result<HttpR
 #[derive(Clone, derive_more::Debug)]
 #[debug("Connector")]
 pub(super) struct Connector {
-    http_client: WebClient<HttpRequestBody>,
+    http_client: WebClient<WebBody>,
     interceptor: Option<Arc<Interceptor>>,
     hook: Option<Arc<Hook>>,
     /// The only server that a test may reach. The credential providers of `object_store` use this connector too, so a
@@ -73,7 +76,11 @@ impl Connector {
         };
         // Capability probes keep the short deadline: their uploads are small, and an operator is waiting.
         let is_long = self.interceptor.is_none() && request.uri().query().unwrap_or_default().split('&').any(completes);
-        if is_long { COMPLETION_MAX } else { REQUEST_MAX }
+        if is_long {
+            COMPLETION_MAX
+        } else {
+            REQUEST_MAX.max(SLOWEST_MIB * (request.body().content_length() >> 20) as u32)
+        }
     }
 
     async fn send(self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -82,6 +89,8 @@ impl Connector {
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let deadline = self.deadline(&request);
         close_after_conditional_write(&mut request);
+        let part = FilePart::of(&request);
+        let request = request.map(|body| part.map_or_else(|| WebBody::wrap(body), FilePart::into_body));
         let exchange = async {
             let response = self.http_client.send(request).await.map_err(|error| {
                 let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
@@ -123,11 +132,17 @@ fn close_after_conditional_write(request: &mut HttpRequest) {
 /// Adds the checksum that Google and Azure verify, for objects and for parts.
 pub(super) async fn add_content_md5(mut request: HttpRequest) -> object_store::Result<HttpRequest> {
     if request.method() == Method::PUT {
-        // The clone shares its bytes.
-        let (mut body, mut md5) = (request.body().clone(), Md5::new());
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })?;
-            md5.update(frame.into_data().unwrap_or_default());
+        let mut md5 = Md5::new();
+        if let Some(part) = FilePart::of(&request) {
+            part.read(|bytes| md5.update(bytes))?;
+        } else {
+            // The clone shares its bytes.
+            let mut body = request.body().clone();
+            while let Some(frame) = body.frame().await {
+                let frame =
+                    frame.map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })?;
+                md5.update(frame.into_data().unwrap_or_default());
+            }
         }
         let value = HeaderValue::try_from(BASE64_STANDARD.encode(md5.finalize())).expect("base64 is ASCII");
         request.headers_mut().insert("content-md5", value);
@@ -185,6 +200,8 @@ mod tests {
     use futures_util::FutureExt as _;
     use http::Uri;
     use test_support::ports::Ports;
+
+    use object_store::client::HttpRequestBody;
 
     use super::*;
 

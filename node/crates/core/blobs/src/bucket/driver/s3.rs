@@ -2,11 +2,18 @@
 
 use std::sync::Arc;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use domain::Algorithm;
+use http::header::AUTHORIZATION;
+use object_store::aws::{
+    AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, AwsCredential, AwsCredentialProvider, Checksum,
+};
+use object_store::client::HttpRequest;
 
 use super::connector::Connector;
 use super::{AdminClient, BucketClients, BucketConfig, IntegrityClients, IntegrityMode, SetupError, retry_config};
 use crate::bucket::credentials::FileCredentials;
+use crate::bucket::file_part::FilePart;
 use crate::bucket::profile::{Profile, ProfileChoice};
 
 /// `builder` has the settings of the environment, which `config` overrides.
@@ -45,13 +52,41 @@ pub(super) fn connect(
         builder = builder.with_credentials(FileCredentials::read(file, choice, credential)?);
     }
     let objects = Arc::new(builder.clone().build()?);
-    let builder = builder.with_credentials(Arc::clone(objects.credentials()));
+    let credentials = Arc::clone(objects.credentials());
+    let builder = builder.with_credentials(Arc::clone(&credentials));
+    let signing = connector.clone().with_hook(move |request| sign_file_part(request, Arc::clone(&credentials)));
+    let builder = builder.with_http_connector(signing);
     let mut integrity_clients = IntegrityClients::new();
     let checksummed = builder.clone().with_checksum_algorithm(Checksum::CRC64NVME).build()?;
     integrity_clients.insert(IntegrityMode::Checksum, Arc::new(checksummed));
     integrity_clients.insert(IntegrityMode::Signature, Arc::new(builder.with_unsigned_payload(false).build()?));
     let admin = AdminClient(Some((objects.clone(), connector)));
     Ok(BucketClients { signer: Some(objects.clone()), objects, integrity_clients, admin })
+}
+
+/// Replaces the checksums of a placeholder with those of its [`FilePart`], and signs the request again.
+async fn sign_file_part(
+    mut request: HttpRequest,
+    credentials: AwsCredentialProvider,
+) -> object_store::Result<HttpRequest> {
+    let Some(part) = FilePart::of(&request) else { return Ok(request) };
+    if let Some(value) = request.headers_mut().get_mut("x-amz-checksum-crc64nvme") {
+        let mut crc = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme);
+        part.read(|bytes| crc.update(bytes))?;
+        *value = BASE64_STANDARD.encode(crc.finalize().to_be_bytes()).try_into().expect("base64 is ASCII");
+    }
+    let Some(signature) = request.headers_mut().remove(AUTHORIZATION) else { return Ok(request) };
+    // It contains `Credential=KEY/DATE/REGION/s3/aws4_request`.
+    let region = signature.to_str().ok().and_then(|text| text.rsplit('/').nth(2)).unwrap_or_default();
+    let signs_payload = request.headers().get("x-amz-content-sha256").is_some_and(|hash| hash != "UNSIGNED-PAYLOAD");
+    let mut sha256 = Algorithm::Sha256.hasher();
+    if signs_payload {
+        part.read(|bytes| sha256.update(bytes))?;
+    }
+    let credential = credentials.get_credential().await?;
+    let authorizer = AwsAuthorizer::new(&credential, "s3", region).with_sign_payload(signs_payload);
+    authorizer.try_authorize(&mut request, Some(sha256.finish().as_ref()))?;
+    Ok(request)
 }
 
 /// Puts the bucket's name in front of the endpoint's host, unless it is there already.

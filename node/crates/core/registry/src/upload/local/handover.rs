@@ -19,6 +19,8 @@ use crate::upload::session_id::SessionId;
 use crate::upload::session_lock::RequestKind;
 
 const CONCURRENT_MOVES: usize = 16;
+/// A larger session stays, because sending it again would take longer than the restart.
+const MOVED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// A session that has been idle for longer is probably abandoned. It stays, and can continue after the restart.
 const IDLE_MAX: Duration = Duration::from_millis(limits::UPLOAD_IDLE_MS);
 
@@ -70,6 +72,11 @@ impl LocalSessions {
         }
         let storage = |error| map_upload_error(error, &self.metadata.member());
         let file = self.blobs.read_upload(id.key).await.map_err(storage)?;
+        if self.blobs.staged_upload_bytes(id.key).await > MOVED_BYTES_MAX
+            || file.as_ref().is_some_and(|file| !file.is_whole())
+        {
+            return Ok(());
+        }
         let chunk = (status.offset > 0).then_some(Chunk { offset: 0, length: status.offset });
         let mut last_error = Error::Unknown;
         for target in targets.iter().filter(|target| target.may_receive(&self.metadata, repository)) {

@@ -14,10 +14,11 @@ use super::attachments::{self, ATTACHMENTS_MAX, Attachment};
 use super::contents::{self, REQUEST_WAIT};
 use super::document::{Descriptor, Document};
 use super::query::{self, require_repository};
-use super::replicas;
+use super::replicas::{self, Replicas};
 use super::summary::Summarizer;
 use super::tree::Tree;
 use crate::error::{Error, ErrorKind};
+use crate::images::transfer::TransferQuery;
 use crate::local::availability::conditions::Conditions;
 use crate::local::contents::source;
 use crate::local::inventory_index::bundles::Bundles;
@@ -62,7 +63,8 @@ pub async fn image(
     let reading = query::run_with_bundles(services, visibility, &name, move |view, index, visibility, bundles| {
         read(view, &conditions, index, visibility, bundles, &request)
     });
-    let (mut response, mut configs) = reading.await?;
+    let (mut response, mut configs, transfers) = reading.await?;
+    replicas::add_transfers(services, &mut response.regions, &transfers).await;
     let root = response.image.as_ref().and_then(|image| Digest::parse(&image.digest).ok());
     let own_config = root.and_then(|root| configs.remove_entry(&root));
     let mut platforms = services.inventory.platforms.resolve(&services.blobs, &services.replication, configs).await;
@@ -86,7 +88,7 @@ fn read(
     visibility: &Visibility,
     bundles: &Bundles,
     request: &ShowImageRequest,
-) -> Result<(ShowImageResponse, Configs), Error> {
+) -> Result<(ShowImageResponse, Configs, Vec<TransferQuery>), Error> {
     let reference =
         Reference::parse(&request.reference).map_err(|error| Error::invalid(error, "use a tag or a digest"))?;
     let name = require_repository(view, visibility, &request.repository)?;
@@ -107,7 +109,7 @@ fn read(
     })?;
     let shared = summarizer.reader.shared(digest, &tree, &Sizer::new(&index, visibility))?;
     drop(index);
-    let (regions, lost_blobs) =
+    let Replicas { regions, transfers, lost_blobs } =
         replicas::by_region(&mut summarizer.reader, &mut summarizer.checker, visibility, digest, &tree)?;
     summarizer.reader.allow(READS_MAX);
     let parents = view.parents(&name, &digest, ITEMS_MAX + 1)?;
@@ -130,7 +132,7 @@ fn read(
     };
     let mut details = Details { summarizer, tree, shared, response };
     details.add_all(digest, &parents)?;
-    Ok((details.response, details.summarizer.configs))
+    Ok((details.response, details.summarizer.configs, transfers))
 }
 
 /// Fills in the lists of a response, each up to its limit.

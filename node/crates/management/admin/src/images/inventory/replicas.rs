@@ -4,25 +4,35 @@ use std::collections::BTreeSet;
 
 use domain::units::format_size;
 use domain::{Digest, MemberId};
-use health::images::ImageState;
+use futures_util::future::join_all;
+use health::images::{ImageState, transfer_estimate};
 use proto::admin::ImageRegion;
 use state::rows::{Holder, MemberState, Node, Region};
-use state::view::{Error, View};
+use state::view::Error;
 
 use super::query::pull_totals;
 use super::tree::{Reader, Tree};
+use crate::images::transfer::TransferQuery;
 use crate::local::availability::conditions::Conditions;
 use crate::local::availability::content::Checker;
+use crate::phase::Services;
 use crate::visibility::Visibility;
 
-/// Returns the regions, and the number of blobs that none of them has.
+pub(super) struct Replicas {
+    pub(super) regions: Vec<ImageRegion>,
+    /// One for each region.
+    pub(super) transfers: Vec<TransferQuery>,
+    /// The number of blobs that no region has.
+    pub(super) lost_blobs: u64,
+}
+
 pub(super) fn by_region(
     reader: &mut Reader<'_>,
     checker: &mut Checker<'_>,
     visibility: &Visibility,
     root: Digest,
     tree: &Tree,
-) -> Result<(Vec<ImageRegion>, u64), Error> {
+) -> Result<Replicas, Error> {
     let Reader { view, repository, .. } = *reader;
     let mut layers = BTreeSet::new();
     for manifest in tree.manifests.keys() {
@@ -37,12 +47,14 @@ pub(super) fn by_region(
     let is_strict = view.resident_regions(repository.as_str())?.is_some();
     let nodes = view.nodes()?;
     let mut rows = Vec::new();
+    let mut transfers = Vec::new();
     let has_served = |region| pulls.of(region).last_used_ms() > 0;
     let regions = view.regions()?.into_iter().filter(|region| !region.is_witness() || has_served(region.id));
     for region in regions.filter(|region| region.state() != MemberState::Leaving) {
         let is_placed = placement.includes(region.id) && !region.is_witness();
         let member = best_member(checker.conditions, &nodes, &region, &holders);
-        let (mut is_complete, mut row) = (true, ImageRegion::default());
+        let mut row = ImageRegion::default();
+        let mut missing = Vec::new();
         for ((digest, blob), holders) in tree.blobs.iter().zip(&holders) {
             let layer = u64::from(layers.contains(digest));
             row.layers += layer;
@@ -52,18 +64,16 @@ pub(super) fn by_region(
                 row.held_bytes += blob.bytes;
             } else if is_placed && (image.is_broken() || !holders.is_empty()) {
                 row.remaining_bytes += blob.bytes;
-                is_complete = false;
+                missing.push((*digest, blob.bytes));
             }
         }
-        let held =
-            format!("{} of {} {}", row.held_layers, row.layers, if row.layers == 1 { "layer" } else { "layers" });
-        let remaining = format_size(row.remaining_bytes);
+        let mut transfer = TransferQuery::default();
         let (state, summary) = if !is_placed {
             let pulls = if is_strict { "pulls are redirected" } else { "fetched on demand" };
             ("not_placed", format!("not placed here; {pulls}"))
         } else if lost > 0 {
-            ("lost", format!("unavailable; {held}, {remaining} missing"))
-        } else if is_complete || image == ImageState::Unavailable {
+            ("lost", format!("unavailable; {}, {} missing", held_layers(&row), format_size(row.remaining_bytes)))
+        } else if missing.is_empty() || image == ImageState::Unavailable {
             let state = match image {
                 ImageState::Available => "complete",
                 ImageState::PartlyCached => "partial",
@@ -73,20 +83,36 @@ pub(super) fn by_region(
             let fault = checker.conditions.region_fault(&nodes, &region).filter(|_| !image.is_broken());
             (state, fault.map_or_else(|| image.label().to_lowercase(), |fault| format!("stored; the region {fault}")))
         } else {
-            (if is_paused(view, &region)? { "paused" } else { "replicating" }, format!("{held}, {remaining} to go"))
+            transfer = TransferQuery::new(view, checker.conditions, &region, row.held_bytes, missing)?;
+            (if transfer.is_paused { "paused" } else { "replicating" }, progress_summary(&row))
         };
         let pulls = Some(pull_totals(pulls.of(region.id)));
         rows.push(ImageRegion { region: region.name.to_string(), state: state.to_owned(), summary, pulls, ..row });
+        transfers.push(transfer);
     }
-    Ok((rows, lost))
+    Ok(Replicas { regions: rows, transfers, lost_blobs: lost })
+}
+
+/// Adds the running transfers of the regions that are still replicating.
+pub(super) async fn add_transfers(services: &Services, regions: &mut [ImageRegion], queries: &[TransferQuery]) {
+    let transfers = join_all(queries.iter().map(|query| query.run(services))).await;
+    for (region, transfer) in regions.iter_mut().zip(transfers).filter(|(_, transfer)| transfer.is_some()) {
+        region.transfer = transfer;
+        region.summary = progress_summary(region);
+    }
+}
+
+fn held_layers(row: &ImageRegion) -> String {
+    format!("{} of {} {}", row.held_layers, row.layers, if row.layers == 1 { "layer" } else { "layers" })
+}
+
+fn progress_summary(row: &ImageRegion) -> String {
+    let remaining = format_size(row.transfer.map_or(row.remaining_bytes, |transfer| transfer.remaining_bytes));
+    format!("{}, {remaining} to go{}", held_layers(row), transfer_estimate(row.transfer))
 }
 
 /// The member that has most of the image, among those that serve if any does. `holders` has an entry for each blob.
 fn best_member(conditions: &Conditions, nodes: &[Node], region: &Region, holders: &[Vec<Holder>]) -> Option<MemberId> {
     let held = |id: MemberId| holders.iter().filter(|blob| blob.iter().any(|holder| holder.member == id)).count();
     region.current_members().map(|member| member.id).max_by_key(|id| (conditions.is_serving(nodes, *id), held(*id)))
-}
-
-fn is_paused(view: &View, region: &Region) -> Result<bool, Error> {
-    region.current_members().try_fold(true, |are_all, member| Ok(are_all && view.is_paused(member.id)?))
 }

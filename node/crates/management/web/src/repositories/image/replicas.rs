@@ -31,7 +31,8 @@ fn tile(region: &ImageRegion, outage: Option<&Outage>) -> Markup {
         _ => (Tone::Busy, "Replicating", "Pulls fetch the rest from other regions."),
     };
     let total = region.held_bytes + region.remaining_bytes;
-    let (held, total) = if tone == Tone::Good { (1, 1) } else { (region.held_bytes, total) };
+    let arrived = region.transfer.map_or(region.held_bytes, |transfer| transfer.arrived_bytes);
+    let (held, total) = if tone == Tone::Good { (1, 1) } else { (arrived, total) };
     let pulls = region.pulls.unwrap_or_default();
     html! {
         li id={ "region-" (region.region) } {

@@ -1,4 +1,4 @@
-//! The write stage of an upload: writes the staging file, and computes the chunk hashes.
+//! The write stage: writes the staging file, and computes the chunk hashes.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice};
@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use rustix::io::{Errno, ReadWriteFlags};
 
-use crate::buffers::Block;
 use crate::disk::{OpenFile, WriteError};
 use crate::hash::ChunkHasher;
 use crate::store::Store;
@@ -56,52 +55,37 @@ impl Drop for LargeUploadGuard {
     }
 }
 
-pub(super) struct StagingWriter {
+pub(super) struct FileWriter {
     store: Arc<Store>,
     file: Arc<OpenFile>,
-    offset: u64,
-    hasher: Option<ChunkHasher>,
+    pub(super) chunks: ChunkHasher,
     large: Arc<LargeUploads>,
     running: Option<LargeUploadGuard>,
 }
 
-impl StagingWriter {
-    pub(super) fn new(
-        store: &Arc<Store>,
-        large: &Arc<LargeUploads>,
-        (file, offset): (&Arc<OpenFile>, u64),
-        hasher: Option<ChunkHasher>,
-    ) -> Self {
-        let (store, file, large) = (Arc::clone(store), Arc::clone(file), Arc::clone(large));
-        StagingWriter { store, file, offset, hasher, large, running: None }
-    }
-
-    pub(super) fn into_hasher(self) -> Option<ChunkHasher> {
-        self.hasher
+impl FileWriter {
+    pub(super) fn new(store: &Arc<Store>, file: &Arc<OpenFile>, chunks: ChunkHasher, large: Arc<LargeUploads>) -> Self {
+        FileWriter { store: Arc::clone(store), file: Arc::clone(file), chunks, large, running: None }
     }
 
     /// Blocks.
-    pub(super) fn write(&mut self, blocks: &[Block]) -> Result<(), WriteError> {
-        let bytes = total_bytes(blocks);
-        self.store.disk.admit(bytes)?;
-        if self.offset >= LARGE_BYTES && self.running.is_none() {
+    pub(super) fn write(&mut self, pieces: &[impl AsRef<[u8]>]) -> Result<(), WriteError> {
+        self.store.disk.admit(total_bytes(pieces))?;
+        if self.chunks.size() >= LARGE_BYTES && self.running.is_none() {
             self.running = Some(LargeUploadGuard::new(&self.large));
         }
-        write_all_at(&self.file, blocks, self.offset, &self.large)?;
-        self.offset += bytes;
-        if let Some(hasher) = &mut self.hasher {
-            blocks.iter().for_each(|part| hasher.update(part.as_ref()));
-        }
+        write_all_at(&self.file, pieces, self.chunks.size(), &self.large)?;
+        pieces.iter().for_each(|piece| self.chunks.update(piece.as_ref()));
         Ok(())
     }
 }
 
-fn total_bytes(blocks: &[Block]) -> u64 {
+pub(super) fn total_bytes(blocks: &[impl AsRef<[u8]>]) -> u64 {
     blocks.iter().map(|part| part.as_ref().len() as u64).sum()
 }
 
 /// Uses vectored writes, so that a page that spans two blocks is filled only once. Blocks.
-fn write_all_at(file: &File, blocks: &[Block], mut offset: u64, large: &LargeUploads) -> io::Result<()> {
+fn write_all_at(file: &File, blocks: &[impl AsRef<[u8]>], mut offset: u64, large: &LargeUploads) -> io::Result<()> {
     for chunk in blocks.chunks(IOV_MAX) {
         let mut slices: Vec<IoSlice<'_>> = chunk.iter().map(|part| IoSlice::new(part.as_ref())).collect();
         let mut remaining = slices.as_mut_slice();
@@ -130,7 +114,7 @@ mod tests {
     use std::os::unix::fs::FileExt;
 
     use super::*;
-    use crate::buffers::BufferPool;
+    use crate::buffers::{Block, BufferPool};
 
     #[test]
     fn concurrent_large_uploads_bypass_page_cache() {

@@ -1,29 +1,37 @@
 //! Reads the bytes of an open upload, to send them to another node.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use boxed::boxed;
 use bytes::Bytes;
+use domain::Algorithm;
 
-use crate::disk::{OpenFile, if_exists};
-use crate::model::SessionKey;
+use super::window::Window;
+use crate::disk::OpenFile;
+use crate::hash::ChunkHashes;
 use crate::store::Store;
 
 /// The staging file of an upload. It stays readable after the upload ends. Its bytes are not verified.
 #[derive(Clone)]
 pub struct UploadReader {
-    store: Arc<Store>,
-    file: Arc<OpenFile>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) file: Arc<OpenFile>,
+    pub(crate) window: Arc<Window>,
+    /// The algorithm that the digest will probably have.
+    pub algorithm: Algorithm,
 }
 
 impl UploadReader {
-    /// None if the upload has no file: no bytes have been written yet, or it has ended.
-    pub(crate) async fn open(store: &Arc<Store>, session: SessionKey) -> io::Result<Option<Self>> {
-        let file = store.run_io(move |store| if_exists(File::open(store.layout.upload(session)))).await?;
-        Ok(file.map(|file| UploadReader { store: Arc::clone(store), file: Arc::new(file.into()) }))
+    /// Whether the blob begins with the upload's bytes up to their last checkpoint. False before the first one.
+    pub fn is_start_of(&self, blob: &ChunkHashes) -> bool {
+        self.window.is_start_of(blob)
+    }
+
+    /// False once the first bytes are only in the bucket.
+    pub fn is_whole(&self) -> bool {
+        self.window.start() == 0
     }
 
     /// Reads at most `bytes_max` bytes. The result is empty at the current end of the file.
@@ -37,6 +45,10 @@ impl UploadReader {
             bytes.truncate(length);
             Ok(Bytes::from(bytes))
         });
-        read.await
+        let bytes = read.await?;
+        if offset < self.window.start() {
+            return Err(io::Error::other("these bytes have already left the local disk for the bucket"));
+        }
+        Ok(bytes)
     }
 }

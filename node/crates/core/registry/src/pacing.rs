@@ -1,0 +1,224 @@
+//! Paces the uploads of an overloaded node, so that they finish one after another.
+//!
+//! With equal shares, all bodies of a burst would end together. Their responses and manifests would then wait for the
+//! commits and the replication of all the others, and containerd waits only 30 s. So [`window`] admits some bodies at
+//! full speed, and the others are read just fast enough to keep their clients from timing out.
+
+mod window;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use blobs::handle::{ByteStream, TenantId};
+use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use runtime::clock::{self, Instant};
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use self::window::Window;
+
+const TICK: Duration = Duration::from_millis(200);
+/// A longer wait for a timer, or for the processing of one chunk, shows that the node is the bottleneck.
+const DELAY_MAX: Duration = Duration::from_millis(50);
+/// A waiting body is read in steps of this size. The first needs no admission.
+const STEP_BYTES: u32 = 128 * 1024;
+/// Well below the time after which proxies and forwarding nodes drop a stalled transfer. A client may see
+/// progress only after several steps, when TCP reopens its window.
+const STEP_INTERVAL: Duration = Duration::from_secs(6);
+/// Without an announced length, the client may have sent its last byte at any time. This interval empties the socket
+/// buffers of a burst before its response timer expires.
+const STREAMED_STEP_INTERVAL: Duration = Duration::from_secs(4);
+/// The end of a body is not slowed, because the client has probably sent it and is waiting for the response.
+const TAIL_BYTES: u64 = 768 * 1024;
+/// After this many bytes a body leaves the window, so that small layers do not wait for the whole of a large one.
+const TURN_BYTES: u64 = 16 * 1024 * 1024;
+/// A body that has waited is replicated during its upload only beyond this size. The pauses for its receivers would
+/// otherwise add to a wait in which the client's response timer may be running.
+const LATE_REPLICATION_BYTES: u64 = 4 * 1024 * 1024;
+
+/// Shared by all pushes of a node. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Pacer {
+    window: Arc<Mutex<Window>>,
+    queued: Arc<Notify>,
+}
+
+/// What is known about a request body before it is read.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct BodyTraits {
+    pub(crate) tenant: TenantId,
+    pub(crate) length: Option<u64>,
+    /// The client has no response timeout.
+    pub(crate) is_patient: bool,
+    /// The session has bytes from an earlier request.
+    pub(crate) is_continuation: bool,
+}
+
+impl Pacer {
+    /// Admits waiting bodies. Never returns.
+    pub(crate) async fn run(self) {
+        loop {
+            self.queued.notified().await;
+            while self.window.lock().has_waiters() {
+                let due = clock::now() + TICK;
+                tokio::time::sleep_until(due).await;
+                self.window.lock().tick(clock::now(), due.elapsed() > DELAY_MAX);
+            }
+        }
+    }
+
+    pub(crate) fn begin(&self) -> Arc<PacedRequest> {
+        let id = self.window.lock().next_id();
+        Arc::new(PacedRequest {
+            pacer: self.clone(),
+            id,
+            admitted: CancellationToken::new(),
+            may_replicate: Arc::default(),
+        })
+    }
+}
+
+/// Leaves the window when dropped, so keep it until the response is ready.
+pub(crate) struct PacedRequest {
+    pacer: Pacer,
+    id: u64,
+    admitted: CancellationToken,
+    may_replicate: Arc<AtomicBool>,
+}
+
+impl PacedRequest {
+    /// Counts the request as waiting for a commit or for replication, which holds back other bodies.
+    pub(crate) fn mark_finishing(&self) {
+        self.pacer.window.lock().mark_finishing(self.id, clock::now());
+    }
+
+    /// A function that tells whether the body may be streamed to other members.
+    pub(crate) fn admission(&self) -> impl Fn() -> bool + Send + use<> {
+        let may_replicate = self.may_replicate.clone();
+        move || may_replicate.load(Ordering::Relaxed)
+    }
+
+    /// Returns the same body, slowed until it is admitted.
+    pub(crate) fn pace<E: Send + 'static>(self: &Arc<Self>, traits: BodyTraits, body: ByteStream<E>) -> ByteStream<E> {
+        let now = clock::now();
+        let reader = Reader {
+            request: self.clone(),
+            traits,
+            bytes: 0,
+            paced_bytes: 0,
+            pauses: 0,
+            last_read: now,
+            last_step: now,
+        };
+        let paced = stream::unfold((body, reader), async |(mut body, mut reader)| {
+            reader.wait_to_read().await;
+            let Some(chunk) = body.next().await else {
+                reader.request.mark_finishing();
+                return None;
+            };
+            reader.bytes += chunk.as_ref().map_or(0, |bytes| bytes.len() as u64);
+            reader.last_read = clock::now();
+            Some((chunk, (body, reader)))
+        });
+        Box::pin(paced.fuse())
+    }
+}
+
+impl Drop for PacedRequest {
+    fn drop(&mut self) {
+        self.pacer.window.lock().remove(self.id);
+    }
+}
+
+struct Reader {
+    request: Arc<PacedRequest>,
+    traits: BodyTraits,
+    bytes: u64,
+    /// The bytes of the completed steps.
+    paced_bytes: u64,
+    pauses: u32,
+    last_read: Instant,
+    last_step: Instant,
+}
+
+impl Reader {
+    async fn wait_to_read(&mut self) {
+        let PacedRequest { pacer, id, admitted, may_replicate } = &*self.request;
+        let BodyTraits { tenant, length, is_patient, is_continuation } = self.traits;
+        if admitted.is_cancelled() {
+            if self.pauses <= 1 || self.bytes > LATE_REPLICATION_BYTES {
+                may_replicate.store(true, Ordering::Relaxed);
+            }
+            if self.bytes - self.paced_bytes > TURN_BYTES {
+                pacer.window.lock().remove(*id);
+                self.paced_bytes = self.bytes;
+            } else if self.last_read.elapsed() > DELAY_MAX {
+                pacer.window.lock().mark_delayed(*id, clock::now());
+            }
+            return;
+        }
+        let steps = (self.bytes - self.paced_bytes) / u64::from(STEP_BYTES);
+        if steps == 0 && !is_continuation {
+            return;
+        }
+        let is_tail = length.is_some_and(|length| length.saturating_sub(self.bytes) <= TAIL_BYTES);
+        if self.paced_bytes == 0 {
+            pacer.window.lock().enter(*id, tenant, admitted.clone(), is_continuation || is_tail, clock::now());
+            may_replicate.store(admitted.is_cancelled(), Ordering::Relaxed);
+            pacer.queued.notify_one();
+        }
+        self.paced_bytes += steps * u64::from(STEP_BYTES);
+        if !is_tail {
+            self.pauses += 1;
+            let interval = if length.is_some() || is_patient { STEP_INTERVAL } else { STREAMED_STEP_INTERVAL };
+            // Time spent on the link or in this node's other queues counts towards the interval.
+            self.last_step = (self.last_step + interval).max(clock::now());
+            admitted.run_until_cancelled(tokio::time::sleep_until(self.last_step)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    const STEPS: u32 = 32;
+
+    fn fill(pacer: &Pacer) -> Vec<Arc<PacedRequest>> {
+        (0..window::SIZE_MIN).map(|_| pacer.begin()).inspect(|request| request.mark_finishing()).collect()
+    }
+
+    async fn time_to_read(pacer: &Pacer, traits: BodyTraits) -> Duration {
+        let body = stream::iter(0..STEPS).map(|_| Ok::<_, ()>(Bytes::from(vec![0; STEP_BYTES as usize])));
+        let started = clock::now();
+        assert_eq!(pacer.begin().pace(traits, Box::pin(body)).count().await, STEPS as usize);
+        started.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_body_keeps_moving_and_its_tail_is_not_slowed() {
+        let pacer = Pacer::default();
+        let backlog = fill(&pacer);
+        let streamed = BodyTraits::default();
+        assert_eq!(time_to_read(&pacer, streamed).await, STREAMED_STEP_INTERVAL * STEPS);
+        let announced = BodyTraits { length: Some(u64::from(STEPS * STEP_BYTES)), ..streamed };
+        assert_eq!(time_to_read(&pacer, announced).await, STEP_INTERVAL * (STEPS - 7));
+        assert_eq!(time_to_read(&pacer, BodyTraits { is_continuation: true, ..streamed }).await, Duration::ZERO);
+        drop(backlog);
+        assert_eq!(time_to_read(&pacer, streamed).await, Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn admission_ends_a_pause() {
+        let pacer = Pacer::default();
+        let _backlog = fill(&pacer);
+        tokio::select! {
+            () = pacer.clone().run() => panic!("the pacer stopped"),
+            time = time_to_read(&pacer, BodyTraits::default()) => assert_eq!(time, TICK),
+        }
+    }
+}

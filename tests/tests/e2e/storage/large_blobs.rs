@@ -1,0 +1,8 @@
+//! Large blobs. The tests count bytes, to tell work that is bounded from work in proportion to the blob.
+
+mod disk_window;
+mod fixture;
+mod last_byte;
+mod limits;
+mod relay;
+mod restarts;
