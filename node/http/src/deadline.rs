@@ -20,11 +20,11 @@ const OVERTIME_POLL: Duration = Duration::from_secs(1);
 ///
 /// dockerd's classic image store has no response timeout, and sends a manifest once. With the containerd image store,
 /// dockerd adds `containerd-client/VERSION`, and has containerd's timeout. Source: `distribution/registry.go`,
-/// `distribution/push_v2.go` and `daemon/containerd/resolver.go` in Moby 20.10 to 29.
+/// `distribution/push_v2.go` and `daemon/containerd/resolver.go` in Moby 20.10 to 29. Ollama has no timeout either.
 fn client_timeout(user_agent: &str) -> ClientTimeout {
     if user_agent.contains("containerd") || user_agent.starts_with("buildkit/") {
         ClientTimeout::Short
-    } else if user_agent.starts_with("docker/") {
+    } else if user_agent.starts_with("docker/") || user_agent.starts_with("ollama/") {
         ClientTimeout::Never
     } else {
         ClientTimeout::Unknown
@@ -163,6 +163,7 @@ mod tests {
         for (user_agent, seconds) in [
             ("docker/20.10.24 go/go1.19.8 os/linux arch/amd64 UpstreamClient(Docker-Client/20.10.24)", 119),
             ("docker/29.0.0 go/go1.25.4 os/linux arch/amd64 containerd-client/2.1.5 storage-driver/overlayfs", 19),
+            ("ollama/0.24.0 (amd64 linux)", 119),
             ("containerd/v2.3.0", 19),
             ("buildkit/v0.25", 19),
             ("curl/8.14.1", 19),

@@ -155,22 +155,6 @@ pub trait Source: Send + Sync {
     /// `NotFound` unless the blob belongs to this repository.
     fn blob_size<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, u64>;
 
-    /// `NotFound` unless the blob belongs to this repository.
-    fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, BlobStream>;
-
-    /// Like [`Source::blob`], without the first `offset` bytes.
-    fn blob_from<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        digest: &'a Digest,
-        offset: u64,
-    ) -> Reply<'a, BlobStream> {
-        let mut unwanted = offset;
-        let skip = move |mut bytes: Bytes| {
-            let skipped = unwanted.min(bytes.len() as u64);
-            unwanted -= skipped;
-            bytes.split_off(skipped as usize)
-        };
-        Box::pin(self.blob(repository, digest).map_ok(move |body| body.map_ok(skip).boxed()))
-    }
+    /// The bytes from `offset` on. `NotFound` unless the blob belongs to this repository.
+    fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream>;
 }

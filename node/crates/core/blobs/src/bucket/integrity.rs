@@ -16,7 +16,7 @@ use domain::injected::{Bug, is_active};
 use domain::limits::HASH_CHUNK_BYTES;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path;
-use object_store::{Error, ObjectStoreExt as _, PutPayload, PutResult};
+use object_store::{Error, ObjectStoreExt as _, PutPayload};
 use runtime::threads::{expect_long_step, report_responsive};
 
 use super::Bucket;
@@ -48,8 +48,8 @@ pub(super) enum Expected<'a> {
 
 impl ObjectWriter {
     /// Whether a successful response means that the server verified the bytes.
-    pub(super) fn is_server_verified(&self, response: &PutResult) -> bool {
-        self.integrity != IntegrityMode::ReadBack || (is_active(Bug::TrustTags) && response.e_tag.is_some())
+    pub(super) fn is_server_verified(&self, has_etag: bool) -> bool {
+        self.integrity != IntegrityMode::ReadBack || (is_active(Bug::TrustTags) && has_etag)
     }
 }
 
@@ -71,7 +71,7 @@ impl Bucket {
         let writer = self.writer();
         let put = self.run_write(async {
             let response = writer.objects.put(key, PutPayload::from(bytes.clone())).await?;
-            if !writer.is_server_verified(&response) {
+            if !writer.is_server_verified(response.e_tag.is_some()) {
                 for (number, sent) in bytes.chunks(READ_BACK_BYTES).enumerate() {
                     let offset = (number * READ_BACK_BYTES) as u64;
                     require_match(self.range_matches(key, offset, sent.len(), &|actual| actual == sent).await?)?;

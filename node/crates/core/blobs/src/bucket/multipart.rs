@@ -359,7 +359,7 @@ impl Shared {
             let _permit = self.bucket.reserve_memory(length).await;
             put(read_payload(file, range).map_err(disk_error)?).await?
         };
-        let mut is_verified = self.writer.integrity != IntegrityMode::ReadBack || is_active(Bug::TrustTags);
+        let mut is_verified = self.writer.is_server_verified(!id.is_empty());
         if !is_verified {
             // Many servers that check no checksum still return the MD5 of what they received.
             let mut md5 = Md5::new();

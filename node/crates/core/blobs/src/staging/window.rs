@@ -86,8 +86,8 @@ impl Window {
         Ok(())
     }
 
-    /// Like [`Window::find_start`], also on a file system that does not report its holes. `limit` is the start of a chunk
-    /// whose predecessors have hashes. Blocks.
+    /// Like [`Window::find_start`], also on a file system that does not report its holes. `limit` is the start of a
+    /// chunk whose predecessors have hashes. Blocks.
     pub(super) fn restore_start(&self, file: &File, limit: u64) -> io::Result<()> {
         self.find_start(file, limit)?;
         let is_intact =

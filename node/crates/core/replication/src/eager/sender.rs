@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use blobs::handle::{SessionKey, UploadReader};
+use bytes::Bytes;
 use consensus::ChannelClass;
 use domain::{Digest, NodeId, RepositoryName, limits};
 use futures_util::StreamExt as _;
@@ -17,8 +18,8 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use proto::blobs::stage_request::Part;
 use proto::blobs::{RelayChain, StageKind, StageOptions, StageReply, StageRequest};
-use runtime::{Backoff, TaskKind};
 use runtime::clock::{self, Instant};
+use runtime::{Backoff, TaskKind};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -222,11 +223,16 @@ impl Sender {
             };
             let window = window.min(window_max(self.context.upload_streams.receiver_count()));
             let offset = sent.load(Ordering::Relaxed);
+            let chain = self.receivers.borrow().relayed_by(node, &self.chain.lock(), &self.context.nodes());
             let part = if let Some(digest) = digest.filter(|digest| sent_digest != Some(*digest)) {
                 sent_digest = Some(digest);
                 Part::Digest(wire::digest_to_wire(&digest))
+            } else if chain != sent_chain {
+                // A node of an earlier release refuses a message without a part.
+                Part::Data(Bytes::new())
             } else if offset >= length {
-                drop(input.changed().await);
+                // The chain can change while the client is idle.
+                drop(tokio::time::timeout(REBALANCE_INTERVAL, input.changed()).await);
                 continue;
             } else if offset.saturating_sub(acked) >= window {
                 drop(receivers.changed().await);
@@ -242,7 +248,7 @@ impl Sender {
                 sent.fetch_add(data.len() as u64, Ordering::Relaxed);
                 Part::Data(data)
             };
-            let chain = self.receivers.borrow().relayed_by(node, &self.chain.lock(), &self.context.nodes());
+
             let relay = (chain != sent_chain).then(|| RelayChain { nodes: chain.iter().map(|node| node.0).collect() });
             sent_chain = chain;
             if parts.send(StageRequest { part: Some(part), relay }).await.is_err() {
@@ -270,7 +276,9 @@ impl Sender {
             };
             let reply = reply?.ok_or("the receiver closed the stream")?;
             if !reply.done && reply.staged_bytes == acked {
-                self.receivers.send_modify(|receivers| receivers.record_digest_ack(node));
+                if self.input.borrow().digest.is_some() {
+                    self.receivers.send_modify(|receivers| receivers.record_digest_ack(node));
+                }
                 continue;
             }
             (acked, waiting_since) = (if reply.done { u64::MAX } else { reply.staged_bytes }, clock::now());

@@ -125,6 +125,7 @@ pub(super) async fn finish_fetch(fetcher: &Fetcher, guard: &FetchGuard, result: 
             }
             drop(uncommitted);
         }
+        Err(error) if should_pause(fetcher, fetch) => fetch.finish(FetchOutcome::Failed(error)),
         Err(error) => {
             let digest = fetch.digest;
             let is_stopping = fetcher.context.tasks.token().is_cancelled();
@@ -179,4 +180,12 @@ async fn report_replica(fetcher: &Fetcher, fetch: &InflightFetch, stored: &Commi
 fn was_ignored(fetcher: &Fetcher, copy: &ReplicaRef, reported: Revision) -> bool {
     let info = fetcher.context.cluster.blob_info(&copy.digest);
     info.is_ok_and(|info| info.revision >= reported && info.local_replica != Some(copy.replica))
+}
+
+/// True if a background fetch must end because replication is paused. Its staged bytes are kept. A fetch that is almost
+/// complete finishes.
+pub(super) fn should_pause(fetcher: &Fetcher, fetch: &InflightFetch) -> bool {
+    fetch.blob.size.saturating_sub(fetch.written()) > CHECKPOINT_BYTES
+        && !fetch.is_urgent()
+        && fetcher.context.cluster.is_paused()
 }

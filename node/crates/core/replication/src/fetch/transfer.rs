@@ -18,7 +18,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use tracing::info;
 
 use super::commit::{
-    AttemptError, StoredReplica, finish_fetch, is_unwanted, local_error, open_staging, single_chunk_hash, store_staged,
+    AttemptError, StoredReplica, finish_fetch, is_unwanted, local_error, open_staging, should_pause, single_chunk_hash,
+    store_staged,
 };
 use super::fetcher::Fetcher;
 use super::inflight::{FetchGuard, FetchPath, InflightFetch};
@@ -240,6 +241,9 @@ async fn receive(
         let is_complete = staged.written() == fetch.blob.size;
         if !is_complete && (offset / CHUNK_BYTES).is_multiple_of(CHUNKS_PER_CHECK) && is_unwanted(fetcher, fetch) {
             return Err(AttemptError::Unwanted);
+        }
+        if should_pause(fetcher, fetch) {
+            return Err(AttemptError::Local("replication is paused".to_owned()));
         }
         // This fetch may have lost its priority, or another may have become urgent.
         let should_stop = if fetch.path().is_within_region() {

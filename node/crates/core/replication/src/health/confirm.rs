@@ -18,8 +18,6 @@ const CONCURRENT_CALLS: usize = 4;
 const CONCURRENT_PROBES: usize = 32;
 const CONCURRENT_READS: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// The slowest rate, in bytes per second, at which a store may verify contents.
-const READ_RATE_MIN: u64 = 2 << 20;
 
 impl ReplicaHealth {
     /// Asks a node, possibly this one, which of these blobs it confirms. Each blob comes with its size. Fails if the
@@ -50,7 +48,7 @@ impl ReplicaHealth {
     ) -> Result<Vec<Digest>, String> {
         let digests: Vec<Digest> = page.iter().map(|(digest, _)| *digest).collect();
         let bytes: u64 = if options.deep { page.iter().map(|(_, size)| size).sum() } else { 0 };
-        let limit = TIMEOUT + Duration::from_secs(bytes / READ_RATE_MIN);
+        let limit = TIMEOUT + Duration::from_secs(bytes / network::READ_RATE_MIN);
         let conditions = if node == self.context.cluster.node() {
             let answer = tokio::time::timeout(limit, self.confirm(digests.clone(), options)).await;
             answer.map_err(|_| "its store does not respond".to_owned())??

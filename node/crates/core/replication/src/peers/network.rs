@@ -23,7 +23,7 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a check that also reads the replicas' contents, in addition to the time for their bytes.
 const DEEP_CHECK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The slowest rate, in bytes per second, at which a store may verify contents.
-const READ_RATE_MIN: u64 = 2 << 20;
+pub(crate) const READ_RATE_MIN: u64 = 2 << 20;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 const COUNTED_DIGESTS_MAX: usize = 500;
 /// Maximum size of a sketch response.

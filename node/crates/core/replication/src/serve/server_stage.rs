@@ -114,6 +114,7 @@ impl Receiver {
             let next = self.replica.replaced.run_until_cancelled(timeout(EAGER_IDLE_MAX * 2, parts.message())).await;
             let Some(request) = next.ok_or_else(replaced)?.map_err(timed_out)?? else { return Ok(()) };
             let needs_more = match request.part {
+                Some(Part::Data(data)) if data.is_empty() => true,
                 Some(Part::Data(data)) => self.append(data).await?,
                 // A reply without new bytes acknowledges the digest.
                 Some(Part::Digest(raw)) => {

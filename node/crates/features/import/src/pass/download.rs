@@ -1,4 +1,4 @@
-//! Downloads one blob within the bandwidth limit. What has arrived from a registry is kept, so that the next attempt
+//! Downloads one blob within the bandwidth limit. What has arrived is kept, so that the next attempt
 //! continues there, also in a later pass or after a restart.
 
 use std::sync::Arc;
@@ -96,9 +96,7 @@ impl Pass {
         let explain = |error: ingest::Error| attempt.lock().explain(error, child);
         let size = Some(child.size).filter(|size| *size != UNKNOWN_SIZE);
         let mut partial = None;
-        if let Some(size) = size.filter(|size| *size >= RESUMABLE_BYTES_MIN)
-            && self.source.kind() == SourceKind::Registry
-        {
+        if let Some(size) = size.filter(|size| *size >= RESUMABLE_BYTES_MIN) {
             // Each job has its own files, because the bytes of one source prove nothing about another.
             let key = DownloadKey { owner: self.job.row.created.0, digest: child.digest };
             partial = Some(ingester.store().resume_spool(key, size).await.map_err(|error| explain(error.into()))?);
@@ -107,9 +105,8 @@ impl Pass {
         attempt.lock().offset = offset;
         let offset = offset.unwrap_or(0);
         let source = &repository.source;
-        let body = self
-            .request(&|| Box::pin(self.source.blob_from(source, &child.digest, offset).map_err(Failure::from)))
-            .await?;
+        let body =
+            self.request(&|| Box::pin(self.source.blob(source, &child.digest, offset).map_err(Failure::from))).await?;
         let body = self.meter(body, attempt.clone());
         let stored = ingester.store_blob(self.origin(None), &repository.target, child.digest, size, partial, body);
         let size = stored.await.map_err(explain)?;

@@ -154,16 +154,7 @@ impl Source for RegistrySource {
         Box::pin(async { Ok(self.client.head_blob(repository, digest).await?) })
     }
 
-    fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, BlobStream> {
-        self.blob_from(repository, digest, 0)
-    }
-
-    fn blob_from<'a>(
-        &'a self,
-        repository: &'a RepositoryName,
-        digest: &'a Digest,
-        offset: u64,
-    ) -> Reply<'a, BlobStream> {
+    fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream> {
         Box::pin(async move {
             let blob = self.client.get_blob_unverified(repository, digest, None, offset).await?;
             Ok(blob.body.map_err(SourceError::from).boxed())

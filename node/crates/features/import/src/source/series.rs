@@ -80,7 +80,7 @@ impl Source for Series {
         Box::pin(self.find(|source| source.blob_size(repository, digest)))
     }
 
-    fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, BlobStream> {
-        Box::pin(self.find(|source| source.blob(repository, digest)))
+    fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream> {
+        Box::pin(self.find(move |source| source.blob(repository, digest, offset)))
     }
 }

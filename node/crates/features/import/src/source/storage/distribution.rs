@@ -138,7 +138,7 @@ impl Source for Distribution {
         Box::pin(async { Ok(self.open_blob(repository, digest).await?.size) })
     }
 
-    fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, BlobStream> {
-        Box::pin(async { Ok(self.open_blob(repository, digest).await?.into_stream()) })
+    fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream> {
+        Box::pin(async move { Ok(self.open_blob(repository, digest).await?.into_stream(offset)) })
     }
 }

@@ -170,7 +170,7 @@ impl File {
     /// Reads the whole file.
     pub(super) async fn digest(self) -> Result<Digest, SourceError> {
         let mut hasher = Algorithm::Sha256.hasher();
-        let mut chunks = self.into_stream();
+        let mut chunks = self.into_stream(0);
         while let Some(chunk) = chunks.next().await.transpose()? {
             let update = move || {
                 hasher.update(&chunk);
@@ -185,9 +185,9 @@ impl File {
         SourceError::Permanent(format!("{} is invalid: {reason}", self.path))
     }
 
-    pub(super) fn into_stream(self) -> BlobStream {
+    pub(super) fn into_stream(self, start: u64) -> BlobStream {
         let file = Arc::new(self);
-        let chunks = stream::iter((0..file.size).step_by(CHUNK_BYTES as usize)).map(move |offset| {
+        let chunks = stream::iter((start..file.size).step_by(CHUNK_BYTES as usize)).map(move |offset| {
             let file = Arc::clone(&file);
             async move { file.read_at(offset, CHUNK_BYTES).await }
         });

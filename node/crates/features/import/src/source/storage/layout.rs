@@ -175,7 +175,7 @@ impl Source for Layout {
         Box::pin(async { Ok(self.open_blob(digest).await?.size) })
     }
 
-    fn blob<'a>(&'a self, _repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, BlobStream> {
-        Box::pin(async { Ok(self.open_blob(digest).await?.into_stream()) })
+    fn blob<'a>(&'a self, _repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream> {
+        Box::pin(async move { Ok(self.open_blob(digest).await?.into_stream(offset)) })
     }
 }
