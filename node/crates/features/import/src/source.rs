@@ -11,9 +11,9 @@ use std::time::Duration;
 use archive::provenance::Provenance;
 use bytes::Bytes;
 use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _};
 
 /// Maximum repositories in a source.
 pub const REPOSITORIES_MAX: usize = 100_000;

@@ -14,7 +14,7 @@ use super::listing::Repository;
 use super::{Pass, SMALL_BYTES_MAX};
 use crate::failure::{Failure, RetryBudget};
 use crate::settings::Check;
-use crate::source::{BlobStream, SourceError, SourceKind};
+use crate::source::{BlobStream, SourceError};
 
 /// A smaller blob starts again.
 const RESUMABLE_BYTES_MIN: u64 = 64 * 1024;

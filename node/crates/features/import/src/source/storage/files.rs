@@ -194,3 +194,22 @@ impl File {
         chunks.buffered(CHUNKS_IN_FLIGHT).boxed()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn file_resumes_at_any_offset() {
+        let directory = tempfile::tempdir().unwrap();
+        let content: Vec<u8> = (0..251).cycle().take(2_500_000).collect();
+        std::fs::write(directory.path().join("layer"), &content).unwrap();
+        let tree = Tree::open(&directory.path().canonicalize().unwrap()).unwrap();
+        let files = Files { medium: Medium::Local(Arc::new(tree)), root: String::new() };
+        for start in [0, 1, 1_048_576, 2_499_999] {
+            let rest = files.open("layer").await.unwrap().into_stream(start as u64);
+            let rest: Vec<Bytes> = rest.map(Result::unwrap).collect().await;
+            assert!(rest.concat() == content[start..], "wrong bytes from {start}");
+        }
+    }
+}
