@@ -128,8 +128,10 @@ impl Session {
     pub(super) async fn write(&mut self, piece: Bytes) -> Result<bool, Failure> {
         let connection = self.connection.as_mut().expect("a request was sent");
         let started = Instant::now();
+        // containerd and dockerd have no timeout for a request body. This one only ends a run that hangs.
+        let step = Step { timeout: self.step.timeout * 4, ..self.step };
         let written =
-            self.step.wait_for("the body to be read", async move { Ok(connection.write(piece).await.is_ok()) }).await;
+            step.wait_for("the body to be read", async move { Ok(connection.write(piece).await.is_ok()) }).await;
         self.progress.record_wait("piece of a body", started.elapsed());
         written
     }

@@ -95,7 +95,7 @@ impl ConnectionHandler {
             ClientSocket::new(stream, stall_max, buffer, connection.backpressure.clone(), connection.flow.clone());
         socket.limit_unsent_bytes(self.scheduler.is_crowded());
         let Some(tls) = self.tls.take() else { return Box::pin(self.http1(socket, &connection)).await };
-        let handshake = Box::pin(async {
+        let mut handshake = Box::pin(async {
             let is_plain = socket.peek().await?.is_some_and(|first| first != TLS_HANDSHAKE_BYTE);
             if is_plain {
                 return Ok::<_, std::io::Error>(Err(socket));
@@ -104,10 +104,12 @@ impl ConnectionHandler {
             Ok(Ok((Box::new(stream), protocol)))
         });
         let result = tokio::select! {
-            result = handshake => result,
-            () = self.handshake_expired() => return tracing::debug!(client = %remote, "TLS handshake timed out"),
-            () = self.close_requested(&connection.permit) => return,
-        };
+                    // A signature takes as long as many small requests, so handshakes take turns as transfers do.
+        result = self.scheduler.run(&connection.flow, || true, handshake.as_mut()) => result,
+                    () = self.handshake_expired() => return tracing::debug!(client = %remote, "TLS handshake timed out"),
+                    () = self.close_requested(&connection.permit) => return,
+                };
+        drop(handshake);
         match result {
             Ok(Ok((stream, protocol))) => {
                 self.is_encrypted = true;

@@ -22,21 +22,34 @@ use self::window::Window;
 const TICK: Duration = Duration::from_millis(200);
 /// A longer wait for a timer, or for the processing of one chunk, shows that the node is the bottleneck.
 const DELAY_MAX: Duration = Duration::from_millis(50);
-/// A waiting body is read in steps of this size. The first needs no admission.
-const STEP_BYTES: u32 = 128 * 1024;
-/// Well below the time after which proxies and forwarding nodes drop a stalled transfer. A client may see
-/// progress only after several steps, when TCP reopens its window.
-const STEP_INTERVAL: Duration = Duration::from_secs(6);
-/// Without an announced length, the client may have sent its last byte at any time. This interval empties the socket
-/// buffers of a burst before its response timer expires.
-const STREAMED_STEP_INTERVAL: Duration = Duration::from_secs(4);
-/// The end of a body is not slowed, because the client has probably sent it and is waiting for the response.
-const TAIL_BYTES: u64 = 768 * 1024;
+/// A body needs admission beyond this size.
+const FREE_BYTES: u64 = 128 * 1024;
+/// A waiting body is read in steps of this size.
+const STEP_BYTES: u32 = 64 * 1024;
+const NORMAL: Pace =
+    Pace { interval: Duration::from_secs(3), streamed_interval: Duration::from_secs(2), tail_bytes: 768 * 1024 };
+/// For a long queue in a cluster. At the normal pace, its bodies would end long before they can be replicated.
+const SLOW: Pace =
+    Pace { interval: Duration::from_secs(10), streamed_interval: Duration::from_millis(3500), tail_bytes: 384 * 1024 };
+const LONG_QUEUE_MIN: usize = 1500;
 /// After this many bytes a body leaves the window, so that small layers do not wait for the whole of a large one.
 const TURN_BYTES: u64 = 16 * 1024 * 1024;
 /// A body that has waited is replicated during its upload only beyond this size. The pauses for its receivers would
 /// otherwise add to a wait in which the client's response timer may be running.
 const LATE_REPLICATION_BYTES: u64 = 4 * 1024 * 1024;
+
+/// How fast a waiting body is read.
+#[derive(Clone, Copy)]
+struct Pace {
+    /// Below the time after which proxies and forwarding nodes drop a stalled transfer. A client may see progress only
+    /// after several steps, when TCP reopens its window.
+    interval: Duration,
+    /// Without an announced length, the client may have sent its last byte at any time. This interval empties the
+    /// socket buffers of a burst before its response timer expires.
+    streamed_interval: Duration,
+    /// The end of a body is not slowed, because the client has probably sent it and is waiting for the response.
+    tail_bytes: u64,
+}
 
 /// Shared by all pushes of a node. Cheap to clone.
 #[derive(Clone, Default)]
@@ -54,6 +67,7 @@ pub(crate) struct BodyTraits {
     pub(crate) is_patient: bool,
     /// The session has bytes from an earlier request.
     pub(crate) is_continuation: bool,
+    pub(crate) has_peers: bool,
 }
 
 impl Pacer {
@@ -61,7 +75,7 @@ impl Pacer {
     pub(crate) async fn run(self) {
         loop {
             self.queued.notified().await;
-            while self.window.lock().has_waiters() {
+            while self.window.lock().waiter_count() > 0 {
                 let due = clock::now() + TICK;
                 tokio::time::sleep_until(due).await;
                 self.window.lock().tick(clock::now(), due.elapsed() > DELAY_MAX);
@@ -106,6 +120,7 @@ impl PacedRequest {
         let reader = Reader {
             request: self.clone(),
             traits,
+            pace: NORMAL,
             bytes: 0,
             paced_bytes: 0,
             pauses: 0,
@@ -135,6 +150,7 @@ impl Drop for PacedRequest {
 struct Reader {
     request: Arc<PacedRequest>,
     traits: BodyTraits,
+    pace: Pace,
     bytes: u64,
     /// The bytes of the completed steps.
     paced_bytes: u64,
@@ -146,9 +162,9 @@ struct Reader {
 impl Reader {
     async fn wait_to_read(&mut self) {
         let PacedRequest { pacer, id, admitted, may_replicate } = &*self.request;
-        let BodyTraits { tenant, length, is_patient, is_continuation } = self.traits;
+        let BodyTraits { tenant, length, is_patient, is_continuation, has_peers } = self.traits;
         if admitted.is_cancelled() {
-            if self.pauses <= 1 || self.bytes > LATE_REPLICATION_BYTES {
+            if self.pauses <= 2 || self.bytes > LATE_REPLICATION_BYTES {
                 may_replicate.store(true, Ordering::Relaxed);
             }
             if self.bytes - self.paced_bytes > TURN_BYTES {
@@ -160,10 +176,13 @@ impl Reader {
             return;
         }
         let steps = (self.bytes - self.paced_bytes) / u64::from(STEP_BYTES);
-        if steps == 0 && !is_continuation {
+        if (steps == 0 || self.bytes < FREE_BYTES) && !is_continuation {
             return;
         }
-        let is_tail = length.is_some_and(|length| length.saturating_sub(self.bytes) <= TAIL_BYTES);
+        if has_peers && pacer.window.lock().waiter_count() >= LONG_QUEUE_MIN {
+            self.pace = SLOW;
+        }
+        let is_tail = length.is_some_and(|length| length.saturating_sub(self.bytes) <= self.pace.tail_bytes);
         if self.paced_bytes == 0 {
             pacer.window.lock().enter(*id, tenant, admitted.clone(), is_continuation || is_tail, clock::now());
             may_replicate.store(admitted.is_cancelled(), Ordering::Relaxed);
@@ -172,7 +191,8 @@ impl Reader {
         self.paced_bytes += steps * u64::from(STEP_BYTES);
         if !is_tail {
             self.pauses += 1;
-            let interval = if length.is_some() || is_patient { STEP_INTERVAL } else { STREAMED_STEP_INTERVAL };
+            let interval =
+                if length.is_some() || is_patient { self.pace.interval } else { self.pace.streamed_interval };
             // Time spent on the link or in this node's other queues counts towards the interval.
             self.last_step = (self.last_step + interval).max(clock::now());
             admitted.run_until_cancelled(tokio::time::sleep_until(self.last_step)).await;
@@ -204,9 +224,9 @@ mod tests {
         let pacer = Pacer::default();
         let backlog = fill(&pacer);
         let streamed = BodyTraits::default();
-        assert_eq!(time_to_read(&pacer, streamed).await, STREAMED_STEP_INTERVAL * STEPS);
+        assert_eq!(time_to_read(&pacer, streamed).await, NORMAL.streamed_interval * (STEPS - 1));
         let announced = BodyTraits { length: Some(u64::from(STEPS * STEP_BYTES)), ..streamed };
-        assert_eq!(time_to_read(&pacer, announced).await, STEP_INTERVAL * (STEPS - 7));
+        assert_eq!(time_to_read(&pacer, announced).await, NORMAL.interval * (STEPS - 14));
         assert_eq!(time_to_read(&pacer, BodyTraits { is_continuation: true, ..streamed }).await, Duration::ZERO);
         drop(backlog);
         assert_eq!(time_to_read(&pacer, streamed).await, Duration::ZERO);
@@ -220,5 +240,19 @@ mod tests {
             () = pacer.clone().run() => panic!("the pacer stopped"),
             time = time_to_read(&pacer, BodyTraits::default()) => assert_eq!(time, TICK),
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_queue_is_read_more_slowly_only_in_a_cluster() {
+        let pacer = Pacer::default();
+        let _backlog = fill(&pacer);
+        for _ in 0..LONG_QUEUE_MIN {
+            let mut window = pacer.window.lock();
+            let id = window.next_id();
+            window.enter(id, TenantId::default(), CancellationToken::new(), false, clock::now());
+        }
+        let alone = BodyTraits { length: Some(u64::from(STEPS * STEP_BYTES)), ..BodyTraits::default() };
+        assert_eq!(time_to_read(&pacer, alone).await, NORMAL.interval * (STEPS - 14));
+        assert_eq!(time_to_read(&pacer, BodyTraits { has_peers: true, ..alone }).await, SLOW.interval * (STEPS - 8));
     }
 }

@@ -178,7 +178,7 @@ pub(super) async fn next_event<E: BodyFault>(
             }
             None => BodyEvent::End(BodyEnd::Complete),
         },
-        () = budget.wait_for_contention(), if !batch.is_empty() => BodyEvent::BuffersNeeded,
+        () = budget.wait_for_contention(batch), if !batch.is_empty() => BodyEvent::BuffersNeeded,
     }
 }
 

@@ -7,10 +7,12 @@
 //! While blocks are scarce, uploads take turns: each gets a block, fills at least half of it, and writes it. An upload
 //! waits for its turn before it reads, so its data stays in the socket and not in this process.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
+use runtime::clock::{self, Instant};
 use tokio::sync::watch;
 
 use crate::buffers::{BLOCK_BYTES, Block, BufferPool};
@@ -21,6 +23,9 @@ use crate::model::TenantId;
 const BATCHES: usize = 2;
 /// Blocks in the largest batch.
 const BATCH_BLOCKS_MAX: usize = 4;
+/// How long an upload keeps a scarce block while it waits for more pieces. Another task reads the connection, so
+/// without this wait each TLS record would become a batch.
+const IDLE_GRACE: Duration = Duration::from_millis(20);
 
 /// The block budget of all uploads.
 #[derive(Debug)]
@@ -96,12 +101,11 @@ impl UploadBudget {
         block
     }
 
-    /// Resolves when an upload waits for a block.
-    pub(crate) async fn wait_for_contention(&self) {
+    /// Resolves when `batch` must release its blocks, because another upload waits for one.
+    pub(crate) async fn wait_for_contention(&self, batch: &Batch) {
         // This cannot fail, because `self` owns the sender.
         let _contended = self.waiting.subscribe().wait_for(|waiting| *waiting > 0).await.is_ok();
-        // An HTTP/1 connection shares its task with the request. It reads the socket only while the request yields.
-        tokio::task::yield_now().await;
+        tokio::time::sleep_until(*batch.release_at.get_or_init(|| clock::now() + IDLE_GRACE)).await;
     }
 }
 
@@ -155,6 +159,8 @@ pub(crate) enum FillOutcome {
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     blocks: Vec<Block>,
+    /// Later pieces do not move this, so a slow client cannot keep a block.
+    release_at: OnceLock<Instant>,
 }
 
 impl Batch {
@@ -174,7 +180,7 @@ impl Batch {
     }
 
     pub(crate) fn take(&mut self) -> Arc<[Block]> {
-        std::mem::take(&mut self.blocks).into()
+        std::mem::take(self).blocks.into()
     }
 }
 

@@ -53,8 +53,8 @@ impl Window {
         self.last_id
     }
 
-    pub(super) fn has_waiters(&self) -> bool {
-        !self.waiters.is_empty()
+    pub(super) fn waiter_count(&self) -> usize {
+        self.waiters.len()
     }
 
     fn free(&self) -> usize {

@@ -91,6 +91,10 @@ impl LocalSessions {
         self.metadata.reads.identity().node
     }
 
+    fn has_peers(&self) -> bool {
+        self.metadata.reads.member_count().is_ok_and(|count| count > 1)
+    }
+
     /// Releases expired pins until shutdown.
     pub(super) async fn run_pin_cleanup(self, stop: CancellationToken) {
         pins::run(&self.pins, &self.metadata, &self.blobs, stop).await;
@@ -308,7 +312,10 @@ impl LocalSessions {
             UploadRequest { session: id.key, repository, offset: status.offset, length, digest: None, wait_max };
         let paced = self.pacer.begin();
         let tenant = self.blobs.upload_tenant(id.key);
-        let body = paced.pace(BodyTraits { tenant, length, is_patient, is_continuation: status.offset > 0 }, body);
+        let body = paced.pace(
+            BodyTraits { tenant, length, is_patient, is_continuation: status.offset > 0, has_peers: self.has_peers() },
+            body,
+        );
         let body = self.eager.begin(request).await.throttle(body, paced.admission());
         let (offset, length) = (chunk.map(|chunk| chunk.offset), chunk.map(|chunk| chunk.length));
         let appended = self.blobs.append(id.key, offset, length, body).await;
@@ -343,7 +350,13 @@ impl LocalSessions {
             }
             (None, Some(body)) => {
                 let tenant = self.blobs.upload_tenant(id.key);
-                let traits = BodyTraits { tenant, length, is_patient: false, is_continuation: status.offset > 0 };
+                let traits = BodyTraits {
+                    tenant,
+                    length,
+                    is_patient: false,
+                    is_continuation: status.offset > 0,
+                    has_peers: self.has_peers(),
+                };
                 let body = replication.throttle(paced.pace(traits, body), paced.admission());
                 let (offset, length) = (chunk.map(|chunk| chunk.offset), chunk.map(|chunk| chunk.length));
                 self.blobs.append_and_complete(id.key, offset, length, body, digest).await
@@ -376,9 +389,9 @@ impl LocalSessions {
         let is_repair = self.metadata.reads.format_level() >= state::SAFEGUARDS_LEVEL
             && self.replication.health().prepare_repair(digest).await;
         self.replication.trace_replication(digest);
-        let has_peers = self.metadata.reads.member_count().is_ok_and(|count| count > 1);
+
         // Older nodes deny the call.
-        let should_push = has_peers && self.metadata.reads.format_level() >= state::LEASE_LEVEL;
+        let should_push = self.has_peers() && self.metadata.reads.format_level() >= state::LEASE_LEVEL;
         let push = should_push.then(|| self.eager.push(id.key, &repository, committed));
         let command = Command::RecordBlob { repository, digest, size, root, claim, replica, is_repair };
         match self.metadata.writes.propose(Origin::new(actor), command).await {

@@ -19,6 +19,7 @@ use super::fair_queue::FairQueue;
 use super::fetcher::Fetcher;
 use super::inflight::{FetchGuard, FetchPath, InflightFetch};
 use super::plan::{self, Action, Candidate, FreeSlots, Input, SlotClass, UNRANKED, Urgency};
+use super::priorities::BURST_BLOBS_MIN;
 use super::retries::DEFER_POLL_MS;
 use super::{siblings, small_batch, transfer};
 use crate::context::cluster::blocking;
@@ -218,6 +219,10 @@ async fn select_candidates(
     backlog.retain(|(_, at_ms, ..)| *at_ms <= now_ms);
     backlog.sort_unstable();
     backlog.truncate(backlog_limit);
+    let has_background_fetch = in_flight
+        .iter()
+        .filter_map(|digest| fetcher.inflight.get(digest))
+        .any(|fetch| fetch.is_running() && !fetch.is_urgent());
     let cluster = fetcher.context.cluster.clone();
     blocking(move || {
         let load_candidate = |digest, urgency, rank, since_ms, retry_at_ms| {
@@ -234,6 +239,10 @@ async fn select_candidates(
                 break;
             }
             candidates.extend(load_candidate(digest, Urgency::Urgent, UNRANKED, since_ms, 0)?);
+        }
+        if candidates.len() >= BURST_BLOBS_MIN && has_background_fetch {
+            // The backlog would take bandwidth from the pushes that are waiting.
+            backlog.clear();
         }
         for (rank, retry_at_ms, since_ms, digest) in backlog {
             candidates.extend(load_candidate(digest, Urgency::Backlog, rank, since_ms, retry_at_ms)?);

@@ -272,7 +272,7 @@ impl Fetcher {
 
     /// The prioritized digests with the monotonic time of their first request, oldest first.
     pub(super) fn urgent(&self) -> Vec<(Digest, u64)> {
-        self.priorities.lock().oldest_first(self.context.now_ms())
+        self.priorities.lock().fetch_order(self.context.cluster.node(), self.context.now_ms())
     }
 
     pub(crate) fn is_urgent(&self, digest: &Digest) -> bool {

@@ -251,7 +251,7 @@ impl InflightFetch {
         self.state.borrow().reader.as_ref().map(StagedReader::chunk_hashes)
     }
 
-    fn is_running(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.state.borrow().outcome.is_none()
     }
 
