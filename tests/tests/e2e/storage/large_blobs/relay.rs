@@ -12,11 +12,13 @@ const LAYER_BYTES: u64 = 32 * MIB;
 /// Raft, heartbeats and small blobs.
 const BACKGROUND_BYTES_MAX: u64 = MIB;
 
-/// Pushes a layer, and returns the bytes that the third region has received meanwhile.
+/// Pushes a layer, and returns the bytes that the third region has received by its last byte.
 async fn bytes_into_tokyo(fixture: &Fixture, repository: &str, seed: u64) -> u64 {
     let start = fixture.counters();
-    fixture.push(repository, &Content::new(seed, LAYER_BYTES), Style::StreamedPatch, async {}).await;
-    fixture.counters_since(&start)[2].from_peers
+    let mut received = None;
+    let at_last_byte = async { received = Some(fixture.counters_since(&start)[2].from_peers) };
+    fixture.push(repository, &Content::new(seed, LAYER_BYTES), Style::StreamedPatch, at_last_byte).await;
+    received.expect("the last byte was sent")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,6 +43,8 @@ async fn relay_obeys_placement_residency_pauses_and_bandwidth_limits() {
     fixture.cluster.restart(2);
     fixture.cluster.await_ready().await;
     fixture.cluster.await_round_trips().await;
+    // A replica that durability needs is exempt from the limit, and tokyo could be chosen for it.
+    fixture.run("policy set / --durability local").await;
     let started = Instant::now();
     let received = bytes_into_tokyo(&fixture, "limited", 4).await;
     // A limit allows a burst. A push that waited for tokyo would have sent it the whole layer.

@@ -53,8 +53,8 @@ impl Priorities {
 
     /// The order in which `node` should fetch, with the time that each blob counts from.
     ///
-    /// A push usually needs only some of the regions. In a burst, each therefore starts with different blobs, and puts off
-    /// those that are no longer awaited. Otherwise all regions would share the source's uplink for the same blob.
+    /// A push usually needs only some of the regions. In a burst, each therefore starts with different blobs, and
+    /// defers those that are no longer awaited. Otherwise one blob would cross the uplink once for every region.
     pub(crate) fn fetch_order(&mut self, node: NodeId, now_ms: u64) -> Vec<(Digest, u64)> {
         let mut list = self.oldest_first(now_ms);
         if list.len() < BURST_BLOBS_MIN {
