@@ -76,8 +76,9 @@ async fn failed_chunk_is_undone_although_the_bucket_has_its_bytes() {
 async fn upload_survives_a_restart_without_its_first_bytes() {
     let mut fixture = Fixture::at(69 * MIB).await;
     fixture.restart();
-    // As on a file system that does not report holes.
-    fixture.file().write_all_at(&vec![0; 32 * MIB], 0).unwrap();
+    // As on a file system that does not report holes. The hole's size depends on how far the bucket was behind.
+    let hole = rustix::fs::seek(fixture.file(), rustix::fs::SeekFrom::Data(0)).unwrap();
+    fixture.file().write_all_at(&vec![0; hole as usize], 0).unwrap();
     fixture.append(fixture.bytes.slice(69 * MIB..), None).await.unwrap();
     fixture.assert_commits(Algorithm::Sha256).await;
 }
