@@ -17,7 +17,7 @@ use runtime::clock::{self, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::window::Window;
+use self::window::{Priority, Window};
 
 const TICK: Duration = Duration::from_millis(200);
 /// A longer wait for a timer, or for the processing of one chunk, shows that the node is the bottleneck.
@@ -183,16 +183,23 @@ impl Reader {
             self.pace = SLOW;
         }
         let is_tail = length.is_some_and(|length| length.saturating_sub(self.bytes) <= self.pace.tail_bytes);
+        let may_have_ended = length.is_none() && !is_patient;
         if self.paced_bytes == 0 {
-            pacer.window.lock().enter(*id, tenant, admitted.clone(), is_continuation || is_tail, clock::now());
+            let priority = if is_continuation || is_tail {
+                Priority::Exempt
+            } else if may_have_ended && has_peers {
+                Priority::Urgent
+            } else {
+                Priority::Normal
+            };
+            pacer.window.lock().enter(*id, tenant, admitted.clone(), priority, clock::now());
             may_replicate.store(admitted.is_cancelled(), Ordering::Relaxed);
             pacer.queued.notify_one();
         }
         self.paced_bytes += steps * u64::from(STEP_BYTES);
         if !is_tail {
             self.pauses += 1;
-            let interval =
-                if length.is_some() || is_patient { self.pace.interval } else { self.pace.streamed_interval };
+            let interval = if may_have_ended { self.pace.streamed_interval } else { self.pace.interval };
             // Time spent on the link or in this node's other queues counts towards the interval.
             self.last_step = (self.last_step + interval).max(clock::now());
             admitted.run_until_cancelled(tokio::time::sleep_until(self.last_step)).await;
@@ -249,7 +256,7 @@ mod tests {
         for _ in 0..LONG_QUEUE_MIN {
             let mut window = pacer.window.lock();
             let id = window.next_id();
-            window.enter(id, TenantId::default(), CancellationToken::new(), false, clock::now());
+            window.enter(id, TenantId::default(), CancellationToken::new(), Priority::Normal, clock::now());
         }
         let alone = BodyTraits { length: Some(u64::from(STEPS * STEP_BYTES)), ..BodyTraits::default() };
         assert_eq!(time_to_read(&pacer, alone).await, NORMAL.interval * (STEPS - 14));

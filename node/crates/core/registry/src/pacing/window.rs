@@ -21,6 +21,25 @@ const TURN_MAX: Duration = Duration::from_secs(30);
 const FINISH_MAX: Duration = Duration::from_secs(2);
 /// A body counts as delayed for this long after the node has made it wait.
 const DELAY_MEMORY: Duration = Duration::from_secs(1);
+/// An urgent body overtakes the bodies of this many earlier requests, so none of them waits forever.
+const URGENT_LEAD: u64 = 10_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Priority {
+    Normal,
+    /// It cannot be slowed as much as the others, so it would reach its end in the queue.
+    Urgent,
+    /// Admitted even to a full window.
+    Exempt,
+}
+
+struct Waiter {
+    tenant: TenantId,
+    /// Cancelled at admission.
+    token: CancellationToken,
+    /// The lowest goes first.
+    rank: u64,
+}
 
 enum Occupant {
     Body { tenant: TenantId, since: Instant, delayed_at: Option<Instant> },
@@ -43,8 +62,7 @@ pub(super) struct Window {
     /// The size beyond [`SIZE_MIN`].
     growth: usize,
     occupants: BTreeMap<u64, Occupant>,
-    /// Each token is cancelled at admission.
-    waiters: BTreeMap<u64, (TenantId, CancellationToken)>,
+    waiters: BTreeMap<u64, Waiter>,
 }
 
 impl Window {
@@ -61,18 +79,26 @@ impl Window {
         (SIZE_MIN + self.growth).saturating_sub(self.occupants.len())
     }
 
-    /// Admits a body or queues it. An exempt body is admitted even to a full window.
-    pub(super) fn enter(&mut self, id: u64, tenant: TenantId, token: CancellationToken, is_exempt: bool, now: Instant) {
+    /// Admits a body or queues it.
+    pub(super) fn enter(
+        &mut self,
+        id: u64,
+        tenant: TenantId,
+        token: CancellationToken,
+        priority: Priority,
+        now: Instant,
+    ) {
         // A size that is no longer used says nothing about the next burst.
         self.growth = self.growth.min(self.occupants.len() + self.waiters.len());
-        self.waiters.insert(id, (tenant, token));
-        if is_exempt || self.waiters.len() <= self.free() {
+        let rank = if priority == Priority::Urgent { id } else { id + URGENT_LEAD };
+        self.waiters.insert(id, Waiter { tenant, token, rank });
+        if priority == Priority::Exempt || self.waiters.len() <= self.free() {
             self.admit(id, now);
         }
     }
 
     fn admit(&mut self, id: u64, now: Instant) {
-        if let Some((tenant, token)) = self.waiters.remove(&id) {
+        if let Some(Waiter { tenant, token, .. }) = self.waiters.remove(&id) {
             self.occupants.insert(id, Occupant::Body { tenant, since: now, delayed_at: None });
             token.cancel();
         }
@@ -122,12 +148,14 @@ impl Window {
             }
         }
         let mut queue = Vec::with_capacity(self.waiters.len());
-        for (id, (tenant, _)) in &self.waiters {
+        let mut waiters = Vec::from_iter(&self.waiters);
+        waiters.sort_by_key(|(_, waiter)| waiter.rank);
+        for (id, Waiter { tenant, .. }) in waiters {
             let count = counts.entry(*tenant).or_default();
             queue.push((*count / TENANT_GROUP, *id));
             *count += 1;
         }
-        queue.sort_unstable();
+        queue.sort_by_key(|(round, _)| *round);
         queue
     }
 }
@@ -143,7 +171,7 @@ mod tests {
     fn enter(window: &mut Window, tenant: &str, now: Instant) -> CancellationToken {
         let token = CancellationToken::new();
         let id = window.next_id();
-        window.enter(id, TenantId::of(tenant), token.clone(), false, now);
+        window.enter(id, TenantId::of(tenant), token.clone(), Priority::Normal, now);
         token
     }
 
@@ -196,5 +224,17 @@ mod tests {
         let (mut window, bodies) = burst(now);
         window.tick(now + TURN_MAX, true);
         assert_eq!(admitted(&bodies), 2 * SIZE_MIN);
+    }
+
+    #[test]
+    fn urgent_body_overtakes_only_recent_ones() {
+        let now = runtime::clock::now();
+        let mut window = Window::default();
+        (0..SIZE_MIN as u64).for_each(|id| window.mark_finishing(id, now));
+        let urgent = 200 + URGENT_LEAD;
+        for (id, priority) in [(199, Priority::Normal), (201, Priority::Normal), (urgent, Priority::Urgent)] {
+            window.enter(id, TenantId::default(), CancellationToken::new(), priority, now);
+        }
+        assert_eq!(window.fair_order(), [(0, 199), (0, urgent), (0, 201)]);
     }
 }
