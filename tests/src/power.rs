@@ -57,7 +57,7 @@ impl Drop for Disk {
     }
 }
 
-fn run(command: &mut Command) -> Result<(), String> {
+pub(crate) fn run(command: &mut Command) -> Result<(), String> {
     let command_line = format!("{command:?}");
     let output = command.output().map_err(|error| format!("{command_line}: {error}"))?;
     if output.status.success() {

@@ -12,8 +12,12 @@ const INCONCLUSIVE: i32 = 3;
 const ATTEMPTS_MAX: usize = 3;
 
 fn run(seed: u64, steps: u64, features: &str) {
+    run_with(&["--seed", &seed.to_string(), "--steps", &steps.to_string(), "--features", features]);
+}
+
+fn run_with(arguments: &[&str]) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_model-test"));
-    command.args(["--seed", &seed.to_string(), "--steps", &steps.to_string(), "--features", features]);
+    command.args(arguments);
     command.arg("--programs").arg(binaries().node.parent().expect("a program is in a directory"));
     // Skips are reported on standard error.
     command.stderr(std::process::Stdio::inherit());
@@ -78,4 +82,10 @@ fn generous_rate_limits_change_nothing_and_survive_a_restore() {
 #[ignore = "long"]
 fn scan_documents_follow_the_trash_and_stay_inside_a_residency() {
     run(8, 8, "scans,trash,residency");
+}
+
+#[test]
+#[ignore = "long"]
+fn reverted_follower_catches_up_with_pushes_and_promotions() {
+    run_with(&["--accident", "reverted-follower", "--steps", "0", "--features", "promotions"]);
 }

@@ -2,9 +2,11 @@
 
 use std::rc::Rc;
 
+use http::{Method, StatusCode};
+use tests::client::HttpRequest;
 use tests::content::Content;
 use tests::image::{Blob, Image, Manifest};
-use tests::registry::{Registry, RegistryError};
+use tests::registry::{Registry, RegistryError, check_status};
 use tests::source_registry::{SourceRegistry, referrer};
 use tests::upload::Upload;
 
@@ -79,6 +81,32 @@ impl Artifact {
         }
         for platform in self.platforms() {
             registry.put_manifest(repository, &platform.digest, platform).await?;
+        }
+        registry.put_manifest(repository, tag, &self.manifest).await.map(drop)
+    }
+
+    /// Pushes as crane does: nothing if the tag has this digest, and otherwise only the blobs that HEAD does not find.
+    pub(crate) async fn push_missing(
+        &self,
+        registry: &Registry,
+        repository: &str,
+        tag: &str,
+    ) -> Result<(), RegistryError> {
+        let exists = async |path: String, digest: &str| {
+            let request = HttpRequest::new(Method::HEAD, format!("/v2/{repository}/{path}"));
+            let response = registry.send(request.header("accept", self.manifest.media_type)).await?;
+            if response.status == StatusCode::NOT_FOUND {
+                return Ok(false);
+            }
+            check_status(&path, StatusCode::OK, response).map(|found| found.header("docker-content-digest") == digest)
+        };
+        if exists(format!("manifests/{tag}"), self.digest()).await? {
+            return Ok(());
+        }
+        for blob in self.images.iter().flat_map(|image| &image.blobs) {
+            if !exists(format!("blobs/{}", blob.digest()), &blob.digest()).await? {
+                registry.push_blob(repository, blob).await?;
+            }
         }
         registry.put_manifest(repository, tag, &self.manifest).await.map(drop)
     }

@@ -3,23 +3,18 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use test_support::skip::{Requirement, skip};
+use tests::faketime;
 
 pub(crate) struct Clock {
-    library: PathBuf,
+    library: String,
     /// Holds the offset. Each process reads it about once a second.
     file: PathBuf,
-    offset_minutes: u64,
+    pub(crate) offset_minutes: u64,
 }
 
 impl Clock {
     pub(crate) fn create_or_skip(directory: &Path) -> Option<Clock> {
-        let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
-        let mut candidates = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
-        let Some(library) = candidates.find(|path| path.exists()) else {
-            skip(Requirement::Faketime, "no hours pass in the model-based test: install libfaketime");
-            return None;
-        };
+        let library = faketime::library_or_skip()?;
         let mut clock = Clock { library, file: directory.join("clock"), offset_minutes: 0 };
         clock.advance(0);
         Some(clock)
@@ -36,7 +31,7 @@ impl Clock {
 
     pub(crate) fn variables(&self) -> Vec<(&str, &str)> {
         vec![
-            ("LD_PRELOAD", self.library.to_str().expect("the path is UTF-8")),
+            ("LD_PRELOAD", self.library.as_str()),
             ("FAKETIME_TIMESTAMP_FILE", self.file.to_str().expect("the path is UTF-8")),
             ("FAKETIME_CACHE_DURATION", "1"),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "0"),

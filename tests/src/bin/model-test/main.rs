@@ -1,6 +1,7 @@
 //! A model-based test of data safety. It draws random operations of clients and operators, runs them on real nodes,
 //! and compares the cluster with a model after each one. `docs/internals/testing.md` lists the rules.
 
+mod accident;
 mod artifact;
 mod checks;
 mod clock;
@@ -17,10 +18,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum as _};
 use tests::content::Random;
 use tokio::time::Instant;
 
+use crate::accident::Accident;
 use crate::swarm::{Feature, Swarm};
 use crate::world::{Step, Stop, World};
 
@@ -47,6 +49,9 @@ struct Arguments {
     /// Combine these features. Default: each seed chooses
     #[arg(long, value_delimiter = ',')]
     features: Vec<Feature>,
+    /// Begin with this accident, and draw no other. Default: each seed chooses
+    #[arg(long)]
+    accident: Option<Accident>,
     /// How long the cluster may take to meet an expectation
     #[arg(long, default_value = "90s", value_parser = parse_duration)]
     timeout: Duration,
@@ -62,6 +67,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 #[derive(Default)]
 struct Totals {
     operations: BTreeMap<&'static str, u64>,
+    accidents: BTreeMap<String, u64>,
     passed: u64,
     failed: u64,
     inconclusive: u64,
@@ -83,8 +89,9 @@ async fn main() -> ExitCode {
             break;
         }
     }
-    let Totals { operations, passed, failed, inconclusive } = totals;
+    let Totals { operations, accidents, passed, failed, inconclusive } = totals;
     println!("{} operations: {operations:?}", operations.values().sum::<u64>());
+    println!("accidents: {accidents:?}");
     println!("seeds: {passed} passed, {failed} failed, {inconclusive} inconclusive");
     match (failed, passed) {
         (0, 0) => ExitCode::from(3),
@@ -108,12 +115,27 @@ fn unsupported_features() -> Vec<Feature> {
     signs.into_iter().filter(|(_, command, word)| is_missing(command, word)).map(|(feature, ..)| feature).collect()
 }
 
+fn accidents(seed: u64, arguments: &Arguments) -> Vec<Accident> {
+    let all = Accident::value_variants();
+    let is_requested = arguments.features.contains(&Feature::Accidents);
+    match (arguments.accident, Accident::of_seed(seed)) {
+        (Some(only), _) => vec![only],
+        (None, Some(first)) if is_requested || arguments.features.is_empty() => [&[first], all].concat(),
+        (None, None) if is_requested => all.to_vec(),
+        _ => Vec::new(),
+    }
+}
+
 async fn run_seed(seed: u64, arguments: &Arguments, totals: &mut Totals) {
     let started = Instant::now();
-    let swarm = Swarm::draw(seed, &arguments.features, &unsupported_features());
+    let swarm =
+        Swarm::draw(seed, &arguments.features, &unsupported_features()).with_accidents(accidents(seed, arguments));
     println!("seed {seed}: {swarm}");
     let mut world = World::new(swarm, arguments.timeout, arguments.verbose).await;
     let result = run_steps(&mut world, seed, arguments.steps, totals).await;
+    for accident in &world.accidents {
+        *totals.accidents.entry(format!("{accident:?}")).or_default() += 1;
+    }
     if world.violations.is_empty() && result.is_ok() {
         totals.passed += 1;
         println!("seed {seed} passed in {} s", started.elapsed().as_secs());

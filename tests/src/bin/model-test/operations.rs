@@ -3,6 +3,7 @@
 //! To add an operation, write a function and list it in [`OPERATIONS`]. The function draws its arguments, runs its
 //! commands, and tells the model what must or may have changed.
 
+mod accidents;
 mod disasters;
 mod images;
 mod limits;
@@ -109,6 +110,7 @@ const OPERATIONS: &[Operation] = operations! {
     Scans 4 scanning::work,
     Scans 1 images::delete_and_undo,
     LargeLayers 4 images::push_large,
+    Accidents 4 accidents::draw,
 };
 
 /// Turns a seed's features on before its first step. Here the number says how often the operation runs.
@@ -151,6 +153,7 @@ pub(crate) async fn set_up(world: &mut World) -> Step {
         world.model.step += 1;
         images::push(world).await?;
     }
+    accidents::begin(world).await?;
     for operation in OPENING {
         for _ in 0..operation.weight {
             if world.swarm.has(operation.feature)

@@ -7,6 +7,8 @@ use clap::ValueEnum;
 use tests::content::Random;
 use tests::layout::Member;
 
+use crate::accident::{Accident, Topology};
+
 /// The repositories that clients push to.
 const REPOSITORIES: [&str; 4] = ["team/app", "team/releases/api", "team/web", "eu/app"];
 
@@ -55,6 +57,7 @@ pub(crate) enum Feature {
     Teams,
     Scans,
     LargeLayers,
+    Accidents,
 }
 
 pub(crate) struct Swarm {
@@ -67,6 +70,8 @@ pub(crate) struct Swarm {
     pub(crate) has_pull_cache: bool,
     /// All regions but the first share one prefix.
     pub(crate) is_bucket_shared: bool,
+    /// The accidents that may happen. The first one follows the initial pushes.
+    pub(crate) accidents: Vec<Accident>,
 }
 
 impl Swarm {
@@ -105,6 +110,7 @@ impl Swarm {
             Feature::Teams,
             Feature::Scans,
             Feature::LargeLayers,
+            Feature::Accidents,
         ];
         for feature in Feature::value_variants().iter().filter(|feature| !decided.contains(feature)) {
             let is_drawn = random.below(if *feature == Feature::Buckets { 6 } else { rarity }) == 0;
@@ -136,7 +142,32 @@ impl Swarm {
             repositories,
             has_pull_cache: random.below(3) == 0,
             is_bucket_shared: random.below(3) == 0 && has_buckets,
+            accidents: Vec::new(),
         }
+    }
+
+    /// Adds accidents, and changes the cluster to suit the first one.
+    pub(crate) fn with_accidents(mut self, accidents: Vec<Accident>) -> Swarm {
+        let Some(&first) = accidents.first() else { return self };
+        self.accidents = accidents;
+        self.weights.insert(Feature::Accidents, 2);
+        match first.topology() {
+            Topology::OneNode => self.initial_members = 1,
+            Topology::Quorum => self.initial_members = 3,
+            Topology::Any => {}
+        }
+        if first.needs_disks() {
+            self.weights.remove(&Feature::Buckets);
+            self.is_bucket_shared = false;
+        }
+        if first == Accident::ReturningMachine {
+            self.weights.insert(Feature::Buckets, 1);
+            self.weights.remove(&Feature::Hours);
+        }
+        if matches!(first, Accident::RevertedData | Accident::UnknownFiles) && !self.has(Feature::Buckets) {
+            self.weights.insert(Feature::Hours, 1);
+        }
+        self
     }
 
     pub(crate) fn weight(&self, feature: Feature) -> u64 {

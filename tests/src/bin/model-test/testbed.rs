@@ -9,16 +9,18 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
+use test_support::ports::Ports;
 use tests::bucket::MinioServer;
 use tests::cluster::{Cluster, Options};
 use tests::layout::Member;
 use tests::source_registry::{Auth, SourceRegistry};
-use tests::{binaries, environment};
+use tests::volume::{Snapshot, Volume};
+use tests::{binaries, environment, faketime};
 
 use crate::clock::Clock;
 use crate::swarm::{Feature, Swarm};
 
-/// The machine for restore drills. It follows the members of the layout.
+/// The machine for restore drills, clones and edge sites. It follows the members of the layout.
 const SPARE: Member = Member::plain("spare");
 /// The CLI's exit code for a temporary failure, after which a change may have taken effect.
 pub(crate) const TEMPORARY: i32 = 3;
@@ -52,6 +54,10 @@ pub(crate) struct Testbed {
     pub(crate) clock: Option<Clock>,
     /// The directory that holds the blob files of each member.
     stores: Vec<PathBuf>,
+    /// The configuration of each machine, without its addresses and paths.
+    settings: Vec<Vec<(&'static str, String)>>,
+    /// Reserves the addresses that nodes have moved to.
+    ports: Vec<Ports>,
     transcript: RefCell<Vec<String>>,
     is_verbose: bool,
 }
@@ -69,6 +75,7 @@ impl Testbed {
         let clock = swarm.has(Feature::Hours).then(|| Clock::create_or_skip(directory)).flatten();
         let minio = swarm.has(Feature::Buckets).then(|| MinioServer::start_or_skip(directory, &[BUCKET])).flatten();
         let mut stores = Vec::new();
+        let mut all_settings = Vec::new();
         for (index, node) in cluster.regions.iter().enumerate() {
             let mut settings = vec![
                 ("storage.hot_bytes", "0".to_owned()),
@@ -87,18 +94,29 @@ impl Testbed {
                 stores.push(node.data().join("blobs/data"));
             }
             cluster.configure(index, &settings);
+            all_settings.push(settings);
         }
         fs::create_dir(directory.join("exports")).expect("the test directory is writable");
         let remote = SourceRegistry::in_memory().await;
         remote.set_auth(Auth::basic("ci:secret"));
-        Testbed { minio, cluster, remote, clock, stores, transcript: RefCell::default(), is_verbose }
+        Testbed {
+            minio,
+            cluster,
+            remote,
+            clock,
+            stores,
+            settings: all_settings,
+            ports: Vec::new(),
+            transcript: RefCell::default(),
+            is_verbose,
+        }
     }
 
     pub(crate) fn name(&self, member: usize) -> &'static str {
         self.cluster.regions[member].name
     }
 
-    /// The index of the machine for restore drills.
+    /// The index of the machine that belongs to no member.
     pub(crate) fn spare(&self) -> usize {
         self.cluster.regions.len() - 1
     }
@@ -122,7 +140,8 @@ impl Testbed {
     /// Runs `cluster-cli` without a record in the transcript.
     pub(crate) async fn query(&self, member: usize, arguments: &str) -> Output {
         let mut command = binaries::cli();
-        command.env("LONGSHORE_HOME", self.cluster.directory().join("home"));
+        let home = if member == self.spare() { "spare-home" } else { "home" };
+        command.env("LONGSHORE_HOME", self.cluster.directory().join(home));
         command.env("LONGSHORE_ENDPOINTS", self.cluster.regions[member].endpoint());
         self.execute(command, arguments).await
     }
@@ -172,6 +191,48 @@ impl Testbed {
         self.note(format!("longshore-node --config {}/node.toml &", self.name(member)));
         let variables = self.clock.as_ref().map(Clock::variables).unwrap_or_default();
         self.cluster.regions[member].start_with(&variables);
+    }
+
+    /// Starts a node whose wall clock is ahead of the others'. `library` is the path of libfaketime.
+    pub(crate) fn start_with_skew(&mut self, member: usize, library: &str, minutes: i64) {
+        let passed = self.clock.as_ref().map_or(0, |clock| clock.offset_minutes);
+        let offset = format!("{:+}m", minutes.saturating_add_unsigned(passed));
+        self.note(format!("faketime -f {offset} longshore-node --config {}/node.toml &", self.name(member)));
+        self.cluster.regions[member].start_with(&faketime::variables(library, &offset));
+    }
+
+    /// Gives a machine the settings of `member` and the `extra` ones, for its next start.
+    pub(crate) fn configure(&self, machine: usize, member: usize, extra: &[(&'static str, String)]) {
+        self.cluster.configure(machine, &[&self.settings[member][..], extra].concat());
+    }
+
+    /// Kills the node, and gives it another peer address.
+    pub(crate) fn change_address(&mut self, member: usize) {
+        self.kill(member);
+        let ports = Ports::reserve(1);
+        self.note(format!("# {} moves to {}", self.name(member), ports.address(0)));
+        self.cluster.regions[member].peer = ports.address(0);
+        self.ports.push(ports);
+        self.configure(member, member, &[]);
+    }
+
+    pub(crate) fn snapshot(&self, member: usize) -> Snapshot {
+        self.note(format!("# snapshot of {}", self.name(member)));
+        self.cluster.regions[member].snapshot()
+    }
+
+    /// Kills the node, and replaces a volume.
+    pub(crate) fn revert(&mut self, member: usize, snapshot: &Snapshot, volume: Volume) {
+        self.kill(member);
+        self.note(format!("# {} gets volumes from the snapshot: {volume:?}", self.name(member)));
+        self.cluster.regions[member].revert(snapshot, volume);
+    }
+
+    /// Leaves the spare machine empty, with its own settings.
+    pub(crate) fn release_spare(&mut self) {
+        self.wipe(self.spare());
+        self.configure(self.spare(), self.spare(), &[]);
+        remove(&self.cluster.directory().join("spare-home"));
     }
 
     pub(crate) fn kill(&mut self, member: usize) {

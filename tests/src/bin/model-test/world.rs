@@ -10,6 +10,7 @@ use tests::content::Random;
 use tests::layout::Member;
 use tokio::time::{Instant, sleep};
 
+use crate::accident::Accident;
 use crate::artifact::Artifact;
 use crate::model::{Metadata, Model, Stored};
 use crate::swarm::{Feature, Swarm};
@@ -45,6 +46,10 @@ pub(crate) enum Rule {
     Residency,
     Durability,
     Runbooks,
+    OldState,
+    MassDeletion,
+    Readiness,
+    Advice,
 }
 
 pub(crate) struct Violation {
@@ -105,6 +110,8 @@ pub(crate) struct World {
     pub(crate) backups: Vec<Archive>,
     /// A full export, followed by incremental ones.
     pub(crate) exports: Vec<Archive>,
+    /// The accidents that have happened.
+    pub(crate) accidents: Vec<Accident>,
     pub(crate) violations: Vec<Violation>,
     pub(crate) timeout: Duration,
 }
@@ -134,6 +141,7 @@ impl World {
             model: Model::default(),
             backups: Vec::new(),
             exports: Vec::new(),
+            accidents: Vec::new(),
             violations: Vec::new(),
             timeout,
         }
@@ -247,15 +255,17 @@ impl World {
     /// Waits until every running node answers with the cluster's current state.
     pub(crate) async fn await_quorum(&self) -> Step {
         for member in self.running() {
-            let request = tests::client::HttpRequest::new(http::Method::GET, "/v2/_catalog");
-            let registry = self.testbed.cluster.at(member);
-            let is_current = async || match registry.send(request.clone()).await {
-                Ok(response) if response.status.is_success() && !response.is_marked_stale() => Ok(()),
-                other => Err(format!("{} has no quorum: {other:?}", self.name(member))),
-            };
-            poll(WAIT_TIMEOUT, is_current).await.map_err(Stop::Inconclusive)?;
+            poll(WAIT_TIMEOUT, async || self.check_current(member).await).await.map_err(Stop::Inconclusive)?;
         }
         Ok(())
+    }
+
+    pub(crate) async fn check_current(&self, member: usize) -> Result<(), String> {
+        let request = tests::client::HttpRequest::new(http::Method::GET, "/v2/_catalog");
+        match self.testbed.cluster.at(member).send(request).await {
+            Ok(response) if response.status.is_success() && !response.is_marked_stale() => Ok(()),
+            other => Err(format!("{} has no quorum: {other:?}", self.name(member))),
+        }
     }
 
     pub(crate) fn stored(&self) -> Stored {

@@ -81,7 +81,13 @@ pub(super) async fn restore(world: &mut World) -> Step {
     restore_backup(world, backup, member, &wiped, has_keys).await
 }
 
-async fn restore_backup(world: &mut World, backup: Archive, member: usize, wiped: &[usize], has_keys: bool) -> Step {
+pub(super) async fn restore_backup(
+    world: &mut World,
+    backup: Archive,
+    member: usize,
+    wiped: &[usize],
+    has_keys: bool,
+) -> Step {
     let fault = |world: &mut World| {
         detach_all(world, &backup.members);
         wiped.iter().for_each(|member| world.testbed.wipe(*member));

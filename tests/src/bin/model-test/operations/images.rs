@@ -96,10 +96,7 @@ async fn upload(world: &mut World, member: usize, name: Name, artifact: Rc<Artif
             if is_forbidden {
                 world.violate(Rule::Inheritance, "an immutable tag cannot be moved", name.to_string());
             }
-            world.model.set_tag(&name, &artifact, step..=step);
-            world.model.owed.anywhere.extend(artifact.blobs());
-            world.model.owed.reachable.extend(artifact.blobs());
-            return;
+            return record_push(world, &name, &artifact);
         }
         Ok(Err(RegistryError::Unexpected(text))) if !is_forbidden && !world.model.may_exceed_quota(name.repository) => {
             world.violate(Rule::NoSurprise, "only its own policy refuses a push", text);
@@ -111,6 +108,14 @@ async fn upload(world: &mut World, member: usize, name: Name, artifact: Rc<Artif
         world.model.set_tag(&name, &artifact, 0..=step);
     }
     world.model.permitted.insert((name, Some(digest)));
+}
+
+/// Holds the cluster to an acknowledged push.
+pub(super) fn record_push(world: &mut World, name: &Name, artifact: &Rc<Artifact>) {
+    let model = &mut world.model;
+    model.set_tag(name, artifact, model.step..=model.step);
+    model.owed.anywhere.extend(artifact.blobs());
+    model.owed.reachable.extend(artifact.blobs());
 }
 
 pub(super) async fn delete(world: &mut World) -> Step {

@@ -17,7 +17,7 @@ use crate::world::{Rule, Scope, Step, Stop, World, poll, require};
 /// An operator stops waiting for a command after this time.
 pub(super) const OPERATOR_WAIT: Duration = Duration::from_secs(15);
 /// Every process has read the new time after this long.
-const CLOCK_DELAY: Duration = Duration::from_millis(2500);
+pub(super) const CLOCK_DELAY: Duration = Duration::from_millis(2500);
 
 /// Ends the run if a step of a documented procedure fails.
 pub(super) fn must_succeed(world: &mut World, output: Output) -> Step<Output> {
@@ -46,6 +46,10 @@ pub(super) async fn inject(world: &mut World, fault: impl FnOnce(&mut World)) {
 /// Starts a node, and waits until it listens.
 pub(super) async fn boot(world: &mut World, member: usize) -> Step {
     world.testbed.start(member);
+    await_listening(world, member).await
+}
+
+pub(super) async fn await_listening(world: &World, member: usize) -> Step {
     let registry = world.testbed.cluster.at(member);
     let probe = async || {
         let response = registry.send(HttpRequest::new(Method::GET, "/readyz")).await;
@@ -188,7 +192,7 @@ async fn cancel_leave(world: &World, entry: usize, region: &str, scope: &Scope) 
 }
 
 /// Picks a node that the quorum can spare, and remembers its id for a replacement.
-async fn pick_expendable(world: &mut World) -> Step<usize> {
+pub(super) async fn pick_expendable(world: &mut World) -> Step<usize> {
     require(world.running().len() >= 3)?;
     let member = world.pick(world.running())?;
     let mut down = world.members_in(&[Stopped, Wiped]);

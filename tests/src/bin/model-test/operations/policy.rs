@@ -87,7 +87,7 @@ async fn set(world: &mut World, settings: &[(&'static str, &str)]) -> Step {
     change(world, &format!("policy set '{prefix}' {}", flags.join(" ")), update).await
 }
 
-async fn change(world: &mut World, command: &str, update: impl FnOnce(&mut Policies)) -> Step {
+pub(super) async fn change(world: &mut World, command: &str, update: impl FnOnce(&mut Policies)) -> Step {
     let preview = preview(world, command).await?;
     if !world.command(command).await?.is_ok() {
         return Ok(());
