@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use consensus::ReadConsistency;
-use domain::event::Kind;
+use domain::event::{Kind, Watermark};
 use domain::path::Resource;
 use domain::query::Query;
 use domain::{RepositoryName, Revision};
@@ -82,9 +82,10 @@ async fn respond(shared: &Arc<HttpState>, parts: Parts, client: &auth::Client) -
         Some(Consistency::Strict) => ReadConsistency::Linearizable,
         Some(Consistency::Local) => ReadConsistency::Local,
     };
+    let seen = query.get("seen").map(str::parse::<Watermark>).transpose().map_err(ApiError::unsupported)?;
     if query.get("site").is_some() {
         let (page, site) = site_feed::poll(shared, &parts, &query, client, consistency, clock::now() + wait).await?;
-        return json_response(shared, &page, Some(site));
+        return json_response(shared, &page, seen, Some(site));
     }
     let (start, prefix) = (parse_start(&parts, &query)?, query.get("prefix").unwrap_or_default().to_owned());
     let reader = FeedReader { shared: shared.clone(), parts, kinds, prefix };
@@ -96,7 +97,7 @@ async fn respond(shared: &Arc<HttpState>, parts: Parts, client: &auth::Client) -
     if page.notices.is_empty() {
         page = reader.next_page(page, clock::now() + wait).await?;
     }
-    json_response(shared, &page, None)
+    json_response(shared, &page, seen, None)
 }
 
 fn response_for(shared: &HttpState, page: &Page) -> Builder {
@@ -104,9 +105,13 @@ fn response_for(shared: &HttpState, page: &Page) -> Builder {
     headers::with_as_of(Response::builder(), as_of, &shared.registry.region()).header(header::CACHE_CONTROL, "no-store")
 }
 
-fn json_response(shared: &HttpState, page: &Page, site: Option<Value>) -> HttpResult {
+fn json_response(shared: &HttpState, page: &Page, seen: Option<Watermark>, site: Option<Value>) -> HttpResult {
     let events: Vec<_> = page.notices.iter().map(|notice| notice.to_json(shared.feed.cluster())).collect();
     let mut body = json!({ "events": events, "next": page.next, "more": page.has_more });
+    if let Some(seen) = seen {
+        body["newest"] = shared.feed.watermark().map_err(ApiError::unavailable)?.to_string().into();
+        body["lost"] = shared.feed.has_lost(seen).map_err(ApiError::unavailable)?.into();
+    }
     if let Some(site) = site {
         body["site"] = site;
     }

@@ -1,5 +1,6 @@
 //! Pushes, pulls and deletions, and their limits.
 
+mod abandoned_uploads;
 mod bounded_memory;
 mod large_clients;
 mod listeners;

@@ -6,6 +6,7 @@ mod cold_blobs;
 mod edge_sites;
 mod import;
 mod mirror_names;
+mod outdated_sender;
 mod pull_through;
 mod push_replication;
 mod registry_profiles;

@@ -71,7 +71,7 @@ pub(crate) enum ImportCommand {
     /// Stop copying until `import resume`
     #[command(after_help = "Examples:\n  cluster-cli import pause old")]
     Pause(Named),
-    /// Continue a paused import where it stopped
+    /// Continue a paused import, or apply the deletions and tag moves that a running one withholds
     #[command(after_help = "Examples:\n  cluster-cli import resume old")]
     Resume {
         #[command(flatten)]
@@ -161,7 +161,7 @@ pub(crate) struct ImportStart {
     /// Delete imported tags that the source no longer has, and the images that no tag needs any more
     #[arg(long)]
     prune: bool,
-    /// Largest share of the imported tags that one pass may delete. Default: 25
+    /// Largest share of the imported tags that may be deleted within a day. Default: 25
     #[arg(long, value_name = "PERCENT", requires = "prune", value_parser = clap::value_parser!(u32).range(1..=100))]
     prune_max: Option<u32>,
     /// Also move tags that existed before the import started

@@ -1,5 +1,7 @@
 //! A one-node site that follows a central registry.
 
+mod accidents;
+
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use tests::client::HttpRequest;
@@ -35,7 +37,12 @@ impl Fleet {
     /// The site starts to follow before the central registry has any image.
     async fn start() -> Fleet {
         let central = Cluster::start(1, Options { login: true, ..Options::default() }).await;
-        let site = Cluster::start(1, Options { allowed: vec!["import_failed"], ..Options::default() }).await;
+        Fleet::follow(central, "--follow --prune --prune-max 70").await
+    }
+
+    async fn follow(central: Cluster, flags: &str) -> Fleet {
+        let allowed = vec!["import_failed", "source_went_backwards"];
+        let site = Cluster::start(1, Options { allowed, ..Options::default() }).await;
         let link = Proxy::listen().await.expect("a loopback port is free");
         link.set_target(central.regions[0].http.to_string());
         let secret = site.directory().join("secret");
@@ -43,7 +50,7 @@ impl Fleet {
         cli(&central).run("grant ship pull fleet").await;
         let source = format!("--from http://{} --allow-http --allow-network 127.0.0.1", link.address());
         let login = format!("--username ship --password-file {}", secret.display());
-        cli(&site).run(&format!("import start central {source} {login} --follow --prune --prune-max 70 --wait")).await;
+        cli(&site).run(&format!("import start central {source} {login} {flags} --wait")).await;
         Fleet { central, site, link }
     }
 

@@ -183,6 +183,34 @@ impl FromStr for Position {
     }
 }
 
+/// `REVISION/NUMBER[@TIME]`: an event that a reader has seen. A cluster that returns to a snapshot uses the same
+/// positions again, but at other times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Watermark {
+    pub position: Position,
+    /// Unknown if the event had expired, or if an older release reported it.
+    pub at_ms: Option<u64>,
+}
+
+impl std::fmt::Display for Watermark {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.position)?;
+        self.at_ms.map_or(Ok(()), |at_ms| write!(f, "@{at_ms}"))
+    }
+}
+
+impl FromStr for Watermark {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Watermark, String> {
+        let Some((position, time)) = text.split_once('@') else {
+            return Ok(Watermark { position: text.parse()?, at_ms: None });
+        };
+        let invalid = |_| format!("invalid event time `{time:.100}`: expected Unix time in milliseconds");
+        Ok(Watermark { position: position.parse()?, at_ms: Some(time.parse().map_err(invalid)?) })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

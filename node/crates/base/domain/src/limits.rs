@@ -38,6 +38,8 @@ pub const HASH_CHUNK_BYTES: usize = 1024 * 1024;
 pub const UPLOADS_OPEN_MAX: usize = 1024;
 /// How long an idle upload session keeps its slot when all slots are in use.
 pub const UPLOAD_IDLE_MS: u64 = 300_000;
+/// An upload that has been idle for this long is evicted if another needs its disk space or its part of a quota.
+pub const UPLOAD_ABANDONED_MS: u64 = 30_000;
 /// Bytes of a request that can wait in socket buffers after the client has sent its last byte and started its response
 /// timer: the defaults of Linux allow 4 MiB at the sender and 6 MiB at the receiver.
 pub const SOCKET_BUFFER_BYTES: u64 = 10 * 1024 * 1024;

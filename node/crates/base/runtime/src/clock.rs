@@ -27,6 +27,17 @@ pub fn wall_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// True if a stored wall time is further ahead of `now_ms` than synchronized clocks differ, so one clock was wrong.
+pub fn is_future(stored_ms: u64, now_ms: u64) -> bool {
+    const SKEW_MS_MAX: u64 = 5_000;
+    stored_ms > now_ms.saturating_add(SKEW_MS_MAX)
+}
+
+/// The age of a stored wall time. A time in the future counts as infinitely old, so that it delays no work.
+pub fn age_ms(stored_ms: u64, now_ms: u64) -> u64 {
+    if is_future(stored_ms, now_ms) { u64::MAX } else { now_ms.saturating_sub(stored_ms) }
+}
+
 /// Whole milliseconds since `start`, for log fields.
 pub fn elapsed_ms(start: Instant) -> u64 {
     u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX)

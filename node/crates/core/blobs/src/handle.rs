@@ -2,6 +2,7 @@
 
 mod leftovers;
 mod transfers;
+pub(crate) mod watermark;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -18,8 +19,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::disk::{DiskMonitor, Reclaimable, ReplicaEntry, if_exists};
 use crate::hash::ChunkHashes;
 pub use crate::model::{
-    BodyFault, BucketSection, ByteStream, CachedBlob, CommittedBlob, DiskSpace, DownloadKey, LoadError, OpenUpload,
-    PartialDownload, ReadError, ReplicaDescriptor, SessionKey, SessionStatus, TenantId, UploadError, Uploader,
+    BodyFault, BucketSection, ByteStream, CachedBlob, CommittedBlob, DiskSpace, DownloadKey, IdleUpload, LoadError,
+    OpenUpload, PartialDownload, ReadError, ReplicaDescriptor, SectionContents, SessionKey, SessionStatus, TenantId,
+    UploadError, Uploader,
 };
 pub use crate::pins::{Pin, RemovalClaim};
 use crate::read::{Audience, Queue, Readers};
@@ -142,6 +144,18 @@ impl Handle {
         self.0.store.threads.stalled_for()
     }
 
+    /// Keeps [`Handle::disk_fault`] current. Never returns.
+    #[boxed]
+    pub async fn probe_disk(&self) {
+        let Store { disk, layout, .. } = &*self.0.store;
+        disk.probe.run(layout.store_file(), self.store().to_string(), layout.staging()).await;
+    }
+
+    /// What is wrong with the local disk. With a bucket, that disk holds only uploads and caches.
+    pub fn disk_fault(&self) -> Option<crate::VolumeFault> {
+        self.0.store.disk.probe.fault()
+    }
+
     /// True if the replicas take space on the disk that [`Handle::space`] measures.
     pub fn is_on_disk(&self) -> bool {
         self.0.store.bucket.is_none()
@@ -235,6 +249,15 @@ impl Handle {
     /// The tenant that opened a session. Unknown after a restart.
     pub fn upload_tenant(&self, session: SessionKey) -> TenantId {
         upload::tenant(&self.0.uploads, session)
+    }
+    /// Lets [`Handle::idle_uploads`] include the sessions of an earlier run.
+    #[boxed]
+    pub async fn measure_uploads(&self) {
+        upload::measure(&self.0.uploads).await;
+    }
+    /// Longest idle first. Does no I/O.
+    pub fn idle_uploads(&self) -> Vec<IdleUpload> {
+        self.0.uploads.sessions.idle_uploads()
     }
     #[boxed]
     pub async fn upload_status(&self, session: SessionKey) -> Result<SessionStatus, UploadError> {

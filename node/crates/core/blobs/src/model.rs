@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use domain::fair_share::Client;
 use domain::limits::BLOB_BYTES_MAX;
-use domain::{Blake3Root, Digest, MemberId, ReplicaId, RepositoryName};
+use domain::{Blake3Root, Digest, MemberId, ReplicaId, RepositoryName, StoreId};
 use futures_util::Stream;
 
 /// A streamed body.
@@ -74,6 +74,17 @@ pub struct OpenUpload {
     pub idle: Duration,
 }
 
+/// An unfinished upload that has data, and no running request.
+#[derive(Clone, Debug)]
+pub struct IdleUpload {
+    pub session: SessionKey,
+    pub repository: RepositoryName,
+    pub bytes: u64,
+    /// Less than `bytes` if a bucket has the rest.
+    pub disk_bytes: u64,
+    pub last_used: runtime::clock::Instant,
+}
+
 /// A replica that is durable in the store, but not yet recorded in the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommittedBlob {
@@ -102,6 +113,15 @@ pub enum BucketSection {
     Top,
     /// The store of a member that joined the bucket later.
     Member(MemberId),
+}
+
+/// Where a store in a shared bucket has blobs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SectionContents {
+    pub store: StoreId,
+    pub creator: MemberId,
+    /// Key prefixes, from the root of the bucket.
+    pub directories: Vec<String>,
 }
 
 /// A blob in the pull cache.

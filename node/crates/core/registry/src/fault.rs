@@ -121,7 +121,11 @@ fn describe_scope(prefix: &str) -> String {
 
 fn grace_note(resource: QuotaResource) -> &'static str {
     match resource {
-        QuotaResource::Bytes | QuotaResource::Repositories => {
+        QuotaResource::Bytes => {
+            "; unfinished uploads count, and layers of deleted images count until the grace period of garbage \
+             collection ends"
+        }
+        QuotaResource::Repositories => {
             "; layers of deleted images count until the grace period of garbage collection ends"
         }
         QuotaResource::Manifests | QuotaResource::Tags => "",

@@ -72,6 +72,10 @@ impl Uploads {
         tasks.spawn(TaskKind::Worker, "pins", local.clone().run_pin_cleanup(tasks.token()));
         let pacing = tasks.token().run_until_cancelled_owned(local.pacer.clone().run());
         tasks.spawn(TaskKind::Worker, "pacing", async { pacing.await.unwrap_or_default() });
+
+        let store = blobs.clone();
+        let measuring = tasks.token().run_until_cancelled_owned(async move { store.measure_uploads().await });
+        tasks.spawn(TaskKind::Transfer, "measure uploads", async { measuring.await.unwrap_or_default() });
         let (id_signer, owner_activity) = Default::default();
         Uploads { metadata, blobs, replication, local, requests, id_signer, owner_wait_max, owner_activity }
     }
@@ -124,6 +128,9 @@ impl Uploads {
         }
         if self.metadata.writes.claim().is_none() {
             return refuse("its blob store is not open yet");
+        }
+        if let Some(fault) = self.blobs.disk_fault().filter(blobs::VolumeFault::refuses_uploads) {
+            return refuse(&format!("its blob disk {fault}"));
         }
         if !self.wait_for_quorum().await {
             return refuse(&self.metadata.reads.no_quorum_reason());

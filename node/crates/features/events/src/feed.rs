@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use boxed::boxed;
 use consensus::{ReadConsistency, ReadError, WatchTopic};
-use domain::event::Position;
+use domain::event::{Position, Watermark};
 use domain::{ClusterId, Revision};
 use state::view::{self, Freshness};
 use tokio::sync::Semaphore;
@@ -77,6 +77,12 @@ pub(crate) fn resume_position(incarnation: u32, position: Position, recoveries: 
     next.map_or(position, |(_, recovered_at)| position.min(Position::before(*recovered_at)))
 }
 
+/// `None` if the log has no event at `position`.
+fn event_time_ms(view: &state::View, position: Position) -> Result<Option<u64>, view::Error> {
+    let event = view.events(position.previous(), 1)?.pop();
+    Ok(event.filter(|event| event.position == position).map(|event| event.origin.at_ms))
+}
+
 impl Feed {
     pub fn new(reads: consensus::Reads) -> Feed {
         Feed { reads, read_permits: Arc::new(Semaphore::new(1)) }
@@ -115,6 +121,24 @@ impl Feed {
         let end = notices.last().map_or(after, Notice::position);
         let next = notice::id(cluster, incarnation, end);
         Ok(Page { notices, next, has_more: end < log.newest, revision, freshness, end, incarnation })
+    }
+
+    /// The newest event in the local state.
+    pub fn watermark(&self) -> Result<Watermark, view::Error> {
+        let view = self.reads.local_view()?;
+        let position = view.event_log()?.newest;
+        Ok(Watermark { position, at_ms: event_time_ms(&view, position)? })
+    }
+
+    /// True if the local state lacks an event that a reader has seen, although it has not expired.
+    pub fn has_lost(&self, seen: Watermark) -> Result<bool, view::Error> {
+        let view = self.reads.local_view()?;
+        // A cursor with the number 0 is between two events.
+        if seen.position.number == 0 || seen.position <= view.event_log()?.dropped {
+            return Ok(false);
+        }
+        let at_ms = event_time_ms(&view, seen.position)?;
+        Ok(at_ms.is_none() || (seen.at_ms.is_some() && seen.at_ms != at_ms))
     }
 
     /// Continues after `page`, and skips the events up to `position`.

@@ -14,6 +14,7 @@ use upstream::{Error, ErrorKind, FeedEvent, FeedPage, FeedPoll};
 use crate::backlog::{Backlog, Change, Item, SharedBacklog};
 use crate::job::{FALLBACK_INTERVAL, Job};
 use crate::progress::{FeedState, FeedStatus};
+use crate::safeguards::Safeguards;
 use crate::services::Services;
 
 /// Below the minute after which many proxies close an idle request.
@@ -29,13 +30,18 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 const STABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// Runs until it is dropped.
-pub(crate) async fn follow(services: &Services, job: &Job, backlog: &SharedBacklog) -> Infallible {
+pub(crate) async fn follow(
+    services: &Services,
+    job: &Job,
+    backlog: &SharedBacklog,
+    safeguards: &Safeguards,
+) -> Infallible {
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     // The first poll, and the one after a failure, only test the connection.
     let mut wait = Duration::ZERO;
     loop {
         let started = clock::now();
-        let poll = next_poll(job, &backlog.borrow(), wait);
+        let poll = FeedPoll { seen: safeguards.seen(), ..next_poll(job, &backlog.borrow(), wait) };
         let result = tokio::select! {
             biased;
             result = Box::pin(send(services, job, &poll)) => result,
@@ -45,7 +51,12 @@ pub(crate) async fn follow(services: &Services, job: &Job, backlog: &SharedBackl
             backoff.reset();
         }
         let next_start = match result {
-            Ok(page) => {
+            Ok(mut page) => {
+                safeguards.observe(page.history.take());
+                if safeguards.rollback().is_some() {
+                    // The worker ends with its next report, and its successor starts with a new cursor.
+                    return std::future::pending().await;
+                }
                 let is_unchanged = !wait.is_zero() && poll.after.as_ref() == Some(&page.next);
                 backlog.send_modify(|backlog| receive(job, backlog, page));
                 wait = WAIT;
@@ -90,6 +101,7 @@ fn next_poll(job: &Job, backlog: &Backlog, wait: Duration) -> FeedPoll {
         state: backlog.site_state(),
         after: backlog.received().cloned(),
         applied: backlog.applied().map(str::to_owned),
+        seen: None,
         wait,
     }
 }
@@ -125,7 +137,7 @@ fn state_after(error: &Error, has_cursor: bool) -> FeedState {
 }
 
 fn receive(job: &Job, backlog: &mut Backlog, page: FeedPage) {
-    let FeedPage { events, next, needs_full_sync, unlisted_reason } = page;
+    let FeedPage { events, next, needs_full_sync, unlisted_reason, history: _ } = page;
     let contact_ms = clock::wall_ms();
     backlog.status = FeedStatus { state: FeedState::Connected, error: String::new(), unlisted_reason, contact_ms };
     if needs_full_sync {
@@ -176,7 +188,7 @@ mod tests {
 
     fn page(events: Vec<FeedEvent>, needs_full_sync: bool) -> FeedPage {
         let next = FeedCursor { id: "1".to_owned(), epoch: String::new() };
-        FeedPage { events, next, needs_full_sync, unlisted_reason: String::new() }
+        FeedPage { events, next, needs_full_sync, unlisted_reason: String::new(), history: None }
     }
 
     #[test]

@@ -72,7 +72,33 @@ impl Job {
 
     /// True if a following job lacks something that only another pass brings.
     pub(crate) fn has_failures(&self) -> bool {
-        self.progress.counts.failed > 0 || !self.progress.feed.pass_error.is_empty()
+        self.progress.counts.failed > 0 || !self.progress.feed.pass_error.is_empty() || self.rollback().is_some()
+    }
+
+    /// Why the source has gone backwards, unless an operator has accepted that. Meanwhile the job only adds content.
+    pub(crate) fn rollback(&self) -> Option<&str> {
+        let rollback = self.progress.rollback.as_ref().filter(|_| !self.is_finished())?;
+        (rollback.generation >= self.settings.confirmed_generation).then_some(rollback.reason.as_str())
+    }
+
+    /// True from `import resume` to the end of the next pass, which prunes without a limit.
+    pub(crate) fn is_pruning_confirmed(&self) -> bool {
+        self.progress.served.generation < self.settings.confirmed_generation
+    }
+
+    /// How to release what the job withholds.
+    pub(crate) fn resume_advice(&self) -> String {
+        let command = format!("cluster-cli import resume {}", self.row.name);
+        format!("`{command} --dry-run` lists the changes, and `{command}` applies them")
+    }
+
+    pub(crate) fn rollback_warning(&self) -> Option<String> {
+        Some(format!(
+            "the source has gone backwards ({}), so deletions and tag moves are paused, and only new tags are copied; \
+             this registry may have the only copy of newer images, so push those to the source first; {}",
+            self.rollback()?,
+            self.resume_advice()
+        ))
     }
 
     /// The Unix time at which a following job compares the whole source again.
@@ -164,5 +190,14 @@ mod tests {
         assert_eq!(job.due_ms(), Some(9000));
         job.row.passes_requested += 1;
         assert_eq!(job.due_ms(), Some(0));
+    }
+
+    #[test]
+    fn times_in_the_future_delay_no_pass() {
+        let mut job = Job::default();
+        job.progress.ended_ms = 900_000_000;
+        job.progress.retry_ms = 900_001_000;
+        job.progress.forget_future_times(100_000_000);
+        assert!(job.next_full_pass_ms().max(job.progress.retry_ms) <= 100_000_000);
     }
 }

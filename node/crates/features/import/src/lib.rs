@@ -10,6 +10,7 @@
 //! pass, feed             one walk over the source, which copies, plans or verifies; polls of the source's events
 //! services, backlog      the handles to the rest of the node; the events that are not applied yet
 //! job, tally             a decoded row and the work that is due; the counts and problems of a pass
+//! safeguards             the source's newest known event, and the budget for pruning
 //! settings, progress     the stored encodings
 //! failure                which errors are retried
 //! source, bandwidth      the kinds of sources; rate limits of downloads
@@ -24,6 +25,7 @@ mod handle;
 mod job;
 mod pass;
 mod progress;
+mod safeguards;
 mod scheduler;
 mod services;
 mod settings;

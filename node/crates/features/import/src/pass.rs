@@ -15,6 +15,7 @@ mod prune;
 mod ranking;
 mod referrers;
 mod refill;
+mod rollback;
 mod throttle;
 
 use std::collections::BTreeMap;
@@ -41,6 +42,7 @@ use crate::bandwidth::{Bandwidth, NodeBandwidth};
 use crate::failure::{Failure, RetryBudget};
 use crate::job::Job;
 use crate::progress::Position;
+use crate::safeguards::Safeguards;
 use crate::services::Services;
 use crate::settings::{Check, Replay};
 use crate::source::{Listing, Source, SourceKind};
@@ -77,6 +79,7 @@ pub(crate) struct Pass {
     transfers: blob::Transfers,
     bandwidth: Arc<Bandwidth>,
     pruning: Mutex<prune::Pruning>,
+    safeguards: Safeguards,
     throttle: Throttle,
     referrer_failures: Mutex<ReferrerFailures>,
     /// The newer exports that a restore has loaded already. Read when the pass starts.
@@ -115,12 +118,24 @@ fn problem_kind(mode: Mode, failure: &Failure) -> ProblemKind {
 }
 
 impl Pass {
+    /// A dry run, which needs no worker.
+    pub(crate) fn plan(
+        services: Arc<Services>,
+        job: Job,
+        source: Arc<dyn Source>,
+        tally: Arc<Mutex<Tally>>,
+    ) -> Arc<Pass> {
+        let safeguards = Safeguards::new(&job.progress);
+        Pass::new(services, job, source, Mode::Plan, tally, safeguards)
+    }
+
     pub(crate) fn new(
         services: Arc<Services>,
         job: Job,
         source: Arc<dyn Source>,
         mode: Mode,
         tally: Arc<Mutex<Tally>>,
+        safeguards: Safeguards,
     ) -> Arc<Pass> {
         let transfers = blob::Transfers::new(job.settings.options.concurrency());
         let is_remote = source.kind() == SourceKind::Registry;
@@ -140,6 +155,7 @@ impl Pass {
             transfers,
             bandwidth,
             pruning: Mutex::default(),
+            safeguards,
             throttle: Throttle::default(),
             referrer_failures: Mutex::default(),
             newer: OnceLock::new(),
@@ -156,10 +172,12 @@ impl Pass {
             self.newer.get_or_init(|| newer.into_iter().map(|(_, replay)| replay).collect());
             if self.mode == Mode::Copy && self.source.is_delta() && !is_restoring {
                 let (services, job, source) = (self.services.clone(), self.job.clone(), self.source.clone());
-                Pass::new(services, job, source, Mode::Plan, Arc::default()).run().await?;
+                Pass::plan(services, job, source, Arc::default()).run().await?;
             }
             let mut listed = self.list().await?;
+            self.check_history().await?;
             self.visit_all(&mut listed).await?;
+            self.check_history().await?;
             self.handle_removed_tags(&listed).await?;
             if is_restoring && self.mode == Mode::Copy {
                 Box::pin(self.rank_tags(&mut listed)).await?;

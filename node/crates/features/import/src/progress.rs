@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
+use runtime::clock;
 use serde::{Deserialize, Serialize};
-use upstream::FeedCursor;
+use upstream::{FeedCursor, HistoryMark};
 
 /// The rate is averaged over this period.
 const RATE_WINDOW_MS: u64 = 30_000;
@@ -63,6 +64,48 @@ pub(crate) struct Progress {
     /// The job has done without the partial downloads that were last tried before this Unix time.
     pub(crate) downloads_needed_since_ms: u64,
     pub(crate) feed: FeedProgress,
+    /// The newest known event of a source that is a Longshore cluster.
+    pub(crate) seen: Option<HistoryMark>,
+    pub(crate) rollback: Option<Rollback>,
+    /// An encoded [`domain::deletion_budget::DeletionBudget`].
+    pub(crate) prune_budget: String,
+    /// The last complete pass, or later work, has counted something in [`Counts::withheld`].
+    pub(crate) has_withheld: bool,
+}
+
+/// The source has gone backwards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Rollback {
+    pub(crate) reason: String,
+    /// The generation of the settings at that time.
+    pub(crate) generation: u64,
+}
+
+impl Progress {
+    /// Discards what refers to the source's former history, and requests a new pass.
+    pub(crate) fn record_rollback(&mut self, rollback: Rollback) {
+        self.rollback = Some(rollback);
+        self.seen = None;
+        self.feed = FeedProgress::default();
+        self.serving = None;
+        self.served.syncs = 0;
+    }
+
+    pub(crate) fn has_future_times(&self, now_ms: u64) -> bool {
+        clock::is_future(self.updated_ms.max(self.ended_ms), now_ms)
+    }
+
+    /// Makes everything due that was scheduled while a clock was ahead.
+    pub(crate) fn forget_future_times(&mut self, now_ms: u64) {
+        if self.has_future_times(now_ms) {
+            self.updated_ms = now_ms;
+            self.started_ms = self.started_ms.min(now_ms);
+            self.ended_ms = 0;
+            self.retry_ms = 0;
+            self.downloads_needed_since_ms = 0;
+            self.feed.retry_now(now_ms);
+        }
+    }
 }
 
 /// The progress of a job that follows its source.
@@ -188,6 +231,8 @@ pub(crate) struct Counts {
     pub(crate) bytes: u64,
     pub(crate) pruned: u64,
     pub(crate) manifests_pruned: u64,
+    /// Deletions and tag moves that wait for `import resume`.
+    pub(crate) withheld: u64,
     pub(crate) failed: u64,
     pub(crate) conflicts: u64,
     pub(crate) differences: u64,

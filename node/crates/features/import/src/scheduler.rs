@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use domain::Revision;
+use domain::{NodeId, Revision};
 use remotes::supervisor::{self, TICK, Workers};
 use runtime::clock::{self, Instant};
 use state::rows::Region;
@@ -30,6 +30,16 @@ const TURN: Duration = Duration::from_secs(2);
 fn claim_delay(turns: usize, has_other_worker: bool) -> Duration {
     let head_start = TURN.saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX));
     if has_other_worker { SILENCE_MAX + head_start } else { head_start }
+}
+
+/// A job whose stored times are in the future is due. Other nodes than its last owner wait for a while, or two nodes
+/// whose clocks differ would alternate without a pause.
+fn delay_if_due(job: &Job, node: NodeId, now_ms: u64) -> Option<Duration> {
+    if job.due_ms()? <= now_ms {
+        return Some(Duration::ZERO);
+    }
+    let delay_ms = if job.row.claim.owner == Some(node) { 0 } else { job.settings.options.every_ms.min(60_000) };
+    job.progress.has_future_times(now_ms).then_some(Duration::from_millis(delay_ms))
 }
 
 /// A restored copy of a site must not report in its name.
@@ -63,18 +73,20 @@ impl supervisor::Scheduler for Scheduler {
         if self.services.reads.quorum().is_leader {
             self.report_pauses(jobs, workers);
         }
-        for job in jobs.iter().filter(|job| job.due_ms().is_some_and(|due_ms| due_ms <= clock::wall_ms())) {
+        let node = self.services.reads.identity().node;
+        for job in jobs {
+            let Some(clock_delay) = delay_if_due(job, node, clock::wall_ms()) else { continue };
             let (name, activity) = (&job.row.name, (job.row.claim.fence, job.progress.heartbeat));
             if workers.is_running(name) {
                 continue;
             }
             let since = before.get(name).filter(|(seen, _)| *seen == activity).map_or_else(clock::now, |seen| seen.1);
             self.observed.insert(name.clone(), (activity, since));
-            let has_other_worker = job.has_worker() && job.row.claim.owner != Some(self.services.reads.identity().node);
+            let has_other_worker = job.has_worker() && job.row.claim.owner != Some(node);
             let Ok(Some(turns)) = self.turns(job, has_other_worker) else { continue };
             let busy = jobs.iter().filter(|job| !job.settings.options.follow && workers.is_running(&job.row.name));
             let has_capacity = job.settings.options.follow || busy.count() < WORKERS_MAX;
-            if since.elapsed() >= claim_delay(turns, has_other_worker) && has_capacity {
+            if since.elapsed() >= clock_delay + claim_delay(turns, has_other_worker) && has_capacity {
                 let work = worker::run(self.services.clone(), job.row.clone());
                 workers.start(name.clone(), async move {
                     if let Err(error) = work.await {

@@ -54,11 +54,17 @@ impl Services {
         } else {
             Catalog::Registry
         };
-        Ok(Arc::new(RegistrySource::new(self.client(&job.row)?, catalog, options.follow)))
+        let client = self.client(&job.row)?;
+        let client = if options.needs_current_source() { client.refuse_stale_reads() } else { client };
+        Ok(Arc::new(RegistrySource::new(client, catalog, options.follow)))
     }
 
     pub(crate) fn client(&self, job: &ImportJob) -> Result<upstream::Client, upstream::Error> {
         self.remotes.client(&RemoteKind::Import.sealing_context(&job.name), &job.remote)
+    }
+
+    pub(crate) fn cluster_time_ms(&self) -> Result<u64, Error> {
+        Ok(self.reads.local_view()?.meta()?.map_or(0, |meta| meta.cluster_time_ms))
     }
 
     pub(crate) async fn propose(&self, origin: Origin, change: RemoteChange) -> Result<Revision, ProposeError> {

@@ -41,6 +41,8 @@ pub(crate) struct Settings {
     pub(crate) default_site: String,
     /// Counts the changes that need a new pass.
     pub(crate) generation: u64,
+    /// The generation in which `import resume` last accepted the state of the source.
+    pub(crate) confirmed_generation: u64,
     /// Counts the requests for `verify` and `finish`.
     pub(crate) checks: u64,
     /// The latest of them.
@@ -251,6 +253,11 @@ impl Options {
     /// True if the job keeps running, as opposed to a one-time copy.
     pub(crate) fn is_mirror(&self) -> bool {
         self.follow || self.every_ms > 0
+    }
+
+    /// True if an outdated source could make the job delete images, or move tags back while no operator watches.
+    pub(crate) fn needs_current_source(&self) -> bool {
+        self.is_mirror() || self.prune
     }
 
     /// Names an option that a node of the previous release would ignore.

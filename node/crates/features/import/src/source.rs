@@ -14,6 +14,7 @@ use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
+use upstream::{HistoryCheck, HistoryMark};
 
 /// Maximum repositories in a source.
 pub const REPOSITORIES_MAX: usize = 100_000;
@@ -127,6 +128,11 @@ pub trait Source: Send + Sync {
     /// Fails if the whole source is down, which tells an outage from a broken image.
     fn ping(&self) -> Reply<'_, ()> {
         Box::pin(async { Ok(()) })
+    }
+
+    /// `None` unless the source is a Longshore cluster whose event feed can be read.
+    fn check_history(&self, _seen: Option<HistoryMark>) -> Reply<'_, Option<HistoryCheck>> {
+        Box::pin(async { Ok(None) })
     }
 
     fn repositories(&self) -> Listing<'_>;

@@ -21,6 +21,7 @@ pub(crate) fn describe(view: &View, job: &Job, with_problems: bool) -> Result<Im
     let differences = list(&[ProblemKind::Difference, ProblemKind::Extra])?;
     let unavailable = list(&[ProblemKind::VerifiedUnavailable])?;
     let unchecked = list(&[ProblemKind::Unchecked])?;
+    let error = Some(last_error(job).to_owned()).filter(|error| !error.is_empty());
     Ok(ImportStatus {
         name: row.name.clone(),
         remote: Some(remotes::summary(&row.remote)),
@@ -37,7 +38,8 @@ pub(crate) fn describe(view: &View, job: &Job, with_problems: bool) -> Result<Im
         last_pass_ms: progress.completed_ms,
         next_pass_ms: next_pass_ms(job),
         untagged_visible: settings.kind.lists_untagged(),
-        last_error: last_error(job).to_owned(),
+        last_error: job.rollback_warning().into_iter().chain(error).collect::<Vec<_>>().join("; also: "),
+        source_went_backwards: job.rollback().is_some(),
         waiting: if job.has_worker() { progress.waiting.clone() } else { String::new() },
         problems: list(ProblemKind::OF_PASS)?,
         notices: feed_notice(job).into_iter().chain(progress.notices.clone()).collect(),
@@ -113,7 +115,7 @@ fn state(job: &Job) -> &'static str {
         Some(Check::Finish | Check::ForceFinish) => "finishing",
         Some(Check::Verify) if !job.has_open_pass() => "verifying",
         _ if is_busy(job) && !job.has_worker() && job.has_new_request() => "pending",
-        _ if !last_error(job).is_empty() => "failing",
+        _ if !last_error(job).is_empty() || job.rollback().is_some() => "failing",
         _ if !is_busy(job) && feed(job).is_some_and(|feed| feed.status.state == FeedState::Connected) => "following",
         _ if !is_busy(job) => "copied",
         _ if job.progress.stage == Stage::Copying && job.progress.counts.is_listed => "copying",

@@ -141,6 +141,10 @@ impl Tally {
         self.last_differences.contains_key(&ProblemKind::Difference.key(repository, reference))
     }
 
+    pub(crate) fn is_listed(&self, kind: ProblemKind, repository: &str, reference: &str) -> bool {
+        self.problems.contains_key(&kind.key(repository, reference))
+    }
+
     /// The references in a repository that have failed or are in conflict.
     pub(crate) fn unsettled(&self, repository: &str) -> Vec<String> {
         let mut references = Vec::new();

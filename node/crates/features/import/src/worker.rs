@@ -18,7 +18,8 @@ use crate::bandwidth;
 use crate::failure::{Failure, backoff};
 use crate::job::{Job, encode};
 use crate::pass::{Mode, Pass};
-use crate::progress::{Counts, PassRequest, Rate, RateMeter, Sample, Stage, Verification};
+use crate::progress::{Counts, PassRequest, Rate, RateMeter, Rollback, Sample, Stage, Verification};
+use crate::safeguards::Safeguards;
 use crate::services::Services;
 use crate::settings::Check;
 use crate::source::SourceKind;
@@ -40,6 +41,7 @@ struct Worker {
     summary: Option<PassSummary>,
     /// Set while the worker follows the source's feed.
     backlog: Option<SharedBacklog>,
+    safeguards: Safeguards,
 }
 
 enum Work {
@@ -60,7 +62,9 @@ pub(crate) async fn run(services: Arc<Services>, seen: ImportJob) -> Result<(), 
     let is_claimed = |row: &ImportJob| row.claim.fence == fence && row.phase != ImportPhase::Finished;
     let Some(row) = row.filter(is_claimed) else { return Ok(()) };
     let job = Job::decode(row)?;
-    let worker = Worker { services: services.clone(), job, unreported: Vec::new(), summary: None, backlog: None };
+    let safeguards = Safeguards::new(&job.progress);
+    let worker =
+        Worker { services: services.clone(), job, unreported: Vec::new(), summary: None, backlog: None, safeguards };
     let mut settings = services.reads.watch(WatchTopic::Cluster);
     let zones = services.reads.zones()?;
     let mut work = Box::pin(worker.work());
@@ -155,7 +159,7 @@ impl Worker {
         progress.stage = Stage::Copying;
         let outcome = self.run_pass(Work::Pass(Mode::Copy), tally, stored).await?;
         let progress = &mut self.job.progress;
-        let Counts { tags, pruned, bytes, failed, images_done: images, .. } = progress.counts;
+        let Counts { tags, pruned, bytes, failed, withheld, images_done: images, .. } = progress.counts;
         if outcome.as_ref().err().is_none_or(Failure::is_permanent) {
             (progress.serving, progress.checkpoint) = (None, None);
             (progress.served, progress.ended_ms) = (request, clock::wall_ms());
@@ -165,6 +169,11 @@ impl Worker {
         }
         if outcome.is_ok() {
             (progress.passes, progress.completed_ms) = (progress.passes + 1, progress.ended_ms);
+            progress.has_withheld = withheld > 0;
+            // The source has everything that is here, so following it loses nothing.
+            if withheld == 0 && failed == 0 {
+                progress.rollback = None;
+            }
             progress.downloads_needed_since_ms = if failed == 0 { progress.ended_ms } else { progress.started_ms };
             let elapsed_ms = progress.ended_ms.saturating_sub(progress.started_ms);
             progress.rate = Rate::between(Sample::default(), Sample { elapsed_ms, images, bytes }, 0);
@@ -201,12 +210,13 @@ impl Worker {
         };
         let tally = Arc::new(Mutex::new(tally));
         let (services, job, shared) = (self.services.clone(), self.job.clone(), tally.clone());
+        let safeguards = self.safeguards.clone();
         let mut pass = tokio::task::JoinSet::new();
         pass.spawn(async move {
             // The source opened when the job was started, so it may open later or on another node.
             let source = services.open(&job).await.map_err(|error| Failure::Outage(error.to_string()))?;
             services.check_files(&job, &*source)?;
-            let pass = Pass::new(services, job, source, mode, shared);
+            let pass = Pass::new(services, job, source, mode, shared, safeguards);
             match work {
                 Work::Pass(_) => pass.run().await.map(drop),
                 Work::Changes(backlog) => pass.apply_changes(backlog).await,
@@ -224,7 +234,10 @@ impl Worker {
                 return Ok(outcome);
             }
             self.report().await?;
-            let joined = tokio::time::timeout(REPORT_INTERVAL, pass.join_next()).await.ok().flatten();
+            let joined = tokio::select! {
+                joined = pass.join_next() => joined,
+                _ = tokio::time::timeout(REPORT_INTERVAL, self.safeguards.wait_until_report_is_needed()) => None,
+            };
             ended = joined.map(|result| result.unwrap_or_else(|error| Err(Failure::Outage(error.to_string()))));
         }
     }
@@ -248,6 +261,7 @@ impl Worker {
         if mode == Mode::Copy {
             (progress.counts, progress.checkpoint) = (tally.counts, tally.checkpoint);
             progress.notices = tally.notices;
+            progress.has_withheld |= tally.counts.withheld > 0;
         } else {
             progress.verifying = tally.counts;
             progress.limitations = tally.notices;
@@ -260,16 +274,31 @@ impl Worker {
     }
 
     /// The new progress goes into the last command, so that no checkpoint passes a problem that is not stored.
+    /// Fails after it has stored that the source has gone backwards, which ends the worker.
     async fn report(&mut self) -> Result<(), OperationError> {
         while self.unreported.len() > ImportReport::CHANGES_MAX {
             let problems = self.unreported.drain(..ImportReport::CHANGES_MAX).collect();
             self.send(problems, None).await?;
         }
+        let reservation = self.safeguards.save(&mut self.job.progress, self.services.cluster_time_ms()?);
+        let rollback = self.safeguards.rollback();
+        if let Some(reason) = rollback {
+            let import = &self.job.row.name;
+            tracing::warn!(code = "source_went_backwards", import, reason, "an import's source has gone backwards");
+            let generation = self.job.settings.generation;
+            self.job.progress.record_rollback(Rollback { reason: reason.to_owned(), generation });
+        }
+        self.job.progress.forget_future_times(clock::wall_ms());
         self.job.progress.heartbeat += 1;
         self.job.progress.updated_ms = clock::wall_ms();
         self.job.row.progress = encode(&self.job.progress);
         let (problems, summary) = (std::mem::take(&mut self.unreported), self.summary.take());
-        Ok(self.send(problems, summary).await?)
+        self.send(problems, summary).await?;
+        if let Some(reason) = rollback {
+            return Err(OperationError::Conflict(format!("the source has gone backwards: {reason}")));
+        }
+        self.safeguards.mark_stored(reservation);
+        Ok(())
     }
 
     async fn send(&self, problems: KeyChanges, pass: Option<PassSummary>) -> Result<(), ProposeError> {

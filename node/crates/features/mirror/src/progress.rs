@@ -1,6 +1,7 @@
 //! The worker's checkpoint. It is stored as JSON in the mirror's row, so field names must not change.
 
 use domain::{Reference, RepositoryName};
+use runtime::clock;
 use serde::{Deserialize, Serialize};
 use state::rows::PushMirror;
 
@@ -32,6 +33,8 @@ pub(crate) struct Progress {
     /// The running full sync.
     pub(crate) scan: Option<ScanPosition>,
     pub(crate) is_full_sync_due: bool,
+    /// The last full sync also checks the blobs of the manifests that the target has.
+    pub(crate) checks_blobs: bool,
     /// The row's `resyncs` when the last full sync began.
     pub(crate) resyncs: u64,
     pub(crate) synced_at_ms: u64,
@@ -77,14 +80,20 @@ impl Progress {
         serde_json::to_vec(self).expect("the checkpoint has only strings and numbers")
     }
 
+    pub(crate) fn should_check_blobs(&self) -> bool {
+        self.checks_blobs && (self.scan.is_some() || !self.failures.is_empty())
+    }
+
     pub(crate) fn is_syncing(&self, resyncs: u64) -> bool {
         self.scan.is_some() || self.is_full_sync_due || self.resyncs != resyncs
     }
 
     /// Only an operator restarts a running full sync. Otherwise frequent event gaps would keep it from finishing.
     pub(crate) fn start_full_sync_if_due(&mut self, resyncs: u64, now_ms: u64) {
-        let is_due = self.is_full_sync_due || now_ms.saturating_sub(self.synced_at_ms) >= FULL_SYNC_INTERVAL_MS;
+        let is_due = self.is_full_sync_due || clock::age_ms(self.synced_at_ms, now_ms) >= FULL_SYNC_INTERVAL_MS;
         if self.resyncs != resyncs || (is_due && self.scan.is_none()) {
+            // That takes two requests per blob, so neither the first nor the daily full sync does it.
+            self.checks_blobs = self.resyncs != resyncs && resyncs > 1;
             (self.scan, self.resyncs) = (Some(ScanPosition::Start), resyncs);
             (self.is_full_sync_due, self.has_unlisted_failures) = (false, false);
         }
@@ -129,5 +138,12 @@ mod tests {
         assert_eq!(progress.scan.take(), running);
         progress.start_full_sync_if_due(0, 0);
         assert_eq!(progress.scan, Some(ScanPosition::Start));
+    }
+
+    #[test]
+    fn sync_time_in_the_future_delays_no_full_sync() {
+        let mut progress = Progress { synced_at_ms: 30 * FULL_SYNC_INTERVAL_MS, ..Progress::default() };
+        progress.start_full_sync_if_due(0, 1);
+        assert!(progress.is_syncing(0));
     }
 }

@@ -29,7 +29,14 @@ const THROTTLED_FOR: Duration = Duration::from_secs(2);
 ///
 /// It renews tokens, waits for short rate limits and resumes blobs. All other retries are left to the caller.
 #[derive(Clone)]
-pub struct Client(pub(crate) Arc<Shared>);
+pub struct Client(pub(crate) Arc<Shared>, pub(crate) StaleReads);
+
+/// Whether a Longshore node without a quorum may answer. Other registries ignore this.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StaleReads {
+    Accepted,
+    Refused,
+}
 
 pub(crate) struct Shared {
     url: String,
@@ -42,6 +49,8 @@ pub(crate) struct Shared {
     pub(crate) throttle: Mutex<Throttle>,
     /// The registry has refused the HEAD of a blob that it serves.
     pub(crate) refuses_blob_heads: AtomicBool,
+    /// A response has shown that the registry is a Longshore cluster.
+    pub(crate) is_longshore: AtomicBool,
     /// The repositories whose referrers API has answered.
     pub(crate) with_referrers_api: Mutex<HashSet<RepositoryName>>,
 }
@@ -71,7 +80,7 @@ impl Client {
                 .map_err(|error| Error::new(ErrorKind::Misconfigured, error))?;
         }
         let login = LoginSource::new(endpoint, &registry.root, secrets.password, node)?;
-        Ok(Client(Arc::new(Shared {
+        let shared = Shared {
             url: registry.to_string(),
             transport: Transport::new(egress, secrets.ca_bundle, node),
             auth: Authenticator::new(registry.root.clone(), realm, login),
@@ -80,8 +89,15 @@ impl Client {
             first_contact: tokio::sync::OnceCell::new(),
             throttle: Mutex::default(),
             refuses_blob_heads: AtomicBool::new(false),
+            is_longshore: AtomicBool::new(false),
             with_referrers_api: Mutex::default(),
-        })))
+        };
+        Ok(Client(Arc::new(shared), StaleReads::Accepted))
+    }
+
+    /// Makes reads of metadata fail at a Longshore node that cannot confirm that its state is current.
+    pub fn refuse_stale_reads(self) -> Client {
+        Client(self.0, StaleReads::Refused)
     }
 
     /// The normalized URL.

@@ -1,6 +1,7 @@
 //! Sends one request to the end: answers challenges, renews tokens, waits for short rate limits, and finds out whether
 //! a denial concerns the repository or the login.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -10,7 +11,7 @@ use runtime::clock::{self, Instant};
 use tls::Url;
 
 use crate::auth::CATALOG_SCOPE;
-use crate::client::{Client, Shared};
+use crate::client::{Client, Shared, StaleReads};
 use crate::error::{Denial, Error, ErrorKind, Responder};
 use crate::parse::Challenge;
 use crate::response::Response;
@@ -100,6 +101,10 @@ impl Client {
     }
 
     async fn exchange(&self, mut request: Request, scope: &str) -> Result<Response, Error> {
+        // Blobs never change, and a strict read would not be redirected to a bucket.
+        if self.1 == StaleReads::Refused && request.url.path().rsplit('/').nth(1) != Some("blobs") {
+            request = request.linearizable();
+        }
         let probe_failure = self.learn_challenge().await?;
         let mut result = match self.send_authorized(&mut request, scope).await {
             Err(refusal) if refusal.is_repository_hidden() => {
@@ -118,6 +123,7 @@ impl Client {
             result = transport.send(&request).await;
         }
         let response = result?;
+        self.0.is_longshore.fetch_or(response.revision().is_some(), Ordering::Relaxed);
         let may_need_login = response.status == StatusCode::NOT_FOUND || scope == CATALOG_SCOPE;
         if let Some(error) = probe_failure.filter(|_| may_need_login && request.credential.is_none()) {
             return Err(error);

@@ -1,9 +1,10 @@
 //! Polls the event feed of another Longshore cluster as an edge site (docs/operating/webhooks.md#following-sites).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use boxed::boxed;
-use domain::event::Kind;
+use domain::event::{Kind, Position, Watermark};
 use domain::site::SiteState;
 use domain::{Digest, RepositoryName, Tag};
 use http::{Method, StatusCode};
@@ -32,6 +33,56 @@ pub struct FeedCursor {
     pub epoch: String,
 }
 
+impl FeedCursor {
+    pub fn mark(&self) -> Option<HistoryMark> {
+        let (incarnation, event) = self.id.split_once('/')?;
+        Some(HistoryMark { incarnation: incarnation.to_owned(), event: event.parse::<Watermark>().ok()?.to_string() })
+    }
+}
+
+/// A point in the history of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct HistoryMark {
+    /// `CLUSTER-INCARNATION`.
+    pub incarnation: String,
+    /// A [`Watermark`].
+    pub event: String,
+}
+
+impl HistoryMark {
+    pub fn position(&self) -> Position {
+        self.event.parse::<Watermark>().map(|event| event.position).unwrap_or_default()
+    }
+}
+
+/// Compares a cluster's history with the mark that a request has sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HistoryCheck {
+    /// Has the newest event.
+    Continues(HistoryMark),
+    OtherIncarnation,
+    EventsLost,
+}
+
+/// Older releases send neither `newest` nor `lost`, so their `revision` has to show a loss.
+fn check_history(
+    page: &Value,
+    next: &FeedCursor,
+    revision: Option<u64>,
+    seen: Option<&HistoryMark>,
+) -> Option<HistoryCheck> {
+    let mut newest = next.mark()?;
+    if let Some(event) = page["newest"].as_str() {
+        newest.event = event.parse::<Watermark>().ok()?.to_string();
+    }
+    let is_behind = |seen: &HistoryMark| revision.is_some_and(|revision| revision < seen.position().revision.0);
+    Some(match seen {
+        Some(seen) if seen.incarnation != newest.incarnation => HistoryCheck::OtherIncarnation,
+        Some(seen) if page["lost"] == true || is_behind(seen) => HistoryCheck::EventsLost,
+        _ => HistoryCheck::Continues(newest),
+    })
+}
+
 /// A request for events, which also reports the site's progress.
 #[derive(Clone, Debug)]
 pub struct FeedPoll {
@@ -41,6 +92,7 @@ pub struct FeedPoll {
     pub after: Option<FeedCursor>,
     /// The site has applied every event up to this id.
     pub applied: Option<String>,
+    pub seen: Option<HistoryMark>,
     pub wait: Duration,
 }
 
@@ -64,6 +116,7 @@ pub struct FeedPage {
     pub needs_full_sync: bool,
     /// Why the registry does not list the site. Empty if it does.
     pub unlisted_reason: String,
+    pub history: Option<HistoryCheck>,
 }
 
 fn parse_event(event: &Value, namespace: &str) -> Option<FeedEvent> {
@@ -76,7 +129,7 @@ fn parse_event(event: &Value, namespace: &str) -> Option<FeedEvent> {
     })
 }
 
-fn parse_page(body: &[u8], namespace: &str, is_first: bool) -> Option<FeedPage> {
+fn parse_page(body: &[u8], namespace: &str, revision: Option<u64>, seen: Option<&HistoryMark>) -> Option<FeedPage> {
     let page: Value = serde_json::from_slice(body).ok()?;
     let events = page["events"].as_array()?;
     let site = &page["site"];
@@ -88,10 +141,12 @@ fn parse_page(body: &[u8], namespace: &str, is_first: bool) -> Option<FeedPage> 
     let is_break = |event: &Value| matches!(event["kind"].as_str(), Some("gap" | "cluster-recovered"));
     let unlisted_reason =
         if site.is_null() { Some("its release does not list sites") } else { site["reason"].as_str() };
+    let next = FeedCursor { id: id.to_owned(), epoch: epoch.to_owned() };
     Some(FeedPage {
         events: events.iter().filter_map(|event| parse_event(event, namespace)).collect(),
-        next: FeedCursor { id: id.to_owned(), epoch: epoch.to_owned() },
-        needs_full_sync: is_first || site["full_sync"] == true || events.iter().any(is_break),
+        history: check_history(&page, &next, revision, seen),
+        next,
+        needs_full_sync: site["full_sync"] == true || events.iter().any(is_break),
         unlisted_reason: printable(unlisted_reason.unwrap_or_default(), REASON_BYTES_MAX),
     })
 }
@@ -100,13 +155,38 @@ impl Client {
     /// Waits for the next events. It is one request, unless an anonymous client needs a new token.
     #[boxed]
     pub async fn poll_feed(&self, poll: &FeedPoll) -> Result<FeedPage, Error> {
+        let mut page = Box::pin(self.read_feed(self.poll_request(poll), poll.seen.as_ref(), poll.wait)).await?;
+        page.needs_full_sync |= poll.after.is_none();
+        Ok(page)
+    }
+
+    /// Compares the registry's history with `seen`. Sends no request unless the registry is known to be Longshore.
+    #[boxed]
+    pub async fn check_history(&self, seen: Option<&HistoryMark>) -> Result<Option<HistoryCheck>, Error> {
+        if seen.is_none() && !self.0.is_longshore.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let mut request = Request::new(Method::GET, self.api_url("_events"));
+        request.url.set_query(Some("from=now"));
+        Ok(Box::pin(self.read_feed(request, seen, Duration::ZERO)).await?.history)
+    }
+
+    async fn read_feed(
+        &self,
+        mut request: Request,
+        seen: Option<&HistoryMark>,
+        wait: Duration,
+    ) -> Result<FeedPage, Error> {
         let Shared { transport, registry, .. } = &*self.0;
-        let timeout = poll.wait + transport.timeout / 2;
-        let sent = tokio::time::timeout(timeout, Box::pin(self.send_poll(self.poll_request(poll)))).await;
+        request.url.query_pairs_mut().append_pair("seen", seen.map_or("0/0", |seen| &seen.event));
+        // A node that only lags must not look like a cluster that has gone backwards.
+        let request = request.linearizable().header("accept", "application/json");
+        let timeout = wait + transport.timeout / 2;
+        let sent = tokio::time::timeout(timeout, Box::pin(self.send_poll(request))).await;
         let mut response = sent.map_err(|_| timed_out(&registry.root, timeout))??;
         response.timeout *= PAGE_TIMEOUTS;
         let body = response.read("a page of events", PAGE_BYTES_MAX).await?;
-        let page = parse_page(&body, &registry.namespace, poll.after.is_none());
+        let page = parse_page(&body, &registry.namespace, response.revision(), seen);
         page.ok_or_else(|| response.malformed(&body, "something other than a page of events"))
     }
 
@@ -121,7 +201,7 @@ impl Client {
         pairs.extend(poll.applied.as_deref().map(|id| ("applied", id)));
         let mut url = self.api_url("_events");
         url.query_pairs_mut().extend_pairs(pairs);
-        Request::new(Method::GET, url).header("accept", "application/json")
+        Request::new(Method::GET, url)
     }
 
     /// An account uses its password, because a token covers only the repositories that existed when it was issued.

@@ -43,6 +43,11 @@ impl Response {
         self.headers.get_all(name).iter().filter_map(|value| std::str::from_utf8(value.as_bytes()).ok())
     }
 
+    /// Only Longshore sends it.
+    pub(crate) fn revision(&self) -> Option<u64> {
+        self.header("longshore-revision")?.parse().ok()
+    }
+
     pub(crate) fn content_length(&self) -> Option<u64> {
         self.header("content-length")?.parse().ok()
     }

@@ -59,6 +59,10 @@ impl Request {
         self
     }
 
+    pub(crate) fn linearizable(self) -> Request {
+        self.header("longshore-consistency", "strict")
+    }
+
     pub(crate) fn body(self, media_type: &str, body: Bytes) -> Request {
         let request = self.header("content-type", media_type).header("content-length", body.len());
         Request { body, ..request }

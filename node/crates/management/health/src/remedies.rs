@@ -10,6 +10,7 @@ pub const FALLBACK: (&str, &str) = ("Needs attention", "Run `cluster-cli doctor`
 pub fn remedy(code: &str) -> (&'static str, &'static str) {
     membership_remedy(code)
         .or_else(|| service_remedy(code))
+        .or_else(|| readiness_remedy(code))
         .or_else(|| remote_remedy(code))
         .or_else(|| safety_remedy(code))
         .or_else(|| scan_remedy(code))
@@ -45,7 +46,8 @@ fn member_next_step(code: &str, region: &str, member: &str) -> Option<String> {
             "No action is needed. The member becomes ready when it has fetched the existing blobs.".to_owned()
         }
         "no_quorum" => {
-            "Restore the nodes or the network. If most voters are lost for good, see `cluster-cli recover --help`."
+            "Restore the nodes or the network. If their addresses have changed, set `peer.via`. If most voters are \
+             lost for good, see `cluster-cli recover --help`."
                 .to_owned()
         }
         "quorum_contact_lost" => "Restore contact with a majority of the voting nodes.".to_owned(),
@@ -58,7 +60,8 @@ fn membership_remedy(code: &str) -> Option<(&'static str, &'static str)> {
     Some(match code {
         "no_quorum" | "writes_unavailable" => (
             "No quorum",
-            "Restore the nodes or the network. If most regions are lost for good, see `cluster-cli recover --help`.",
+            "Restore the nodes or the network. If their addresses have changed, set `peer.via`. If most regions are \
+             lost for good, see `cluster-cli recover --help`.",
         ),
         "quorum_contact_lost" => ("Permissions may be out of date", "Restore contact with a majority of the regions."),
         "node_unreachable" => (
@@ -84,6 +87,7 @@ fn membership_remedy(code: &str) -> Option<(&'static str, &'static str)> {
             "Compare the hashes in `cluster-cli status --verbose`, and replace the node that differs.",
         ),
         "state_corrupt" => ("Metadata is corrupt", "Check the metadata disk. With a single region, restore a backup."),
+        "state_outdated" => ("Metadata is outdated", "Keep the node's volumes, and follow the steps in its message."),
         "mixed_raft_profiles" => ("Raft profiles differ", "Change `raft.profile`, and restart one node at a time."),
         "insecure_peers" => (
             "The peer port is not authenticated",
@@ -97,7 +101,7 @@ fn membership_remedy(code: &str) -> Option<(&'static str, &'static str)> {
 fn service_remedy(code: &str) -> Option<(&'static str, &'static str)> {
     Some(match code {
         "raft_stopped" => ("The metadata disk failed", "Free space or repair the disk, then restart the node."),
-        "disk_fault" => ("A disk is stalled or full", "Check the disk, or free space. The node resumes automatically."),
+        "disk_fault" => ("A disk is failing or full", "Check the disk, or free space. The node resumes automatically."),
         "storage_full" => {
             ("Blob storage is full", "Grow the disk, or find images to delete with `cluster-cli usage --unused 90d`.")
         }
@@ -105,9 +109,10 @@ fn service_remedy(code: &str) -> Option<(&'static str, &'static str)> {
             ("The bucket is failing", "Check the bucket and its credentials with `cluster-cli doctor`.")
         }
         "repair_paused" => ("Repair is paused", "Check that the blob disk is mounted before you confirm the loss."),
-        "no_intact_replica" | "blobs_lost" => {
-            ("Blobs are lost", "Find the affected images with `cluster-cli verify`, and push them again.")
-        }
+        "no_intact_replica" | "blobs_lost" => (
+            "Blobs are lost",
+            "Rejoin each member that has no node. Then push the images again that `cluster-cli verify` lists.",
+        ),
         "certificate_invalid" | "certificate_expiring" | "certificate_renewal_failing" => (
             "The TLS certificate needs renewal",
             "Replace the certificate files, or check a managed certificate with `cluster-cli cert show`.",
@@ -134,6 +139,21 @@ fn service_remedy(code: &str) -> Option<(&'static str, &'static str)> {
     })
 }
 
+fn readiness_remedy(code: &str) -> Option<(&'static str, &'static str)> {
+    Some(match code {
+        "disk_unreadable" | "disk_unwritable" => {
+            ("The blob disk is failing", "Check that it is mounted and writable. The node resumes automatically.")
+        }
+        "leader_unreachable" | "sibling_unreachable" => {
+            ("A peer port is unreachable", "Check the network and firewalls with `cluster-cli doctor`.")
+        }
+        "sibling_preferred" => ("Clients use another member", "Repair this node's other problems."),
+        "no_ready_node" => ("No node is ready", "Uncordon a region."),
+        "clock_skew" => ("A clock is wrong", "Synchronize the machine with NTP."),
+        _ => return None,
+    })
+}
+
 fn safety_remedy(code: &str) -> Option<(&'static str, &'static str)> {
     Some(match code {
         "images_unavailable" => (
@@ -154,11 +174,16 @@ fn safety_remedy(code: &str) -> Option<(&'static str, &'static str)> {
             "The restore is not confirmed",
             "Check that the right backup was restored, then run `cluster-cli recover --confirm`.",
         ),
+        "bucket_part_in_use" => ("A former member's blobs are being copied", "Keep its part of the bucket."),
+        "bucket_part_unused" => {
+            ("A part of the bucket is unused", "Take a new backup, then delete the directories that the warning names.")
+        }
         "paused_after_restore" => (
             "A restore paused a mirror or an import",
             "Check that the other registry has nothing newer, then resume it.",
         ),
         "restore_drill" => ("This cluster is a restore drill", "Delete its data directory after the drill."),
+        "uploads_fill_disk" => ("Idle uploads fill the disk", "Repair the client that abandons them, or set a quota."),
         "policy_weaker" => (
             "A policy is weaker than its parent",
             "Unless that is intended, run `cluster-cli policy set PREFIX --inherit SETTING`.",
@@ -193,6 +218,10 @@ fn remote_remedy(code: &str) -> Option<(&'static str, &'static str)> {
             ("An upstream's rate limit is used up", "Wait, or give the upstream an account with a higher limit.")
         }
         "import_failing" => ("An import is failing", "Repair the source, or correct the import's connection."),
+        "source_went_backwards" => (
+            "An import's source has gone backwards",
+            "`cluster-cli import status NAME` lists what the source has lost. Push that to it before you resume.",
+        ),
         "import_incomplete" => (
             "Some images were not imported",
             "`cluster-cli import status NAME` lists them. Repair or exclude them, then run another pass.",

@@ -1,5 +1,6 @@
 //! Verifying, pausing, scheduling, changing and finishing an import.
 
+use tests::faketime;
 use tests::image::Image;
 use tests::source_registry::{Fault, Match, SourceRegistry};
 
@@ -177,5 +178,20 @@ async fn source_without_a_feed_is_followed_by_scheduled_passes() {
     test.seed("app", "v2", 2).await;
     await_status(&test.cli, |status| status["progress"]["images_done"] == 2).await;
     assert_eq!(test.tags("app").await, ["v1", "v2"]);
+    test.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn clock_that_was_ahead_delays_no_pass() {
+    let Some(library) = faketime::library_or_skip() else { return };
+    let mut test = Migration::with_source(SourceRegistry::in_memory().await).await;
+    test.seed("app", "v1", 1).await;
+    test.cluster.kill(0);
+    test.cluster.regions[0].start_with(&faketime::variables(&library, "+30d"));
+    test.cluster.await_pushable(&test.cluster.regions[0]).await;
+    test.import("--every 1h").await;
+    test.cluster.kill(0);
+    test.cluster.restart(0);
+    await_status(&test.cli, |status| status["passes"] == 2).await;
     test.cluster.finish().await;
 }

@@ -36,6 +36,9 @@ pub(super) fn oldest_first(
         files.push(EvictionCandidate { timestamp, bytes, path: entry.path() });
     }
     files.sort_unstable();
+    // Files from the future would otherwise displace every new one.
+    let now_ms = runtime::clock::wall_ms();
+    files.sort_by_key(|file| !runtime::clock::is_future(file.timestamp.0.unsigned_abs().saturating_mul(1000), now_ms));
     Ok(files)
 }
 

@@ -94,6 +94,10 @@ impl Transfers {
             let ttl_ms = if file.as_download().is_some() { DOWNLOAD_TTL_MS } else { STAGING_TTL_MS };
             if now_ms.saturating_sub(file.modified_ms) >= ttl_ms {
                 self.remove(&file)?;
+            } else if runtime::clock::is_future(file.modified_ms, now_ms) {
+                // Restart its age. A deletion would lose long downloads whenever a machine boots with an old clock.
+                let now = std::time::UNIX_EPOCH + std::time::Duration::from_millis(now_ms);
+                if_exists(fs::File::open(&file.path).and_then(|file| file.set_modified(now)))?;
             }
         }
         Ok(())

@@ -21,7 +21,7 @@ use crate::disk::{
     BucketUnavailable, Layout, OpenFile, Reclaimable, StagingName, allocated_bytes, if_exists, is_transient,
     parse_staged, sync_directory,
 };
-use crate::model::{CommittedBlob, OpenUpload, SessionKey, SessionStatus, TenantId, UploadError};
+use crate::model::{CommittedBlob, IdleUpload, OpenUpload, SessionKey, SessionStatus, TenantId, UploadError};
 use crate::staging::{Progress, UploadReader, journal, window};
 use crate::store::Store;
 
@@ -161,6 +161,7 @@ async fn acquire_without_touch(uploads: &Arc<Uploads>, session: Arc<Session>) ->
 /// See [`crate::Handle::announce_upload_size`].
 pub(crate) fn announce_size(uploads: &Uploads, key: SessionKey, bytes: u64) {
     if let Some(session) = uploads.sessions.get(key) {
+        session.touch();
         session.announced_bytes.store(bytes, Ordering::Relaxed);
     }
 }
@@ -204,6 +205,27 @@ pub(crate) async fn status(uploads: &Arc<Uploads>, key: SessionKey) -> Result<Se
         // Another request has just read the record.
         Err(UploadError::Busy { .. }) => session.status().ok_or(UploadError::Busy { offset: 0 }),
         Err(error) => Err(error),
+    }
+}
+
+/// See [`crate::Handle::measure_uploads`]. It takes no session's lock, which would fail the request of a client.
+pub(crate) async fn measure(uploads: &Uploads) {
+    for session in uploads.sessions.all().into_iter().filter(|session| session.status().is_none()) {
+        let measured = uploads.store.run_io(move |store| {
+            let key = session.key;
+            if let Some(SessionRecord { repository, offset, committed: None, .. }) = read_record(&store.layout, key)? {
+                let disk_bytes = allocated_bytes(&fs::metadata(store.layout.upload(key))?);
+                let bytes = offset.max(disk_bytes);
+                let last_used = runtime::clock::now();
+                session
+                    .at_startup
+                    .get_or_init(|| Box::new(IdleUpload { session: key, repository, bytes, disk_bytes, last_used }));
+            }
+            Ok(())
+        });
+        if let Err(error) = measured.await {
+            tracing::debug!(%error, "failed to measure an upload of an earlier run");
+        }
     }
 }
 
@@ -443,7 +465,7 @@ impl Reclaimable for Uploads {
 
     fn bytes(&self) -> io::Result<u64> {
         let mut bytes = 0;
-        for key in self.sessions.idle_sessions(|session| !session.is_locked()) {
+        for key in self.sessions.abandoned_sessions() {
             bytes +=
                 if_exists(fs::metadata(self.store.layout.upload(key)))?.map_or(0, |staged| allocated_bytes(&staged));
         }
@@ -452,7 +474,7 @@ impl Reclaimable for Uploads {
 
     fn reclaim(&self, bytes: u64) -> io::Result<u64> {
         let mut freed = 0;
-        for key in self.sessions.idle_sessions(|_| true) {
+        for key in self.sessions.abandoned_sessions() {
             if freed >= bytes {
                 break;
             }

@@ -1,12 +1,13 @@
 //! The in-memory table of upload sessions, with their locks and admission limits.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fs, io};
 
 use domain::fair_share::{Client, FairSharePool};
+use domain::limits::UPLOAD_ABANDONED_MS;
 use domain::{Algorithm, RepositoryName};
 use parking_lot::Mutex;
 use runtime::clock::Instant;
@@ -15,7 +16,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use super::empty_sessions::{EmptySessions, EmptySlot};
 use super::record::SessionRecord;
 use crate::disk::{Layout, StagingName, parse_staged, sync_directory};
-use crate::model::{SessionKey, SessionStatus, TenantId, UploadError};
+use crate::model::{IdleUpload, SessionKey, SessionStatus, TenantId, UploadError};
 use crate::staging::{Progress, Window, journal};
 
 /// The data behind a session's lock.
@@ -55,6 +56,8 @@ pub(super) struct Session {
     pub(super) window: Arc<Window>,
     /// The session was found at startup, and no request has written to it since.
     pub(super) is_from_earlier_run: AtomicBool,
+    /// Valid while `is_from_earlier_run` is set.
+    pub(super) at_startup: OnceLock<Box<IdleUpload>>,
     /// A copy of the record that can be read without the session lock.
     status: Mutex<Option<SessionStatus>>,
     /// The time of the last request, or of startup if there has been none since.
@@ -88,6 +91,7 @@ impl Session {
             announced_bytes: AtomicU64::new(0),
             algorithm: Mutex::new(Algorithm::Sha256),
             window: Arc::default(),
+            at_startup: OnceLock::new(),
             is_from_earlier_run,
             slot,
             status,
@@ -106,6 +110,19 @@ impl Session {
     /// Whether a request holds or awaits the lock. Each such request owns a reference to the slot.
     pub(super) fn is_locked(&self) -> bool {
         Arc::strong_count(&self.slot) > 1
+    }
+
+    fn as_idle(&self) -> Option<IdleUpload> {
+        if self.is_locked() {
+            return None;
+        }
+        let last_used = *self.last_used.lock();
+        if let Some(found) = self.at_startup.get().filter(|_| self.is_from_earlier_run.load(Ordering::Relaxed)) {
+            return Some(IdleUpload { last_used, ..IdleUpload::clone(found) });
+        }
+        let SessionStatus { repository, offset: bytes @ 1.., committed: None } = self.status()? else { return None };
+        let disk_bytes = bytes.saturating_sub(self.window.start());
+        Some(IdleUpload { session: self.key, repository, bytes, disk_bytes, last_used })
     }
 
     /// None until the record is loaded.
@@ -303,13 +320,30 @@ impl Sessions {
         }
     }
 
+    /// See [`crate::Handle::idle_uploads`].
+    pub(crate) fn idle_uploads(&self) -> Vec<IdleUpload> {
+        let mut idle: Vec<_> =
+            self.table.lock().sessions.values().filter_map(|(session, _)| session.as_idle()).collect();
+        idle.sort_unstable_by_key(|upload| upload.last_used);
+        idle
+    }
+
+    /// The sessions that a full disk evicts, longest idle first.
+    pub(super) fn abandoned_sessions(&self) -> Vec<SessionKey> {
+        self.idle_for(self.idle_min.min(Duration::from_millis(UPLOAD_ABANDONED_MS)), |session| !session.is_locked())
+    }
+
     /// The matching sessions that have been idle long enough to be evicted, longest idle first.
     pub(super) fn idle_sessions(&self, filter: impl Fn(&Session) -> bool) -> Vec<SessionKey> {
+        self.idle_for(self.idle_min, filter)
+    }
+
+    fn idle_for(&self, idle_min: Duration, filter: impl Fn(&Session) -> bool) -> Vec<SessionKey> {
         let now = runtime::clock::now();
         let mut idle = Vec::new();
         for (session, _) in self.table.lock().sessions.values() {
             let last_used = *session.last_used.lock();
-            if now.saturating_duration_since(last_used) >= self.idle_min && filter(session) {
+            if now.saturating_duration_since(last_used) >= idle_min && filter(session) {
                 idle.push((last_used, session.key));
             }
         }

@@ -1,17 +1,16 @@
 //! Upload sessions owned by this node.
 
 mod handover;
+mod quota;
 
 use std::time::Duration;
 
-use blobs::handle::{CHECKPOINT_BYTES, CommittedBlob, SessionKey, SessionStatus, UploadError};
-use consensus::{Origin, ProposeError, ReadConsistency};
+use blobs::handle::{CommittedBlob, SessionKey, SessionStatus, UploadError};
+use consensus::{Origin, ProposeError};
 use domain::{Digest, NodeId, RepositoryName};
 use replication::handle::{EagerUploads, UploadRequest};
 use runtime::{TaskKind, Tasks, clock};
 use state::command::Command;
-use state::outcome::{QuotaResource, Refusal};
-use state::scope::ReadTarget;
 use tokio_util::sync::CancellationToken;
 
 use super::model::{BlobCommit, CloseRequest, DigestMismatch, Error, Patch, map_upload_error};
@@ -181,6 +180,9 @@ impl LocalSessions {
         let operation = async move {
             let guard = local.lock_session(id, RequestKind::Chunk, LOCK_TIMEOUT).await?;
             let result = local.write_chunk(id, repository, Patch { body: guard.wrap_body(patch.body), ..patch }).await;
+            if matches!(result, Ok(_) | Err(Error::Body { .. })) {
+                local.end_if_over_quota(id).await?;
+            }
             if result.as_ref().is_err_and(|error| !matches!(error, Error::Offset { .. })) {
                 local.end_replication(id.key).await;
             }
@@ -206,6 +208,9 @@ impl LocalSessions {
             }
             let request = CloseRequest { body, ..request };
             let finished = local.finish(id, repository.clone(), request).await;
+            if matches!(finished, Err(Error::Body { .. })) {
+                local.end_if_over_quota(id).await?;
+            }
             if matches!(finished, Err(Error::Write(WriteFault::Quota(_) | WriteFault::ReadOnly { .. }))) {
                 // Keeping these uploads for a retry would fill the disk.
                 local.abandon(id, &repository).await;
@@ -261,42 +266,6 @@ impl LocalSessions {
         } else {
             self.eager.discard(key, 0);
         }
-    }
-
-    /// Refuses a large body that would exceed a quota, before it is sent. The blob's record checks the quota again.
-    async fn announce_size(
-        &self,
-        key: SessionKey,
-        status: &SessionStatus,
-        length: Option<u64>,
-        digest: Option<Digest>,
-    ) -> Result<(), Error> {
-        let size = status.offset.saturating_add(length.unwrap_or(0));
-        self.blobs.announce_upload_size(key, size);
-        if size <= CHECKPOINT_BYTES || size == status.offset || status.committed.is_some() {
-            return Ok(());
-        }
-        let exceeded = || {
-            let view = self.metadata.reads.local_view().ok()?;
-            if digest.is_some_and(|digest| view.is_linked(&status.repository, &digest).unwrap_or(true)) {
-                return None;
-            }
-            view.quotas_of(&status.repository).ok()?.into_iter().find_map(|(prefix, quota)| {
-                let used = quota.used.bytes;
-                // Without a digest, the blob may be one that is already counted.
-                let total = if digest.is_some() || size > used { used.saturating_add(size) } else { 0 };
-                let allowed = quota.allowed.bytes.filter(|allowed| total > *allowed)?;
-                Some(Refusal::QuotaExceeded { prefix, resource: QuotaResource::Bytes, used, requested: size, allowed })
-            })
-        };
-        // The local state may lack a change that was already acknowledged.
-        if exceeded().is_some()
-            && self.metadata.view_of(ReadTarget::Everything, ReadConsistency::Linearizable, None).await.is_ok()
-            && let Some(refusal) = exceeded()
-        {
-            return Err(WriteFault::from_refusal(&refusal, &self.metadata.unavailable("")).into());
-        }
-        Ok(())
     }
 
     async fn write_chunk(&self, id: SessionId, repository: RepositoryName, patch: Patch) -> Result<u64, Error> {

@@ -52,12 +52,11 @@ impl ScrubProgress {
 
     /// True if a scrub finished within two intervals, which allows for the scrub's own duration.
     pub(crate) fn is_recent(&self, now_ms: u64, every_ms: u64) -> bool {
-        self.finished_ms > 0 && now_ms.saturating_sub(self.finished_ms) <= every_ms.saturating_mul(2)
+        self.finished_ms > 0 && clock::age_ms(self.finished_ms, now_ms) <= every_ms.saturating_mul(2)
     }
 
     fn is_due(&self, now_ms: u64, every_ms: u64) -> bool {
-        // A start time in the future means that the clock was wrong, which must not block scrubs indefinitely.
-        self.after.is_some() || self.started_ms > now_ms || now_ms - self.started_ms >= every_ms
+        self.after.is_some() || clock::age_ms(self.started_ms, now_ms) >= every_ms
     }
 }
 
@@ -188,7 +187,8 @@ mod tests {
         assert!(scrub.is_due(6, 100), "an interrupted scrub resumes");
         let between = ScrubProgress { after: None, ..scrub };
         assert!(!between.is_due(104, 100) && between.is_due(105, 100));
-        assert!(between.is_due(4, 100), "the clock was set back");
+        let ahead = ScrubProgress { started_ms: 60_000, finished_ms: 60_000, ..ScrubProgress::default() };
+        assert!(ahead.is_due(4, 100) && !ahead.is_recent(4, 100), "the clock was set back");
         assert!(between.is_recent(203, 100) && !between.is_recent(204, 100), "a scrub may take a full interval");
         assert!(!ScrubProgress::default().is_recent(5, 100), "no scrub has finished yet");
     }

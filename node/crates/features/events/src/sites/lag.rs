@@ -55,7 +55,8 @@ impl SiteLag {
 
     /// The reported state, or [`SiteLag::SILENT`].
     pub fn state(&self, now_ms: u64) -> &'static str {
-        let is_silent = now_ms.saturating_sub(self.contact.at_ms) > SILENT_AFTER_MS;
+        // Another node may have recorded the poll, so a small lead of its clock must not count.
+        let is_silent = now_ms.abs_diff(self.contact.at_ms) > SILENT_AFTER_MS;
         if is_silent { SiteLag::SILENT } else { self.contact.state.name() }
     }
 }

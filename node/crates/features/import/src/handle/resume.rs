@@ -11,10 +11,10 @@ use state::command::{RemoteChange, WorkerChange};
 use state::rows::ImportJob;
 use state::{View, view};
 
-use super::Handle;
 use super::start::{DRY_RUN_TIMEOUT, PREVIEW_TIME_MAX};
+use super::{Handle, set_job};
 use crate::job::{Job, encode};
-use crate::pass::{Mode, Pass};
+use crate::pass::Pass;
 use crate::tally::Tally;
 
 /// The imports that a restore or recovery must pause: those that delete, or move tags that they have not set. A drill
@@ -36,17 +36,27 @@ impl Handle {
     pub(super) async fn resume(
         &self,
         mut origin: Origin,
-        job: Job,
+        mut job: Job,
         is_preview: bool,
     ) -> Result<ChangeRemoteResponse, OperationError> {
-        let change = RemoteChange::Import(job.row.name.clone(), WorkerChange::Pause(false));
+        // Ending a pause accepts nothing else, because the operator may not know what the job withholds.
+        let is_confirmation = !job.row.is_paused && (job.rollback().is_some() || job.progress.has_withheld);
+        let change = if is_confirmation {
+            job.settings.generation += 1;
+            job.settings.confirmed_generation = job.settings.generation;
+            set_job(&job)
+        } else {
+            RemoteChange::Import(job.row.name.clone(), WorkerChange::Pause(false))
+        };
+        let rollback_warning = job.rollback_warning();
         let mut warnings = Vec::new();
-        if is_preview || job.progress.is_restored {
+        if is_preview || is_confirmation || job.progress.is_restored {
             warnings = self.preview_pass(job, if is_preview { DRY_RUN_TIMEOUT } else { PREVIEW_TIME_MAX }).await;
             if warnings.is_empty() {
                 warnings.push("the next pass moves and deletes nothing".to_owned());
             }
         }
+        warnings.extend(rollback_warning);
         origin.is_dry_run |= is_preview;
         Ok(ChangeRemoteResponse { revision: self.services.propose(origin, change).await?.0, warnings })
     }
@@ -57,7 +67,7 @@ impl Handle {
         let pass = async {
             let _permit = self.dry_runs.acquire().await;
             let source = self.services.open(&job).await?;
-            Pass::new(self.services.clone(), job, source, Mode::Plan, tally.clone()).run().await
+            Pass::plan(self.services.clone(), job, source, tally.clone()).run().await
         };
         let gap = match tokio::time::timeout(time_limit, pass).await {
             Ok(result) => result.err().map(|failure| failure.to_string()),

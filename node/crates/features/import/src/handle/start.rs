@@ -16,7 +16,7 @@ use state::{SAFETY_LEVEL, View, view};
 
 use super::{DRY_RUNS_MAX, Handle, paused_message, set_job};
 use crate::job::Job;
-use crate::pass::{ListedRepository, Mode, Pass};
+use crate::pass::{ListedRepository, Pass};
 use crate::services::{is_storage, location};
 use crate::settings::{ExportId, Options, Settings, parse_names};
 use crate::source::SourceKind;
@@ -171,7 +171,7 @@ impl Handle {
         job.settings.kind = source.kind();
         job.settings.home_node = is_storage(&job.row.remote.url).then(|| self.services.reads.identity().node.0);
         job.row.moves_imported_tags = source.kind() == SourceKind::Layout;
-        Ok(Pass::new(self.services.clone(), job.clone(), source, Mode::Plan, tally))
+        Ok(Pass::plan(self.services.clone(), job.clone(), source, tally))
     }
 
     async fn build_job(&self, origin: Origin, request: StartImportRequest) -> Result<Job, OperationError> {

@@ -99,7 +99,7 @@ impl Pass {
         Ok(tags.iter().filter_map(|tag| Tag::parse(tag).ok()).map(Item::Tag).collect())
     }
 
-    async fn copy_tag(&self, mut repository: Repository, tag: &Tag) -> Result<(), Failure> {
+    pub(super) async fn copy_tag(&self, mut repository: Repository, tag: &Tag) -> Result<(), Failure> {
         // The image may have been signed before it got a tag that the filter selects, or that a gate guards.
         let is_gated = !self.view()?.gates_of(&repository.target)?.is_empty();
         if is_gated || !self.job.settings.options.tags.is_empty() {

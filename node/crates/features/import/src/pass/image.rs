@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::document::Document;
 use super::listing::{Entry, Repository};
-use super::{Mode, Pass, Step};
+use super::{Mode, Pass, Step, rollback};
 use crate::failure::Failure;
 use crate::source::{SourceKind, SourceManifest};
 use crate::tally::ProblemKind;
@@ -248,6 +248,10 @@ impl ImageCopy<'_> {
                 reason
             }
             _ if is_verifying => return Err(Failure::Permanent(difference)),
+            _ if self.pass.is_additive() => {
+                self.pass.withhold(&self.repository.target, tag.as_str(), &format!("{difference}; {}", rollback::KEPT));
+                return Ok(None);
+            }
             _ => {
                 let name = &self.repository.target;
                 self.pass.announce(format_args!("moves {name}:{tag} from {} to {digest}", local.digest));
@@ -412,6 +416,10 @@ impl ImageCopy<'_> {
         }
         if pass.mode == Mode::Copy && (is_new || has_tag) {
             let (tag, condition) = tag.unzip();
+            let is_new_tag = matches!(condition, Some(Condition::Absent));
+            if has_tag && !is_new_tag {
+                pass.check_history().await?;
+            }
             let manifest = ingest::Manifest {
                 repository: self.repository.target.clone(),
                 digest: document.digest,
@@ -422,6 +430,9 @@ impl ImageCopy<'_> {
             };
             Box::pin(pass.services.ingester.put_manifest(pass.origin(document.modified_ms), manifest)).await?;
             self.writes += 1;
+            if is_new_tag {
+                pass.safeguards.record_new_tag(pass.services.cluster_time_ms()?);
+            }
             let counts = &mut pass.tally.lock().counts;
             counts.manifests += u64::from(is_new);
             counts.tags += u64::from(has_tag);

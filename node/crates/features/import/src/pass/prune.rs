@@ -1,5 +1,6 @@
 //! Finds imported tags that the source no longer has, and deletes or reports them.
 
+mod limits;
 mod manifests;
 mod referrers;
 mod scope;
@@ -43,22 +44,9 @@ struct Comparison {
 /// What the steps of one pass share.
 #[derive(Default)]
 pub(super) struct Pruning {
-    /// The removed tags that `prune_repository` has found.
-    removed: u64,
     /// The tags that a dry run would set or delete, with their new values.
     planned: HashMap<RepositoryName, HashMap<Tag, Option<Digest>>>,
     planned_count: usize,
-}
-
-/// Rounds up, so that a small mirror can prune one tag.
-fn check_limit(removed: u64, imported: u64, percent: u32) -> Result<(), Failure> {
-    if removed <= (imported * u64::from(percent)).div_ceil(100) {
-        return Ok(());
-    }
-    Err(Failure::Permanent(format!(
-        "nothing was pruned: the source no longer lists {removed} of {imported} imported tags, which is more than \
-         {percent}%; check the source, or raise --prune-max"
-    )))
 }
 
 fn count_tags(view: &View, repositories: &[RepositoryName]) -> Result<u64, view::Error> {
@@ -68,18 +56,16 @@ fn count_tags(view: &View, repositories: &[RepositoryName]) -> Result<u64, view:
 impl Pass {
     pub(super) async fn handle_removed_tags(&self, listed: &[ListedRepository]) -> Result<(), Failure> {
         let options = &self.job.settings.options;
-        if !(options.prune || options.restore || self.mode == Mode::Verify) {
+        if !(options.prune || options.restore || self.mode == Mode::Verify || self.is_additive()) {
             return Ok(());
         }
         let scope = self.prune_scope().await?;
         let comparison = self.compare_tags(&scope, listed).await?;
-        if !options.restore && self.mode != Mode::Verify {
-            check_limit(comparison.removed, comparison.imported, options.prune_max_percent)?;
-        }
+
         self.handle_comparison(&scope, comparison).await
     }
 
-    /// Prunes one repository. The limit applies to all that this pass has pruned, as a share of the job's tags.
+    /// Prunes one repository. The limit is a share of all the job's tags.
     pub(super) async fn prune_repository(&self, Repository { source, target, .. }: &Repository) -> Result<(), Failure> {
         let scope = self.prune_scope().await?;
         if !scope.repositories.contains(target) {
@@ -96,11 +82,7 @@ impl Pass {
         }
         if comparison.removed > 0 {
             let repositories = scope.repositories.clone();
-            let remaining = self.services.scan(move |view| count_tags(view, &repositories)).await?;
-            let imported = remaining + self.tally.lock().counts.pruned;
-            let mut pruning = self.pruning.lock();
-            pruning.removed += comparison.removed;
-            check_limit(pruning.removed, imported, self.job.settings.options.prune_max_percent)?;
+            comparison.imported = self.services.scan(move |view| count_tags(view, &repositories)).await?;
         }
         self.handle_comparison(&scope, comparison).await
     }
@@ -118,10 +100,20 @@ impl Pass {
     }
 
     async fn handle_comparison(&self, scope: &Scope, comparison: Comparison) -> Result<(), Failure> {
-        let Comparison { removed, tags, repositories, .. } = comparison;
+        if self.is_additive() {
+            return Ok(());
+        }
+        let Comparison { imported, removed, tags, repositories } = comparison;
+        let mut reservation = self.reserve_deletions(removed, imported).await?;
         let concurrency = self.job.settings.options.concurrency();
         let mut steps = stream::iter(tags).map(|tag| self.handle_tag(tag)).buffer_unordered(concurrency);
-        while steps.next().await.transpose()?.is_some() {}
+        while let Some(is_pruned) = steps.next().await.transpose()? {
+            if is_pruned == Some(true)
+                && let Some(reservation) = &mut reservation
+            {
+                reservation.spend_one();
+            }
+        }
         if scope.manifests != Manifests::Kept && self.mode != Mode::Verify && removed <= REMOVED_MAX as u64 {
             for (source, target) in &repositories {
                 let result = self.retry(&|| Box::pin(self.prune_manifests(scope, source, target))).await;
@@ -168,14 +160,19 @@ impl Pass {
         comparison: &mut Comparison,
     ) -> Result<(), Failure> {
         comparison.repositories.push((source.clone(), target.clone()));
-        for (tag, digest) in self.imported_tags(scope, target.clone()).await? {
-            comparison.imported += 1;
-            if names.binary_search_by(|name| name.as_str().cmp(tag.as_str())).is_err() {
-                comparison.removed += 1;
-                if comparison.tags.len() < REMOVED_MAX {
-                    comparison.tags.push(RemovedTag { source: source.clone(), target: target.clone(), tag, digest });
-                }
-            }
+        let mut removed = self.imported_tags(scope, target.clone()).await?;
+        comparison.imported += removed.len() as u64;
+        removed.retain(|(tag, _)| names.binary_search_by(|name| name.as_str().cmp(tag.as_str())).is_err());
+        if removed.is_empty() {
+            return Ok(());
+        }
+        if let Some(reason) = Box::pin(self.find_reason_to_keep(source, target, names)).await? {
+            removed.iter().for_each(|(tag, _)| self.withhold(target, tag.as_str(), &reason));
+            return Ok(());
+        }
+        comparison.removed += removed.len() as u64;
+        for (tag, digest) in removed.into_iter().take(REMOVED_MAX - comparison.tags.len()) {
+            comparison.tags.push(RemovedTag { source: source.clone(), target: target.clone(), tag, digest });
         }
         Ok(())
     }
@@ -199,7 +196,7 @@ impl Pass {
         }
     }
 
-    fn handle_tag(&self, removed: RemovedTag) -> Step<'_, Option<()>> {
+    fn handle_tag(&self, removed: RemovedTag) -> Step<'_, Option<bool>> {
         Box::pin(async move {
             let result = self.retry(&|| Box::pin(self.prune(&removed))).await;
             self.park(removed.target.as_str(), removed.tag.as_str(), result)
@@ -211,18 +208,19 @@ impl Pass {
         Ok(!self.job.settings.options.restore && self.view()?.is_tag_protected(target, tag)?)
     }
 
-    async fn prune(&self, removed: &RemovedTag) -> Result<(), Failure> {
+    /// Returns true if the tag was deleted.
+    async fn prune(&self, removed: &RemovedTag) -> Result<bool, Failure> {
         let RemovedTag { source, target, tag, digest } = removed;
         if !self.job.settings.options.prune && !self.job.settings.options.restore {
             let reason = "the source no longer lists this tag; it stays here because the import has no --prune";
             self.tally.lock().report(ProblemKind::Extra, target.as_str(), tag.as_str(), reason);
-            return Ok(());
+            return Ok(false);
         }
         // A listing can be stale or truncated, and a HEAD can be wrong, so a GET must confirm each removal.
         let reference = Reference::Tag(tag.clone());
         match self.request(&|| Box::pin(self.source.manifest(source, &reference).map_err(Failure::from))).await {
             Err(Failure::Missing(_)) => {}
-            other => return other.map(drop).map_err(|failure| self.inconclusive(failure)),
+            other => return other.map(|_| false).map_err(|failure| self.inconclusive(failure)),
         }
         if self.mode == Mode::Plan && self.is_protected(target, tag)? {
             return Err(Failure::Permanent("the source no longer has this tag, but it is immutable here".to_owned()));
@@ -243,20 +241,6 @@ impl Pass {
             }
         };
         self.tally.lock().counts.pruned += u64::from(is_pruned);
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn limit_is_a_share_rounded_up() {
-        let cases = [(1, 2), (2, 2), (25, 100), (26, 100)];
-        assert_eq!(
-            cases.map(|(removed, imported)| check_limit(removed, imported, 25).is_ok()),
-            [true, false, true, false]
-        );
+        Ok(is_pruned)
     }
 }

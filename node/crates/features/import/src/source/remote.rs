@@ -11,7 +11,7 @@ use domain::{Digest, Reference, RepositoryName, Tag};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
-use upstream::{Catalog, Client, ErrorKind, Pages};
+use upstream::{Catalog, Client, ErrorKind, HistoryCheck, HistoryMark, Pages};
 
 use super::{BlobStream, Listing, Referrers, Reply, Source, SourceError, SourceKind, SourceManifest};
 
@@ -95,6 +95,15 @@ impl Source for RegistrySource {
 
     fn ping(&self) -> Reply<'_, ()> {
         Box::pin(async { Ok(self.client.check_health().await?) })
+    }
+
+    fn check_history(&self, seen: Option<HistoryMark>) -> Reply<'_, Option<HistoryCheck>> {
+        Box::pin(async move {
+            match self.client.check_history(seen.as_ref()).await {
+                Err(error) if error.is_retryable() => Err(error.into()),
+                result => Ok(result.unwrap_or_default()),
+            }
+        })
     }
 
     fn repositories(&self) -> Listing<'_> {

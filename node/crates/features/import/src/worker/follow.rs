@@ -46,10 +46,11 @@ impl Worker {
         self.backlog = Some(backlog.clone());
         let services = self.services.clone();
         let job = self.job.clone();
+        let safeguards = self.safeguards.clone();
         tokio::select! {
             biased;
             result = Box::pin(self.serve(&backlog)) => result,
-            never = Box::pin(feed::follow(&services, &job, &backlog)) => match never {},
+            never = Box::pin(feed::follow(&services, &job, &backlog, &safeguards)) => match never {},
         }
     }
 
@@ -72,9 +73,10 @@ impl Worker {
                 self.apply_changes(backlog).await?;
             } else {
                 tokio::select! {
-                    _ = ticks.tick() => self.report_while_idle().await?,
-                    _ = updates.changed() => {}
-                }
+                                    _ = ticks.tick() => self.report_while_idle().await?,
+                                    () = self.safeguards.wait_until_report_is_needed() => self.report().await?,
+                _ = updates.changed() => {}
+                                }
             }
         }
     }
@@ -97,6 +99,7 @@ impl Worker {
         if let Some(row) = latest.filter(|row| row.claim.fence == job.row.claim.fence) {
             job.row = ImportJob { progress: std::mem::take(&mut job.row.progress), ..row };
         }
+        job.progress.forget_future_times(clock::wall_ms());
         let is_pass_due = job.has_open_pass() || job.next_full_pass_ms() <= clock::wall_ms();
         let state_before = job.progress.feed.status.state;
         backlog.send_modify(|backlog| {

@@ -7,7 +7,7 @@ use domain::site::SiteState;
 use serde_json::json;
 
 use super::{BASIC, Server, app, assert_fails, logged_in, reply};
-use crate::{Endpoint, ErrorKind, FeedCursor, FeedPoll};
+use crate::{Endpoint, ErrorKind, FeedCursor, FeedPoll, HistoryCheck};
 
 fn poll() -> FeedPoll {
     FeedPoll {
@@ -15,6 +15,7 @@ fn poll() -> FeedPoll {
         state: SiteState::Syncing,
         after: Some(FeedCursor { id: "c-1/7/0".to_owned(), epoch: "e".to_owned() }),
         applied: Some("c-1/5/0".to_owned()),
+        seen: None,
         wait: Duration::from_secs(55),
     }
 }
@@ -55,4 +56,18 @@ async fn password_is_not_sent_if_the_realm_is_at_another_host() {
     let client = logged_in(&Endpoint { realm: "https://auth.example.com/token".to_owned(), ..server.endpoint(&[]) });
     assert_fails(client.poll_feed(&poll()).await, ErrorKind::Misconfigured, "no password");
     assert!(server.requests().is_empty());
+}
+
+#[tokio::test]
+async fn release_without_watermarks_shows_a_rollback_by_its_incarnation_or_revision() {
+    let server = Server::start(|_| reply(200, "longshore-revision: 12", r#"{"events": [], "next": "c-1/9/1"}"#));
+    let mark = |id: &str| FeedCursor { id: id.to_owned(), epoch: String::new() }.mark().unwrap();
+    for (seen, expected) in [
+        ("c-1/7/1", HistoryCheck::Continues(mark("c-1/9/1"))),
+        ("c-1/13/1", HistoryCheck::EventsLost),
+        ("c-2/7/1", HistoryCheck::OtherIncarnation),
+        ("d-1/7/1", HistoryCheck::OtherIncarnation),
+    ] {
+        assert_eq!(server.client().check_history(Some(&mark(seen))).await.unwrap(), Some(expected), "{seen}");
+    }
 }

@@ -38,6 +38,7 @@ pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResp
         }
         .into(),
         store_open: health.store_open,
+        service: health.confirmed_level().name().to_owned(),
         problems: [health.degraded_reasons(), process.problems].concat(),
         ..process
     };
@@ -48,6 +49,8 @@ pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResp
         status
             .warnings
             .extend(crate::cluster::kept_files::warnings(&services.replication.deletion_guard().kept_files()));
+        status.warnings.extend(crate::images::uploads::disk_warning(&services));
+        status.warnings.extend(crate::cluster::kept_files::part_warnings(&services.replication.former_parts()));
         status.warnings.extend(fenced_nodes(&services).unwrap_or_default());
     }
     let messages = |problems: &[Problem]| problems.iter().map(|problem| problem.message.clone()).collect();

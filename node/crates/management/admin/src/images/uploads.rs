@@ -1,15 +1,21 @@
 //! Admin operations that list and cancel upload sessions.
 
+use std::collections::BTreeMap;
+
 use blobs::handle::OpenUpload;
 use boxed::boxed;
 use consensus::Origin;
 use domain::upload_id::uuid;
+use health::units;
 
 use crate::activity::audit::record_action;
 use crate::error::Error;
 use crate::paging::keep_page;
 use crate::phase::Services;
-use crate::types::{CancelUploadsRequest, CancelUploadsResponse, ListUploadsRequest, ListUploadsResponse, Upload};
+use crate::problem::ProblemCode;
+use crate::types::{
+    CancelUploadsRequest, CancelUploadsResponse, ListUploadsRequest, ListUploadsResponse, Problem, Upload,
+};
 
 #[boxed]
 pub async fn list(services: &Services, request: ListUploadsRequest) -> ListUploadsResponse {
@@ -51,4 +57,26 @@ pub async fn cancel(
         record_action(services, origin, "uploads.cancel", cancelled.join(" ")).await;
     }
     Ok(CancelUploadsResponse { unknown })
+}
+
+/// Set if idle uploads take more of this node's disk than is left for pushes.
+pub(crate) fn disk_warning(services: &Services) -> Option<Problem> {
+    let idle = services.blobs.idle_uploads();
+    let total: u64 = idle.iter().map(|upload| upload.disk_bytes).sum();
+    let space = services.blobs.space();
+    let left = space.free.saturating_sub(space.reserve);
+    if total <= left {
+        return None;
+    }
+    let mut by_repository = BTreeMap::<&str, u64>::new();
+    for upload in &idle {
+        *by_repository.entry(upload.repository.as_str()).or_default() += upload.disk_bytes;
+    }
+    let (repository, most) = by_repository.into_iter().max_by_key(|(_, bytes)| *bytes)?;
+    let address = services.metadata.local_view().ok()?.node(services.metadata.identity().node).ok()??.peer_address;
+    let [total, most, left] = [total, most, left].map(units::bytes);
+    Some(ProblemCode::UploadsFillDisk.with(format!(
+        "idle uploads take {total} of the blob disk ({most} in {repository}), and {left} are left; pushes that need \
+         the space evict those that are abandoned; `cluster-cli uploads list --node {address}` shows their clients"
+    )))
 }

@@ -6,7 +6,7 @@ use state::View;
 use super::scope::{Manifests, Scope};
 use crate::failure::Failure;
 use crate::pass::listing::Repository;
-use crate::pass::{Mode, Pass};
+use crate::pass::{Mode, Pass, rollback};
 use crate::source::{ENTRIES_MAX, SourceKind};
 
 impl Pass {
@@ -38,9 +38,28 @@ impl Pass {
         if !self.is_prunable_referrer(&self.view()?, target, &digest)? {
             return Ok(false);
         }
+        if !self.is_missing_at_source(repository, digest).await? {
+            return Ok(false);
+        }
+        if self.is_additive() {
+            self.withhold(target, &digest.to_string(), rollback::KEPT);
+            return Ok(false);
+        }
+        // If the source has deleted the image too, they go together. An image that is kept here needs its signatures.
+        let subject = self.view()?.manifest(target, &digest)?.and_then(|row| row.subject);
+        if let Some(subject) = subject
+            && self.is_missing_at_source(repository, subject).await?
+        {
+            return Ok(true);
+        }
+        self.check_history().await?;
+        self.delete_manifest(target, digest).await.map(|()| true)
+    }
+
+    async fn is_missing_at_source(&self, repository: &Repository, digest: Digest) -> Result<bool, Failure> {
         let reference = Reference::Digest(digest);
         match self.retry(&|| Box::pin(self.fetch_document(&repository.source, &reference))).await {
-            Err(Failure::Missing(_)) => self.delete_manifest(target, digest).await.map(|()| true),
+            Err(Failure::Missing(_)) => Ok(true),
             Err(failure) if !failure.is_confined_to_image() => Err(failure),
             _ => Ok(false),
         }

@@ -90,6 +90,9 @@ fn import_warning(import: &ImportStatus) -> Option<Problem> {
         _ if import.paused_after_restore => {
             ProblemCode::PausedAfterRestore.with(describe_pause(RemoteKind::Import, name))
         }
+        _ if import.source_went_backwards => {
+            ProblemCode::SourceWentBackwards.with(format!("import {name}: {last_error}"))
+        }
         ("failing", _) => ProblemCode::ImportFailing.with(format!("import {name} is failing: {last_error}")),
         ("finished" | "paused", _) | (_, 0) => return None,
         (_, failed) => {

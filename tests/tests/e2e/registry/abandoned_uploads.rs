@@ -1,0 +1,63 @@
+//! Unfinished uploads count against their owner's quota, and `status` names them when they fill the disk.
+
+use bytes::Bytes;
+use futures_util::stream;
+use http::{Method, StatusCode};
+use tests::client::HttpRequest;
+use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::image::Image;
+use tests::operator::Operator;
+use tests::registry::Registry;
+use tests::wait;
+
+const UPLOAD_BYTES: usize = 2_000_000;
+
+/// Sends a body of unknown length, as dockerd does, and never closes the upload.
+async fn abandon(registry: &Registry, repository: &str) -> StatusCode {
+    let request = HttpRequest::new(Method::PATCH, registry.start_upload(repository).await.expect("an upload opens"));
+    let response = registry.open_stream(request, stream::iter([Bytes::from(vec![1; UPLOAD_BYTES])])).await;
+    response.expect("a response").read_all().await.expect("a body").status
+}
+
+async fn start_with_exhausted_quota() -> Cluster {
+    let cluster = Cluster::start(1, Options::default()).await;
+    Operator(cluster.regions[0].endpoint()).run("policy set team --quota 5MB").await;
+    for repository in ["team/a", "team/b"] {
+        assert_eq!(abandon(&cluster.at(0), repository).await, StatusCode::ACCEPTED);
+    }
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_uploads_stay_within_their_own_quota() {
+    let cluster = start_with_exhausted_quota().await;
+    assert_eq!(abandon(&cluster.at(0), "team/c").await, StatusCode::FORBIDDEN);
+    let staged: u64 = cluster.regions[0].files("staging").iter().flat_map(std::fs::metadata).map(|it| it.len()).sum();
+    assert!((4_000_000..5_000_000).contains(&staged), "{staged}");
+    Operator(cluster.regions[0].endpoint()).run("policy set team2 --quota 5MB").await;
+    cluster.at(0).push_image("team2/app", "v1", &Image::new(1, &[4_000_000])).await.unwrap();
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn push_evicts_the_abandoned_uploads_of_its_team() {
+    let cluster = start_with_exhausted_quota().await;
+    tokio::time::sleep(std::time::Duration::from_millis(domain::limits::UPLOAD_ABANDONED_MS)).await;
+    cluster.at(0).push_image("team/a", "v1", &Image::new(1, &[4_000_000])).await.unwrap();
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_names_the_uploads_on_a_full_disk() {
+    let mut cluster = start_with_exhausted_quota().await;
+    cluster.kill(0);
+    cluster.configure(0, &[("storage.reserve_bytes", (1_u64 << 50).to_string())]);
+    cluster.restart(0);
+    wait::until("the warning", WAIT_TIMEOUT, || async {
+        let status = Operator(cluster.regions[0].endpoint()).try_run("status --json").await?;
+        if status.contains("uploads_fill_disk") && status.contains("in team/") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    cluster.finish().await;
+}
