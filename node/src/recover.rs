@@ -53,12 +53,19 @@ fn config_with_seals(config: &Config) -> CommandResult<consensus::Config> {
     seal::read(config).map(|seals| consensus_config(config, seals)).map_err(|error| fail(error, seal::HINT))
 }
 
+/// An unreachable store does not stop a recovery. The clock alone then decides the incarnation.
+fn config_for_new_incarnation(config: &Config) -> CommandResult<consensus::Config> {
+    let newest = blobs::newest_incarnation(&config.blobs_directory(), config.bucket().as_ref()).unwrap_or_default();
+    Ok(consensus::Config { store_incarnation: newest.0, ..config_with_seals(config)? })
+}
+
 pub(crate) fn recover(config: &Config) -> CommandResult<String> {
     let hint =
         "run `cluster-cli recover` to find the most up-to-date surviving node; stop it, then run this on its machine";
     let mut findings = Findings::default();
-    let recovered =
-        bootstrap::recover(&config_with_seals(config)?, &mut |view, batch| findings.prepare(config, view, batch));
+    let recovered = bootstrap::recover(&config_for_new_incarnation(config)?, &mut |view, batch| {
+        findings.prepare(config, view, batch)
+    });
     let recovered = recovered.map_err(|error| fail(error, hint))?;
     Ok(summary(&recovered, &findings) + &next_steps(&recovered, &findings, config))
 }
@@ -80,7 +87,7 @@ pub(crate) fn restore(
     let config = &config;
     let mut findings = Findings::default();
     let restored = bootstrap::restore(
-        &config_with_seals(config)?,
+        &config_for_new_incarnation(config)?,
         backup,
         region,
         member,
@@ -136,10 +143,17 @@ pub(crate) fn reset(config: &Config) -> CommandResult<String> {
     let reset = bootstrap::reset(&consensus_config(config, SealKeys::default())).map_err(|error| fail(error, hint))?;
     let FormerNode { region, options, node, peer } = FormerNode::new(reset.former);
     let mut text = format!(
-        "the node was reset. Its blobs are kept. Its metadata was moved to {}, which can be deleted.\n\
-         next: start the node, then rejoin. {peer} is the peer address of a running member.\n",
+        "the node was reset. Its blobs are kept. Its metadata was moved to {}. Keep that until you have \
+         checked your images.\n",
         reset.folder.display()
     );
+    if reset.was_alone {
+        text += "next: this was the only node. Unless the cluster already runs on another machine, restore the newest \
+                 backup, with --key-file if it has keys:\n";
+        text += &step(&format!("longshore-node restore BACKUP {options}"), "with this configuration");
+    }
+    text += if reset.was_alone { "If it does run elsewhere:" } else { "next:" };
+    text += &format!(" start the node, then rejoin. {peer} is the peer address of a running member.\n");
     let has_certificates = !config.peer.insecure;
     if has_certificates {
         let command = format!("cluster-cli token create --join --region {region} --endpoint {peer}");

@@ -31,7 +31,7 @@ use crate::config::{Config, ConfigChanges, ConfigErrors, LoadMode, Source};
 use crate::dns::DnsServer;
 use crate::swappable::Swappable;
 use crate::telemetry::{Logs, Metrics};
-use crate::{backup, blob_disk, cluster_cert, handover};
+use crate::{backup, cluster_cert, handover, service_checks};
 
 /// How often `replication.bandwidth_hours` is re-evaluated.
 const BANDWIDTH_SCHEDULE_INTERVAL: Duration = Duration::from_secs(10);
@@ -269,7 +269,9 @@ impl Server {
     ) -> Result<(), bootstrap::Error> {
         self.bootstrap(move |server| async move {
             let node = NewNode { storage: server.storage_kind().await?, ..node };
-            let config = consensus::Config { witness, token, ..server.consensus_config() };
+            let found = blobs::identify(&server.config().blobs_directory()).map_err(storage_error)?;
+            let existing_store = found.map(|(store, _)| store.id);
+            let config = consensus::Config { witness, token, existing_store, ..server.consensus_config() };
             consensus::Handle::join(config, peer, node, replace, server.format_store(), server.tasks.clone()).await
         })
         .await
@@ -429,9 +431,17 @@ impl Server {
             inventory: Default::default(),
             findings: admin::local::findings_index::Index::new(self.tasks.clone()),
             availability: Default::default(),
+            checks: Default::default(),
             scan_activity: Default::default(),
             stale_permissions_max: self.limits.settings().stale_permissions_max,
         }
+    }
+
+    async fn open_store(&self, metadata: &consensus::Handle) -> Result<blobs::Handle, bootstrap::Error> {
+        let config = blobs_config(&self.config(), metadata.identity().cluster, Capacity::detect());
+        let blobs = blobs::Handle::open(config, self.tasks.clone()).await.map_err(storage_error)?;
+        replication::handle::check_store_at_startup(metadata.into(), blobs.clone()).await;
+        Ok(blobs)
     }
 
     /// Starts the services that depend on consensus, and routes both listeners to them.
@@ -448,10 +458,9 @@ impl Server {
                 "this cluster does not use mTLS: anyone who can reach a peer port controls it"
             );
         }
-        let blobs_config = blobs_config(&self.config(), identity.cluster, Capacity::detect());
-        let blobs = blobs::Handle::open(blobs_config, self.tasks.clone()).await.map_err(storage_error)?;
+        let blobs = self.open_store(&metadata).await?;
         let services = Arc::new(self.build_services(metadata, blobs));
-        let Services { metadata, blobs, replication, registry, cache, .. } = &*services;
+        let Services { metadata, replication, registry, cache, .. } = &*services;
         let mut routes = tonic::service::Routes::builder();
         metadata.add_services(&mut routes);
         replication.add_services(&mut routes);
@@ -461,8 +470,7 @@ impl Server {
         if !tls::drill::is_active() {
             self.peer_routes.set(routes.routes().into_axum_router());
         }
-        let disk_monitor = blob_disk::watch(blobs.clone(), metadata.clone(), self.tasks.token());
-        self.tasks.spawn(TaskKind::Worker, "blob-disk", disk_monitor);
+        service_checks::start(Arc::clone(&services), self.config(), &self.tasks);
         self.tasks.spawn(TaskKind::Worker, "bandwidth hours", Arc::clone(self).follow_bandwidth_schedule());
         self.tasks.spawn(TaskKind::Worker, "fencing", metadata.clone().watch_for_recovery());
         self.tasks.spawn(
@@ -573,8 +581,15 @@ impl Server {
         consensus_config(&self.config(), self.seals.clone())
     }
 
+    /// A node that joins takes the store over, even from an incarnation that the operator has abandoned.
     fn format_store(&self) -> bootstrap::FormatStore {
-        format_store(&self.config())
+        let config = self.config();
+        Box::new(move |cluster, applicant| {
+            let store = format_store(&config)(cluster, applicant)?;
+            blobs::clear_watermark(&config.blobs_directory(), config.bucket().as_ref())
+                .map_err(|error| format!("cannot reset the blob store's WATERMARK: {error}"))?;
+            Ok(store)
+        })
     }
 }
 

@@ -32,6 +32,7 @@ Examples:
 
 A member is removed once another member has confirmed each of its blobs. If none can take a blob, the member stays and
 the command reports the blob. After Ctrl-C, the decommission continues in the background.
+In a shared bucket, keep the member's part until `cluster-cli status` reports it as unused.
 
 A region with several members is checked as a whole. Its members then leave one at a time. After Ctrl-C, only the
 current one continues to leave; run the command again to remove the others.")]

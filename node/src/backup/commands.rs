@@ -24,7 +24,7 @@ fn open_and_list(config: &Config) -> CommandResult<(Box<dyn Destination>, Vec<En
 pub(crate) fn list(config: &Config) -> CommandResult {
     let (_, entries) = open_and_list(config)?;
     let names =
-        plan::verified(&entries).sorted_by_key(|name| (name.unix_seconds, name.series.incarnation, name.sequence));
+        plan::verified(&entries).sorted_by_key(|name| (name.series.incarnation, name.unix_seconds, name.sequence));
     if names.len() == 0 {
         eprintln!("the destination holds no backups");
     }

@@ -21,7 +21,11 @@ pub(super) enum Eligibility {
 pub(super) fn eligibility(health: &HealthSnapshot) -> Eligibility {
     if health.lifecycle != Lifecycle::Member || health.is_leaving || health.removed.is_some() {
         Eligibility::Inactive
-    } else if health.state_corrupt || health.diverged.is_some() || health.diverged_without_majority.is_some() {
+    } else if health.state_corrupt
+        || health.outdated.is_some()
+        || health.diverged.is_some()
+        || health.diverged_without_majority.is_some()
+    {
         Eligibility::Untrusted
     } else if matches!(health.member, None | Some(MemberState::Joining)) {
         Eligibility::Inactive
@@ -73,13 +77,16 @@ impl History {
     }
 }
 
-/// The newest backup of any member. Clocks only decide between the last backups of different series.
+/// The newest backup of the latest incarnation, because a lost machine may have returned and taken more backups. Clocks
+/// only decide between the last backups of different members.
 pub(super) fn newest(entries: &[Entry]) -> Result<&BackupName, &'static str> {
     if !verified(entries).map(|name| name.series.cluster).all_equal() {
         return Err("it holds backups of several clusters");
     }
     let last = verified(entries).into_grouping_map_by(|name| name.series.clone()).max_by_key(|_, name| name.sequence);
-    last.into_values().max_by_key(|name| (name.unix_seconds, name.to_string())).ok_or("it holds no backups")
+    last.into_values()
+        .max_by_key(|name| (name.series.incarnation, name.unix_seconds, name.to_string()))
+        .ok_or("it holds no backups")
 }
 
 #[cfg(test)]
@@ -116,6 +123,12 @@ mod tests {
             entry(paris(), 4, 0),
         ];
         assert_eq!(expired(&entries, 1), [4]);
+    }
+
+    #[test]
+    fn later_backup_of_a_returning_machine_is_not_the_newest() {
+        let entries = [entry(paris(), 1, 0), entry(Series { incarnation: 0, ..paris() }, 9, 500)];
+        assert_eq!(newest(&entries).unwrap().sequence, 1);
     }
 
     #[test]

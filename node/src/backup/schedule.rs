@@ -20,6 +20,7 @@ use crate::config::Config;
 
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_mins(1);
+const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often a node that is joining or leaving checks whether that has changed.
 const INACTIVE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -84,9 +85,12 @@ impl Schedule {
             return Ok(());
         }
         let (started, started_ms) = (clock::now(), clock::wall_ms());
+        let check = tokio::time::timeout(STORE_CHECK_TIMEOUT, services.replication.is_confirmed_by_store());
+        let may_delete = check.await == Ok(true);
         // This precedes the cleanup, because a node that was replaced shares its series with its successor.
         self.require_current_state(services).await?;
-        for name in &history.leftovers {
+        // While the blob store is down, backups continue and accumulate.
+        for name in history.leftovers.iter().filter(|_| may_delete) {
             self.discard(name.clone()).await?;
         }
         let name = BackupName { series, sequence: history.next_sequence, unix_seconds: started_ms / 1_000 };
@@ -98,7 +102,7 @@ impl Schedule {
         self.status.record_success(started_ms);
         // Set before deleting, so that a failed deletion does not cause more backups.
         self.due = Some(started + interval);
-        self.delete_expired(&history).await
+        if may_delete && services.metadata.outdated().is_none() { self.delete_expired(&history).await } else { Ok(()) }
     }
 
     async fn take_backup(&self, services: &Services, name: &BackupName) -> Result<(), String> {
@@ -140,7 +144,9 @@ impl Schedule {
         match self.eligibility() {
             Eligibility::Eligible => Ok(()),
             Eligibility::Inactive => Err("this node is not an active member".to_owned()),
-            Eligibility::Untrusted => Err("this node's state is corrupt or has diverged; repair it first".to_owned()),
+            Eligibility::Untrusted => {
+                Err("this node's state is outdated, corrupt or has diverged; repair it first".to_owned())
+            }
         }
     }
 

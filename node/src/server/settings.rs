@@ -30,6 +30,8 @@ pub(super) fn blobs_config(node_config: &Config, cluster: ClusterId, capacity: C
     config.pull_cache_bytes_max = storage.cache_bytes.0;
     config.uploads_open_max = uploads_open_max(node_config, capacity);
     config.reserve = node_config.reserve();
+    // Replication permits deletions once it has checked the watermark.
+    config.may_delete = false;
     config
 }
 
@@ -78,6 +80,9 @@ pub(super) fn replication_config(node_config: &Config) -> replication::Config {
         scrub_bandwidth: Some(storage.scrub_bandwidth.0).filter(|_| !scrub_every.0.is_zero()),
         scrub_every_ms: scrub_every.as_ms(),
         legacy_grace_ms: gc.grace.map(Span::as_ms),
+        // One period for load balancers to react, and one for the uploads that they sent meanwhile.
+        leave_drain_ms: node_config.shutdown.lame_duck.as_ms().saturating_mul(2),
+        leave_resolvers_ms_max: node_config.shutdown.resolvers_max.as_ms(),
         ..base
     }
 }
@@ -130,10 +135,12 @@ pub fn consensus_config(config: &Config, seal_keys: SealKeys) -> consensus::Conf
         leader_placement_window: raft.leader_placement_window.0,
         snapshot_every: raft.snapshot_every.0,
         log_bytes_max: raft.log_bytes_max.0,
+        store_incarnation: 0,
         insecure: peer.insecure,
         witness: false,
         login: false,
         token: None,
+        existing_store: None,
         bucket: None,
         seal_keys,
         format_level_max: raft

@@ -61,12 +61,15 @@ pub(crate) async fn rejected_upload_is_removed(cluster: &TestCluster) {
 
 /// Orphaned replicas are swept periodically, not only at startup.
 pub(crate) async fn orphans_are_swept(cluster: &TestCluster) {
+    // A second file of a recorded blob does not count against the budget for unknown files.
+    let (_, _, recorded, _pin) = store_unrecorded(cluster, &bytes(33, 5000)).await;
+    record(cluster, recorded).await;
     for seed in [32, 33] {
         let (_, key, stored, pin) = store_unrecorded(cluster, &bytes(seed, 5000)).await;
         cluster.blobs(0).finish_upload(key).await;
         drop(pin);
         let deadline = runtime::clock::now() + TIMEOUT;
-        while !replicas(cluster, stored.digest).await.is_empty() {
+        while replicas(cluster, stored.digest).await.contains(&stored.copy) {
             assert!(runtime::clock::now() < deadline, "the orphaned replica was not swept");
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }

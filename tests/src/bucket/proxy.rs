@@ -35,6 +35,8 @@ const DELAYED_DELETIONS_MAX: usize = 64;
 const DELETION_BYTES_MAX: usize = 1024 * 1024;
 /// Part of the key of every object with which a node probes the store's capabilities.
 const PROBE_KEYS: &str = "/tried/";
+/// A node polls this object whatever its clients do, so it is neither held nor counted.
+const WATERMARK_KEY: &str = "/WATERMARK";
 
 /// A failure of the object store or of the network path to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -276,14 +278,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Shared {
     /// Counts a request and picks the fault to inject, if any.
-    fn pick_fault(&self, operation: S3Operation) -> Option<Fault> {
-        self.requests.fetch_add(1, Ordering::Relaxed);
+    fn pick_fault(&self, operation: S3Operation, is_counted: bool) -> Option<Fault> {
+        self.requests.fetch_add(is_counted.into(), Ordering::Relaxed);
         self.lists.fetch_add(u64::from(Fault::NoLists.applies_to(operation)), Ordering::Relaxed);
         let faults = self.faults.borrow();
         let is_triggered =
             |(fault, share): &&(Fault, u64)| fault.applies_to(operation) && lock(&self.random).below(1000) < *share;
         let picked = faults.iter().find(is_triggered).map(|(fault, _)| *fault);
-        self.faulted.fetch_add(u64::from(picked.is_some()), Ordering::Relaxed);
+        self.faulted.fetch_add(u64::from(is_counted && picked.is_some()), Ordering::Relaxed);
         picked
     }
 
@@ -295,10 +297,11 @@ impl Shared {
             && held == operation
             && path.contains(&key)
             && !path.contains(PROBE_KEYS)
+            && !path.ends_with(WATERMARK_KEY)
         {
             return self.hold_request(request, should_execute).await;
         }
-        let Some(fault) = self.pick_fault(operation) else {
+        let Some(fault) = self.pick_fault(operation, !path.ends_with(WATERMARK_KEY)) else {
             return self.forward(request, BodyFault::Intact, BodyFault::Intact).await;
         };
         match fault {
@@ -357,7 +360,8 @@ impl Shared {
     ) -> Result<ProxyResponse, io::Error> {
         let (head, body) = request.into_parts();
         let is_download = S3Operation::from_request(&head.method, &head.uri) == S3Operation::Get
-            && !head.uri.path().contains(PROBE_KEYS);
+            && !head.uri.path().contains(PROBE_KEYS)
+            && !head.uri.path().ends_with(WATERMARK_KEY);
         let body = FaultyBody::new(body, &head.headers, request_fault);
         let response =
             self.upstreams.forward(&self.store, Request::from_parts(head, body)).await.map_err(io::Error::other)?;

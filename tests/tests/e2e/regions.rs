@@ -1,7 +1,7 @@
 //! Replication, placement and routing between regions.
 
 pub(crate) mod availability;
-mod deletion_guard;
+pub(crate) mod deletion_guard;
 pub(crate) mod geo_dns;
 mod push_round_trips;
 mod replication;

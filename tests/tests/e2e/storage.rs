@@ -11,3 +11,4 @@ mod index_loss;
 mod large_blobs;
 mod shared_bucket;
 mod store_migration;
+mod watermark;

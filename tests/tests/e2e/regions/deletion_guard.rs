@@ -10,7 +10,7 @@ use tests::metrics::metric;
 use tests::operator::Operator;
 use tests::{scale, wait};
 
-fn run_offline(region: &Region, arguments: &[&str]) {
+pub(crate) fn run_offline(region: &Region, arguments: &[&str]) {
     let config = region.data().with_file_name("node.toml");
     let output = node_command().args(arguments).arg("--config").arg(config).output().expect("the node runs");
     assert!(output.status.success(), "{output:?}");
@@ -41,13 +41,13 @@ async fn restore(cluster: &mut Cluster, backup: &str) {
     cluster.await_ready().await;
 }
 
-async fn back_up(cluster: &Cluster, name: &str) -> String {
+pub(crate) async fn back_up(cluster: &Cluster, name: &str) -> String {
     let path = cluster.directory().join(name).display().to_string();
     Operator(cluster.regions[0].endpoint()).run(&format!("backup {path}")).await;
     path
 }
 
-async fn await_output(operator: &Operator, command: &str, expected: &str) {
+pub(crate) async fn await_output(operator: &Operator, command: &str, expected: &str) {
     wait::until(expected, WAIT_TIMEOUT, || async {
         let output = operator.try_run(command).await?;
         if output.contains(expected) { Ok(()) } else { Err(output) }
@@ -55,7 +55,7 @@ async fn await_output(operator: &Operator, command: &str, expected: &str) {
     .await;
 }
 
-async fn await_file_count(region: &Region, count: usize) {
+pub(crate) async fn await_file_count(region: &Region, count: usize) {
     wait::until("the number of blob files", WAIT_TIMEOUT, || async {
         let files = region.files("blobs/data/");
         if files.len() == count { Ok(()) } else { Err(format!("{files:?}")) }

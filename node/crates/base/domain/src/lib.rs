@@ -8,6 +8,7 @@
 //! ```text
 //! rate_limit, site                         rate limits of registry clients; names and states of edge sites
 //! bandwidth                                bandwidth limits by weekday and time of day
+//! deletion_budget                          how much may be deleted per day
 //! rejection                                a reason with its remedy
 //! severity                                 severities of vulnerabilities
 //! reference, upload_id, correlation_id     manifest references, upload session ids, request ids
@@ -30,6 +31,7 @@ pub mod bandwidth;
 pub mod calendar;
 pub mod content_range;
 pub mod correlation_id;
+pub mod deletion_budget;
 pub mod digest;
 pub mod durability;
 pub mod encoding;

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! STORE                                             store id and cluster id, as on a disk
+//! WATERMARK                                         the newest incarnation and revision
 //! data/<algorithm>/<3 hex>/<hex>-<copy id>          a blob of at most 16 MiB
 //! data/<algorithm>/<3 hex>/<hex>-<copy id>.groups   chunk hashes, for blobs above 1 MiB
 //! data/<algorithm>/<3 hex>/<hex>-<copy id>.<bytes>  empty pointer object for a larger blob; written last
@@ -17,6 +18,8 @@
 //! ```text
 //! folder           named objects outside a blob store
 //! reader           read-only access to the bucket of another registry
+//! sections         the other stores in a shared bucket
+//! watermark        the newest metadata that has used the store
 //! ownership        which store a bucket belongs to
 //! capabilities     saved probe results, and the settings derived from them
 //! check            the list of probes, and how they are run
@@ -58,6 +61,8 @@ mod parts;
 mod probe;
 mod profile;
 mod reader;
+mod sections;
+mod watermark;
 mod xml;
 
 use std::collections::BTreeSet;
@@ -86,8 +91,8 @@ use tokio::sync::Semaphore;
 
 use self::integrity::Expected;
 use crate::disk::{
-    Backend, ClassifyUploads, IsPinned, OpenFile, ReplicaEntry, Source, StoreMarker, if_exists, parse_prefix,
-    prefix_number,
+    Backend, ClassifyUploads, IsPinned, OpenFile, ReplicaEntry, Source, StoreMarker, Watermark, if_exists,
+    parse_prefix, prefix_number,
 };
 use crate::model::{BucketSection, CommittedBlob, ReadError, ReplicaDescriptor};
 pub use capabilities::{BucketReport, check_bucket, probe_bucket};
@@ -328,7 +333,7 @@ impl Bucket {
 
 /// Connects and runs `work` on a new thread, because the caller's thread may belong to a runtime, and runtimes cannot
 /// be nested.
-fn run_on_new_thread<T: Send + 'static>(
+pub(crate) fn run_on_new_thread<T: Send + 'static>(
     config: &BucketConfig,
     work: impl FnOnce(&Bucket, &BucketConfig) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -340,6 +345,14 @@ fn run_on_new_thread<T: Send + 'static>(
 impl Backend for Bucket {
     fn identity(&self) -> io::Result<Option<StoreMarker>> {
         self.refresh_identity()
+    }
+
+    fn read_watermark(&self) -> io::Result<Option<Watermark>> {
+        watermark::read(self)
+    }
+
+    fn write_watermark(&self, mark: Watermark) -> io::Result<()> {
+        watermark::write(self, mark)
     }
 
     /// Sends no request. A missing object is detected by the first read.

@@ -10,11 +10,13 @@ mod identity;
 mod layout;
 mod local;
 mod open_file;
+mod probe;
 mod pull_cache;
 mod quarantine;
 mod source;
 mod space;
 mod suspects;
+mod watermark;
 
 pub(crate) use backend::{Backend, ClassifyUploads, IsPinned, ReplicaEntry};
 pub(crate) use errors::{BucketUnavailable, WriteError, is_bucket_unavailable, is_transient, is_unreadable};
@@ -29,9 +31,12 @@ pub(crate) use layout::{
 };
 pub(crate) use local::LocalBackend;
 pub(crate) use open_file::OpenFile;
+pub use probe::{VolumeFault, VolumeProbe};
 pub(crate) use pull_cache::PullCache;
 pub(crate) use quarantine::Quarantine;
 pub(crate) use source::{Source, read_with_uncached_retry};
 pub use space::Reserve;
 pub(crate) use space::{DiskMonitor, Reclaimable};
 pub(crate) use suspects::Suspects;
+pub use watermark::Watermark;
+pub(crate) use watermark::host_id;

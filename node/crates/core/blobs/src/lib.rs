@@ -48,9 +48,10 @@ pub use bucket::{
     BucketConfig, BucketFolder, BucketReader, BucketReport, Capability, FolderUpload, check_bucket,
     format as format_bucket, probe_bucket, storage_kind as bucket_storage_kind,
 };
-pub use disk::Reserve;
-pub use disk::format::{FormatError, can_format, format, identify, make_prefixes, wipe};
+pub use disk::format::{FormatError, can_format, format, identify, make_prefixes, relabel, wipe};
+pub use disk::{Reserve, VolumeFault, VolumeProbe, Watermark};
 pub use handle::Handle;
+pub use handle::watermark::{clear_watermark, newest_incarnation};
 pub use hash::{ChunkHashes, chunk_count};
 pub use migration::{Cutover, MigrationProgress, MigrationReport, StorageLocation, move_store};
 pub use store::{Config, OpenError};

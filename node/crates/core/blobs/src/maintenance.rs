@@ -17,6 +17,8 @@ use crate::upload;
 
 /// The stall allowance for opening the cache. sled replays its whole log without reporting progress.
 const OPENING_MAX: Duration = Duration::from_secs(5 * 60);
+/// How long the first reconciliation waits until it may delete orphaned chunk hashes.
+const PERMISSION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Inventory entries per page.
 const PAGE: usize = 2_000;
 /// Pause between the steps of a reconciliation, which leaves the disk and the processor to clients after a start.
@@ -47,13 +49,16 @@ pub(crate) fn spawn(transfers: &Arc<Transfers>, config: &Config, tasks: &Tasks) 
             store.inventory.open(&cache)
         };
         log_failure("open inventory", store.run(opening).await);
+        let mut may_delete = store.may_delete.subscribe();
+        let permitted = async { may_delete.wait_for(|may_delete| *may_delete).await.is_ok() };
+        stop.run_until_cancelled(tokio::time::timeout(PERMISSION_WAIT_MAX, permitted)).await;
         let mut next_sweep = runtime::clock::now();
         let mut is_reconciled = false;
         while !stop.is_cancelled() {
             if !is_reconciled {
                 is_reconciled = log_failure("reconcile inventory", reconcile_inventory(&store).await.map(|_| ()));
             }
-            if is_reconciled {
+            if is_reconciled && store.may_delete() {
                 let cleaned = store.run_io(|store| store.backend.clean_up(&|ids| classify_uploads(store, ids)));
                 log_failure("clean up multipart uploads", cleaned.await);
             }
@@ -134,7 +139,8 @@ pub(crate) async fn reconcile_inventory(store: &Arc<Store>) -> io::Result<u64> {
         let finalized = Arc::clone(&finalized);
         let step = store.run_io(move |store| {
             let stop = store.tasks.token();
-            let is_pinned = |digest, copy| store.pins.is_pinned(digest, copy) || finalized.contains(&copy);
+            let is_pinned =
+                |digest, copy| !store.may_delete() || store.pins.is_pinned(digest, copy) || finalized.contains(&copy);
             store.inventory.reconcile(&mut progress, &|| stop.is_cancelled(), &is_pinned)?;
             Ok(progress)
         });

@@ -18,7 +18,7 @@ use domain::{Digest, MemberId};
 use parking_lot::Mutex;
 
 use crate::bucket::{Bucket, BucketConfig};
-use crate::disk::format::{can_format, make_root, write_store_file};
+use crate::disk::format::{RETIRED_STORE_FILE, can_format, make_root, write_store_file};
 use crate::disk::{
     ALGORITHMS, Backend, DiskMonitor, Layout, LocalBackend, Reserve, StoreMarker, if_exists, make_directory,
     parse_identity, read_identity, sync_directory, write_synced,
@@ -27,8 +27,6 @@ use copier::{Copier, clear_recopy_markers};
 
 /// Marks a directory as a migration target.
 const MOVING: &str = "MOVING";
-/// The name that the source's `STORE` file gets at cutover.
-const RETIRED_STORE_FILE: &str = "STORE.moved";
 
 #[derive(Clone, Debug)]
 pub struct StorageLocation {
@@ -106,6 +104,9 @@ pub fn move_store(
             // Concurrent runs would overwrite each other's temporary files.
             let _target_lock =
                 lock_exclusive(&File::open(&staging)?, "another move to this target is already running")?;
+            if is_final_pass && let Some(watermark) = source.read_watermark()? {
+                target.write_watermark(watermark)?;
+            }
             let source_layout = (from.bucket.is_none() && to.bucket.is_some()).then(|| Layout::new(&from.root));
             let disk = DiskMonitor::new(to.root.clone(), to.reserve);
             let (bucket, report) = (bucket.clone(), Mutex::default());

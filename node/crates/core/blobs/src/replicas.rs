@@ -29,9 +29,14 @@ pub(crate) async fn probe(store: &Arc<Store>, digest: Digest, copy: ReplicaId, s
     found.await.map_err(ReadError::storage)
 }
 
+fn require_may_delete(store: &Store) -> io::Result<()> {
+    if store.may_delete() { Ok(()) } else { Err(io::Error::other("this node's metadata may be outdated")) }
+}
+
 /// Blocks.
 pub(crate) fn delete_now(store: &Store, removal: &RemovalClaim) -> Result<(), ReadError> {
     let (digest, copy) = removal.replica();
+    require_may_delete(store)?;
     store.backend.delete(&digest, copy)?;
     Ok(record_removal(store, digest, copy)?)
 }
@@ -41,6 +46,7 @@ pub(crate) async fn quarantine(store: &Arc<Store>, digest: Digest, copy: Replica
     let Some(removal) = store.pins.claim_removal(digest, copy) else { return Ok(false) };
     let moved = store.run_io(move |store| {
         let _removal = removal;
+        require_may_delete(store)?;
         store.backend.quarantine(&digest, copy)?;
         record_removal(store, digest, copy)?;
         if let Err(error) = store.quarantine.trim().and(store.disk.restore_reserve()) {

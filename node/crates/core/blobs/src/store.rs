@@ -11,7 +11,7 @@ use domain::limits::{UPLOAD_IDLE_MS, UPLOADS_OPEN_MAX};
 use domain::{ClusterId, StoreId};
 use futures_util::FutureExt as _;
 use runtime::{TaskKind, Tasks, ThreadPool};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use crate::bucket::{Bucket, BucketConfig, OwnershipError};
 use crate::buffers::{BLOCK_BYTES, BufferPool};
@@ -19,7 +19,7 @@ use crate::chunk_cache::ChunkCache;
 use crate::disk::format::remove_format_marker;
 use crate::disk::{
     Backend, DiskMonitor, Layout, LocalBackend, PullCache, Quarantine, Reserve, StoreMarker, Suspects, WriteError,
-    read_identity,
+    host_id, read_identity,
 };
 use crate::hash::{ChecksumTable, ChunkHashCache};
 use crate::inventory::Inventory;
@@ -56,6 +56,8 @@ pub struct Config {
     pub client_read_bytes_max: usize,
     /// How many files readers keep open. Beyond it, each read opens its file again.
     pub read_files_max: usize,
+    /// Applies until [`crate::Handle::set_may_delete`] is called.
+    pub may_delete: bool,
 }
 
 impl Config {
@@ -76,6 +78,7 @@ impl Config {
             chunk_cache_bytes_max: 128 * 1024 * 1024,
             client_read_bytes_max: 64 * 1024 * 1024,
             read_files_max: 256,
+            may_delete: true,
         }
     }
 }
@@ -85,7 +88,7 @@ pub enum OpenError {
     /// No readable `STORE` file: an unmounted disk, or a root never formatted.
     #[error(
         "`{root}` has no readable STORE file: check that the right disk is mounted there; if the store is lost, run \
-         `longshore-node store format --replace`, which deletes its blobs, and rejoin the node"
+         `longshore-node store adopt --yes`, which deletes nothing"
     )]
     NotFormatted { root: PathBuf },
     #[error("`{root}` is blob store {store} of cluster {found}, but this node belongs to cluster {expected}")]
@@ -108,6 +111,8 @@ pub(crate) struct Store {
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) pull_cache: Arc<PullCache>,
     pub(crate) pins: Pins,
+    pub(crate) host_id: u64,
+    pub(crate) may_delete: watch::Sender<bool>,
     /// Corrupt replicas that stay in service.
     pub(crate) suspects: Suspects,
     pub(crate) tasks: Tasks,
@@ -180,12 +185,15 @@ impl Store {
         };
         let suspects = Suspects::open(&layout).map_err(|error| storage_error(error.to_string()))?;
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
+        let host_id = host_id(&lock).map_err(|error| storage_error(error.to_string()))?;
         Ok(Store {
             identity,
             disk: Arc::new(DiskMonitor::new(root, config.reserve)),
             quarantine: Arc::new(Quarantine::new(&layout)),
             pull_cache: Arc::new(PullCache::new(&layout, config.pull_cache_bytes_max)),
             pins: Pins::default(),
+            host_id,
+            may_delete: watch::Sender::new(config.may_delete),
             suspects,
             tasks,
             threads,
@@ -204,6 +212,10 @@ impl Store {
             write_permits: Arc::new(Semaphore::new(WRITE_JOBS_MAX)),
             _lock: lock,
         })
+    }
+
+    pub(crate) fn may_delete(&self) -> bool {
+        *self.may_delete.borrow()
     }
 
     /// The backend that holds a replica, which may be another member's section of the bucket.

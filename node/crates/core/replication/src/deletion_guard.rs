@@ -10,6 +10,7 @@ mod decision;
 pub(crate) mod decommission;
 mod files;
 mod found;
+mod unknown;
 pub(crate) mod workers;
 
 use std::collections::BTreeSet;
@@ -25,11 +26,13 @@ use self::confirmer::Confirmer;
 use self::decision::Reason;
 pub(crate) use self::files::Age;
 use self::found::FoundFiles;
+use self::unknown::UnknownFiles;
 use crate::context::Context;
 use crate::health::ReplicaHealth;
 use crate::metadata::Metadata;
 use crate::model::findings::{FileCount, KeptFiles};
 use crate::report::Reporter;
+use crate::watermark::WatermarkMonitor;
 
 /// The scans that pass files through the guard.
 #[derive(Clone, Copy)]
@@ -45,6 +48,7 @@ pub(crate) enum Scan {
 pub(crate) struct Pass {
     confirmer: Confirmer,
     kept: KeptFiles,
+    unknown: UnknownFiles,
     should_retry: bool,
     pub(crate) deleted: u64,
 }
@@ -54,7 +58,10 @@ pub struct DeletionGuard {
     metadata: Metadata,
     health: Arc<ReplicaHealth>,
     reporter: Arc<Reporter>,
+    pub(crate) watermark: Arc<WatermarkMonitor>,
     found: Mutex<FoundFiles>,
+    /// Unknown files that the budget or the operator allows to be deleted.
+    approved: Mutex<BTreeSet<ReplicaId>>,
     /// Unrecorded files that failed verification, so that retries do not read them again.
     corrupt: Mutex<BTreeSet<ReplicaId>>,
     /// The result of the latest pass of each [`Scan`].
@@ -72,6 +79,7 @@ impl DeletionGuard {
         metadata: Metadata,
         health: Arc<ReplicaHealth>,
         reporter: Arc<Reporter>,
+        watermark: Arc<WatermarkMonitor>,
     ) -> Self {
         let found = FoundFiles::parse(metadata.reads.unconfirmed_marker().read());
         let adopted = CancellationToken::new();
@@ -83,7 +91,9 @@ impl DeletionGuard {
             metadata,
             health,
             reporter,
+            watermark,
             found: Mutex::new(found),
+            approved: Mutex::default(),
             corrupt: Mutex::default(),
             kept: Mutex::default(),
             adopted,
@@ -123,7 +133,7 @@ impl DeletionGuard {
         let is_reachable = |node| node == self.context.cluster.node() || self.metadata.peers.round_trip(node).is_some();
         match reason {
             Reason::Restore => pass.kept.redundant.add(digest, bytes),
-            Reason::Recent => {}
+            Reason::Recent | Reason::Unknown => {}
             // An ordinary move, which the member's backlog shows.
             Reason::NotFetched(member) if self.node_of(member).is_some_and(is_reachable) => {}
             Reason::NotFetched(member) => {

@@ -18,6 +18,8 @@ use tracing::warn;
 
 pub use crate::backlog_stats::Backlog;
 use crate::backlog_stats::{self, BacklogStats};
+pub use crate::bucket_parts::FormerParts;
+use crate::bucket_parts::PartTracker;
 use crate::context::Context;
 use crate::context::cluster::Cluster;
 pub use crate::deletion_guard::DeletionGuard;
@@ -46,6 +48,7 @@ use crate::report::{Reporter, in_doubt};
 pub use crate::residency::ResidencyReport;
 use crate::residency::Sweeper;
 use crate::serve::{ServeState, presign, reader, server};
+use crate::watermark::WatermarkMonitor;
 use crate::{backfill, deletion_guard, reconcile};
 
 /// Transfer statistics for one peer.
@@ -102,6 +105,7 @@ pub(crate) struct Services {
     gc_schedule: Arc<GcSchedule>,
     residency_report: Arc<Mutex<ResidencyReport>>,
     backlog_stats: Arc<BacklogStats>,
+    former_parts: Arc<Mutex<FormerParts>>,
 }
 
 impl Services {
@@ -132,6 +136,7 @@ impl Services {
             gc_schedule: Arc::default(),
             residency_report: Arc::default(),
             backlog_stats: Arc::default(),
+            former_parts: Arc::default(),
         }
     }
 }
@@ -143,6 +148,30 @@ where
     W: Future<Output = ()> + Send + 'static,
 {
     tasks.supervise(name, move || run(inputs.clone()));
+}
+
+fn start_deletion_guard(services: &Services, metadata: &Metadata) -> Arc<DeletionGuard> {
+    let Services { context, reporter, health, reconcile_trigger, former_parts, .. } = services;
+    let tasks = &context.tasks;
+    let watermark = Arc::new(WatermarkMonitor::new(metadata.clone(), context.blobs.clone(), reconcile_trigger.clone()));
+    supervise(tasks, "watermark", (watermark.clone(), tasks.token()), |(monitor, stop)| monitor.run(stop));
+    let guard =
+        Arc::new(DeletionGuard::new(context.clone(), metadata.clone(), health.clone(), reporter.clone(), watermark));
+    let parts = former_parts.clone();
+    let tracker = PartTracker { context: context.clone(), metadata: metadata.clone(), guard: guard.clone(), parts };
+    supervise(tasks, "bucket parts", tracker, PartTracker::run);
+    guard
+}
+
+/// Makes the node outdated if newer metadata, or a copy of the node, uses its store. Call this before anything acts on
+/// the metadata. A store that cannot be read is checked once it returns.
+#[boxed]
+pub async fn check_store_at_startup(metadata: Metadata, blobs: blobs::Handle) {
+    if blobs.bucket_read_error().is_none()
+        && let Err(error) = WatermarkMonitor::new(metadata, blobs, Arc::default()).check_at_startup().await
+    {
+        tracing::info!(%error, "blob store has not confirmed this node's metadata; deletions wait");
+    }
 }
 
 /// A handle to replication. Cheap to clone.
@@ -162,8 +191,7 @@ impl Handle {
         let sweeper =
             Sweeper { context: context.clone(), health: health.clone(), reads: metadata.reads.clone(), report };
         supervise(tasks, "residency", sweeper, Sweeper::run);
-        let deletion_guard =
-            Arc::new(DeletionGuard::new(context.clone(), metadata.clone(), health.clone(), reporter.clone()));
+        let deletion_guard = start_deletion_guard(&services, &metadata);
         supervise(
             tasks,
             "backlog",
@@ -363,6 +391,16 @@ impl Handle {
     #[boxed]
     pub async fn confirm_restore(&self, dry_run: bool) -> Result<KeptFiles, String> {
         self.deletion_guard.confirm_restore(dry_run).await.map_err(|error| error.to_string())
+    }
+
+    /// True if the node is not outdated, and its store has just confirmed that.
+    #[boxed]
+    pub async fn is_confirmed_by_store(&self) -> bool {
+        self.deletion_guard.watermark.check().await.is_ok()
+    }
+
+    pub fn former_parts(&self) -> FormerParts {
+        self.services.former_parts.lock().clone()
     }
 
     pub fn gc_schedule(&self) -> &GcSchedule {

@@ -11,7 +11,9 @@
 //! ```text
 //! handle                     public API; starts the workers
 //! reconcile, backfill, gc    anti-entropy and scrub; filling a new member; garbage collection
+//! bucket_parts               reports what former members have left in a shared bucket
 //! deletion_guard             decides whether a file may be deleted, or a member may leave
+//! watermark                  detects that the metadata or the store has gone backwards
 //! backlog_stats              backlog age, lost and under-replicated blobs
 //! residency                  removes temporary copies that this region may no longer have
 //! serve, durability          reads by clients and peers; waiting for enough replicas
@@ -26,6 +28,7 @@
 
 mod backfill;
 mod backlog_stats;
+mod bucket_parts;
 mod context;
 mod deletion_guard;
 mod durability;
@@ -41,6 +44,7 @@ mod reconcile;
 mod report;
 mod residency;
 mod serve;
+mod watermark;
 
 pub use handle::Handle;
 pub use metadata::Metadata;

@@ -83,10 +83,7 @@ impl Reconciler {
             let on_request = async {
                 loop {
                     trigger.notified().await;
-                    // The inventory does not reflect files that were deleted externally until it is rescanned.
-                    if let Err(error) = context.blobs.rescan().await {
-                        warn!(code = "inventory_check_failed", %error, "could not rescan the blob store's inventory");
-                    }
+                    self.rescan().await;
                     self.reconcile_local(false).await;
                     // The operator may just have confirmed their loss.
                     health.recheck_last_replicas().await;
@@ -101,7 +98,7 @@ impl Reconciler {
                         () = tokio::time::sleep(Duration::from_millis(context.config.sweep_after_ms)) => {}
                         () = deletion_guard.sweep_requested.notified() => {}
                     }
-                    self.sweep(Age::Settled).await;
+                    self.sweep(Age::Unexplained).await;
                     if let Err(error) = sweep_pull_cache(context).await {
                         warn!(code = "pull_cache_scan_failed", %error, "could not scan the pull cache");
                     }
@@ -110,6 +107,13 @@ impl Reconciler {
             tokio::join!(on_request, sweeping, self.watch_last_replicas());
         };
         context.tasks.token().run_until_cancelled(work).await;
+    }
+
+    /// The inventory does not reflect files that were deleted externally until it is rescanned.
+    async fn rescan(&self) {
+        if let Err(error) = self.context.blobs.rescan().await {
+            warn!(code = "inventory_check_failed", %error, "could not rescan the blob store's inventory");
+        }
     }
 
     /// Rechecks corrupt last replicas whenever holders change.
@@ -126,9 +130,15 @@ impl Reconciler {
 
     /// Repeats until all missing replicas are reported or the loss budget is exceeded.
     ///
-    /// Restored rows are expected to name files that are gone, so `is_restored` lifts the budget.
-    async fn reconcile_local(&self, is_restored: bool) {
+    /// Restored rows are expected to name files that are gone, so `is_restored` lifts the budget. So does a store that
+    /// has gone backwards.
+    async fn reconcile_local(&self, mut is_restored: bool) {
+        let watermark = &self.deletion_guard.watermark;
         loop {
+            if watermark.check().await.is_ok() && watermark.take_store_rollback() {
+                is_restored = true;
+                self.rescan().await;
+            }
             match self.report_missing(is_restored).await {
                 Ok(true) => {}
                 Ok(false) => return,
@@ -291,6 +301,7 @@ impl Reconciler {
         if pass.deleted > 0 {
             info!(swept = pass.deleted, "sweep for orphaned replicas finished");
         }
+        self.deletion_guard.decide_unknown_files(&mut pass).await?;
         self.deletion_guard.publish(Scan::Orphans, pass);
         Ok(())
     }

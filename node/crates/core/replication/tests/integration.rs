@@ -50,8 +50,10 @@ fn consensus_config(root: &Path, address: &str) -> consensus::Config {
         leader_placement_window: Duration::from_secs(60),
         snapshot_every: 10_000,
         log_bytes_max: 512 << 20,
+        store_incarnation: 0,
         insecure: true,
         token: None,
+        existing_store: None,
         bucket: None,
         seal_keys: consensus::SealKeys::default(),
         witness: false,
@@ -484,6 +486,51 @@ async fn sweep_keeps_a_file_whose_report_is_pending() {
     a.until("the orphan is swept", |_| !orphan.exists()).await;
     assert!(pending.exists());
     drop(pin);
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unknown_files_beyond_the_budget_wait_for_a_confirmation() {
+    let folder = folder();
+    let config = replication::Config { sweep_after_ms: 50, ..replication::Config::default() };
+    let a = Node::start(folder.path(), "paris", None, config).await;
+    let known = a.push(&content(1000, 1)).await;
+    let add_unknown = async |number: u8| {
+        let name = format!("{}{number:061}-{}", &known.hex()[..3], domain::ReplicaId([number; 16]));
+        let path = a.file(&known).with_file_name(name);
+        std::fs::write(&path, "layer").unwrap();
+        a.blobs.rescan().await.unwrap();
+        path
+    };
+    let first = add_unknown(1).await;
+    a.until("one file is within the budget", |_| !first.exists()).await;
+
+    let later = [add_unknown(2).await, add_unknown(3).await];
+    a.until("later files are kept", |_| a.replication.deletion_guard().kept_files().unknown.files == 2).await;
+    assert!(later.iter().all(|path| path.exists()));
+    assert_eq!(a.metadata.unconfirmed_marker().read().unwrap().unwrap().lines().count(), 2);
+
+    a.replication.confirm_restore(false).await.unwrap();
+    a.until("confirmed files are deleted", |_| later.iter().all(|path| !path.exists())).await;
+    a.stop().await;
+}
+
+/// A process that is resumed from a snapshot of its memory finds its own writer id with a later revision.
+#[tokio::test(flavor = "multi_thread")]
+async fn running_node_stops_deleting_when_its_store_is_ahead() {
+    let folder = folder();
+    let a = Node::start(folder.path(), "paris", None, replication::Config::default()).await;
+    let digest = a.push(&content(1000, 1)).await;
+    let path = a.root.join("blobs/WATERMARK");
+    a.until("the node is outdated", |_| {
+        if let Some(mark) = blobs::Watermark::read_file(&path).unwrap() {
+            blobs::Watermark { revision: 1_000_000, ..mark }.write_file(&path).unwrap();
+        }
+        a.metadata.outdated().is_some()
+    })
+    .await;
+    let copy = a.metadata.local_view().unwrap().replica_in(&digest, a.blobs.store()).unwrap().unwrap();
+    assert!(a.blobs.delete_replica(digest, copy).await.is_err());
     a.stop().await;
 }
 

@@ -65,7 +65,7 @@ impl Bucket {
             .map_or(Ok(()), |reason| Err(OwnershipError::Mismatch(reason)))
     }
 
-    pub(super) fn require_ownership(&self) -> io::Result<()> {
+    pub(crate) fn require_ownership(&self) -> io::Result<()> {
         self.check_ownership().map_err(|failure| match failure {
             OwnershipError::Mismatch(reason) => io::Error::other(BucketUnavailable(reason)),
             OwnershipError::Unavailable(error) => error,

@@ -11,6 +11,7 @@ use domain::{Algorithm, Digest, ReplicaId};
 
 use super::identity::StoreMarker;
 use super::source::Source;
+use super::watermark::Watermark;
 use crate::model::{BucketSection, CommittedBlob, ReadError, ReplicaDescriptor};
 
 /// A replica's digest, copy id and size in bytes.
@@ -29,6 +30,11 @@ pub(crate) trait Backend: Send + Sync {
     /// Reads the STORE marker. If it is missing, the storage may be unmounted, and absent replicas must not be treated
     /// as lost.
     fn identity(&self) -> io::Result<Option<StoreMarker>>;
+
+    /// `None` if the watermark is missing or damaged.
+    fn read_watermark(&self) -> io::Result<Option<Watermark>>;
+
+    fn write_watermark(&self, watermark: Watermark) -> io::Result<()>;
 
     /// Opens a replica and returns its length. On a disk, an open replica stays readable after deletion.
     fn open(&self, replica: &ReplicaDescriptor) -> Result<(Box<dyn Source>, u64), ReadError>;

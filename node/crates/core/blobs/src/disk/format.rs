@@ -17,6 +17,8 @@ use super::identity::{StoreMarker, encode_identity, read_identity};
 use super::layout::{ALGORITHMS, Layout};
 
 const FORMATTING: &str = "FORMATTING";
+/// The name that the source's `STORE` file gets at cutover.
+pub(crate) const RETIRED_STORE_FILE: &str = "STORE.moved";
 /// The free space below which prefix directories are not precreated. They take 16 MiB.
 const PRECREATE_FREE_BYTES_MIN: u64 = 1 << 30;
 
@@ -24,14 +26,14 @@ const PRECREATE_FREE_BYTES_MIN: u64 = 1 << 30;
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
     #[error(
-        "`{root}` is blob store {store} of another cluster, {cluster}: choose another directory, or delete its blobs \
-         with `longshore-node store format --replace`"
+        "`{root}` is blob store {store} of another cluster, {cluster}: mount the right disk, or set storage.blobs to \
+         an empty directory"
     )]
     OtherCluster { root: PathBuf, store: StoreId, cluster: ClusterId },
     /// The root holds files but no readable `STORE` file.
     #[error(
-        "`{root}` is not empty and has no readable STORE file: check that the right disk is mounted there, or delete \
-         its blobs with `longshore-node store format --replace`"
+        "`{root}` is not empty and has no readable STORE file: check that the right disk is mounted there, or set \
+         storage.blobs to an empty directory"
     )]
     NotEmpty { root: PathBuf },
     #[error("`{root}` is in use by a running node")]
@@ -123,6 +125,16 @@ pub fn identify(root: &Path) -> Result<Option<(StoreIdentity, ClusterId)>, Forma
     Ok(found.map(|found| (found.to_store_identity(), found.cluster)))
 }
 
+/// Rewrites the lost `STORE` file of a disk store. Does nothing to any other directory. Blocks.
+pub fn relabel(root: &Path, store: StoreId, cluster: ClusterId) -> io::Result<()> {
+    let layout = Layout::new(root);
+    let is_discarded = [FORMATTING, RETIRED_STORE_FILE].iter().any(|name| root.join(name).exists());
+    if is_discarded || !layout.data().join("sha256").is_dir() || read_identity(&layout)?.is_some() {
+        return Ok(());
+    }
+    write_store_file(&layout, StoreMarker::for_disk(store, cluster))
+}
+
 /// Deletes the store at `root`, including blobs, staged uploads and quarantine, so that the next `init` or `join`
 /// formats it. Keeps unrelated files. Blocks.
 pub fn wipe(root: &Path) -> Result<(), FormatError> {
@@ -175,6 +187,7 @@ fn create_layout(layout: &Layout, identity: StoreMarker) -> io::Result<()> {
     sync_directory(root)?;
     // The root is not a valid store until `STORE` is written below. After a crash, the next format starts over.
     if_exists(fs::remove_file(layout.store_file()))?;
+    if_exists(fs::remove_file(layout.watermark()))?;
     if_exists(fs::remove_dir_all(layout.suspect()))?;
     if_exists(fs::remove_dir_all(layout.cache_directory()))?;
     for tree in [layout.data(), layout.staging(), layout.quarantine()] {
@@ -261,7 +274,7 @@ mod tests {
         fs::write(directory.path().join("photo.jpg"), b"mine").unwrap();
         let error = format(directory.path(), ONE, false).unwrap_err();
         assert!(matches!(error, FormatError::NotEmpty { .. }), "{error}");
-        assert!(error.to_string().contains("longshore-node store format --replace"), "{error}");
+        assert!(error.to_string().contains("an empty directory"), "{error}");
         format(directory.path(), ONE, true).unwrap();
         assert!(directory.path().join("photo.jpg").exists(), "unrelated files are kept");
 

@@ -111,6 +111,10 @@ impl Layout {
         self.root.join("CAPABILITIES")
     }
 
+    pub(crate) fn watermark(&self) -> PathBuf {
+        self.root.join("WATERMARK")
+    }
+
     pub(crate) fn scrub(&self) -> PathBuf {
         self.root.join("SCRUB")
     }

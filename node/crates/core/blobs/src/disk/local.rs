@@ -20,6 +20,7 @@ use super::identity::{StoreMarker, read_identity};
 use super::layout::{DataName, Layout, blob_key, chunk_hashes_key, parse_data, parse_prefix, prefix_number};
 use super::open_file::OpenFile;
 use super::source::Source;
+use super::watermark::Watermark;
 use crate::model::{CommittedBlob, ReadError, ReplicaDescriptor};
 
 #[derive(Debug)]
@@ -51,6 +52,14 @@ impl LocalBackend {
 impl Backend for LocalBackend {
     fn identity(&self) -> io::Result<Option<StoreMarker>> {
         read_identity(&self.layout)
+    }
+
+    fn read_watermark(&self) -> io::Result<Option<Watermark>> {
+        Watermark::read_file(&self.layout.watermark())
+    }
+
+    fn write_watermark(&self, watermark: Watermark) -> io::Result<()> {
+        watermark.write_file(&self.layout.watermark())
     }
 
     fn open(&self, replica: &ReplicaDescriptor) -> Result<(Box<dyn Source>, u64), ReadError> {

@@ -10,6 +10,7 @@ use runtime::clock::Instant;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::errors::WriteError;
+use super::probe::VolumeProbe;
 use crate::model::DiskSpace;
 
 /// How much of the disk is kept free of blobs.
@@ -69,6 +70,7 @@ struct ReclaimableReport {
 /// Monitors free space, and reclaims space before it rejects a write.
 pub(crate) struct DiskMonitor {
     root: PathBuf,
+    pub(crate) probe: VolumeProbe,
     state: Mutex<State>,
     /// In eviction order.
     reclaimable: OnceLock<Vec<Weak<dyn Reclaimable>>>,
@@ -88,6 +90,7 @@ impl DiskMonitor {
         let disk = DiskMonitor {
             root,
             state,
+            probe: VolumeProbe::default(),
             reclaimable: OnceLock::new(),
             last_reclaim: Mutex::default(),
             measure_permit: Arc::new(Semaphore::new(1)),

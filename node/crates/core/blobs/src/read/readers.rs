@@ -274,7 +274,8 @@ fn open_object(
 ) -> Result<Opened, ReadError> {
     let backend = store.backend_for(&replica)?;
     let (source, _) = backend.open(&replica)?;
-    let cached = if is_cached { bucket_cache::open(store, replica)? } else { None };
+    let cached =
+        if is_cached && store.disk.probe.fault().is_none() { bucket_cache::open(store, replica)? } else { None };
     let (spill, hashes) = match cached {
         Some(cached) => cached,
         None => (Spill::temporary(store), load_chunk_hashes(store, replica)?),

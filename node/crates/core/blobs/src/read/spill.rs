@@ -115,6 +115,9 @@ impl Spill {
     }
 
     fn try_write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), ReadError> {
+        if let Some(fault) = self.disk.probe.fault() {
+            return Err(ReadError::storage(format!("the blob disk {fault}")));
+        }
         let length = bytes.len() as u64;
         // Temporary files cannot be reclaimed, so they leave at least as much space to pushes as they take.
         let margin = match &self.kind {

@@ -22,13 +22,14 @@ use state::{Batch, rows};
 use tls::ClusterKey;
 
 use self::selection::{foreign_store_error, select_member};
-use super::compact::{lock_databases, lock_log};
+use super::compact::{ensure_stopped, lock_databases};
 use super::files::{log_path, open_log, open_state, read_identity_header, state_path, storage_error};
 use super::identity_file::{self, IdentityFile};
 use super::leftover::LeftoverFiles;
 use super::{Error, FormatStore, LocalNode, ensure_not_member, key_error, node_name, read_local_node};
 use crate::log;
 use crate::model::{Config, DivergenceStatus, ignore_not_found};
+use crate::network::address_book;
 use crate::network::read_lease::{LEASE_MAX, extend_for_drift};
 use crate::raft::types::{Entry, Membership, StoredMembership};
 use crate::raft::wire;
@@ -80,7 +81,7 @@ pub fn recover(config: &Config, prepare: PrepareState<'_>) -> Result<RecoveryRep
     std::thread::sleep(extend_for_drift(LEASE_MAX));
     let next = match pending_identity(&state, &identity)? {
         Some(next) => next,
-        None => IdentityFile { incarnation: next_incarnation(identity.incarnation), ..identity.clone() },
+        None => IdentityFile { incarnation: next_incarnation(config, identity.incarnation), ..identity.clone() },
     };
     let (uncommitted_entries, first_corrupt) = apply_log(config, &identity, &state, &file)?;
     write_identity_header(&state, &next.identity_header()).map_err(storage_error)?;
@@ -98,9 +99,9 @@ pub fn has_siblings(config: &Config) -> Result<bool, Error> {
 }
 
 /// Uses Unix time in seconds, so that two recoveries get different incarnations even from the same backup.
-fn next_incarnation(before: Incarnation) -> Incarnation {
+fn next_incarnation(config: &Config, before: Incarnation) -> Incarnation {
     let seconds = u32::try_from(clock::wall_ms() / 1000).unwrap_or(u32::MAX);
-    Incarnation(seconds.max(before.0 + 1))
+    Incarnation(seconds.max(before.0.max(config.store_incarnation).saturating_add(1)))
 }
 
 /// Returns the identity that an interrupted recovery had started to write.
@@ -298,7 +299,7 @@ pub fn restore(
     drop(view);
     let next = IdentityFile {
         cluster: meta.cluster,
-        incarnation: next_incarnation(Incarnation(meta.incarnation)),
+        incarnation: next_incarnation(config, Incarnation(meta.incarnation)),
         node,
         member: row.id,
         member_name: row.name,
@@ -335,6 +336,10 @@ fn read_trailer(backup: &Path) -> std::io::Result<Trailer> {
     Ok(Trailer { state_bytes: start + state.len() as u64, hash: *hash, sealed_keys: sealed_keys.map(<[u8]>::to_vec) })
 }
 
+/// The identity moves last. After an interruption, startup then reports which file is missing.
+const METADATA_FILES: &[&str] =
+    &["birth", "join", "join.key", "snapshots", "raft.redb", "state.redb", "keys", "identity"];
+
 /// The result of [`reset`].
 #[derive(Clone, Debug)]
 pub struct ResetReport {
@@ -342,22 +347,30 @@ pub struct ResetReport {
     pub folder: std::path::PathBuf,
     /// `None` if the identity file was unreadable.
     pub former: Option<LocalNode>,
+    /// The node knew no peer, so there may be no cluster to rejoin.
+    pub was_alone: bool,
 }
 
 /// Moves a stopped node's identity, keys, log and state into a subdirectory, so that the node can rejoin. Keeps its
 /// blobs. Blocking.
 pub fn reset(config: &Config) -> Result<ResetReport, Error> {
     let former = read_local_node(&config.data).ok().flatten();
-    let lock = lock_log(config)?;
-    let dir = config.data.join(format!("before-{}", clock::wall_ms() / 1000));
+    if !METADATA_FILES.iter().any(|name| config.data.join(name).exists()) {
+        let detail = format!("{} has no metadata to reset", config.data.display());
+        return Err(Error::Identity { detail });
+    }
+    ensure_stopped(config)?;
+    let was_alone = address_book::read(&config.data).len() == 1;
+    let mut candidates =
+        (clock::wall_ms() / 1000..u64::MAX).map(|seconds| config.data.join(format!("before-{seconds}")));
+    let dir = candidates.find(|dir| !dir.exists()).expect("a directory has fewer entries");
     std::fs::create_dir(&dir).map_err(storage_error)?;
-    drop(lock);
-    // Move the identity last. After an interruption, startup then reports which file is missing.
-    for name in ["snapshots", "raft.redb", "state.redb", "keys", "identity"] {
+
+    for name in METADATA_FILES {
         ignore_not_found(std::fs::rename(config.data.join(name), dir.join(name))).map_err(storage_error)?;
     }
     File::open(&config.data).and_then(|dir| dir.sync_all()).map_err(storage_error)?;
-    Ok(ResetReport { folder: dir, former })
+    Ok(ResetReport { folder: dir, former, was_alone })
 }
 
 #[cfg(test)]

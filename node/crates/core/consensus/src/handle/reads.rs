@@ -11,8 +11,8 @@ use tokio::sync::watch;
 
 use crate::bootstrap::UnconfirmedMarker;
 use crate::model::{
-    DiskFault, DivergenceStatus, Identity, LeaseStatus, OwnMember, QuorumStatus, ReadConsistency, ReadError, Removal,
-    WatchTopic,
+    DiskFault, DivergenceStatus, Identity, LeaseStatus, Outdated, OwnMember, Progress, QuorumStatus, ReadConsistency,
+    ReadError, Removal, WatchTopic,
 };
 use crate::read::Reader;
 
@@ -83,6 +83,10 @@ impl Reads {
     /// True if the cluster has ever been restored or recovered.
     pub fn is_recovered(&self) -> bool {
         self.reader.raft_node.incarnation.0 > state::level::MIGRATED_INCARNATION
+    }
+
+    pub fn data_directory(&self) -> &std::path::Path {
+        &self.reader.raft_node.config.data
     }
 
     pub fn unconfirmed_marker(&self) -> UnconfirmedMarker {
@@ -177,6 +181,40 @@ impl Reads {
     /// Describes a divergence and its remedy. Returns `None` if the node is in sync.
     pub fn divergence_problem(&self) -> Option<String> {
         self.reader.raft_node.divergence_problem()
+    }
+
+    /// The newest entry that is both applied and synced here. Only a rollback loses it. The term and the revision can
+    /// briefly be 0, after a start or an election.
+    pub fn progress(&self) -> Progress {
+        let raft_node = &self.reader.raft_node;
+        let (term, revision) =
+            raft_node.rollback_guard.own_progress().map_or((0, 0), |id| (id.leader_id.term, id.index));
+        Progress { incarnation: raft_node.incarnation.0, term, revision }
+    }
+
+    /// Compares this node with the [`Reads::progress`] that its blob store has recorded. If the store is ahead, marks
+    /// the state as outdated and returns false.
+    pub fn check_store(&self, seen: Progress) -> bool {
+        self.reader.raft_node.rollback_guard.check_store(seen)
+    }
+
+    /// Marks the state as outdated until a reset, recovery or restore.
+    pub fn report_store_taken(&self) {
+        self.reader.raft_node.rollback_guard.report_store_taken();
+    }
+
+    /// While this is set, the node has no quorum and must delete nothing.
+    pub fn outdated(&self) -> Option<Outdated> {
+        self.reader.raft_node.outdated()
+    }
+
+    pub fn watch_outdated(&self) -> watch::Receiver<Option<Outdated>> {
+        self.reader.raft_node.outdated.subscribe()
+    }
+
+    /// Describes [`Reads::outdated`] and its remedy.
+    pub fn outdated_problem(&self) -> Option<String> {
+        self.reader.raft_node.outdated_problem()
     }
 
     /// True if Raft has stopped because the log or state could not be written. Only a restart recovers from this.

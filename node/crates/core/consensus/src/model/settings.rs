@@ -48,6 +48,8 @@ pub struct Config {
     pub snapshot_every: u64,
     /// Above this size, the log is purged even if a peer still needs the entries.
     pub log_bytes_max: u64,
+    /// The newest incarnation that the blob store has seen, or 0. `recover` and `restore` choose a higher one.
+    pub store_incarnation: u32,
     /// Creates or joins a cluster without mTLS. Peer traffic is then neither authenticated nor encrypted.
     pub insecure: bool,
     /// Joins as a witness region, which votes but stores no blobs.
@@ -60,6 +62,8 @@ pub struct Config {
     pub token: Option<Token>,
     /// See [`domain::StoreIdentity::bucket`]. Filled in when the store is opened.
     pub bucket: Option<StoreId>,
+    /// For a join, the blob store that is already on the disk.
+    pub existing_store: Option<StoreId>,
     /// The highest supported format level, normally `state::FORMAT_LEVEL`. Tests lower it to simulate older releases.
     pub format_level_max: u32,
     /// Connects to peers through a simulated network.
@@ -92,11 +96,13 @@ impl Config {
             leader_placement_window: Duration::from_secs(60),
             snapshot_every: 0,
             log_bytes_max: 0,
+            store_incarnation: 0,
             insecure: true,
             witness: false,
             login: false,
             seal_keys: SealKeys::default(),
             token: None,
+            existing_store: None,
             bucket: None,
             format_level_max: state::FORMAT_LEVEL,
         }

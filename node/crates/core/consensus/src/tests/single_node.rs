@@ -35,6 +35,7 @@ pub(crate) async fn start_single_node(dir: &std::path::Path, configure: impl FnO
         leader_placement_window: Duration::from_secs(60),
         snapshot_every: 10_000,
         log_bytes_max: 64 << 20,
+        store_incarnation: 0,
         ..Config::for_tests(Profile::Lan)
     };
     configure(&mut config);

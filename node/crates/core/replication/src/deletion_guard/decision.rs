@@ -11,6 +11,8 @@ pub(super) enum Reason {
     Restore,
     /// The file may belong to an upload that is about to be recorded.
     Recent,
+    /// The metadata knows nothing of the file, and its deletion has not been approved.
+    Unknown,
     /// This target member has no replica yet.
     NotFetched(MemberId),
     /// The metadata lists a replica that this node did not confirm.

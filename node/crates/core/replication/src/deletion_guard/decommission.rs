@@ -106,13 +106,20 @@ struct Confirmation {
     valid_until: Option<Instant>,
 }
 
+/// Since when this leader knows that a member is leaving, and therefore not ready.
+struct Drain {
+    member: MemberId,
+    started: Instant,
+}
+
 /// Runs until shutdown.
 pub(crate) async fn run(guard: Arc<DeletionGuard>) {
     let work = async {
         let mut confirmation = None;
+        let mut drain = None;
         loop {
             let mut pass = Pass::default();
-            let result = guard.advance_decommission(&mut confirmation, &mut pass).await;
+            let result = guard.advance_decommission(&mut confirmation, &mut drain, &mut pass).await;
             let is_waiting = confirmation.is_none() || pass.kept.cause.is_some();
             guard.publish(Scan::Decommission, pass);
             if let Err(error) = result {
@@ -238,19 +245,36 @@ impl DeletionGuard {
         Ok(())
     }
 
+    /// How long clients may still be sent to a member after it has become unready.
+    fn drain_time(&self, member: MemberId) -> Result<Duration, Error> {
+        let config = &self.context.config;
+        let view = self.metadata.reads.local_view()?;
+        let is_in_dns = !view.dns_member(member)?.registry.is_empty();
+        let ttl_ms = view.dns_zone()?.filter(|_| is_in_dns).map_or(0, |zone| u64::from(zone.settings.ttl_s) * 1000);
+        Ok(Duration::from_millis(config.leave_drain_ms.saturating_add(ttl_ms.min(config.leave_resolvers_ms_max))))
+    }
+
     /// Confirms one page, or proposes one step.
     async fn advance_decommission(
         &self,
         confirmation: &mut Option<Confirmation>,
+        drain: &mut Option<Drain>,
         pass: &mut Pass,
     ) -> Result<(), BoxError> {
         let reads = &self.metadata.reads;
         let previous = confirmation.take();
+        let previous_drain = drain.take();
         if !reads.quorum().is_leader || !reads.quorum().has_quorum {
             return Ok(());
         }
         let active = reads.local_view()?.members()?.into_iter().find_map(|row| Some((row.id, row.decommission?)));
         let Some((member, progress)) = active else { return Ok(()) };
+        let started =
+            previous_drain.filter(|drain| drain.member == member).map_or_else(clock::now, |drain| drain.started);
+        *drain = Some(Drain { member, started });
+        if started.elapsed() < self.drain_time(member)? {
+            return Ok(());
+        }
         let scan = confirmation.insert(self.current_scan(previous, member, progress.unreachable).await?);
         if scan.valid_until.is_none() {
             return Ok(self.confirm_page(scan, pass).await?);

@@ -25,6 +25,9 @@ const CONCURRENT_FILES: usize = 16;
 pub(crate) enum Age {
     /// They may belong to uploads that a client is about to retry.
     Recent,
+    /// The periodic sweep has found them, so they may belong to newer metadata.
+    Unexplained,
+    /// They are condemned, or this process has queued them.
     Settled,
     /// This pass has just verified the contents of the remaining replicas.
     JustReleased,
@@ -47,6 +50,7 @@ enum Fate {
     Deleted,
     Adopted,
     Kept(Reason),
+    Gone,
     Failed,
 }
 
@@ -98,6 +102,7 @@ impl DeletionGuard {
             return Ok(());
         }
         let view = self.metadata.reads.view(ReadConsistency::Linearizable, None).await?;
+        self.watermark.require_claim(&view)?;
         let own = self.metadata.reads.identity().clone();
         let read = move |(removal, size)| File::read(&view, &own, removal, size).transpose();
         let files: Vec<File> = blocking(move || claims.into_iter().filter_map(read).collect()).await?;
@@ -107,7 +112,9 @@ impl DeletionGuard {
             .filter(|file| !file.is_adoptable || self.protection(file, age).is_none())
             .filter_map(|file| file.candidate.as_ref())
             .collect();
-        let results = &pass.confirmer.check(&self.health, &candidates, age == Age::Settled).await;
+        let deep = matches!(age, Age::Unexplained | Age::Settled);
+        let results = &pass.confirmer.check(&self.health, &candidates, deep).await;
+        self.watermark.check().await?;
         let work = stream::iter(files).map(|file| async move {
             let facts = (file.name(), file.size, file.is_condemned, file.blob.is_some());
             let confirmed = results.get(&file.name().digest).copied();
@@ -117,9 +124,10 @@ impl DeletionGuard {
         let mut finished = Vec::new();
         for ((name, size, is_condemned, has_blob), fate) in fates {
             match fate {
-                Fate::Adopted => {}
+                Fate::Adopted | Fate::Gone => {}
                 Fate::Deleted => {
                     pass.deleted += 1;
+                    self.approved.lock().remove(&name.replica);
                     finished.extend(is_condemned.then_some(name));
                 }
                 // The file becomes an orphan, which the sweep counts and later deletes.
@@ -128,6 +136,10 @@ impl DeletionGuard {
                     self.sweep_requested.notify_one();
                 }
                 Fate::Kept(Reason::Restore) if !has_blob => pass.kept.unknown.add(name.digest, size),
+                Fate::Kept(Reason::Unknown) => {
+                    pass.unknown.ids.push(name.replica);
+                    pass.unknown.count.add(name.digest, size);
+                }
                 Fate::Kept(reason) => {
                     self.count_kept(pass, name.digest, size, reason);
                     if !is_condemned && !matches!(reason, Reason::Restore | Reason::Recent) {
@@ -145,7 +157,14 @@ impl DeletionGuard {
         if self.was_found(file.name().replica) {
             return Some(Reason::Restore);
         }
-        (age == Age::Recent).then_some(Reason::Recent)
+        let is_unknown = file.blob.is_none() && !file.is_condemned;
+        match age {
+            Age::Recent => Some(Reason::Recent),
+            Age::Unexplained if is_unknown && !self.approved.lock().contains(&file.name().replica) => {
+                Some(Reason::Unknown)
+            }
+            Age::Unexplained | Age::Settled | Age::JustReleased => None,
+        }
     }
 
     async fn settle_one(&self, file: File, age: Age, confirmed: Option<Result<(), Reason>>) -> Fate {
@@ -160,6 +179,11 @@ impl DeletionGuard {
             },
         };
         match decide(redundancy, self.protection(&file, age), file.is_adoptable) {
+            // Garbage collection may have deleted the file and its rows since the sweep listed it.
+            Verdict::Keep(Reason::Unknown) => match self.context.blobs.probe(digest, copy, file.size).await {
+                Ok(false) => Fate::Gone,
+                Ok(true) | Err(_) => Fate::Kept(Reason::Unknown),
+            },
             Verdict::Keep(reason) => Fate::Kept(reason),
             Verdict::Adopt(reason) => {
                 if self.adopt(file).await {

@@ -2,7 +2,7 @@
 //!
 //! Restored metadata may come from the wrong backup, and call any blob garbage. In a cluster that has been recovered,
 //! every found file is therefore protected. In other clusters, only files of unknown blobs are. Files that are written
-//! later are never protected, so an unconfirmed store does not grow without bound.
+//! later are collected as usual, so an unconfirmed store does not grow without bound.
 
 use std::io;
 use std::time::Duration;
@@ -82,6 +82,18 @@ impl DeletionGuard {
         self.save_found_files(ids).await
     }
 
+    fn found_ids(&self) -> Vec<ReplicaId> {
+        match &*self.found.lock() {
+            FoundFiles::Unlisted => Vec::new(),
+            FoundFiles::Listed(ids) => ids.clone(),
+        }
+    }
+
+    /// Adds to the listed files.
+    pub(super) async fn protect(&self, ids: Vec<ReplicaId>) -> Result<(), BoxError> {
+        self.save_found_files([self.found_ids(), ids].concat()).await
+    }
+
     async fn save_found_files(&self, mut ids: Vec<ReplicaId>) -> Result<(), BoxError> {
         let marker = self.metadata.reads.unconfirmed_marker();
         let save = move || {
@@ -103,6 +115,8 @@ impl DeletionGuard {
         }
         let kept = self.kept_files();
         if kept.is_unconfirmed && !dry_run {
+            let ids = self.found_ids();
+            self.approved.lock().extend(ids);
             self.save_found_files(Vec::new()).await?;
             info!(unknown = kept.unknown.files, "operator confirmed the restore");
             self.sweep_requested.notify_one();

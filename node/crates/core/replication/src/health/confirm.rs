@@ -78,6 +78,9 @@ impl ReplicaHealth {
         if self.needs_confirmation() {
             return Err("its repair is paused".to_owned());
         }
+        if let Some(fault) = self.context.blobs.disk_fault().filter(blobs::VolumeFault::blocks_reads) {
+            return Err(format!("its blob disk {fault}"));
+        }
         let failure = self.context.blobs.bucket_read_error().or_else(|| self.context.blobs.bucket_write_error());
         failure.map_or(Ok(()), |error| Err(format!("its bucket is failing: {error}")))
     }

@@ -42,6 +42,10 @@ pub struct Config {
     /// The delay before the first sweep for orphaned replicas, and the interval between sweeps. Until the sweep, a
     /// client can retry an unrecorded upload's closing PUT without resending the data.
     pub sweep_after_ms: u64,
+    /// How long a leaving member fails its readiness check before it is removed.
+    pub leave_drain_ms: u64,
+    /// The longest additional wait for DNS answers that name the member to expire.
+    pub leave_resolvers_ms_max: u64,
     /// Replaces the timeouts and `direct_chunks` while a peer is distant.
     pub wide_area: Option<Box<Config>>,
 }
@@ -66,6 +70,8 @@ impl Default for Config {
             legacy_grace_ms: None,
             upload_expiry_ms: limits::UPLOAD_EXPIRY_MS,
             sweep_after_ms: 3_600_000,
+            leave_drain_ms: 0,
+            leave_resolvers_ms_max: 0,
             wide_area: None,
         }
     }

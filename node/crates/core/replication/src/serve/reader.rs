@@ -64,7 +64,16 @@ pub(crate) async fn read(
     {
         return Ok(bytes);
     }
-    let mut opened = shared.context.blobs.read_for_client(replica, range).await;
+    let mut opening = shared.context.blobs.read_for_client(replica, range);
+    let mut opened = match unless_stalled(shared, &mut opening).await {
+        Some(opened) => opened,
+        None if info.holders.is_empty() => opening.await,
+        // The disk may be only slow, and the other holders may be down.
+        None => tokio::select! {
+            opened = opening => opened,
+            Ok(bytes) = Box::pin(reader().stream()) => return Ok(bytes),
+        },
+    };
     if let Err(failure) = &opened
         && let Some(newer) = shared.health.find_replacement(replica, failure)
     {
@@ -112,6 +121,33 @@ pub(super) async fn read_for_sibling(
 
 fn is_disk_stalled(shared: &ServeState) -> bool {
     shared.context.blobs.stalled_for() >= DISK_STALL
+}
+
+/// Waits for a local read, or returns `None` once the disk is stalled.
+async fn unless_stalled<T>(shared: &ServeState, mut read: impl Future<Output = T> + Unpin) -> Option<T> {
+    loop {
+        match tokio::time::timeout(SLOT_WAIT, &mut read).await {
+            Ok(result) => return Some(result),
+            Err(_) if is_disk_stalled(shared) => return None,
+            Err(_) => {}
+        }
+    }
+}
+
+/// The next piece of a local replica. Returns `None` if the disk is stalled and another member has the blob.
+async fn read_local(
+    shared: &ServeState,
+    digest: &Digest,
+    bytes: &mut ByteStream<ReadError>,
+) -> Option<Result<Bytes, ReadError>> {
+    loop {
+        if let Some(next) = unless_stalled(shared, bytes.next()).await {
+            return next.or_else(|| Some(Err(ReadError::Corrupt { detail: "the replica is truncated".to_owned() })));
+        }
+        if shared.health.blob_info(digest).is_ok_and(|(info, _)| !info.holders.is_empty()) {
+            return None;
+        }
+    }
 }
 
 /// Opens a blob in the pull cache. Waits in the disk's queue, but gives up on a stalled disk, because other members
@@ -268,7 +304,10 @@ impl Reader {
         if self.remaining().bytes() >= self.cursor / DOWNLOAD_PARTS_MAX {
             self.patient_until = Some(clock::now() + self.shared.fetcher.sibling_wait());
         }
-        if let Some(subscription) = self.join_fetch(bad).await {
+        // A fetch needs a staging file.
+        if self.shared.context.blobs.disk_fault().is_none()
+            && let Some(subscription) = self.join_fetch(bad).await
+        {
             self.source = ReadSource::Inflight(subscription);
         }
         self.stream().await
@@ -444,7 +483,8 @@ impl Reader {
         let piece = loop {
             if matches!(self.source, ReadSource::Direct(_) | ReadSource::Closed) && self.cursor >= self.look_again_at {
                 self.look_again_at = next_chunk_start(self.cursor);
-                let nearer = Box::pin(self.open_nearer_source()).await;
+                let shared = self.shared.clone();
+                let nearer = unless_stalled(&shared, Box::pin(self.open_nearer_source())).await.flatten();
                 if let Some(nearer) = nearer {
                     self.source = nearer;
                 }
@@ -466,11 +506,10 @@ impl Reader {
     /// Reads from the current source. Returns `None` after switching to another source.
     async fn read_source(&mut self) -> Result<Option<Bytes>, FetchError> {
         match &mut self.source {
-            ReadSource::Local(stored, bytes) => match bytes.next().await {
+            ReadSource::Local(stored, bytes) => match read_local(&self.shared, &self.digest, bytes).await {
                 Some(Ok(piece)) => return Ok(Some(piece)),
-                failed => {
-                    let detail = || ReadError::Corrupt { detail: "the replica is truncated".to_owned() };
-                    let failure = failed.and_then(Result::err).unwrap_or_else(detail);
+                None => {}
+                Some(Err(failure)) => {
                     drop(self.shared.health.repair(*stored, failure.clone()));
                     self.local_failures.push((stored.copy, failure));
                 }
@@ -523,7 +562,9 @@ async fn read_inflight(
         {
             // Switch sources if the staging file is unreadable.
             let range = ByteRange { start: cursor, end };
-            return Ok(shared.context.blobs.read_staged(reader, range).await.ok());
+            return Ok(unless_stalled(shared, shared.context.blobs.read_staged(reader, range))
+                .await
+                .and_then(Result::ok));
         }
         match state.outcome {
             Some(FetchOutcome::Failed(FetchError::Local { .. })) | Some(FetchOutcome::Complete) => return Ok(None),

@@ -5,7 +5,7 @@ use consensus::{Origin, ReadConsistency};
 use domain::units::format_size;
 use domain::{Digest, NodeId};
 use futures_util::future::join_all;
-use replication::handle::{FileCount, KeptFiles};
+use replication::handle::{FileCount, FormerParts, KeptFiles};
 
 use crate::activity::audit::record_action;
 use crate::peers::forward_confirmation;
@@ -23,12 +23,26 @@ pub(crate) fn warnings(kept: &KeptFiles) -> Vec<Problem> {
     });
     let unconfirmed = kept.is_unconfirmed.then(|| {
         ProblemCode::RestoreUnconfirmed.with(format!(
-            "the files found after the restore or rejoin are kept, including {} of unknown blobs; check your images, \
-             then run `cluster-cli recover --confirm`",
+            "the blob store may be newer than the metadata, so its files are kept, including {} of unknown blobs; if \
+             images are missing, restore a newer backup, and otherwise run `cluster-cli recover --confirm`",
             describe(&kept.unknown)
         ))
     });
     deferred.into_iter().chain(unconfirmed).collect()
+}
+
+pub(crate) fn part_warnings(parts: &FormerParts) -> Vec<Problem> {
+    let list = |directories: &[String]| (!directories.is_empty()).then(|| directories.join(" and "));
+    let in_use = list(&parts.in_use).map(|list| {
+        ProblemCode::BucketPartInUse
+            .with(format!("the blobs of a former member are being copied; keep {list} in the bucket"))
+    });
+    let unused = list(&parts.unused).map(|list| {
+        ProblemCode::BucketPartUnused.with(format!(
+            "the part of a former member is unused; take a new backup, then delete {list} from the bucket"
+        ))
+    });
+    in_use.into_iter().chain(unused).collect()
 }
 
 #[boxed]

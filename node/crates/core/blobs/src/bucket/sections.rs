@@ -1,0 +1,55 @@
+//! Finds the other stores in a shared bucket.
+
+use std::io;
+
+use domain::{Incarnation, MemberId};
+use futures_util::TryStreamExt as _;
+use object_store::ObjectStore as _;
+
+use super::ownership::read_marker;
+use super::{Bucket, to_io_error, watermark};
+use crate::disk::{StoreMarker, Watermark};
+use crate::model::{BucketSection, SectionContents};
+
+impl Bucket {
+    fn other_sections(&self) -> io::Result<Vec<(Bucket, StoreMarker)>> {
+        self.require_ownership()?;
+        let parent = self.keys.for_section(BucketSection::Top).sections_prefix();
+        let listed = self.wait(self.objects.list_with_delimiter(Some(&parent))).map_err(to_io_error)?;
+        let members = listed.common_prefixes.iter().filter_map(|path| path.filename()?.parse().ok().map(MemberId));
+        let mut others = Vec::new();
+        for section in members.map(BucketSection::Member).chain([BucketSection::Top]) {
+            let section = self.for_section(section);
+            if section.keys.root() != self.keys.root() {
+                others.extend(read_marker(&section)?.map(|marker| (section, marker)));
+            }
+        }
+        Ok(others)
+    }
+
+    /// See [`crate::Handle::supersede_other_sections`].
+    pub(crate) fn supersede_other_sections(&self, incarnation: Incarnation) -> io::Result<()> {
+        for (section, _) in self.other_sections()? {
+            if watermark::read(&section)?.is_none_or(|found| found.incarnation < incarnation) {
+                watermark::write(&section, Watermark { incarnation, ..Watermark::default() })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// See [`crate::Handle::occupied_sections`].
+    pub(crate) fn occupied_sections(&self) -> io::Result<Vec<SectionContents>> {
+        let mut occupied = Vec::new();
+        for (section, marker) in self.other_sections()? {
+            let mut directories = Vec::new();
+            for directory in ["data", "large"].map(|name| section.keys.key(name)) {
+                let first = self.wait(self.objects.list(Some(&directory)).try_next()).map_err(to_io_error)?;
+                directories.extend(first.map(|_| format!("{directory}/")));
+            }
+            if let Some(creator) = marker.member.filter(|_| !directories.is_empty()) {
+                occupied.push(SectionContents { store: marker.store, creator, directories });
+            }
+        }
+        Ok(occupied)
+    }
+}
