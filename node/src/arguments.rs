@@ -190,6 +190,14 @@ pub enum StoreCommand {
         #[arg(long)]
         replace: bool,
     },
+    /// Continue with the configured disk or bucket after the blob store or its STORE file was lost; deletes nothing
+    Adopt {
+        #[command(flatten)]
+        file: ConfigFile,
+        /// Confirm that the previous store is not merely unmounted
+        #[arg(long)]
+        yes: bool,
+    },
     /// Migrate the blobs to another disk or bucket: run once while the node is up, then stop it and run with --finish
     Move {
         #[command(flatten)]

@@ -30,6 +30,7 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             store::relocate(&load(&file)?, &load(&ConfigFile { config: Some(to), ..file })?, finish, leave_unreadable)?;
         }
         NodeCommand::Store(StoreCommand::Format { file, replace }) => store::format(&load(&file)?, replace)?,
+        NodeCommand::Store(StoreCommand::Adopt { file, yes }) => store::adopt(&load(&file)?, yes)?,
         NodeCommand::Compact(file) => {
             let files = bootstrap::compact(&consensus_config(&load(&file)?, SealKeys::default()))
                 .map_err(|error| fail(error, "no data was lost; fix the cause and retry"))?;

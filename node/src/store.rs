@@ -1,4 +1,4 @@
-//! The `longshore-node store` commands, which test a bucket, migrate the blob store and reformat it.
+//! The `longshore-node store` commands, which test a bucket, and migrate, reformat or replace the blob store.
 
 use std::time::Duration;
 
@@ -9,8 +9,7 @@ use runtime::clock;
 
 use crate::config::Config;
 use crate::output::{CommandResult, confirm, fail, print};
-use crate::rejoin::FormerNode;
-use crate::server::consensus_config;
+use crate::server::{consensus_config, format_store};
 
 /// Probes the bucket, and prints one line per capability.
 pub(crate) fn check(config: &Config) -> CommandResult {
@@ -128,8 +127,8 @@ fn format_progress(moved: MigrationProgress, elapsed: Duration) -> String {
 /// Discards the blob store, so that the next `init` or `join` formats it.
 pub(crate) fn format(config: &Config, replace: bool) -> CommandResult {
     if let Some(bucket) = config.bucket() {
-        let hint = "for an empty store, set another prefix in storage.bucket, and delete the old objects with your \
-             provider's tools";
+        let hint = "for an empty store, set another prefix in storage.bucket and an empty storage.blobs, and run \
+                    `longshore-node store adopt --yes`; keep the old objects until `cluster-cli verify` passes";
         let message =
             format!("this region's blobs are stored in {}, and this command does not empty buckets", bucket.url);
         return Err(fail(message, hint));
@@ -140,26 +139,26 @@ pub(crate) fn format(config: &Config, replace: bool) -> CommandResult {
     confirm(replace, "--replace", &warning)?;
     blobs::wipe(&root).map_err(|error| fail(error, "stop the node, check the disk, then retry"))?;
     print(&format!("the blob store at {path} was discarded; the next init or join formats it\n"));
-    print(&rejoin_steps(config));
+    if matches!(bootstrap::read_local_node(&config.storage.data), Ok(Some(_))) {
+        print("next: run `longshore-node store adopt --yes` with this configuration, and start the node\n");
+    }
     Ok(())
 }
 
-/// The commands that rejoin a wiped node as its own replacement.
-fn rejoin_steps(config: &Config) -> String {
-    let local = bootstrap::read_local_node(&config.storage.data).ok().flatten();
-    let FormerNode { region, options, node, peer } = FormerNode::new(local);
-    let (create_token, auth_flag) = if config.peer.insecure {
-        (String::new(), "--insecure")
-    } else {
-        let command = format!("cluster-cli token create --join --region {region} --endpoint {peer}");
-        (format!("  {command}  # as an owner; prints TOKEN\n"), "--token TOKEN")
-    };
-    let (data, own) = (config.storage.data.display(), config.peer_address());
-    // A shell reads the brackets of an IPv6 address as a pattern.
-    let own = if own.contains('[') { format!("'{own}'") } else { own };
-    format!(
-        "next: empty {data} too, start the node, then rejoin. {peer} is the peer address of a running member.\n\
-         {create_token}  cluster-cli join {peer} --node {own} {options} --replace {node} {auth_flag}  \
-         # on this machine\n"
-    )
+/// Makes a stopped member continue with whatever its configured location holds.
+pub(crate) fn adopt(config: &Config, yes: bool) -> CommandResult {
+    let root = config.blobs_directory();
+    let warning = format!(
+        "the node will have only the blobs in {}; if its disk is merely unmounted, mount it instead",
+        config.bucket().map_or_else(|| root.display().to_string(), |bucket| bucket.url)
+    );
+    confirm(yes, "--yes", &warning)?;
+    let relabel =
+        |store, cluster| if config.bucket().is_none() { blobs::relabel(&root, store, cluster) } else { Ok(()) };
+    let is_other =
+        bootstrap::adopt_store(&consensus_config(config, SealKeys::default()), relabel, format_store(config))
+            .map_err(|error| fail(error, "nothing was deleted; fix the cause and retry"))?;
+    print(if is_other { "the node has another blob store\n" } else { "the node keeps its blob store\n" });
+    print("next: start the node. It fetches what other members have, and `cluster-cli status` names any lost image\n");
+    Ok(())
 }

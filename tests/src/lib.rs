@@ -29,6 +29,7 @@ pub mod peer_caller;
 pub mod power;
 pub mod process;
 pub mod proxy;
+pub mod real_clients;
 pub mod receiver;
 pub mod region;
 pub mod registry;

@@ -110,6 +110,7 @@ fn render_plan(report: &SurvivorReport, colour: bool) -> String {
         page.push_str(&format!("  {error}\n"));
     }
     let Some(first) = report.survivors.first() else { return page };
+    page.push_str(&reconnection_advice(&report.survivors));
     let has_named_members = report.survivors.iter().any(|node| node.member != node.region);
     let kind = if has_named_members { "member" } else { "region" };
     page.push_str(&format!(
@@ -126,6 +127,20 @@ fn render_plan(report: &SurvivorReport, colour: bool) -> String {
         rejoin_commands(first, has_named_members)
     ));
     page
+}
+
+/// Nodes that have only lost each other's addresses need no recovery, which would discard the other logs.
+fn reconnection_advice(survivors: &[Node]) -> String {
+    if survivors.len() < 2 {
+        return "\nIf the other nodes run at new addresses, do not recover: pass those with --endpoint too.\n"
+            .to_owned();
+    }
+    let entries = Vec::from_iter(survivors.iter().map(|node| format!("{} = {:?}", node.node, node.peer_address)));
+    format!(
+        "\nIf these nodes are a majority, do not recover: reconnect them. If their addresses have changed, set \
+         peer.via\nby adding this line to the [peer] section of each, and restart them:\n  via = {{ {} }}\n",
+        entries.join(", ")
+    )
 }
 
 fn rejoin_commands(survivor: &Node, has_named_members: bool) -> String {

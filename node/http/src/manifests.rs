@@ -12,8 +12,9 @@ use domain::{Reference, RepositoryName, Tag, manifest, reference};
 use http::{Method, Response, StatusCode, header};
 use itertools::Itertools as _;
 use registry::PullKind;
-use registry::manifest::{PutRequest, StoredManifest, WaitPolicy};
+use registry::manifest::{GetError, PutRequest, StoredManifest, WaitPolicy};
 use registry::overtime::PushKind;
+use registry::read::Consistency;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::body::{CollectError, RequestBody};
@@ -25,6 +26,9 @@ use super::{RequestContext, access, header_names, headers, upstream_warning};
 const TAG_VALUES_MAX: usize = 1000;
 /// Maximum number of `OCI-Tag` header lines.
 const TAG_LINES_MAX: usize = 32;
+/// The user agents that skip a push if HEAD finds its manifest. Others always find it: a runtime may have the lost
+/// layers, and a proxy would delete its copy after a 404.
+const SKIPPING_CLIENTS: [&str; 4] = ["go-containerregistry", "regclient", "oras", "Helm"];
 /// How long a request waits for the manifest memory budget.
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(10);
 /// Total time allowed for sending a manifest, because even a steady slow client holds part of the memory budget.
@@ -56,6 +60,10 @@ async fn get(request: &RequestContext, name: RepositoryName, reference: &Referen
         .cache()
         .manifest(ManifestRequest { repository: &name, reference, options, is_head, may_be_pushing })
         .await?;
+    if may_be_pushing && should_hide(request, &name, &served.value).await? {
+        let revision = served.value.as_of.revision;
+        return Err(GetError::Unknown { repository: name, reference: reference.clone(), revision }.into());
+    }
     let Exemptions { is_scanner, may_bypass } = access::exemptions(request, &name).await?;
     // HEAD is always answered, because containerd shows no reason for its refusal, and pushes begin with it.
     // Security control: pull-gate
@@ -66,6 +74,19 @@ async fn get(request: &RequestContext, name: RepositoryName, reference: &Referen
         }
     }
     upstream_warning::add(respond(request, name, served.value, is_scanner), served.warning)
+}
+
+/// True if the client must not find the manifest, so that its push repairs the image. A stale read never returns 404.
+async fn should_hide(
+    request: &RequestContext,
+    name: &RepositoryName,
+    manifest: &StoredManifest,
+) -> Result<bool, ApiError> {
+    let agent = request.headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    Ok(SKIPPING_CLIENTS.iter().any(|client| agent.contains(client))
+        && !manifest.as_of.stale
+        && request.read_options.consistency != Some(Consistency::Local)
+        && request.registry().repairs().needs_push(name, manifest.digest).await?)
 }
 
 fn respond(request: &RequestContext, name: RepositoryName, manifest: StoredManifest, is_scanner: bool) -> HttpResult {

@@ -11,6 +11,8 @@ const ALLOWED_IN_CI: &str = include_str!("../../../.ci/allowed-skips");
 pub enum Requirement {
     /// A copy of the RustSec advisory database.
     AdvisoryDatabase,
+    /// The `crane` and `skopeo` programs.
+    Clients,
     /// The `curl` program.
     Curl,
     /// A hard limit on open files that allows thousands of connections.
@@ -40,6 +42,7 @@ impl Requirement {
     pub const fn name(self) -> &'static str {
         match self {
             Requirement::AdvisoryDatabase => "advisory-database",
+            Requirement::Clients => "clients",
             Requirement::Curl => "curl",
             Requirement::Descriptors => "descriptors",
             Requirement::DiskStatistics => "disk-statistics",

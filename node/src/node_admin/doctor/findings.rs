@@ -6,10 +6,10 @@ use consensus::Profile;
 use super::link::Sample;
 use crate::peer_probe::ProbeError;
 
-pub(super) const QUORUM_HINT: &str =
-    "start or reconnect a majority of the regions; if they are lost for good, run `cluster-cli recover`";
-pub(super) const VOTERS_HINT: &str =
-    "start or reconnect a majority of the voting nodes; if they are lost for good, run `cluster-cli recover`";
+pub(super) const QUORUM_HINT: &str = "start or reconnect a majority of the regions; if their addresses have \
+    changed, set peer.via; if they are lost for good, run `cluster-cli recover`";
+pub(super) const VOTERS_HINT: &str = "start or reconnect a majority of the voting nodes; if their addresses have \
+    changed, set peer.via; if they are lost for good, run `cluster-cli recover`";
 /// An offset that no working time service leaves.
 const OFFSET_WARNING_MS: u64 = 1_000;
 /// An offset at which regions begin to disagree on the validity of OIDC tokens and new certificates.
@@ -74,7 +74,9 @@ pub(super) fn unreachable(address: &str, error: &ProbeError) -> Finding {
     let hint = match error {
         ProbeError::InvalidAddress => "use the node's peer address, such as paris.example.com:7000",
         ProbeError::Unresolved => "create the DNS record, or correct the name in peer.address or peer.via",
-        ProbeError::Refused => "start that node, and check that this address leads to its peer.listen",
+        ProbeError::Refused => {
+            "start that node, and check that this address leads to its peer.listen; if it has moved, set peer.via"
+        }
         ProbeError::NoRoute => "check the route to that host, or set its peer.address to an address that has one",
         ProbeError::TimedOut => "allow TCP to that port in the firewall, and check that the node is not frozen",
         ProbeError::WrongProtocol => {

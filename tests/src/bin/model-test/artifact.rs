@@ -94,6 +94,7 @@ impl Artifact {
     ) -> Result<(), RegistryError> {
         let exists = async |path: String, digest: &str| {
             let request = HttpRequest::new(Method::HEAD, format!("/v2/{repository}/{path}"));
+            let request = request.header("user-agent", "go-containerregistry");
             let response = registry.send(request.header("accept", self.manifest.media_type)).await?;
             if response.status == StatusCode::NOT_FOUND {
                 return Ok(false);

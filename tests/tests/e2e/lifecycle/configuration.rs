@@ -10,7 +10,7 @@ use tests::config::quoted;
 use tests::environment::node_command;
 use tests::{binaries, logs, wait};
 
-use crate::storage::bucket::{config_path, run_store_command};
+use crate::storage::bucket::config_path;
 
 /// The exit code, and standard output followed by standard error.
 fn run(command: &mut Command) -> (Option<i32>, String) {
@@ -74,30 +74,4 @@ async fn file_of_the_first_release_starts_a_node_and_sets_the_grace_period() {
     })
     .await;
     cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn steps_that_store_format_prints_replace_the_node() {
-    let mut cluster = Cluster::start(3, Options::default()).await;
-    cluster.stop(2).await;
-    let data = cluster.regions[2].data();
-    let (succeeded, steps) = run_store_command("format", &data.with_file_name("node.toml"), &["--replace"]).await;
-    assert!(succeeded, "{steps}");
-    fs::remove_dir_all(&data).expect("the data directory can be removed");
-    cluster.restart(2);
-    let commands: Vec<_> =
-        steps.lines().filter_map(|line| line.strip_prefix("  cluster-cli ")?.split('#').next()).collect();
-    let [create, join] = commands[..] else { panic!("{steps}") };
-    let succeed = async |command: String| {
-        wait::until(&command, WAIT_TIMEOUT, || async {
-            let (code, output) = run(binaries::cli().args(command.split_whitespace()));
-            if code == Some(0) { Ok(output) } else { Err(output) }
-        })
-        .await
-    };
-    let created = succeed(create.replace("MEMBER", &cluster.regions[0].endpoint())).await;
-    let token = created.lines().next().expect("a token");
-    succeed(join.replace("MEMBER", &cluster.regions[0].peer.to_string()).replace("TOKEN", token)).await;
-    cluster.await_pushable(&cluster.regions[2]).await;
 }

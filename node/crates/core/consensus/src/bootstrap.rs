@@ -1,6 +1,7 @@
 //! Initializes, joins and starts a node. Submodules also provide backup and the offline tools: recover, restore,
 //! compact and dump.
 
+mod adopt;
 #[cfg(feature = "simulated")]
 mod applied_index;
 mod backup;
@@ -36,6 +37,7 @@ use runtime::{Tasks, ThreadPool};
 use state::command::NewNode;
 use tls::{KeyError, NodeName};
 
+pub use self::adopt::adopt_store;
 #[cfg(feature = "simulated")]
 pub use self::applied_index::applied_index;
 pub use self::backup::Backup;
@@ -113,10 +115,11 @@ pub(crate) async fn open(
     if store != Some(identity.store) {
         let found = store.map_or("none".to_owned(), |store| store.to_string());
         let expected = identity.store;
-        let hint = identity.rejoin_hint();
+
         let detail = format!(
             "the blob store has id {found}, but this node's identity file expects {expected}; mount the right disk, \
-             or {hint}"
+             or correct storage.blobs. If that disk or its STORE file is lost, run `longshore-node store adopt --yes` \
+             with this configuration, which keeps the metadata and deletes no blob"
         );
         return Err(Error::Identity { detail });
     }

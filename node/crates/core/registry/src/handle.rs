@@ -22,6 +22,7 @@ use crate::overtime::PushTracker;
 use crate::pull_counts::{PullCounter, PullKind};
 use crate::pulls::PullTracker;
 use crate::read::{MetadataClient, Revisions};
+use crate::repair::Repairs;
 use crate::residency::Residency;
 use crate::upload::Uploads;
 
@@ -64,6 +65,7 @@ struct Inner {
     metadata: MetadataClient,
     replication: replication::Handle,
     blobs: Blobs,
+    repairs: Repairs,
     manifests: Arc<Manifests>,
     ingester: Ingester,
     uploads: Uploads,
@@ -135,6 +137,7 @@ impl Handle {
         let blobs = Blobs::new(metadata.clone(), blobs, replication.clone());
         Handle {
             inner: OpaqueArc::new(Inner {
+                repairs: Repairs::new(metadata.clone(), replication.clone()),
                 metadata,
                 replication,
                 blobs,
@@ -155,6 +158,10 @@ impl Handle {
 
     pub fn blobs(&self) -> &Blobs {
         &self.inner.blobs
+    }
+
+    pub fn repairs(&self) -> &Repairs {
+        &self.inner.repairs
     }
 
     pub fn uploads(&self) -> &Uploads {

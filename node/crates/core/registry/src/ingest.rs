@@ -223,6 +223,14 @@ impl Ingester {
         Ok(blob::find_reusable(&self.metadata.reads.local_view()?, repository, digest)?.map(|row| row.size))
     }
 
+    /// True if no replica of the blob is intact. Other nodes are contacted only if this one knows of damage.
+    #[boxed]
+    pub async fn is_damaged(&self, digest: Digest) -> Result<bool, Error> {
+        let holders = self.metadata.reads.local_view()?.holders(&digest)?;
+        let is_suspect = holders.iter().any(|holder| self.replication.health().may_be_damaged(digest, holder.replica));
+        Ok(is_suspect && self.replication.is_last_replica_corrupt(digest).await)
+    }
+
     /// Keeps background replication from fetching a blob that is already arriving.
     pub fn defer_fetch(&self, digest: Digest) -> DeferredFetch {
         self.replication.defer_fetch(digest)

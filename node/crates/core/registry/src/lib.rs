@@ -12,6 +12,7 @@
 //! upload, manifest, referrers     upload sessions; manifests and tags; the referrers API
 //! blob, listing                   blob lookup and deletion; paginated tag and repository lists
 //! gate                            the trait through which pushes and pulls consult gates
+//! repair                          the images that only a new push can repair
 //! deletion                        deletions that wait for durability
 //! pulls, pull_counts, logins      batched reports of pull times for retention, pull statistics and failed logins
 //! permissions                     self-service permission changes
@@ -44,6 +45,7 @@ mod pull_counts;
 mod pulls;
 pub mod read;
 pub mod referrers;
+pub mod repair;
 pub mod residency;
 pub mod retag;
 pub mod schema1;

@@ -306,7 +306,9 @@ impl Repository<'_> {
             let reference = Reference::Digest(digest);
             let theirs = self.remote_value(&reference, probe).await?;
             let is_present = theirs == RemoteValue::Known(digest);
-            if is_present && probe == Probe::Head {
+            // A full sync visits each child by itself.
+            let should_check_blobs = digest == root && progress.lock().should_check_blobs();
+            if is_present && probe == Probe::Head && !should_check_blobs {
                 continue;
             }
             let mut manifest = self.load(digest).await?;

@@ -65,6 +65,7 @@ pub(crate) fn local_damage(services: &Services) -> ReplicaDamage {
 async fn step(services: &Services) -> Result<(), Error> {
     let mut tracker = Arc::clone(&services.availability.tracker).lock_owned().await;
     let conditions = services.availability.conditions();
+    services.registry.repairs().set_has_damage(conditions.has_damage());
     let latest = Arc::clone(&services.availability.report);
     let metadata = services.metadata.clone();
     // The task publishes the report itself, because the caller may stop waiting.

@@ -1,12 +1,17 @@
 //! Derives the node's readiness, and the reasons for degraded service, from a snapshot of its state.
+//!
+//! A node is ready if it can serve pulls and no sibling has a higher [`ServiceLevel`]. A level never depends on that
+//! comparison, so the best members of a region always stay ready.
 
-use consensus::{DiskFault, DivergenceStatus, Identity, QuorumStatus};
+use blobs::VolumeFault;
+use consensus::{DiskFault, DivergenceStatus, Identity, LeaderLink, Outdated, QuorumStatus};
 use domain::Digest;
 use state::rows::MemberState;
 use state::view::{self, View};
 
 use crate::ProblemCode;
-use crate::phase::Phase;
+pub use crate::local::service::ServiceLevel;
+use crate::phase::{Phase, Services};
 use crate::types::Problem;
 
 /// The node's [`Phase`] without the service handles.
@@ -27,6 +32,22 @@ pub struct HealthSnapshot {
     pub quorum: Option<QuorumStatus>,
     /// The leader was lost just now. Writes wait for the election instead of failing.
     pub is_failing_over: bool,
+    pub leader_link: LeaderLink,
+    /// The highest level that a sibling has reported since this node became degraded. For an outdated node, the
+    /// members of all regions count.
+    pub best_alternative: ServiceLevel,
+    /// Another member that stores blobs is reachable and can read them.
+    pub has_serving_peer: bool,
+    /// The cause and the remedy, if the node's state has gone backwards.
+    pub outdated: Option<String>,
+    /// The node is a clone, or a restored cluster has taken its place.
+    pub is_superseded: bool,
+    /// The member's decommission has started.
+    pub is_decommissioning: bool,
+    pub data_volume: Option<VolumeFault>,
+    pub blob_volume: Option<VolumeFault>,
+    /// The blob volume holds only uploads and caches.
+    pub has_bucket: bool,
     /// The node has been without quorum for longer than `http.stale_permissions_max`, so it refuses every client.
     pub has_expired_permissions: bool,
     /// The member's state, if its row has been applied here.
@@ -112,13 +133,17 @@ impl HealthSnapshot {
         let identity = services.metadata.identity();
         health.removed = services.metadata.removal().map(|removal| removal.describe(identity.node));
         let view = services.metadata.local_view();
-        let membership = view.and_then(|view| Ok((view.members()?, has_left(&view, identity)?)));
+        let membership = view.and_then(|view| Ok((view.members()?, view.nodes()?, has_left(&view, identity)?)));
         match membership {
-            Ok((members, is_leaving)) => {
+            Ok((members, nodes, is_leaving)) => {
                 let own = members.iter().find(|row| row.id == identity.member);
                 health.cordoned = own.is_some_and(|row| row.cordoned);
                 health.member = own.map(|row| row.state);
                 health.is_leaving = is_leaving;
+                health.is_decommissioning = own.is_some_and(|row| row.decommission.is_some());
+                let conditions = services.availability.conditions();
+                let mut others = members.iter().filter(|row| row.id != identity.member && !row.witness);
+                health.has_serving_peer = others.any(|row| conditions.is_serving(&nodes, row.id));
                 health.has_named_members = members.iter().any(|row| row.name.as_str() != row.region_name.as_str());
             }
             Err(error) => health.diverged = Some(error.to_string()),
@@ -142,7 +167,68 @@ impl HealthSnapshot {
             let row = services.metadata.local_view().and_then(|view| view.node(identity.node));
             health.peer_address = row.ok().flatten().map(|row| row.peer_address);
         }
+        health.gather_checks(&services);
         health
+    }
+
+    fn gather_checks(&mut self, services: &Services) {
+        self.leader_link = services.metadata.leader_link();
+        self.best_alternative = *services.checks.best_alternative.lock();
+        self.outdated = services.metadata.outdated_problem();
+        self.is_superseded = matches!(
+            services.metadata.outdated(),
+            Some(Outdated::Superseded { .. } | Outdated::StoreTaken | Outdated::Duplicate { .. })
+        );
+        self.data_volume = services.checks.data_volume.fault();
+        self.blob_volume = services.blobs.disk_fault();
+        self.has_bucket = !services.blobs.is_on_disk();
+    }
+
+    /// What the node can do for clients. Requests wait for an election, so one does not lower the level.
+    fn level(&self) -> ServiceLevel {
+        let has_no_blobs = self.is_disk_unreadable() && !self.has_serving_peer;
+        if self.pull_blocker().is_some() || self.cordoned || self.is_departing() || self.is_superseded || has_no_blobs {
+            ServiceLevel::None
+        } else if self.outdated.is_some() {
+            ServiceLevel::OutdatedPulls
+        } else if !self.has_quorum() && !self.is_failing_over
+            || self.cannot_call_leader()
+            || self.stalled_disk.is_some_and(DiskFault::blocks_writes)
+        {
+            ServiceLevel::StalePulls
+        } else if self.is_disk_unreadable() || self.bucket_read_error.is_some() {
+            ServiceLevel::RemotePulls
+        } else if self.push_blockers().is_empty() {
+            ServiceLevel::Full
+        } else {
+            ServiceLevel::Pulls
+        }
+    }
+
+    /// The level that the node reports to others. It drops as soon as contact with the leader is in doubt, so that
+    /// siblings which lose the quorum together do not defer to each other.
+    pub fn confirmed_level(&self) -> ServiceLevel {
+        let has_contact = self.has_quorum() && self.leader_link.silent_leader.is_none();
+        if has_contact { self.level() } else { self.level().min(ServiceLevel::StalePulls) }
+    }
+
+    /// True if the node is unready in favour of others. A load balancer moves only new connections, so the node closes
+    /// the existing ones.
+    pub fn should_shed_clients(&self) -> bool {
+        self.is_departing() || self.best_alternative > self.level()
+    }
+
+    fn is_departing(&self) -> bool {
+        self.is_leaving || self.is_decommissioning && self.has_serving_peer
+    }
+
+    fn is_disk_unreadable(&self) -> bool {
+        !self.has_bucket && self.blob_volume.as_ref().is_some_and(VolumeFault::blocks_reads)
+    }
+
+    fn cannot_call_leader(&self) -> bool {
+        let leader = self.quorum.as_ref().and_then(|quorum| quorum.leader);
+        self.has_quorum() && self.leader_link.is_down() && self.leader_link.silent_leader == leader
     }
 
     /// The reasons why service is degraded, starting with those that affect pulls.
@@ -170,17 +256,23 @@ impl HealthSnapshot {
         list
     }
 
-    /// A member without quorum stays ready for pulls, so that a partition does not remove it from DNS or load
-    /// balancers, until its permissions expire.
+    /// A member without quorum stays ready for pulls, unless a sibling does better or its permissions expire. A
+    /// partition therefore does not remove a whole region from DNS or load balancers.
     pub fn readiness(&self, traffic: Traffic) -> Readiness {
-        let ready = self.pull_blocker().is_none() && (traffic == Traffic::Pull || self.push_blockers().is_empty());
+        let level = self.level();
+        let required = if traffic == Traffic::Push { ServiceLevel::Full } else { self.best_alternative };
         let mut degraded = self.degraded_reasons();
+        if self.is_decommissioning && self.is_departing() {
+            degraded.push(ProblemCode::RegionLeaving.with(format!("no new clients: the {} is leaving", self.noun())));
+        } else if level != ServiceLevel::None && level < self.best_alternative {
+            degraded.push(ProblemCode::SiblingPreferred.with("no new clients: another member can serve them better"));
+        }
         if self.cordoned {
             // A cordon is not degradation. Clients that still connect are served.
             let message = format!("no new clients: the {} is cordoned", self.noun());
             degraded.insert(0, ProblemCode::RegionCordoned.with(message));
         }
-        Readiness { ready: ready && !self.cordoned, degraded }
+        Readiness { ready: level != ServiceLevel::None && level >= required, degraded }
     }
 
     /// Why the cluster cannot accept writes, or `None` if it can. `majority_up` is whether a majority of voters just
@@ -196,6 +288,10 @@ impl HealthSnapshot {
             Some(ProblemCode::DiskFault.with(disk.description()))
         } else if self.has_left() {
             Some(ProblemCode::NodeRemoved.with("the queried node has left the cluster"))
+        } else if self.outdated.is_some() {
+            Some(ProblemCode::StateOutdated.with("the queried node's metadata is outdated"))
+        } else if self.cannot_call_leader() {
+            Some(ProblemCode::LeaderUnreachable.with("the queried node cannot connect to the leader"))
         } else if !self.has_quorum() || !majority_up {
             Some(ProblemCode::NoQuorum.with(format!("no quorum: {}", self.no_quorum_cause())))
         } else {
@@ -208,7 +304,9 @@ impl HealthSnapshot {
     }
 
     fn no_quorum_cause(&self) -> &'static str {
-        if self.has_named_members {
+        if self.best_alternative > ServiceLevel::StalePulls {
+            "this node is cut off from its siblings, which have a quorum; check its peer port"
+        } else if self.has_named_members {
             "a majority of the voting nodes is unreachable"
         } else {
             "a majority of the regions is unreachable"
@@ -239,7 +337,8 @@ impl HealthSnapshot {
             return Some(ProblemCode::NodeRemoved.with(format!("not serving: {message}")));
         }
         if self.lifecycle == Lifecycle::Member && self.has_left() {
-            let message = "not serving: this node left the cluster; stop it. To rejoin, run `longshore-node reset`";
+            let message =
+                "not serving: this node left the cluster; stop it. To rejoin, run `longshore-node reset --yes`";
             return Some(ProblemCode::NodeRemoved.with(message));
         }
         let noun = self.noun();
@@ -286,6 +385,11 @@ impl HealthSnapshot {
                  be restarted"
             );
             list.push(ProblemCode::RaftStopped.with(message));
+        } else if let Some(reason) = &self.outdated {
+            list.push(ProblemCode::StateOutdated.with(format!("pushes unavailable, and pulls are stale: {reason}")));
+        } else if self.cannot_call_leader() {
+            let message = "pushes unavailable, and pulls may be stale: this node cannot connect to the leader";
+            list.push(ProblemCode::LeaderUnreachable.with(message));
         } else if !self.has_quorum() && !self.is_failing_over && self.blocking_disk().is_none() {
             let message = format!("pushes unavailable, and pulls may be stale: {}", self.no_quorum_cause());
             list.extend((!self.has_expired_permissions).then(|| ProblemCode::NoQuorum.with(message)));
@@ -293,14 +397,33 @@ impl HealthSnapshot {
             let message = "uploads unavailable: the blob store is still being registered with the cluster";
             list.push(ProblemCode::StoreNotRegistered.with(message));
         }
-        if let Some(disk) = self.stalled_disk {
+        list.extend(self.storage_problems());
+        list
+    }
+
+    /// Several checks can see one fault. Only the most specific cause is listed.
+    fn storage_problems(&self) -> Vec<Problem> {
+        let mut list = Vec::new();
+        let has_stopped_writing = self.raft_stopped || self.stalled_disk.is_some_and(DiskFault::blocks_writes);
+        if let Some(fault) = self.data_volume.as_ref().filter(|_| !has_stopped_writing) {
+            list.push(ProblemCode::DiskFault.with(format!("not ready for pushes: the metadata disk {fault}")));
+        }
+        let blob_fault = self.blob_volume.as_ref().filter(|fault| **fault != VolumeFault::Full || !self.disk_full);
+        if let Some(disk) = self.stalled_disk.filter(|disk| disk.blocks_writes() || blob_fault.is_none()) {
             let hint = if disk == DiskFault::Full { "; the node recovers once space is freed" } else { "" };
             list.push(ProblemCode::DiskFault.with(format!(
                 "pushes unavailable, and pulls may be slow or stale: {} on this node{hint}",
                 disk.description()
             )));
         }
-        if self.disk_full {
+        if let Some(fault) = blob_fault {
+            let (code, effect) = match (self.is_disk_unreadable(), self.has_serving_peer) {
+                (true, true) => (ProblemCode::DiskUnreadable, "uploads unavailable, and pulls read from other nodes"),
+                (true, false) => (ProblemCode::DiskUnreadable, "uploads and pulls unavailable"),
+                (false, _) => (ProblemCode::DiskUnwritable, "uploads unavailable"),
+            };
+            list.push(code.with(format!("{effect}: the blob disk {fault}")));
+        } else if self.disk_full {
             let message = "uploads unavailable: blob storage is full except for its reserve";
             list.push(ProblemCode::StorageFull.with(message));
         }

@@ -49,22 +49,36 @@ pub(super) fn lock_databases(config: &Config) -> Result<[(Database, PathBuf); 2]
     // Rewriting a corrupt page without verifying it would give it a valid checksum.
     let state = Database::open_verified(&path, config.state_cache_bytes, state_machine::TABLES)
         .map_err(|error| lock_error(&path, error))?;
-    Ok([(state, path), (lock_log(config)?, log_path(config))])
+    let log_path = log_path(config);
+    let log = Database::open(&log_path, config.state_cache_bytes, layout::TABLES)
+        .map_err(|error| lock_error(&log_path, error))?;
+    Ok([(state, path), (log, log_path)])
 }
 
-/// Opens only the log of a stopped node, for work that must succeed with a corrupt state.
-pub(super) fn lock_log(config: &Config) -> Result<Database, Error> {
-    ensure_files_exist(config)?;
-    let log = log_path(config);
-    Database::open(&log, config.state_cache_bytes, layout::TABLES).map_err(|error| lock_error(&log, error))
+/// Fails if a node has the files open. They may be missing or corrupt.
+pub(super) fn ensure_stopped(config: &Config) -> Result<(), Error> {
+    ensure_migrated(config)?;
+    for (path, tables) in [(log_path(config), layout::TABLES), (state_path(config), state_machine::TABLES)] {
+        match path.exists().then(|| Database::open(&path, config.state_cache_bytes, tables)) {
+            Some(Ok(_)) => break,
+            Some(Err(error @ database::Error::InUse)) => return Err(lock_error(&path, error)),
+            Some(Err(_)) | None => {}
+        }
+    }
+    Ok(())
 }
 
-fn ensure_files_exist(config: &Config) -> Result<(), Error> {
+fn ensure_migrated(config: &Config) -> Result<(), Error> {
     if super::migrate::is_interrupted(&config.data) {
         let detail =
             format!("the migration of {} was interrupted; start the node once to finish it", config.data.display());
         return Err(Error::Identity { detail });
     }
+    Ok(())
+}
+
+fn ensure_files_exist(config: &Config) -> Result<(), Error> {
+    ensure_migrated(config)?;
     for path in [state_path(config), log_path(config)] {
         if !path.exists() {
             let detail = format!("{} is missing; check that this is a node's data directory", path.display());

@@ -55,7 +55,7 @@ pub(super) async fn replace_from_peers(
     if others.is_empty() {
         let detail = format!(
             "{} is corrupt ({corruption}), and this node knows no peer that could supply its state; run \
-             `longshore-node reset`, and then restore a backup or join the other regions again",
+             `longshore-node reset --yes`, and then restore a backup or join the other regions again",
             path.display()
         );
         return Err(Error::Unavailable { detail });

@@ -58,7 +58,11 @@ pub(super) fn read_identity_header(database: &Database, table: &str) -> Result<O
 
 /// Loads the node's keys. They may be absent only if the peer address is loopback or `peer.insecure` is set.
 pub(super) fn load_keys(config: &Config, identity: &IdentityFile) -> Result<Option<Keys>, Error> {
-    let remedy = format!("restore it, or {}", identity.rejoin_hint());
+    let remedy = format!(
+        "restore it. If it is lost and this is the only node, `longshore-node recover --yes` generates new keys and \
+         keeps all images. Otherwise {}",
+        identity.rejoin_hint()
+    );
     let path = config.data.join("keys");
     super::version::ensure_supported(&path)?;
     let keys = Keys::read(&config.secrets()).map_err(|error| {
@@ -94,12 +98,7 @@ pub(super) fn load_keys(config: &Config, identity: &IdentityFile) -> Result<Opti
 /// Durably creates the log and state with their identity headers. Reuses the files of an interrupted bootstrap.
 pub(super) fn create(config: &Config, identity: &IdentityFile) -> Result<(), Error> {
     std::fs::create_dir_all(&config.data).map_err(storage_error)?;
-    let header = identity.identity_header();
-    let log = open_log(config)?;
-    let write = log.write().map_err(storage_error)?;
-    write.table(METADATA).and_then(|mut metadata| metadata.put(IDENTITY_HEADER, &header)).map_err(storage_error)?;
-    write.commit(CommitMode::Durable).map_err(storage_error)?;
-    write_identity_header(&open_state(config)?, &header).map_err(storage_error)?;
+    write_headers(&open_log(config)?, &open_state(config)?, identity)?;
     let sync = || -> io::Result<()> {
         std::fs::File::open(&config.data)?.sync_all()?;
         match config.data.parent() {
@@ -108,6 +107,14 @@ pub(super) fn create(config: &Config, identity: &IdentityFile) -> Result<(), Err
         }
     };
     sync().map_err(storage_error)
+}
+
+pub(super) fn write_headers(log: &Database, state: &Database, identity: &IdentityFile) -> Result<(), Error> {
+    let header = identity.identity_header();
+    let write = log.write().map_err(storage_error)?;
+    write.table(METADATA).and_then(|mut metadata| metadata.put(IDENTITY_HEADER, &header)).map_err(storage_error)?;
+    write.commit(CommitMode::Durable).map_err(storage_error)?;
+    write_identity_header(state, &header).map_err(storage_error)
 }
 
 /// Opens the state and reads the rows that a start needs. The inner error describes corruption.

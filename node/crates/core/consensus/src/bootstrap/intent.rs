@@ -16,7 +16,7 @@ use state::command::NewNode;
 use tls::Key;
 
 use super::{Error, identity_file};
-use crate::model::ignore_not_found;
+use crate::model::{RESET_STEP, ignore_not_found};
 
 const INIT_FILE: &str = "birth";
 const JOIN_FILE: &str = "join";
@@ -49,7 +49,7 @@ pub(super) fn cluster_id(
                 return Err(Error::Identity {
                     detail: format!(
                         "an interrupted init created cluster {cluster} with {saved_settings}; retry with the same \
-                         settings, or empty the data directory"
+                         settings, or stop the node and {RESET_STEP}"
                     ),
                 });
             }
@@ -106,7 +106,7 @@ pub(super) fn join_key(files: &SecretFiles) -> Result<Key, Error> {
 }
 
 fn corrupt(path: &Path, status: &str) -> Error {
-    let detail = format!("{} is corrupt; this node {status}, so empty its data directory and retry", path.display());
+    let detail = format!("{} is corrupt; this node {status}, so stop it, {RESET_STEP}, and retry", path.display());
     Error::Identity { detail }
 }
 

@@ -49,10 +49,9 @@ pub(super) async fn run(
         prepare_directories(data).ok();
         let detail = format!(
             "cannot migrate {}: {reason}. The old data is unchanged. The migration needs free space for a copy of \
-             {STATE} and {LOG}. If they cannot be read, empty the data directory, except `blobs`, and run \
-             `cluster-cli join --replace {} MEMBER --region NAME --token TOKEN`",
+             {STATE} and {LOG}. If they cannot be read, {}",
             data.display(),
-            new.node
+            new.rejoin_hint()
         );
         Error::Storage { detail }
     })?;

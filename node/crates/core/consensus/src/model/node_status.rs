@@ -63,9 +63,15 @@ pub(crate) fn rejoin_command(node: impl fmt::Display, member: Option<&MemberName
     format!("`cluster-cli join --replace {node} {target} --token TOKEN`")
 }
 
-/// The remedy for a node whose metadata is unusable. It spares the default blob store, which may hold sole replicas.
+/// Unlike emptying the data directory, this destroys nothing.
+pub(crate) const RESET_STEP: &str = "run `longshore-node reset --yes` with its configuration, which keeps the blobs";
+
+/// The remedy for a node whose metadata is unusable.
 pub(crate) fn rejoin_hint(node: impl fmt::Display, member: Option<&MemberName>) -> String {
-    format!("empty the data directory, except `blobs`, and rejoin with {}", rejoin_command(node, member))
+    format!(
+        "{RESET_STEP}. Then restore a backup if it was the only node, or rejoin with {}",
+        rejoin_command(node, member)
+    )
 }
 
 /// Whether this node's state matches that of its peers.
@@ -148,8 +154,8 @@ impl Removal {
             None => format!("node {me} was removed from the cluster"),
         };
         format!(
-            "{summary} (reported by node {reported_by} at revision {revision}); stop it. To bring it back, empty its \
-             data directory, except `blobs`, and rejoin"
+            "{summary} (reported by node {reported_by} at revision {revision}); stop it. To bring it back, \
+             {RESET_STEP}, and rejoin"
         )
     }
 }
@@ -162,7 +168,7 @@ mod tests {
     fn remedies_spare_the_blob_store() {
         let diverged = DivergenceStatus::Diverged { index: Revision(7), majority: BTreeSet::new() };
         for remedy in [rejoin_hint(NodeId(1), None), diverged.problem(NodeId(1)).expect("a problem")] {
-            assert!(remedy.contains("data directory, except `blobs`,"), "{remedy}");
+            assert!(remedy.contains("longshore-node reset"), "{remedy}");
         }
     }
 }

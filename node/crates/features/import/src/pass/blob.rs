@@ -64,7 +64,7 @@ impl Pass {
     /// Returns true if the blob was added to the repository.
     pub(super) fn visit_blob<'a>(&'a self, repository: &'a Repository, child: Child) -> Step<'a, bool> {
         Box::pin(async move {
-            if self.has_blob(repository, &child.digest)? || self.is_unfetched(repository, &child.digest) {
+            if self.has_intact_blob(repository, child.digest).await? || self.is_unfetched(repository, &child.digest) {
                 return Ok(false);
             }
             let result = match self.mode {
@@ -145,9 +145,13 @@ impl Pass {
         Ok(self.services.ingester.blob_size(&repository.target, digest)?.is_some())
     }
 
+    async fn has_intact_blob(&self, repository: &Repository, digest: Digest) -> Result<bool, Failure> {
+        Ok(self.has_blob(repository, &digest)? && !self.services.ingester.is_damaged(digest).await?)
+    }
+
     async fn copy_blob(&self, repository: &Repository, child: &Child) -> Result<bool, Failure> {
         let _in_repository = self.transfers.lock((child.digest, Some(repository.target.clone()))).await;
-        if self.has_blob(repository, &child.digest)? {
+        if self.has_intact_blob(repository, child.digest).await? {
             return Ok(true);
         }
         let key = (repository.target.clone(), child.digest, child.size);

@@ -6,7 +6,7 @@ use domain::{Digest, NodeId, RegionId, RepositoryName};
 use health::units::{bytes, count, thousands};
 use itertools::Itertools as _;
 use proto::admin::{AvailabilityStatus, Problem, RegionStatus};
-use state::rows::{MemberState, Region};
+use state::rows::{ImportJob, ImportPhase, MemberState, Region};
 use state::view::{Error, View};
 
 use super::conditions::Conditions;
@@ -108,7 +108,7 @@ impl Findings {
                     continue;
                 }
                 _ if group.tagged.is_empty() => continue,
-                Fault::Absent => explain_absent(group),
+                Fault::Absent => explain_absent(view, group)?,
                 Fault::CutOff => {
                     report.status.unreadable_blobs += group.digests.len() as u64;
                     explain_cut_off(view, conditions, group)?
@@ -143,9 +143,43 @@ fn cannot_be_pulled(images: &[&String]) -> String {
     format!("{} cannot be pulled ({})", count(images.len() as u64, "image"), name_some(images))
 }
 
-fn push_or_delete(group: &Group) -> String {
+/// An import's repositories may be read-only, so its source has to supply the content.
+fn resupply(view: &View, group: &Group) -> Result<String, Error> {
+    let supplies = |job: &ImportJob| {
+        job.phase != ImportPhase::Finished && group.repository.iter().any(|name| job.names.to_source(name).is_some())
+    };
+    Ok(match view.imports()?.into_iter().find(supplies) {
+        Some(job) => format!("run `cluster-cli import sync {} --wait` or push each image again", job.name),
+        None => "push each image again".to_owned(),
+    })
+}
+
+/// Mirrors and sites follow a deletion, and may have the last copy.
+fn resupply_or_delete(view: &View, group: &Group) -> Result<String, Error> {
     let example = group.tagged.first().or(group.untagged.first()).map_or("IMAGE", String::as_str);
-    format!("push each image again, or delete it, as in `cluster-cli image delete {example} --yes`")
+    Ok(format!(
+        "{}. An export, a mirror's target or an edge site may have a copy. Delete only an image that you no longer \
+         need, as in `cluster-cli image delete {example} --yes`",
+        resupply(view, group)?
+    ))
+}
+
+/// A member's files count only after it has rejoined. Until then, they may well include the blobs.
+fn advise_on_loss(view: &View, regions: &[Region], group: &Group) -> Result<String, Error> {
+    let nodes = view.nodes()?;
+    let (joined, vacant): (Vec<_>, Vec<_>) = regions
+        .iter()
+        .flat_map(Region::current_members)
+        .partition(|member| nodes.iter().any(|node| node.member == member.id && !node.removed));
+    let vacant = vacant.iter().map(|member| &member.name).join(", ");
+    let joining =
+        joined.iter().filter(|member| member.state != MemberState::Ready).map(|member| &member.name).join(", ");
+    let first = match (vacant.is_empty(), joining.is_empty()) {
+        (false, _) => format!("rejoin {vacant} with the old disk or bucket, which may have the blobs"),
+        (true, false) => format!("wait for {joining} to become ready"),
+        (true, true) => return Ok(format!("To repair this, {}", resupply_or_delete(view, group)?)),
+    };
+    Ok(format!("First {first}. If they stay lost, {}", resupply(view, group)?))
 }
 
 fn add_lost(report: &mut Report, view: &View, group: &Group, at_least: &str) -> Result<(), Error> {
@@ -167,33 +201,27 @@ fn add_lost(report: &mut Report, view: &View, group: &Group, at_least: &str) -> 
             loss.sample.extend((loss.sample.len() < LOST_SAMPLE_MAX).then(|| digest.to_string()));
         }
     }
-    let nodes = view.nodes()?;
-    let members = regions.iter().flat_map(Region::current_members);
-    let vacant = members.filter(|member| !nodes.iter().any(|node| node.member == member.id && !node.removed));
-    let recovery = match vacant.map(|member| &member.name).join(", ").as_str() {
-        "" => "Import an export that has the blobs".to_owned(),
-        names => format!("First rejoin {names} with the old blob storage. If that is lost too"),
-    };
+
     let lost = group.digests.len() as u64;
     let message = format!(
-        "{at_least}{} ({}) {} lost (no active region has a replica), so {}. {recovery}, {}",
+        "{at_least}{} ({}) {} lost (no active region has a replica), so {}. {}",
         count(lost, "blob"),
         bytes(total_bytes),
         if lost == 1 { "is" } else { "are" },
         cannot_be_pulled(&group.tagged.iter().chain(&group.untagged).collect_vec()),
-        push_or_delete(group)
+        advise_on_loss(view, &regions, group)?
     );
     report.status.lost_blobs = lost;
     report.status.problems.push(Problem { code: health::problems::BLOBS_LOST.to_owned(), message });
     Ok(())
 }
 
-fn explain_absent(group: &Group) -> String {
+fn explain_absent(view: &View, group: &Group) -> Result<String, Error> {
     let cause = "a platform or layer is not in the repository";
-    match &group.restorable {
+    Ok(match &group.restorable {
         Some(part) => format!("{cause}. Push each image again, or run `cluster-cli trash restore {part}`"),
-        None => format!("{cause}. To repair this, {}", push_or_delete(group)),
-    }
+        None => format!("{cause}. To repair this, {}", resupply_or_delete(view, group)?),
+    })
 }
 
 /// Describes the first zone. Once that is repaired, the message describes the next.
@@ -243,11 +271,12 @@ fn explain_holders(view: &View, conditions: &Conditions, fault: Fault, group: &G
         }
     }
     let has_failed_holder = nodes.iter().any(|node| conditions.of(*node).read_fault.is_some());
+    let resupply = resupply(view, group)?;
     let repair = match confirmations.join(" and ").as_str() {
         _ if fault == Fault::Unreachable => format!("Return the {kind}s to service; `cluster-cli doctor` tests them"),
-        "" if has_failed_holder => format!("Return the {kind}s to service, then push each image again"),
-        "" => "Run `cluster-cli verify --repair`, then push each image again".to_owned(),
-        commands => format!("Check the blob disk. If the data is lost, run {commands}, then push each image again"),
+        "" if has_failed_holder => format!("Return the {kind}s to service, then {resupply}"),
+        "" => format!("Run `cluster-cli verify --repair`, then {resupply}"),
+        commands => format!("Check the blob disk. If the data is lost, run {commands}, then {resupply}"),
     };
     Ok(format!("{}, and no other {kind} has the blobs. {repair}", causes.join(", ")))
 }
