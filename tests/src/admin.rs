@@ -345,7 +345,7 @@ impl Admin {
         self.decommission(LeaveRequest { member, ..LeaveRequest::default() }).await
     }
 
-    async fn decommission(&mut self, mut request: LeaveRequest) -> Result<(), String> {
+    pub async fn decommission(&mut self, mut request: LeaveRequest) -> Result<(), String> {
         loop {
             let progress = self.client.leave(request.clone()).await.map_err(|status| format_status(&status))?;
             if !progress.under_way {

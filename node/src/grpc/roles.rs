@@ -36,7 +36,7 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
         return match method {
             "Append" | "Heartbeat" | "Vote" | "PreVote" | "TransferLeader" | "OfferSnapshot" | "SendSnapshot"
             | "AskState" | "FetchState" | "Propose" | "ReadIndex" | "Compare" | "Roll" | "FetchEntry" | "Ping"
-            | "Copies" | "ShareKeys" => Some(RequiredAccess::Node),
+            | "Copies" | "ShareKeys" | "Gossip" => Some(RequiredAccess::Node),
             _ => None,
         };
     }

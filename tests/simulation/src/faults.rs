@@ -30,6 +30,7 @@ impl World {
             Event::Crash { host, persisted_percent } => {
                 self.disks.cut_power(self.host(host).drive(), persisted_percent)
             }
+            Event::Revert { host } => self.revert(self.host(host), duration).await,
             Event::CorruptLog { host } => self.corrupt_log(self.host(host)),
             Event::CrashAfterSteps { host, steps } => self.disks.fail_after(self.host(host).drive(), steps),
             Event::FailSyncs { host } => self.fail_syncs(self.host(host), duration).await,
@@ -126,6 +127,13 @@ impl World {
         if let Err(error) = host.corrupt_log_entry(&self.rng) {
             self.trace.log(&format!("failed to corrupt a log entry on host {}: {error}", host.number()));
         }
+    }
+
+    async fn revert(&self, host: &Host, after: Duration) {
+        let snapshot = host.capture();
+        sleep(after).await;
+        self.disks.cut_power(host.drive(), 0);
+        host.revert(&snapshot);
     }
 
     async fn restart(&self, host: &Host, is_graceful: bool) {

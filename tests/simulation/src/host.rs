@@ -68,6 +68,8 @@ struct State {
     node: Option<NodeId>,
     /// How many times the disk was replaced by an empty one.
     wipes: u8,
+    /// A fault has taken synced entries from the disk.
+    has_lost_entries: bool,
     running: Option<NodeProcess>,
 }
 
@@ -91,7 +93,15 @@ impl Host {
     ) -> Self {
         let root = root.join(format!("host-{number}"));
         let folder = root.join("0");
-        let state = State { drive: disks.mount(folder.clone()), folder, settings, node: None, wipes: 0, running: None };
+        let state = State {
+            drive: disks.mount(folder.clone()),
+            folder,
+            settings,
+            node: None,
+            wipes: 0,
+            has_lost_entries: false,
+            running: None,
+        };
         let (network, disks, trace) = (network.clone(), disks.clone(), trace.clone());
         let inner = Inner { number, machine, network, disks, trace, state: Mutex::new(state), crashed: Notify::new() };
         Host { inner: Arc::new(inner) }
@@ -199,8 +209,10 @@ impl Host {
             leader_placement_window: Duration::from_millis(settings.leader_placement_window_ms),
             snapshot_every: 6,
             log_bytes_max: 64 << 20,
+            store_incarnation: 0,
             insecure: true,
             token: None,
+            existing_store: None,
             bucket: None,
             seal_keys: consensus::SealKeys::default(),
             witness: false,
@@ -303,6 +315,22 @@ impl Host {
         self.inner.disks.restore(image, &state.folder, state.drive).expect("failed to restore the host's files");
     }
 
+    /// Replaces the disk with an earlier capture. The node must be down.
+    pub fn revert(&self, snapshot: &(Option<NodeId>, DirectoryImage)) {
+        {
+            let mut state = self.state();
+            let (drive, folder) = self.inner.disks.mount_beside(state.drive);
+            state.drive = drive;
+            state.folder = folder;
+            state.has_lost_entries = true;
+        }
+        self.restore(snapshot);
+    }
+
+    pub fn has_lost_entries(&self) -> bool {
+        self.state().has_lost_entries
+    }
+
     /// True if the log entry at `index`, or a later one, would survive a power loss now.
     pub fn has_durable_entry(&self, index: u64) -> bool {
         let disks = &self.inner.disks;
@@ -319,6 +347,7 @@ impl Host {
 
     /// Flips one bit in a log entry. The node must be down.
     pub fn corrupt_log_entry(&self, rng: &SeededRng) -> Result<(), kv::database::Error> {
+        self.state().has_lost_entries = true;
         let log = Database::open(&self.state().folder.join("raft.redb"), 1 << 20, &[ENTRIES])?;
         let entries: Vec<Entry> = log.read()?.scan_all(ENTRIES)?.collect::<Result<_, _>>()?;
         let Some(newest) = entries.last() else { return Ok(()) };

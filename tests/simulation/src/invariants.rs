@@ -1,5 +1,5 @@
-//! Invariants checked throughout a run: all nodes have the same state at the same log index, and no two hosts share a
-//! node id.
+//! Invariants checked throughout a run: all nodes have the same state at the same log index, no two hosts share a
+//! node id, and only a node that lost entries counts as outdated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,6 +35,9 @@ impl InvariantChecker {
             let owner = *self.ids.entry(node).or_insert(host.number());
             if owner != host.number() {
                 verdict.fail(trace, format!("hosts {owner} and {} are both node {node}", host.number()));
+            }
+            if let Some(cause) = handle.outdated().filter(|cause| !cause.can_catch_up() || !host.has_lost_entries()) {
+                verdict.fail(trace, format!("host {} is unexpectedly outdated: {cause:?}", host.number()));
             }
             if quorum.is_leader && self.leaders.insert((quorum.term, node)) {
                 trace.log(&format!("node {node} leads in term {}", quorum.term));

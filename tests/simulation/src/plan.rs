@@ -49,6 +49,10 @@ pub enum Event {
     CorruptLog {
         host: HostId,
     },
+    /// Takes a snapshot of the disk. After the duration, the host loses power and returns to that snapshot.
+    Revert {
+        host: HostId,
+    },
     /// Every sync fails.
     FailSyncs {
         host: HostId,

@@ -8,6 +8,7 @@ mod leader_failover;
 mod leader_placement;
 mod linearizability;
 mod network_partition;
+mod outdated_state;
 mod quorum;
 mod read_leases;
 mod snapshots;

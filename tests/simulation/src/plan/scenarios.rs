@@ -39,6 +39,10 @@ pub enum Scenario {
     PowerOutage,
     /// The leader's log is corrupted, often in an entry that no other node has.
     CorruptedLog,
+    /// The leader or a follower returns to a snapshot of its disk.
+    RevertedVoter,
+    /// A follower does so while the leader is isolated, and another follower lacks the newest entries.
+    RevertedMajority,
     /// One holder fails, which must delay writes once, by at most one lease.
     FailedHolder(HolderFailure),
     /// Regions have several members. These scenarios choose their own cluster.
@@ -74,6 +78,8 @@ impl Scenario {
             44 => Scenario::PowerOutage,
             45 => Scenario::CorruptedLog,
             46..50 => Scenario::FailedHolder(*rng.pick(&[Dead, Paused, StalledDisk, Mute, Flapping])),
+            50..52 => Scenario::RevertedVoter,
+            52..54 => Scenario::RevertedMajority,
             _ => Scenario::Random,
         }
     }
@@ -138,6 +144,8 @@ impl Scenario {
                 }
             }
             Scenario::CorruptedLog => corrupted_log(plan, start),
+            Scenario::RevertedVoter => revert(plan, *rng.pick(&[LEADER, HOLDER]), start, rng.in_range(1_200..2_500)),
+            Scenario::RevertedMajority => reverted_majority(plan, start),
             Scenario::FailedHolder(failure) => failed_holder(plan, failure, start, rng),
             Scenario::Siblings(scenario) => *plan = scenario.plan(plan.seed, rng),
         }
@@ -169,6 +177,19 @@ fn corrupted_log(plan: &mut Plan, start: u64) {
     for host in 1..=plan.hosts {
         plan.add(start + 51, 0, Event::Restart { host, is_graceful: false });
     }
+}
+
+fn revert(plan: &mut Plan, host: u16, start: u64, after_ms: u64) {
+    // The check of a durable write would miss its entry on the reverted disk.
+    plan.durable_percent = 0;
+    plan.add(start, after_ms, Event::Revert { host }).add(start, after_ms + 2_000, Event::WriteAtLeader);
+}
+
+/// The stale follower sees the other one pass its snapshot first. Nothing else could reveal the rollback.
+fn reverted_majority(plan: &mut Plan, start: u64) {
+    revert(plan, HOLDER, start, 3_000);
+    plan.add(start + 1_500, 1_600, Event::Isolate { host: BYSTANDER });
+    plan.add(start + 3_000, 4_500, Event::Isolate { host: LEADER });
 }
 
 fn changes_past_holder(plan: &mut Plan, start: u64, rng: &SeededRng) {

@@ -7,7 +7,7 @@ mod siblings;
 
 use simulation::batch::{run_isolated, run_seeds, shrink};
 use simulation::injected::{BUGS, plan_with_bug, run_until_detected};
-use simulation::plan::Plan;
+use simulation::plan::{Plan, Scenario};
 
 /// The number of seeds by default, and with `LONGSHORE_TEST_SCALE=100%`. The default is small enough to run on every
 /// change.
@@ -56,5 +56,15 @@ fn same_seed_produces_identical_runs() {
     for seed in (1..=8).chain([10]) {
         let plan = Plan::from_seed(seed);
         assert_eq!(run_isolated(&plan, false), run_isolated(&plan, false), "seed {seed}");
+    }
+}
+
+#[test]
+fn reverted_voters_lose_no_acknowledged_write() {
+    for scenario in [Scenario::RevertedVoter, Scenario::RevertedMajority] {
+        for seed in 1..=3 {
+            let outcome = run_isolated(&Plan::for_scenario(scenario, seed), false);
+            assert_eq!(outcome.violation, None, "{scenario:?}, seed {seed}");
+        }
     }
 }

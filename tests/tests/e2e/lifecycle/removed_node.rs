@@ -2,6 +2,7 @@
 //! nothing, and not disrupt the cluster.
 
 use http::{Method, StatusCode};
+use proto::admin::LeaveRequest;
 use test_support::ports::Ports;
 use tests::client::{Client, HttpRequest, HttpResponse};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
@@ -181,4 +182,17 @@ async fn node_reconnects_after_address_change() {
     let image = Image::new(scale::seed("moved node"), &[10_000]);
     cluster.at(moved).push_image("team/app", "v1", &image).await.expect("the push succeeds");
     cluster.finish().await;
+}
+
+/// The CLI's last poll can reach the node after its removal.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn node_that_has_left_reports_its_decommission_as_complete() {
+    let cluster = Cluster::start(2, Options::default()).await;
+    let region = &cluster.regions[1];
+    let mut admin = region.admin().await.expect("the node responds");
+    admin.leave(region.name).await.expect("the region leaves");
+    await_not_ready(&cluster, 1, "was removed from the cluster").await;
+    let poll = LeaveRequest { region: region.name.to_owned(), follow: 1, ..LeaveRequest::default() };
+    admin.decommission(poll).await.expect("the poll succeeds");
 }

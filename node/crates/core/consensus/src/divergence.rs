@@ -18,7 +18,7 @@ use state::Divergence;
 
 pub(crate) use self::snapshot_check::run_snapshot_checks;
 use self::verdict::{Verdict, compare_hashes};
-use crate::model::{ChannelClass, DivergenceStatus, StateHash, format_nodes, rejoin_command};
+use crate::model::{ChannelClass, DivergenceStatus, StateHash, format_nodes, rejoin_hint};
 use crate::network::calls;
 use crate::network::responses::RecordedHash;
 use crate::raft_node::RaftNode;
@@ -168,7 +168,7 @@ fn continue_with_majority(raft_node: &RaftNode, index: Revision, diverged: &BTre
             code = "peers_diverged",
             log_index = %index,
             nodes = format_nodes(diverged),
-            "peers have diverged from the majority; empty their data directories, except `blobs`, and rejoin them \
+            "peers have diverged from the majority; stop them, run `longshore-node reset --yes`, and rejoin them \
              with `cluster-cli join --replace`"
         );
     }
@@ -221,9 +221,8 @@ async fn stop_serving(raft_node: &RaftNode, marker: DivergenceMarker) -> bool {
             tracing::error!(
                 code = "node_diverged",
                 log_index = %index, %ours, %theirs, majority = format_nodes(&majority),
-                "state has diverged from the majority and this node has stopped serving; stop it, empty its data \
-                 directory, except `blobs`, and rejoin with {}",
-                rejoin_command(raft_node.identity.node, raft_node.own_member().member_option())
+                "state has diverged from the majority and this node has stopped serving; stop it, {}",
+                rejoin_hint(raft_node.identity.node, raft_node.own_member().member_option())
             );
             true
         }

@@ -138,6 +138,16 @@ impl Handle {
         raft_node.quorum.lost_for().is_some_and(|lost| lost < raft_node.timing().failover_wait / 2)
     }
 
+    /// Keeps [`Handle::leader_link`] current until the node stops.
+    #[boxed]
+    pub async fn watch_leader_link(self) {
+        self.raft_node().tasks.token().run_until_cancelled(crate::leader_link::run(self.raft_node())).await;
+    }
+
+    pub fn leader_link(&self) -> crate::model::LeaderLink {
+        *self.raft_node().quorum.leader_link.lock()
+    }
+
     /// Records whether the blob disk responds, which this crate cannot observe itself.
     pub fn set_blob_disk_responsive(&self, is_responsive: bool) {
         self.raft_node().disks.set_blob_disk_responsive(is_responsive);
@@ -172,11 +182,12 @@ impl Handle {
         self.raft_node().tasks.spawn(TaskKind::Worker, "state-check-after-start", check);
     }
 
-    /// Asks the peers whether the cluster was recovered without this node, which then counts as removed. Call it before
-    /// serving clients. Unreachable peers delay it by at most an election timeout.
+    /// Asks the peers whether the cluster was recovered without this node, and whether its state is outdated. Call it
+    /// before serving clients. Unreachable peers delay it by at most an election timeout.
     #[boxed]
     pub async fn check_for_recovery(&self) {
         fencing::check(self.raft_node(), self.raft_node().timing().election_max).await;
+        self.raft_node().rollback_guard.wait_for_first_poll().await;
     }
 
     /// Repeats [`Handle::check_for_recovery`] until the node stops.
@@ -286,7 +297,9 @@ impl Handle {
     }
 
     /// Adds the gRPC services for Raft, forwarded proposals and joins to the peer listener.
+    /// A node with peers takes part in elections only from then on, so call [`Reads::check_store`] first.
     pub fn add_services(&self, routes: &mut RoutesBuilder) {
+        self.raft_node().rollback_guard.finish_store_check();
         server::add_services(routes, &self.writes.proposer, &self.reads.reader);
     }
 

@@ -11,8 +11,9 @@
 //! bootstrap, server                   init, join, startup and recovery; gRPC services for peers
 //! leader, maintenance                 the leader's reconcile loop; background tasks of every node
 //! divergence, step_down, key_sharing  state hash checks; unfit leaders; distribution of cluster keys
+//! leader_link                         links to the leader that work in one direction only
 //! timing                              timeouts that follow the measured round trips
-//! removal                             detecting this node's removal
+//! removal, gossip                     detecting this node's removal; rollbacks, clones and changed addresses
 //! propose, read, repair               writes; linearizable reads; replacing a corrupt state
 //! raft_node                           the running Raft instance: leadership, quorum and shutdown
 //! network                             peer connections and RPC clients
@@ -26,9 +27,11 @@ pub mod bootstrap;
 #[cfg(any(test, feature = "simulated"))]
 pub mod command_generator;
 mod divergence;
+mod gossip;
 mod handle;
 mod key_sharing;
 mod leader;
+mod leader_link;
 mod log;
 mod maintenance;
 mod model;
@@ -52,8 +55,8 @@ pub use handle::{Handle, OpenOutcome, PeerChannels, Reads, Security, Writes};
 pub use identity::{Keys, SealKeys, Sealer};
 pub use log::{LoggedReplica, RecentReplicas};
 pub use model::{
-    AppliedProposal, CallerIdentity, ChannelClass, Config, DiskFault, DivergenceStatus, Identity, LeaseMode,
-    LeaseState, LeaseStatus, MemberLease, Origin, OwnMember, Profile, ProposeError, QuorumStatus, Reachability,
-    ReadConsistency, ReadError, Removal, SnapshotStats, Timing, TransferError, WatchTopic,
+    AppliedProposal, CallerIdentity, ChannelClass, Config, DiskFault, DivergenceStatus, Identity, LeaderLink,
+    LeaseMode, LeaseState, LeaseStatus, MemberLease, Origin, Outdated, OwnMember, Profile, Progress, ProposeError,
+    QuorumStatus, Reachability, ReadConsistency, ReadError, Removal, SnapshotStats, Timing, TransferError, WatchTopic,
 };
 pub use network::correlation::{CorrelatedChannel, RequestIdInterceptor};

@@ -9,6 +9,7 @@ mod errors;
 pub(crate) mod forward;
 pub(crate) mod join_protocol;
 pub(crate) mod lease;
+mod observations;
 pub(crate) mod peers;
 pub(crate) mod read_lease;
 pub(crate) mod responses;

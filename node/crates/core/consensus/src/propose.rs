@@ -196,10 +196,12 @@ impl Proposer {
         }
     }
 
-    /// True if removal or divergence blocks this write. Without a majority state, only maintenance commands pass: ticks
-    /// to compare states, and node replacements to resolve the divergence.
+    /// True if removal, outdated state or divergence blocks this write. Without a majority state, only maintenance
+    /// commands pass: ticks to compare states, and node replacements to resolve the divergence.
     fn is_suspended(&self, is_maintenance: bool) -> bool {
-        self.raft_node.is_out_of_service() || !is_maintenance && self.raft_node.writes_suspended_for().is_some()
+        self.raft_node.is_out_of_service()
+            || self.raft_node.is_outdated()
+            || !is_maintenance && self.raft_node.writes_suspended_for().is_some()
     }
 
     /// True once the request, the loss of quorum or the write suspension has lasted longer than a failover.

@@ -14,6 +14,7 @@ mod lifecycle;
 mod log_replicas;
 mod membership;
 mod quorum;
+mod rollback_guard;
 mod stop_check;
 mod topology;
 mod transfer;
@@ -35,6 +36,7 @@ use self::fenced::FencedNodes;
 use self::leader_check::LeaderCheck;
 use self::log_replicas::LogReplicas;
 use self::quorum::QuorumTracker;
+use self::rollback_guard::RollbackGuard;
 use self::stop_check::StopCheck;
 use self::topology::TopologyCache;
 use self::transfer::LeadershipTransfer;
@@ -56,6 +58,7 @@ pub(crate) struct Components {
     pub(crate) quorum: Arc<QuorumTracker>,
     pub(crate) leader_check: LeaderCheck,
     pub(crate) vote_lease: VoteLease,
+    pub(crate) rollback_guard: RollbackGuard,
     pub(crate) transfer: LeadershipTransfer,
     pub(crate) stop_check: StopCheck,
     pub(crate) topology: Arc<TopologyCache>,
@@ -85,6 +88,7 @@ impl RaftNode {
             log_replicas: LogReplicas { context: context.clone(), quorum: quorum.clone(), topology: topology.clone() },
             authenticator: PeerAuthenticator::new(context.clone(), topology.clone(), access.clone()),
             fenced: FencedNodes::new(context.clone()),
+            rollback_guard: RollbackGuard::new(context.clone(), quorum.clone()),
             client_writes: ClientWrites::default(),
             placement_transfers: AtomicU64::new(0),
             claims: watch::Sender::new(None),

@@ -168,7 +168,9 @@ impl Reader {
             ReadConsistency::Linearizable if self.raft_node.is_awaiting_repair() => {
                 return Err(ReadError::Unavailable { detail: self.raft_node.describe_corruption() });
             }
-            ReadConsistency::Local if self.has_completed_read_index() => Freshness::Local,
+            ReadConsistency::Local if self.has_completed_read_index() && !self.raft_node.is_outdated() => {
+                Freshness::Local
+            }
             ReadConsistency::Local | ReadConsistency::Pull => self.confirm_or_fall_back().await,
             ReadConsistency::Linearizable => {
                 self.confirm_within(self.raft_node.timing().failover_wait, true).await?;
@@ -225,6 +227,7 @@ impl Reader {
         }
         if self.raft_node.leader_check.single_node_read_index().is_some_and(|index| self.raft_node.applied() >= index)
             && self.has_completed_read_index()
+            && !self.raft_node.is_outdated()
         {
             return Ok(());
         }
@@ -250,7 +253,13 @@ impl Reader {
         }
     }
 
-    async fn confirm(&self, deadline: Instant) -> Result<(), String> {
+    /// Obtains one read index and waits until it is applied.
+    pub(crate) async fn confirm(&self, deadline: Instant) -> Result<(), String> {
+        if let Some(outdated) = self.raft_node.outdated()
+            && (!outdated.can_catch_up() || self.raft_node.quorum.status().is_leader)
+        {
+            return Err(self.raft_node.quorum.loss_reason());
+        }
         let index = match self.raft_node.leader_check.single_node_read_index() {
             Some(index) => index,
             None => {
@@ -345,6 +354,9 @@ impl Reader {
     pub(crate) async fn leader_read_index(&self) -> Result<Revision, ReadIndexError> {
         if is_active(Bug::KeepLease) && self.raft_node.quorum.status().is_leader {
             return Ok(self.raft_node.quorum.status().committed);
+        }
+        if self.raft_node.is_outdated() {
+            return Err(ReadIndexError::NotLeader(None));
         }
         // A newly elected leader waits for its first heartbeat round.
         let option = LinearizerOption::new(None, true).with_wait_timeout(self.raft_node.timing().read_wait);

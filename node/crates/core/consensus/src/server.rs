@@ -41,3 +41,7 @@ struct Service {
     proposer: Proposer,
     reader: Reader,
 }
+
+fn outdated() -> Status {
+    Status::unavailable("this node's state is outdated")
+}

@@ -23,7 +23,7 @@ const FORCE_TRANSFER_TIMEOUTS: u32 = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum UnfitReason {
-    /// The local state is diverged or corrupt. Holds the voters whose state is presumed correct.
+    /// The local state is diverged, corrupt or outdated. Holds the voters whose state is presumed correct.
     State(BTreeSet<NodeId>),
     /// A disk is stalled or full.
     Disk(DiskFault),
@@ -65,7 +65,7 @@ fn unfit_reason(raft_node: &RaftNode) -> Option<UnfitReason> {
     if let DivergenceStatus::Diverged { majority: preferred, .. } = &*raft_node.state_file.divergence_status.borrow() {
         return Some(UnfitReason::State(preferred.clone()));
     }
-    if raft_node.is_awaiting_repair() {
+    if raft_node.is_awaiting_repair() || raft_node.is_outdated() {
         return Some(UnfitReason::State(raft_node.membership().voters()));
     }
     let avoids_leading = || {
@@ -94,6 +94,8 @@ pub(crate) async fn run(raft_node: RaftNode) {
     let mut disks = raft_node.disks.watch();
     let mut quorum = raft_node.quorum.watch();
     let mut cluster = raft_node.state_file.watch(WatchTopic::Cluster);
+    let mut outdated = raft_node.outdated.subscribe();
+    let mut polls = raft_node.rollback_guard.has_polled.subscribe();
     let mut step_down = StepDown::default();
     loop {
         status.mark_unchanged();
@@ -102,6 +104,7 @@ pub(crate) async fn run(raft_node: RaftNode) {
         quorum.mark_unchanged();
         cluster.mark_unchanged();
         let reason = unfit_reason(&raft_node);
+        let may_campaign = raft_node.rollback_guard.permits_campaign();
         let is_leader = raft_node.raft_leader() == Some(raft_node.identity.node);
         let lease_expiry = raft_node.vote_lease.inherited_until + jitter;
         let has_vote_lease = raft_node.vote_lease.voted_for_another() && clock::now() < lease_expiry;
@@ -111,45 +114,51 @@ pub(crate) async fn run(raft_node: RaftNode) {
             // With a stalled log the node could not persist its own vote, and would wait forever.
             let can_persist_vote = !matches!(reason, UnfitReason::Disk(disk) if disk.blocks_log());
             let is_needed = leaderless_for >= raft_node.timing().election_max * LEADERLESS_TIMEOUTS;
-            raft_node.vote_lease.allow_campaigns(can_persist_vote && is_needed);
+            raft_node.vote_lease.allow_campaigns(may_campaign && can_persist_vote && is_needed);
             // Heartbeats stop at the first attempt, so the other voters hold an election if the transfer fails.
             if is_due && let Some(to) = choose_successor(&raft_node, reason, &step_down).await {
-                match reason {
-                    UnfitReason::State(_) => {
-                        tracing::warn!(
-                            code = "diverged_leader_stepping_down",
-                            %to,
-                            "state is diverged or corrupt; transferring leadership"
-                        );
-                    }
-                    UnfitReason::Disk(disk) => {
-                        tracing::warn!(
-                            code = "unfit_leader_stepping_down",
-                            %to,
-                            reason = disk.description(),
-                            "disk is stalled or full; transferring leadership"
-                        );
-                    }
-                    UnfitReason::CordonedOrWitness => {
-                        let noun = raft_node.own_member().noun();
-                        tracing::info!(%to, "{noun} is cordoned or a witness; transferring leadership");
-                    }
-                }
+                log_transfer(&raft_node, reason, to);
                 raft_node.transfer.start(Some(to)).await;
                 step_down.record_transfer(clock::now());
             }
         } else {
-            raft_node.vote_lease.allow_campaigns(!has_vote_lease);
+            raft_node.vote_lease.allow_campaigns(may_campaign && !has_vote_lease);
         }
         tokio::select! {
             changed = status.changed() => if changed.is_err() { return },
             changed = corrupt.changed() => if changed.is_err() { return },
             changed = disks.changed() => if changed.is_err() { return },
+            changed = outdated.changed() => if changed.is_err() { return },
+            changed = polls.changed() => if changed.is_err() { return },
             changed = cluster.changed() => if changed.is_err() { return },
             changed = quorum.changed(), if reason.is_some() && !is_leader => if changed.is_err() { return },
             () = tokio::time::sleep_until(lease_expiry), if has_vote_lease => {}
             () = tokio::time::sleep(raft_node.timing().election_max), if reason.is_some() => {}
             () = token.cancelled() => return,
+        }
+    }
+}
+
+fn log_transfer(raft_node: &RaftNode, reason: &UnfitReason, to: NodeId) {
+    match reason {
+        UnfitReason::State(_) => {
+            tracing::warn!(
+                code = "diverged_leader_stepping_down",
+                %to,
+                "state is diverged, corrupt or outdated; transferring leadership"
+            );
+        }
+        UnfitReason::Disk(disk) => {
+            tracing::warn!(
+                code = "unfit_leader_stepping_down",
+                %to,
+                reason = disk.description(),
+                "disk is stalled or full; transferring leadership"
+            );
+        }
+        UnfitReason::CordonedOrWitness => {
+            let noun = raft_node.own_member().noun();
+            tracing::info!(%to, "{noun} is cordoned or a witness; transferring leadership");
         }
     }
 }

@@ -79,6 +79,7 @@ pub(crate) async fn send(config: &Config, peer: &str, join: JoinRequest<'_>) -> 
     };
     let request = AdmitRequest {
         proposal: wire::encode_proposal(&proposal),
+        store: config.existing_store.map(|store| store.as_bytes().to_vec().into()).unwrap_or_default(),
         // Send a proof of possession instead of the token, because the server could be a removed node.
         invitation: node_key
             .zip(config.token.as_ref())

@@ -12,6 +12,7 @@ use super::fetch_state::FetchContext;
 use super::files::{self, storage_error};
 use super::identity_file::IdentityFile;
 use super::{Error, RunningNode, crash_marker, fetch_state, genesis, merges, migrate, publish_ca, start_raft};
+use crate::gossip::{self, progress_file};
 use crate::model::{Config, Identity, Timing};
 use crate::network::peers::Peers;
 use crate::propose::Proposer;
@@ -53,6 +54,9 @@ pub(super) async fn start(
         spawn_cancellable(&tasks, TaskKind::Raft, "election-timer", timing::run_election_timer(raft_node.clone()));
         spawn_cancellable(&tasks, TaskKind::Raft, "timing", timing::follow_setting(raft_node.clone()));
     }
+    spawn_cancellable(&tasks, TaskKind::Raft, "gossip", gossip::run(reader.clone()));
+    let saving = progress_file::run(raft_node.clone(), raft_node.rollback_guard.causes());
+    spawn_cancellable(&tasks, TaskKind::Worker, "progress-file", saving);
     tasks.spawn(TaskKind::Raft, "step-down", step_down::run(raft_node.clone()));
     spawn_cancellable(&tasks, TaskKind::Raft, "snapshot-check", divergence::run_snapshot_checks(proposer.clone()));
     if let Some(keys) = &keys {
@@ -81,7 +85,7 @@ pub(super) async fn start(
     tasks.spawn(TaskKind::Worker, "log-maintenance", maintenance::maintain_log(raft_node.clone()));
     spawn_cancellable(&tasks, TaskKind::Worker, "identity-file", merges::follow(raft_node.clone()));
     tasks.spawn(TaskKind::Worker, "addresses", maintenance::sync_peer_addresses(raft_node.clone()));
-    tasks.spawn(TaskKind::Worker, "publish-address", maintenance::publish_own_address(proposer.clone()));
+    spawn_cancellable(&tasks, TaskKind::Worker, "publish-address", maintenance::publish_own_address(proposer.clone()));
     spawn_cancellable(&tasks, TaskKind::Worker, "round-trips", maintenance::measure_round_trips(raft_node));
     spawn_cancellable(&tasks, TaskKind::Worker, "timing-measurement", timing::measure_and_publish(proposer.clone()));
     spawn_cancellable(&tasks, TaskKind::Worker, "open-store", maintenance::open_store(proposer.clone()));
@@ -146,8 +150,14 @@ async fn open_node(
         log,
         tasks,
         stopping: false.into(),
+        process: runtime::random::below(u64::MAX) + 1,
+        outdated: tokio::sync::watch::Sender::new(None),
     });
-    raft_node.vote_lease.allow_campaigns(raft_node.vote_lease.holder().is_none());
+    // `step_down` allows campaigns once the peers have been polled.
+    raft_node.vote_lease.allow_campaigns(false);
+    // openraft publishes the membership and the applied entry before it answers.
+    drop(raft_node.raft.with_raft_state(|_| ()).await);
+    progress_file::load(&raft_node);
     Ok(raft_node)
 }
 

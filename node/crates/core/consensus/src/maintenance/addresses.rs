@@ -7,6 +7,7 @@ use domain::{KeyId, NodeId};
 use runtime::Backoff;
 use state::{Command, rows};
 
+use crate::gossip;
 use crate::model::{Origin, WatchTopic};
 use crate::network::address_book;
 use crate::propose::Proposer;
@@ -27,30 +28,29 @@ async fn save_addresses(raft_node: &RaftNode, addresses: BTreeMap<NodeId, String
     }
 }
 
-/// Updates this node's address in the state after it moved or was restored on another machine. The leader may still
-/// dial the old address, so the node tries every peer.
+/// Updates this node's address in the state after it moved, was restored on another machine or was displaced by a
+/// clone. The leader may still dial the old address, so the node tries every peer.
 pub(crate) async fn publish_own_address(proposer: Proposer) {
     let raft_node = proposer.raft_node.clone();
-    let (node, peer_address) = (raft_node.identity.node, raft_node.config.peer_address.clone());
+    let change =
+        Command::SetNodeAddress { node: raft_node.identity.node, peer_address: raft_node.config.peer_address.clone() };
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
-    while !peer_address.is_empty() && raft_node.removal().is_none() {
-        let row = raft_node.local_view().and_then(|view| view.node(node));
-        match row {
-            Ok(Some(row)) if row.removed || row.peer_address == peer_address => return,
-            Ok(Some(_)) => {
-                let change = Command::SetNodeAddress { node, peer_address: peer_address.clone() };
-                if proposer.propose_via_any_peer(Origin::system(), change.clone()).await
-                    || raft_node.quorum.status().is_leader && proposer.propose(Origin::system(), change).await.is_ok()
-                {
-                    tracing::info!("published this node's new peer address");
-                }
+    let may_publish = || raft_node.outdated().is_none_or(|outdated| outdated.can_catch_up());
+    while raft_node.removal().is_none() {
+        if may_publish() {
+            gossip::find_original(&raft_node).await;
+        }
+        if may_publish() && gossip::previous_address(&raft_node).is_some() {
+            let is_published = if raft_node.quorum.status().is_leader {
+                proposer.propose(Origin::system(), change.clone()).await.is_ok()
+            } else {
+                proposer.propose_via_any_peer(Origin::system(), change.clone()).await
+            };
+            if is_published {
+                tracing::info!("published this node's new peer address");
             }
-            // The local state does not contain this node yet.
-            Ok(None) | Err(_) => {}
         }
-        if !raft_node.sleep(backoff.next_delay()).await {
-            return;
-        }
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

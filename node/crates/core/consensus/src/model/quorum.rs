@@ -40,3 +40,23 @@ pub enum TransferError {
     #[error("timed out waiting for node {0} to become the leader")]
     TimedOut(NodeId),
 }
+
+/// Whether a follower's own calls reach the leader. Heartbeats prove only the other direction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaderLink {
+    /// Consecutive pings that failed. A time without quorum counts as one.
+    pub failures: u32,
+    /// The leader that did not answer the last ping.
+    pub silent_leader: Option<NodeId>,
+}
+
+impl LeaderLink {
+    pub fn is_down(self) -> bool {
+        self.silent_leader.is_some() && self.failures >= 3
+    }
+
+    /// The leader is told before the link counts as down, so that it can hand over while its followers are ready.
+    pub(crate) fn reported_leader(self) -> Option<NodeId> {
+        self.silent_leader.filter(|_| self.failures >= 2)
+    }
+}

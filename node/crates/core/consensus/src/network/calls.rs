@@ -87,6 +87,12 @@ pub(crate) async fn voter_status(mut client: Client) -> Result<VoterStatus, Stat
     Ok(VoterStatus { log_index: (log_index > 0).then_some(log_index), wants_to_stop, is_stopping })
 }
 
+/// Asks a peer which leader it cannot call, if any.
+pub(crate) async fn unreachable_leader(mut client: Client) -> Result<Option<NodeId>, Status> {
+    let leader = client.ping(pb::PingRequest::default()).await?.into_inner().unreachable_leader;
+    Ok((leader != 0).then_some(NodeId(leader)))
+}
+
 /// Asks a peer whether it can accept leadership.
 pub(crate) async fn is_fit_to_lead(mut client: Client) -> Result<bool, Status> {
     let pb::PingReply { stands_aside, .. } = client.ping(pb::PingRequest {}).await?.into_inner();

@@ -23,6 +23,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::campaign_backoff::CampaignBackoff;
 use super::correlation;
 use super::lease::{ClockReading, LeaderLease, VoteLease};
+use super::observations::Observations;
 use super::read_lease::ReadLeases;
 use crate::model::{ChannelClass, Profile, Timing};
 use crate::raft::types::LeaderId;
@@ -52,6 +53,7 @@ struct Inner {
     longest_round_trip_ms: AtomicU32,
     keys: Option<Keys>,
     state: Mutex<PoolState>,
+    observations: Mutex<Observations>,
     leader_lease: Mutex<LeaderLease>,
     read_leases: Arc<ReadLeases>,
     campaign_backoff: Mutex<CampaignBackoff>,
@@ -62,6 +64,8 @@ struct Inner {
 #[derive(Default)]
 struct PoolState {
     addresses: BTreeMap<NodeId, String>,
+    /// Addresses from gossip, for nodes that do not answer at the one in the state.
+    learned_addresses: BTreeMap<NodeId, String>,
     /// The keys that each peer may authenticate with.
     keys: BTreeMap<NodeId, Vec<KeyId>>,
     channels: BTreeMap<(NodeId, ChannelClass), (String, Channel)>,
@@ -109,6 +113,7 @@ impl Peers {
             longest_round_trip_ms: AtomicU32::new(0),
             keys,
             state: Mutex::new(state),
+            observations: Mutex::default(),
             leader_lease: Mutex::default(),
             read_leases: Arc::default(),
             campaign_backoff: Mutex::default(),
@@ -185,7 +190,8 @@ impl Peers {
     pub(crate) fn set_addresses(&self, addresses: BTreeMap<NodeId, String>) {
         let mut state = self.0.state.lock();
         state.channels.retain(|(node, _), _| addresses.contains_key(node));
-        state.addresses = addresses;
+        let before = std::mem::replace(&mut state.addresses, addresses.clone());
+        state.learned_addresses.retain(|node, _| before.get(node) == addresses.get(node));
     }
 
     /// Pins the peers' keys, which are then checked instead of the CA. Drops channels to peers whose keys changed.
@@ -200,6 +206,18 @@ impl Peers {
         if !address.is_empty() {
             self.0.state.lock().addresses.entry(node).or_insert_with(|| address.to_owned());
         }
+    }
+
+    /// Overrides the address in the state until that changes. `None` ends the override.
+    pub(crate) fn set_learned_address(&self, node: NodeId, address: Option<String>) {
+        let mut state = self.0.state.lock();
+        state.learned_addresses.remove(&node);
+        state.learned_addresses.extend(address.map(|address| (node, address)));
+    }
+
+    /// Take no other lock while holding this one.
+    pub(crate) fn observations(&self) -> parking_lot::MutexGuard<'_, Observations> {
+        self.0.observations.lock()
     }
 
     /// All nodes with a known address.
@@ -220,7 +238,8 @@ impl Peers {
         if state.retired && class != ChannelClass::Forward {
             return None;
         }
-        let address = self.0.via.get(&node).or_else(|| state.addresses.get(&node))?.clone();
+        let address =
+            self.0.via.get(&node).or(state.learned_addresses.get(&node)).or(state.addresses.get(&node))?.clone();
         if let Some((cached_address, channel)) = state.channels.get(&(node, class))
             && *cached_address == address
         {

@@ -68,6 +68,11 @@ impl PeerConnection {
     fn priority_client(&self) -> Result<Client, RpcError> {
         self.client(ChannelClass::Heartbeat)
     }
+
+    fn vote_request(&self, rpc: &VoteRequest) -> pb::VoteRequest {
+        let voter_progress = self.peers.observations().progress(self.target).as_ref().map(wire::log_id_to_wire);
+        pb::VoteRequest { voter_progress, ..wire::vote_request_to_wire(rpc) }
+    }
 }
 
 impl RaftNetworkV2<TypeConfig> for PeerConnection {
@@ -140,7 +145,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
 
     async fn vote(&mut self, rpc: VoteRequest, _option: RPCOption) -> Result<VoteResponse, RpcError> {
         let mut client = self.priority_client()?;
-        let reply = with_timeout(RPCTypes::Vote, VOTE_TIMEOUT, client.vote(wire::vote_request_to_wire(&rpc))).await?;
+        let reply = with_timeout(RPCTypes::Vote, VOTE_TIMEOUT, client.vote(self.vote_request(&rpc))).await?;
         let (me, remaining) = (rpc.vote.leader_id, Duration::from_millis(reply.read_lease_remaining_ms));
         self.peers.read_leases().grantor().succession.record_report(me, rpc.last_log_id, remaining, clock::now());
         wire::vote_reply_from_wire(reply).map_err(|error| malformed(&error))
@@ -151,8 +156,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             return Err(unreachable("the previous election may still succeed"));
         }
         let mut client = self.priority_client()?;
-        let reply =
-            with_timeout(RPCTypes::Vote, option.hard_ttl(), client.pre_vote(wire::vote_request_to_wire(&rpc))).await?;
+        let reply = with_timeout(RPCTypes::Vote, option.hard_ttl(), client.pre_vote(self.vote_request(&rpc))).await?;
         wire::vote_reply_from_wire(reply).map_err(|error| malformed(&error))
     }
 

@@ -29,6 +29,8 @@ pub(crate) fn raft_config(timing: &Timing, cluster: String) -> Result<Arc<openra
         // A leader replicates entries before it has persisted them. If it resumed its term after a crash, it could
         // reuse log ids that a follower already holds, and the logs would diverge.
         enable_leader_restore: Some(false),
+        // A follower that was rolled back must get its entries again. `RollbackGuard` withholds its vote until then.
+        allow_log_reversion: Some(true),
         max_payload_entries: limits::BATCH_ENTRIES_MAX as u64,
         max_append_entries: Some(limits::BATCH_ENTRIES_MAX as u64 * 4),
         api_channel_size: Some(4096),

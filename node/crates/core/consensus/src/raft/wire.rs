@@ -219,11 +219,12 @@ pub(crate) fn vote_request_to_wire(request: &VoteRequest<TypeConfig>) -> pb::Vot
         last: request.last_log_id.as_ref().map(log_id_to_wire),
         leadership_transfer: request.leadership_transfer_from.is_some(),
         transfer_from: request.leadership_transfer_from.as_ref().map(vote_to_wire),
+        voter_progress: None,
     }
 }
 
 pub(crate) fn vote_request_from_wire(wire: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, Error> {
-    let pb::VoteRequest { vote, last, transfer_from, leadership_transfer: _ } = wire;
+    let pb::VoteRequest { vote, last, transfer_from, leadership_transfer: _, voter_progress: _ } = wire;
     Ok(VoteRequest {
         vote: require_vote(vote, "vote request")?,
         last_log_id: last.map(log_id_from_wire),

@@ -8,10 +8,11 @@ use domain::{Incarnation, NodeId, Revision};
 use openraft::async_runtime::watch::WatchReceiver;
 use runtime::Tasks;
 use state::view::{self, Freshness, View};
+use tokio::sync::watch;
 
 use super::membership::Membership;
 use crate::log::LogStore;
-use crate::model::{Config, DivergenceStatus, Identity, OwnMember, Removal, Timing};
+use crate::model::{Config, DivergenceStatus, Identity, Outdated, OwnMember, Removal, Timing};
 use crate::network::peers::Peers;
 use crate::state_machine::{Raft, SpoolManager, StateFile};
 
@@ -30,6 +31,10 @@ pub(crate) struct Context {
     pub(crate) tasks: Tasks,
     /// Set when Raft is shut down deliberately.
     pub(crate) stopping: AtomicBool,
+    /// A random number that tells this process from others with the same node id.
+    pub(crate) process: u64,
+    /// Only `RollbackGuard` sets it.
+    pub(crate) outdated: watch::Sender<Option<Outdated>>,
 }
 
 impl Context {
@@ -51,6 +56,23 @@ impl Context {
     /// True if a majority has a different state, so that this node must not serve.
     pub(crate) fn is_diverged(&self) -> bool {
         matches!(*self.state_file.divergence_status.borrow(), DivergenceStatus::Diverged { .. })
+    }
+
+    pub(crate) fn outdated(&self) -> Option<Outdated> {
+        self.outdated.borrow().clone()
+    }
+
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.outdated.borrow().is_some()
+    }
+
+    /// See [`crate::Reads::outdated_problem`].
+    pub(crate) fn outdated_problem(&self) -> Option<String> {
+        Some(self.outdated()?.describe(self.identity.node, self.own_member().member_option(), self.has_peers()))
+    }
+
+    pub(crate) fn has_peers(&self) -> bool {
+        self.membership().latest_and_committed_nodes().len() > 1
     }
 
     /// True if the state is corrupt and a peer can replace it, or if it no longer follows the log. The node must

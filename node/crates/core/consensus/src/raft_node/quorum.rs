@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::context::Context;
 use super::disks::DiskHealth;
-use crate::model::{DiskFault, OwnMember, QuorumStatus};
+use crate::model::{DiskFault, LeaderLink, OwnMember, QuorumStatus};
 use crate::raft::types::RaftMetrics;
 
 /// When this node last had contact with the leader and with a quorum.
@@ -36,6 +36,7 @@ pub(crate) struct QuorumTracker {
     /// Lock order: openraft's metrics first, then this lock.
     contact: Mutex<Contact>,
     status: watch::Sender<QuorumStatus>,
+    pub(crate) leader_link: Mutex<LeaderLink>,
 }
 
 impl QuorumTracker {
@@ -44,6 +45,7 @@ impl QuorumTracker {
             // Security control: stale-permissions-after-restart
             contact: Mutex::new(Contact { lost_since: Some(clock::now()), ..Contact::default() }),
             status: watch::Sender::default(),
+            leader_link: Mutex::default(),
             context,
             disks,
         }
@@ -67,7 +69,8 @@ impl QuorumTracker {
         let mut contact = self.contact.lock();
         let same_term = contact.elected.filter(|(term, _)| *term == quorum.term);
         contact.elected = quorum.is_leader.then(|| same_term.unwrap_or((quorum.term, clock::now())));
-        let lacks_quorum = !has_quorum && contact.elected.is_some_and(|(_, at)| at.elapsed() >= lease);
+        let lacks_quorum =
+            self.context.is_outdated() || !has_quorum && contact.elected.is_some_and(|(_, at)| at.elapsed() >= lease);
         self.context.peers.set_leader_lacks_quorum(lacks_quorum);
     }
 
@@ -91,6 +94,7 @@ impl QuorumTracker {
         // A suspended state ages like that of a partitioned node, so the same limits apply to it.
         let running = metrics.running_state.is_ok() && is_healthy && !self.context.state_file.is_suspended();
         let has_quorum = running
+            && !self.context.is_outdated()
             && match leader {
                 None => false,
                 Some(_) if is_leader => leads_with_quorum(&metrics, lease),
@@ -206,6 +210,9 @@ impl QuorumTracker {
 
     /// See [`crate::Reads::no_quorum_reason`].
     pub(crate) fn loss_reason(&self) -> String {
+        if let Some(problem) = self.context.outdated_problem() {
+            return problem;
+        }
         if self.context.state_file.is_suspended() {
             return self.context.describe_corruption();
         }

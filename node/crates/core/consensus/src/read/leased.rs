@@ -31,7 +31,8 @@ impl Reader {
         } else {
             Revision(log.newest_conflict)
         };
-        (lease.covers(&log) && !self.raft_node.is_awaiting_repair()).then_some((lease, index))
+        (lease.covers(&log) && !self.raft_node.is_awaiting_repair() && !self.raft_node.is_outdated())
+            .then_some((lease, index))
     }
 
     pub(crate) fn holds_read_lease(&self) -> bool {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use boxed::boxed;
 use bytes::Bytes;
-use domain::{InvitationId, JoinAttemptId, KeyId, MemberId, NodeId, Revision};
+use domain::{InvitationId, JoinAttemptId, KeyId, MemberId, MemberName, NodeId, Revision, StoreId};
 use identity::{InitialPeer, Keys, contains_key};
 use proto::raft as pb;
 use state::outcome::{InvalidCommand, Refusal};
@@ -14,7 +14,7 @@ use tls::{Caller, PublicKey, verify_token_proof};
 use tonic::{Request, Response, Status};
 
 use super::Service;
-use crate::model::{AppliedProposal, Origin, ProposeError, ReadConsistency, Removal};
+use crate::model::{AppliedProposal, Origin, ProposeError, ReadConsistency, ReadError, Removal};
 use crate::network::join_protocol::{
     AdmitReply, AdmitRequest, IssuedCredentials, JoinService, NodeStatusReply, NodeStatusRequest,
 };
@@ -55,6 +55,22 @@ impl Service {
     fn describe_refusal(&self, refusal: &Refusal) -> String {
         let described = self.raft_node.local_view().ok().and_then(|view| view.describe_sibling_refusal(refusal));
         described.unwrap_or_else(|| refusal.to_string())
+    }
+
+    /// Returns the refusal for a node whose blob store another member is using. Once admitted, such a node would get a
+    /// vote but could never store a blob.
+    async fn check_store(&self, store: StoreId, member: &MemberName) -> Result<Option<String>, ReadError> {
+        let view = self.reader.view(ReadConsistency::Linearizable, None).await?;
+        let Some(row) = view.store(store)?.filter(|row| row.open) else { return Ok(None) };
+        let owner =
+            view.member(row.member)?.filter(|owner| owner.name != *member && owner.state != rows::MemberState::Leaving);
+        Ok(owner.map(|owner| {
+            format!(
+                "the blob store {store} belongs to {}, so this disk is a copy or is attached to the wrong machine; \
+                 set `storage.blobs` to an empty directory, restart the node, and join again",
+                owner.name
+            )
+        }))
     }
 
     /// Issues a certificate and the cluster keys to an admitted node.
@@ -117,7 +133,7 @@ impl Service {
 impl JoinService for Service {
     async fn mint(&self, request: Request<AdmitRequest>) -> Result<Response<AdmitReply>, Status> {
         let holder = request.extensions().get::<Caller>().and_then(|caller| caller.public_key.clone());
-        let AdmitRequest { proposal, invitation } = request.into_inner();
+        let AdmitRequest { proposal, invitation, store } = request.into_inner();
         let invalid = |detail: String| Status::invalid_argument(detail);
         if proposal.len() > JOIN_REQUEST_BYTES_MAX {
             return Err(invalid("the join request is too large".to_owned()));
@@ -145,6 +161,12 @@ impl JoinService for Service {
             Some((_, holder)) => self.authorize_join(&invitation, attempt, holder.id()).await?,
             None => None,
         };
+        if let Ok(store) = store.as_ref().try_into().map(StoreId)
+            && let Some(refused) =
+                self.check_store(store, &node.member).await.map_err(|error| Status::unavailable(error.to_string()))?
+        {
+            return Ok(Response::new(AdmitReply { refused, ..AdmitReply::default() }));
+        }
         let command =
             Command::AdmitNode { node, replace, format_level_max, join_attempt: attempt, witness, token: invitation };
         // Any node can propose this. A retried join gets the same ids.

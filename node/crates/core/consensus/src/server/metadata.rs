@@ -15,14 +15,15 @@ use openraft::raft::{AppendError, TransferLeaderRequest};
 use proto::raft as pb;
 use proto::raft::metadata_server::Metadata;
 use runtime::clock;
+use state::Command;
 use tonic::{Request, Response, Status};
 
 use super::{Service, snapshot};
-use crate::model::{DiskFault, Reachability};
+use crate::model::{DiskFault, Origin, Reachability};
 use crate::network::responses::{ProposeAttempt, ReadIndexError, RecordedHash, VoterStatus};
 use crate::raft::types::Vote;
 use crate::raft::wire;
-use crate::{divergence, key_sharing, step_down};
+use crate::{divergence, gossip, key_sharing, step_down};
 
 fn fatal(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("Raft has stopped on this node: {error}"))
@@ -33,6 +34,23 @@ impl Service {
     fn check_vote_lease(&self, candidate: u64) -> Result<impl Send + '_, Status> {
         let permit = self.raft_node.vote_lease.permit_vote(NodeId(candidate));
         permit.ok_or_else(|| Status::unavailable("this node cannot vote until its vote lease expires"))
+    }
+
+    /// Refuses to vote if this node or the candidate was rolled back.
+    async fn check_rollback(&self, request: pb::VoteRequest) -> Result<(), Status> {
+        let guard = &self.raft_node.rollback_guard;
+        guard.wait_for_first_poll().await;
+        let candidate = NodeId(request.vote.unwrap_or_default().node);
+        let last = request.last.map(wire::log_id_from_wire);
+        if let Some(seen) = request.voter_progress {
+            guard.check_peer(candidate, wire::log_id_from_wire(seen));
+        }
+        let seen = self.raft_node.peers.observations().progress(candidate);
+        if last >= seen && guard.permits_vote(candidate, last) {
+            Ok(())
+        } else {
+            Err(Status::unavailable("this node or the candidate may lack committed entries"))
+        }
     }
 
     /// Rejects requests while the disk is full. openraft would block on the write and stop responding to all callers.
@@ -68,6 +86,11 @@ impl Metadata for Service {
 
     async fn append(&self, request: Request<tonic::Streaming<pb::AppendRequest>>) -> Result<Response<Replies>, Status> {
         self.ensure_free_space()?;
+        self.raft_node.rollback_guard.wait_for_first_poll().await;
+        if self.raft_node.outdated().is_some_and(|outdated| !outdated.can_catch_up()) {
+            return Err(super::outdated());
+        }
+        let follower = self.raft_node.clone();
         let (raft_node, free_space) = (self.raft_node.clone(), self.raft_node.log.free_space.clone());
         // All requests on a stream come from the same leader.
         let leader = Arc::new(AtomicU64::new(0));
@@ -81,7 +104,8 @@ impl Metadata for Service {
                 )
                 .ok()?;
             sender.store(request.vote.leader_id.node_id, Ordering::Relaxed);
-            Some(request)
+            let ids = request.entries.iter().map(|entry| entry.log_id).chain(request.prev_log_id);
+            follower.rollback_guard.should_follow(request.vote.leader_id, ids).then_some(request)
         });
         // An idle leader may send nothing for a minute, which must not delay shutdown.
         let stopping = self.raft_node.tasks.token().cancelled_owned();
@@ -103,6 +127,12 @@ impl Metadata for Service {
         self.ensure_free_space()?;
         let pb::AppendRequest { leader_lacks_quorum, read_lease, .. } = *request.get_ref();
         let request = wire::append_from_wire(request.into_inner())?;
+        self.raft_node.rollback_guard.wait_for_first_poll().await;
+        if !self.raft_node.rollback_guard.should_follow(request.vote.leader_id, request.leader_commit) {
+            return Err(super::outdated());
+        }
+        let read_lease =
+            read_lease.map(|offer| pb::ReadLease { revoke: offer.revoke || self.raft_node.is_outdated(), ..offer });
         let (vote, received_at) = (request.vote, clock::now());
         let leader = NodeId(vote.leader_id.node_id);
         let (leases, vote_lease) = (self.raft_node.peers.read_leases(), self.raft_node.timing().election_max);
@@ -129,6 +159,7 @@ impl Metadata for Service {
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
         self.ensure_free_space()?;
+        self.check_rollback(*request.get_ref()).await?;
         let is_transfer = request.get_ref().leadership_transfer;
         let mut request = wire::vote_request_from_wire(request.into_inner())?;
         let accepted = self.accepted_vote();
@@ -147,6 +178,7 @@ impl Metadata for Service {
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
         self.ensure_free_space()?;
+        self.check_rollback(*request.get_ref()).await?;
         let request = wire::vote_request_from_wire(request.into_inner())?;
         self.check_vote_lease(request.vote.leader_id.node_id)?;
         let response = self.raft_node.raft.pre_vote(request).await.map_err(fatal)?;
@@ -158,8 +190,9 @@ impl Metadata for Service {
         request: Request<pb::TransferRequest>,
     ) -> Result<Response<pb::TransferReply>, Status> {
         let pb::TransferRequest { from_leader, to, last, read_leases } = request.into_inner();
-        let is_unfit = self.raft_node.is_diverged() || self.raft_node.is_awaiting_repair();
-        let refused = is_unfit.then_some("this node's state is diverged or corrupt");
+        let is_unfit =
+            self.raft_node.is_diverged() || self.raft_node.is_awaiting_repair() || self.raft_node.is_outdated();
+        let refused = is_unfit.then_some("this node's state is diverged, corrupt or outdated");
         if let Some(refused) =
             refused.or_else(|| self.raft_node.disks.write_blocking_fault().map(DiskFault::description))
             && to == self.raft_node.identity.node.0
@@ -209,6 +242,13 @@ impl Metadata for Service {
         // Validate first: an undecodable entry would stop every node that applies it.
         let decoded = state::wire::decode_proposal(proposal.clone())
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        if let Command::SetNodeAddress { node, peer_address } = &decoded.command
+            && decoded.actor == Origin::system().actor
+            && self.raft_node.quorum.status().is_leader
+            && gossip::is_running_elsewhere(&self.raft_node, *node, peer_address).await
+        {
+            return Err(Status::failed_precondition("the node is still running at its current address"));
+        }
         self.raft_node.client_writes.record(&decoded);
         let result = match self.proposer.submit(proposal, &decoded.command).await {
             ProposeAttempt::Applied { index, revision, outcome } => Wire::Applied(pb::Applied {
@@ -262,13 +302,20 @@ impl Metadata for Service {
             round_trips.filter_map(|(node, time)| Some((node.0, time.as_micros().try_into().ok()?))).collect();
         let VoterStatus { log_index, wants_to_stop, is_stopping } = self.raft_node.stop_check.status();
         Ok(Response::new(pb::PingReply {
+            process: self.raft_node.process,
+            address: self.raft_node.config.peer_address.clone(),
             log_index: log_index.unwrap_or(0),
             wants_to_stop,
             is_stopping,
             longest_round_trip_ms: self.raft_node.peers.longest_round_trip_ms(),
             round_trips_us,
+            unreachable_leader: self.raft_node.quorum.leader_link.lock().reported_leader().map_or(0, |node| node.0),
             stands_aside: !step_down::is_fit_to_lead(&self.raft_node),
         }))
+    }
+
+    async fn gossip(&self, request: Request<pb::GossipRequest>) -> Result<Response<pb::GossipReply>, Status> {
+        Ok(Response::new(gossip::answer(&self.raft_node, request.into_inner())))
     }
 
     async fn roll(&self, _: Request<pb::RollRequest>) -> Result<Response<pb::RollReply>, Status> {

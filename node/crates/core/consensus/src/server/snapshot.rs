@@ -64,6 +64,7 @@ fn download_files(raft_node: &RaftNode) -> DownloadFiles {
 
 /// Returns how many bytes of the offered snapshot this node already has.
 pub(crate) async fn handle_offer(raft_node: &RaftNode, head: pb::SnapshotHead) -> Result<u64, Status> {
+    check_sender(raft_node, &head).await?;
     let _guard = raft_node.spools.receive_lock.try_lock().map_err(already_receiving)?;
     if head.blake3.is_empty() {
         // The sender repeats this probe while it writes the snapshot.
@@ -76,6 +77,17 @@ pub(crate) async fn handle_offer(raft_node: &RaftNode, head: pb::SnapshotHead) -
     let (dir, files) = (raft_node.spools.dir.to_path_buf(), download_files(raft_node));
     let find_offset = move || files.resume_offset(&dir, &head);
     raft_node.state_file.threads.start(find_offset).await.map_err(internal)?.map_err(internal)
+}
+
+/// Refuses a snapshot that would overwrite the only copy of committed entries.
+async fn check_sender(raft_node: &RaftNode, head: &pb::SnapshotHead) -> Result<(), Status> {
+    let guard = &raft_node.rollback_guard;
+    guard.wait_for_first_poll().await;
+    let is_allowed = match head.vote.map(wire::vote_from_wire) {
+        Some(vote) => guard.should_follow(vote.leader_id, head.last.map(wire::log_id_from_wire)),
+        None => raft_node.outdated().is_none_or(|outdated| outdated.can_catch_up()),
+    };
+    if is_allowed { Ok(()) } else { Err(super::outdated()) }
 }
 
 /// True if a leader's snapshot is already applied. This happens when an install finishes after the leader timed out.
@@ -168,6 +180,7 @@ async fn receive_and_install(
         return Ok(Some(raft_node.raft.metrics().borrow_watched().vote));
     }
     download(raft_node, &head, first, &mut chunks).await?;
+    check_sender(raft_node, &head).await?;
     install(raft_node, head).await
 }
 

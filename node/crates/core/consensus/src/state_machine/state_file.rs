@@ -1,6 +1,7 @@
 //! The state file, which holds the replicated rows plus this node's identity header and markers. Applies entries,
 //! notifies watchers and syncs in the background.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,6 +32,7 @@ const DIRTY_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Size limit of the state's thread pool. Few threads are busy, but each peer's transfer may block one while a spool is
 /// written.
 const THREADS_MAX: usize = 64;
+const TERM_STARTS_MAX: usize = 64;
 
 /// The state database and its change notifications.
 pub(crate) struct StateFile {
@@ -75,6 +77,8 @@ pub(crate) struct StateFile {
     /// The thread pool for blocking state access. It is dedicated, so that applying never waits for another crate's
     /// disk.
     pub(crate) threads: ThreadPool,
+    /// The first applied entry of each recent term. They reveal a fork even after the log is purged.
+    term_starts: parking_lot::Mutex<BTreeSet<LogId>>,
     /// Detects a stall while applying entries.
     apply_progress: Arc<IoProgress>,
     /// Detects a stalled flush. It is separate because entries can still be applied in memory while the disk hangs.
@@ -129,6 +133,7 @@ impl StateFile {
             tick_seen: Mutex::default(),
             own_member,
             threads: ThreadPool::new("raft-state", THREADS_MAX),
+            term_starts: parking_lot::Mutex::default(),
             apply_progress: Arc::default(),
             flush_progress: Arc::default(),
         })
@@ -301,10 +306,24 @@ impl StateFile {
     /// their outcome unknown. Blocking.
     pub(crate) fn apply(&self, entries: &[Entry]) -> io::Result<Vec<ApplyResponse>> {
         let Some(last) = entries.last() else { return Ok(Vec::new()) };
+        let blank = entries.iter().filter(|entry| matches!(entry.payload, EntryPayload::Blank));
+        self.record_term_starts(blank.map(|entry| entry.log_id));
         let responses = self.unless_corrupt(|| self.apply_through(entries, last))?;
         // After a suspended replay, openraft hands the same entries over again.
         self.delivered.send_modify(|delivered| *delivered = last.log_id.index.max(*delivered));
         Ok(responses.unwrap_or_else(|| vec![ApplyResponse::Empty; entries.len()]))
+    }
+
+    pub(crate) fn term_starts(&self) -> BTreeSet<LogId> {
+        self.term_starts.lock().clone()
+    }
+
+    pub(crate) fn record_term_starts(&self, ids: impl Iterator<Item = LogId>) {
+        let mut starts = self.term_starts.lock();
+        starts.extend(ids);
+        while starts.len() > TERM_STARTS_MAX {
+            starts.pop_first();
+        }
     }
 
     /// True from the first change that needed a corrupt page until the state is replaced. The rows stay as they were

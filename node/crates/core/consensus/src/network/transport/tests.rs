@@ -66,6 +66,10 @@ impl Metadata for MockPeer {
         Err(Status::unimplemented("unused in this test"))
     }
 
+    async fn gossip(&self, _: Request<pb::GossipRequest>) -> Result<Response<pb::GossipReply>, Status> {
+        Err(Status::unimplemented("unused in this test"))
+    }
+
     async fn vote(&self, _: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
         Err(Status::unimplemented("unused in this test"))
     }

@@ -15,6 +15,7 @@ use state::view::{Error as StateError, View};
 use crate::cluster::protections::lost_protections;
 use crate::members::{Selection, Selector};
 use crate::paging::decode_cursor;
+use crate::readiness::has_left;
 use crate::replica_scan::{BATCH_DURATION, Cursor, Scope, scan_batch};
 use crate::types::{CancelLeaveRequest, CancelLeaveResponse, LeaveRequest, LeaveResponse};
 use crate::{Error, Services};
@@ -23,6 +24,8 @@ use crate::{Error, Services};
 const POLL_WAIT_MAX: Duration = Duration::from_secs(20);
 /// The call that starts the decommission waits less, so that the client can report progress early.
 const FIRST_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Raft's membership and this node's removal can change without an applied entry.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Time budget for counting sole replicas when explaining why a member was not removed.
 const EXPLAIN_SCAN_DURATION: Duration = Duration::from_secs(5);
@@ -49,7 +52,11 @@ pub async fn cancel_leave(
 pub async fn leave(services: &Services, origin: Origin, request: LeaveRequest) -> Result<LeaveResponse, Error> {
     let LeaveRequest { region, force, dry_run, follow, after, member } = request;
     let selector = Selector::parse(&region, member.as_ref())?;
-    let view = services.metadata.view(ReadConsistency::Linearizable, None).await?;
+    let view = match services.metadata.view(ReadConsistency::Linearizable, None).await {
+        // The node that is leaving loses its quorum as soon as the decommission succeeds.
+        Err(_) if follow > 0 && is_departing(services, &selector)? => services.metadata.local_view()?,
+        view => view?,
+    };
     if follow > 0 {
         // Even when the member's row is gone, Raft may still need its vote.
         let rows = view.region_by_name(&selector.region)?.map(|region| region.members).unwrap_or_default();
@@ -85,6 +92,14 @@ pub async fn leave(services: &Services, origin: Origin, request: LeaveRequest) -
     drop(view);
     let revision = services.execute(origin, Command::RemoveMember { member, force }).await?;
     wait_for_outcome(services, &[member], Revision(revision), FIRST_WAIT_MAX).await
+}
+
+/// True if `selector` names this node, and the node knows that it has been removed.
+fn is_departing(services: &Services, selector: &Selector) -> Result<bool, StateError> {
+    let metadata = &services.metadata;
+    let own = metadata.own_member();
+    let is_selected = selector.region == own.region_name && selector.member.iter().all(|name| *name == own.name);
+    Ok(is_selected && (metadata.removal().is_some() || has_left(&metadata.local_view()?, metadata.identity())?))
 }
 
 fn member_ids(selection: &Selection) -> Vec<MemberId> {
@@ -239,6 +254,13 @@ async fn wait_for_outcome(
     loop {
         applied.borrow_and_update();
         let view = services.metadata.local_view()?;
+        // A removed node may never receive the entries that complete its decommission.
+        if let Some(removal) = services.metadata.removal().filter(|removal| removal.successor.is_none())
+            && removal.revision >= started_at
+            && members.contains(&services.metadata.identity().member)
+        {
+            return Ok(LeaveResponse { revision: removal.revision.0, ..LeaveResponse::default() });
+        }
         let mut remaining = view.members()?;
         remaining.retain(|row| members.contains(&row.id) && row.state != MemberState::Leaving);
         let revision = view.revision();
@@ -257,7 +279,7 @@ async fn wait_for_outcome(
         if time_left.is_zero() {
             return Ok(LeaveResponse { revision: started_at.0, under_way: true, vote_needed, ..Default::default() });
         }
-        drop(tokio::time::timeout(time_left, applied.changed()).await);
+        drop(tokio::time::timeout(time_left.min(RECHECK_INTERVAL), applied.changed()).await);
     }
 }
 
