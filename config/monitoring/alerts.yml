@@ -77,7 +77,7 @@ groups:
       - alert: LongshoreNotReady
         expr: |
           longshore_ready == 0
-          unless ignoring (code) longshore_problem{code=~"region_cordoned|region_backfilling"}
+          unless ignoring (code) longshore_problem{code=~"region_cordoned|region_backfilling|region_leaving"}
         for: 10m
         labels:
           severity: warning
@@ -249,7 +249,7 @@ groups:
 
       - alert: LongshoreStorageUnavailable
         expr: |
-          longshore_problem{code=~"storage_full|disk_fault|raft_stopped|state_corrupt|store_not_registered|bucket_.*"} == 1
+          longshore_problem{code=~"storage_full|disk_.*|raft_stopped|state_corrupt|store_not_registered|bucket_.*"} == 1
         for: 5m
         labels:
           severity: critical

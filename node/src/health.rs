@@ -37,8 +37,8 @@ fn is_login_required(phase: &PhaseCell) -> bool {
     phase.get().services().is_some_and(|services| !is_open(&services))
 }
 
-/// Adds the health endpoints to the registry's routes, and `/metrics` unless login is required. While the node drains,
-/// every response closes its connection, so that the client's next request goes to another node.
+/// Adds the health endpoints to the registry's routes, and `/metrics` unless login is required. While the node sheds
+/// clients, every response closes its connection, so that the client's next request goes to another node.
 pub fn merge_with_registry(registry: Swappable<Routes>, health: Router, phase: PhaseCell) -> Routes {
     let health = Routes::from(health);
     Routes::new(move |request| {
@@ -49,7 +49,7 @@ pub fn merge_with_registry(registry: Swappable<Routes>, health: Router, phase: P
         let (handling, phase) = (routes.handle(request), phase.clone());
         async move {
             let mut response = handling.await;
-            if phase.is_draining() {
+            if phase.sheds_clients() {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
             response
@@ -64,7 +64,8 @@ async fn readyz(State(state): State<HealthState>, RawQuery(query): RawQuery) -> 
         Some(_) => return (StatusCode::BAD_REQUEST, "the query must be for=pull or for=push\n").into_response(),
     };
     let phase = state.phase.get();
-    let readiness = HealthSnapshot::gather(&phase).readiness(purpose);
+    let health = HealthSnapshot::gather(&phase);
+    let readiness = health.readiness(purpose);
     let own = phase.services().map(|services| services.metadata.own_member());
     let problems = readiness.degraded;
     let messages: Vec<&str> = problems.iter().map(|problem| problem.message.as_str()).collect();
@@ -72,6 +73,7 @@ async fn readyz(State(state): State<HealthState>, RawQuery(query): RawQuery) -> 
         "ready": readiness.ready,
         "region": own.as_ref().map(|own| own.region_name.as_str()),
         "member": own.as_ref().map(|own| own.name.as_str()),
+        "service": health.confirmed_level().name(),
         "impaired": messages,
         "problems": problems,
     });

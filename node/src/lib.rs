@@ -19,7 +19,7 @@
 //! cluster_cert                     the cluster-managed TLS certificate and its ACME renewal
 //! dns                              the GeoDNS server and its health checks
 //! telemetry, handover              logs and metrics; waiting for replication at shutdown
-//! blob_disk                        detects a stalled blob disk
+//! service_checks                   probes of disks and siblings, for readiness
 //! capacity                         default limits from the memory and descriptors of the process
 //! fd_limit                         file descriptor budget
 //! certificate, seal                the registry's TLS certificate; the key for encryption at rest
@@ -32,7 +32,6 @@
 
 pub mod arguments;
 mod backup;
-mod blob_disk;
 mod capacity;
 mod certificate;
 mod cluster_cert;
@@ -55,6 +54,7 @@ mod rejoin;
 pub mod run;
 mod seal;
 pub mod server;
+mod service_checks;
 mod store;
 pub mod swappable;
 mod systemd;

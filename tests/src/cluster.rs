@@ -34,12 +34,14 @@ const ALWAYS_ALLOWED: &[&str] = &[
     // On a busy machine, nodes miss heartbeats and hold an election.
     "quorum_lost",
     "serving_stale_reads",
+    "unreachable_leader_stepping_down",
     // An election interrupts these background tasks, which then retry.
     "leader_task_failed",
     "key_rotation_failed",
     "node_certificate_renewal_failed",
     // A shared disk can stall for seconds.
     "disk_stalled",
+    "volume_probe_failed",
     "unfit_leader_stepping_down",
     // The limit on open files can be low.
     "connection_limit_reduced",

@@ -128,6 +128,16 @@ impl Mesh {
         self.links_of(index).for_each(Proxy::partition);
     }
 
+    /// Blocks the connections that other nodes open to `index`, until [`Mesh::heal`].
+    pub fn block_inbound(&self, index: usize) {
+        self.select(|from, to| to == index && from != index && self.is_registered(from)).for_each(Proxy::partition);
+    }
+
+    /// Blocks the connections that `index` opens to other nodes, until [`Mesh::heal`].
+    pub fn block_outbound(&self, index: usize) {
+        self.select(|from, to| from == index && to != index).for_each(Proxy::partition);
+    }
+
     /// Blocks all traffic between `region` and the others. Its members still reach each other.
     pub fn partition_region(&self, region: &'static str) {
         self.wide_area_links_of(region).for_each(Proxy::partition);

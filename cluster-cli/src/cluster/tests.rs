@@ -25,6 +25,8 @@ pub(crate) fn node(id: u64, region: &str) -> Node {
         is_leader: id == 1,
         quorum_heard: true,
         quorum_lost_ms: None,
+        clock_offset_ms: 0,
+        unreachable_nodes: Vec::new(),
         term: 3,
         applied: 128_417,
         committed: 128_417,

@@ -473,7 +473,7 @@ sections! {
     /// Graceful shutdown.
     Shutdown in shutdown {
         /// How long the node keeps serving after SIGTERM or SIGINT while /readyz returns 503, so that load balancers
-        /// can react. "0s" disables the delay.
+        /// can react. "0s" disables the delay. `leave` waits twice the value that the leader started with.
         lame_duck: Span = Set("\"5s\""), alias "shutdown.lame_duck_ms";
         /// With the built-in DNS server, that delay is extended until cached DNS answers expire (the TTL plus 3 s), up
         /// to this limit.

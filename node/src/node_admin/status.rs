@@ -17,6 +17,7 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         commit: version::COMMIT.to_owned(),
         format_level_max: version::FORMAT_LEVEL,
         wall_ms: runtime::clock::wall_ms(),
+        unreachable_nodes: server.monitor.unreachable_nodes(),
         process_id: u64::from(std::process::id()),
         uptime_ms: runtime::clock::elapsed_ms(server.started),
         registry_url: server.config().public_url(),

@@ -47,8 +47,9 @@ fn client(cluster: &Cluster) -> Registry {
 
 /// The paths of the fields of `cli` that `api` lacks, or has with another value.
 fn differences(path: &str, cli: &Value, api: &Value) -> Vec<String> {
-    let changes_by_itself =
-        ["uptime_ms", "disk_free_bytes", "finished_ago_ms", "round_trip_us"].iter().any(|name| path.ends_with(name));
+    let changes_by_itself = ["uptime_ms", "clock_offset_ms", "disk_free_bytes", "finished_ago_ms", "round_trip_us"]
+        .iter()
+        .any(|name| path.ends_with(name));
     match (cli, api) {
         (Value::Object(fields), _) => {
             fields.iter().flat_map(|(name, value)| differences(&format!("{path}.{name}"), value, &api[name])).collect()

@@ -61,6 +61,7 @@ pub mod visibility;
 
 // The types that most modules share. They import them from the crate root.
 pub use crate::error::{Error, ErrorKind};
+pub use crate::peers::request_status;
 pub use crate::phase::Services;
 use crate::problem::ProblemCode;
 use crate::resources::paging::{Listing, NoInput, Page};

@@ -6,3 +6,4 @@ pub mod export_activity;
 pub mod findings_index;
 pub mod inventory_index;
 pub mod scan_activity;
+pub mod service;

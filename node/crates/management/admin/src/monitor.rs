@@ -27,6 +27,13 @@ pub struct Monitor {
     pub(crate) latest: Mutex<Option<(Instant, Arc<Overview>)>>,
 }
 
+impl Monitor {
+    /// The ids of the nodes that have not answered for several seconds.
+    pub fn unreachable_nodes(&self) -> Vec<u64> {
+        self.poller.lasting_outages()
+    }
+}
+
 /// The cluster as this node sees it.
 pub struct Overview {
     pub cluster: Cluster,

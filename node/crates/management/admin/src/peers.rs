@@ -3,6 +3,7 @@
 use std::error::Error as _;
 use std::time::Duration;
 
+use boxed::boxed;
 use consensus::ChannelClass;
 use domain::{ClusterId, NodeId};
 use proto::admin::{AdminClient, HINT_KEY};
@@ -30,14 +31,19 @@ pub(crate) async fn fetch_status(services: &Services, node: NodeId) -> Result<No
     answer
 }
 
-async fn request_status(services: &Services, node: NodeId) -> Result<NodeStatusResponse, String> {
+/// Asks another node for its status, with a deadline.
+#[boxed]
+pub async fn request_status(services: &Services, node: NodeId) -> Result<NodeStatusResponse, String> {
     let Some(channel) = services.metadata.channel(node, ChannelClass::Forward) else {
         return Err("its address is unknown".to_owned());
     };
     let response =
         tokio::time::timeout(NODE_TIMEOUT, AdminClient::new(channel).node_status(NodeStatusRequest {})).await;
     let response = response.map_err(|_| format!("no response within {} s", NODE_TIMEOUT.as_secs()))?;
-    let response = response.map_err(|status| root_cause(&status))?;
+    let mut response = response.map_err(|status| root_cause(&status))?;
+    if response.wall_ms != 0 {
+        response.clock_offset_ms = response.wall_ms.wrapping_sub(runtime::clock::wall_ms()).cast_signed();
+    }
     // Another process may have taken over the address.
     if response.node == node.0 { Ok(response) } else { Err("a different node is listening at its address".to_owned()) }
 }

@@ -1,6 +1,7 @@
 //! The node's lifecycle phase, and the services that run once it is a member.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use boxed::boxed;
@@ -42,6 +43,8 @@ pub struct Services {
     pub findings: crate::local::findings_index::Index,
     /// Which images can be pulled, and which prefixes take pushes.
     pub availability: crate::local::availability::Availability,
+    /// Inputs of readiness that background tasks keep current.
+    pub checks: crate::local::service::ServiceChecks,
     /// How long the node authorizes registry clients without quorum. `None` is no limit.
     pub stale_permissions_max: Option<Duration>,
 }
@@ -112,6 +115,14 @@ impl PhaseCell {
 
     pub fn is_draining(&self) -> bool {
         matches!(*self.0.borrow(), Phase::Draining(_))
+    }
+
+    /// True if connected clients should move to another node.
+    pub fn sheds_clients(&self) -> bool {
+        match &*self.0.borrow() {
+            Phase::Member(services) => services.checks.sheds_clients.load(Ordering::Relaxed),
+            phase => matches!(phase, Phase::Draining(_)),
+        }
     }
 
     /// Changes the phase, unless the node is already draining.

@@ -256,6 +256,10 @@ pub struct Node {
     pub is_leader: bool,
     pub quorum_heard: bool,
     pub quorum_lost_ms: Option<u64>,
+    /// How far the node's clock is ahead of the answering node's, to within a second.
+    pub clock_offset_ms: i64,
+    /// The nodes that have not answered this one for several seconds.
+    pub unreachable_nodes: Vec<u64>,
     pub term: u64,
     pub applied: u64,
     pub committed: u64,

@@ -3,12 +3,16 @@
 use itertools::Itertools as _;
 use serde::Serialize;
 
-use crate::cluster::{Cluster, Member, MemberEntry, NodeProblem, Region, RegionState};
+use crate::cluster::{Cluster, Member, MemberEntry, Node, NodeProblem, Region, RegionState};
 use crate::fault_tolerance::FaultTolerance;
 use crate::units;
 
 /// Under-replicated blobs are reported once any region lags by this much.
 const UNDER_REPLICATED_LAG_MS_MIN: u64 = 2000;
+/// Half of the offset at which nodes begin to reject each other's tokens.
+const CLOCK_SKEW_MS_MIN: u64 = 30_000;
+/// Other nodes may not have reconnected to a node that started more recently.
+const RECONNECT_MS_MAX: u64 = 10_000;
 
 macro_rules! codes {
     ($($variant:ident = $code:literal: $meaning:literal,)*) => {
@@ -28,6 +32,9 @@ codes! {
     MemberWithoutNode = "member_without_node": "Problem: a member that has siblings or its own name has no node",
     MemberWithoutVote = "member_without_vote": "Problem: a ready member is due to become a Raft voter, but is not yet",
     NodeUnreachable = "node_unreachable": "Problem: a node did not respond",
+    SiblingUnreachable = "sibling_unreachable": "Problem: a member cannot connect to a sibling that is up",
+    NoReadyNode = "no_ready_node": "Problem: every member that could serve clients is cordoned",
+    ClockSkew = "clock_skew": "Problem: a node's clock differs from the others by at least 30 seconds",
     BlobsLost = "blobs_lost": "Problem: images need blobs that have no replica in any active region",
     StateHashMismatch = "state_hash_mismatch": "Problem: two nodes have different metadata at the same revision",
     UnderReplicated = "under_replicated": "Warning: replication lags, and some blobs exist in only one region",
@@ -199,10 +206,69 @@ fn region_problems(cluster: &Cluster) -> Vec<Problem> {
             problems.push(Problem::in_region(Code::RegionWithoutVoter, &region.name, message));
         }
         problems.extend(region.members().flat_map(member_problems));
+        problems.extend(sibling_link_problems(region));
     }
+    problems.extend(cordon_problem(cluster));
+    problems.extend(clock_problems(cluster));
     problems.extend(availability_problems(cluster));
     problems.extend(divergence_warning(cluster).map(|message| Problem::new(Code::StateHashMismatch, message)));
     problems
+}
+
+/// Behind a load balancer, siblings forward most upload requests to each other.
+fn sibling_link_problems(region: &Region) -> Vec<Problem> {
+    let up = region.members().filter_map(|entry| Some((entry, entry.node()?)));
+    let healthy = up.filter(|(_, node)| node.impaired.is_empty() && node.uptime_ms >= RECONNECT_MS_MAX).collect_vec();
+    let mut problems = Vec::new();
+    for ((entry, from), (_, to)) in healthy.iter().cartesian_product(&healthy) {
+        if from.unreachable_nodes.contains(&to.node) {
+            let message =
+                format!("cannot connect to {} at {}, so uploads that use both fail", to.member, to.peer_address);
+            problems.push(Problem::in_member(Code::SiblingUnreachable, *entry, message));
+        }
+    }
+    problems
+}
+
+/// A cordon is maintenance as long as clients have another member to go to.
+fn cordon_problem(cluster: &Cluster) -> Option<Problem> {
+    let could_serve = |member: &Member| member.is_reachable() && member.state == RegionState::Ready;
+    let candidates = cluster.members().filter(|entry| entry.member.is_some_and(could_serve)).collect_vec();
+    let region = &candidates.first()?.region.name;
+    candidates.iter().filter_map(|entry| entry.member).all(|member| member.cordoned).then(|| {
+        let cause = "no node is ready for clients, because all that could serve are cordoned";
+        Problem::new(Code::NoReadyNode, format!("{cause}; run `cluster-cli uncordon {region}`"))
+    })
+}
+
+/// Compares each clock with the median, so that the result does not depend on which node answers.
+fn clock_problems(cluster: &Cluster) -> Vec<Problem> {
+    const EFFECT: &str = "so nodes may reject each other's tokens";
+    let nodes = cluster.reachable_nodes().sorted_by_key(|node| node.clock_offset_ms).collect_vec();
+    let [earliest, .., latest] = nodes[..] else { return Vec::new() };
+    let median_ms = nodes[nodes.len() / 2].clock_offset_ms;
+    let is_wrong = |node: &Node| node.clock_offset_ms.abs_diff(median_ms) >= CLOCK_SKEW_MS_MIN;
+    // Rounds up to whole seconds, because the response's delay makes each remote clock seem late.
+    let distance = |node: &Node, from_ms| {
+        units::duration_ms(node.clock_offset_ms.abs_diff(from_ms).div_ceil(1000).saturating_mul(1000))
+    };
+    if nodes.iter().filter(|node| is_wrong(node)).count() * 2 >= nodes.len() {
+        let message = format!(
+            "the clock of {} is {} behind that of {}, {EFFECT}; check NTP on both machines",
+            earliest.member,
+            distance(earliest, latest.clock_offset_ms),
+            latest.member
+        );
+        return vec![Problem::new(Code::ClockSkew, message)];
+    }
+    let describe = |entry: MemberEntry<'_>| {
+        let node = entry.node().filter(|node| is_wrong(node))?;
+        let direction = if node.clock_offset_ms < median_ms { "behind" } else { "ahead of" };
+        let message =
+            format!("its clock is {} {direction} the others, {EFFECT}; check NTP there", distance(node, median_ms));
+        Some(Problem::in_member(Code::ClockSkew, entry, message))
+    };
+    cluster.members().filter_map(describe).collect()
 }
 
 fn member_problems(entry: MemberEntry<'_>) -> Vec<Problem> {
@@ -290,6 +356,36 @@ mod tests {
         });
         let divergence = "the metadata of paris-1 and paris-3 has diverged at revision 0";
         assert_eq!(found, [divergence, "paris-3: the certificate expires soon"]);
+    }
+
+    fn clock_lines(offsets_s: [i64; 4]) -> Vec<String> {
+        lines(|response| {
+            for (member, offset_s) in response.members.iter_mut().zip(offsets_s) {
+                member.status.as_mut().unwrap().clock_offset_ms = offset_s * 1000;
+            }
+        })
+    }
+
+    #[test]
+    fn wrong_clock_is_named_whichever_node_answers() {
+        assert_eq!(clock_lines([0, 5, -5, 20]), [""; 0]);
+        let found = clock_lines([0, -1200, 0, 0]);
+        assert!(matches!(&found[..], [line] if line.starts_with("paris-2: its clock") && line.contains("behind")));
+        assert_eq!(clock_lines([1200, 0, 1200, 1200]), found);
+    }
+
+    #[test]
+    fn clocks_without_a_majority_blame_no_single_node() {
+        assert!(matches!(&clock_lines([0, 0, 90, 90])[..], [line] if line.ends_with("both machines")));
+    }
+
+    #[test]
+    fn broken_link_between_siblings_is_a_problem() {
+        let found = lines(|response| {
+            response.members.iter_mut().for_each(|member| member.status.as_mut().unwrap().uptime_ms = 60_000);
+            node_of(response, "paris-2").status.as_mut().unwrap().unreachable_nodes = vec![3];
+        });
+        assert!(matches!(&found[..], [line] if line.starts_with("paris-2: cannot connect to paris-3")));
     }
 
     #[test]

@@ -45,6 +45,8 @@ pub fn assess(cluster: &Cluster) -> (Verdict, String) {
     let cluster_wide = problems.iter().filter(|problem| problem.region.is_none());
     let effects = cluster_wide.map(|problem| match problem.code.as_str() {
         PUSHES_BLOCKED => "some repositories cannot take pushes".to_owned(),
+        "no_ready_node" => "no node is ready for clients".to_owned(),
+        "clock_skew" => "the clocks of its nodes differ".to_owned(),
         "images_unavailable" => "some images cannot be pulled".to_owned(),
         _ => "some of its data needs repair".to_owned(),
     });

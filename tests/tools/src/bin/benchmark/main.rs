@@ -95,6 +95,9 @@ async fn run(options: &Options) -> Result<(), String> {
         wide_area::measure(options, &clients).await?;
     }
     members::measure(options, &member_storages).await?;
+    if has(Section::Members) || has(Section::Readiness) {
+        members::readiness::measure(options).await?;
+    }
     if let Some(tools) = cache_tools {
         cache::measure(options, &tools).await?;
     }

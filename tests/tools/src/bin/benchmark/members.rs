@@ -2,6 +2,7 @@
 
 mod bandwidth;
 mod failures;
+pub(crate) mod readiness;
 mod wide_area;
 
 use tests::bucket::MinioServer;

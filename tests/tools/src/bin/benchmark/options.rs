@@ -11,6 +11,8 @@ pub(crate) enum Section {
     WideArea,
     /// Three members in a region: pull bandwidth, traffic between regions, write latency and the loss of a zone
     Members,
+    /// How soon a cut-off member is unready, and whether an election makes any member unready
+    Readiness,
     /// One region beside CNCF Distribution, zot and nginx: with TLS and login, and with plain HTTP
     OneRegion,
     /// Thousands of slow clients that pull or push at once. Always one round

@@ -19,6 +19,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// An older answer says nothing about the present. It occurs after this process was suspended.
 const AGE_MAX: Duration = Duration::from_secs(10);
 
+/// A shorter outage may be a restart or a burst of load.
+const LASTING_OUTAGE_MS: u64 = 5_000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outage {
     /// Unix time of the first request that failed.
@@ -60,6 +63,11 @@ impl Poller {
 
     pub(crate) fn unreachable(&self) -> BTreeSet<NodeId> {
         self.polls.lock().iter().filter(|(_, poll)| poll.outage.is_some()).map(|(node, _)| *node).collect()
+    }
+
+    pub(crate) fn lasting_outages(&self) -> Vec<u64> {
+        let is_lasting = |outage: Outage| clock::wall_ms().abs_diff(outage.since_ms) >= LASTING_OUTAGE_MS;
+        self.polls.lock().iter().filter(|(_, poll)| poll.outage.is_some_and(is_lasting)).map(|(id, _)| id.0).collect()
     }
 
     pub(crate) async fn run(&self, services: &Services) {

@@ -132,8 +132,7 @@ fn writes_need_quorum_and_reachable_majority() {
 }
 
 #[test]
-fn leaving_node_is_unready_after_losing_quorum() {
-    assert!(member(MemberState::Leaving, true).readiness(Traffic::Pull).ready, "the node still receives updates");
+fn leaving_node_reports_its_removal_after_losing_quorum() {
     let replaced = HealthSnapshot { is_leaving: true, ..member(MemberState::Ready, false) };
     for health in [member(MemberState::Leaving, false), replaced] {
         let pull = health.readiness(Traffic::Pull);
@@ -182,6 +181,7 @@ fn pull_blocker_also_blocks_pushes() {
         HealthSnapshot { member: None, ..ready.clone() },
         HealthSnapshot { diverged: Some("hash differs".to_owned()), ..ready },
         member(MemberState::Joining, true),
+        member(MemberState::Leaving, true),
         member(MemberState::Backfilling, true),
     ];
     for health in unfit {
@@ -213,7 +213,6 @@ fn push_blockers_do_not_affect_pulls() {
         HealthSnapshot { diverged_without_majority: Some("the regions differ".to_owned()), ..ready.clone() },
         HealthSnapshot { disk_full: true, ..ready.clone() },
         HealthSnapshot { store_open: false, ..ready },
-        member(MemberState::Leaving, true),
     ];
     for health in cases {
         assert!(health.readiness(Traffic::Pull).ready, "{health:?}");
@@ -227,4 +226,75 @@ fn sibling_keeps_the_codes_but_is_not_called_a_region() {
     assert_eq!(health.degraded_reasons()[0], ProblemCode::RegionJoining.with("not ready: the member is joining"));
     let no_quorum = ProblemCode::NoQuorum.with("no quorum: a majority of the voting nodes is unreachable");
     assert_eq!(health.write_blocker(false), Some(no_quorum));
+}
+
+/// One member for each fault with which pulls still work.
+fn degraded_members() -> Vec<HealthSnapshot> {
+    let healthy = || HealthSnapshot { has_serving_peer: true, ..member(MemberState::Ready, true) };
+    let mut members = vec![
+        member(MemberState::Ready, false),
+        HealthSnapshot { outdated: Some("behind".to_owned()), ..member(MemberState::Ready, false) },
+        HealthSnapshot { leader_link: LeaderLink { failures: 3, silent_leader: Some(NodeId(1)) }, ..healthy() },
+        HealthSnapshot { stalled_disk: Some(DiskFault::Log), ..healthy() },
+        HealthSnapshot { disk_full: true, ..healthy() },
+        HealthSnapshot { bucket_read_error: Some("denied".to_owned()), ..healthy() },
+    ];
+    for fault in [
+        VolumeFault::Missing,
+        VolumeFault::Unwritable("read-only".to_owned()),
+        VolumeFault::Full,
+        VolumeFault::ReadsStalled,
+    ] {
+        members.push(HealthSnapshot { blob_volume: Some(fault.clone()), ..healthy() });
+        members.push(HealthSnapshot { data_volume: Some(fault), ..healthy() });
+    }
+    members
+}
+
+fn is_ready_beside(health: &HealthSnapshot, sibling: &HealthSnapshot) -> bool {
+    HealthSnapshot { best_alternative: sibling.confirmed_level(), ..health.clone() }.readiness(Traffic::Pull).ready
+}
+
+#[test]
+fn degraded_member_names_one_cause_and_defers_to_a_healthy_sibling() {
+    for health in degraded_members() {
+        assert_eq!(health.degraded_reasons().len(), 1, "{health:?}");
+        assert!(!health.readiness(Traffic::Push).ready, "{health:?}");
+        assert!(!is_ready_beside(&health, &member(MemberState::Ready, true)), "{health:?}");
+    }
+}
+
+#[test]
+fn one_of_any_two_degraded_siblings_stays_ready() {
+    for one in degraded_members() {
+        for other in degraded_members() {
+            assert!(is_ready_beside(&one, &other) || is_ready_beside(&other, &one), "{one:?} {other:?}");
+        }
+    }
+}
+
+#[test]
+fn election_makes_no_sibling_unready() {
+    let waiting = HealthSnapshot { is_failing_over: true, ..member(MemberState::Ready, false) };
+    assert!(is_ready_beside(&waiting, &member(MemberState::Ready, true)));
+    assert!(is_ready_beside(&member(MemberState::Ready, false), &waiting));
+}
+
+#[test]
+fn cordoned_sibling_is_no_alternative() {
+    let cordoned = HealthSnapshot { cordoned: true, ..member(MemberState::Ready, true) };
+    assert!(is_ready_beside(&member(MemberState::Ready, false), &cordoned));
+}
+
+#[test]
+fn single_node_without_its_blob_disk_is_ready_only_with_a_bucket() {
+    let health = HealthSnapshot { blob_volume: Some(VolumeFault::Missing), ..member(MemberState::Ready, true) };
+    assert!(!health.readiness(Traffic::Pull).ready);
+    assert!(HealthSnapshot { has_bucket: true, ..health }.readiness(Traffic::Pull).ready);
+}
+
+#[test]
+fn superseded_node_is_unready_even_alone() {
+    let health = HealthSnapshot { is_superseded: true, ..member(MemberState::Ready, false) };
+    assert!(!health.readiness(Traffic::Pull).ready);
 }

@@ -52,6 +52,7 @@ impl NodeCondition {
 
 fn read_fault(code: &str) -> Option<&'static str> {
     match code {
+        "disk_unreadable" => Some("cannot read its blob disk"),
         "bucket_unreadable" => Some("cannot read its bucket"),
         "state_diverged" | "node_removed" => Some("has stopped serving"),
         _ => None,
@@ -61,6 +62,8 @@ fn read_fault(code: &str) -> Option<&'static str> {
 fn write_fault(code: &str) -> Option<&'static str> {
     match code {
         "storage_full" => Some("is full"),
+        "disk_unwritable" => Some("cannot write to its blob disk"),
+        "state_outdated" => Some("has outdated metadata"),
         "bucket_unwritable" => Some("cannot write to its bucket"),
         "disk_fault" | "raft_stopped" => Some("has a failing disk"),
         "store_not_registered" => Some("is starting"),

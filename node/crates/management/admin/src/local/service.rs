@@ -1,0 +1,49 @@
+//! What a node can do for clients, and the results of the background checks that readiness depends on.
+
+use std::sync::atomic::AtomicBool;
+
+use parking_lot::Mutex;
+
+/// Ordered from worst to best.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ServiceLevel {
+    #[default]
+    None,
+    /// Pulls from a state that has gone backwards.
+    OutdatedPulls,
+    StalePulls,
+    /// Current pulls, but only of blobs that other members have.
+    RemotePulls,
+    Pulls,
+    /// Pulls and pushes.
+    Full,
+}
+
+impl ServiceLevel {
+    /// Nodes exchange these names, so never rename one.
+    pub fn name(self) -> &'static str {
+        match self {
+            ServiceLevel::None => "none",
+            ServiceLevel::OutdatedPulls => "outdated_pulls",
+            ServiceLevel::StalePulls => "stale_pulls",
+            ServiceLevel::RemotePulls => "remote_pulls",
+            ServiceLevel::Pulls => "pulls",
+            ServiceLevel::Full => "full",
+        }
+    }
+
+    pub fn parse(name: &str) -> Option<Self> {
+        let all = [Self::None, Self::OutdatedPulls, Self::StalePulls, Self::RemotePulls, Self::Pulls, Self::Full];
+        all.into_iter().find(|level| level.name() == name)
+    }
+}
+
+#[derive(Default)]
+pub struct ServiceChecks {
+    /// The volume with the Raft log and the state.
+    pub data_volume: blobs::VolumeProbe,
+    /// See [`crate::readiness::HealthSnapshot::best_alternative`].
+    pub best_alternative: Mutex<ServiceLevel>,
+    /// See [`crate::readiness::HealthSnapshot::should_shed_clients`]. Every response reads it.
+    pub sheds_clients: AtomicBool,
+}
