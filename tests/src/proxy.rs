@@ -22,6 +22,8 @@ use tokio::time::Instant;
 const PIECE_BYTES: usize = 64 * 1024;
 /// Queue length per connection and direction. It holds 64 MiB, which is more than half a second at 1 Gbit/s.
 const PIECES_MAX: usize = 1024;
+/// A shared limit makes up for this much idle time, so that late timers cost no bandwidth.
+const TIMER_SLACK: Duration = Duration::from_millis(20);
 /// Nodes keep dialling the proxies of spare node ids, so connections that waited for ever would use up the descriptors.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -60,7 +62,8 @@ impl SharedLimit {
     /// Queues bytes behind those of the other connections, and returns when they will have crossed.
     fn reserve(&self, ready_at: Instant, bytes: usize) -> Instant {
         let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
-        *free_at = ready_at.max(*free_at) + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        let start = (ready_at - TIMER_SLACK).max(*free_at);
+        *free_at = start + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         *free_at
     }
 }
@@ -275,6 +278,8 @@ async fn write_from_queue(
         let rate_max = state.borrow().rate_max;
         let transfer_seconds = rate_max.map_or(0.0, |rate| held.bytes.len() as f64 / rate as f64);
         free_at = free_at.max(held.due) + Duration::from_secs_f64(transfer_seconds);
+        // Reserving before the delay has passed would keep the link idle until then.
+        tokio::time::sleep_until(free_at).await;
         if let Some(limit) = state.borrow().shared_limit(flow) {
             free_at = limit.reserve(free_at, held.bytes.len());
         }
