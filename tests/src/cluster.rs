@@ -1,9 +1,11 @@
 //! A local cluster of node processes that a test can start, kill, partition, wipe and restore.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -134,7 +136,7 @@ pub struct Cluster {
     nodes_admitted: u64,
     directory: Option<TempDir>,
     _ports: Ports,
-    _permit: SemaphorePermit<'static>,
+    _permit: Arc<SemaphorePermit<'static>>,
 }
 
 impl Cluster {
@@ -189,9 +191,7 @@ impl Cluster {
 
     /// Creates the directories and configuration of `count` nodes without starting them.
     pub async fn uninitialized(count: usize, options: Options) -> Cluster {
-        // Clusters are mostly idle, so two cores can run four.
-        static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(4);
-        let permit = CLUSTER_SLOTS.acquire().await.expect("the semaphore is never closed");
+        let permit = test_slot().await;
         let directory = tempfile::Builder::new().prefix("longshore-").tempdir().expect("a temporary directory");
         let members: Vec<Member> = (0..count).map(|index| options.member(index)).collect();
         let mesh = if options.meshed { Some(Mesh::start(&members).await) } else { None };
@@ -592,4 +592,17 @@ impl Drop for Cluster {
 pub(crate) fn raise_open_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("a soft limit can rise to the hard limit");
+}
+
+/// Limits how many tests run clusters at once. The clusters of one test share a slot, so that tests cannot deadlock.
+async fn test_slot() -> Arc<SemaphorePermit<'static>> {
+    // Clusters are mostly idle, so two cores can run four.
+    static SLOTS: Semaphore = Semaphore::const_new(4);
+    thread_local!(static HELD: RefCell<Weak<SemaphorePermit<'static>>> = RefCell::default());
+    if let Some(slot) = HELD.with_borrow(Weak::upgrade) {
+        return slot;
+    }
+    let slot = Arc::new(SLOTS.acquire().await.expect("the semaphore is never closed"));
+    HELD.set(Arc::downgrade(&slot));
+    slot
 }
