@@ -42,12 +42,16 @@ async fn offline(node: &Region, arguments: &str) -> String {
     try_offline(node, arguments).await.expect(arguments)
 }
 
-/// Starts a node that must exit, and runs the subcommand that its error names.
-async fn follow_start_error(cluster: &mut Cluster, index: usize, subcommand: &str) -> String {
+/// Starts a node that must exit, and returns its error.
+async fn start_error(cluster: &mut Cluster, index: usize) -> String {
     fs::write(cluster.regions[index].log(), "").expect("the log is writable");
     cluster.restart(index);
     assert!(!cluster.take_process(index).await_exit(WAIT_TIMEOUT).await.success());
-    let error = fs::read_to_string(cluster.regions[index].log()).expect("a log");
+    fs::read_to_string(cluster.regions[index].log()).expect("a log")
+}
+
+async fn follow_start_error(cluster: &mut Cluster, index: usize, subcommand: &str) -> String {
+    let error = start_error(cluster, index).await;
     offline(&cluster.regions[index], printed(&error, "longshore-node", subcommand)).await
 }
 
@@ -216,14 +220,22 @@ async fn single_node_without_a_metadata_file_gets_its_images_back() {
     let backup = cluster.directory().join("backup").display().to_string();
     cli(&cluster).run(&format!("backup {backup}")).await;
     assert!(try_offline(&cluster.regions[0], "reset --yes").await.unwrap_err().contains("running node"));
-    for (file, subcommand) in [("keys", "recover"), ("raft.redb", "reset"), ("identity", "reset")] {
+
+    cluster.kill(0);
+    let keys = cluster.regions[0].data().join("keys");
+    fs::write(&keys, "damaged").unwrap();
+    let error = start_error(&mut cluster, 0).await;
+    fs::rename(&keys, cluster.directory().join("damaged-keys")).unwrap();
+    offline(&cluster.regions[0], printed(&error, "longshore-node", "recover")).await;
+    restart(&mut cluster, 0).await;
+    assert_repaired(&cluster, &image).await;
+
+    for file in ["raft.redb", "identity"] {
         cluster.kill(0);
         fs::remove_file(cluster.regions[0].data().join(file)).unwrap();
-        let steps = follow_start_error(&mut cluster, 0, subcommand).await;
-        if subcommand == "reset" {
-            let restore = printed(&steps, "longshore-node", "restore");
-            offline(&cluster.regions[0], &restore.replace("REGION", "paris").replace("BACKUP", &backup)).await;
-        }
+        let steps = follow_start_error(&mut cluster, 0, "reset").await;
+        let restore = printed(&steps, "longshore-node", "restore");
+        offline(&cluster.regions[0], &restore.replace("REGION", "paris").replace("BACKUP", &backup)).await;
         restart(&mut cluster, 0).await;
         assert_repaired(&cluster, &image).await;
     }

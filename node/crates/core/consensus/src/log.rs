@@ -197,10 +197,10 @@ fn read_log_id(rows: &Snapshot, name: &'static [u8]) -> Result<Option<LogId>, Lo
     read_metadata(rows, name)?.map(|raw| wire::decode_log_id(&raw)).transpose().map_err(LogError::unreadable)
 }
 
-/// Reads the last purged index from a log file, or 0 if nothing was purged. Blocking.
-pub(crate) fn purged(file: &Database) -> Result<u64, LogError> {
+/// Reads the last purged index from a log file. Blocking.
+pub(crate) fn purged(file: &Database) -> Result<Option<u64>, LogError> {
     let rows = file.read().map_err(LogError::unreadable)?;
-    Ok(read_log_id(&rows, PURGED)?.map_or(0, |id| id.index))
+    Ok(read_log_id(&rows, PURGED)?.map(|id| id.index))
 }
 
 /// Reads the commit index from a log file, or 0 if none is stored. Blocking.

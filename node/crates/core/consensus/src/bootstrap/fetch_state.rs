@@ -110,7 +110,7 @@ async fn fetch(context: &FetchContext<'_>, node: NodeId) -> Result<(), String> {
         let Some(pb::SnapshotChunk { head: first, offset, data }) = next else { break };
         if let Some(first) = first {
             let index = first.last.as_ref().map_or(0, |last| last.index);
-            let needed = log::purged(log).map_err(|error| error.to_string())?;
+            let needed = log::purged(log).map_err(|error| error.to_string())?.unwrap_or(0);
             if index < needed {
                 return Err(format!("its state ends at index {index}, but the local log is purged through {needed}"));
             }

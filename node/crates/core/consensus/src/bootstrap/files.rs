@@ -59,8 +59,8 @@ pub(super) fn read_identity_header(database: &Database, table: &str) -> Result<O
 /// Loads the node's keys. They may be absent only if the peer address is loopback or `peer.insecure` is set.
 pub(super) fn load_keys(config: &Config, identity: &IdentityFile) -> Result<Option<Keys>, Error> {
     let remedy = format!(
-        "restore it. If it is lost and this is the only node, `longshore-node recover --yes` generates new keys and \
-         keeps all images. Otherwise {}",
+        "restore it. If you have no copy and this is the only node, move any damaged file away and run \
+         `longshore-node recover --yes`, which generates new keys and keeps all images. Otherwise {}",
         identity.rejoin_hint()
     );
     let path = config.data.join("keys");

@@ -141,7 +141,7 @@ fn apply_log(
     }
     let (first, committed) = (state.next_index().map_err(storage_error)?, log::committed(file).map_err(storage_error)?);
     let purged = log::purged(file).map_err(storage_error)?;
-    if first <= purged {
+    if let Some(purged) = purged.filter(|purged| first <= *purged) {
         let detail = format!("the log is purged through entry {purged}, but the state needs entry {first} next");
         return Err(Error::Identity { detail });
     }
