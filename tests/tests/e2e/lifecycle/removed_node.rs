@@ -7,6 +7,7 @@ use test_support::ports::Ports;
 use tests::client::{Client, HttpRequest, HttpResponse};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::image::Image;
+use tests::operator::Operator;
 use tests::{scale, wait};
 
 /// The log codes expected from a removed node.
@@ -195,4 +196,17 @@ async fn node_that_has_left_reports_its_decommission_as_complete() {
     await_not_ready(&cluster, 1, "was removed from the cluster").await;
     let poll = LeaveRequest { region: region.name.to_owned(), follow: 1, ..LeaveRequest::default() };
     admin.decommission(poll).await.expect("the poll succeeds");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn leader_leaves_although_the_only_other_voter_is_cordoned() {
+    let mut cluster = Cluster::start(2, Options::default()).await;
+    cluster.make_leader(1).await;
+    let operator = Operator(cluster.regions[0].endpoint());
+    operator.run("cordon paris").await;
+    let command = format!("leave {} --yes", cluster.regions[1].name);
+    tokio::time::timeout(WAIT_TIMEOUT, operator.run(&command)).await.expect("the region leaves");
+    cluster.kill(1);
+    operator.run("uncordon paris").await;
 }

@@ -44,7 +44,7 @@ pub(super) async fn perform(raft_node: &RaftNode, action: Action) -> Result<(), 
             }
             if nodes.contains(&raft_node.identity.node) {
                 // A removed node must not lead. The next leader performs the change.
-                raft_node.transfer.start(None).await;
+                raft_node.transfer.start_for_removal(&nodes).await;
                 return Ok(());
             }
             let ids: BTreeSet<u64> = nodes.iter().map(|node| node.0).collect();

@@ -113,6 +113,16 @@ impl LeadershipTransfer {
         self.prepare_and_start(candidates).await.is_ok()
     }
 
+    /// Starts a transfer to any voter that stays. Even a cordoned one will do, because a leader cannot remove itself.
+    pub(crate) async fn start_for_removal(&self, removed: &BTreeSet<NodeId>) {
+        let successors = self.successors();
+        let mut candidates = successors.ranked();
+        if candidates.is_empty() {
+            candidates.extend(successors.followers.keys().filter(|node| !removed.contains(node)));
+        }
+        self.prepare_and_start(candidates).await.ok();
+    }
+
     /// Call this before appending a proposal.
     pub(crate) async fn wait_while_preparing(&self) {
         drop(self.preparing.read().await);
