@@ -84,6 +84,13 @@ impl Policies {
         placements.any(|regions| regions.split(',').any(|name| name == region))
     }
 
+    /// A later region of the same name is not in the placements of one that has left.
+    pub(crate) fn forget_region(&mut self, region: &str) {
+        for regions in self.operators.values_mut().filter_map(|own| own.get_mut("placement")) {
+            *regions = Vec::from_iter(regions.split(',').filter(|name| *name != region)).join(",");
+        }
+    }
+
     /// True if strict residency keeps the repository's layers out of the region.
     pub(crate) fn excludes(&self, repository: &str, region: &str) -> bool {
         let placement = self.value(repository, "placement").filter(|regions| *regions != "everywhere");

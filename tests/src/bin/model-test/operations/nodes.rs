@@ -167,6 +167,9 @@ pub(super) async fn leave(world: &mut World) -> Step {
     } else {
         forget(world);
     }
+    if world.members_of(region).is_empty() {
+        world.model.metadata.policies.forget_region(region);
+    }
     world.await_quorum().await
 }
 
