@@ -22,15 +22,21 @@ use crate::read::Reader;
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Limits each node to ten polls per second in a large cluster.
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(100);
-/// Gossip would hide these injected bugs from the checks.
-const MASKED_BUGS: [Bug; 5] =
-    [Bug::AckBeforeQuorum, Bug::AnswerBeforeSync, Bug::ForgetPromise, Bug::ForgetVotes, Bug::TrustTail];
+
+/// True if gossip would hide the injected bug from the checks.
+fn masks_injected_bug() -> bool {
+    is_active(Bug::AckBeforeQuorum)
+        || is_active(Bug::AnswerBeforeSync)
+        || is_active(Bug::ForgetPromise)
+        || is_active(Bug::ForgetVotes)
+        || is_active(Bug::TrustTail)
+}
 
 pub(crate) async fn run(reader: Reader) {
     let raft_node = &reader.raft_node;
     let guard = &raft_node.rollback_guard;
 
-    if MASKED_BUGS.into_iter().any(is_active) {
+    if masks_injected_bug() {
         guard.has_polled.send_replace(true);
         return;
     }
