@@ -594,7 +594,7 @@ pub(crate) fn raise_open_file_limit() {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("a soft limit can rise to the hard limit");
 }
 
-/// Limits how many tests run clusters at once. The clusters of one test share a slot, so that tests cannot deadlock.
+/// Limits the concurrent tests with clusters. The clusters of one test share a slot, so that tests cannot deadlock.
 async fn test_slot() -> Arc<SemaphorePermit<'static>> {
     // Clusters are mostly idle, so two cores can run four.
     static SLOTS: Semaphore = Semaphore::const_new(4);
