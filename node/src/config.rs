@@ -178,10 +178,16 @@ impl Config {
         self.peer.address.as_ref().map_or_else(|| self.peer.listen.to_string(), |address| address.0.clone())
     }
 
-    /// `bootstrap.peers` without this node, so that all nodes can share one list.
+    /// `bootstrap.siblings` and `bootstrap.peers` without this node, so that all nodes can share the lists.
     pub(crate) fn bootstrap_peers(&self) -> Vec<&str> {
         let own = self.peer_address();
-        self.bootstrap.peers.0.iter().map(|peer| peer.0.as_str()).filter(|peer| *peer != own).collect()
+        let all = self.bootstrap.siblings.0.iter().chain(&self.bootstrap.peers.0);
+        all.map(|peer| peer.0.as_str()).filter(|peer| *peer != own).unique().collect()
+    }
+
+    /// The file that exists until an unattended `init` has created the first account.
+    pub(crate) fn setup_marker(&self) -> PathBuf {
+        self.storage.data.join("setup")
     }
 
     /// `writes.response_max`, or its default.

@@ -8,7 +8,7 @@
 //! run                              process lifecycle: validate, bind, start, serve, drain, exit
 //! commands, systemd                maintenance commands; readiness and watchdog notifications
 //! grpc, health                     peer listener and gRPC admin adapter; health and metrics endpoints
-//! unattended                       init or join as configured, without an operator
+//! unattended                       init, join, first account and settings as configured, without an operator
 //! node_admin                       admin operations on the server: init, join, reload, DNS, certificate
 //! recover                          offline disaster recovery: recover, restore, reset
 //! store                            offline commands that test, migrate and format the blob store

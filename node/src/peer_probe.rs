@@ -47,6 +47,11 @@ pub(crate) fn instance_id() -> Bytes {
     Bytes::copy_from_slice(&*ID)
 }
 
+pub(crate) async fn hello(address: &str) -> Result<HelloResponse, ProbeError> {
+    let client = connect(address, None).await?;
+    call(TIMEOUT, client.hello(HelloRequest { instance: instance_id() })).await
+}
+
 /// True only if the node at `address` says that it belongs to no cluster, and false if it has joined one. Needs no
 /// credentials, so the answer is not authenticated. Takes at most three times [`TIMEOUT`].
 pub(crate) async fn is_uninitialized(address: &str) -> Result<bool, String> {

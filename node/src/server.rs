@@ -278,7 +278,7 @@ impl Server {
     }
 
     /// What the cluster compares with the stores of the siblings. Writes nothing to a bucket.
-    async fn storage_kind(&self) -> Result<StorageKind, bootstrap::Error> {
+    pub(crate) async fn storage_kind(&self) -> Result<StorageKind, bootstrap::Error> {
         let Some(bucket) = self.config().bucket() else { return Ok(StorageKind::Disk) };
         let read = runtime::spawn_blocking(move || blobs::bucket_storage_kind(&bucket)).await;
         read.map_err(storage_error)?.map_err(storage_error)
@@ -431,7 +431,7 @@ impl Server {
             inventory: Default::default(),
             findings: admin::local::findings_index::Index::new(self.tasks.clone()),
             availability: Default::default(),
-            checks: Default::default(),
+            checks: admin::local::service::ServiceChecks::new(self.config().setup_marker().exists()),
             scan_activity: Default::default(),
             stale_permissions_max: self.limits.settings().stale_permissions_max,
         }

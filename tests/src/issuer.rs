@@ -117,7 +117,7 @@ fn encode_segment(value: &Value) -> String {
 }
 
 /// Reads an HTTP request, including its body.
-async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> String {
+pub async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> String {
     let mut request = Vec::new();
     loop {
         let read = stream.read_buf(&mut request).await.unwrap_or(0);

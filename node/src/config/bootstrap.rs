@@ -1,5 +1,7 @@
 //! Checks the constraints between the `bootstrap` keys.
 
+use domain::role::{RESERVED_NAMES, USER_NAME_RULE, is_user_name};
+
 use super::keys::Config;
 use super::reader::{Diagnostic, Reader};
 use super::value::BootstrapMode;
@@ -8,8 +10,21 @@ pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
     let (bootstrap, mut errors) = (&config.bootstrap, Vec::new());
     let mut report = |key: &str, problem: &str, remedy: &str| errors.push(reader.diagnostic(key, problem, remedy));
     let has_peers = !config.bootstrap_peers().is_empty();
+    for (key, url) in [("bootstrap.record_url", &bootstrap.record_url), ("bootstrap.scale_url", &bootstrap.scale_url)] {
+        if url.as_ref().is_some_and(|url| !url.0.starts_with("https://")) {
+            report(key, "would send the token without TLS", "use an https:// URL");
+        } else if url.is_some() && bootstrap.kubernetes_credentials.is_none() {
+            report(key, "needs credentials", "set bootstrap.kubernetes_credentials");
+        }
+    }
+    if bootstrap.secret_file.is_some() && config.peer.insecure {
+        report("bootstrap.secret_file", "needs a cluster with mTLS", "remove this key or peer.insecure");
+    }
+    if !is_user_name(&bootstrap.admin_user) || RESERVED_NAMES.contains(&bootstrap.admin_user.as_str()) {
+        report("bootstrap.admin_user", "is invalid or reserved", &format!("choose another name, of {USER_NAME_RULE}"));
+    }
     match bootstrap.mode {
-        BootstrapMode::Manual => return Vec::new(),
+        BootstrapMode::Manual => return errors,
         BootstrapMode::Init => {
             if bootstrap.witness {
                 report("bootstrap.witness", "the first region cannot be a witness", "initialize another region");
@@ -23,8 +38,12 @@ pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
             if !has_peers {
                 report("bootstrap.peers", "is required to join", "list the peer address of at least one other node");
             }
-            if bootstrap.token_file.is_none() && !config.peer.insecure {
-                report("bootstrap.token_file", "is required to join", "name the file that will hold the join token");
+            if bootstrap.token_file.is_none() && bootstrap.secret_file.is_none() && !config.peer.insecure {
+                report(
+                    "bootstrap.token_file",
+                    "is required to join",
+                    "name the token's file, or set bootstrap.secret_file",
+                );
             }
         }
     }
@@ -49,6 +68,13 @@ mod tests {
     #[test]
     fn join_names_every_missing_key() {
         assert_eq!(invalid_keys("mode = 'join'"), ["bootstrap.peers", "bootstrap.token_file", "bootstrap.region"]);
+    }
+
+    #[test]
+    fn kubernetes_urls_need_tls_and_credentials() {
+        assert_eq!(invalid_keys("record_url = 'https://localhost/a'"), ["bootstrap.record_url"]);
+        let plain = "scale_url = 'http://localhost/a'\nkubernetes_credentials = 'b'";
+        assert_eq!(invalid_keys(plain), ["bootstrap.scale_url"]);
     }
 
     #[test]

@@ -28,5 +28,9 @@ impl Config {
         self.backup.directory = None;
         self.tracing.endpoint = None;
         self.bootstrap.mode = BootstrapMode::Manual;
+        self.bootstrap.secret_file = None;
+        self.bootstrap.settings_file = None;
+        self.bootstrap.record_url = None;
+        self.bootstrap.scale_url = None;
     }
 }

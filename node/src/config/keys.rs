@@ -138,8 +138,14 @@ sections! {
         write_stall_max: Span = Set("\"60s\""), alias "http.write_stall_ms_max";
         /// Proxies and load balancers whose `Forwarded`, `X-Forwarded-For`, `X-Forwarded-Proto` and `X-Forwarded-Host`
         /// headers are honoured. Behind any other proxy, all clients share one client's limits, and the access log
-        /// shows the proxy's address.
+        /// shows the proxy's address. Network grants never apply to these addresses. List no TCP load balancer here.
         trusted_proxies: Networks = Set("[]");
+        /// TCP load balancers whose PROXY protocol header (version 1 or 2) is honoured. They must send it for every
+        /// client, or the client can send its own. Network grants never apply to these addresses.
+        proxy_protocol: Networks = Set("[]");
+        /// Close a connection that sends no request for this long, from 1 s to 1 day. It must exceed the load
+        /// balancer's idle timeout. Unset: 11 min for `trusted_proxies`, and 2 min for other clients.
+        idle_max: Option<Span> = Unset("\"11m\"");
         /// How long a node without quorum keeps authorizing clients from its last known permissions. After that,
         /// requests get 503. Unset: no limit.
         stale_permissions_max: Option<Span> = Unset("\"1h\""), alias "http.stale_rights_ms_max";
@@ -204,8 +210,9 @@ sections! {
     /// How a node that is not in a cluster yet gets into one (docs/operating/unattended-bootstrap.md). These keys can
     /// stay in place afterwards.
     Bootstrap in bootstrap {
-        /// "manual": wait for `cluster-cli init` or `cluster-cli join`. "init": create the cluster, if `init_file` or
-        /// `init_before` permits it; set this on one node only. "join": join through one of `peers`.
+        /// "manual": wait for `cluster-cli init` or `cluster-cli join`. "join": join through one of `peers`. "init":
+        /// create the cluster, if `init_file`, `init_before` or `record_url` permits it. With `secret_file`, join it if
+        /// it exists. Set "init" on one node only, or on those that share `record_url`.
         mode: BootstrapMode = Set("\"manual\"");
         /// Name of this node's region.
         region: Option<RegionName> = Unset("\"paris\"");
@@ -215,6 +222,11 @@ sections! {
         zone: Option<AvailabilityZone> = Unset("\"eu-west-3a\"");
         /// Peer addresses of the other nodes, at most 64. "init" waits until each confirms that it has no cluster.
         peers: HostPorts = Set("[]");
+        /// Like `peers`, for the nodes that share `record_url`. "init" waits only 20 s for an unreachable one.
+        siblings: HostPorts = Set("[]");
+        /// File with a random secret of at least 32 characters, the same on all nodes. A node that has it joins without
+        /// a token, and replaces itself after losing its volume. The file is read at each use.
+        secret_file: Option<PathBuf> = Unset("\"/etc/longshore/bootstrap-secret\"");
         /// "join": file with the join token, at most 4 KiB. The node waits for it to appear.
         token_file: Option<PathBuf> = Unset("\"/etc/longshore/join-token\"");
         /// "join": vote, but store no blobs.
@@ -225,6 +237,21 @@ sections! {
         init_before: Option<UnixMillis> = Unset("\"2027-01-31T12:00:00Z\"");
         /// "init": regions that must store a push before it is acknowledged: "local", "majority", "all" or a number.
         durability: Durability = Set("\"majority\"");
+        /// "init": name of the first user, who gets all repositories and the role `operate`.
+        admin_user: String = Set("\"admin\"");
+        /// "init": file with that user's password. It is read only for a new cluster. Unset: no user is created.
+        admin_password_file: Option<PathBuf> = Unset("\"/etc/longshore/admin-password\"");
+        /// The node runs `cluster-cli apply -f` with this file when it starts and when the file changes.
+        settings_file: Option<PathBuf> = Unset("\"/etc/longshore/settings.toml\"");
+        /// Add `--prune` to that command.
+        settings_prune: bool = Set("false");
+        /// Kubernetes: the ConfigMap that records the cluster. With `secret_file`, an empty one permits one "init".
+        record_url: Option<Endpoint> = Unset("\"https://kubernetes.default.svc/api/v1/namespaces/a/configmaps/b\"");
+        /// Kubernetes: the scale of this region's StatefulSet. The node reports if it is below the number of members.
+        scale_url: Option<Endpoint> =
+            Unset("\"https://kubernetes.default.svc/apis/apps/v1/namespaces/a/statefulsets/b/scale\"");
+        /// Directory with the `token` and `ca.crt` for `record_url` and `scale_url`.
+        kubernetes_credentials: Option<PathBuf> = Unset("\"/etc/longshore/kubernetes\"");
     }
 
     /// Disks and object storage.

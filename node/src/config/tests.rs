@@ -173,6 +173,7 @@ fn rejects_invalid_values() {
         "[http]\nbody_idle_ms_max = 10",
         "[http]\nbody_idle_ms_max = \"10min\"",
         "[http]\nwrite_stall_ms_max = 0",
+        "[http]\nidle_max = '0s'",
         "[upload]\nchunk_bytes_min = \"some\"",
     ] {
         let result = parse(line);
@@ -277,9 +278,10 @@ fn is_key(name: &str) -> bool {
 fn every_example_of_an_unset_key_is_accepted() {
     for key in SECTIONS.iter().flat_map(|section| section.keys) {
         if let Preset::Unset(example) = key.preset {
-            // These two keys require each other.
+            // These keys require another.
             let with = match key.name {
                 "certificate" => "http.key = \"a.key\"\n",
+                "record_url" | "scale_url" => "bootstrap.kubernetes_credentials = 'a'\n",
                 "key" => "http.certificate = \"a.crt\"\n",
                 _ => "",
             };

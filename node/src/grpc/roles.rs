@@ -64,7 +64,7 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
     Some(match (method, Operation::from_method(method)) {
         ("Init" | "Join" | "CheckJoin", _) => RequiredAccess::Local,
         ("Enrol" | "ProbeJoin", _) => RequiredAccess::Public,
-        ("Hello", _) => RequiredAccess::Anonymous,
+        ("Hello" | "ApplyToJoin", _) => RequiredAccess::Anonymous,
         (_, Some(operation)) if is_open_to_nodes(operation) => RequiredAccess::NodeOr(operation.role()),
         (_, Some(operation)) => RequiredAccess::Operator(operation.role()),
         // Security control: unknown-method-denied
@@ -153,12 +153,15 @@ mod tests {
             open.map(|method| method.rsplit('.').next().unwrap_or_default()).collect()
         };
         let public = open_to(&CallerIdentity::Unknown);
-        assert_eq!(public, ["Birth/Mint", "Birth/Standing", "Admin/Enrol", "Admin/Hello", "Admin/ProbeJoin"]);
+        assert_eq!(
+            public,
+            ["Birth/Mint", "Birth/Standing", "Admin/Enrol", "Admin/Hello", "Admin/ApplyToJoin", "Admin/ProbeJoin"]
+        );
         assert_eq!(open_to(&CallerIdentity::Removed(NodeId(2))), public, "a removed node has only public access");
         let node = open_to(&CallerIdentity::Node(NodeId(2)));
         let admin = |open: &[&str]| open.iter().filter(|method| method.starts_with("Admin/")).count();
         assert!(node.contains(&"Admin/ConfirmRestore"), "a node forwards the confirmation to its peers");
-        assert_eq!(admin(&node), 10, "a node must not have operator access: {node:?}");
+        assert_eq!(admin(&node), 11, "a node must not have operator access: {node:?}");
         assert_eq!(
             open_to(&CallerIdentity::UnconfirmedNode(NodeId(2))),
             public,

@@ -246,6 +246,8 @@ admin_methods! {
     look_around(HealthProbeRequest) -> HealthProbeResponse =
         Ok(dns::report_health(&server.dns_server, server.config().public_url(), &request));
     hello(HelloRequest) -> HelloResponse = Ok(doctor::responder::hello(server, &request));
+    apply_to_join(ApplyToJoinRequest) -> ApplyToJoinResponse =
+        crate::unattended::answer_application(server, services?, caller.origin, request).await;
     check_join(CheckJoinRequest) -> DiagnoseResponse = doctor::join::check(server, request).await;
     probe_join(ProbeJoinRequest) -> ProbeJoinResponse =
         doctor::responder::probe_join(server, services?, caller.credentials, request).await;

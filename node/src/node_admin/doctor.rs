@@ -5,7 +5,7 @@ pub(crate) mod join;
 mod link;
 mod names;
 pub(crate) mod responder;
-mod store;
+pub(crate) mod store;
 
 use admin::types::{DiagnoseRequest, DiagnoseResponse, Finding, NodeStatusRequest};
 use admin::{Error, Services};

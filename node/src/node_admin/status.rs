@@ -41,6 +41,12 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         status.warnings.splice(..0, renewal.map(|text| ProblemCode::CertificateRenewalFailing.with(text)));
         status.warnings.extend(admin::policies::residency::warnings(&services).unwrap_or_default());
         status.problems.extend(server.backups.problem().map(|text| ProblemCode::BackupFailing.with(text)));
+        let checks = &services.checks;
+        status
+            .warnings
+            .extend(checks.settings_error.lock().clone().map(|text| ProblemCode::SettingsNotApplied.with(text)));
+        let scaled = checks.scaled_below_members.lock().clone().filter(|_| services.metadata.quorum().has_quorum);
+        status.warnings.extend(scaled.map(|text| ProblemCode::ScaledBelowMembers.with(text)));
         if services.metadata.quorum().is_leader {
             let lost = admin::secrets::lost(&services).unwrap_or_default();
             status.problems.extend(lost.into_iter().map(|text| ProblemCode::SecretLost.with(text)));

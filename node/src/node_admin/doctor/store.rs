@@ -27,7 +27,7 @@ static PROBES: Semaphore = Semaphore::const_new(2);
 type Fault = (String, &'static str);
 
 /// `joining` is the cluster that the node is about to join, if that is known.
-pub(super) async fn check(server: &Server, joining: Option<ClusterId>) -> Finding {
+pub(crate) async fn check(server: &Server, joining: Option<ClusterId>) -> Finding {
     let (config, services) = (server.config(), server.phase.get().services());
     let (name, hint) = match config.bucket() {
         Some(bucket) => (bucket.url, BUCKET_HINT),

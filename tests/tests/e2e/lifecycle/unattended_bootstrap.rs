@@ -1,5 +1,8 @@
 //! Nodes that are configured by environment variables alone, and that initialize or join by themselves.
 
+mod api_server;
+mod shared_secret;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;

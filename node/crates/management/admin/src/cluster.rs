@@ -1,5 +1,6 @@
 //! Regions, members and their status.
 
+pub mod admission;
 pub mod backup;
 pub mod join;
 pub mod kept_files;

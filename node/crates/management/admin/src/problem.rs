@@ -35,6 +35,7 @@ problem_codes! {
         RegionLeaving = "region_leaving": "The region is being removed.",
         RegionCordoned = "region_cordoned": "An operator cordoned the region. Only `/readyz` lists this.",
         SiblingPreferred = "sibling_preferred": "Another member serves clients better. Only `/readyz` lists this.",
+        ScaledBelowMembers = "scaled_below_members": "There are fewer pods than members. With a quorum, a warning.",
         StateOutdated = "state_outdated": "The node was rolled back, cloned or superseded, or its peers lost writes.",
         StateDiverged = "state_diverged": "The node's state is unreadable or differs from the majority's.",
     }
@@ -55,6 +56,7 @@ problem_codes! {
     "Degraded, but ready" {
         RepairPaused = "repair_paused": "So many replicas are lost that an operator must confirm the loss.",
         NoIntactReplica = "no_intact_replica": "The only replica of a blob is corrupt. Push it again.",
+        ObjectsUnreadable = "objects_unreadable": "The bucket works, but does not return some objects.",
         ImagesUnavailable = "images_unavailable": "Tagged images cannot be pulled.",
         PushesBlocked = "pushes_blocked": "A prefix cannot take pushes.",
         CertificateInvalid = "certificate_invalid": "The TLS certificate is missing, expired or not valid yet.",
@@ -71,6 +73,7 @@ problem_codes! {
         BucketPartInUse = "bucket_part_in_use": "Members still need the part of the bucket that a former member wrote.",
         BucketPartUnused = "bucket_part_unused": "The part of the bucket that a former member wrote can be deleted.",
         PausedAfterRestore = "paused_after_restore": "A restore or recovery paused a mirror or an import.",
+        SettingsNotApplied = "settings_not_applied": "The node failed to apply `bootstrap.settings_file`.",
         RestoreDrill = "restore_drill": "The cluster is a copy for a drill, and contacts nothing outside.",
         PolicyWeaker = "policy_weaker": "A policy protects less than its parent.",
         ResidencyPending = "residency_pending": "Blobs of a strict placement are still stored outside it.",

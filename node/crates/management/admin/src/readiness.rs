@@ -3,6 +3,8 @@
 //! A node is ready if it can serve pulls and no sibling has a higher [`ServiceLevel`]. A level never depends on that
 //! comparison, so the best members of a region always stay ready.
 
+use std::sync::atomic::Ordering;
+
 use blobs::VolumeFault;
 use consensus::{DiskFault, DivergenceStatus, Identity, LeaderLink, Outdated, QuorumStatus};
 use domain::Digest;
@@ -42,6 +44,10 @@ pub struct HealthSnapshot {
     pub outdated: Option<String>,
     /// The node is a clone, or a restored cluster has taken its place.
     pub is_superseded: bool,
+    /// The node has created the cluster, but not its first account and settings yet.
+    pub is_setting_up: bool,
+    /// The cause and the remedy, if the region has fewer pods than members.
+    pub scaled_below_members: Option<String>,
     /// The member's decommission has started.
     pub is_decommissioning: bool,
     pub data_volume: Option<VolumeFault>,
@@ -73,6 +79,8 @@ pub struct HealthSnapshot {
     pub bucket_read_error: Option<String>,
     /// Why the bucket rejects writes.
     pub bucket_write_error: Option<String>,
+    /// The number of replicas that a working bucket does not return, and the blob and error of one.
+    pub refused_replicas: Option<(usize, Digest, String)>,
     /// So many replicas are missing or corrupt that repair is paused until an operator confirms the loss.
     pub needs_loss_confirmation: bool,
     /// The address to send that confirmation to. Set only while it is needed.
@@ -179,9 +187,12 @@ impl HealthSnapshot {
             services.metadata.outdated(),
             Some(Outdated::Superseded { .. } | Outdated::StoreTaken | Outdated::Duplicate { .. })
         );
+        self.is_setting_up = services.checks.is_setting_up.load(Ordering::Relaxed);
+        self.scaled_below_members = services.checks.scaled_below_members.lock().clone();
         self.data_volume = services.checks.data_volume.fault();
         self.blob_volume = services.blobs.disk_fault();
         self.has_bucket = !services.blobs.is_on_disk();
+        self.refused_replicas = services.replication.health().refused_replicas();
     }
 
     /// What the node can do for clients. Requests wait for an election, so one does not lower the level.
@@ -242,6 +253,10 @@ impl HealthSnapshot {
                 self.peer_address.as_deref().unwrap_or("HOST:PORT")
             );
             list.push(ProblemCode::RepairPaused.with(message));
+        }
+        if let Some((count, digest, error)) = &self.refused_replicas {
+            let message = format!("unreadable replicas in the bucket: {count}, such as that of {digest}: {error}");
+            list.push(ProblemCode::ObjectsUnreadable.with(message));
         }
         if let Some(first) = self.corrupt_sole_replicas.first() {
             let count = self.corrupt_sole_replicas.len();
@@ -341,11 +356,19 @@ impl HealthSnapshot {
                 "not serving: this node left the cluster; stop it. To rejoin, run `longshore-node reset --yes`";
             return Some(ProblemCode::NodeRemoved.with(message));
         }
+        // This loss of quorum is permanent, so a rollout must not look successful.
+        if let Some(reason) = self.scaled_below_members.as_ref().filter(|_| !self.has_quorum() && !self.is_failing_over)
+        {
+            return Some(ProblemCode::ScaledBelowMembers.with(format!("not ready: there is no quorum, and {reason}")));
+        }
         let noun = self.noun();
         Some(match (self.lifecycle, self.member) {
             (Lifecycle::Unjoined, _) => ProblemCode::NodeUnjoined.with("not serving: the node is not in a cluster yet"),
             (Lifecycle::Starting, _) => ProblemCode::NodeStarting.with("not serving: the node is starting"),
             (Lifecycle::Draining, _) => ProblemCode::NodeDraining.with("draining: the node is shutting down"),
+            (Lifecycle::Member, _) if self.is_setting_up => {
+                ProblemCode::NodeStarting.with("not ready: the node is creating the first account and the settings")
+            }
             (Lifecycle::Member, _) if self.has_expired_permissions => {
                 let cause = self.no_quorum_cause();
                 ProblemCode::NoQuorum.with(format!("not serving: {cause}, and http.stale_permissions_max applies"))

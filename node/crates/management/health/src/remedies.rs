@@ -108,6 +108,9 @@ fn service_remedy(code: &str) -> Option<(&'static str, &'static str)> {
         "bucket_unreadable" | "bucket_unwritable" => {
             ("The bucket is failing", "Check the bucket and its credentials with `cluster-cli doctor`.")
         }
+        "objects_unreadable" => {
+            ("Objects cannot be read", "Restore archived objects, or check their encryption key and permissions.")
+        }
         "repair_paused" => ("Repair is paused", "Check that the blob disk is mounted before you confirm the loss."),
         "no_intact_replica" | "blobs_lost" => (
             "Blobs are lost",
@@ -182,6 +185,8 @@ fn safety_remedy(code: &str) -> Option<(&'static str, &'static str)> {
             "A restore paused a mirror or an import",
             "Check that the other registry has nothing newer, then resume it.",
         ),
+        "scaled_below_members" => ("Fewer pods than members", "Raise `replicas` again, and remove the members first."),
+        "settings_not_applied" => ("The settings file is not applied", "Correct the file. The node retries by itself."),
         "restore_drill" => ("This cluster is a restore drill", "Delete its data directory after the drill."),
         "uploads_fill_disk" => ("Idle uploads fill the disk", "Repair the client that abandons them, or set a quota."),
         "policy_weaker" => (

@@ -130,9 +130,13 @@ impl View {
     pub fn is_takeover_pending(&self, store: StoreId) -> Result<bool, Error> {
         Ok(apply::is_takeover_pending(&self.rows, store)?)
     }
+    /// The store at the root of this store's bucket prefix. A store on a disk is its own root.
+    pub fn root_store(&self, store: StoreId) -> Result<StoreId, Error> {
+        Ok(self.rows.buckets()?.root_store(store))
+    }
     /// True if the store is at the root of its bucket or is not shared.
     pub fn is_root_store(&self, store: StoreId) -> Result<bool, Error> {
-        Ok(self.rows.buckets()?.root_store(store) == store)
+        Ok(self.root_store(store)? == store)
     }
     /// Returns the members as the durability rule sees them.
     pub fn failure_domains(&self) -> Result<rows::FailureDomains, Error> {

@@ -46,4 +46,16 @@ pub struct ServiceChecks {
     pub best_alternative: Mutex<ServiceLevel>,
     /// See [`crate::readiness::HealthSnapshot::should_shed_clients`]. Every response reads it.
     pub sheds_clients: AtomicBool,
+    /// The node has created the cluster, but not its first account and settings yet.
+    pub is_setting_up: AtomicBool,
+    /// Why `bootstrap.settings_file` is not applied.
+    pub settings_error: Mutex<Option<String>>,
+    /// The cause and the remedy, if the region has fewer pods than members.
+    pub scaled_below_members: Mutex<Option<String>>,
+}
+
+impl ServiceChecks {
+    pub fn new(is_setting_up: bool) -> Self {
+        ServiceChecks { is_setting_up: is_setting_up.into(), ..ServiceChecks::default() }
+    }
 }
