@@ -65,7 +65,9 @@ pub(super) async fn attempt(
     let keys = &config.bootstrap;
     // If a peer has a cluster, `decide` gives the better advice.
     let has_cluster = answers.iter().any(|(_, answer)| *answer == Ok(false));
-    let record = if has_cluster { None } else { Record::read(&config).await? };
+    let record = if has_cluster { Ok(None) } else { Record::read(&config).await };
+    // Without a secret, the permission is a file or a deadline, which must work without the Kubernetes API.
+    let record = if has_secret { record? } else { record.unwrap_or_default() };
     if let Some(record) = &record {
         record.check_vacant(&node.member)?;
     }

@@ -104,13 +104,14 @@ impl Record {
     }
 }
 
-/// The sorted names of this region's members that have a node.
+/// The sorted names of this region's members that have a node. A removed node counts while Raft may need its vote.
 fn region_members(services: &Services) -> Result<Vec<String>, state::view::Error> {
     let view = services.metadata.local_view()?;
-    let nodes = view.nodes()?;
+    let mut nodes = view.nodes()?;
+    nodes.retain(|node| !node.removed || services.metadata.has_any_raft_member(&[node.id].into()));
     let region = services.metadata.region();
     let mut members = view.members()?;
-    members.retain(|row| row.region == region && nodes.iter().any(|node| !node.removed && node.member == row.id));
+    members.retain(|row| row.region == region && nodes.iter().any(|node| node.member == row.id));
     Ok(members.iter().map(|row| row.name.to_string()).sorted().collect())
 }
 

@@ -34,7 +34,9 @@ pub(super) async fn finish(config: &Config, services: &Services) -> Result<(), O
     if own.map_err(blocked)?.is_none_or(|row| row.state != MemberState::Ready) {
         return Err(Obstacle::Waiting("the first member is not ready yet".to_owned()));
     }
-    kubernetes::publish(config, services).await?;
+    if config.bootstrap.secret_file.is_some() {
+        kubernetes::publish(config, services).await?;
+    }
     create_account(config, services).await?;
     // The settings may name a region that has yet to join. `settings::follow` reports a failure and retries.
     settings::apply(config, SETTINGS_TIMEOUT).await.ok();
