@@ -364,6 +364,8 @@ fn store_fault_name(fault: Fault) -> &'static str {
         Fault::Revoked => "store credentials revoked",
         Fault::ClockSkew => "store clock skew",
         Fault::Stalled => "store stalled",
+        Fault::Unanswered => "store does not answer",
+        Fault::Delayed => "store answers slowly",
         Fault::Truncated => "store truncates bodies",
         Fault::CorruptDownload => "flipped bits from the store",
         Fault::CorruptUpload => "flipped bits to the store",

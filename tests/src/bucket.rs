@@ -18,6 +18,7 @@ use crate::config::quoted;
 use crate::environment::isolate;
 
 pub mod proxy;
+pub mod unreliable;
 
 /// Path of the MinIO binary, if it is not in `PATH`.
 const MINIO_VARIABLE: &str = "LONGSHORE_TEST_MINIO";
@@ -56,6 +57,8 @@ pub struct MinioServer {
     process: Option<Child>,
     /// Keeps the port while the server is down. `None` if the caller chose the address.
     reservation: Option<Ports>,
+    /// Injects the faults of the [`unreliable`] profile. Connections with TLS bypass it.
+    profile: Option<proxy::Proxy>,
 }
 
 /// Finds MinIO: in `LONGSHORE_TEST_MINIO`, where `.ci/install-tools` puts it, or in `PATH`.
@@ -80,6 +83,11 @@ impl MinioServer {
         let ports = Ports::reserve(1);
         let mut server = MinioServer::start(program, ports.address(0), directory, buckets);
         server.reservation = Some(ports);
+        if unreliable::is_enabled() {
+            let proxy = unreliable::proxy(server.address, crate::scale::seed("unreliable bucket"));
+            proxy.set_faults(&unreliable::FAULTS);
+            server.profile = Some(proxy);
+        }
         Some(server)
     }
 
@@ -90,8 +98,14 @@ impl MinioServer {
         }
         let keys = format!("aws_access_key_id = {USER}\naws_secret_access_key = {SECRET}\n");
         fs::write(directory.join("keys"), keys).expect("the test directory is writable");
-        let mut server =
-            MinioServer { program, address, directory: directory.to_path_buf(), process: None, reservation: None };
+        let mut server = MinioServer {
+            program,
+            address,
+            directory: directory.to_path_buf(),
+            process: None,
+            reservation: None,
+            profile: None,
+        };
         server.restart();
         server
     }
@@ -153,7 +167,7 @@ impl MinioServer {
     }
 
     pub fn address(&self) -> SocketAddr {
-        self.address
+        self.profile.as_ref().map_or(self.address, proxy::Proxy::address)
     }
 
     /// Writes the object `BUCKET/KEY` with a presigned URL of signature version 2, the simplest that MinIO accepts.
@@ -174,7 +188,7 @@ impl MinioServer {
 
     /// Node settings that store blobs in `bucket` under `prefix`.
     pub fn settings(&self, bucket: &str, prefix: &str) -> Vec<(&'static str, String)> {
-        self.settings_via(self.address, bucket, prefix)
+        self.settings_via(self.address(), bucket, prefix)
     }
 
     /// Like [`MinioServer::settings`], for a node that connects through `address`, such as a proxy.

@@ -307,14 +307,22 @@ impl Registry {
     }
 }
 
-/// Repeats `step` on retryable errors until `deadline`.
+/// Repeats `step` on retryable errors until `deadline`. A bucket's throttling is repeated only once and without a
+/// pause if `LONGSHORE_TEST_UNRELIABLE_BUCKETS` is set, as containerd would.
 pub async fn retry_until<T, F, Fut>(deadline: Instant, mut step: F) -> Result<T, RegistryError>
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T, RegistryError>>,
 {
+    let is_strict = std::env::var_os("LONGSHORE_TEST_UNRELIABLE_BUCKETS").is_some();
+    let mut was_throttled = false;
     loop {
         match step().await {
+            Err(RegistryError::Unavailable(text)) if is_strict && text.contains("SlowDown") => {
+                if std::mem::replace(&mut was_throttled, true) {
+                    return Err(RegistryError::Unavailable(text));
+                }
+            }
             Err(error) if error.is_retryable() && Instant::now() < deadline => wait::retry_pause().await,
             done => return done,
         }

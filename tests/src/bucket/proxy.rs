@@ -27,6 +27,7 @@ use crate::content::Random;
 
 /// Longer than a node's read timeout of 10 s, so that the two do not race.
 const STALL_DURATION: Duration = Duration::from_secs(11);
+const RESPONSE_DELAY: Duration = Duration::from_millis(1200);
 /// How long a delayed deletion takes to reach the store.
 const DELETION_DELAY: Duration = Duration::from_secs(5);
 /// Limit on delayed deletions in flight. Further ones are dropped, as a network might drop them.
@@ -35,8 +36,10 @@ const DELAYED_DELETIONS_MAX: usize = 64;
 const DELETION_BYTES_MAX: usize = 1024 * 1024;
 /// Part of the key of every object with which a node probes the store's capabilities.
 const PROBE_KEYS: &str = "/tried/";
-/// A node polls this object whatever its clients do, so it is neither held nor counted.
-const WATERMARK_KEY: &str = "/WATERMARK";
+/// A node uses these objects whatever its clients do, so they are neither held nor counted.
+fn is_bookkeeping(path: &str) -> bool {
+    path.ends_with("/WATERMARK") || path.ends_with("/SCRUB")
+}
 
 /// A failure of the object store or of the network path to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +54,10 @@ pub enum Fault {
     ClockSkew,
     /// The request hangs for eleven seconds, or until the fault is healed.
     Stalled,
+    /// The request is never answered. The store executes every second one.
+    Unanswered,
+    /// The request takes 1.2 s longer.
+    Delayed,
     /// The connection closes halfway through the request body, or through the response body if the request has none.
     Truncated,
     /// One bit of a downloaded object is flipped.
@@ -61,7 +68,7 @@ pub enum Fault {
     LostBegin,
     /// A multipart upload is completed, but the response is lost.
     LostComplete,
-    /// HEAD requests get a 503.
+    /// HEAD requests get a 403, which the node does not retry.
     NoHeads,
     /// List requests get a 503.
     NoLists,
@@ -127,6 +134,8 @@ impl Fault {
             | Fault::Revoked
             | Fault::ClockSkew
             | Fault::Stalled
+            | Fault::Unanswered
+            | Fault::Delayed
             | Fault::Truncated => true,
             Fault::CorruptDownload | Fault::NoRanges => operation == S3Operation::Get,
             Fault::CorruptUpload | Fault::NoPuts => operation == S3Operation::Put,
@@ -168,6 +177,8 @@ struct Shared {
     /// The flag is set once a request is being held.
     hold: watch::Sender<Option<(HoldRule, bool)>>,
     random: Mutex<Random>,
+    /// Parts of the keys of archived objects.
+    archived: Mutex<Vec<String>>,
     upstreams: Upstreams,
     delayed_deletions: Mutex<JoinSet<()>>,
     requests: AtomicU64,
@@ -189,6 +200,7 @@ impl Proxy {
             faults: watch::Sender::default(),
             hold: watch::Sender::default(),
             random: Mutex::new(Random::new(seed)),
+            archived: Mutex::default(),
             upstreams: Upstreams::default(),
             delayed_deletions: Mutex::default(),
             requests: AtomicU64::new(0),
@@ -209,6 +221,11 @@ impl Proxy {
     /// Replaces the active faults. Each has a probability per applicable request, in thousandths.
     pub fn set_faults(&self, faults: &[(Fault, u64)]) {
         self.shared.faults.send_replace(faults.to_vec());
+    }
+
+    /// Refuses to return the objects of a blob of at most 16 MiB, as S3 does for an archived object.
+    pub fn archive(&self, digest: &str) {
+        lock(&self.shared.archived).push(digest.trim_start_matches("sha256:").to_owned());
     }
 
     /// Holds matching requests from now on.
@@ -290,30 +307,43 @@ impl Shared {
     }
 
     async fn handle(self: Arc<Shared>, request: Request<Incoming>) -> Result<ProxyResponse, io::Error> {
-        let (random_offset, operation) =
-            (lock(&self.random).next(), S3Operation::from_request(request.method(), request.uri()));
+        let operation = S3Operation::from_request(request.method(), request.uri());
         let (hold, path) = (self.hold.borrow().clone(), request.uri().path());
         if let Some((HoldRule { operation: held, key, should_execute }, _)) = hold
             && held == operation
             && path.contains(&key)
             && !path.contains(PROBE_KEYS)
-            && !path.ends_with(WATERMARK_KEY)
+            && !is_bookkeeping(path)
         {
             return self.hold_request(request, should_execute).await;
         }
-        let Some(fault) = self.pick_fault(operation, !path.ends_with(WATERMARK_KEY)) else {
-            return self.forward(request, BodyFault::Intact, BodyFault::Intact).await;
-        };
+        if operation == S3Operation::Get {
+            if lock(&self.archived).iter().any(|key| path.contains(key.as_str())) {
+                return refuse(request, StatusCode::FORBIDDEN, "InvalidObjectState", "The object is archived.").await;
+            }
+            // The request of a redirected client is not on the path between the node and the store.
+            if request.uri().query().is_some_and(|query| query.contains("X-Amz-Signature")) {
+                return self.forward(request, BodyFault::Intact, BodyFault::Intact).await;
+            }
+        }
+        match self.pick_fault(operation, !is_bookkeeping(path)) {
+            Some(fault) => self.inject(fault, request).await,
+            None => self.forward(request, BodyFault::Intact, BodyFault::Intact).await,
+        }
+    }
+
+    async fn inject(&self, fault: Fault, request: Request<Incoming>) -> Result<ProxyResponse, io::Error> {
+        let random_offset = lock(&self.random).next();
         match fault {
             Fault::Unreachable => Err(io::Error::other("injected fault: store unreachable")),
-            Fault::SlowDown | Fault::NoHeads | Fault::NoLists => {
+            Fault::SlowDown | Fault::NoLists => {
                 refuse(request, StatusCode::SERVICE_UNAVAILABLE, "SlowDown", "Please reduce your request rate.").await
             }
             Fault::Revoked => {
                 let message = "The access key does not exist in our records.";
                 refuse(request, StatusCode::FORBIDDEN, "InvalidAccessKeyId", message).await
             }
-            Fault::NoPuts | Fault::NoUploads => {
+            Fault::NoHeads | Fault::NoPuts | Fault::NoUploads => {
                 refuse(request, StatusCode::FORBIDDEN, "AccessDenied", "Access Denied.").await
             }
             Fault::NoRanges => {
@@ -331,6 +361,11 @@ impl Shared {
                 let mut faults = self.faults.subscribe();
                 let healed = faults.wait_for(|faults| faults.iter().all(|(fault, _)| *fault != Fault::Stalled));
                 tokio::time::timeout(STALL_DURATION, healed).await.ok();
+                self.forward(request, BodyFault::Intact, BodyFault::Intact).await
+            }
+            Fault::Unanswered => self.leave_unanswered(request, random_offset.is_multiple_of(2)).await,
+            Fault::Delayed => {
+                tokio::time::sleep(RESPONSE_DELAY).await;
                 self.forward(request, BodyFault::Intact, BodyFault::Intact).await
             }
             Fault::Truncated => match content_length(request.headers()) {
@@ -361,7 +396,7 @@ impl Shared {
         let (head, body) = request.into_parts();
         let is_download = S3Operation::from_request(&head.method, &head.uri) == S3Operation::Get
             && !head.uri.path().contains(PROBE_KEYS)
-            && !head.uri.path().ends_with(WATERMARK_KEY);
+            && !is_bookkeeping(head.uri.path());
         let body = FaultyBody::new(body, &head.headers, request_fault);
         let response =
             self.upstreams.forward(&self.store, Request::from_parts(head, body)).await.map_err(io::Error::other)?;
@@ -385,6 +420,20 @@ impl Shared {
         self.hold.send_modify(|hold| hold.iter_mut().for_each(|(_, is_held)| *is_held = true));
         changes.wait_for(|hold| !matches!(hold, Some((_, true)))).await.ok();
         Err(io::Error::other("injected fault: request held"))
+    }
+
+    /// Ends when the node closes the connection.
+    async fn leave_unanswered(
+        &self,
+        request: Request<Incoming>,
+        should_execute: bool,
+    ) -> Result<ProxyResponse, io::Error> {
+        if should_execute {
+            drain(self.forward(request, BodyFault::Intact, BodyFault::Intact).await?.into_body()).await;
+        } else {
+            drain(request.into_body()).await;
+        }
+        std::future::pending().await
     }
 
     async fn delete_late(&self, request: Request<Incoming>) {

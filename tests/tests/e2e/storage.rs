@@ -11,4 +11,5 @@ mod index_loss;
 mod large_blobs;
 mod shared_bucket;
 mod store_migration;
+mod unreliable_bucket;
 mod watermark;

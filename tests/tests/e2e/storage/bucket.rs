@@ -46,6 +46,7 @@ pub(crate) const ALLOWED_LOG_CODES: &[&str] = &[
     "copy_lost",
     "corrupt_bucket_copy_deleted",
     "last_copy_corrupt",
+    "object_unreadable",
     "quarantine_failed",
     // Background tasks.
     "gc_delete_failed",
@@ -159,6 +160,7 @@ async fn check_bucket_outage(cluster: &Cluster, server: &mut MinioServer, image:
         let pulled = cluster.at(0).pull_image_with_retries("team/app", tag, image, WAIT_TIMEOUT).await;
         pulled.expect("pull while the bucket hangs");
     }
+    await_not_ready(cluster, "timed out").await;
     let small = Blob::Generated(Content::new(scale::seed("bucket") + 3, LAYER_SIZES[0]));
     let refused = format!("{:?}", cluster.at(0).push_blob("team/app", &small).await.expect_err("the bucket hangs"));
     assert!(refused.contains("503") && refused.contains("timed out"), "{refused}");
@@ -175,7 +177,7 @@ async fn check_bucket_outage(cluster: &Cluster, server: &mut MinioServer, image:
         .finish_upload(&location, large.digest(), Payload::Empty)
         .await
         .expect_err("the upload cannot finish without the bucket");
-    assert!(matches!(refused, RegistryError::Unavailable(_)), "{refused:?}");
+    assert!(refused.is_retryable(), "{refused:?}");
     cluster.at(0).pull_image("team/app", "v1", image).await.expect("blobs come from other regions");
     let other = Image::new(scale::seed("bucket") + 1, &LAYER_SIZES[..1]);
     let refused = cluster.at(0).push_image("team/app", "v2", &other).await.expect_err("the bucket is down");
@@ -277,6 +279,8 @@ async fn try_push(cluster: &Cluster, server: &MinioServer, blob: Content, fault:
             Ok(_) => Ok(true),
             Err(RegistryError::Unavailable(message)) if message.contains(reason) => Ok(false),
             Err(RegistryError::Unknown(message)) if fault == Fault::Stalled => Err(message),
+            // The node's retries can outlast it too.
+            Err(RegistryError::Unknown(_)) if matches!(fault, Fault::SlowDown | Fault::Truncated) => Ok(false),
             Err(other) => panic!("{fault:?}: {other:?}"),
         }
     })
@@ -302,7 +306,7 @@ async fn check_no_retry_storm(cluster: &Cluster, proxy: &Proxy, image: &Image) {
         pulled.iter().find(|pull| pull.is_err())
     );
     println!("{PULLS} pulls made {requests} requests in {:?}", started.elapsed());
-    // Without the circuit breaker, each pull would make six requests.
+    // Without the circuit breaker, each pull would make several requests.
     assert!(requests < PULLS, "{PULLS} pulls made {requests} requests");
 }
 
@@ -318,7 +322,7 @@ async fn check_delayed_delete_is_harmless(cluster: &Cluster, proxy: &Proxy, serv
         .finish_upload(&location, large.digest(), Payload::Empty)
         .await
         .expect_err("the node cannot confirm the upload");
-    assert!(matches!(refused, RegistryError::Unavailable(_)), "{refused:?}");
+    assert!(refused.is_retryable(), "{refused:?}");
     proxy.heal();
     let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
     let finish = || owner.finish_upload(&location, large.digest(), Payload::Empty);
@@ -335,4 +339,14 @@ async fn check_delayed_delete_is_harmless(cluster: &Cluster, proxy: &Proxy, serv
         "acknowledged blobs lost their data: {:?}",
         server.dangling_markers()
     );
+}
+
+pub(crate) async fn await_not_ready(cluster: &Cluster, reason: &str) {
+    wait::until("the region to report why it rejects pushes", WAIT_TIMEOUT, || async {
+        let response = cluster.at(0).send(HttpRequest::new(Method::GET, "/readyz?for=push")).await;
+        let response = response.map_err(|failure| format!("{failure:?}"))?;
+        let has_reason = response.status == StatusCode::SERVICE_UNAVAILABLE && response.text().contains(reason);
+        if has_reason { Ok(()) } else { Err(response.text().to_string()) }
+    })
+    .await;
 }

@@ -175,7 +175,7 @@ impl Upload {
     }
 }
 
-/// Lists all objects except `STORE`, `WATERMARK` and the three objects of one replica of each of `blobs`.
+/// Lists all objects except `STORE`, `WATERMARK`, `SCRUB` and the three objects of one replica of each of `blobs`.
 fn orphans(server: &MinioServer, blobs: &BTreeSet<String>) -> Vec<String> {
     let names = server.objects("").into_iter().filter_map(|object| Some(object.file_name()?.to_str()?.to_owned()));
     let mut left: BTreeSet<String> = names.collect();
@@ -186,7 +186,7 @@ fn orphans(server: &MinioServer, blobs: &BTreeSet<String>) -> Vec<String> {
             assert!(left.remove(&name), "{name} is not in the bucket");
         }
     }
-    left.into_iter().filter(|name| name != "STORE" && name != "WATERMARK").collect()
+    left.into_iter().filter(|name| name != "STORE" && name != "WATERMARK" && name != "SCRUB").collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 use http::{Method, StatusCode};
-use tests::bucket::MinioServer;
+use tests::bucket::{MinioServer, unreliable};
 use tests::client::{Client, HttpRequest};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::content::Content;
@@ -54,8 +55,9 @@ async fn disk_cache_serves_blobs_without_bucket() {
     retry_until(tokio::time::Instant::now() + WAIT_TIMEOUT, || pull(&image.blobs[1]))
         .await
         .expect("the other cached blobs are intact");
-    let broken = pull(layer).await.expect_err("no intact replica is reachable");
-    assert!(!matches!(broken, RegistryError::Unexpected(_)), "{broken:?}");
+    // The response waits for the bucket at the corrupt chunk.
+    let broken = tokio::time::timeout(Duration::from_secs(2), pull(layer)).await;
+    assert!(!matches!(broken, Ok(Ok(()) | Err(RegistryError::Unexpected(_)))), "{broken:?}");
     server.restart();
     retry_until(tokio::time::Instant::now() + WAIT_TIMEOUT, || pull(layer))
         .await
@@ -77,6 +79,9 @@ async fn large_blob_pulls_redirect_to_bucket() {
     cluster.restart(0);
     cluster.init(0).await;
     cluster.await_ready().await;
+    if unreliable::is_enabled() {
+        unreliable::add_archived_blob(&cluster.at(0)).await;
+    }
     let image = Image::new(scale::seed("redirected"), &LAYER_SIZES);
     cluster.at(0).push_image("team/app", "v1", &image).await.expect("the push to the bucket succeeds");
     let get = |blob: &Blob| HttpRequest::new(Method::GET, format!("/v2/team/app/blobs/{}", blob.digest()));

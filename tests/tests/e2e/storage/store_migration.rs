@@ -101,7 +101,7 @@ async fn store_migrates_between_disks_and_buckets() {
     assert!(server.uploads().is_empty(), "{:?}", server.uploads());
     migration.push(&LAYER_SIZES[..1]).await;
     proxy.set_faults(&[(Fault::CorruptUpload, 1000)]);
-    migration.assert_move(false, false, "differs from what was written").await;
+    migration.assert_move(false, false, "BadDigest").await;
     proxy.heal();
     migration.assert_move(true, false, "stop it first").await;
     migration.cluster.stop(0).await;

@@ -4,6 +4,7 @@
 //! ```text
 //! STORE                                             store id and cluster id, as on a disk
 //! WATERMARK                                         the newest incarnation and revision
+//! SCRUB                                             scrub progress
 //! data/<algorithm>/<3 hex>/<hex>-<copy id>          a blob of at most 16 MiB
 //! data/<algorithm>/<3 hex>/<hex>-<copy id>.groups   chunk hashes, for blobs above 1 MiB
 //! data/<algorithm>/<3 hex>/<hex>-<copy id>.<bytes>  empty pointer object for a larger blob; written last
@@ -91,13 +92,13 @@ use tokio::sync::Semaphore;
 
 use self::integrity::Expected;
 use crate::disk::{
-    Backend, ClassifyUploads, IsPinned, OpenFile, ReplicaEntry, Source, StoreMarker, Watermark, if_exists,
-    parse_prefix, prefix_number,
+    Backend, BucketUnavailable, ClassifyUploads, IsPinned, OpenFile, ReplicaEntry, Source, StoreMarker, Watermark,
+    if_exists, parse_prefix, prefix_number,
 };
 use crate::model::{BucketSection, CommittedBlob, ReadError, ReplicaDescriptor};
 pub use capabilities::{BucketReport, check_bucket, probe_bucket};
 pub use check::Capability;
-use circuit_breaker::{CircuitBreakers, HEALTH_CHECK_MAX};
+use circuit_breaker::CircuitBreakers;
 pub use driver::BucketConfig;
 use driver::{AdminClient, BucketClients, Driver, IntegrityClients, IntegrityMode, REQUEST_MAX};
 use errors::{is_normal_response, to_io_error, to_write_error};
@@ -124,6 +125,9 @@ const WORKERS: usize = 2;
 const READ_CONCURRENCY: usize = 4;
 /// Chunks per range request. MinIO spends about half as much time per chunk when it serves four together.
 const CHUNKS_PER_REQUEST: u64 = 4;
+/// The deadline for a step that the caller can do without.
+const OPTIONAL_STEP_MAX: Duration = Duration::from_secs(1);
+const SCRUB_RECORD: &str = "SCRUB";
 
 /// A bucket client. Cheap to clone.
 #[derive(Clone)]
@@ -256,7 +260,8 @@ impl Bucket {
                 // Servers differ in how they report a range beyond the end of an object. It must not count as a bucket
                 // failure.
                 Err(error) if !is_normal_response(&error) => {
-                    match tokio::time::timeout(HEALTH_CHECK_MAX, self.objects.head(key)).await {
+                    let limit = if errors::is_outage(&error) { OPTIONAL_STEP_MAX } else { REQUEST_MAX };
+                    match tokio::time::timeout(limit, self.objects.head(key)).await {
                         Ok(Ok(found)) if found.size <= range.start => Ok(Bytes::new()),
                         _ => Err(error),
                     }
@@ -264,7 +269,32 @@ impl Bucket {
                 read => read,
             }
         });
-        read.map_err(to_io_error)
+        read.map_err(|error| {
+            if errors::may_concern_object(&error) && self.read_error().is_none() {
+                io::Error::new(io::ErrorKind::PermissionDenied, BucketUnavailable(errors::detail(&error)))
+            } else {
+                to_io_error(error)
+            }
+        })
+    }
+
+    pub(crate) fn read_scrub_record(&self) -> io::Result<String> {
+        self.require_ownership()?;
+        let key = self.keys.key(SCRUB_RECORD);
+        match self.run_read(async { self.objects.get(&key).await?.bytes().await }) {
+            Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+            Err(error) if errors::is_outage(&error) || self.read_error().is_some() => Err(to_io_error(error)),
+            // The record is missing or archived, and the next scrub replaces it.
+            Err(_) => Ok(String::new()),
+        }
+    }
+
+    /// Bypasses the circuit breaker, which describes what clients experience.
+    pub(crate) fn write_scrub_record(&self, record: String) -> io::Result<()> {
+        self.require_ownership()?;
+        self.wait(self.writer().objects.put(&self.keys.key(SCRUB_RECORD), record.into()))
+            .map(drop)
+            .map_err(to_write_error)
     }
 
     fn size_of(&self, key: &Path) -> io::Result<Option<u64>> {
@@ -274,8 +304,8 @@ impl Bucket {
     fn sign_url(&self, key: &Path, validity: Duration) -> Result<String, String> {
         let signer = self.signer.as_ref().ok_or("the bucket's credentials cannot sign URLs")?;
         let signing =
-            async { tokio::time::timeout(HEALTH_CHECK_MAX, signer.signed_url(Method::GET, key, validity)).await };
-        let on_timeout = |_| format!("signing took longer than {} s", HEALTH_CHECK_MAX.as_secs_f32());
+            async { tokio::time::timeout(OPTIONAL_STEP_MAX, signer.signed_url(Method::GET, key, validity)).await };
+        let on_timeout = |_| format!("signing took longer than {} s", OPTIONAL_STEP_MAX.as_secs_f32());
         let signed = self.runtime.block_on(signing).map_err(on_timeout)?;
         signed.map(String::from).map_err(|error| errors::detail(&error))
     }

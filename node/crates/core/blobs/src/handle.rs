@@ -161,9 +161,14 @@ impl Handle {
         self.0.store.bucket.is_none()
     }
 
-    /// The error of the last bucket read, if it failed. The bucket is read at least every 30 s. None for a disk.
+    /// Why the bucket as a whole cannot be read. The bucket is read at least every 30 s. None for a disk.
     pub fn bucket_read_error(&self) -> Option<String> {
         self.0.store.backend.read_error()
+    }
+
+    /// True if reads of the bucket have waited for some seconds, and none has succeeded. False for a disk.
+    pub fn is_bucket_stalled(&self) -> bool {
+        self.0.store.bucket.as_ref().is_some_and(|bucket| bucket.is_stalled())
     }
     /// Why the bucket rejects writes, if it does. None for a disk.
     pub fn bucket_write_error(&self) -> Option<String> {
@@ -460,12 +465,23 @@ impl Handle {
     #[boxed]
     pub async fn scrub_progress(&self) -> Result<String, ReadError> {
         let progress = self.0.store.run_io(|store| if_exists(std::fs::read_to_string(store.layout.scrub()))).await?;
-        Ok(progress.unwrap_or_default())
+        let progress = progress.unwrap_or_default();
+        match self.0.store.bucket.clone().filter(|_| progress.is_empty()) {
+            Some(bucket) => Ok(self.0.store.run_io(move |_| bucket.read_scrub_record()).await?),
+            None => Ok(progress),
+        }
     }
-    /// Not synced: losing the progress only causes replicas to be scrubbed again.
+    /// Not synced: losing the progress only causes replicas to be scrubbed again. A bucket gets a copy, because it
+    /// outlives the local disk.
     #[boxed]
     pub async fn save_scrub_progress(&self, progress: String) -> Result<(), ReadError> {
-        Ok(self.0.store.run_io(move |store| std::fs::write(store.layout.scrub(), progress)).await?)
+        let saved = self.0.store.run_io(move |store| {
+            if let Some(Err(error)) = store.bucket.as_ref().map(|bucket| bucket.write_scrub_record(progress.clone())) {
+                tracing::info!(%error, "could not copy the scrub's progress to the bucket");
+            }
+            std::fs::write(store.layout.scrub(), progress)
+        });
+        Ok(saved.await?)
     }
     /// An incrementally updated sketch of all stored digests. None until the inventory has been reconciled once.
     pub fn sketch(&self) -> Option<Sketch> {

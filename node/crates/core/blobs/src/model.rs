@@ -214,6 +214,9 @@ pub enum ReadError {
     /// check the replica with [`crate::Handle::rebuild_chunk_hashes`].
     #[error("stored data cannot be read: {detail}")]
     Unreadable { detail: String },
+    /// The bucket works, but refuses this object, for example because it is archived. The data may be intact.
+    #[error("the bucket refuses this object: {detail}")]
+    Refused { detail: String },
     /// Serve the blob by fetch-through, and call [`crate::Handle::rebuild_chunk_hashes`].
     #[error("chunk hashes are missing or corrupt")]
     NoChunkHashes,

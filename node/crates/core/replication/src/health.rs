@@ -28,6 +28,7 @@ mod confirm;
 mod damage;
 pub(crate) mod loss_budget;
 mod quarantine;
+mod refused;
 mod reupload;
 
 use loss_budget::LossBudget;
@@ -47,6 +48,7 @@ struct HealthState {
     rehashing: HashMap<ReplicaId, watch::Receiver<()>>,
     loss_budget: LossBudget,
     damage: damage::Damage,
+    refused: refused::RefusedReplicas,
 }
 
 impl HealthState {
@@ -141,6 +143,9 @@ impl ReplicaHealth {
         let (Some(blob), Some(copy)) = (info.blob, info.local_replica) else {
             return Ok(if bad.is_some() { ReplicaCondition::Corrupt } else { ReplicaCondition::Absent });
         };
+        if self.is_refused(copy) {
+            return Ok(ReplicaCondition::Corrupt);
+        }
         let stored = replica_ref(*digest, copy, &blob);
         let local = |error: &ReadError| FetchError::Local { digest: *digest, detail: error.to_string() };
         let exists = self.context.blobs.probe(*digest, copy, blob.size).await.map_err(|error| local(&error))?;
@@ -170,7 +175,7 @@ impl ReplicaHealth {
         if is_missing || matches!(failure, ReadError::Corrupt { .. }) {
             self.record_damage(*digest, copy, is_missing);
         }
-        if repair {
+        if repair || matches!(failure, ReadError::Refused { .. }) {
             drop(self.repair(stored, failure).await);
         }
         Ok(if is_missing { ReplicaCondition::Missing } else { ReplicaCondition::Corrupt })
@@ -186,11 +191,12 @@ impl ReplicaHealth {
 
     async fn handle_failure(self: &Arc<Self>, stored: ReplicaDescriptor, failure: &ReadError) {
         let ReplicaDescriptor { digest, copy, size, section, .. } = stored;
-        if section.is_some() {
+        if section.is_some() && !matches!(failure, ReadError::Refused { .. }) {
             return self.handle_shared_failure(digest, copy, failure);
         }
         match failure {
             ReadError::Storage { .. } => {}
+            ReadError::Refused { detail } => self.record_refused(stored, detail),
             ReadError::NoChunkHashes => drop(self.start_rehash(stored)),
             ReadError::Unreadable { .. } => {
                 self.mark_suspect(copy);
@@ -247,7 +253,7 @@ impl ReplicaHealth {
     /// True if reads should temporarily avoid this replica.
     pub(crate) fn is_suspect(&self, copy: ReplicaId) -> bool {
         let now_ms = self.context.now_ms();
-        self.state.lock().suspect.get(&copy).is_some_and(|until_ms| *until_ms > now_ms)
+        self.is_refused(copy) || self.state.lock().suspect.get(&copy).is_some_and(|until_ms| *until_ms > now_ms)
     }
 
     /// Rehashes a replica in the background and rebuilds its chunk hashes. Concurrent calls share one task. The channel

@@ -1,6 +1,7 @@
 //! Serves blob data: to clients from any source, and to peers from verified local data.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use blobs::handle::{ReadError, ReplicaDescriptor};
 use domain::Digest;
@@ -30,6 +31,11 @@ mod tests;
 
 /// Maximum uploads from other members that are staged at once. Further blobs are fetched after they are recorded.
 const STAGED_UPLOADS_MAX: usize = 256;
+/// How long a read waits for a failing bucket that no other member can replace. The bucket's error then still reaches
+/// the client within the response deadline.
+const BUCKET_WAIT_MAX: Duration = Duration::from_secs(17);
+/// The pause before a failed replica is opened again. The circuit breaker limits the requests that this causes.
+const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
 fn unavailable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
@@ -39,7 +45,9 @@ fn read_error_status(failure: &ReadError) -> Status {
     match failure {
         ReadError::Missing => Status::not_found(failure.to_string()),
         // Only this replica is bad, so the peer should keep using this node for other blobs.
-        ReadError::Corrupt { .. } | ReadError::Unreadable { .. } => Status::data_loss(failure.to_string()),
+        ReadError::Corrupt { .. } | ReadError::Unreadable { .. } | ReadError::Refused { .. } => {
+            Status::data_loss(failure.to_string())
+        }
         ReadError::NoChunkHashes | ReadError::Storage { .. } => Status::unavailable(failure.to_string()),
     }
 }

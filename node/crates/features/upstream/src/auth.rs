@@ -10,11 +10,13 @@ use domain::query::escape;
 use http::Method;
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
+use runtime::retry::{Attempt, LastProgress, RetryPolicy};
 use tls::Url;
 
 use crate::error::{Denial, Error, ErrorKind, Responder, printable};
 use crate::login::{Login, LoginSource};
 use crate::parse::{self, Challenge, Token};
+use crate::response::Response;
 use crate::transport::{Credential, Request, Transport};
 
 pub(crate) const CATALOG_SCOPE: &str = "registry:catalog:*";
@@ -190,6 +192,24 @@ impl Authenticator {
         Err(Error { denial, ..error })
     }
 
+    /// A 429 is left to the rate limiter of the whole exchange.
+    async fn send_to_realm(&self, transport: &Transport, request: &Request) -> Result<Response, Error> {
+        // If the registry itself is unreachable, a token is of no use.
+        let is_separate = request.url.origin() != self.root.origin();
+        let attempt = |_| async move {
+            transport.usage.lock().counters.token_requests += 1;
+            let result = transport.send(request).await;
+            let is_transient = match &result {
+                Ok(response) => matches!(response.status.as_u16(), 408 | 500 | 502..=504),
+                Err(error) => is_separate && error.kind == ErrorKind::Unavailable,
+            };
+            if is_transient { Attempt::Transient(result) } else { Attempt::Final(result) }
+        };
+        // By default 10 s and 2 s, which is less than a cache's client waits.
+        let policy = RetryPolicy { window: transport.timeout / 3, silence: transport.timeout / 15, is_hedged: true };
+        policy.run(&LastProgress::default(), attempt).await
+    }
+
     async fn fetch(
         &self,
         transport: &Transport,
@@ -200,8 +220,8 @@ impl Authenticator {
     ) -> Result<Token, Error> {
         let login = self.login.get(rejected_at).await?;
         let secrets = login.clone().map(|login| basic(login).secrets).unwrap_or_default();
-        transport.usage.lock().counters.token_requests += 1;
-        let mut response = transport.send(&token_request(realm.clone(), service, scopes, login)).await?;
+        let request = token_request(realm.clone(), service, scopes, login);
+        let mut response = self.send_to_realm(transport, &request).await?;
         if response.status.is_success() {
             let body = response.read("a token", TOKEN_RESPONSE_BYTES_MAX).await?;
             return parse::token(&body)

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use runtime::clock::{self, Instant};
+use runtime::retry::{Attempt, LastProgress, RetryPolicy};
 use tls::Url;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Mutex;
@@ -76,8 +77,10 @@ impl LoginSource {
                 Ok(Some(login.clone()))
             }
             Some((at, Err(error))) if *at > asked_at => Err(error.clone()),
-            _ => {
-                let result = helper.run().await;
+            previous => {
+                // A login usually lasts for hours, so it outlives an outage of the helper's service.
+                let unrejected = previous.clone().filter(|(at, login)| login.is_ok() && Some(*at) > rejected_at);
+                let result = helper.run().await.or_else(|error| unrejected.map_or(Err(error), |(_, login)| login));
                 *last_run = Some((clock::now(), result.clone()));
                 result.map(Some)
             }
@@ -89,7 +92,15 @@ impl Helper {
     /// The error omits the helper's output, which may contain a secret.
     async fn run(&self) -> Result<Login, Error> {
         let Helper { program, server, timeout, .. } = self;
-        let reason = match tokio::time::timeout(*timeout, execute(program, server)).await {
+        let attempt = |_| async move {
+            match execute(program, server).await {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => Attempt::Transient(Err(error)),
+                result => Attempt::Final(result),
+            }
+        };
+        let policy = RetryPolicy { window: *timeout / 2, silence: *timeout / 3, is_hedged: true };
+        let progress = LastProgress::default();
+        let reason = match tokio::time::timeout(*timeout, policy.run(&progress, attempt)).await {
             Ok(Ok(login)) => return Ok(login),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no answer within {timeout:?}"),
@@ -115,7 +126,8 @@ async fn execute(program: &Path, server: &str) -> io::Result<Login> {
     }
     let status = child.wait().await?;
     if !status.success() {
-        return Err(io::Error::other(status.to_string()));
+        // The exit status does not tell a throttled service from a wrong setup.
+        return Err(io::Error::new(io::ErrorKind::Interrupted, status.to_string()));
     }
     let login = parse::helper_output(&output).map(|(username, secret)| Login { username, secret });
     login.ok_or_else(|| io::Error::other("its output is not JSON with `Username` and `Secret`"))

@@ -9,6 +9,7 @@
 //! rollout                         the section on thousands of clients at once
 //! scan_find                       the section on searches by advisory and package
 //! large_blobs                     the section on layers of gigabytes
+//! unreliable_bucket               the section on a bucket that throttles and loses requests
 //! large_registry                  the section on the size of a registry
 //! servers                         Longshore and the servers that it is compared with
 //! load                            load from `cluster-cli bench`
@@ -32,6 +33,7 @@ mod rollout;
 mod scan_find;
 mod servers;
 mod tools;
+mod unreliable_bucket;
 mod wide_area;
 
 use std::path::Path;
@@ -106,6 +108,9 @@ async fn run(options: &Options) -> Result<(), String> {
     }
     if let Some(tools) = blob_tools {
         large_blobs::measure(options, &tools).await?;
+    }
+    if has(Section::UnreliableBucket) {
+        unreliable_bucket::measure(options).await?;
     }
     if has(Section::Edge) {
         edge::measure(options).await?;

@@ -37,6 +37,8 @@ pub(crate) enum Section {
     Edge,
     /// Layers of up to 20 GiB, with TLS and login. Needs 45 GiB of disk space
     LargeBlobs,
+    /// Pushes and pulls while a bucket throttles 10% of its requests and never answers 1%. Always one round
+    UnreliableBucket,
 }
 
 /// A case of the large-blobs section.

@@ -4,6 +4,8 @@ mod azure;
 mod connector;
 mod federation;
 mod google;
+mod refresh;
+mod retries;
 mod s3;
 mod sas;
 
@@ -23,6 +25,7 @@ use object_store::signer::{SignedUrlOptions, Signer, Url};
 use object_store::{BackoffConfig, MultipartId, ObjectStore, RetryConfig};
 
 use self::connector::Connector;
+pub(super) use self::retries::Patience;
 use super::interceptor::Interceptor;
 use super::xml;
 use crate::buffers::BufferPool;
@@ -35,7 +38,7 @@ pub(super) const COMPLETION_MAX: Duration = Duration::from_mins(10);
 /// doubles memory use.
 pub(super) static BODY_BUFFERS: LazyLock<Arc<BufferPool>> =
     LazyLock::new(|| BufferPool::with_idle_limit(4 << 20, (super::UPLOAD_MIB_MAX as usize) << 20));
-/// Time limit for retrying a request.
+/// Time limit for the library's own retries.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
 const RETRIES_MAX: usize = 5;
 
@@ -227,6 +230,7 @@ fn is_enabled(setting: Option<String>) -> bool {
     setting.is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "1" | "true" | "on" | "yes" | "y"))
 }
 
+/// Only for the responses that the connector does not retry, such as a conflict between conditional updates.
 fn retry_config() -> RetryConfig {
     let backoff = BackoffConfig {
         init_backoff: Duration::from_millis(100),

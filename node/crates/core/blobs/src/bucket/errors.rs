@@ -4,6 +4,7 @@ use std::io;
 
 use itertools::Itertools as _;
 use object_store::Error;
+use object_store::client::HttpError;
 
 use super::xml;
 use crate::disk::BucketUnavailable;
@@ -46,6 +47,28 @@ pub(super) fn verbatim_error(message: String) -> Error {
     Error::Generic { store: VERBATIM, source: message.into() }
 }
 
+/// Pseudo store name that tags an exceeded deadline.
+const TIMEOUT: &str = "timeout";
+
+pub(super) fn timeout_error() -> Error {
+    Error::Generic { store: TIMEOUT, source: "object store request timed out".into() }
+}
+
+/// True if the server was unreachable, overloaded or silent for as long as the request was retried.
+pub(super) fn is_outage(error: &Error) -> bool {
+    let first: &(dyn std::error::Error + 'static) = error;
+    matches!(error, Error::Generic { store: TIMEOUT, .. })
+        || std::iter::successors(Some(first), |cause| (*cause).source()).any(|cause| cause.is::<HttpError>())
+}
+
+/// True if the server has refused a read for a reason that can concern a single object, such as its storage class.
+pub(super) fn may_concern_object(error: &Error) -> bool {
+    let login_codes = ["InvalidAccessKeyId", "ExpiredToken", "RequestTimeTooSkewed", "AuthenticationFailed"];
+    !matches!(error, Error::NotFound { .. } | Error::Unauthenticated { .. } | Error::Generic { store: VERBATIM, .. })
+        && !is_outage(error)
+        && !login_codes.into_iter().any(|code| detail(error).contains(code))
+}
+
 /// True for errors that a healthy object store returns.
 pub(super) fn is_normal_response(error: &Error) -> bool {
     matches!(error, Error::NotFound { .. } | Error::AlreadyExists { .. } | Error::Precondition { .. })
@@ -53,7 +76,7 @@ pub(super) fn is_normal_response(error: &Error) -> bool {
 
 /// Extracts the server's own message from the library's error chain.
 pub(super) fn detail(error: &Error) -> String {
-    if let Error::Generic { store: VERBATIM, source } = error {
+    if let Error::Generic { store: VERBATIM | TIMEOUT, source } = error {
         return source.to_string();
     }
     let mut cause: &dyn std::error::Error = error;

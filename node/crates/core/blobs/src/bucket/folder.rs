@@ -11,6 +11,7 @@ use object_store::multipart::PartId;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStoreExt as _};
 
+use super::driver::Patience;
 use super::errors::{to_io_error, to_write_error, verbatim_error};
 use super::{Bucket, BucketConfig};
 use crate::disk::if_exists;
@@ -27,6 +28,7 @@ pub struct FolderUpload {
     pub id: String,
     key: Path,
     parts: Vec<PartId>,
+    size: u64,
 }
 
 impl BucketFolder {
@@ -70,18 +72,26 @@ impl BucketFolder {
     pub fn start_upload(&self, name: &str) -> io::Result<FolderUpload> {
         let key = self.0.keys.key(name);
         let id = self.request(self.0.objects.create_multipart(&key))?;
-        Ok(FolderUpload { id, key, parts: Vec::new() })
+        Ok(FolderUpload { id, key, parts: Vec::new(), size: 0 })
     }
 
     /// All parts but the last must have the same size, at least 5 MiB.
     pub fn put_part(&self, upload: &mut FolderUpload, bytes: Bytes) -> io::Result<()> {
+        let length = bytes.len() as u64;
         let part = self.request(self.0.objects.put_part(&upload.key, &upload.id, upload.parts.len(), bytes.into()))?;
         upload.parts.push(part);
+        upload.size += length;
         Ok(())
     }
 
     pub fn complete_upload(&self, upload: FolderUpload) -> io::Result<()> {
-        self.request(self.0.objects.complete_multipart(&upload.key, &upload.id, upload.parts)).map(drop)
+        let FolderUpload { id, key, parts, size } = upload;
+        let completion = self.0.objects.complete_multipart(&key, &id, parts);
+        match self.request(self.0.await_completion(&key, size, completion)) {
+            // An attempt whose response was lost may have succeeded.
+            Err(error) if self.0.size_of(&key).ok().flatten() != Some(size) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Aborts the incomplete uploads of an object. `known_id` is for servers that cannot list them.
@@ -94,6 +104,6 @@ impl BucketFolder {
     }
 
     fn request<T>(&self, work: impl Future<Output = Result<T, Error>>) -> io::Result<T> {
-        self.0.wait(work).map_err(to_write_error)
+        self.0.wait(Patience::Background.scope(work)).map_err(to_write_error)
     }
 }

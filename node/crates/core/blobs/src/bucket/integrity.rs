@@ -60,7 +60,7 @@ impl Bucket {
     }
 
     pub(super) fn writer_for(&self, integrity: IntegrityMode) -> ObjectWriter {
-        match self.integrity_clients.get(&integrity).filter(|_| !is_active(Bug::TrustTags)) {
+        match self.integrity_clients.get(&integrity) {
             Some(objects) => ObjectWriter { objects: Arc::clone(objects), integrity },
             None => ObjectWriter { objects: Arc::clone(&self.objects), integrity: IntegrityMode::ReadBack },
         }

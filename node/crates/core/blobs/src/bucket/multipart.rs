@@ -24,7 +24,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::Bucket;
 use super::driver::{BODY_BUFFERS, COMPLETION_MAX, IntegrityMode, REQUEST_MAX};
-use super::errors::{detail, disk_error, is_upload_lost, to_io_error, to_write_error, verbatim_error};
+use super::errors::{detail, disk_error, is_upload_lost, timeout_error, to_io_error, to_write_error, verbatim_error};
 use super::file_part::FilePart;
 use super::integrity::{Expected, ObjectWriter, require_match};
 use super::object::ObjectSource;
@@ -38,6 +38,8 @@ use crate::model::CommittedBlob;
 
 /// The pause after a failed part.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// How often an unanswered completion looks for its object.
+const COMPLETION_POLL: Duration = Duration::from_secs(2);
 
 /// An upload as a journal records it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -112,6 +114,28 @@ impl Bucket {
         let mib = u32::try_from(bytes.div_ceil(MIB)).unwrap_or(u32::MAX).clamp(1, super::UPLOAD_MIB_MAX);
         // The semaphore is never closed.
         self.memory.clone().acquire_many_owned(mib).await.ok()
+    }
+
+    /// Ends with an ambiguous error once the object exists, because the response may never come.
+    pub(super) async fn await_completion<T>(
+        &self,
+        key: &Path,
+        size: u64,
+        completion: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let appeared = async {
+            loop {
+                tokio::time::sleep(COMPLETION_POLL).await;
+                if self.objects.head(key).await.is_ok_and(|object| object.size == size) {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            result = completion => result,
+            () = appeared => Err(timeout_error()),
+        }
     }
 
     /// Sends no request. None while the blob may still fit in a single object.
@@ -414,7 +438,8 @@ impl Shared {
             expect_long_step(COMPLETION_MAX + REQUEST_MAX);
             match async {
                 sent?;
-                self.writer.objects.complete_multipart(&self.key, id, parts).await
+                let completion = self.writer.objects.complete_multipart(&self.key, id, parts);
+                self.bucket.await_completion(&self.key, size, completion).await
             }
             .await
             {

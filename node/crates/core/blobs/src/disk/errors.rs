@@ -55,6 +55,9 @@ impl From<io::Error> for ReadError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             ErrorKind::NotFound => ReadError::Missing,
+            ErrorKind::PermissionDenied if is_bucket_unavailable(&error) => {
+                ReadError::Refused { detail: error.to_string() }
+            }
             ErrorKind::UnexpectedEof => ReadError::Corrupt { detail: error.to_string() },
             _ if is_unreadable(&error) => ReadError::Unreadable { detail: error.to_string() },
             _ => ReadError::storage(error),

@@ -21,7 +21,9 @@ pub(crate) fn load_chunk_hashes(store: &Store, replica: ReplicaDescriptor) -> Re
     }
     let expected = chunk_count(replica.size).saturating_mul(HASH_BYTES as u64);
     let values = match store.backend_for(&replica)?.read_chunk_hashes(&replica.digest, replica.copy, expected) {
-        Err(error @ ReadError::Storage { .. }) if store.bucket.is_some() => return Err(error),
+        Err(error @ (ReadError::Storage { .. } | ReadError::Refused { .. })) if store.bucket.is_some() => {
+            return Err(error);
+        }
         other => other,
     };
     let verified = values.ok().and_then(|values| ChunkHashes::from_untrusted(replica.size, &replica.root, values));

@@ -47,6 +47,7 @@ impl ReplicaHealth {
     pub fn damaged_replicas(&self, limit: usize) -> Vec<(Digest, ReplicaId)> {
         let mut known = self.context.blobs.suspects();
         known.extend(self.state.lock().damage.keys());
+        known.extend(self.state.lock().refused.values().map(|(replica, _)| (replica.digest, replica.copy)));
         known.sort_unstable();
         known.dedup();
         let mut listed = Vec::new();

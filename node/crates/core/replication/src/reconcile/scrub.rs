@@ -24,6 +24,7 @@ const PAGE_SIZE: usize = 200;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay after a read or write error.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
+const BUCKET_POLL: Duration = Duration::from_secs(2);
 const HEADER: &str = "longshore scrub 1";
 
 impl ScrubProgress {
@@ -75,14 +76,30 @@ impl Scrubber {
 
     /// Scrubs periodically until shutdown.
     pub(crate) async fn run(self: Arc<Self>) {
-        self.context.tasks.token().run_until_cancelled(self.scrub_loop()).await;
+        let work = async { tokio::join!(self.scrub_loop(), self.health.recheck_refused()) };
+        self.context.tasks.token().run_until_cancelled(work).await;
+    }
+
+    /// Waits for a bucket that is down, because a new scrub would overwrite its checkpoint.
+    async fn load_checkpoint(&self) {
+        let blobs = &self.context.blobs;
+        let checkpoint = loop {
+            match blobs.scrub_progress().await {
+                Err(_) if blobs.bucket_read_error().is_some() => tokio::time::sleep(BUCKET_POLL).await,
+                result => break result.unwrap_or_default(),
+            }
+        };
+        *self.progress.lock() = ScrubProgress::decode(&checkpoint);
+        // Only the disk or only the bucket may have it.
+        if !blobs.is_on_disk() && !checkpoint.is_empty() {
+            drop(blobs.save_scrub_progress(checkpoint).await);
+        }
     }
 
     async fn scrub_loop(&self) {
         let Scrubber { context, progress, trigger, .. } = self;
         context.cluster.opened().await;
-        let checkpoint = context.blobs.scrub_progress().await.unwrap_or_default();
-        *progress.lock() = ScrubProgress::decode(&checkpoint);
+        self.load_checkpoint().await;
         let mut is_requested = false;
         loop {
             let is_due = progress.lock().is_due(clock::wall_ms(), context.config.scrub_every_ms);
@@ -158,7 +175,17 @@ impl Scrubber {
             let pause = rate.map(|rate| Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64));
             tokio::time::sleep(pause.unwrap_or_default())
         };
-        match self.context.blobs.scrub(stored, throttle).await {
+        let blobs = &self.context.blobs;
+        let is_bucket_working = || !blobs.is_on_disk() && blobs.bucket_read_error().is_none();
+        let mut result = blobs.scrub(stored, throttle).await;
+        if matches!(result, Err(ReadError::Storage { .. })) && is_bucket_working() {
+            // An object that keeps failing must not hold up the others.
+            result = match blobs.scrub(stored, throttle).await {
+                Err(ReadError::Storage { detail }) if is_bucket_working() => Err(ReadError::Refused { detail }),
+                result => result,
+            };
+        }
+        match result {
             Ok(()) => Ok(false),
             Err(ReadError::Storage { detail }) => Err(detail),
             Err(failure) => {

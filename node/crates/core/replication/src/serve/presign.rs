@@ -12,6 +12,8 @@ use super::ServeState;
 use crate::peers::network;
 
 const URL_TTL: Duration = Duration::from_mins(15);
+/// A client is not sent to a bucket that takes longer to confirm the object, because it would not retry there.
+const CHECK_MAX: Duration = Duration::from_secs(5);
 
 /// A URL for a client. Only a replica's owner knows when it was scrubbed, so a sibling is asked for its own. A replica
 /// of another region gets no URL.
@@ -35,8 +37,13 @@ pub(super) async fn own_url(shared: &ServeState, replica: ReplicaDescriptor) -> 
     let is_scrubbed = context.config.scrub_bandwidth.is_some()
         && scrub_progress.lock().is_recent(clock::wall_ms(), context.config.scrub_every_ms);
     // While loss confirmation is pending, the metadata still lists replicas that are known to be corrupt.
-    if !is_scrubbed || health.needs_confirmation() || replica.section.is_some() || health.is_suspect(replica.copy) {
+    if !is_scrubbed
+        || context.blobs.is_bucket_stalled()
+        || health.needs_confirmation()
+        || replica.section.is_some()
+        || health.is_suspect(replica.copy)
+    {
         return None;
     }
-    context.blobs.presigned_url(replica, URL_TTL).await
+    tokio::time::timeout(CHECK_MAX, context.blobs.presigned_url(replica, URL_TTL)).await.ok()?
 }

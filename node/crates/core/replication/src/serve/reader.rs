@@ -18,8 +18,8 @@ use futures_util::{StreamExt, stream};
 use runtime::clock::{self, Instant};
 use state::rows;
 
-use super::ServeState;
 use super::direct::DirectReader;
+use super::{BUCKET_WAIT_MAX, REOPEN_PAUSE, ServeState};
 use crate::fetch::inflight::{FetchOutcome, InflightFetch, Subscription};
 use crate::fetch::transfer;
 use crate::model::config::{CHUNK_BYTES, FAR_AHEAD_BYTES, UNCOMMITTED_MAX};
@@ -30,10 +30,8 @@ use crate::model::metadata::replica_ref;
 const SLOT_WAIT: Duration = Duration::from_millis(500);
 /// A disk that is unresponsive for this long is avoided where another member has the data.
 const DISK_STALL: Duration = Duration::from_secs(2);
-/// How often a response that has begun retries a failing bucket that no other member can replace. The pause exceeds the
-/// interval of the bucket's circuit breaker.
-const STORAGE_RETRIES: usize = 3;
-const STORAGE_RETRY_PAUSE: Duration = Duration::from_millis(1_100);
+/// How long a response that has begun retries a failing disk that no other member can replace.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// A range counts as one part of a larger download if it is at least this fraction of its offset.
 const DOWNLOAD_PARTS_MAX: u64 = 64;
@@ -57,7 +55,8 @@ pub(crate) async fn read(
         let reader = Reader::new(shared.clone(), digest, blob, range);
         return Box::pin(reader.read_without_replica(shared_replica, info.is_wanted(), bad)).await;
     };
-    let reader = || Reader::new(shared.clone(), digest, blob.clone(), range);
+    let requested_at = clock::now();
+    let reader = || Reader { requested_at, ..Reader::new(shared.clone(), digest, blob.clone(), range) };
     let mut replica = replica_ref(digest, copy, &blob);
     if shared.health.is_suspect(copy)
         && let Ok(bytes) = Box::pin(reader().stream()).await
@@ -65,10 +64,10 @@ pub(crate) async fn read(
         return Ok(bytes);
     }
     let mut opening = shared.context.blobs.read_for_client(replica, range);
-    let mut opened = match unless_stalled(shared, &mut opening).await {
+    let mut opened = match unless(|| is_store_stalled(shared), &mut opening).await {
         Some(opened) => opened,
         None if info.holders.is_empty() => opening.await,
-        // The disk may be only slow, and the other holders may be down.
+        // The store may be only slow, and the other holders may be down.
         None => tokio::select! {
             opened = opening => opened,
             Ok(bytes) = Box::pin(reader().stream()) => return Ok(bytes),
@@ -85,7 +84,7 @@ pub(crate) async fn read(
         Err(failure) => {
             // Wait for the repair decision, which determines whether a newly fetched replica is stored.
             drop(shared.health.repair(replica, failure.clone()).await);
-            Box::pin(read_after_local_failure(shared, replica, blob, range, &failure)).await
+            Box::pin(read_after_local_failure(shared, replica, blob, range, &failure, requested_at)).await
         }
     }
 }
@@ -123,12 +122,20 @@ fn is_disk_stalled(shared: &ServeState) -> bool {
     shared.context.blobs.stalled_for() >= DISK_STALL
 }
 
+fn is_store_stalled(shared: &ServeState) -> bool {
+    is_disk_stalled(shared) || shared.context.blobs.is_bucket_stalled()
+}
+
 /// Waits for a local read, or returns `None` once the disk is stalled.
-async fn unless_stalled<T>(shared: &ServeState, mut read: impl Future<Output = T> + Unpin) -> Option<T> {
+async fn unless_stalled<T>(shared: &ServeState, read: impl Future<Output = T> + Unpin) -> Option<T> {
+    unless(|| is_disk_stalled(shared), read).await
+}
+
+async fn unless<T>(is_stalled: impl Fn() -> bool, mut read: impl Future<Output = T> + Unpin) -> Option<T> {
     loop {
         match tokio::time::timeout(SLOT_WAIT, &mut read).await {
             Ok(result) => return Some(result),
-            Err(_) if is_disk_stalled(shared) => return None,
+            Err(_) if is_stalled() => return None,
             Err(_) => {}
         }
     }
@@ -176,10 +183,12 @@ async fn read_after_local_failure(
     blob: rows::Blob,
     range: ByteRange,
     failure: &ReadError,
+    requested_at: Instant,
 ) -> Result<ByteStream<FetchError>, FetchError> {
     let digest = stored.digest;
     let local = |error: &ReadError| FetchError::Local { digest, detail: error.to_string() };
     let mut reader = Reader::new(shared.clone(), digest, blob.clone(), range);
+    reader.requested_at = requested_at;
     reader.local_failures.push((stored.copy, failure.clone()));
     // The replica was just marked lost, so fetch a replacement.
     if shared.health.blob_info(&digest).is_ok_and(|(info, _)| info.local_replica.is_none()) {
@@ -189,7 +198,9 @@ async fn read_after_local_failure(
         // The replica is kept, so read from a peer without staging.
         ReadError::Corrupt { .. } | ReadError::Missing => reader.stream().await,
         // The replica may still be intact.
-        ReadError::Storage { .. } | ReadError::Unreadable { .. } => reader.stream().await.map_err(|_| local(failure)),
+        ReadError::Storage { .. } | ReadError::Unreadable { .. } | ReadError::Refused { .. } => {
+            reader.stream().await.map_err(|_| local(failure))
+        }
         ReadError::NoChunkHashes => match reader.stream().await {
             Ok(bytes) => Ok(bytes),
             Err(_) => {
@@ -216,6 +227,7 @@ struct Reader {
     blob: rows::Blob,
     cursor: u64,
     end: u64,
+    requested_at: Instant,
     /// The client has already received data.
     has_started: bool,
     source: ReadSource,
@@ -248,6 +260,7 @@ impl Reader {
             blob,
             cursor: range.start,
             end: range.end,
+            requested_at: clock::now(),
             has_started: false,
             source: ReadSource::Closed,
             patient_until: None,
@@ -274,6 +287,7 @@ impl Reader {
             let opened = self.shared.context.blobs.read_for_client(replica, range).await;
             match opened {
                 Ok(bytes) => return Ok(self.stream_from(ReadSource::Local(replica, bytes))),
+                Err(failure @ ReadError::Storage { .. }) => self.local_failures.push((replica.copy, failure)),
                 // Fall back to other members. The replica's owner detects the failure when it serves a read.
                 Err(failure) => drop(self.shared.health.repair(replica, failure)),
             }
@@ -400,7 +414,7 @@ impl Reader {
 
     /// A replica, staging file or cache file that has the bytes at the cursor by now.
     async fn open_nearer_source(&mut self) -> Option<ReadSource> {
-        if is_disk_stalled(&self.shared) {
+        if is_store_stalled(&self.shared) {
             return None;
         }
         let digest = self.digest;
@@ -435,17 +449,21 @@ impl Reader {
         self.retry_storage().await
     }
 
-    /// One failed request trips a bucket's circuit breaker, which must not abort every running response.
+    /// Waits for a failing store, because no other source is left and clients hardly retry.
     async fn retry_storage(&mut self) -> Option<ReadSource> {
-        for _ in 0..STORAGE_RETRIES {
-            if !self.has_started || !matches!(self.local_failures.last(), Some((_, ReadError::Storage { .. }))) {
-                return None;
-            }
-            tokio::time::sleep(STORAGE_RETRY_PAUSE).await;
+        let deadline = match (self.shared.context.blobs.is_on_disk(), self.has_started) {
+            (true, false) => return None,
+            (true, true) => clock::now() + DISK_WAIT_MAX,
+            (false, false) => self.requested_at + BUCKET_WAIT_MAX,
+            (false, true) => clock::now() + BUCKET_WAIT_MAX,
+        };
+        while clock::now() < deadline && matches!(self.local_failures.last(), Some((_, ReadError::Storage { .. }))) {
+            tokio::time::sleep(REOPEN_PAUSE).await;
             let replica = self.shared.health.blob_info(&self.digest).ok()?.0.readable_replica(self.digest)?;
-            self.local_failures.retain(|(failed, _)| *failed != replica.copy);
-            if let Some(source) = self.open_replica(replica).await {
-                return Some(source);
+            let opened = tokio::time::timeout_at(deadline, self.open_replica(replica)).await.ok()?;
+            if opened.is_some() {
+                self.local_failures.retain(|(failed, _)| *failed != replica.copy);
+                return opened;
             }
         }
         None

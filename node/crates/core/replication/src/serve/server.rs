@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::server_queue::{ReadQueue, send, send_all, send_header};
 use super::server_relay::Relay;
 use super::sketches::{self, Cells};
-use super::{ServeState, presign, read_error_status, server_sibling, unavailable};
+use super::{BUCKET_WAIT_MAX, REOPEN_PAUSE, ServeState, presign, read_error_status, server_sibling, unavailable};
 use crate::context::residency::BARRED;
 use crate::fetch::{progress, siblings};
 use crate::model::config::{SIBLING_METADATA_KEY, SMALL_BLOB_BYTES};
@@ -34,6 +34,9 @@ const APPLY_LAG_MAX: Duration = Duration::from_millis(200);
 /// How long a read waits for a slot. The peer then tries another holder, so this is well below its timeout.
 const SLOT_WAIT: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a peer waits for this node's bucket if the blob has other holders.
+const FAILOVER_AFTER: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Server {
     shared: Arc<ServeState>,
@@ -98,6 +101,43 @@ impl Server {
         }
     }
 
+    /// Sends a replica from a bucket. While the bucket is slow, this tells the peer to keep waiting.
+    async fn send_object(self, mut stored: ReplicaDescriptor, request: ReadRequest, queue: ReadQueue) {
+        let is_only_holder =
+            self.shared.health.blob_info(&request.digest).is_ok_and(|(info, _)| info.holders.is_empty());
+        let opening = async {
+            loop {
+                match self.open(&mut stored, &request).await {
+                    Err(ReadError::Storage { .. }) if is_only_holder => {}
+                    opened => return opened,
+                }
+                tokio::time::sleep(REOPEN_PAUSE).await;
+            }
+        };
+        let waiting = async {
+            let until = clock::now() + if is_only_holder { BUCKET_WAIT_MAX } else { FAILOVER_AFTER };
+            loop {
+                tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+                if clock::now() >= until || !send(&queue, Ok(Part::Waiting.into())).await {
+                    break;
+                }
+            }
+            let error = self.shared.context.blobs.bucket_read_error();
+            ReadError::Storage { detail: error.unwrap_or_else(|| "its bucket does not respond".to_owned()) }
+        };
+        let opened = tokio::select! {
+            opened = opening => opened,
+            failure = waiting => Err(failure),
+        };
+        match opened {
+            Ok((hashes, bytes)) => send_replica(self.shared.clone(), stored, hashes, bytes, queue).await,
+            Err(failure) => {
+                drop(self.shared.health.repair(stored, failure.clone()));
+                send(&queue, Err(read_error_status(&failure))).await;
+            }
+        }
+    }
+
     /// Like `find_replica`, but waits briefly for a wanted blob, because the peer's state may be ahead of this node's.
     async fn await_replica(&self, digest: &Digest) -> Result<ReplicaDescriptor, Status> {
         let until = clock::now() + APPLY_LAG_MAX;
@@ -136,7 +176,9 @@ impl Server {
                 drop(self.shared.health.repair(stored, failure.clone()));
                 match failure {
                     ReadError::Missing => SmallBlob::Absent,
-                    ReadError::Corrupt { .. } | ReadError::Unreadable { .. } => SmallBlob::Corrupt,
+                    ReadError::Corrupt { .. } | ReadError::Unreadable { .. } | ReadError::Refused { .. } => {
+                        SmallBlob::Corrupt
+                    }
                     ReadError::NoChunkHashes | ReadError::Storage { .. } => SmallBlob::Busy,
                 }
             }
@@ -239,6 +281,11 @@ impl Blobs for Server {
         let slot = self.acquire_slot().await?;
         if request.end > stored.size {
             return Err(Status::out_of_range(format!("blob has {} bytes", stored.size)));
+        }
+        if !self.shared.context.blobs.is_on_disk() {
+            let server = Server { shared: self.shared.clone() };
+            let response = self.respond("serve blob", slot, |queue| server.send_object(stored, request, queue));
+            return Ok(self.shared.context.traces.inject(&[request.digest], response));
         }
         let (hashes, bytes) = self.open(&mut stored, &request).await.map_err(|failure| {
             drop(self.shared.health.repair(stored, failure.clone()));

@@ -237,3 +237,15 @@ fn unlisted_helper_is_refused() {
     let result = Client::new(&endpoint, Secrets::default(), &NodeSettings::default());
     assert_fails(result, ErrorKind::Misconfigured, "upstream.credential_helpers");
 }
+
+#[tokio::test]
+async fn failing_realm_is_asked_again() {
+    let realm = Server::start(|request| reply(if request.index < 3 { 503 } else { 200 }, "", r#"{"token":"a"}"#));
+    pull(&logged_in(&registry(&realm, accept).1)).await.unwrap();
+}
+
+#[tokio::test]
+async fn failing_helper_runs_again() {
+    let script = r#"[ -e "$0.ran" ] || { : > "$0.ran"; exit 1; }; echo '{"Username":"ci","Secret":"s"}'"#;
+    assert_eq!(pull_with_helper(registry(&realm(), accept).1, script).await, Ok(()));
+}

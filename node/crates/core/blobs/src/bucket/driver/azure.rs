@@ -48,9 +48,9 @@ pub(super) fn connect(
             )
         })?;
     let builder = builder.with_account(&account);
-    let objects = Arc::new(builder.clone().build()?);
-    let credentials = Arc::clone(objects.credentials());
+    let credentials = super::refresh::in_background(builder.clone().build()?.credentials());
     let builder = builder.with_credentials(Arc::clone(&credentials));
+    let objects = Arc::new(builder.clone().build()?);
     let signer =
         SasSigner::new(builder.clone(), connector.clone()).ok().map(|signer| Arc::new(signer) as Arc<dyn Signer>);
     let checksums =

@@ -1,31 +1,46 @@
-//! The HTTP transport of all drivers: deadlines, checksums, and pauses after throttling.
+//! The HTTP transport of all drivers: deadlines, retries and checksums.
 
 use std::fs;
 use std::sync::Arc;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, stream};
+use http::header::{CONTENT_LENGTH, IF_NONE_MATCH};
 use http::{HeaderValue, Method, StatusCode};
-use http_body::Body;
-use http_body_util::BodyExt as _;
+use http_body::{Body, Frame};
+use http_body_util::{BodyExt as _, StreamBody};
 use md5::{Digest as _, Md5};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
+use parking_lot::Mutex;
+use runtime::clock::{self, Instant};
+use runtime::retry::{Attempt, LastProgress};
 use tls::{Client, Protocol, WebBody, WebClient};
 
+use super::retries::{self, Patience};
 use super::{BODY_BUFFERS, BucketConfig, COMPLETION_MAX, REQUEST_MAX};
 use crate::bucket::file_part::FilePart;
 use crate::bucket::interceptor::Interceptor;
 
-/// Google and Cloudflare R2 accept one write a second to an object. All of the library's retries can fall within that
-/// second.
+/// Google and Cloudflare R2 accept one write a second to an object.
 const THROTTLED_WRITE_PAUSE: Duration = Duration::from_millis(1100);
 /// The time that each MiB of a long part may take.
 const SLOWEST_MIB: Duration = Duration::from_secs(2);
+/// How long a failure is retried that probably comes from a wrong endpoint or a missing capability.
+const DOUBTFUL_WINDOW: Duration = Duration::from_secs(2);
+
+/// What earlier requests have shown about the server.
+#[derive(Default)]
+struct ServerHistory {
+    has_responded: bool,
+    last_large_write: Duration,
+}
 
 /// Changes a request after the library has built and signed it.
 type Hook = dyn Fn(HttpRequest) -> BoxFuture<'static, object_store::Result<HttpRequest>> + Send + Sync;
@@ -35,6 +50,9 @@ type Hook = dyn Fn(HttpRequest) -> BoxFuture<'static, object_store::Result<HttpR
 #[debug("Connector")]
 pub(super) struct Connector {
     http_client: WebClient<WebBody>,
+    /// Keeps no connections. After one has gone silent, the pooled ones may be dead too.
+    unpooled_client: WebClient<WebBody>,
+    history: Arc<Mutex<ServerHistory>>,
     interceptor: Option<Arc<Interceptor>>,
     hook: Option<Arc<Hook>>,
     /// The only server that a test may reach. The credential providers of `object_store` use this connector too, so a
@@ -54,7 +72,9 @@ impl Connector {
             None => Client::system(Protocol::Http1).ok(),
         };
         Ok(Connector {
-            http_client: WebClient::new(client),
+            http_client: WebClient::new(client.clone()),
+            unpooled_client: WebClient::new(client),
+            history: Arc::default(),
             interceptor,
             hook: None,
             #[cfg(test)]
@@ -71,11 +91,8 @@ impl Connector {
     }
 
     fn deadline(&self, request: &HttpRequest) -> Duration {
-        let completes = |pair: &str| {
-            pair == "comp=blocklist" || (request.method() == Method::POST && pair.starts_with("uploadId="))
-        };
         // Capability probes keep the short deadline: their uploads are small, and an operator is waiting.
-        let is_long = self.interceptor.is_none() && request.uri().query().unwrap_or_default().split('&').any(completes);
+        let is_long = self.interceptor.is_none() && retries::is_completion(request);
         if is_long {
             COMPLETION_MAX
         } else {
@@ -83,38 +100,132 @@ impl Connector {
         }
     }
 
+    /// Errors have the kind `Unknown`, so that the library does not retry them again.
     async fn send(self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         #[cfg(test)]
         tests::require_endpoint(self.allowed_endpoint.as_deref(), request.uri())?;
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         let deadline = self.deadline(&request);
         close_after_conditional_write(&mut request);
-        let part = FilePart::of(&request);
-        let request = request.map(|body| part.map_or_else(|| WebBody::wrap(body), FilePart::into_body));
-        let exchange = async {
-            let response = self.http_client.send(request).await.map_err(|error| {
-                let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
-                HttpError::new(kind, error)
-            })?;
-            let (head, body) = response.into_parts();
-            let bytes = read_body(body).await.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?;
-            if head.status == StatusCode::TOO_MANY_REQUESTS && !method.is_safe() {
-                tokio::time::sleep(THROTTLED_WRITE_PAUSE).await;
-            }
-            Ok(HttpResponse::from_parts(head, bytes.into()))
-        };
-        let on_timeout = |error| {
+        let mut policy = Patience::current().policy(&request, self.history.lock().last_large_write);
+        // A probe counts the winners among its conditional creates, which some servers admit slowly.
+        if self.interceptor.is_some() && request.headers().contains_key(IF_NONE_MATCH) {
+            policy.silence = deadline;
+        }
+        let progress = Arc::<LastProgress>::default();
+        let started = clock::now();
+        let attempts = policy.run(&progress, |was_silent| self.attempt(&request, &progress, started, was_silent));
+        let result = tokio::time::timeout(deadline, attempts).await.unwrap_or_else(|elapsed| {
             tracing::warn!(
                 code = "bucket_request_timed_out",
-                %method,
-                path,
+                method = %request.method(),
+                path = request.uri().path(),
                 wait = ?deadline,
                 "object store request timed out"
             );
-            HttpError::new(HttpErrorKind::Timeout, error)
-        };
-        tokio::time::timeout(deadline, exchange).await.map_err(on_timeout)?
+            Err(HttpError::new(HttpErrorKind::Timeout, elapsed))
+        });
+        result.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))
     }
+
+    async fn attempt(
+        &self,
+        request: &HttpRequest,
+        progress: &Arc<LastProgress>,
+        started: Instant,
+        was_silent: bool,
+    ) -> Attempt<Result<HttpResponse, HttpError>> {
+        let is_probe = self.interceptor.is_some();
+        let failed = |error: HttpError, is_doubtful: bool| {
+            tracing::debug!(method = %request.method(), path = request.uri().path(), %error, "bucket attempt failed");
+            if is_doubtful && started.elapsed() >= DOUBTFUL_WINDOW {
+                Attempt::Unconfirmed(Err(error))
+            } else {
+                Attempt::Transient(Err(error))
+            }
+        };
+        let response = match self.exchange(request.clone(), progress, was_silent).await {
+            Ok(response) => response,
+            Err(error) => {
+                let is_unknown_server = error.kind() == HttpErrorKind::Connect && !self.history.lock().has_responded;
+                return failed(error, is_probe || is_unknown_server);
+            }
+        };
+        let status = response.status();
+        let is_completion = retries::is_completion(request);
+        if !status.is_success() || is_completion {
+            let text = String::from_utf8_lossy(response.body());
+            if retries::is_transient_response(status, &text) {
+                let error = HttpError::new_boxed(HttpErrorKind::Unknown, format!("{status} {text:.2000}").into());
+                return failed(error, is_probe && status == StatusCode::INTERNAL_SERVER_ERROR);
+            }
+        }
+        // A server may refuse the duplicate of a write that it is still executing.
+        let is_conflict = status == StatusCode::CONFLICT && !request.method().is_safe();
+        let response = Ok(response.map(Into::into));
+        if is_conflict || (is_completion && !status.is_success()) {
+            Attempt::Unconfirmed(response)
+        } else {
+            Attempt::Final(response)
+        }
+    }
+
+    async fn exchange(
+        &self,
+        mut request: HttpRequest,
+        progress: &Arc<LastProgress>,
+        needs_new_connection: bool,
+    ) -> Result<http::Response<Bytes>, HttpError> {
+        let mut client = &self.http_client;
+        if needs_new_connection {
+            client = &self.unpooled_client;
+            request.headers_mut().insert(http::header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        let started = clock::now();
+        let is_write = !request.method().is_safe();
+        let is_large = retries::is_large(&request);
+        let response = client.send(attach_body(request, progress)).await.map_err(|error| {
+            let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
+            HttpError::new(kind, error)
+        })?;
+        progress.record();
+        self.history.lock().has_responded = true;
+        let (head, body) = response.into_parts();
+        let bytes =
+            read_body(body, progress).await.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?;
+        if is_large && head.status.is_success() {
+            self.history.lock().last_large_write = started.elapsed();
+        }
+        if is_write && head.status == StatusCode::TOO_MANY_REQUESTS {
+            tokio::time::sleep(THROTTLED_WRITE_PAUSE).await;
+        }
+        Ok(http::Response::from_parts(head, bytes))
+    }
+}
+
+/// Replaces the placeholder of a [`FilePart`], and makes a large body report its progress.
+fn attach_body(mut request: HttpRequest, progress: &Arc<LastProgress>) -> http::Request<WebBody> {
+    if !retries::is_large(&request) {
+        return request.map(WebBody::wrap);
+    }
+    let length = HeaderValue::from(request.body().content_length());
+    request.headers_mut().insert(CONTENT_LENGTH, length);
+    let part = FilePart::of(&request);
+    let (head, body) = request.into_parts();
+    let progress = Arc::clone(progress);
+    let mut frames = part.map_or_else(|| WebBody::wrap(body), FilePart::into_body).into_data_stream();
+    let mut rest = Bytes::new();
+    let pieces = stream::poll_fn(move |context| {
+        while rest.is_empty() {
+            match ready!(frames.poll_next_unpin(context)) {
+                Some(Ok(bytes)) => rest = bytes,
+                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
+                None => return Poll::Ready(None),
+            }
+        }
+        progress.record();
+        Poll::Ready(Some(Ok(Frame::data(rest.split_to(rest.len().min(retries::PIECE_BYTES))))))
+    });
+    http::Request::from_parts(head, WebBody::wrap(StreamBody::new(pieces)))
 }
 
 /// Keeps the connection of a conditional write out of the pool.
@@ -129,7 +240,7 @@ fn close_after_conditional_write(request: &mut HttpRequest) {
     }
 }
 
-/// Adds the checksum that Google and Azure verify, for objects and for parts.
+/// Adds the checksum that all providers accept, for objects and for parts.
 pub(super) async fn add_content_md5(mut request: HttpRequest) -> object_store::Result<HttpRequest> {
     if request.method() == Method::PUT {
         let mut md5 = Md5::new();
@@ -151,14 +262,20 @@ pub(super) async fn add_content_md5(mut request: HttpRequest) -> object_store::R
 }
 
 /// Buffers a response body. The largest are a range of a blob, a blob's chunk hashes and a page of a listing.
-async fn read_body<B: Body<Data = Bytes> + Unpin>(mut body: B) -> Result<Bytes, B::Error> {
+async fn read_body<B: Body<Data = Bytes> + Unpin>(mut body: B, progress: &LastProgress) -> Result<Bytes, B::Error> {
     let length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
     let Some(length) = length.filter(|length| *length <= BODY_BUFFERS.block_bytes()) else {
-        return Ok(body.collect().await?.to_bytes());
+        let mut bytes = Vec::new();
+        while let Some(frame) = body.frame().await {
+            progress.record();
+            bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        }
+        return Ok(bytes.into());
     };
     let mut block = BODY_BUFFERS.take_for(length);
     // Copy each frame while it is in the CPU cache. That also frees its buffer for the next frame.
     while let Some(frame) = body.frame().await {
+        progress.record();
         block.add(&mut frame?.into_data().unwrap_or_default());
     }
     Ok(block.freeze())
@@ -237,7 +354,7 @@ mod tests {
         let get = |address| {
             connector.call(http::Request::get(format!("http://{address}/")).body(HttpRequestBody::empty()).unwrap())
         };
-        assert_eq!(get(endpoint.address(0)).await.unwrap_err().kind(), HttpErrorKind::Connect);
+        assert!(get(endpoint.address(0)).await.unwrap_err().to_string().contains("refused"));
         assert!(matches!(get(other.local_addr().unwrap()).now_or_never(), Some(Err(_))));
         other.set_nonblocking(true).unwrap();
         assert_eq!(other.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
@@ -259,7 +376,8 @@ mod tests {
         let connector = Connector { allowed_endpoint, ..Connector::new(&BucketConfig::default(), None).unwrap() };
         let put = || http::Request::put(&url).header("if-none-match", "*").body(HttpRequestBody::empty()).unwrap();
         assert_eq!(connector.call(put()).await.unwrap().status(), StatusCode::PRECONDITION_FAILED);
-        assert!(connector.call(put()).await.is_err(), "the second request used the first connection");
+        let second = connector.exchange(put(), &Arc::default(), false).await;
+        assert!(second.is_err(), "the second request used the first connection");
     }
 
     #[test]

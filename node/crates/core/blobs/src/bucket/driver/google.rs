@@ -32,8 +32,9 @@ pub(super) fn connect(
     if let Some(endpoint) = &endpoint {
         builder = builder.with_base_url(endpoint);
     }
+    let credentials = super::refresh::in_background(builder.clone().build()?.credentials());
+    let builder = builder.with_credentials(credentials);
     let objects = Arc::new(builder.clone().build()?);
-    let builder = builder.with_credentials(Arc::clone(objects.credentials()));
     let checksummed = builder.with_http_connector(connector.with_hook(add_content_md5)).build()?;
     let integrity_clients = IntegrityClients::from([(IntegrityMode::Checksum, Arc::new(checksummed) as _)]);
     let signer = can_sign.then(|| objects.clone() as Arc<dyn Signer>);

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use domain::Algorithm;
+use domain::injected::{Bug, is_active};
 use http::header::AUTHORIZATION;
 use object_store::aws::{
     AmazonS3Builder, AmazonS3ConfigKey, AwsAuthorizer, AwsCredential, AwsCredentialProvider, Checksum,
 };
 use object_store::client::HttpRequest;
 
-use super::connector::Connector;
+use super::connector::{Connector, add_content_md5};
 use super::{AdminClient, BucketClients, BucketConfig, IntegrityClients, IntegrityMode, SetupError, retry_config};
 use crate::bucket::credentials::FileCredentials;
 use crate::bucket::file_part::FilePart;
@@ -50,27 +51,59 @@ pub(super) fn connect(
         let environment = std::env::var("AWS_PROFILE").ok().filter(|name| !name.is_empty());
         let choice = ProfileChoice { section: config.section, configured: config.profile.clone(), environment };
         builder = builder.with_credentials(FileCredentials::read(file, choice, credential)?);
+    } else if let Some(variable) =
+        ignored_variable(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()))
+    {
+        tracing::warn!(
+            code = "bucket_variable_ignored",
+            variable,
+            setting = format!("{}.bucket_credentials", config.section),
+            "ignoring the variable and using the machine's role; to use a credentials file, name it in the setting"
+        );
     }
-    let objects = Arc::new(builder.clone().build()?);
-    let credentials = Arc::clone(objects.credentials());
+    let credentials = super::refresh::in_background(builder.clone().build()?.credentials());
     let builder = builder.with_credentials(Arc::clone(&credentials));
-    let signing = connector.clone().with_hook(move |request| sign_file_part(request, Arc::clone(&credentials)));
-    let builder = builder.with_http_connector(signing);
+    let has_checksums = !is_active(Bug::TrustTags);
+    let signing = |adds_md5: bool| {
+        let credentials = Arc::clone(&credentials);
+        connector.clone().with_hook(move |request| add_checksums(request, Arc::clone(&credentials), adds_md5))
+    };
+    let objects = Arc::new(builder.clone().with_http_connector(signing(has_checksums)).build()?);
+    let builder = builder.with_http_connector(signing(false));
     let mut integrity_clients = IntegrityClients::new();
-    let checksummed = builder.clone().with_checksum_algorithm(Checksum::CRC64NVME).build()?;
-    integrity_clients.insert(IntegrityMode::Checksum, Arc::new(checksummed));
-    integrity_clients.insert(IntegrityMode::Signature, Arc::new(builder.with_unsigned_payload(false).build()?));
+    if has_checksums {
+        let checksummed = builder.clone().with_checksum_algorithm(Checksum::CRC64NVME).build()?;
+        integrity_clients.insert(IntegrityMode::Checksum, Arc::new(checksummed));
+        integrity_clients.insert(IntegrityMode::Signature, Arc::new(builder.with_unsigned_payload(false).build()?));
+    }
     let admin = AdminClient(Some((objects.clone(), connector)));
     Ok(BucketClients { signer: Some(objects.clone()), objects, integrity_clients, admin })
 }
 
+/// A variable with which the AWS tools would choose other credentials than the machine's role.
+pub(super) fn ignored_variable(is_set: impl Fn(&str) -> bool) -> Option<&'static str> {
+    let names = ["AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"];
+    names.into_iter().find(|name| is_set(name) && !is_set("AWS_ACCESS_KEY_ID"))
+}
+
 /// Replaces the checksums of a placeholder with those of its [`FilePart`], and signs the request again.
-async fn sign_file_part(
+///
+/// A bucket with Object Lock refuses a PUT without a checksum. `adds_md5` is for the client that sends no other hash.
+async fn add_checksums(
     mut request: HttpRequest,
     credentials: AwsCredentialProvider,
+    adds_md5: bool,
 ) -> object_store::Result<HttpRequest> {
-    let Some(part) = FilePart::of(&request) else { return Ok(request) };
-    if let Some(value) = request.headers_mut().get_mut("x-amz-checksum-crc64nvme") {
+    let part = FilePart::of(&request);
+    // Requests to S3 Express are signed with a session's credentials, which only the library has.
+    if adds_md5 && request.method() == http::Method::PUT && !request.headers().contains_key("x-amz-s3session-token") {
+        request = add_content_md5(request).await?;
+    } else if part.is_none() {
+        return Ok(request);
+    }
+    if let Some(part) = &part
+        && let Some(value) = request.headers_mut().get_mut("x-amz-checksum-crc64nvme")
+    {
         let mut crc = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme);
         part.read(|bytes| crc.update(bytes))?;
         *value = BASE64_STANDARD.encode(crc.finalize().to_be_bytes()).try_into().expect("base64 is ASCII");
@@ -80,7 +113,7 @@ async fn sign_file_part(
     let region = signature.to_str().ok().and_then(|text| text.rsplit('/').nth(2)).unwrap_or_default();
     let signs_payload = request.headers().get("x-amz-content-sha256").is_some_and(|hash| hash != "UNSIGNED-PAYLOAD");
     let mut sha256 = Algorithm::Sha256.hasher();
-    if signs_payload {
+    if signs_payload && let Some(part) = &part {
         part.read(|bytes| sha256.update(bytes))?;
     }
     let credential = credentials.get_credential().await?;

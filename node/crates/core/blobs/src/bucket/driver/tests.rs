@@ -301,3 +301,66 @@ fn invalid_config_is_rejected_without_a_request() {
         assert!(reason.contains(expected), "{url}: {reason}");
     }
 }
+
+#[test]
+fn only_transient_responses_are_retried() {
+    for (status, code, is_retried) in [(503, "SlowDown", true), (400, "RequestTimeout", true), (403, "Denied", false)] {
+        let mut failures = std::iter::repeat_n((status, format!("<Code>{code}</Code>")), 2);
+        let mock = Mock::start(move |_| failures.next().unwrap_or((200, String::new())));
+        let removed = Bucket::connect(&mock.config("s3", KEYS)).unwrap().remove(&"blob".into());
+        assert_eq!(removed.is_ok(), is_retried, "{code}");
+    }
+}
+
+#[test]
+fn backup_gets_the_signed_checksum_that_object_lock_requires() {
+    let mock = Mock::accepting();
+    crate::bucket::BucketFolder::connect(&mock.config("s3", KEYS)).unwrap().put("backup", "abc".into()).unwrap();
+    let request = &mock.requests()[0];
+    assert_eq!(header(request, "content-md5"), MD5_OF_ABC);
+    assert!(header(request, "authorization").contains("content-md5"));
+}
+
+/// An unconditional write could overwrite another node's claim.
+#[test]
+fn failed_claim_is_not_repeated_without_its_condition() {
+    let mock = Mock::start(|request| match request {
+        _ if request.contains("list-type") => (200, "<ListBucketResult></ListBucketResult>".into()),
+        _ if request.starts_with("PUT") => (400, String::new()),
+        _ => (404, String::new()),
+    });
+    let bucket = Bucket::connect(&mock.config("s3", KEYS)).unwrap();
+    crate::bucket::ownership::claim(&bucket, domain::ClusterId([7; 16]), domain::MemberId(1), None, true).unwrap_err();
+    let puts = Vec::from_iter(mock.requests().into_iter().filter(|request| request.starts_with("PUT")));
+    assert!(!puts.is_empty() && puts.iter().all(|put| header(put, "if-none-match") == "*"), "{puts:?}");
+}
+
+#[tokio::test]
+async fn requests_continue_while_the_credential_service_fails() {
+    // Within five minutes of the expiry, the library wants new credentials.
+    let expiry = domain::calendar::format_rfc3339(clock::wall_ms() + 290_000);
+    let mut keys = Some(json!({ "AccessKeyId": "id", "SecretAccessKey": "s", "Token": "t", "Expiration": expiry }));
+    let mock = Mock::start(move |request| {
+        if !request.starts_with("GET /keys") {
+            return (200, String::new());
+        }
+        keys.take().map_or((403, String::new()), |keys| (200, keys.to_string()))
+    });
+    let mut config = mock.config("s3", "token");
+    let token_file = config.credentials.take().unwrap();
+    let environment = AmazonS3Builder::new()
+        .with_config(AmazonS3ConfigKey::ContainerCredentialsFullUri, format!("http://{}/keys", mock.address))
+        .with_config(AmazonS3ConfigKey::ContainerAuthorizationTokenFile, token_file.display().to_string());
+    let clients = s3::connect(environment, &config, "registry", connector(&config)).unwrap();
+    for _ in 0..3 {
+        clients.objects.put(&"blob".into(), "abc".into()).await.unwrap();
+        // The library reuses even an expiring credential for 100 ms.
+        tokio::time::sleep(Duration::from_millis(150)).await;
+    }
+}
+
+#[test]
+fn profile_variable_is_reported_unless_keys_take_precedence() {
+    assert_eq!(s3::ignored_variable(|name| name == "AWS_PROFILE"), Some("AWS_PROFILE"));
+    assert_eq!(s3::ignored_variable(|_| true), None);
+}
