@@ -20,6 +20,17 @@ PODS = {
 }
 THREE_PODS = EVERYTHING | {"replicas": 3, "pods": PODS}
 SCANNER = {"enabled": True, "trivyImage": "images.example.com/trivy:1", "passwordSecret": {"name": "scanner"}}
+SHARED: Object = {"replicas": 3, "bootstrap": {"secret": {"name": "longshore"}}}
+RECORD = "configmap/longshore-paris-cluster"
+BALANCERS = Path("config/helm/values")
+# What each file there leaves to the user.
+BALANCER_SETTINGS = {
+    "alb": "ingress.hosts={example.com}",
+    "gateway": "httpRoute.hosts={example.com},httpRoute.parentRefs[0].name=public",
+    "gke": "ingress.hosts={example.com},ingress.tlsSecretName=tls",
+    "nlb": "publicUrl=https://example.com,tls.secretName=tls",
+    "traefik": "ingress.hosts={example.com},ingress.tlsSecretName=tls",
+}
 VALUE_SETS = [
     {},
     EVERYTHING,
@@ -48,7 +59,13 @@ INVALID = {
     "replicas=2,extraArgs={--config=node.toml}": "each pod's own file",
     "replicas=2,maintenance.enabled=true,maintenance.pod=2,maintenance.args={compact}": "names no pod",
     "region=Paris": "region",
-    "bootstrap.mode=auto": "mode",
+    "bootstrap.mode=create": "mode",
+    "bootstrap.secret=text": "secret",
+    "bootstrap.secret.name=longshore,clusterRecord.enabled=false": "without the cluster record",
+    "admin.passwordSecret.name=admin": "set bootstrap.secret.name",
+    "settings.policy.prefix=shop": "policy",
+    "replicas=3,scaleDownGuard.confirmedReplicas=1": "set it to 0",
+    "httpRoute.enabled=true": "httpRoute.parentRefs",
     "bootstrap.token=secret": "token",
     "bootstrap.peers={tokyo}": "peers",
     "bootstrap.initBefore=tomorrow": "initBefore",
@@ -94,8 +111,14 @@ def objects(values: Object, kind: str, chart: Path = CHART) -> list[Object]:
 
 
 def pod_files(values: Object) -> list[Object]:
-    [config_map] = objects(values, "ConfigMap")
+    [config_map] = [item for item in objects(values, "ConfigMap") if item["metadata"]["name"].endswith("-pods")]
     return [tomllib.loads(config_map["data"][f"longshore-paris-{number}.toml"]) for number in range(values["replicas"])]
+
+
+def behind(balancer: str, *flags: str) -> dict[str, Object]:
+    """The objects without a suffix in their name, by kind."""
+    text = render({}, f"--values={BALANCERS / balancer}.yaml", "--set", BALANCER_SETTINGS[balancer], *flags)
+    return {item["kind"]: item for item in yaml.safe_load_all(text) if item["metadata"]["name"] == "longshore-paris"}
 
 
 class Templates(unittest.TestCase):
@@ -146,13 +169,73 @@ class Templates(unittest.TestCase):
         contexts = [container["securityContext"] for container in spec["initContainers"]]
         self.assertEqual(contexts, [spec["containers"][0]["securityContext"], {"runAsUser": 7}])
 
-    def test_values_of_the_previous_chart_render_the_same_stateful_set_and_job(self) -> None:
-        maintenance = EVERYTHING | {"maintenance": {"enabled": True, "args": ["compact"]}}
-        new_keys = {"replicas", "initContainers", "scanner"}
-        for values in [values for values in VALUE_SETS if not values.keys() & new_keys] + [maintenance]:
-            for kind in ("StatefulSet", "Job"):
-                old, new = (objects(values, kind, chart) for chart in (previous_chart(), CHART))
-                self.assertEqual([item["spec"] for item in new], [item["spec"] for item in old])
+    def test_values_of_earlier_charts_gain_only_the_cluster_record(self) -> None:
+        maintenance = {"maintenance": {"enabled": True, "args": ["compact"]}}
+        join = {"bootstrap": {"mode": "join", "peers": ["tokyo:7000"]}}
+        for commit, cases in {"36cb10a3": [{}, EVERYTHING, join], "8b98c12d": [THREE_PODS, {"replicas": 3}]}.items():
+            for values in cases:
+                [old] = objects(values, "StatefulSet", previous_chart(commit))
+                [new] = objects(values | {"clusterRecord": {"enabled": False}}, "StatefulSet")
+                self.assertEqual(new["spec"], old["spec"])
+                # A changed Job would run its command again.
+                [old] = objects(values | maintenance, "Job", previous_chart(commit))
+                [new] = objects(values | maintenance, "Job")
+                self.assertEqual(new["spec"], old["spec"])
+
+    def test_shared_secret_lets_any_pod_create_the_cluster_unless_there_are_peers(self) -> None:
+        for bootstrap, modes in [
+            ({}, ["init"] * 3),
+            ({"peers": ["longshore-paris-peer:7000"]}, ["init"] * 3),
+            ({"peers": ["tokyo:7000"]}, ["join"] * 3),
+            ({"mode": "manual"}, ["manual", "join", "join"]),
+        ]:
+            files = pod_files(SHARED | {"bootstrap": SHARED["bootstrap"] | bootstrap})
+            self.assertEqual([file["bootstrap"]["mode"] for file in files], modes)
+
+    def test_new_replicas_restart_no_pod_but_new_peers_do(self) -> None:
+        peers = {"bootstrap": SHARED["bootstrap"] | {"mode": "init", "peers": ["tokyo:7000"]}}
+        changes = [{"replicas": 1}, {}, peers]
+        one, three, other = (objects(SHARED | change, "StatefulSet")[0]["spec"]["template"] for change in changes)
+        self.assertEqual(one, three)
+        self.assertNotEqual(three, other)
+
+    def test_settings_reach_the_node_as_json_or_as_text(self) -> None:
+        def rendered(settings: Object | str) -> str:
+            text = render({"settings": settings}, "--show-only=templates/settings.yaml")
+            return yaml.safe_load(text)["data"]["longshore-settings"]
+
+        settings = {"policy": [{"prefix": "", "quota": {"tags": 10**7}}], "webhook": []}
+        self.assertEqual(json.loads(rendered(settings), parse_float=str), settings)
+        text = Path("config/settings.example.toml").read_text()
+        self.assertEqual(rendered(text), text)
+
+    def test_every_variable_is_a_key_of_the_node(self) -> None:
+        known = {"LONGSHORE_ENDPOINTS", "LONGSHORE_HOME", "LONGSHORE_CONFIG", "STATEFULSET_POD"}
+        for section in Path("config/node.example.toml").read_text().split("\n[")[1:]:
+            keys = re.findall(r"^#?(\w+) = ", section, re.MULTILINE)
+            known |= {f"LONGSHORE_{section.split(']')[0]}_{key}".upper() for key in keys}
+        values = SHARED | {"settings": {"webhook": []}, "settingsPrune": True}
+        for spec in (pod_spec(values), behind("gke")["StatefulSet"]["spec"]["template"]["spec"]):
+            self.assertEqual({entry["name"] for entry in spec["containers"][0]["env"]} - known, set())
+
+    def test_every_load_balancer_gets_an_https_url_and_time_to_drain(self) -> None:
+        for file in BALANCERS.glob("*.yaml"):
+            spec = behind(file.stem)["StatefulSet"]["spec"]["template"]["spec"]
+            variables = {entry["name"]: entry["value"] for entry in spec["containers"][0]["env"]}
+            self.assertEqual(variables["LONGSHORE_HTTP_PUBLIC_URL"], "https://example.com")
+            lame_duck = int(variables["LONGSHORE_SHUTDOWN_LAME_DUCK"].removesuffix("s"))
+            self.assertGreaterEqual(spec["terminationGracePeriodSeconds"], lame_duck + 65)
+
+    def test_gke_checks_readiness_on_the_registry_port(self) -> None:
+        found = behind("gke", "--set=containerPorts.registry=8443,tls.secretName=tls")
+        check = found["BackendConfig"]["spec"]["healthCheck"]
+        self.assertEqual([check[key] for key in ("type", "port", "requestPath")], ["HTTPS", 8443, "/readyz"])
+        link = found["Service"]["metadata"]["annotations"]["cloud.google.com/backend-config"]
+        self.assertEqual(json.loads(link), {"default": "longshore-paris"})
+
+    def test_route_has_no_request_timeout(self) -> None:
+        [rule] = behind("gateway")["HTTPRoute"]["spec"]["rules"]
+        self.assertEqual(rule["timeouts"], {"request": "0s"})
 
     def test_only_the_first_pod_may_create_a_cluster_and_it_asks_its_siblings(self) -> None:
         first, *others = [file["bootstrap"] for file in pod_files(THREE_PODS)]
@@ -231,7 +314,7 @@ class ApiServer(NamespaceTest):
     def test_every_value_set_upgrades_to_the_next(self) -> None:
         for release, helm in zip(("paris", "virginia"), HELMS, strict=True):
             for values in VALUE_SETS:
-                if "existingClaim" not in values.get("persistence", {}):
+                if "existingClaim" not in values.get("persistence", {}) and "scaleDownGuard" not in values:
                     self.assertIn("STATUS: deployed", self.deploy(release, values, "--reset-values", helm=helm))
 
     def test_new_volume_size_prints_the_command_that_applies_it(self) -> None:
@@ -272,13 +355,76 @@ class ApiServer(NamespaceTest):
         [service] = self.get("services", "--selector", selector)["items"]
         self.assertEqual([port["name"] for port in service["spec"]["ports"]], [monitor["endpoints"][0]["port"]])
 
-    def test_replicas_are_lowered_only_after_the_members_have_left(self) -> None:
+    def record(self, members: str) -> None:
+        self.kubectl("patch", RECORD, "--patch", json.dumps({"data": {"cluster": "1", "members": members}}))
+
+    def apply(self, values: Object, *flags: str) -> str:
+        return self.kubectl("apply", "--filename=-", *flags, stdin=render(values, "--namespace", self.namespace))
+
+    def test_ready_pod_is_kept_without_a_record(self) -> None:
         self.deploy("paris", {"replicas": 3})
         self.report_status("paris", is_ready=True, number=2)
-        with self.assertRaisesRegex(CommandFailed, "longshore-paris-2, which still serves"):
+        with self.assertRaisesRegex(CommandFailed, "longshore-paris-2, which is still a member"):
             self.deploy("paris", {"replicas": 1})
-        self.report_status("paris", is_ready=False, number=2)
-        self.assertIn("STATUS: deployed", self.deploy("paris", {"replicas": 1}))
+
+    def test_unready_or_stopped_member_is_kept_until_it_has_left(self) -> None:
+        for is_stopped in (False, True):
+            self.deploy("paris", SHARED | {"pods": {"2": {"member": "spare"}}, "maintenance": {"enabled": is_stopped}})
+            self.record("paris,spare")
+            with self.assertRaisesRegex(CommandFailed, "leave paris --member spare"):
+                self.deploy("paris", SHARED | {"replicas": 1})
+        self.record("paris")
+        self.assertIn("STATUS: deployed", self.deploy("paris", SHARED | {"replicas": 1}))
+
+    def test_guard_refuses_fewer_replicas_from_kubectl_until_they_are_confirmed(self) -> None:
+        def is_scaling_refused() -> bool:
+            try:
+                self.kubectl("scale", "statefulset/longshore-paris", "--replicas=1", "--dry-run=server")
+            except CommandFailed as error:
+                return "can lose the quorum" in str(error)
+            return False
+
+        values = SHARED | {"scaleDownGuard": {"enabled": True}}
+        self.apply(values)
+        until("the policy is active", is_scaling_refused)
+        with self.assertRaisesRegex(CommandFailed, "can lose the quorum"):
+            self.apply(values | {"replicas": 1})
+        self.assertEqual(self.get("statefulset/longshore-paris")["spec"]["replicas"], 3)
+        self.assertEqual(len(self.get("configmap/longshore-paris-pods")["data"]), 3)
+        self.apply(values | {"maintenance": {"enabled": True}})
+        self.apply(values | {"replicas": 4})
+        self.apply(values | {"replicas": 1, "scaleDownGuard": {"enabled": True, "confirmedReplicas": 1}})
+
+    def test_record_survives_reinstalling_upgrading_and_applying(self) -> None:
+        self.deploy("paris", SHARED)
+        self.record("paris")
+        for helm in HELMS:
+            run(helm, "uninstall", "paris", "--namespace", self.namespace)
+            self.assertIn("had a cluster before", self.deploy("paris", SHARED, helm=helm))
+            self.deploy("paris", SHARED, helm=helm)
+        self.apply(SHARED)
+        self.apply(SHARED, "--server-side", "--force-conflicts")
+        self.assertEqual(self.get(RECORD)["data"]["cluster"], "1")
+
+    def test_pods_may_change_only_their_record(self) -> None:
+        self.deploy("paris", SHARED)
+        pod = f"--as=system:serviceaccount:{self.namespace}:longshore-paris"
+        patch = ["patch", pod, "--patch", '{"data": {"a": "b"}}']
+        until("the Role applies", lambda: self.kubectl(*patch, RECORD))
+        self.kubectl("get", pod, f"--raw=/apis/apps/v1/namespaces/{self.namespace}/statefulsets/longshore-paris/scale")
+        with self.assertRaisesRegex(CommandFailed, "forbidden"):
+            self.kubectl(*patch, "configmap/longshore-paris-pods")
+
+    def test_earlier_release_with_reused_values_gets_the_secret_before_it_grows(self) -> None:
+        for release, helm in zip(("paris", "tokyo"), HELMS, strict=True):
+            self.deploy(release, {}, chart=previous_chart("8b98c12d"), helm=helm)
+            self.deploy(release, {}, "--reuse-values", helm=helm)
+            self.report_status(release, is_ready=True)
+            self.kubectl("wait", "--for=jsonpath={.status.readyReplicas}=1", f"statefulset/longshore-{release}")
+            with self.assertRaisesRegex(CommandFailed, "upgrade with replicas=1 first"):
+                self.deploy(release, SHARED, "--reuse-values", helm=helm)
+            for replicas in (1, 3):
+                self.deploy(release, SHARED | {"replicas": replicas}, "--reuse-values", helm=helm)
 
     def test_siblings_refuse_a_backup_claim_that_only_one_machine_can_mount(self) -> None:
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}

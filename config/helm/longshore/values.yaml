@@ -8,7 +8,7 @@ replicas: 1
 location: ""
 # "auto" derives the timeouts from measured round trips. "lan" and "wan" fix them. Use the same in every region.
 raftProfile: auto
-# The URL at which clients reach this region. Default: the first host of the Ingress, or else the client Service.
+# The URL at which clients reach this region. Default: the first host of the Ingress or HTTPRoute, or else the client Service.
 publicUrl: ""
 # The host:port at which other nodes reach pod 0. Default: its peer Service, inside this Kubernetes cluster.
 peerAddress: ""
@@ -29,20 +29,48 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# How pod 0 gets into a cluster. The other pods always join. A node that is in a cluster ignores these values.
+# How a pod with an empty volume gets into a cluster.
 bootstrap:
-  # "manual" waits for cluster-cli, "init" creates the cluster (in one region only), and "join" joins it.
-  mode: manual
-  # The peer addresses of all regions. This region may be left out.
+  # A Secret with at least 32 random characters, the same in all regions. With it, the pods create or join the cluster, and
+  # replace lost volumes.
+  secret: {name: "", key: secret}
+  # Peer addresses in other regions. Those of this region are ignored.
   peers: []
-  # init: a UTC time at most 24 hours ahead, such as "2027-01-31T12:00:00Z". After it, the node never creates a cluster.
-  initBefore: ""
+  # "init" creates the cluster (in one region only), "join" joins it, and with "manual" pod 0 waits for cluster-cli.
+  # "auto" is "manual" without a secret, "join" with peers, and otherwise "init".
+  mode: auto
   # init: the regions that must store a push: local, majority, all or a number.
   durability: majority
-  # A pod that joins waits until this Secret exists. Default name: longshore-RELEASE-join.
-  tokenSecret: {name: "", key: token}
   # join: vote, but store no blobs.
   witness: false
+  # init without a secret: a UTC time at most 24 hours ahead, such as "2027-01-31T12:00:00Z". After it, no cluster is created.
+  initBefore: ""
+  # Without a secret, a pod that joins waits for a join token in this Secret. Default name: longshore-RELEASE-join.
+  tokenSecret: {name: "", key: token}
+
+# The first account, which is created once, with the cluster. It has all permissions and the role "operate".
+admin:
+  username: admin
+  # Default name: that of bootstrap.secret.
+  passwordSecret: {name: "", key: password}
+
+# A file for `cluster-cli apply -f`, as YAML or as TOML text. Set it in one region only: {policy: [{prefix: "", trash: 7d}]}
+settings: null
+# A Secret whose keys the settings can name as files, for example in a robot's secret_file.
+settingsSecret: {name: ""}
+# Delete what the settings do not declare, like `apply --prune`.
+settingsPrune: false
+
+# The ConfigMap longshore-RELEASE-cluster, in which the pods record their cluster and its members, and a Role for it.
+clusterRecord:
+  enabled: true
+
+# Has the API server refuse fewer replicas, for tools that skip the check of `helm upgrade`. Needs Kubernetes 1.30, and the
+# permission to create a ValidatingAdmissionPolicy.
+scaleDownGuard:
+  enabled: false
+  # Once the members have left, set this to the new value of replicas.
+  confirmedReplicas: 0
 
 tls:
   # A Secret of type kubernetes.io/tls. A renewed certificate needs no restart.
@@ -117,7 +145,7 @@ scanner:
   nodeSelector: {}
   tolerations: []
 
-# Any other configuration key, by section: {log: {format: json}, http: {trusted_proxies: [10.0.0.0/8]}}
+# Any other configuration key, by section: {log: {format: json}, http: {trusted_proxies: [10.42.0.0/24]}}
 config: {}
 # Keys that name a file, with the Secret that holds it: {storage: {bucket_ca_file: {name: minio-ca, key: ca.crt}}}
 configSecrets: {}
@@ -135,6 +163,7 @@ peerService:
   port: 7000
   annotations: {}
 
+# config/helm/values has the timeouts and health checks for common load balancers.
 ingress:
   enabled: false
   className: ""
@@ -142,6 +171,22 @@ ingress:
   # This region's own name first.
   hosts: []
   tlsSecretName: ""
+  # The controller serves HTTPS with a certificate that is in no Secret, such as one that the cloud manages.
+  controllerCertificate: false
+
+# The spec of a BackendConfig for GKE's Ingress. The chart adds the health check, and links the client Service to it.
+backendConfig: {}
+
+# A route of the Gateway API.
+httpRoute:
+  enabled: false
+  # An HTTPS listener: [{name: public, namespace: gateways, sectionName: https}]
+  parentRefs: []
+  # This region's own name first.
+  hosts: []
+  annotations: {}
+  # The limit for a whole request. "0s" is none, and "" keeps the Gateway's default.
+  timeout: 0s
 
 # The built-in GeoDNS server.
 dns:
@@ -198,6 +243,7 @@ resources:
 startupProbe: {periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 900}
 livenessProbe: {periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
 readinessProbe: {periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2}
+# At least 65 more than config.shutdown.lame_duck.
 terminationGracePeriodSeconds: 100
 
 podSecurityContext:

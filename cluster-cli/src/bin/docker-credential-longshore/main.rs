@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! commands, protocol    login, logout and status for users; get, store, erase and list for clients
+//! kubelet               the credential provider for Kubernetes
 //! renewal               exchanges the refresh token for a new credential
 //! regions               decides which addresses a login covers
 //! browser, registry     obtains the login code; calls the registry's single sign-on routes
@@ -16,6 +17,7 @@ mod clients;
 mod commands;
 mod failure;
 mod files;
+mod kubelet;
 mod protocol;
 mod regions;
 mod registry;
@@ -64,6 +66,8 @@ enum Command {
     Erase,
     /// For clients: print all addresses and their user names
     List,
+    /// For the kubelet: log a pod in with its service account token, as an image credential provider
+    Kubelet,
     /// Print the version
     Version,
     /// Print a shell completion script
@@ -110,6 +114,7 @@ async fn run(command: Command) -> Result<()> {
         Command::Store => protocol::store()?,
         Command::Erase => protocol::erase().await?,
         Command::List => protocol::list()?,
+        Command::Kubelet => kubelet::provide()?,
         Command::Version => print(format!("{PROGRAM} {}", version::summary())),
         Command::Completions { shell } => {
             let mut script = Vec::new();

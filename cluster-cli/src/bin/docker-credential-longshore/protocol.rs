@@ -24,7 +24,7 @@ struct StoreRequest {
     secret: String,
 }
 
-fn read_input() -> Result<String> {
+pub(crate) fn read_input() -> Result<String> {
     domain::encoding::read_text(std::io::stdin(), INPUT_KIB_MAX).map_err(|error| {
         Failure::new(
             format!("cannot read standard input: {error}"),

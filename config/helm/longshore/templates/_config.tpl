@@ -1,6 +1,6 @@
 {{/* The configuration keys that name a file, each with its Secret, as YAML. */}}
 {{- define "longshore.secretFiles" -}}
-{{- $v := .Values }}{{ $files := dict -}}
+{{- $v := .Values }}{{ $files := include "longshore.bootstrapFiles" . | fromYaml -}}
 {{- range $key, $secret := dict
   "peer.seal_key_file" $v.sealKeySecret
   "storage.bucket_credentials" $v.bucket.credentialsSecret
@@ -8,10 +8,6 @@
   "backup.key_file" $v.backup.keySecret
 -}}
   {{- if $secret.name }}{{ $_ := set $files $key $secret }}{{ end -}}
-{{- end -}}
-{{- if or (eq $v.bootstrap.mode "join") (gt (include "longshore.replicas" . | int) 1) -}}
-  {{- /* Optional: the first region issues tokens only after this node has answered it. */ -}}
-  {{- $_ := set $files "bootstrap.token_file" (dict "name" (include "longshore.tokenSecret" .) "key" $v.bootstrap.tokenSecret.key "optional" true) -}}
 {{- end -}}
 {{- range $section, $secrets := $v.configSecrets }}{{ range $name, $secret := $secrets -}}
   {{- include "longshore.addKey" (list $files (print $section "." $name) $secret) -}}
@@ -43,10 +39,12 @@ The pods of a StatefulSet share their variables, so several pods read the keys t
 */}}
 {{- define "longshore.environment" -}}
 {{- $root := first . }}{{ $isJob := last . }}{{ $v := $root.Values -}}
-{{- $replicas := include "longshore.replicas" $root | int }}{{ $hasPodFiles := and (gt $replicas 1) (not $isJob) -}}
+{{- $replicas := include "longshore.replicas" $root | int }}{{ $hasPodFiles := and (include "longshore.hasPodFiles" $root) (not $isJob) -}}
+{{- $mode := include "longshore.mode" $root -}}
 {{- /* For the StatefulSet, the last pod: it has the keys that pod 0 may lack, so `config` cannot override those either. */ -}}
 {{- $number := $isJob | ternary $v.maintenance.pod (sub $replicas 1) | int -}}
 {{- $podKeys := include "longshore.podKeys" (list $root $number) | fromJson -}}
+{{- if and $isJob (include "longshore.sharedSecret" $root) }}{{ $podKeys = pick $podKeys "peer.address" }}{{ end -}}
 {{- $listen := printf (contains ":" $v.listenAddress | ternary "[%s]:" "%s:") $v.listenAddress -}}
 {{- $keys := dict
   "http.listen" (print $listen $v.containerPorts.registry)
@@ -68,12 +66,14 @@ The pods of a StatefulSet share their variables, so several pods read the keys t
   "dns.addresses" $v.dns.addresses
   "bootstrap.witness" $v.bootstrap.witness
 -}}
-{{- if or (ne $v.bootstrap.mode "manual") (gt $replicas 1) -}}
+{{- if or (ne $mode "manual") (include "longshore.hasPodFiles" $root) -}}
   {{- $_ := set $keys "bootstrap.region" (include "longshore.region" $root) -}}
 {{- end -}}
-{{- if eq $v.bootstrap.mode "init" -}}
-  {{- $_ := merge $keys (dict "bootstrap.init_before" $v.bootstrap.initBefore "bootstrap.durability" $v.bootstrap.durability) -}}
+{{- if eq $mode "init" -}}
+  {{- $_ := set $keys "bootstrap.durability" $v.bootstrap.durability -}}
+  {{- if not (include "longshore.sharedSecret" $root) }}{{ $_ := set $keys "bootstrap.init_before" $v.bootstrap.initBefore }}{{ end -}}
 {{- end -}}
+{{- if not $isJob }}{{ $_ := merge $optional (include "longshore.bootstrapKeys" $root | fromYaml) }}{{ end -}}
 {{- if $v.tls.secretName -}}
   {{- $_ := merge $keys (dict "http.certificate" "/etc/longshore/tls/tls.crt" "http.key" "/etc/longshore/tls/tls.key") -}}
 {{- end -}}

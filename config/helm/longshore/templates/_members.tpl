@@ -46,13 +46,19 @@
 {{- define "longshore.podKeys" -}}
 {{- $root := first . }}{{ $number := last . -}}
 {{- $members := include "longshore.members" $root | fromJsonArray }}{{ $member := index $members $number -}}
-{{- /* Only pod 0 may create a cluster. */ -}}
-{{- $mode := eq $number 0 | ternary $root.Values.bootstrap.mode "join" -}}
+{{- $mode := include "longshore.mode" $root }}{{ $shared := include "longshore.sharedSecret" $root -}}
+{{- /*
+After a failed installation, Kubernetes updates only the highest pod until it is ready. So any pod may create the cluster
+if the cluster record selects one of them. With join tokens, only pod 0 may.
+*/ -}}
+{{- if and (gt $number 0) (not (and $shared (eq $mode "init"))) }}{{ $mode = "join" }}{{ end -}}
 {{- $keys := dict "peer.address" $member.peerAddress "bootstrap.mode" $mode -}}
 {{- if ne $mode "manual" -}}
   {{- $siblings := list -}}
   {{- range $members }}{{ if ne .pod $member.pod }}{{ $siblings = append $siblings .serviceAddress }}{{ end }}{{ end -}}
-  {{- $_ := set $keys "bootstrap.peers" (concat $siblings (include "longshore.otherPeers" $root | splitList "," | compact)) -}}
+  {{- $peers := include "longshore.otherPeers" $root | splitList "," | compact -}}
+  {{- if $shared }}{{ $_ := set $keys "bootstrap.siblings" $siblings }}{{ else }}{{ $peers = concat $siblings $peers }}{{ end -}}
+  {{- $_ := set $keys "bootstrap.peers" $peers -}}
   {{- if ne $member.name (include "longshore.region" $root) }}{{ $_ := set $keys "bootstrap.member" $member.name }}{{ end -}}
   {{- if $member.zone }}{{ $_ := set $keys "bootstrap.zone" $member.zone }}{{ end -}}
 {{- end -}}
@@ -70,6 +76,13 @@
   {{- $_ := set $files (print $member.pod ".toml") $text -}}
 {{- end -}}
 {{- toYaml $files -}}
+{{- end }}
+
+{{/* Changes when a running pod needs its new file. With a shared secret, it covers all possible pods instead of `replicas`. */}}
+{{- define "longshore.podFilesChecksum" -}}
+{{- $values := deepCopy .Values.AsMap -}}
+{{- if include "longshore.sharedSecret" . }}{{ $_ := set $values "replicas" 5 }}{{ end -}}
+{{- include "longshore.podFiles" (dict "Values" $values "Release" .Release) | sha256sum -}}
 {{- end }}
 
 {{/* The number of pods before this upgrade. 0 at the first installation, in maintenance, and with `helm template`. */}}

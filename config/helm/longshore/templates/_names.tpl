@@ -37,7 +37,9 @@ http{{ if or .Values.tls.secretName .Values.tls.clusterCertificate }}s{{ end }}
 {{- if .Values.publicUrl -}}
   {{ .Values.publicUrl }}
 {{- else if .Values.ingress.enabled -}}
-  http{{ if .Values.ingress.tlsSecretName }}s{{ end }}://{{ first .Values.ingress.hosts }}
+  http{{ if or .Values.ingress.tlsSecretName .Values.ingress.controllerCertificate }}s{{ end }}://{{ first .Values.ingress.hosts }}
+{{- else if (.Values.httpRoute).enabled -}}
+  https://{{ .Values.httpRoute.hosts | default list | first }}
 {{- else -}}
   {{ include "longshore.scheme" . }}://{{ include "longshore.fullname" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ .Values.service.port }}
 {{- end -}}
@@ -54,6 +56,15 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | replace "+" "_" | trunc 63 | trimAll "-_." | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "longshore-%s" .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." }}
+{{- end }}
+
+{{/* SETTINGS for the objects that depend on `replicas`. Argo CD must not prune them if the guard refuses its sync. */}}
+{{- define "longshore.guarded" -}}
+{{- if (.Values.scaleDownGuard).enabled -}}
+annotations:
+  argocd.argoproj.io/sync-options: PruneLast=true
+  longshore/confirmed-replicas: {{ int .Values.scaleDownGuard.confirmedReplicas | quote }}
+{{- end -}}
 {{- end }}
 
 {{/* Takes (list ROOT SUFFIX SETTINGS), where SETTINGS may have labels and annotations. */}}

@@ -2,7 +2,8 @@
 {{- define "longshore.pod" -}}
 {{- $root := first . }}{{ $isJob := last . }}{{ $v := $root.Values -}}
 {{- $secrets := include "longshore.secretFiles" $root | fromYaml -}}
-{{- $hasSiblings := and (gt (include "longshore.replicas" $root | int) 1) (not $isJob) -}}
+{{- $hasPodFiles := and (include "longshore.hasPodFiles" $root) (not $isJob) -}}
+{{- $hasRecord := and (include "longshore.record" $root) (not $isJob) }}{{ $hasSettings := and $v.settings (not $isJob) -}}
 serviceAccountName: {{ include "longshore.serviceAccount" $root | quote }}
 automountServiceAccountToken: false
 {{- /* Services would otherwise add variables such as LONGSHORE_PEER_PORT to the node's configuration. */}}
@@ -15,7 +16,7 @@ securityContext: {{- toYaml $v.podSecurityContext | nindent 2 }}
 {{ toYaml (dict $field $value) }}
 {{- end }}
 {{- end }}
-{{- if and $hasSiblings (not $v.topologySpreadConstraints) }}
+{{- if and $hasPodFiles (not $v.topologySpreadConstraints) }}
 {{- /* DoNotSchedule would leave every pod pending on machines without a zone label. */}}
 topologySpreadConstraints:
   - maxSkew: 1
@@ -78,8 +79,14 @@ containers:
     volumeMounts:
       - {name: data, mountPath: /var/lib/longshore}
       - {name: tmp, mountPath: /tmp}
-      {{- if $hasSiblings }}
+      {{- if $hasPodFiles }}
       - {name: pod-files, mountPath: /etc/longshore/pods, readOnly: true}
+      {{- end }}
+      {{- if $hasRecord }}
+      - {name: kubernetes-credentials, mountPath: /etc/longshore/kubernetes, readOnly: true}
+      {{- end }}
+      {{- if $hasSettings }}
+      - {name: settings, mountPath: /etc/longshore/settings, readOnly: true}
       {{- end }}
       {{- if $v.backup.existingClaim }}
       - {name: backups, mountPath: /var/backups/longshore}
@@ -94,10 +101,28 @@ containers:
 volumes:
   - name: tmp
     emptyDir: {sizeLimit: 1Gi}
-  {{- if $hasSiblings }}
+  {{- if $hasPodFiles }}
   - name: pod-files
     configMap:
       name: {{ print (include "longshore.fullname" $root) "-pods" | quote }}
+  {{- end }}
+  {{- if $hasRecord }}
+  - name: kubernetes-credentials
+    projected:
+      defaultMode: 288 # 0440
+      sources:
+        - serviceAccountToken: {path: token, expirationSeconds: 3600}
+        - configMap: {name: kube-root-ca.crt, optional: true}
+  {{- end }}
+  {{- if $hasSettings }}
+  - name: settings
+    projected:
+      defaultMode: 288 # 0440
+      sources:
+        - configMap: {name: {{ print (include "longshore.fullname" $root) "-settings" | quote }}, optional: true}
+        {{- with ($v.settingsSecret).name }}
+        - secret: {name: {{ quote . }}, optional: true}
+        {{- end }}
   {{- end }}
   {{- if or $isJob $v.persistence.existingClaim }}
   - name: data

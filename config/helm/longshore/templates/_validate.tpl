@@ -1,19 +1,29 @@
 {{/* Rules that involve several values. values.schema.json checks each value alone. */}}
 {{- define "longshore.validate" -}}
 {{- $v := .Values }}{{ $hasSiblings := gt (include "longshore.replicas" . | int) 1 -}}
-{{- if and (or (ne $v.bootstrap.mode "manual") $hasSiblings) (not (regexMatch "^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$" (include "longshore.region" .))) -}}
+{{- $mode := include "longshore.mode" . }}{{ $shared := include "longshore.sharedSecret" . -}}
+{{- if and (or (ne $mode "manual") $hasSiblings $shared) (not (regexMatch "^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$" (include "longshore.region" .))) -}}
   {{- fail "the release's name is not a valid region name: set region to at most 32 lower-case letters, digits and inner dashes" -}}
 {{- end -}}
 {{- /* Siblings can confirm that there is no cluster yet, but they cannot provide one to join. */ -}}
-{{- $needsOtherRegion := or (eq $v.bootstrap.mode "join") (and (eq $v.bootstrap.mode "init") (not $hasSiblings)) -}}
+{{- $needsOtherRegion := or (eq $mode "join") (and (eq $mode "init") (not $hasSiblings) (not $shared)) -}}
 {{- if and $needsOtherRegion (not (include "longshore.otherPeers" .)) -}}
-  {{- fail "bootstrap.peers names no other region: list their peer addresses, or use bootstrap.mode=manual for a single region" -}}
+  {{- fail "bootstrap.peers names no other region: list their peer addresses, or set bootstrap.secret.name and bootstrap.mode=auto for a single region" -}}
 {{- end -}}
-{{- if and (eq $v.bootstrap.mode "init") (not $v.bootstrap.initBefore) -}}
+{{- if and (eq $mode "init") (not $shared) (not $v.bootstrap.initBefore) -}}
   {{- $time := dateInZone "2006-01-02T15:04:05Z" (now | dateModify "1h") "UTC" -}}
-  {{- fail (print "bootstrap.mode=init needs a deadline, so that a lost volume cannot create a second cluster later: add --set bootstrap.initBefore=" $time) -}}
+  {{- fail (print "bootstrap.mode=init needs a deadline, so that a lost volume cannot create a second cluster later: set bootstrap.secret.name instead, or add --set bootstrap.initBefore=" $time) -}}
 {{- end -}}
-{{- if and $v.bootstrap.witness (ne $v.bootstrap.mode "join") -}}
+{{- if and $shared (eq $mode "init") (not (include "longshore.record" .)) -}}
+  {{- fail "pods cannot tell a first installation from lost volumes without the cluster record: set clusterRecord.enabled=true, or bootstrap.mode=manual" -}}
+{{- end -}}
+{{- if not (has (int ($v.scaleDownGuard).confirmedReplicas) (list 0 (include "longshore.replicas" . | int))) -}}
+  {{- fail "scaleDownGuard.confirmedReplicas differs from replicas, and would permit a later mistake: set it to 0" -}}
+{{- end -}}
+{{- if and (($v.admin).passwordSecret).name (eq $v.bootstrap.mode "auto") (not $shared) -}}
+  {{- fail "admin.passwordSecret applies only to a cluster that the pods create: set bootstrap.secret.name" -}}
+{{- end -}}
+{{- if and $v.bootstrap.witness (ne $mode "join") -}}
   {{- fail "bootstrap.witness applies only to a region that joins: set bootstrap.mode=join" -}}
 {{- end -}}
 {{- if and $v.tls.secretName $v.tls.clusterCertificate -}}
@@ -25,8 +35,11 @@
 {{- if and $v.ingress.enabled (not $v.ingress.hosts) -}}
   {{- fail "ingress.hosts is empty: list the registry's host names" -}}
 {{- end -}}
-{{- if and $v.ingress.enabled (not $v.ingress.tlsSecretName) (not $v.tls.allowPlain) -}}
-  {{- fail "the Ingress would expose passwords over plain HTTP: set ingress.tlsSecretName, or tls.allowPlain=true if the controller has its own certificate" -}}
+{{- if and $v.ingress.enabled (not $v.ingress.tlsSecretName) (not $v.ingress.controllerCertificate) (not $v.tls.allowPlain) -}}
+  {{- fail "the Ingress would expose passwords over plain HTTP: set ingress.tlsSecretName, or ingress.controllerCertificate=true if the controller has its own certificate" -}}
+{{- end -}}
+{{- if and ($v.httpRoute).enabled (not (and $v.httpRoute.hosts $v.httpRoute.parentRefs)) -}}
+  {{- fail "the HTTPRoute is incomplete: set httpRoute.hosts, and name a Gateway's HTTPS listener in httpRoute.parentRefs" -}}
 {{- end -}}
 {{- if and (not $v.bucket.url) (or $v.bucket.endpoint $v.bucket.region $v.bucket.account $v.bucket.credentialsSecret.name) -}}
   {{- fail "the bucket values have no effect without bucket.url: set it, or remove them" -}}
@@ -47,6 +60,8 @@
   {{- fail "maintenance.pod names no pod: set it to a number below replicas" -}}
 {{- end -}}
 {{- if $hasSiblings }}{{ include "longshore.validateSiblings" . }}{{ end -}}
+{{- if include "longshore.hasPodFiles" . }}{{ include "longshore.validatePodFiles" . }}{{ end -}}
+{{- if $shared }}{{ include "longshore.validateGrowing" . }}{{ end -}}
 {{- include "longshore.validateShrinking" . -}}
 {{- end }}
 
@@ -64,6 +79,10 @@
     {{- fail "every pod mounts backup.existingClaim: use a ReadWriteMany claim, or backup.bucket" -}}
   {{- end -}}
 {{- end -}}
+{{- end }}
+
+{{- define "longshore.validatePodFiles" -}}
+{{- $v := .Values -}}
 {{- range $v.extraEnv -}}
   {{- if regexMatch "^LONGSHORE_(CONFIG|PEER_ADDRESS|BOOTSTRAP_(MODE|MEMBER|PEERS))$" (toString .name) -}}
     {{- fail (printf "%s in extraEnv would give every pod the same identity: remove it, and use config and pods" .name) -}}
@@ -88,15 +107,34 @@
 {{- end -}}
 {{- end }}
 
-{{/* A pod that is ready still belongs to the cluster. Deleting it could lose the quorum, or the only replica of a blob. */}}
+{{/*
+Deleting a member's pod could lose the quorum, or the only replica of a blob. A member that is leaving or cut off is not
+ready but still votes, so the cluster record decides. Readiness covers the nodes that write no record.
+*/}}
 {{- define "longshore.validateShrinking" -}}
-{{- $name := include "longshore.fullname" . -}}
-{{- range $number := untilStep (include "longshore.replicas" . | int) (include "longshore.installedReplicas" . | int) 1 -}}
+{{- $name := include "longshore.fullname" . }}{{ $region := include "longshore.region" . -}}
+{{- $recorded := get (include "longshore.recorded" . | fromJson) "members" | splitList "," -}}
+{{- /* The installed files have the names even in maintenance, or if `pods` changes too. */ -}}
+{{- $files := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-pods") | dig "data" dict -}}
+{{- range $number := untilStep (include "longshore.replicas" . | int) (len $files) 1 -}}
   {{- $pod := printf "%s-%d" $name $number -}}
+  {{- $member := get $files (print $pod ".toml") | regexFind `member = "[^"]+` | trimPrefix `member = "` | default $region -}}
+  {{- $isMember := has $member $recorded -}}
   {{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list -}}
-    {{- if and (eq .type "Ready") (eq .status "True") -}}
-      {{- fail (printf "lowering replicas would delete %s, which still serves: first run `cluster-cli leave %s --member MEMBER` for it, or keep replicas" $pod (include "longshore.region" $)) -}}
-    {{- end -}}
+    {{- if and (eq .type "Ready") (eq .status "True") }}{{ $isMember = true }}{{ end -}}
   {{- end -}}
+  {{- if $isMember -}}
+    {{- fail (printf "lowering replicas would delete %s, which is still a member: first run `cluster-cli leave %s --member %s`, or keep replicas" $pod $region $member) -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* Kubernetes updates the old pods only after the new ones are ready, and those need an old pod that has the secret. */}}
+{{- define "longshore.validateGrowing" -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "longshore.fullname" .) -}}
+{{- $replicas := dig "spec" "replicas" 0 $installed | int -}}
+{{- $hasSecret := dig "spec" "template" "spec" "volumes" list $installed | toJson | contains "bootstrap-secret-file" -}}
+{{- if and (dig "status" "readyReplicas" 0 $installed) (not $hasSecret) (gt (include "longshore.replicas" . | int) $replicas) -}}
+  {{- fail (printf "new pods cannot join before the running ones have bootstrap.secret: upgrade with replicas=%d first, and then raise it" $replicas) -}}
 {{- end -}}
 {{- end }}

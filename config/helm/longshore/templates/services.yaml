@@ -1,8 +1,16 @@
+{{- $client := deepCopy .Values.service -}}
+{{- if .Values.backendConfig -}}
+  {{- $_ := merge $client (dict "annotations" (dict
+    "cloud.google.com/neg" (dict "ingress" true | toJson)
+    "cloud.google.com/backend-config" (dict "default" (include "longshore.fullname" .) | toJson)
+    "cloud.google.com/app-protocols" (dict "registry" (include "longshore.scheme" . | upper) | toJson)
+  )) -}}
+{{- end -}}
 {{- /* Only clients depend on readiness. A node that joins, backfills or is cordoned must stay reachable for the rest. */ -}}
-{{ include "longshore.service" (dict "root" . "suffix" "" "settings" .Values.service "ports" (list (dict "name" "registry"))) }}
+{{ include "longshore.service" (dict "root" . "suffix" "" "settings" $client "ports" (list (dict "name" "registry"))) }}
 {{- range include "longshore.members" . | fromJsonArray }}
 ---
-{{ include "longshore.service" (dict "root" $ "suffix" .serviceSuffix "settings" .service "pod" .pod "ports" (list (dict "name" "peer")) "includeNotReady" true) }}
+{{ include "longshore.service" (dict "root" $ "suffix" .serviceSuffix "settings" (merge .service (include "longshore.guarded" $ | fromYaml)) "pod" .pod "ports" (list (dict "name" "peer")) "includeNotReady" true) }}
 {{- end }}
 ---
 {{- /* Metrics have no authentication, so they never share a Service that can be exposed. */}}

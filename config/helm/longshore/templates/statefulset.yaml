@@ -1,12 +1,12 @@
 {{- include "longshore.validate" . -}}
 {{- $replicas := include "longshore.replicas" . | int }}{{ $annotations := .Values.podAnnotations | default dict -}}
-{{- if gt $replicas 1 -}}
+{{- if include "longshore.hasPodFiles" . -}}
   {{- /* A node reads its file when it starts. */ -}}
-  {{- $annotations = merge (dict "checksum/pod-files" (include "longshore.podFiles" . | sha256sum)) $annotations -}}
+  {{- $annotations = merge (dict "checksum/pod-files" (include "longshore.podFilesChecksum" .)) $annotations -}}
 {{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
-{{ include "longshore.metadata" (list . "" dict) }}
+{{ include "longshore.metadata" (list . "" (include "longshore.guarded" . | fromYaml)) }}
 spec:
   replicas: {{ .Values.maintenance.enabled | ternary 0 $replicas }}
   serviceName: {{ include "longshore.fullname" . }}-metrics
