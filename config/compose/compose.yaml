@@ -31,6 +31,8 @@ x-environment: &environment
   LONGSHORE_PEER_LISTEN: 0.0.0.0:7000
   LONGSHORE_METRICS_LISTEN: 0.0.0.0:5100
   LONGSHORE_STORAGE_DATA: /var/lib/longshore
+  LONGSHORE_BOOTSTRAP_SECRET_FILE: /bootstrap/secret
+  LONGSHORE_BOOTSTRAP_PEERS: paris:7000,virginia:7000,tokyo:7000
   # There is no load balancer to wait for.
   LONGSHORE_SHUTDOWN_LAME_DUCK: 0s
   # For `docker compose exec REGION cluster-cli`.
@@ -55,8 +57,9 @@ services:
       LONGSHORE_REGION_LOCATION: "48.86,2.35"
       LONGSHORE_BOOTSTRAP_MODE: init
       LONGSHORE_BOOTSTRAP_REGION: paris
-      LONGSHORE_BOOTSTRAP_PEERS: virginia:7000,tokyo:7000
       LONGSHORE_BOOTSTRAP_INIT_FILE: /bootstrap/init
+      LONGSHORE_BOOTSTRAP_ADMIN_USER: dev
+      LONGSHORE_BOOTSTRAP_ADMIN_PASSWORD_FILE: /bootstrap/password
     ports: ["127.0.0.1:${PARIS_PORT:-5001}:5000"]
     volumes: ["paris:/var/lib/longshore", "bootstrap:/bootstrap"]
 
@@ -69,8 +72,6 @@ services:
       LONGSHORE_REGION_LOCATION: "38.95,-77.45"
       LONGSHORE_BOOTSTRAP_MODE: join
       LONGSHORE_BOOTSTRAP_REGION: virginia
-      LONGSHORE_BOOTSTRAP_PEERS: paris:7000,tokyo:7000
-      LONGSHORE_BOOTSTRAP_TOKEN_FILE: /bootstrap/virginia.token
     ports: ["127.0.0.1:${VIRGINIA_PORT:-5002}:5000"]
     volumes: ["virginia:/var/lib/longshore", "bootstrap:/bootstrap:ro"]
 
@@ -83,8 +84,6 @@ services:
       LONGSHORE_REGION_LOCATION: "35.68,139.69"
       LONGSHORE_BOOTSTRAP_MODE: join
       LONGSHORE_BOOTSTRAP_REGION: tokyo
-      LONGSHORE_BOOTSTRAP_PEERS: paris:7000,virginia:7000
-      LONGSHORE_BOOTSTRAP_TOKEN_FILE: /bootstrap/tokyo.token
     ports: ["127.0.0.1:${TOKYO_PORT:-5003}:5000"]
     volumes: ["tokyo:/var/lib/longshore", "bootstrap:/bootstrap:ro"]
 

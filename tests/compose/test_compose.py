@@ -1,26 +1,62 @@
 """The behaviour that docs/operating/compose.md describes."""
 
 import json
+import os
 import unittest
 from pathlib import Path
 from typing import Any
 
+import engine
+import images
 import yaml
-from images import pull, push
-from local_cluster import until
-from project import SERVICES, Project
-from sandbox import http_get
+from client import pull, push
+from engine import docker
+from local_cluster import output, until
+from sandbox import TOOLS, http_get
 
+os.environ["LONGSHORE_IMAGE"] = images.LONGSHORE
 REGIONS = {"paris", "virginia", "tokyo"}
 
 
+def compose(*arguments: str) -> str:
+    return output(TOOLS / "bin/docker-compose", "--file", "config/compose/compose.yaml", *arguments)
+
+
+SERVICES = json.loads(compose("--profile", "*", "config", "--format", "json"))["services"]
+
+
 def address(service: str) -> str:
-    return f"{service}:{SERVICES[service]['ports'][0]['target']}"
+    return f"127.0.0.1:{SERVICES[service]['ports'][0]['published']}"
+
+
+def up(service: str = "setup") -> None:
+    compose("up", "--detach", "--pull=never", "--no-build", service)
+    if service == "setup":
+        assert docker("wait", "longshore-setup-1") == "0\n", "setup failed"
+
+
+def down(*lost_volumes: str) -> None:
+    compose("down")
+    for volume in lost_volumes:
+        docker("volume", "rm", f"longshore_{volume}")
+
+
+def login() -> str:
+    return "dev:" + compose("run", "--rm", "-T", "password").strip()
+
+
+def cli(region: str, *arguments: str) -> str:
+    return compose("exec", "-T", region, "cluster-cli", *arguments)
+
+
+def wait_until_healthy() -> None:
+    urls = [f"http://{address(region)}/readyz?for=push" for region in REGIONS]
+    until("every region is ready", lambda: all(http_get(url)[0] == 200 for url in urls))
+    until("the cluster is healthy", lambda: cli("tokyo", "status", "--check"))
 
 
 def ask_prometheus(path: str) -> Any:
-    """Uses the URL of Grafana's data source."""
-    url = yaml.safe_load(Path("config/compose/grafana/datasource.yml").read_text())["datasources"][0]["url"]
+    url = f"http://{address('prometheus')}"
     until("Prometheus is ready", lambda: http_get(f"{url}/-/ready")[0] == 200)
     return json.loads(http_get(f"{url}/api/v1/{path}")[1])["data"]
 
@@ -43,82 +79,70 @@ class File(unittest.TestCase):
         dashboards = [f"{directory}/{file.name}" for file in mounts[directory].iterdir()]
         self.assertIn(SERVICES["grafana"]["environment"]["GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH"], dashboards)
 
+    def test_grafana_queries_the_prometheus_service(self) -> None:
+        [source] = yaml.safe_load(Path("config/compose/grafana/datasource.yml").read_text())["datasources"]
+        self.assertEqual(source["url"], f"http://prometheus:{SERVICES['prometheus']['ports'][0]['target']}")
+
 
 class Services(unittest.TestCase):
+    diagnostics = staticmethod(engine.container_logs)
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        engine.start()
+        engine.load(images.busybox(SERVICES["prepare"]["image"]))
+
     def setUp(self) -> None:
-        self.project = Project()
-        self.addCleanup(self.project.kill)
-        self.project.up()
-        self.login = "dev:" + self.project.start("password").wait().strip()
+        self.addCleanup(compose, "down", "--volumes", "--timeout=0")
+        up()
+        self.login = login()
+        self.manifest = push(address("paris"), self.login)
 
-    def cli(self, region: str, *arguments: str) -> str:
-        return self.project.containers[region].cli(*arguments)
+    def assert_paris_may_not_initialize(self) -> None:
+        until("paris listens", lambda: http_get(f"http://{address('paris')}/healthz"))
+        self.assertNotIn("init", compose("run", "--rm", "-T", "--entrypoint=ls", "password", "/bootstrap").split())
+        self.assertEqual(http_get(f"http://{address('paris')}/readyz")[0], 503)
 
-    def wait_until_healthy(self) -> None:
-        until("the cluster is healthy", lambda: self.cli("tokyo", "status", "--check"))
-
-    def recreate_without(self, *volumes: str) -> None:
-        self.wait_until_healthy()
-        self.project.down()
-        for volume in volumes:
-            del self.project.volumes[volume]
-
-    def assert_paris_refuses_to_initialize(self) -> None:
-        paris = self.project.containers["paris"]
-        until("paris decides", lambda: "bootstrap_blocked" in paris.log())
-        self.assertFalse((self.project.volumes["bootstrap"] / "init").exists())
-        self.assertEqual(http_get("http://paris:5100/readyz")[0], 503)
-
-    def test_push_right_after_up_is_pulled_from_every_region(self) -> None:
-        manifest = push(address("paris"), self.login)
-        self.assertEqual({pull(address(region), self.login) for region in REGIONS}, {manifest})
-
-    def test_anonymous_client_is_refused(self) -> None:
+    def test_up_gives_one_private_registry_in_three_regions(self) -> None:
+        self.assertEqual({pull(address(region), self.login) for region in REGIONS}, {self.manifest})
         self.assertEqual(http_get(f"http://{address('tokyo')}/v2/")[0], 401)
+        self.assertRegex(cli("paris", "role", "list"), r"dev\b.*\boperate")
+        wait_until_healthy()
+        self.assertIn("tokyo", cli("paris", "doctor"))
 
-    def test_dev_has_the_role_operate(self) -> None:
-        self.assertRegex(self.cli("paris", "role", "list"), r"dev\b.*\boperate")
-
-    def test_doctor_finds_no_problem(self) -> None:
-        self.wait_until_healthy()
-        self.assertIn("tokyo", self.cli("paris", "doctor"))
-
-    def test_prometheus_scrapes_every_region(self) -> None:
+    def test_prometheus_scrapes_every_region_and_loads_the_alerts(self) -> None:
         def scraped() -> set[str]:
             return {series["metric"]["region"] for series in ask_prometheus("query?query=up==1")["result"]}
 
+        engine.load(images.prometheus(SERVICES["prometheus"]["image"]))
+        up("prometheus")
         until("all regions are scraped", lambda: scraped() == REGIONS)
-
-    def test_prometheus_loads_the_alerts(self) -> None:
         groups = yaml.safe_load(Path("config/monitoring/alerts.yml").read_text())["groups"]
         loaded = ask_prometheus("rules")["groups"]
         self.assertEqual({group["name"] for group in loaded}, {group["name"] for group in groups})
 
-    def test_images_and_password_survive_down_and_up(self) -> None:
-        manifest = push(address("paris"), self.login)
-        self.project.down()
-        self.project.up()
-        self.wait_until_healthy()
-        self.assertEqual(pull(address("tokyo"), self.login), manifest)
-
     def test_lost_bootstrap_volume_sets_a_new_password_in_the_same_cluster(self) -> None:
-        manifest = push(address("paris"), self.login)
-        self.recreate_without("bootstrap")
-        self.project.up()
-        self.assertEqual(pull(address("tokyo"), "dev:" + self.project.start("password").wait().strip()), manifest)
+        down("bootstrap")
+        up()
+        wait_until_healthy()
+        self.assertNotEqual(login(), self.login)
+        self.assertEqual(pull(address("tokyo"), login()), self.manifest)
 
-    def test_wiped_first_region_waits_to_be_replaced(self) -> None:
-        manifest = push(address("paris"), self.login)
-        self.recreate_without("paris")
-        self.project.up()
-        self.assert_paris_refuses_to_initialize()
-        until("a leader is elected", lambda: http_get("http://tokyo:5100/readyz?for=push")[0] == 200)
-        token = self.cli("tokyo", "token", "create", "--join", "--region", "paris").strip()
-        self.cli("paris", "join", "tokyo:7000", "--region", "paris", "--replace", "1", "--token", token)
-        self.assertEqual(pull(address("paris"), self.login), manifest)
+    def test_region_with_a_lost_volume_replaces_itself(self) -> None:
+        wait_until_healthy()
+        down("paris")
+        up()
+        wait_until_healthy()
+        self.assertEqual(login(), self.login)
+        self.assertEqual(pull(address("paris"), self.login), self.manifest)
+
+    def test_loss_of_all_data_creates_no_empty_registry(self) -> None:
+        down(*REGIONS)
+        up()
+        until("paris decides", lambda: "bootstrap_blocked" in compose("logs", "paris"))
+        self.assert_paris_may_not_initialize()
 
     def test_data_of_another_region_prevents_a_second_cluster(self) -> None:
-        self.recreate_without("paris", "bootstrap")
-        self.project.start("prepare").wait()
-        self.project.start("paris")
-        self.assert_paris_refuses_to_initialize()
+        down("paris", "bootstrap")
+        up("paris")
+        self.assert_paris_may_not_initialize()

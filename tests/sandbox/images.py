@@ -1,35 +1,94 @@
-"""Pushes and pulls a random image with skopeo."""
+"""Assembles images from local programs, in the format of `docker save`. Layers are not compressed, to save CPU time."""
 
-import gzip
 import hashlib
 import json
-import os
+import re
+import shutil
+import tarfile
+import tomllib
+from pathlib import Path
+from typing import Any
 
-from local_cluster import run
-from sandbox import new_directory
+from local_cluster import output, run
+from sandbox import PROGRAMS, RUNTIME, WORK, new_directory
 
-COPY = ["skopeo", "--insecure-policy", "copy", "--preserve-digests", "--retry-times=3"]
+VERSION = tomllib.loads(Path("Cargo.toml").read_text())["workspace"]["package"]["version"]
+LONGSHORE = f"images.example.com/longshore:{VERSION}"
+ARCHITECTURE = output("dpkg", "--print-architecture").strip()
 
 
-def push(registry: str, credentials: str) -> str:
-    """Returns the manifest."""
+def copy(source: str | Path, root: Path, path: str) -> None:
+    run("install", "-D", source, f"{root}{path}")
+
+
+def add_libraries(root: Path, program: Path) -> None:
+    for library in re.findall(r"(/\S+) \(0x", run("ldd", program, code=None).stdout):
+        copy(library, root, library)
+
+
+def save(name: str, config: Path, layer: Path) -> Path:
     directory = new_directory()
-
-    def add_blob(kind: str, data: bytes) -> dict[str, object]:
-        digest = hashlib.sha256(data).hexdigest()
-        (directory / digest).write_bytes(data)
-        return {"mediaType": f"application/vnd.oci.image.{kind}", "digest": f"sha256:{digest}", "size": len(data)}
-
-    config = add_blob("config.v1+json", b'{"os": "linux", "architecture": "amd64"}')
-    layer = add_blob("layer.v1.tar+gzip", gzip.compress(os.urandom(1 << 20)))
-    manifest = json.dumps({"schemaVersion": 2, "config": config, "layers": [layer]})
-    (directory / "manifest.json").write_text(manifest)
-    run(*COPY, "--dest-tls-verify=false", "--dest-creds", credentials, f"dir:{directory}", f"docker://{registry}/app:1")
-    return manifest
+    manifest = directory / "manifest.json"
+    manifest.write_text(json.dumps([{"Config": config.name, "RepoTags": [name], "Layers": [layer.name]}]))
+    with tarfile.open(directory / "image.tar", "w", copybufsize=1 << 20) as archive:
+        for file in (manifest, config, layer):
+            archive.add(file, file.name)
+    return directory / "image.tar"
 
 
-def pull(registry: str, credentials: str) -> str:
-    """Returns the manifest, after skopeo has verified every blob."""
-    directory = new_directory()
-    run(*COPY, "--src-tls-verify=false", "--src-creds", credentials, f"docker://{registry}/app:1", f"dir:{directory}")
-    return (directory / "manifest.json").read_text()
+def assemble(name: str, root: Path, settings: dict[str, Any]) -> Path:
+    """Consumes `root`. The layer lists its directories, which Docker would otherwise create with mode 600."""
+    layer = root / "layer.tar"
+    names = [path.name for path in root.iterdir()]
+    run("tar", "--create", "--numeric-owner", "--blocking-factor=512", "--file", layer, "--directory", root, *names)
+    with layer.open("rb") as file:
+        rootfs = {"type": "layers", "diff_ids": [f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"]}
+    config = root / "config.json"
+    config.write_text(json.dumps({"os": "linux", "architecture": ARCHITECTURE, "config": settings, "rootfs": rootfs}))
+    archive = save(name, config, layer)
+    shutil.rmtree(root)
+    return archive
+
+
+def longshore_from(programs: Path, name: str) -> Path:
+    """Has the files and settings of a release's image, and the libraries that a debug build needs."""
+    root = new_directory()
+    run("config/container/make-root", programs, "/dev/null", root)
+    shutil.chown(root / "var/lib/longshore", 65532, 65532)
+    add_libraries(root, programs / "longshore-node")
+    config = output(
+        *("env", "SOURCE_DATE_EPOCH=0", "SOURCE_COMMIT=unknown", "jq", "-nf", "config/container/image-config.jq"),
+        *("--arg", "architecture", ARCHITECTURE, "--arg", "version", VERSION, "--arg", "diff_id", ""),
+    )
+    return assemble(name, root, json.loads(config)["config"])
+
+
+def longshore() -> Path:
+    """The image in $LONGSHORE_TEST_IMAGE, or else one with the programs under test."""
+    layout = WORK / "image"
+    if not layout.exists():
+        return longshore_from(PROGRAMS, LONGSHORE)
+
+    def blob(descriptor: dict[str, str]) -> Path:
+        return layout / "blobs" / descriptor["digest"].replace(":", "/")
+
+    [descriptor] = json.loads((layout / "index.json").read_text())["manifests"]
+    manifest = json.loads(blob(descriptor).read_text())
+    [layer] = manifest["layers"]
+    return save(LONGSHORE, blob(manifest["config"]), blob(layer))
+
+
+def busybox(name: str, *command: str) -> Path:
+    root = new_directory()
+    copy(RUNTIME / "bin/busybox", root, "/bin/busybox")
+    for applet in set(output(RUNTIME / "bin/busybox", "--list").split()) - {"busybox"}:
+        (root / "bin" / applet).symlink_to("busybox")
+    return assemble(name, root, {"Cmd": command, "Env": ["PATH=/bin"]})
+
+
+def prometheus(name: str) -> Path:
+    root = new_directory()
+    copy(RUNTIME / "usr/bin/prometheus", root, "/bin/prometheus")
+    add_libraries(root, root / "bin/prometheus")
+    run("install", "--directory", "--owner=65534", root / "prometheus")
+    return assemble(name, root, {"Entrypoint": ["/bin/prometheus"], "User": "65534:65534", "WorkingDir": "/prometheus"})

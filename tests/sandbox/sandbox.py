@@ -1,26 +1,36 @@
-"""Stands in for a container engine: each container is a process with its own address, user and read-only root."""
+"""Prepares the sandbox's mounts and network, and runs the tests."""
 
-import itertools
 import os
-import shutil
+import socket
 import subprocess
 import sys
 import tempfile
 import unittest
 import urllib.error
 import urllib.request
+from collections.abc import Callable
 from pathlib import Path
 
-from local_cluster import output, run
+import local_cluster
+from isolate import ID_MAP
+from local_cluster import run, until
+
+assert Path("/proc/self/uid_map").read_text().split() == ID_MAP.split(), "start this through tests/sandbox/enter"
 
 WORK = Path.home()
-TOOLS = Path(os.environ["TOOLS"])
+TOOLS = WORK / "tools"
+RUNTIME = WORK / "runtime"
+PROGRAMS = WORK / "programs"
+BRIDGE = "bridge0"
 GATEWAY = "10.99.0.1"
-# The files of an image, by their path in the container.
-LONGSHORE_IMAGE = {f"/usr/bin/{name}": WORK / name for name in ("longshore-node", "cluster-cli")}
 
-_numbers = itertools.count(2)
+# Longer than the five minutes of `helm --wait`.
+local_cluster.DEADLINE_S = 330
+# Most polls start kubectl or docker, which is expensive.
+local_cluster.POLL_INTERVAL_S = 1
+
 _hosts = {"localhost": "127.0.0.1"}
+_daemons: dict[str, subprocess.Popen[bytes]] = {}
 
 
 def http_get(url: str) -> tuple[int, str]:
@@ -38,84 +48,76 @@ def new_directory(mode: int = 0o755) -> Path:
     return path
 
 
+def write(name: str, text: str) -> Path:
+    path = WORK / name
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+    return path
+
+
 def add_host(name: str, address: str) -> None:
     _hosts[name] = address
-    (WORK / "hosts").write_text("".join(f"{address} {name}\n" for name, address in _hosts.items()))
+    write("hosts", "".join(f"{address} {name}\n" for name, address in _hosts.items()))
 
 
-class Container:
-    def __init__(self, image: dict[str, Path], user: str, environment: dict[str, str], capabilities: list[str]) -> None:
-        number = next(_numbers)
-        self.address = f"10.99.0.{number}"
-        self.root = new_directory()
-        self._log = WORK / f"container-{number}.log"
-        self._network = network = f"container{number}"
-        run("ip", "netns", "add", network)
-        run("ip", "link", "add", network, "up", "master", "bridge0", "type", "veth", "peer", "eth0", "netns", network)
-        commands = f"link set lo up\nlink set eth0 up\naddress add {self.address}/24 dev eth0\n"
-        run("ip", "-netns", network, "-batch", "-", stdin=commands)
-        # Debug builds are linked dynamically.
-        shared = ["/lib", "/lib64", "/usr/lib", "/proc", "/dev/null", "/dev/urandom", "/etc/hosts", "/etc/ssl/certs"]
-        self._mounts = [(Path(path), path, True) for path in shared if Path(path).exists()]
-        self._mounts += [(source, target, True) for target, source in image.items()]
-        # chroot(8) needs the first three, and a user other than root loses all of them.
-        kept = ",+".join(["-all", "sys_chroot", "setuid", "setgid", *map(str.lower, capabilities)])
-        self._prefix = [
-            *("nsenter", f"--net=/run/netns/{network}", "setpriv", "--no-new-privs", f"--bounding-set={kept}"),
-            *("env", "-i", "PATH=/usr/bin:/bin", *(f"{name}={value}" for name, value in environment.items())),
-            *("/usr/sbin/chroot", f"--userspec={user}", str(self.root)),
-        ]
+def spawn(program: str | Path, *arguments: str | Path, **environment: str) -> None:
+    """Starts a daemon that runs until the sandbox ends."""
+    name = Path(program).name
+    assert name not in _daemons, f"an earlier test failed while it started {name}"
+    with (WORK / f"{name}.log").open("w") as log:
+        _daemons[name] = subprocess.Popen([program, *arguments], stdout=log, stderr=log, env=os.environ | environment)
 
-    def mount(self, source: Path, target: str, read_only: bool = False) -> None:
-        self._mounts.append((source, target, read_only))
 
-    def start(self, command: list[str]) -> None:
-        for source, target, _ in self._mounts:
-            point = self.root / target.lstrip("/")
-            (point if source.is_dir() else point.parent).mkdir(parents=True, exist_ok=True)
-            point.touch()
-        for source, target, read_only in [(self.root, "/", True), *self._mounts]:
-            run("mount", "--bind", "-o", "ro" if read_only else "rw", source, self.root / target.lstrip("/"))
-        with self._log.open("w") as log:
-            self._process = subprocess.Popen(self._prefix + command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+def wait_for_daemons(what: str, condition: Callable[[], object]) -> None:
+    def exited() -> list[str]:
+        return [name for name, daemon in _daemons.items() if daemon.poll() is not None]
 
-    def cli(self, *arguments: str, stdin: str = "") -> str:
-        return output(*self._prefix, "cluster-cli", *arguments, stdin=stdin)
+    until(what, lambda: exited() or condition())
+    assert not exited(), f"these daemons exited: {exited()}"
 
-    def log(self) -> str:
-        return self._log.read_text()
 
-    def wait(self, seconds: int = 180) -> str:
-        """Requires exit code 0, and returns the output."""
-        assert self._process.wait(seconds) == 0, self.log()
-        return self.log()
+class Result(unittest.TextTestResult):
+    """Prints a failed test's `diagnostics()`, before its cleanup removes the containers."""
 
-    def stop(self, grace_seconds: int) -> None:
-        self._process.terminate()
-        self.wait(grace_seconds)
+    def addError(self, test, error) -> None:
+        self.addFailure(test, error)
 
-    def kill(self) -> None:
-        self._process.kill()
-        self._process.wait()
+    def addFailure(self, test, error) -> None:
+        super().addFailure(test, error)
+        print(self.failures[-1][1])
+        try:
+            print(getattr(test, "diagnostics", str)())
+        except (AssertionError, AttributeError, subprocess.TimeoutExpired) as problem:
+            print(f"no diagnostics: {problem}")
+
+
+class Runner(unittest.TextTestRunner):
+    resultclass = Result
 
 
 def main() -> None:
-    assert os.getpid() == 1, "start this through tests/sandbox/enter"
-    os.umask(0o022)
-    for directory in (WORK, "/run"):
-        run("mount", "-t", "tmpfs", "tmpfs", directory)
-    for program in LONGSHORE_IMAGE.values():
-        shutil.copyfile(Path(os.environ["PROGRAMS"]) / program.name, program)
-        program.chmod(0o755)
-    add_host("gateway", GATEWAY)
+    socket.sethostname("machine")
+    add_host("machine", GATEWAY)
     run("mount", "--bind", WORK / "hosts", "/etc/hosts")
+    resolver = Path("/etc/resolv.conf").resolve()
+    run("mount", "-t", "tmpfs", "tmpfs", "/run")
+    # With systemd-resolved, the file is a link into /run.
+    if not resolver.exists():
+        resolver.parent.mkdir(parents=True, exist_ok=True)
+        resolver.touch()
+    run("mount", "--bind", write("resolv.conf", f"nameserver {GATEWAY}\n"), resolver)
+    for directory in ("/var/lib", "/var/log", "/var/tmp"):
+        run("mount", "--bind", new_directory(), directory)
+    run("mount", "--make-rshared", "/")
+    os.environ["TMPDIR"] = "/var/tmp"
+    run("ip", "link", "set", "lo", "up")
     # Without a fixed MAC address, the bridge changes it whenever a port is added.
-    run("ip", "link", "add", "bridge0", "up", "address", "02:00:00:00:00:01", "type", "bridge")
-    run("ip", "address", "add", f"{GATEWAY}/24", "dev", "bridge0")
+    run("ip", "link", "add", BRIDGE, "up", "address", "02:00:00:00:00:01", "type", "bridge")
+    run("ip", "address", "add", f"{GATEWAY}/24", "dev", BRIDGE)
 
-    result = unittest.main(module=None, exit=False, verbosity=2).result
+    result = unittest.main(module=None, exit=False, verbosity=2, testRunner=Runner).result
     failed = len({getattr(test, "test_case", test).id() for test, _ in result.failures + result.errors})
     for log in sorted(WORK.glob("*.log")) if failed else []:
-        print(f"--- {log.name}", *log.read_text().splitlines()[-8:], sep="\n")
+        print(f"--- {log.name}", *(line[:500] for line in log.read_text().splitlines()[-8:]), sep="\n")
     print(f"{max(result.testsRun - failed, 0)} passed, {failed} failed")
     sys.exit(1 if failed or result.testsRun == 0 else 0)

@@ -16,6 +16,7 @@ ROOT = Path(__file__).resolve().parents[3]
 TARGET = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve()
 PROGRAMS = Path(os.environ.get("LONGSHORE_TEST_PROGRAMS", TARGET / "debug")).resolve()
 DEADLINE_S = 180
+POLL_INTERVAL_S = 0.2
 Check = Callable[[], None]
 processes: dict[str, subprocess.Popen[bytes]] = {}
 
@@ -61,7 +62,7 @@ def until(what: str, condition: Callable[[], object]) -> None:
                 return
         except (AssertionError, OSError) as error:
             last = error
-        time.sleep(0.2)
+        time.sleep(POLL_INTERVAL_S)
     raise AssertionError(f"timed out: {what}") from last
 
 
