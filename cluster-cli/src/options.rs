@@ -1,16 +1,16 @@
 //! Options that many commands share, and reading the files that options name.
 
 use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
 use clap::Args;
-use domain::text::strip_bom;
+use domain::encoding;
+use domain::text::secret_warning;
 use serde::Serialize;
 
 use crate::client::Endpoints;
 use crate::failure::{Failure, describe_io_error};
-use crate::output::{out, print_json, should_use_colour};
+use crate::output::{out, print_json, should_use_colour, warn};
 
 /// A command supports `--json` by flattening this.
 #[derive(Args, Clone, Copy, Debug)]
@@ -48,15 +48,26 @@ pub(crate) struct CommonArgs {
     pub(crate) output: Output,
 }
 
-/// Reads a UTF-8 file of at most 1 MiB and strips its byte order mark.
+/// Reads a text file of at most 1 MiB, without its byte order mark.
 pub(crate) fn read_text(file: &Path) -> Result<String, Failure> {
-    const BYTES_MAX: u64 = 1024 * 1024;
-    let read_error = |reason: &str| Failure::usage(format!("cannot read {}: {reason}", file.display()), "");
-    let mut bytes = Vec::new();
-    let read = File::open(file).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| read_error(&describe_io_error(&error)))? as u64 > BYTES_MAX {
-        return Err(read_error("the file is larger than 1 MiB"));
+    let text = File::open(file).and_then(|file| encoding::read_text(file, 1024));
+    text.map_err(|error| Failure::usage(format!("cannot read {}: {}", file.display(), describe_io_error(&error)), ""))
+}
+
+/// Reads a CA bundle to send to a node, which validates it.
+pub(crate) fn read_ca(file: &Path) -> Result<String, Failure> {
+    require_ca(read_text(file)?).map_err(|problem| Failure::usage(format!("{}: {problem}", file.display()), ""))
+}
+
+/// A node would take an empty bundle for none, and use its system trust store.
+pub(crate) fn require_ca(pem: String) -> Result<String, String> {
+    if pem.trim().is_empty() {
+        return Err("the CA file is empty; save the CA's PEM certificate in it, or leave out the option".to_owned());
     }
-    let text = str::from_utf8(&bytes).map_err(|_| read_error("the file is not UTF-8 text; save it as UTF-8"))?;
-    Ok(strip_bom(text).to_owned())
+    Ok(pem)
+}
+
+/// Warns if a secret is probably not the intended one. `subject` names it, such as "the password".
+pub(crate) fn warn_about_secret(subject: &str, secret: &str) {
+    warn(&secret_warning(secret).map(|problem| format!("{subject} {problem}")));
 }

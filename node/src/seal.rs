@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use consensus::SealKeys;
+use domain::encoding::read_verbatim;
 use runtime::clock;
 
 use crate::config::Config;
@@ -33,14 +34,8 @@ pub(crate) fn read(config: &Config) -> Result<SealKeys, String> {
 
 /// Reads a key file. The error names the file.
 pub(crate) fn read_file(path: &Path) -> Result<String, String> {
-    let mut text = String::new();
-    match File::open(path).and_then(|file| file.take(TEXT_BYTES_MAX + 1).read_to_string(&mut text)) {
-        Ok(bytes) if bytes as u64 > TEXT_BYTES_MAX => {
-            Err(format!("{}: the key file is larger than 64 KiB", path.display()))
-        }
-        Ok(_) => Ok(text),
-        Err(error) => Err(format!("{}: {error}", path.display())),
-    }
+    let text = File::open(path).and_then(|file| read_verbatim(file, TEXT_BYTES_MAX / 1024));
+    text.map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Returns the command's standard output. It gets no input, and its standard error goes to the node's log stream.

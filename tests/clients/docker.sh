@@ -70,6 +70,10 @@ pulls "$here:one" "$id"
 did "push of a tag that moves"
 
 for address in $REGISTRY $REGIONS; do docker logout "$address" >/dev/null; done
+if [ -z "$OPEN" ]; then
+  refused "a push without a login" "run docker login" docker push "$here:one"
+  if grep -q Retrying "$SCRATCH/refused"; then fail "a push without a login was repeated"; fi
+fi
 anonymous() { docker pull "$1/clients/docker-copy:one"; }
 without_login clients/docker-copy anonymous
 for address in $REGIONS; do login docker login -u "$LOGIN" --password-stdin "$address"; done

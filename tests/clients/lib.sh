@@ -47,6 +47,16 @@ refused() {
   grep -qiE "$pattern" "$SCRATCH/refused" || fail "$what was refused with $(cat "$SCRATCH/refused")"
 }
 
+# manual_block PAGE HEADING [NUMBER]: prints a code block below a heading of a page in docs/operating
+MANUAL=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../docs/operating")
+manual_block() {
+  awk -v heading="$2" -v number="${3:-1}" '
+    /^```/ { open = !open; count += open; next }
+    !open && sub(/^#+ /, "") { section = $0; count = 0 }
+    open && section == heading && count == number
+  ' "$MANUAL/$1" | grep . || fail "$1 has no code block ${3:-1} under \"$2\""
+}
+
 # sha256 FILE
 sha256() { sha256sum "$1" | cut -d' ' -f1; }
 

@@ -12,9 +12,8 @@ cat >"$CONTAINERS_STORAGE_CONF" <<END
 driver = "overlay"
 graphroot = "$SCRATCH/root"
 runroot = "$SCRATCH/runroot"
-[storage.options.pull_options]
-enable_partial_images = "true"
 END
+manual_block clients.md "Partial pulls with podman" >>"$CONTAINERS_STORAGE_CONF"
 printf '{"default":[{"type":"insecureAcceptAnything"}]}' >"$SCRATCH/policy.json"
 options=(--quiet --signature-policy "$SCRATCH/policy.json")
 podman() { podman-5 --tmpdir "$SCRATCH/tmp" --events-backend none "$@"; }

@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod render;
 
+use health::remotes::image;
 use proto::admin::change_import_request::Change;
 use proto::admin::{
     ChangeImportRequest, ChangeRemoteResponse, CutoverImport, FinishImport, ImportStatus, PreviewChangeRequest,
@@ -47,7 +48,9 @@ pub(crate) async fn run(command: ImportCommand) -> Result<(), Failure> {
             return fetch(&import).await?.print(import.common.output);
         }
         ImportCommand::Verify(import) => return compare(&import).await,
-        ImportCommand::Finish { import, force, review } => return finish(&import, force, review).await,
+        ImportCommand::Finish { import, waive, force, review } => {
+            return finish(&import, FinishImport { force, waive }, review).await;
+        }
         ImportCommand::Sync { import, wait: true } => {
             warn(&send(&import, Change::Sync(true)).await?.warnings);
             return wait_for_pass(&import, &[]).await;
@@ -200,12 +203,13 @@ async fn cancel(import: &Named, review: Review) -> Result<(), Failure> {
     print_change(import.common.output, &import.name, &send(import, Change::Cancel(true)).await?, &text)
 }
 
-async fn finish(import: &Named, force: bool, review: Review) -> Result<(), Failure> {
+async fn finish(import: &Named, request: FinishImport, review: Review) -> Result<(), Failure> {
     review_end(import, review).await?;
     if review.dry_run {
         return Ok(());
     }
-    let warnings = send(import, Change::Finish(FinishImport { force })).await?.warnings;
+    let waived = request.waive.clone();
+    let warnings = send(import, Change::Finish(request)).await?.warnings;
 
     warn(&warnings);
     let status = wait(import).await?;
@@ -219,6 +223,12 @@ async fn finish(import: &Named, force: bool, review: Review) -> Result<(), Failu
         Some(result) if result.difference_count == 0 => "parts of the source could not be checked",
         _ => "it differs from the source",
     };
-    let hint = "fix the cause and run this command again, or add --force to detach the source anyway";
+    let problems = status.verification.iter().flat_map(|result| result.differences.iter().chain(&result.unchecked));
+    let blocking = problems.filter(|problem| problem.kind != "extra").map(image).find(|item| !waived.contains(item));
+    let waiver = blocking.map(|item| format!("--waive {} to accept that item, or ", shell_word(&item)));
+    let hint = format!(
+        "fix the cause and run this command again, or add {}--force to detach the source anyway",
+        waiver.unwrap_or_default()
+    );
     Err(Failure::failed(format!("import {} is not finished: {cause}", status.name), hint))
 }

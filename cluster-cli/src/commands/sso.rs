@@ -9,7 +9,7 @@ use proto::admin::{
     SsoIssuer,
 };
 
-use crate::options::read_text;
+use crate::options::{read_ca, read_text, warn_about_secret};
 use crate::output::{errln, outln, table, units};
 use crate::value_parsers::{claim, duration_ms};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
@@ -156,6 +156,7 @@ fn add_request(options: SsoAdd) -> Result<AddSsoIssuerRequest, Failure> {
     if secret == Some("") {
         return Err(Failure::usage("the client secret file is empty", "put the secret on its first line"));
     }
+    warn_about_secret("the client secret", secret.unwrap_or_default());
     let issuer = SsoIssuer {
         label: options.label.unwrap_or_else(|| options.name.clone()),
         name: options.name,
@@ -174,7 +175,7 @@ fn add_request(options: SsoAdd) -> Result<AddSsoIssuerRequest, Failure> {
     Ok(AddSsoIssuerRequest {
         issuer: Some(issuer),
         client_secret: secret.unwrap_or_default().to_owned(),
-        ca_pem: options.ca_file.as_deref().map(read_text).transpose()?.unwrap_or_default(),
+        ca_pem: options.ca_file.as_deref().map(read_ca).transpose()?.unwrap_or_default(),
         allow_anyone: options.allow_anyone,
         replace: options.replace,
     })

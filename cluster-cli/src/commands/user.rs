@@ -2,14 +2,17 @@
 
 pub(crate) mod import;
 
-use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
+use std::io::{self, BufRead, IsTerminal as _};
 
 use clap::{Args, Subcommand};
-use credentials::{PASSWORD_BYTES_MAX, check_password, hash_password};
+use credentials::{check_password, hash_password};
+use domain::encoding::read_text;
+use domain::text::first_line;
 use proto::admin::{Groups, SetPrincipalRequest, SetUserDisabledRequest};
 
 use crate::commands::access::rpc::set_principal;
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
+use crate::options::warn_about_secret;
 use crate::output::{errln, outln, shell_word, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, WRITE};
 
@@ -100,14 +103,24 @@ pub(crate) async fn run(command: UserCommand) -> Result<(), Failure> {
     }
 }
 
+/// Reads the first line that is not blank. Unless the input is UTF-16, this does not wait for its end.
+fn read_first_line(mut input: impl BufRead) -> io::Result<String> {
+    // Far more than a password may have, so that an overlong one is rejected instead of truncated.
+    const KIB_MAX: u64 = 16;
+    if matches!(input.fill_buf()?, [0xfe | 0xff, ..]) {
+        return Ok(first_line(&read_text(input, KIB_MAX)?).to_owned());
+    }
+    let mut input = input.take(KIB_MAX * 1024);
+    let mut text = String::new();
+    while first_line(&text).is_empty() && input.read_line(&mut text)? > 0 {}
+    Ok(first_line(&text).to_owned())
+}
+
 /// Reads a password from the first line of stdin, or prompts for it twice on the terminal.
 fn read_password(name: &str, from_stdin: bool) -> Result<String, Failure> {
     let read_error = |error: io::Error| Failure::failed(format!("cannot read the password: {error}"), "");
     let password = if from_stdin {
-        let mut text = String::new();
-        // Allow for a byte order mark and a line ending, so that an overlong password is rejected instead of truncated.
-        io::stdin().lock().take(PASSWORD_BYTES_MAX as u64 + 8).read_line(&mut text).map_err(read_error)?;
-        domain::text::first_line(&text).to_owned()
+        read_first_line(io::stdin().lock()).map_err(read_error)?
     } else {
         if !io::stdin().is_terminal() {
             let hint = "use --password-stdin";
@@ -120,6 +133,7 @@ fn read_password(name: &str, from_stdin: bool) -> Result<String, Failure> {
         first
     };
     check_password(&password).map_err(|rejection| Failure::usage(rejection.reason, rejection.remedy))?;
+    warn_about_secret("the password", &password);
     Ok(password)
 }
 

@@ -39,7 +39,7 @@ impl Mapping {
             return Ok(name);
         }
         let (host, query) = (access::dialled_host(parts), Query::parse(parts.uri.query().unwrap_or_default()));
-        let to_local = |namespace: &Namespace| namespace.local_name(&name);
+        let to_local = |namespace: &Namespace| namespace.local_name_by_ns(&name, |local| names.is_cached(local));
         let mut local = None;
         if let Some(ns) = query.get("ns").filter(|ns| !ns.is_empty()) {
             local = namespaces.by_ns(ns).map(to_local);
@@ -54,7 +54,9 @@ impl Mapping {
             }
             self.ns = local.is_some().then(|| ns.to_owned());
         }
-        let local = local.or_else(|| namespaces.by_alias(&host).map(to_local)).or_else(|| namespaces.complete(&name));
+        let local = local
+            .or_else(|| namespaces.by_alias(&host).map(|it| it.local_name(&name)))
+            .or_else(|| namespaces.complete(&name));
         let Some(local) = local else { return Ok(name) };
         self.names = Some((name, local.clone()));
         Ok(local)

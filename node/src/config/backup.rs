@@ -1,11 +1,11 @@
 //! Checks the `backup` keys, and derives the destination from them.
 
 use std::fs::File;
-use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use blobs::BucketConfig;
+use domain::encoding::read_verbatim;
 use tls::ClusterKey;
 
 use super::check::directory_problem;
@@ -14,7 +14,7 @@ use super::keys::{Backup, Config};
 use super::reader::{Diagnostic, Reader};
 
 const KEEP_MAX: u64 = 10_000;
-const KEY_FILE_BYTES_MAX: u64 = 64 * 1024;
+const KEY_FILE_KIB_MAX: u64 = 64;
 /// Subdirectories of `storage.data` that the node may empty or move.
 const MANAGED_DIRECTORIES: [&str; 3] = ["snapshots", "index", "damaged"];
 
@@ -43,11 +43,8 @@ impl Backup {
     pub(crate) fn read_key(&self) -> Result<Option<ClusterKey>, String> {
         let Some(path) = &self.key_file else { return Ok(None) };
         let failed = |reason: &str| format!("{}: {reason}", path.display());
-        let text = File::open(path).and_then(|file| io::read_to_string(file.take(KEY_FILE_BYTES_MAX + 1)));
+        let text = File::open(path).and_then(|file| read_verbatim(file, KEY_FILE_KIB_MAX));
         let text = text.map_err(|error| failed(&describe_io_error(&error)))?;
-        if text.len() as u64 > KEY_FILE_BYTES_MAX {
-            return Err(failed("the key file is larger than 64 KiB"));
-        }
         ClusterKey::for_backup(&text).map(Some).map_err(failed)
     }
 }

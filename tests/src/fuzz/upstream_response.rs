@@ -41,8 +41,11 @@ fn check_body(bytes: &[u8]) {
     }
     let listings = ["tags", "repositories"].map(|key| (key, parse::names(bytes, key)));
     let (paths, login) = (parse::gitlab_values(bytes, "path"), parse::helper_output(bytes));
+    let mut filter = parse::NestedObjectFilter::default();
+    let filtered: Vec<u8> = bytes.iter().copied().filter(|byte| filter.should_keep(*byte)).collect();
     let Ok(document) = serde_json::from_slice::<Value>(bytes) else { return };
     for (key, names) in listings {
+        assert!(names.is_none() || parse::names(&filtered, key) == names);
         assert!(
             names.is_none_or(|names| document[key] == json!(names) || (names.is_empty() && document[key].is_null()))
         );

@@ -57,8 +57,8 @@ pub const DOCKER_HUB: Profile = Profile {
     // docker/hub-feedback#2094: the realm issues a token without what it does not grant, such as the catalog.
     catalog: CatalogRoute::Forbidden,
     unknown_project: Some(INSUFFICIENT_SCOPE),
-    // docker/roadmap#724.
-    referrers: ReferrersRoute::Absent,
+    // awslabs/soci-snapshotter#1828.
+    referrers: ReferrersRoute::Api,
     // "Docker Hub pull usage and limits": a GET counts, and a HEAD is free.
     pull_limit: Some(100),
     // The API reference, `GetBlob`.

@@ -12,7 +12,7 @@ use proto::admin::{AddWebhook, RedeliverEvents, SetEventsRequest, WebhookAttempt
 use self::args::{Preset, WebhookAdd, WebhookAllow, WebhookCommand, WebhookSelector};
 use self::rpc::{WebhookStatus, change_webhook, fetch_webhooks};
 use crate::commands::activity::events::{kind_names, set_events};
-use crate::options::read_text;
+use crate::options::{read_ca, read_text};
 use crate::output::{self, Cell, Style, out, outln, print_json, table, units};
 use crate::{CommonArgs, Failure};
 
@@ -76,8 +76,13 @@ fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
     let mut headers = Vec::new();
     for header in options.headers {
         match header.strip_prefix('@') {
-            Some(file) => headers
-                .extend(read_text(file.as_ref())?.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned)),
+            Some(file) => {
+                let text = read_text(file.as_ref())?;
+                if text.trim().is_empty() {
+                    return Err(Failure::usage(format!("{file} is empty"), "write one `Name: value` header per line"));
+                }
+                headers.extend(text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned));
+            }
             None => headers.push(header),
         }
     }
@@ -92,7 +97,7 @@ fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
         backoff_ms: options.backoff,
         skip_backfill: options.skip_backfill,
     });
-    let authorities = options.ca_file.as_deref().map(read_text).transpose()?.unwrap_or_default();
+    let authorities = options.ca_file.as_deref().map(read_ca).transpose()?.unwrap_or_default();
     let url = options.url.unwrap_or_default();
     Ok(Change::Add(AddWebhook { url, headers, authorities, settings, replace: options.replace, for_team: false }))
 }

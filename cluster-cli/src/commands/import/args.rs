@@ -55,10 +55,15 @@ pub(crate) enum ImportCommand {
         source_url: Option<String>,
     },
     /// Run a last pass, verify it, and detach the source
-    #[command(after_help = "Examples:\n  cluster-cli import finish old")]
+    #[command(
+        after_help = "Examples:\n  cluster-cli import finish old\n  cluster-cli import finish old --waive app:v1"
+    )]
     Finish {
         #[command(flatten)]
         import: Named,
+        /// Finish although this item differs or is unchecked. Name it as `import verify` does (repeatable)
+        #[arg(long, value_name = "ITEM", value_delimiter = ',')]
+        waive: Vec<String>,
         /// Detach the source even if it is unreachable or differences remain
         #[arg(long)]
         force: bool,

@@ -13,6 +13,7 @@ use tls::{Client, HttpsClient, HttpsError, HttpsLimits, Protocol};
 use tokio::time::Instant;
 
 use crate::Failure;
+use crate::options::warn_about_secret;
 
 const LIMITS: HttpsLimits = HttpsLimits { body_bytes_max: oidc::RESPONSE_BYTES_MAX, timeout: Duration::from_secs(10) };
 /// Some providers, such as Google, require a client secret even for installed applications.
@@ -109,6 +110,7 @@ pub(crate) async fn fetch_id_token(oidc_login: &OidcLoginToken) -> Result<String
         return Err(Failure::refused(format!("{issuer} does not support the OIDC device flow"), hint));
     };
     let (pkce, secret) = (Pkce::generate(), std::env::var(SECRET_VARIABLE).unwrap_or_default());
+    warn_about_secret("the client secret", text::first_line(&secret));
     let secret = Some(("client_secret", text::first_line(&secret))).filter(|(_, secret)| !secret.is_empty());
     let mut form = vec![("client_id", client.as_str()), ("scope", SCOPE)];
     form.extend(

@@ -1,17 +1,18 @@
 //! The options that say how the nodes reach another registry.
 
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
 use clap::Args;
-use domain::Network;
-use domain::text::strip_bom;
+use domain::text::secret;
+use domain::{Network, encoding};
 use proto::admin::RemoteConnection;
 
 use crate::Failure;
-use crate::options::read_text;
+use crate::options::{read_ca, read_text, warn_about_secret};
 
 const PASSWORD_BYTES_MAX: usize = 16 * 1024;
+const STDIN_KIB_MAX: u64 = 64;
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection")]
@@ -56,7 +57,7 @@ impl Connection {
             password: self.username.as_deref().map(|name| self.read_password(name)).transpose()?.unwrap_or_default(),
             username: self.username.unwrap_or_default(),
             credential_helper: self.credential_helper.unwrap_or_default(),
-            ca_bundle: self.ca_file.as_deref().map(read_text).transpose()?.unwrap_or_default(),
+            ca_bundle: self.ca_file.as_deref().map(read_ca).transpose()?.unwrap_or_default(),
             realm: self.realm.unwrap_or_default(),
             allow_networks: self.allow_networks.iter().map(ToString::to_string).collect(),
             allow_ports: self.allow_ports.into_iter().map(u32::from).collect(),
@@ -69,7 +70,7 @@ impl Connection {
     fn read_password(&self, username: &str) -> Result<String, Failure> {
         let text = match &self.password_file {
             Some(file) => Ok(read_text(file)?),
-            None if self.password_stdin => io::read_to_string(io::stdin().take(PASSWORD_BYTES_MAX as u64 + 1)),
+            None if self.password_stdin => encoding::read_text(io::stdin(), STDIN_KIB_MAX),
             None if io::stdin().is_terminal() => {
                 rpassword::prompt_password(format!("Password for {}: ", domain::text::escape(username)))
             }
@@ -84,10 +85,13 @@ impl Connection {
 /// Keeps inner line breaks, because Google's password is a JSON document.
 pub(crate) fn parse_password(text: &str) -> Result<String, Failure> {
     let hint = "check the file or command that supplies it";
-    match strip_bom(text).trim_end_matches(['\r', '\n']) {
+    match secret(text) {
         _ if text.len() > PASSWORD_BYTES_MAX => Err(Failure::usage("the password is longer than 16 KiB", hint)),
         "" => Err(Failure::usage("the password is empty", hint)),
-        password => Ok(password.to_owned()),
+        password => {
+            warn_about_secret("the password for the other registry", password);
+            Ok(password.to_owned())
+        }
     }
 }
 
@@ -96,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn password_loses_only_its_byte_order_mark_and_final_line_break() {
+    fn password_loses_only_its_byte_order_mark_and_surrounding_blank_lines() {
         assert_eq!(parse_password("\u{feff} {\n} \r\n").unwrap(), " {\n} ");
     }
 

@@ -48,11 +48,11 @@ pub(super) async fn get(
     if let RangeSelection::Many(ranges) = &selection
         && blob.supports_ranges()
         && let [span] = merge_ranges(ranges, u64::MAX)[..]
-        // A read of the whole blob does not wait for its verification, as parts must.
+        // The whole blob can stream, whereas parts wait for its verification.
         && span.bytes() < size
         && let Some(layout) = MultipartLayout::new(&digest, size, ranges)
     {
-        let content = blob.read(span).await.map_err(failed)?;
+        let content = blob.for_multipart().read(span).await.map_err(failed)?;
         return layout.into_response(response, vec![span], content).map_err(|error| ApiError::internal(&error));
     }
     let response = response.header(header::CONTENT_TYPE, "application/octet-stream");
@@ -73,6 +73,7 @@ impl From<Error> for ApiError {
     fn from(error: Error) -> Self {
         match &error {
             Error::NotFound => ApiError::new(StatusCode::NOT_FOUND, Code::BlobUnknown, &error),
+            Error::Permanent { .. } => ApiError::new(StatusCode::FORBIDDEN, Code::Denied, &error),
             Error::RateLimited { retry_after, .. } => {
                 let seconds = retry_after.map_or(1, |wait| wait.as_secs().max(1));
                 ApiError::too_many(Overload::Fetches, &error).with_header(header::RETRY_AFTER, &seconds.to_string())

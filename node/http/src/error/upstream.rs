@@ -10,6 +10,9 @@ const RETRY_AFTER_S_MAX: u16 = 3600;
 
 impl From<Failure> for ApiError {
     fn from(failure: Failure) -> Self {
+        if failure.kind == FailureKind::Permanent {
+            return ApiError::denied(&failure);
+        }
         let error = if failure.kind == FailureKind::RateLimited {
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, Code::TooManyRequests, &failure)
         } else {

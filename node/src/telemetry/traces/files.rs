@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use domain::encoding::convert_utf16;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::config::describe_io_error;
@@ -53,7 +54,10 @@ fn read(file: &Path, kib_max: u64) -> Result<Vec<u8>, String> {
     let (mut bytes, bytes_max) = (Vec::new(), kib_max * 1024);
     let read = File::open(file).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes));
     let length = read.map_err(|error| describe_io_error(&error))?;
-    if length as u64 > bytes_max { Err(format!("larger than {kib_max} KiB")) } else { Ok(bytes) }
+    if length as u64 > bytes_max {
+        return Err(format!("larger than {kib_max} KiB"));
+    }
+    Ok(convert_utf16(&bytes).map_err(|error| error.to_string())?.into_owned())
 }
 
 fn parse_headers(text: &str) -> Result<HeaderMap, String> {

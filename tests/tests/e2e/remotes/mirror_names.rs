@@ -192,6 +192,43 @@ async fn network_grant_allows_only_pulls_from_that_network() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn address_of_a_proxy_earns_no_network_grant() {
+    let fixture = Fixture::start(true).await;
+    fixture.operator.run("grant * pull library --network 127.0.0.0/8 --network 192.0.2.0/24").await;
+    let token = fixture.token(get("/token?scope=registry:catalog:*")).await;
+    assert_eq!(fixture.send(get(UNPREFIXED)).await.status, 401);
+    for hops in ["unknown", "127.0.0.2", "198.51.100.1, 192.0.2.9"] {
+        let refused = fixture.send(get(UNPREFIXED).header("x-forwarded-for", hops)).await;
+        assert!(refused.status == 401 && refused.text().contains("http.trusted_proxies"), "{refused:?}");
+        let catalog = get("/v2/_catalog").header("x-forwarded-for", hops).header("authorization", &token);
+        assert!(!fixture.send(catalog).await.text().contains("nginx"), "{hops}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_response_says_who_may_cache_it() {
+    let fixture = Fixture::start(false).await;
+    for (name, image) in [("library/nginx", local_image()), ("docker.io/library/nginx", remote_image())] {
+        for (path, expected) in [
+            (format!("blobs/{}", image.blobs[1].digest()), "private, max-age=31536000"),
+            (format!("manifests/{}", image.manifest.digest), "private, no-cache"),
+            (format!("referrers/{}", image.manifest.digest), "private, no-cache"),
+            ("manifests/v1".to_owned(), "private, no-cache"),
+            ("tags/list".to_owned(), "private, no-cache"),
+            ("manifests/unknown".to_owned(), "no-store"),
+        ] {
+            for entity_tag in ["\"other\"", "*"] {
+                let request = get(format!("/v2/{name}/{path}")).header("if-none-match", entity_tag);
+                assert_eq!(fixture.send(request).await.header("cache-control"), expected, "{name}/{path}");
+            }
+        }
+    }
+    for path in ["/", "/v2", "/v2/", "/token", "/readyz", "/healthz", "/metrics", "/api/v1/whoami", "/unknown"] {
+        assert_eq!(fixture.send(get(path)).await.header("cache-control"), "no-store", "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn network_grant_is_the_same_resource_in_files_and_the_api() {
     let fixture = Fixture::start(true).await;
     let file = fixture.cluster.directory().join("grants.toml");
@@ -202,5 +239,25 @@ async fn network_grant_is_the_same_resource_in_files_and_the_api() {
     let revoke = HttpRequest::new(Method::DELETE, "/api/v1/grants/library/net:192.0.2.7%2F32");
     fixture.cluster.at(0).expect(revoke, StatusCode::OK).await.expect("the grant exists");
     assert!(!fixture.operator.run("access show").await.contains("net:"));
+    fixture.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn override_path_reaches_a_cache_with_its_own_prefix() {
+    let fixture = Fixture::start(false).await;
+    let source = &fixture.source;
+    source.push_image("hub/nginx", "v1", &local_image()).await;
+    fixture.operator.run("upstream remove docker.io").await;
+    let connection = format!("--url {} {}", source.url(), source.allow_flags());
+    fixture.operator.run(&format!("upstream add docker.io --prefix hub {connection}")).await;
+    for (name, image) in [
+        ("hub/library/nginx", remote_image()),
+        ("library/nginx", remote_image()),
+        ("hub/hub/nginx", local_image()),
+        ("hub/nginx", local_image()),
+    ] {
+        let response = fixture.send(get(format!("/v2/{name}/manifests/v1?ns=docker.io"))).await;
+        assert_eq!(response.body, image.manifest.body, "{name}");
+    }
     fixture.cluster.finish().await;
 }

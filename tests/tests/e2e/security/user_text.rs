@@ -10,6 +10,8 @@ use tests::operator::Operator;
 use tests::{binaries, wait};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::access::access_control::basic;
+
 fn assert_escaped(printed: &str) {
     assert!(printed.contains("202e"), "{printed:?}");
     assert!(
@@ -61,5 +63,53 @@ async fn password_is_the_first_line_without_a_byte_order_mark() {
     let response =
         Client::new(format!("ada:a-long-password@{}", region.http)).send(HttpRequest::new(Method::GET, "/v2/")).await;
     assert_eq!(response.expect("a response").status, StatusCode::OK);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn password_ignores_blank_lines_and_warns_about_spaces() {
+    let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
+    let region = &cluster.regions[0];
+    let file = cluster.directory().join("password");
+    let utf16: Vec<u8> = "\u{feff}a-long-password\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (name, content, has_space) in [
+        ("blank", b"\na-long-password\n \n".to_vec(), false),
+        ("windows", utf16, false),
+        ("space", b"a-long-password \n".to_vec(), true),
+    ] {
+        fs::write(&file, content).unwrap();
+        let mut cli = binaries::cli();
+        cli.args(["user", "add", name, "--password-stdin", "--endpoint", &region.endpoint()]);
+        let output = cli.stdin(fs::File::open(&file).unwrap()).output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stderr).contains("whitespace"), has_space, "{output:?}");
+        let space = if has_space { " " } else { "" };
+        let login = basic(name, &format!("a-long-password{space}"));
+        let request = HttpRequest::new(Method::GET, "/v2/").header("authorization", login);
+        assert_eq!(Client::new(region.http.to_string()).send(request).await.unwrap().status, StatusCode::OK, "{name}");
+    }
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn empty_ca_file_is_reported() {
+    let cluster = Cluster::start(1, Options::default()).await;
+    let operator = Operator(cluster.regions[0].endpoint());
+    let url = format!("https://{}", cluster.regions[0].http);
+    let file = cluster.directory().join("empty.crt");
+    fs::write(&file, "").unwrap();
+    let settings = cluster.directory().join("settings.toml");
+    fs::write(&settings, format!("[[upstream]]\nname = 'hub'\nurl = '{url}'\nca_file = 'empty.crt'")).unwrap();
+    let flag = format!("--ca-file {}", file.display());
+    for command in [
+        format!("upstream add hub --url {url} {flag}"),
+        format!("import start old --from {url} {flag}"),
+        format!("mirror push team {url} {flag}"),
+        format!("webhook add ci {url} {flag}"),
+        format!("sso add corp --issuer {url} --client-id longshore {flag}"),
+        format!("apply -f {}", settings.display()),
+    ] {
+        let error = operator.try_run(&command).await.unwrap_err();
+        assert!(error.contains("the CA file is empty"), "{command}: {error}");
+    }
     cluster.finish().await;
 }

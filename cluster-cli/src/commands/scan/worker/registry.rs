@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::args::ScanWorker;
 use super::error::Error;
 use crate::Failure;
-use crate::options::read_text;
+use crate::options::{read_text, warn_about_secret};
 
 /// Applies to a response's headers, and to each piece of a download. Longer than the registry's own timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -52,6 +52,7 @@ impl Registry {
             let message = format!("{} has no secret", options.password_file.display());
             return Err(Failure::usage(message, "save the output of `cluster-cli robot create scanner` in it"));
         }
+        warn_about_secret("the password", secret);
         let tls = match &options.ca_file {
             Some(file) => Client::trusting_and_system(read_text(file)?.as_bytes(), Protocol::Http1)
                 .map(Some)

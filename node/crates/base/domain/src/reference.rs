@@ -33,3 +33,12 @@ pub fn referrers_tag(subject: &Digest) -> Tag {
     Tag::parse(&format!("{}-{:.64}", subject.algorithm().name(), subject.hex()))
         .expect("a short tag of valid characters")
 }
+
+/// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`. Without a reference, only the repository.
+pub fn image_name(repository: &str, reference: &str) -> String {
+    match reference {
+        "" => repository.to_owned(),
+        digest if digest.contains(':') => format!("{repository}@{digest}"),
+        tag => format!("{repository}:{tag}"),
+    }
+}

@@ -7,9 +7,37 @@ pub fn strip_bom(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text)
 }
 
-/// The secret in a file or on standard input: the first line, without a byte order mark or line ending.
+/// The secret in a file or on standard input, without a byte order mark and the blank lines around it. Spaces on its
+/// own lines stay, because a password may begin or end with one.
+pub fn secret(text: &str) -> &str {
+    let text = strip_bom(text);
+    let Some(first) = text.find(|char: char| !char.is_whitespace()) else { return "" };
+    let last = text.trim_end().len();
+    let start = text[..first].rfind(['\r', '\n']).map_or(0, |at| at + 1);
+    let end = text[last..].find(['\r', '\n']).map_or(text.len(), |at| last + at);
+    &text[start..end]
+}
+
+/// The first line of a [`secret`].
 pub fn first_line(text: &str) -> &str {
-    strip_bom(text).split(['\r', '\n']).next().unwrap_or_default()
+    secret(text).split(['\r', '\n']).next().unwrap_or_default()
+}
+
+/// Why a secret is probably not the intended one. The text follows a subject such as "the password".
+pub fn secret_warning(secret: &str) -> Option<&'static str> {
+    let trimmed = secret.trim();
+    // Google's password is a JSON document.
+    if trimmed.starts_with('{') && trimmed.ends_with('}') && trimmed.contains("\":") {
+        None
+    } else if secret.contains(['\r', '\n']) {
+        Some("has several lines, which all count as part of it; remove those that do not belong to it")
+    } else if trimmed != secret {
+        Some("begins or ends with whitespace, which counts as part of it; remove that unless it is intended")
+    } else if secret.contains(is_unprintable) {
+        Some("contains an invisible character, which counts as part of it; type it again unless that is intended")
+    } else {
+        None
+    }
 }
 
 /// True for a character that can control a terminal, break a line, reorder text or hide in it.
@@ -116,5 +144,21 @@ mod tests {
         let safe = escape_json(&json);
         assert!(!safe.contains(is_unprintable));
         assert_eq!(serde_json::from_str::<String>(&safe).expect("valid JSON"), HOSTILE);
+    }
+
+    #[test]
+    fn blank_lines_around_a_secret_are_ignored() {
+        for file in ["é b", "é b\n\n", "é b\r\n \t\r\n", "\u{feff}\n \né b\r\u{a0}"] {
+            assert_eq!([secret(file), first_line(file)], ["é b"; 2], "{file:?}");
+        }
+        assert_eq!(secret(" \n\t"), "");
+    }
+
+    #[test]
+    fn doubtful_secret_is_kept_with_a_warning() {
+        for text in ["a ", "\ta", "a\u{a0}", "a\u{200b}b", "a\nb"] {
+            assert!(secret(text) == text && secret_warning(text).is_some(), "{text:?}");
+        }
+        assert_eq!(["a b", "{\n\"key\": 1\n} "].map(secret_warning), [None; 2]);
     }
 }

@@ -27,6 +27,9 @@ use crate::oidc::OidcVerifier;
 use crate::passwords::PasswordVerifier;
 use crate::rate_limit::RateLimiter;
 
+/// Docker repeats an upload whose error has exactly distribution's default message, "authentication required".
+const LOGIN_REQUIRED: &str = "authentication required: run docker login";
+
 /// How long a request waits for a joining node to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Single sign-on requests per address and minute. A login takes two or three, and an office may share an address.
@@ -186,8 +189,7 @@ impl Authorizer {
         let (actions, name) = match (required, name) {
             // Challenge anonymous clients here, so that those with credentials log in.
             (RequiredAccess::Login | RequiredAccess::Listing, _) if !caller.has_credentials() => {
-                let message = "authentication required: run docker login";
-                return Err(Error::LoginRequired { scope: scope(), message });
+                return Err(Error::LoginRequired { scope: scope(), message: LOGIN_REQUIRED });
             }
             (RequiredAccess::Listing, _) if client.token().is_some_and(|token| !token.actions("").pull) => {
                 return Err(Error::InsufficientScope { scope: scope() });
@@ -218,7 +220,7 @@ impl Authorizer {
             (true, _) => {
                 Err(Error::InsufficientScope { scope: source.map_or_else(scope, |from| mount_scope(name, from)) })
             }
-            (false, None) => Err(Error::LoginRequired { scope: scope(), message: "authentication required" }),
+            (false, None) => Err(Error::LoginRequired { scope: scope(), message: LOGIN_REQUIRED }),
             (false, account) => Err(Error::Denied(describe_denial(access, account, name, actions).to_string())),
         }
     }

@@ -21,8 +21,10 @@ const RATE_LIMIT_WAIT_MAX: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureKind {
-    /// HTTP 429. All other kinds are HTTP 503.
+    /// HTTP 429.
     RateLimited,
+    /// HTTP 403, because repeating the request cannot help. The remaining kinds are HTTP 503.
+    Permanent,
     /// No response arrived.
     Unreachable,
     /// A server error, or an address that leads back to this cluster.
@@ -70,6 +72,7 @@ impl From<&upstream::Error> for FailureKind {
             ErrorKind::Unavailable if error.status.is_none() => FailureKind::Unreachable,
             ErrorKind::Unavailable | ErrorKind::Misconfigured => FailureKind::Outage,
             ErrorKind::Denied if error.is_login_rejected() => FailureKind::LoginRejected,
+            _ if error.is_permanent() => FailureKind::Permanent,
             _ => FailureKind::Failed,
         }
     }

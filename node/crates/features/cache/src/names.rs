@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use boxed::boxed;
 use consensus::{ReadConsistency, Reads, WatchTopic};
+use domain::RepositoryName;
 use parking_lot::RwLock;
 use state::view::{Error, View};
 use tokio::sync::watch;
 
 const DOCKER_HUB_ALIAS: &str = "docker-io";
+/// The beginnings of the hosts, besides Docker Hub, at which every name has at least two components.
+const HOSTS_WITH_OWNERS: [&str; 6] = ["quay.", "ghcr.io", "gcr.io", "nvcr.io", "public.ecr.aws", "registry.gitlab."];
 const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The names of one upstream.
@@ -38,11 +41,23 @@ impl Namespace {
         name.strip_prefix(&self.prefix)?.strip_prefix('/')
     }
 
-    /// The local name for a request that selected this upstream by `ns` or by its alias.
+    /// The local name for a request that selected this upstream by its alias.
     pub fn local_name(&self, name: &str) -> String {
-        // With `override_path`, containerd sends both the prefix and `ns`. A prefix without a dot is kept, because it
-        // may also be an organization, as in `quay.io/quay/clair`.
+        // A prefix without a dot may also be an organization, as in `quay.io/quay/clair`.
         self.qualify(self.strip_prefix(name).filter(|_| self.prefix.contains('.')).unwrap_or(name))
+    }
+
+    /// The local name for a request that selected this upstream by `ns`. With `override_path`, containerd also sends
+    /// the prefix. It is read as an organization only if the rest is no complete name, or that repository is cached.
+    pub fn local_name_by_ns(&self, name: &str, is_cached: impl Fn(&str) -> bool) -> String {
+        let literal = self.local_name(name);
+        let has_prefix = self.strip_prefix(name).is_some_and(|rest| rest.contains('/') || !self.requires_owner());
+        if has_prefix && literal != name && !is_cached(&literal) { name.to_owned() } else { literal }
+    }
+
+    fn requires_owner(&self) -> bool {
+        let is_host = |host: &&str| self.name.starts_with(*host) || self.address.starts_with(*host);
+        self.is_docker_hub || (!self.address.contains('/') && HOSTS_WITH_OWNERS.iter().any(is_host))
     }
 
     fn is_official_image(&self, name: &str) -> bool {
@@ -127,6 +142,12 @@ impl Names {
         Namespaces::read(&view.ok()?.ok()?).ok()
     }
 
+    /// Whether this node knows a manifest in the repository.
+    pub fn is_cached(&self, name: &str) -> bool {
+        let Ok(name) = RepositoryName::parse(name) else { return false };
+        self.reads.local_view().and_then(|view| view.manifests(&name, None, 1)).is_ok_and(|rows| !rows.is_empty())
+    }
+
     /// Whether `ns` names this registry. `dialled` is the request's host, and `configured` lists further names.
     pub fn is_local(&self, ns: &str, dialled: &str, configured: &[String]) -> Result<bool, Error> {
         if is_same_host(ns, dialled) || configured.iter().any(|name| is_same_host(ns, name)) {
@@ -181,10 +202,14 @@ mod tests {
             ("docker.io", "docker.io/library/nginx", Some("docker.io/library/nginx")),
             ("Quay.example.com:443", "quay/clair", Some("quay/quay/clair")),
             ("team.example.com", "app", Some("team/app")),
+            ("team.example.com", "team/app", Some("team/app")),
+            ("team.example.com", "team/cached", Some("team/team/cached")),
+            ("quay.example.com", "quay/quay/clair", Some("quay/quay/clair")),
             ("harbor.example.com", "app", None),
             ("quay.example.com:5000", "app", None),
         ] {
-            assert_eq!(namespaces().by_ns(ns).map(|it| it.local_name(name)).as_deref(), expected, "{ns} {name}");
+            let local = namespaces().by_ns(ns).map(|it| it.local_name_by_ns(name, |name| name == "team/team/cached"));
+            assert_eq!(local.as_deref(), expected, "{ns} {name}");
         }
     }
 

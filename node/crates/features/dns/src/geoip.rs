@@ -5,7 +5,9 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::LazyLock;
 
+use domain::encoding::convert_utf16;
 use domain::network::address_bits;
+use domain::text::strip_bom;
 use domain::{Coordinates, Network};
 use maxminddb::{MaxMindDbError, PathElement, Reader, WithinOptions};
 
@@ -21,6 +23,10 @@ const COUNTRY_CODE_PATHS: [&[PathElement<'static>]; 4] = [
 /// Bounds iteration over a corrupt MaxMind DB file, which could yield any number of networks. Several times the size of
 /// a city-level database.
 const NETWORKS_MAX: usize = 30_000_000;
+/// No address or country code contains any of these, so a file's dialect need not be detected.
+const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
+/// Titles, column names and Excel's `sep=` line.
+const HEADER_LINES_MAX: usize = 10;
 
 /// Representative coordinates for each country code.
 static COUNTRY_LOCATIONS: LazyLock<HashMap<&'static str, Coordinates>> = LazyLock::new(|| {
@@ -39,7 +45,7 @@ pub enum GeoIpError {
     /// A malformed CSV line. Line numbers start at 1.
     #[error("line {0} is invalid: expected `NETWORK,COUNTRY` or `FIRST,LAST,COUNTRY`")]
     Line(usize),
-    /// The file is not UTF-8, and parsing it as a MaxMind DB failed.
+    /// The file is not text, and parsing it as a MaxMind DB failed.
     #[error("the file is neither CSV nor a valid MaxMind DB: {0}")]
     Database(String),
     #[error("the file contains no addresses with a known two-letter country code")]
@@ -48,11 +54,9 @@ pub enum GeoIpError {
 
 /// Parses a database in either format. Unrecognized country codes, such as `ZZ`, map to [`Origin::Unknown`].
 pub fn parse_geoip(file: &[u8]) -> Result<PrefixMap, GeoIpError> {
-    // A MaxMind DB file is never valid UTF-8, because of its metadata marker.
-    let ranges = match std::str::from_utf8(file) {
-        Ok(text) => parse_csv(text)?,
-        Err(_) => parse_mmdb(file)?,
-    };
+    let text = convert_utf16(file).map_err(|error| GeoIpError::Database(error.to_string()))?;
+    // Only a MaxMind DB file has NUL bytes. The ignored columns of a CSV file may be in a legacy encoding.
+    let ranges = if text.contains(&0) { parse_mmdb(file)? } else { parse_csv(&String::from_utf8_lossy(&text))? };
     if ranges.iter().all(|range| range.origin == Origin::Unknown) {
         Err(GeoIpError::Empty)
     } else {
@@ -65,15 +69,28 @@ fn country_origin(code: &str) -> Origin {
 }
 
 fn parse_csv(text: &str) -> Result<Vec<AddressRange>, GeoIpError> {
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
-    let mut lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).peekable();
-    let _header = lines.next_if(|(line, _)| !line.contains(['.', ':']) && parse_csv_line(line).is_none());
+    let lines = text.lines().flat_map(|line| line.split('\r')).map(|line| strip_bom(line).trim_start()).zip(1..);
+    let has_content = |line: &str| !line.starts_with('#') && !fields(line).all(str::is_empty);
+    let mut lines = lines.filter(|(line, _)| has_content(line)).peekable();
+    for _ in 0..HEADER_LINES_MAX {
+        let _header = lines.next_if(|(line, _)| !fields(line).take(1).any(resembles_address));
+    }
     lines.map(|(line, line_number)| parse_csv_line(line).ok_or(GeoIpError::Line(line_number))).collect()
+}
+
+fn fields(line: &str) -> impl Iterator<Item = &str> {
+    line.split(SEPARATORS).map(|field| field.trim_matches(|char: char| char.is_whitespace() || "\"'".contains(char)))
+}
+
+/// Keeps a mistyped first row from being skipped as a header.
+fn resembles_address(field: &str) -> bool {
+    let word = field.split(' ').next().unwrap_or_default();
+    parse_address(field).is_some() || (word.contains(['.', ':']) && word.contains(|char: char| char.is_ascii_digit()))
 }
 
 /// Ignores any columns after the country code.
 fn parse_csv_line(line: &str) -> Option<AddressRange> {
-    let mut fields = line.split(',').map(|field| field.trim().trim_matches('"'));
+    let mut fields = fields(line);
     let first = fields.next()?;
     if first.contains('/') {
         return Some(AddressRange::from_network(first.parse().ok()?, country_origin(fields.next()?)));
@@ -176,5 +193,24 @@ mod tests {
             (0..file.len()).all(|length| parse_geoip(&file[..length]).is_err()),
             "a truncated file must be rejected"
         );
+    }
+
+    #[test]
+    fn csv_is_read_as_spreadsheets_save_it() {
+        let text = "network,country\n192.0.2.0/24,FR\n198.51.100.3,198.51.100.9,JP,Japan\n";
+        let files: [Vec<u8>; 7] = [
+            format!("sep=;\n{};;\n", text.replace(',', ";")).into(),
+            text.replace(',', "\t").into(),
+            text.replace(',', " | ").into(),
+            text.replace('\n', "\r").into(),
+            format!("Countries\nExported: 01.02.2024\n,,\n{text}").into(),
+            format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            [text.as_bytes(), b"203.0.113.0/24,CI,C\xf4te d'Ivoire".as_slice()].concat(),
+        ];
+        for file in files {
+            let map = parse_geoip(&file).unwrap();
+            let found = ["192.0.2.1", "198.51.100.9"].map(|address| lookup(&map, address));
+            assert_eq!(found, ["FR", "JP"].map(country_origin), "{}", file.escape_ascii());
+        }
     }
 }

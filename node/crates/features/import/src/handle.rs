@@ -10,7 +10,7 @@ use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use futures_util::FutureExt as _;
 use proto::admin::change_import_request::Change;
-use proto::admin::{ChangeImportRequest, ChangeRemoteResponse, ImportStatus};
+use proto::admin::{ChangeImportRequest, ChangeRemoteResponse, FinishImport, ImportStatus};
 use remotes::{OperationError, Remotes, supervisor};
 use runtime::Tasks;
 use state::View;
@@ -31,6 +31,7 @@ use crate::{cleanup, status, tally};
 
 /// Dry runs that one node runs concurrently.
 const DRY_RUNS_MAX: usize = 4;
+const WAIVERS_BYTES_MAX: usize = 32 * 1024;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -108,8 +109,7 @@ impl Handle {
             Some(_) if job.row.is_paused => return Err(OperationError::Conflict(paused_message(&name))),
             Some(Change::Sync(true)) => RemoteChange::Import(name, WorkerChange::RequestPass),
             Some(Change::Verify(true)) => request_check(job, Check::Verify),
-            Some(Change::Finish(finish)) if finish.force => request_check(job, Check::ForceFinish),
-            Some(Change::Finish(_)) => request_check(job, Check::Finish),
+            Some(Change::Finish(finish)) => request_finish(job, finish)?,
             _ => {
                 let hint = "set one of pause, cancel, sync, verify, cutover and finish";
                 return Err(OperationError::invalid("the request has no change", hint));
@@ -127,6 +127,15 @@ impl Handle {
 
 fn paused_message(name: &str) -> String {
     format!("the import is paused; run `cluster-cli import resume {name}`")
+}
+
+fn request_finish(mut job: Job, FinishImport { force, waive }: FinishImport) -> Result<RemoteChange, OperationError> {
+    if waive.iter().map(|item| item.len() + 1).sum::<usize>() > WAIVERS_BYTES_MAX {
+        let hint = "delete the broken images at the source, or exclude their repositories from the import";
+        return Err(OperationError::invalid("the list of waived items is longer than 32 KiB", hint));
+    }
+    job.settings.waivers = waive;
+    Ok(request_check(job, if force { Check::ForceFinish } else { Check::Finish }))
 }
 
 fn request_check(mut job: Job, check: Check) -> RemoteChange {

@@ -239,6 +239,8 @@ pub(crate) struct Counts {
     pub(crate) extra: u64,
     pub(crate) unavailable: u64,
     pub(crate) unchecked: u64,
+    /// The part of `differences` and `unchecked` that does not prevent finishing.
+    pub(crate) waived: u64,
     /// The parts of `repositories` and `images` that a verification has not compared.
     pub(crate) repositories_omitted: u64,
     pub(crate) images_omitted: u64,

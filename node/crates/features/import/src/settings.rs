@@ -47,6 +47,9 @@ pub(crate) struct Settings {
     pub(crate) checks: u64,
     /// The latest of them.
     pub(crate) check: Check,
+    /// The items that do not prevent the latest `finish`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) waivers: Vec<String>,
 }
 
 impl Settings {

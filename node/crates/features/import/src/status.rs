@@ -53,6 +53,7 @@ pub(crate) fn describe(view: &View, job: &Job, with_problems: bool) -> Result<Im
             unavailable_count: counts.unavailable,
             unavailable,
             unchecked_count: counts.unchecked,
+            waived_count: counts.waived,
             unchecked,
             limitations: progress.limitations.clone(),
         }),

@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use domain::reference::image_name;
 use proto::admin::RemoteProblem;
 use runtime::clock::Instant;
 use state::View;
@@ -79,6 +80,8 @@ pub(crate) struct Tally {
     pub(crate) problems: Problems,
     /// The differences that the last verification has listed.
     pub(crate) last_differences: Arc<Problems>,
+    /// The items that count as [`Counts::waived`].
+    pub(crate) waivers: Vec<String>,
     pub(crate) checkpoint: Option<Position>,
     /// This worker's share of the pass, including unfinished downloads.
     pub(crate) images_visited: u64,
@@ -133,6 +136,9 @@ impl Tally {
             *count += 1;
             if *count <= LISTED_MAX as u64 {
                 entry.insert(printable(reason, REASON_BYTES_MAX));
+            }
+            if matches!(kind, ProblemKind::Difference | ProblemKind::Unchecked) {
+                self.counts.waived += u64::from(self.waivers.contains(&image_name(repository, reference)));
             }
         }
     }

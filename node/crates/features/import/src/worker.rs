@@ -107,8 +107,8 @@ impl Worker {
                 outcome = self.verify().await?;
             }
             let counts = self.job.progress.verification.map(|result| result.counts);
-            let is_equal = counts.is_some_and(|counts| counts.differences == 0 && counts.unchecked == 0);
-            if check == Check::ForceFinish || (check == Check::Finish && is_equal) {
+            let is_accepted = counts.is_some_and(|counts| counts.differences + counts.unchecked == counts.waived);
+            if check == Check::ForceFinish || (check == Check::Finish && is_accepted) {
                 self.conclude(outcome);
                 self.report().await?;
                 let finish = RemoteChange::SetImportPhase { name: self.job.row.name, phase: ImportPhase::Finished };
@@ -185,7 +185,8 @@ impl Worker {
     async fn verify(&mut self) -> Result<Result<(), Failure>, OperationError> {
         let (stored, rate) = (self.load_problems(ProblemKind::OF_VERIFICATION).await?, self.job.progress.rate);
         (self.job.progress.stage, self.job.progress.error) = (Stage::Verifying, String::new());
-        let outcome = self.run_pass(Work::Pass(Mode::Verify), Tally::default(), stored).await?;
+        let waivers = if self.job.is_finishing() { self.job.settings.waivers.clone() } else { Vec::new() };
+        let outcome = self.run_pass(Work::Pass(Mode::Verify), Tally { waivers, ..Tally::default() }, stored).await?;
         let progress = &mut self.job.progress;
         let verification = Verification { at_ms: clock::wall_ms(), counts: progress.verifying };
         (progress.verification, progress.rate) = (outcome.is_ok().then_some(verification), rate);

@@ -212,7 +212,7 @@ impl Source {
         }
         *size = size.or(total);
         if *size > Some(BLOB_BYTES_MAX) {
-            return Err(invalid(format!("blob {digest}, which exceeds the limit of 1 TiB")));
+            return Err(invalid(format!("blob {digest}, which exceeds the limit of 1 TiB")).into_permanent());
         }
         Ok((response, first))
     }

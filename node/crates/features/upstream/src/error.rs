@@ -59,6 +59,8 @@ pub struct Error {
     pub(crate) denial: Denial,
     /// The response had an OCI error body.
     pub(crate) has_oci_error: bool,
+    /// The content arrived intact, but is malformed or exceeds a limit.
+    pub(crate) is_content_unusable: bool,
 }
 
 impl Error {
@@ -72,6 +74,7 @@ impl Error {
             responder: Responder::Registry,
             denial: Denial::Unexplained,
             has_oci_error: false,
+            is_content_unusable: false,
         }
     }
 
@@ -81,6 +84,20 @@ impl Error {
 
     pub fn is_retryable(&self) -> bool {
         matches!(self.kind, ErrorKind::RateLimited | ErrorKind::Unavailable)
+    }
+
+    /// Marks a fault of the content itself, as opposed to one of its transfer.
+    pub fn into_permanent(self) -> Error {
+        Error { is_content_unusable: true, ..self }
+    }
+
+    /// True if the request fails until the content, a permission or a setting changes. A wrong digest, a rejected
+    /// login or an expired storage URL may be temporary.
+    pub fn is_permanent(&self) -> bool {
+        // These statuses describe a state of the server or the connection.
+        let is_temporary = self.retry_after.is_some() || matches!(self.status, Some(409 | 421 | 423..=425 | 499));
+        let is_refused = self.is_repository_hidden() || (self.is_withheld() && !self.is_login_rejected());
+        self.is_content_unusable || self.kind == ErrorKind::Blocked || (is_refused && !is_temporary)
     }
 
     /// True if the login works but does not cover the repository. Docker Hub and GHCR also answer like this for a

@@ -236,7 +236,7 @@ impl Pages {
             Some(root) => self.send_to_gitlab(root, request).await?,
             None => self.client.send(request, &self.scope).await?,
         };
-        let body = response.read("a listing page", PAGE_BYTES_MAX).await?;
+        let body = response.read_top_level("a listing page", PAGE_BYTES_MAX).await?;
         let names = match page.kind {
             PageKind::Tags => parse::names(&body, "tags"),
             PageKind::Catalog | PageKind::NamespaceCatalog => parse::names(&body, "repositories"),

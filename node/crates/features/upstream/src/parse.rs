@@ -2,6 +2,7 @@
 
 mod bodies;
 mod headers;
+mod nested;
 
 use domain::RepositoryName;
 use tls::Url;
@@ -12,6 +13,7 @@ pub use bodies::{
 pub use headers::{
     Challenge, ContentRange, challenges, content_range, next_link, rate_limit, retry_after, uploaded_bytes,
 };
+pub use nested::NestedObjectFilter;
 
 use crate::error::{Error, ErrorKind};
 

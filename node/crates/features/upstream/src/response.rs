@@ -21,6 +21,8 @@ const ERROR_BODY_BYTES_MAX: usize = 16 * 1024;
 const ERROR_BODY_WAIT_MAX: Duration = Duration::from_millis(500);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
 const CHALLENGE_BYTES_MAX: usize = 8 * 1024;
+/// Includes the bytes that are discarded.
+const FILTERED_BODY_BYTES_MAX: usize = 1 << 30;
 
 pub(crate) struct Response {
     pub(crate) status: StatusCode,
@@ -86,7 +88,11 @@ impl Response {
         url.ok_or_else(|| self.invalid(format!("{} without a valid Location header", self.status)))
     }
 
+    /// Fails if another Longshore cluster marks the list as partial, so that no caller treats it as complete.
     pub(crate) fn next_page(&self) -> Result<Option<Url>, Error> {
+        if self.header_values("warning").any(|text| text.contains("stale: partial list")) {
+            return Err(self.error(ErrorKind::Unavailable, "sent a partial list, because its own upstream is failing"));
+        }
         let target = self.header_values("link").find_map(parse::next_link);
         target.map(|target| self.url.join(target).map_err(|_| self.invalid("an invalid Link header"))).transpose()
     }
@@ -117,18 +123,50 @@ impl Response {
         Ok(chunk)
     }
 
+    async fn chunk_before(&mut self, deadline: clock::Instant, what: &str) -> Result<Option<Bytes>, Error> {
+        let Ok(chunk) = tokio::time::timeout_at(deadline, self.chunk()).await else {
+            return Err(self.error(ErrorKind::Unavailable, format!("took over {:?} to send {what}", self.timeout)));
+        };
+        chunk
+    }
+
+    fn too_large(&self, what: &str, bytes_max: usize) -> Error {
+        self.invalid(format!("{what} that exceeds the limit of {bytes_max} bytes")).into_permanent()
+    }
+
     /// Reads the whole body. `what` names it in errors, such as "a manifest".
     pub(crate) async fn read(&mut self, what: &str, bytes_max: usize) -> Result<Bytes, Error> {
-        let (deadline, mut body) = (clock::now() + self.timeout, Vec::new());
+        let deadline = clock::now() + self.timeout;
+        let mut body = Vec::new();
         let is_declared_too_large = self.content_length() > Some(bytes_max as u64);
         while !is_declared_too_large && body.len() <= bytes_max {
-            let Ok(chunk) = tokio::time::timeout_at(deadline, self.chunk()).await else {
-                return Err(self.error(ErrorKind::Unavailable, format!("took over {:?} to send {what}", self.timeout)));
-            };
-            let Some(chunk) = chunk? else { return Ok(body.into()) };
+            let Some(chunk) = self.chunk_before(deadline, what).await? else { return Ok(body.into()) };
             body.extend_from_slice(&chunk);
         }
-        Err(self.invalid(format!("{what} that exceeds the limit of {bytes_max} bytes")))
+        Err(self.too_large(what, bytes_max))
+    }
+
+    /// Reads JSON and empties its nested objects. `bytes_max` limits the rest. The timeout applies to each `bytes_max`
+    /// that arrive.
+    pub(crate) async fn read_top_level(&mut self, what: &str, bytes_max: usize) -> Result<Bytes, Error> {
+        let mut deadline = clock::now() + self.timeout;
+        let mut filter = parse::NestedObjectFilter::default();
+        let mut body: Vec<u8> = Vec::new();
+        let mut received = 0;
+        while let Some(chunk) = self.chunk_before(deadline, what).await? {
+            if received % bytes_max + chunk.len() >= bytes_max {
+                deadline = clock::now() + self.timeout;
+            }
+            received += chunk.len();
+            body.extend(chunk.iter().filter(|byte| filter.should_keep(**byte)));
+            if body.len() > bytes_max {
+                return Err(self.too_large(what, bytes_max));
+            }
+            if received > FILTERED_BODY_BYTES_MAX {
+                return Err(self.too_large(what, FILTERED_BODY_BYTES_MAX));
+            }
+        }
+        Ok(body.into())
     }
 
     /// Reads a short body if it arrives promptly, which also keeps the connection reusable.

@@ -1,17 +1,9 @@
 //! The name of an image and whether it can be pulled, in the words that every front end uses.
 
+pub use domain::reference::image_name;
 use proto::admin::ImageTransfer;
 
 use crate::units;
-
-/// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`. Without a reference, only the repository.
-pub fn image_name(repository: &str, reference: &str) -> String {
-    match reference {
-        "" => repository.to_owned(),
-        digest if digest.contains(':') => format!("{repository}@{digest}"),
-        tag => format!("{repository}:{tag}"),
-    }
-}
 
 /// Ordered from best to worst. An image has the state of its worst part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

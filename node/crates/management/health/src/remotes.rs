@@ -77,6 +77,7 @@ pub fn import_problem_count(import: &ImportStatus) -> u64 {
 pub fn verification_summary(result: &ImportVerification) -> String {
     let mut parts = vec![count(result.difference_count, "difference")];
     parts.extend((result.unchecked_count > 0).then(|| format!("{} not checked", thousands(result.unchecked_count))));
+    parts.extend((result.waived_count > 0).then(|| format!("{} waived", thousands(result.waived_count))));
     let unavailable = result.unavailable_count;
     parts.extend((unavailable > 0).then(|| format!("{} unavailable at the source", thousands(unavailable))));
     parts.extend((!result.limitations.is_empty()).then(|| count(result.limitations.len() as u64, "limitation")));

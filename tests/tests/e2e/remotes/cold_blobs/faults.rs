@@ -32,8 +32,9 @@ async fn wrong_bytes_yield_no_complete_body_and_no_row() {
             let request = fixture.request(Method::GET, "hub/app").header("range", range);
             fixture.cluster.at(region).send(request).await.is_ok_and(|response| response.status.is_success())
         };
-        let served = tokio::join!(is_served(0, ""), is_served(1, ""), is_served(0, "bytes=0-9"));
-        assert_eq!(served, (false, false, false));
+        let served =
+            tokio::join!(is_served(0, ""), is_served(1, ""), is_served(0, "bytes=0-9"), is_served(0, "bytes=2-"));
+        assert_eq!(served, (false, false, false, false));
     }
     assert_eq!([fixture.held(0).await, fixture.held(1).await], [Ok(0), Ok(0)]);
     wait::until("the downloads to be deleted", WAIT_TIMEOUT, || async {
@@ -167,6 +168,6 @@ async fn denied_blob_is_not_reported_as_missing() {
     fixture.add_upstream("hub", &fixture.source, "--replace").await;
     fixture.source.inject(Match::tokens(), Fault::Status(403));
     for method in [Method::GET, Method::HEAD] {
-        assert_eq!(fixture.status(method, "hub/app").await, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(fixture.status(method, "hub/app").await, StatusCode::FORBIDDEN);
     }
 }

@@ -157,3 +157,23 @@ async fn repository_that_cannot_be_listed_keeps_its_tags_and_stops_no_other() {
     assert_eq!(result["repositories"], 1);
     test.cluster.finish().await;
 }
+
+#[tokio::test]
+async fn finish_waives_only_the_named_items() {
+    let test = Migration::new().await;
+    let intact = test.seed("app", "intact", 1).await;
+    let layer = test.seed("app", "broken", 2).await.blobs[1].digest();
+    test.seed("app", "withheld", 3).await;
+    test.source.inject(Match::blobs().reference(&layer), Fault::Status(404));
+    test.source.inject(Match::manifests().reference("withheld"), Fault::Status(403));
+    test.import("").await;
+    for (waived, remaining) in [("app:broken,app", "app:withheld"), ("app:withheld", "app:broken")] {
+        let error = test.cli.try_run(&format!("import finish old --waive {waived}")).await.unwrap_err();
+        assert!(error.contains(&format!("--waive {remaining}")), "{error}");
+    }
+    let status = test.cli.json("import finish old --waive app:broken --waive app:withheld").await.unwrap().remove(0);
+    assert_eq!(status["state"], "finished");
+    assert_eq!(status["verification"]["waived_count"], 2);
+    test.assert_pulls("app", "intact", &intact).await;
+    test.cluster.finish().await;
+}

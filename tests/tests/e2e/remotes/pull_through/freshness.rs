@@ -60,7 +60,7 @@ async fn failing_upstream_gives_the_cached_copy_and_never_404() {
     let fixture = Fixture::cache("").await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
     let limit = Fault::Respond { status: 429, headers: vec![("retry-after", "600".to_owned())], body: "".into() };
-    for (fault, status) in [(Fault::Status(500), 503), (Fault::Reset, 503), (Fault::Status(401), 503), (limit, 429)] {
+    for (fault, status) in [(Fault::Status(500), 503), (Fault::Reset, 503), (limit, 429)] {
         fixture.configure("").await;
         fixture.source.inject(Match::manifests(), fault);
         assert_serves(&fixture.get(TAG).await, &image(1), "stale");
@@ -192,4 +192,32 @@ async fn immutable_tag_does_not_follow_the_upstream() {
     assert_serves(&fixture.get(TAG).await, &image(1), "");
     fixture.source.push_image("app", "v1", &image(2)).await;
     assert_serves(&fixture.get(TAG).await, &image(1), "");
+}
+
+#[tokio::test]
+async fn permanent_failure_is_not_retryable() {
+    let fixture = Fixture::cache("--ttl 0s").await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    let blob = format!("hub/app/blobs/{}", image(1).blobs[1].digest());
+    for status in [401, 403, 410, 412, 451] {
+        fixture.source.clear_faults();
+        fixture.source.inject(Match::any().repository("app"), Fault::Status(status));
+        assert_serves(&fixture.get(TAG).await, &image(1), "stale");
+        for path in ["hub/app/manifests/uncached", blob.as_str()] {
+            let response = fixture.get(path).await;
+            assert!(response.status == 403 && response.header("retry-after").is_empty(), "{status}: {response:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn schema1_is_refused_with_the_setting_that_accepts_it() {
+    let fixture = Fixture::cache("").await;
+    let old = crate::registry::schema1::signed("AA");
+    let headers = vec![("content-type", old.manifest.media_type.to_owned())];
+    fixture.source.inject(Match::manifests(), Fault::Respond { status: 200, headers, body: old.manifest.body.clone() });
+    let response = fixture.get(TAG).await;
+    assert!(response.status == 403 && response.text().contains("--schema1 accept"), "{response:?}");
+    fixture.run("policy set hub/app --schema1 accept").await;
+    fixture.await_current(TAG, &old).await;
 }

@@ -47,7 +47,7 @@ pub(super) async fn denied_repository_does_not_affect_others(case: Case) {
     for repository in UNREADABLE {
         for (method, path) in [(Method::GET, "manifests/v1"), (Method::HEAD, blob), (Method::GET, blob)] {
             let response = case.send(method, &format!("{repository}/{path}")).await;
-            assert!([404, 503].contains(&response.status.as_u16()), "{repository}/{path}: {response:?}");
+            assert!([403, 404, 503].contains(&response.status.as_u16()), "{repository}/{path}: {response:?}");
             case.assert_serves("team/app", "v1", &image).await;
         }
     }

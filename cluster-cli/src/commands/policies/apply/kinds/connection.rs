@@ -11,6 +11,7 @@ use super::Objection;
 use crate::commands::policies::apply::values::{boolean, word};
 use crate::commands::policies::apply::{Environment, Fields, ResourceId, Table, fields};
 use crate::commands::remote::connection::parse_password;
+use crate::options::require_ca;
 
 /// Can hold secrets, so it implements neither `Debug` nor `Serialize`.
 #[derive(Clone)]
@@ -47,7 +48,7 @@ impl Connection {
             username: table.verbatim("username", parse_username).unwrap_or_default(),
             password: password.unwrap_or_default(),
             credential_helper: table.verbatim("credential_helper", word).unwrap_or_default(),
-            ca_bundle: table.value("ca_file", environment.read_file).unwrap_or_default(),
+            ca_bundle: table.value("ca_file", |name| require_ca((environment.read_file)(name)?)).unwrap_or_default(),
             realm: table.verbatim("realm", word).unwrap_or_default(),
             allow_networks: table.list("allow_networks", parse_network).unwrap_or_default(),
             allow_ports: table.list("allow_ports", parse_count::<u32>).unwrap_or_default(),

@@ -14,6 +14,7 @@ use crate::commands::policies::apply::values::{self, word};
 use crate::commands::policies::apply::{
     Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
 };
+use crate::options::require_ca;
 
 #[rustfmt::skip]
 const KEYS: &[&str] = &[
@@ -187,7 +188,7 @@ fn read_destination(table: &mut Table<'_, '_>, environment: &Environment<'_>) ->
     Destination {
         url: literal.or(from_variable).unwrap_or_default(),
         headers: Vec::from_iter(headers),
-        ca_bundle: table.value("ca_file", environment.read_file).unwrap_or_default(),
+        ca_bundle: table.value("ca_file", |name| require_ca((environment.read_file)(name)?)).unwrap_or_default(),
     }
 }
 

@@ -18,6 +18,9 @@ pub enum Error {
     Unavailable { detail: String },
     #[error("the source registry sent an invalid blob, which was not stored; check the source ({detail})")]
     Invalid { detail: String },
+    /// Repeating the request cannot help.
+    #[error("cannot fetch the blob from the source registry: {detail}")]
+    Permanent { detail: String },
     /// This node's disk is full or failing.
     #[error("cannot store the blob; retry, or use another region ({detail})")]
     Storage { detail: String },
@@ -47,6 +50,7 @@ impl Error {
             Error::RateLimited { detail, retry_after } => (Kind::RateLimited, detail, retry_after),
             Error::Unavailable { detail } => (Kind::Unavailable, detail, None),
             Error::Invalid { detail } => (Kind::Invalid, detail, None),
+            Error::Permanent { detail } => (Kind::Permanent, detail, None),
             Error::Storage { .. } | Error::NotKept { .. } => return None,
         };
         let retry_after_ms = retry_after.and_then(|wait| wait.as_millis().try_into().ok());
@@ -62,6 +66,7 @@ impl From<FlightFailure> for Error {
             Kind::NotFound => Error::NotFound,
             Kind::RateLimited => Error::RateLimited { detail, retry_after },
             Kind::Unavailable => Error::Unavailable { detail },
+            Kind::Permanent => Error::Permanent { detail },
             Kind::Invalid => Error::Invalid { detail },
         }
     }
@@ -73,6 +78,7 @@ impl From<upstream::Error> for Error {
         match error.kind {
             ErrorKind::NotFound => Error::NotFound,
             ErrorKind::RateLimited => Error::RateLimited { detail, retry_after: error.retry_after },
+            _ if error.is_permanent() => Error::Permanent { detail },
             ErrorKind::Invalid => Error::Invalid { detail },
             _ => Error::Unavailable { detail },
         }

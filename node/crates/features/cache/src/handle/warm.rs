@@ -175,7 +175,7 @@ impl Handle {
         result.map_err(|error| {
             let message = format!("cannot cache blob {digest}: {error}");
             match error {
-                blob::Error::NotKept { .. } => OperationError::Conflict(message),
+                blob::Error::NotKept { .. } | blob::Error::Permanent { .. } => OperationError::Conflict(message),
                 blob::Error::NotFound | blob::Error::Invalid { .. } => invalid_image(message),
                 _ => unavailable(message),
             }
@@ -196,6 +196,9 @@ impl Handle {
         match answer {
             Answer { failure: Some(failure), .. } if failure.kind == FailureKind::RateLimited => {
                 Err(upstream::Error::new(ErrorKind::RateLimited, failure).into())
+            }
+            Answer { failure: Some(failure), .. } if failure.kind == FailureKind::Permanent => {
+                Err(OperationError::Conflict(failure.message))
             }
             Answer { failure: Some(failure), .. } => Err(unavailable(failure)),
             Answer { found: Found::Missing, .. } => {

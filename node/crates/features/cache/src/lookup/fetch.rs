@@ -47,7 +47,7 @@ impl Lookups {
                     result.unwrap_or_else(|_| Err(source.record_timeout()))
                 }
             };
-            let found = match result {
+            let (found, failure) = match result {
                 Ok(found) => found,
                 Err(failure) if can_serve_stale => {
                     let expires = clock::now() + failure_lifetime(&failure, settings);
@@ -61,7 +61,7 @@ impl Lookups {
                 _ => found.lifetime(settings, self.has_copy(&source, &query)),
             };
             match self.reads.local_view() {
-                Ok(view) => Answer { revision: view.revision(), ..Answer::new(found, started + lifetime) },
+                Ok(view) => Answer { revision: view.revision(), failure, ..Answer::new(found, started + lifetime) },
                 Err(error) => Answer::failed(error.into()),
             }
         })
@@ -83,8 +83,14 @@ impl Lookups {
         }
     }
 
-    async fn find(self: &Arc<Self>, source: &Source, query: &Query, mode: Mode) -> Result<Found, Failure> {
-        match query {
+    /// A failure beside the result means that the source could not confirm it.
+    async fn find(
+        self: &Arc<Self>,
+        source: &Source,
+        query: &Query,
+        mode: Mode,
+    ) -> Result<(Found, Option<Failure>), Failure> {
+        let found = match query {
             Query::Manifest(Reference::Tag(tag)) => self.find_tag(source, tag, mode).await,
             Query::Manifest(Reference::Digest(digest)) if self.is_stored(source, digest)? => Ok(Found::Stored(*digest)),
             Query::Manifest(Reference::Digest(digest)) => match self.body(source, *digest, mode).await? {
@@ -96,9 +102,11 @@ impl Lookups {
             }
             Query::Tags => lists::tags(source).await,
             Query::Referrers(subject) => {
-                timeout(GET_TIMEOUT, lists::referrers(source, subject)).await.map_err(|_| source.record_timeout())?
+                let listed = timeout(GET_TIMEOUT, lists::referrers(source, subject)).await;
+                return listed.map_err(|_| source.record_timeout())?;
             }
-        }
+        };
+        found.map(|found| (found, None))
     }
 
     async fn find_tag(self: &Arc<Self>, source: &Source, tag: &Tag, mode: Mode) -> Result<Found, Failure> {
@@ -213,7 +221,7 @@ impl Lookups {
                     return Ok(Found::Stored(current));
                 }
                 Ok(Err(ingest::Error::Refused(Refusal::Remote(refusal @ RemoteRefusal::Schema1 { .. })))) => {
-                    return Err(Failure::other(refusal));
+                    return Err(Failure::new(FailureKind::Permanent, refusal));
                 }
                 Ok(Err(error)) => {
                     tracing::info!(repository = %source.repository, %error, "serving a manifest without caching it");
@@ -244,7 +252,7 @@ impl Lookups {
         {
             self.copy_image(source, &content, Some((tag, Condition::Absent))).await?;
         }
-        let Found::Referrers(referrers) = lists::referrers(source, &image).await? else { return Ok(()) };
+        let (Found::Referrers(referrers), _) = lists::referrers(source, &image).await? else { return Ok(()) };
         for digest in signature_digests(&referrers) {
             if !self.is_stored(source, &digest)?
                 && let Some(content) = self.body(source, digest, Mode::Cached).await?
@@ -307,7 +315,8 @@ async fn download(source: &Source, reference: &Reference) -> Result<Option<Conte
 
 async fn validate(source: &Source, manifest: upstream::Manifest) -> Result<Content, Failure> {
     let parsed = parse(manifest.body.clone(), manifest.media_type).await;
-    let parsed = parsed.map_err(|error| source.record_failure(&upstream::Error::new(ErrorKind::Invalid, error)))?;
+    let parsed = parsed
+        .map_err(|error| source.record_failure(&upstream::Error::new(ErrorKind::Invalid, error).into_permanent()))?;
     Ok(Content { digest: manifest.digest, media_type: parsed.media_type, body: manifest.body })
 }
 

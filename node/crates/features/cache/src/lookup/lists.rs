@@ -43,15 +43,16 @@ pub(super) async fn tags(source: &Source) -> Result<Found, Failure> {
     runtime::spawn_blocking(sort).await.map_err(Failure::other)
 }
 
-pub(super) async fn referrers(source: &Source, subject: &Digest) -> Result<Found, Failure> {
+/// A failure beside the list means that the list may be incomplete.
+pub(super) async fn referrers(source: &Source, subject: &Digest) -> Result<(Found, Option<Failure>), Failure> {
     let listed = Box::pin(source.client()?.referrers_best_effort(&source.remote_name, subject)).await;
-    let listed = source.observe(listed)?;
-    let mut rows: Vec<Referrer> = listed.into_iter().flatten().map(to_row).collect();
+    let (listed, error) = source.observe(listed)?.unwrap_or_default();
+    let mut rows: Vec<Referrer> = listed.into_iter().map(to_row).collect();
     rows.sort_by_key(|row| row.digest);
     rows.dedup_by_key(|row| row.digest);
     let found = Found::Referrers(rows.into());
     check_size(found.bytes()).map_err(|error| source.record_failure(&error))?;
-    Ok(found)
+    Ok((found, error.map(Failure::other)))
 }
 
 fn to_row(descriptor: Descriptor) -> Referrer {
@@ -65,5 +66,5 @@ fn check_size(bytes: usize) -> Result<(), upstream::Error> {
         return Ok(());
     }
     let message = format!("the list exceeds {}; request it from that registry", format_size(LIST_BYTES_MAX as u64));
-    Err(upstream::Error::new(ErrorKind::Invalid, message))
+    Err(upstream::Error::new(ErrorKind::Invalid, message).into_permanent())
 }

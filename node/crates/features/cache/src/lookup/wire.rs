@@ -68,6 +68,7 @@ pub(super) fn reply(answer: Answer, now: Instant) -> LookupReply {
         message: failure.message,
         rate_limited: failure.kind == FailureKind::RateLimited,
         unreachable: failure.kind == FailureKind::Unreachable,
+        permanent: failure.kind == FailureKind::Permanent,
         retry_after_ms: failure.retry_after.map(millis),
     });
     let valid_ms = millis(answer.expires.saturating_duration_since(now));
@@ -97,6 +98,7 @@ pub(super) fn read_reply(reply: LookupReply, sent: Instant) -> Option<Answer> {
         kind: match (failure.rate_limited, failure.unreachable) {
             (true, _) => FailureKind::RateLimited,
             (false, true) => FailureKind::Unreachable,
+            (false, false) if failure.permanent => FailureKind::Permanent,
             (false, false) => FailureKind::Failed,
         },
         message: failure.message,
@@ -125,7 +127,8 @@ mod tests {
                 Found::Tags([Tag::parse(&text).unwrap()].into()),
                 Found::Referrers([referrer].into()),
             ] {
-                let failure = has_failed.then(|| Failure::new(FailureKind::RateLimited, &text));
+                let kind = if hash[0] < 128 { FailureKind::RateLimited } else { FailureKind::Permanent };
+                let failure = has_failed.then(|| Failure::new(kind, &text));
                 let expires = now + Duration::from_millis(size);
                 let answer = Answer { found, failure, revision: Revision(size), expires };
                 prop_assert_eq!(read_reply(reply(answer.clone(), now), now), Some(answer));

@@ -132,3 +132,19 @@ async fn gitlab_lists_a_project_a_group_or_all_projects() {
         assert_eq!(pages.collect().await.unwrap(), ["team/a", "team/b"], "{path}");
     }
 }
+
+#[tokio::test]
+async fn descriptions_of_manifests_do_not_count_against_the_page_limit() {
+    let server = Server::start(|_| {
+        let entry = format!(r#""sha256:0":{{"tag":["\"}}\\"],"mediaType":"{}"}},"#, "a".repeat(220));
+        reply(200, "", format!(r#"{{"manifest":{{{}"z":{{}}}},"tags":["v1","v2"]}}"#, entry.repeat(70_000)))
+    });
+    let client = server.client_with_timeout(Duration::from_secs(120));
+    assert_eq!(client.tags(&app()).collect().await.unwrap(), ["v1", "v2"]);
+}
+
+#[tokio::test]
+async fn page_that_ends_within_a_skipped_field_is_retryable() {
+    let server = Server::start(|_| raw(200, "", r#"{"tags":["v1"],"manifest":{"a":{}"#));
+    assert_fails(server.client().tags(&app()).collect().await, ErrorKind::Unavailable, "too early");
+}

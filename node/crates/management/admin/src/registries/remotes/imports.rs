@@ -142,7 +142,10 @@ impl Mutation for ChangeImportRequest {
             Change::Cancel(_) => (Action::Remove, "", command("cancel")),
             Change::Sync(_) => (Action::Start, "another pass of ", command("sync")),
             Change::Verify(_) => (Action::Start, "the verification of ", command("verify")),
-            Change::Finish(finish) => (Action::Start, "to finish ", command("finish").flag_if(finish.force, "--force")),
+            Change::Finish(finish) => {
+                let command = command("finish").flag_if(finish.force, "--force").options("--waive", &finish.waive);
+                (Action::Start, "to finish ", command)
+            }
             Change::Cutover(CutoverImport { source_url }) => {
                 if !context.has_role(Role::Own) {
                     authorize_address(context, name, source_url)?;

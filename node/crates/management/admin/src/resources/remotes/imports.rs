@@ -45,6 +45,9 @@ pub struct Finish {
     /// Detach the source even if it is unreachable or differences remain.
     #[serde(default)]
     force: bool,
+    /// Items that may differ or stay unchecked, as the verification names them, such as `team/app:v1`.
+    #[serde(default)]
+    waive: Vec<String>,
 }
 
 #[boxed]
@@ -97,7 +100,7 @@ crate::resources::actions! {
     sync(ImportName { import }) = Action::Sync(true);
     verify(ImportName { import }) = Action::Verify(true);
     cutover(Cutover { import, source_url }) = Action::Cutover(CutoverImport { source_url });
-    finish(Finish { import, force }) = Action::Finish(FinishImport { force });
+    finish(Finish { import, force, waive }) = Action::Finish(FinishImport { force, waive });
     pause(ImportName { import }) = Action::Pause(true);
     resume(ImportName { import }) = Action::Pause(false);
 }

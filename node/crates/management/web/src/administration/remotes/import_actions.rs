@@ -131,6 +131,7 @@ async fn control_form(request: PageRequest) -> Result<Form, Error> {
                     .help("It must still reach the source after you switch DNS."),
             ),
         FINISH => form("Finish", "Runs a last pass, verifies it and detaches the source. Make it read-only first.")
+            .field(Field::text("waive", "Items to waive").help("These may differ from the source, such as app:v1."))
             .field(Field::checkbox("force", "Finish even if the source is unreachable or differences remain", false))
             .destructive(&name),
         REMOVE => form("Remove import", "The copied images remain. Reads no longer fall back to the source.")
@@ -146,7 +147,9 @@ async fn control_form(request: PageRequest) -> Result<Form, Error> {
 async fn control(request: PageRequest) -> Result<Outcome, Error> {
     let action = match request.path.as_str() {
         CUTOVER => Action::Cutover(CutoverImport { source_url: request.get("source_url").to_owned() }),
-        FINISH => Action::Finish(FinishImport { force: request.is_checked("force") }),
+        FINISH => {
+            Action::Finish(FinishImport { force: request.is_checked("force"), waive: input::words(&request, "waive") })
+        }
         REMOVE => Action::Cancel(true),
         SYNC => Action::Sync(true),
         VERIFY => Action::Verify(true),
