@@ -9,7 +9,9 @@ import ssl
 import sys
 import tarfile
 import threading
+import time
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPResponse, HTTPSConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -27,11 +29,16 @@ from local_cluster import (
     stop,
     until,
 )
+from other_setups import NETWORK, check_default_nginx, check_tcp_balancer
 
 NAME = "registry.example.com"
 CLIENT = "127.0.0.77"
 MIB = 1 << 20
-PROXIES = {"haproxy": ["haproxy", "-db", "-f", "/etc/haproxy/haproxy.cfg"], "nginx": ["nginx", "-g", "daemon off;"]}
+PROXIES = {
+    "haproxy": ["haproxy", "-db", "-f", "/etc/haproxy/haproxy.cfg"],
+    "nginx": ["nginx", "-g", "daemon off;"],
+    "traefik": ["traefik", "--configfile", "traefik/traefik.yaml"],
+}
 deletes: list[str] = []
 body_started = threading.Event()
 
@@ -119,9 +126,20 @@ def event_arrives_while_the_stream_is_open() -> None:
         until("the event", lambda: b"team/watched" in stream.readline())
 
 
-def longest_poll_is_not_cut_off() -> None:
-    response = send("GET", "/v2/_events?from=now&wait=60s&prefix=team/silent", login())
-    assert response.status == 200 and json.load(response)["events"] == []
+def poll_and_upload_outlast_a_minute() -> None:
+    block = os.urandom(MIB // 4)
+
+    def body() -> Iterator[bytes]:
+        for _ in range(63):
+            time.sleep(1)
+            yield block
+
+    digest = hashlib.sha256(block * 63).hexdigest()
+    with ThreadPoolExecutor() as pool:
+        upload = pool.submit(send, "POST", f"/v2/team/app/blobs/uploads/?digest=sha256:{digest}", login(), body())
+        response = send("GET", "/v2/_events?from=now&wait=60s&prefix=team/silent", login())
+        assert response.status == 200 and json.load(response)["events"] == []
+        assert upload.result().status == 201
 
 
 def health_check_needs_no_sni_on_either_address_family() -> None:
@@ -223,7 +241,7 @@ def install() -> None:
     run("openssl", "req", "-x509", "-nodes", *subject, "-keyout", "registry.key", "-out", "registry.crt")
     Path("hosts").write_text(f"127.0.0.1 localhost {NAME}\n")
     shutil.copytree("/etc/nginx", "nginx", symlinks=True, ignore=shutil.ignore_patterns("conf.d"))
-    for folder in ["trust", "nginx-logs", "nginx/conf.d"]:
+    for folder in ["trust", "traefik", "nginx-logs", "nginx/conf.d"]:
         os.mkdir(folder)
     for source, target in [("hosts", "/etc/hosts"), ("nginx", "/etc/nginx"), ("nginx-logs", "/var/log/nginx")]:
         run("mount", "--bind", source, target)
@@ -232,7 +250,11 @@ def install() -> None:
     shutil.copy(ROOT / "config/haproxy/haproxy.cfg", "/etc/haproxy")
     shutil.copy(ROOT / "config/nginx/longshore.conf", "/etc/nginx/conf.d")
     shutil.copy("registry.key", "/etc/nginx")
-    for target in ["trust/ca.crt", "/etc/haproxy/ca.pem", "/etc/nginx"]:
+    # No package creates /etc/traefik, so these files name another folder.
+    for file in (ROOT / "config/traefik").iterdir():
+        Path("traefik", file.name).write_text(file.read_text().replace("/etc/", f"{Path.cwd()}/"))
+    shutil.copy("registry.key", "traefik")
+    for target in ["trust/ca.crt", "/etc/haproxy/ca.pem", "/etc/nginx", "traefik"]:
         shutil.copy("registry.crt", target)
     Path("/etc/haproxy/registry.pem").write_text(Path("registry.crt").read_text() + Path("registry.key").read_text())
 
@@ -248,7 +270,7 @@ def check_proxy(proxy: str) -> Iterator[Check]:
     yield token_realm_keeps_the_clients_host_and_port
     yield node_logs_the_clients_address
     yield event_arrives_while_the_stream_is_open
-    yield longest_poll_is_not_cut_off
+    yield poll_and_upload_outlast_a_minute
     yield health_check_needs_no_sni_on_either_address_family
     yield cordoned_region_fails_readyz_and_still_serves
     cli("uncordon paris")
@@ -270,14 +292,20 @@ def checks() -> Iterator[tuple[str, Check]]:
     install()
     config = 'http.trusted_proxies = ["127.0.0.1"]\nlog.access = true\n'
     add_region(1, "paris", config + f'http.public_url = "https://paris.{NAME}"')
+    config += 'http.proxy_protocol = ["127.0.0.1"]\n'
     add_region(2, "tokyo", config + 'http.certificate = "registry.crt"\nhttp.key = "registry.key"')
     Path("secret").write_text(cli("robot create ci").stdout.strip())
     cli("grant ci push team")
+    cli(f"grant * pull team --network {NETWORK}")
     proxies = sys.argv[1:] or list(PROXIES)
     for proxy in proxies:
         yield from ((proxy, check) for check in check_proxy(proxy))
+    until("the restarted node", lambda: cli("uncordon paris"))
+    for proxy in proxies:
+        yield from ((f"{proxy} for TCP", check) for check in check_tcp_balancer(proxy, login()))
+    if "nginx" in proxies:
+        yield from (("caching nginx", check) for check in check_default_nginx(login()))
     if "haproxy" in proxies:
-        until("the restarted node", lambda: cli("uncordon paris"))
         yield "haproxy", fallback_serves_clients_but_not_readyz
 
 

@@ -19,6 +19,8 @@ use super::{HttpState, RequestContext, forwarded, request_source};
 
 /// A DNS name, and a port.
 const HOST_BYTES_MAX: usize = 253 + 6;
+const CLIENT_HIDDEN: &str = "this pull needs a login, because network grants do not apply to a proxy's address; log \
+    in, or ask an operator to check `http.trusted_proxies` and `http.proxy_protocol`";
 
 /// Returns the client and the permissions used. `name` is the repository, if the path has a valid one, and
 /// the name in the path if that was mapped.
@@ -33,7 +35,7 @@ pub(super) async fn authorize(
         required: required_access(&parts.method, resource),
         name: name.map(|(local, _)| local),
         requested_name: name.and_then(|(_, requested)| requested),
-        address: parts.extensions.get::<request_source::RequestSource>().map(|source| source.address),
+        address: request_source::grant_address(&parts.extensions),
         mount_source: mount_source(parts, resource),
         continues_upload: matches!(resource, Resource::Upload(_)),
     };
@@ -51,13 +53,26 @@ pub(super) async fn authorize(
         Box::pin(shared.authorizer.drop_foreign_credentials(&mut caller)).await;
     }
     shared.authorizer.authorize(&caller, &request).await.map_err(|error| {
-        let error = to_api_error(shared, parts)(error);
+        let is_anonymous = matches!(error, auth::Error::LoginRequired { .. });
+        let mut error = to_api_error(shared, parts)(error);
+        if is_anonymous && is_granted_only_to_proxy(shared, parts, &request) {
+            error = error.with_message(CLIENT_HIDDEN);
+        }
         if shared.authorizer.should_challenge_with_forbidden(&caller) {
             error.challenge_with_forbidden()
         } else {
             error
         }
     })
+}
+
+/// Whether a network grant would allow the pull if its address were not a proxy's.
+fn is_granted_only_to_proxy(shared: &HttpState, parts: &Parts, request: &AccessRequest<'_>) -> bool {
+    let source = parts.extensions.get::<request_source::RequestSource>();
+    let Some((source, name)) = source.zip(request.name) else { return false };
+    request.address.is_none()
+        && request.required == RequiredAccess::Repository(PULL)
+        && shared.registry.access().is_ok_and(|access| access.network_may_pull(source.address, name))
 }
 
 /// What the client of a manifest request is exempt from.

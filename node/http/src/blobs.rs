@@ -18,7 +18,7 @@ use registry::{AsOf, Consistency, ReadFault};
 use super::byteranges::{MultipartLayout, content_range, merge_ranges};
 use super::error::{ApiError, HttpResult};
 use super::rate_limit::Charge;
-use super::{RequestContext, header_names, headers, ollama, parse_digest};
+use super::{RequestContext, caching, header_names, headers, ollama, parse_digest};
 
 /// Serving a smaller blob directly is faster than a redirect.
 const REDIRECTED_BYTES_MIN: u64 = 4 * 1024 * 1024;
@@ -226,6 +226,6 @@ async fn read(
 fn blob_headers(request: &RequestContext, digest: Digest, as_of: AsOf) -> Builder {
     let response = headers::response_with_etag(&headers::etag(&digest))
         .header(header::ACCEPT_RANGES, const { HeaderValue::from_static("bytes") })
-        .header(header::CACHE_CONTROL, const { HeaderValue::from_static("max-age=31536000") });
+        .header(header::CACHE_CONTROL, const { HeaderValue::from_static(caching::IMMUTABLE) });
     headers::with_as_of(response, as_of, &request.registry().region())
 }

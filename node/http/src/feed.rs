@@ -92,7 +92,8 @@ async fn respond(shared: &Arc<HttpState>, parts: Parts, client: &auth::Client) -
     let mut page = reader.page(&start, consistency).await?;
     if is_stream {
         let response = response_for(shared, &page).header(header::CONTENT_TYPE, EVENT_STREAM);
-        return headers::finish(response, reader.stream(page));
+        // By default nginx would hold events back until its buffer is full.
+        return headers::finish(response.header("x-accel-buffering", "no"), reader.stream(page));
     }
     if page.notices.is_empty() {
         page = reader.next_page(page, clock::now() + wait).await?;

@@ -22,6 +22,7 @@
 //! endpoint, framing, headers, paging                parts of a request
 //! request_source                                    the client's address and the request id
 //! compression, identity_headers, upstream_warning   parts of a response
+//! caching                                           who may store a response
 //! error                                             status codes and error bodies
 //! connection_limit, deadline, fair_share            counters and timers
 //! byteranges, forwarded, header_names, log_path     formats
@@ -35,6 +36,7 @@ mod base;
 mod blobs;
 mod body;
 mod byteranges;
+mod caching;
 mod compression;
 mod connection_limit;
 mod deadline;
@@ -89,6 +91,7 @@ use registry::{Handle, ReadOptions};
 use runtime::Tasks;
 
 pub use auth::AuthenticatedName;
+pub use caching::with_cache_control;
 pub use limits::Limits;
 pub use listener::serve;
 pub use log_path::{log_context, redacted_path};
@@ -136,6 +139,8 @@ struct RequestContext {
     client: auth::Client,
     /// The client's address, if known.
     address: Option<IpAddr>,
+    /// The same address, unless it belongs to a proxy.
+    grant_address: Option<IpAddr>,
     /// The scheme and host that the client dialled, for the challenge of a mount. Empty for other resources, and if
     /// login is not required.
     origin: String,
@@ -357,6 +362,7 @@ async fn handle_request(
     let needs_origin = resource == Resource::Uploads && !client.is_unrestricted();
     let request = RequestContext {
         address: parts.extensions.get::<RequestSource>().map(|source| source.address),
+        grant_address: request_source::grant_address(&parts.extensions),
         is_encrypted: parts.extensions.get::<RequestSource>().is_some_and(|source| source.is_encrypted),
         origin: if needs_origin { access::origin(parts) } else { String::new() },
         client,

@@ -4,6 +4,7 @@ mod backpressure;
 mod connection;
 mod header_timer;
 mod parse_errors;
+mod proxy_protocol;
 mod read_limit;
 mod receive_buffer;
 mod socket;
@@ -170,7 +171,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
-    use crate::Settings;
+    use crate::{RequestSource, Settings};
 
     #[tokio::test]
     async fn sets_nodelay_and_keepalive() {
@@ -192,7 +193,10 @@ mod tests {
     async fn start_listener(limits: Limits) -> (SocketAddr, Tasks) {
         let listener = bind("127.0.0.1:0".parse().expect("valid address")).expect("bind");
         let (address, tasks) = (listener.local_addr().expect("local address"), Tasks::new());
-        let routes = Routes::new(async |_| http::Response::new(Body::from("here")));
+        let routes = Routes::new(|request: http::Request<Body>| {
+            let source = request.extensions().get::<RequestSource>().expect("a source");
+            std::future::ready(http::Response::new(Body::from(format!("{} is here", source.address))))
+        });
         tasks.spawn_fallible(
             TaskKind::Listener,
             "listener",
@@ -213,6 +217,40 @@ mod tests {
             .await
             .expect("response or close before the timeout");
         String::from_utf8_lossy(&received).into_owned()
+    }
+
+    #[tokio::test]
+    async fn only_a_listed_balancer_names_its_client() {
+        let header = "PROXY TCP4 192.0.2.9 127.0.0.1 4711 443\r\n";
+        for (network, header, expected) in [
+            ("127.0.0.1/32", header, "192.0.2.9 is here"),
+            ("127.0.0.1/32", "PROXY UNKNOWN\r\n", "127.0.0.1 is here"),
+            ("127.0.0.1/32", "", "127.0.0.1 is here"),
+            ("127.0.0.1/32", "PROXY TCP4 name 127.0.0.1 4711 443\r\n", " 400 "),
+            ("127.0.0.1/32", header.repeat(2).as_str(), " 400 "),
+            ("127.0.0.2/32", header, " 400 "),
+        ] {
+            let proxy_protocol = vec![network.parse().expect("valid network")];
+            let (address, tasks) =
+                start_listener(Limits::new(Settings { proxy_protocol, ..Settings::default() })).await;
+            let text = format!("{header}PUT / HTTP/1.1\r\nhost: a\r\nx-forwarded-for: 203.0.113.9\r\n\r\n");
+            let (first, rest) = text.as_bytes().split_at(1);
+            let mut stream = TcpStream::connect(address).await.expect("connected");
+            stream.write_all(first).await.expect("sent");
+            // Lets the listener see an incomplete header.
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            let response = send(&mut stream, rest).await;
+            assert!(response.contains(expected), "{header}: {response}");
+            tasks.cancel();
+        }
+    }
+
+    #[tokio::test]
+    async fn idle_connection_is_closed_after_the_configured_time() {
+        let settings = Settings { idle_max: Some(Duration::from_millis(50)), ..Settings::default() };
+        let (address, tasks) = start_listener(Limits::new(settings)).await;
+        assert_eq!(send(&mut TcpStream::connect(address).await.expect("connected"), b"").await, "");
+        tasks.cancel();
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use super::{RequestContext, json_page, paging, upstream_warning};
 /// `GET /v2/_catalog`.
 pub(super) async fn catalog(request: &RequestContext) -> HttpResult {
     let read_options = paging::with_previous_revision(&request.query, request.read_options);
-    let readable_prefixes = || request.authorizer().listable_prefixes(&request.client, request.address);
+    let readable_prefixes = || request.authorizer().listable_prefixes(&request.client, request.grant_address);
     let page = request
         .registry()
         .metadata()

@@ -9,7 +9,6 @@ use axum::middleware::{Next, from_fn};
 use domain::CorrelationId;
 use domain::fair_share::Client;
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue};
-use ipnet::IpNet;
 use runtime::correlation;
 
 use super::forwarded;
@@ -23,6 +22,8 @@ pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id"
 pub struct RequestSource {
     /// The client's address, resolved through trusted proxies.
     pub address: IpAddr,
+    /// `address` belongs to a proxy, behind which the client could be anywhere.
+    is_client_hidden: bool,
     pub id: CorrelationId,
     /// The client used TLS, to this node or to a trusted proxy.
     pub is_encrypted: bool,
@@ -35,12 +36,13 @@ pub struct RequestSource {
 impl RequestSource {
     /// Forwarding headers are honoured only if `remote` is a trusted proxy.
     pub(super) fn new(remote: IpAddr, is_encrypted: bool, headers: &HeaderMap, settings: &Settings) -> Self {
-        let trusted = &settings.trusted_proxies;
-        let is_trusted = trusted.iter().any(|network| network.contains(&remote.to_canonical()));
+        let is_trusted = settings.is_trusted_proxy(remote);
+        let (address, is_client_hidden) = client_address(remote, headers, settings);
         let is_encrypted = is_encrypted || is_trusted && forwarded::is_https(headers);
         let secure_url = settings.public_url.as_ref().filter(|url| !is_encrypted && url.starts_with("https://"));
         RequestSource {
-            address: client_address(remote, headers, trusted),
+            address,
+            is_client_hidden,
             id: request_id(headers).unwrap_or_else(correlation::new_id),
             is_encrypted,
             is_proxied: is_trusted,
@@ -58,22 +60,27 @@ fn request_id(headers: &HeaderMap) -> Option<CorrelationId> {
     CorrelationId::parse(headers.get(REQUEST_ID)?.to_str().ok()?)
 }
 
-/// The nearest hop that is not a trusted proxy. Hops beyond it could be forged.
-fn client_address(remote: IpAddr, headers: &HeaderMap, trusted: &[IpNet]) -> IpAddr {
-    let is_trusted = |address: &IpAddr| trusted.iter().any(|network| network.contains(address));
+/// The nearest hop that is not a trusted proxy, or else the last known one. Hops beyond it could be forged. Also
+/// returns whether that address is a proxy's: it is listed as one, or it names a client of its own.
+fn client_address(remote: IpAddr, headers: &HeaderMap, settings: &Settings) -> (IpAddr, bool) {
     let mut nearest = remote.to_canonical();
-    if !is_trusted(&nearest) {
-        return nearest;
+    if !settings.is_trusted_proxy(nearest) && headers.contains_key("x-real-ip") {
+        return (nearest, true);
     }
     for hop in forwarded::hops(headers) {
-        if !is_trusted(&nearest) {
-            break;
+        match hop {
+            Some(hop) if settings.is_trusted_proxy(nearest) => nearest = hop,
+            // Two proxies in a row may both record the client.
+            Some(hop) if hop == nearest => {}
+            _ => return (nearest, true),
         }
-        // If a proxy hides its client, use the proxy's address.
-        let Some(hop) = hop else { break };
-        nearest = hop;
     }
-    nearest
+    (nearest, settings.is_trusted_proxy(nearest) || settings.is_tcp_proxy(nearest))
+}
+
+/// The address to which network grants apply. A proxy's never does, because every client of the proxy shares it.
+pub(super) fn grant_address(extensions: &Extensions) -> Option<IpAddr> {
+    extensions.get::<RequestSource>().filter(|source| !source.is_client_hidden).map(|source| source.address)
 }
 
 /// The client address used for fair sharing and rate limits.
@@ -95,6 +102,35 @@ pub fn propagate_request_id(routes: Router) -> Router {
 mod tests {
     use super::*;
 
+    fn settings() -> Settings {
+        Settings {
+            trusted_proxies: ["10.0.0.0/8", "fd00::/8"].map(|network| network.parse().expect("valid network")).into(),
+            proxy_protocol: vec!["172.16.0.0/24".parse().expect("valid network")],
+            ..Settings::default()
+        }
+    }
+
+    #[test]
+    fn address_of_a_proxy_hides_the_client() {
+        for (remote, name, value, is_hidden) in [
+            ("192.0.2.1", "accept", "*/*", false),
+            ("10.0.0.1", "x-forwarded-for", "192.0.2.1, 10.0.0.2", false),
+            ("10.0.0.1", "x-forwarded-for", "192.0.2.1, 192.0.2.1", false),
+            ("::ffff:10.0.0.1", "accept", "*/*", true),
+            ("172.16.0.1", "accept", "*/*", true),
+            ("10.0.0.1", "x-forwarded-for", "10.0.0.2", true),
+            ("10.0.0.1", "x-forwarded-for", "192.0.2.1, unknown", true),
+            ("10.0.0.1", "x-forwarded-for", "203.0.113.9, 192.0.2.1", true),
+            ("192.0.2.1", "x-forwarded-for", "203.0.113.9", true),
+            ("192.0.2.1", "forwarded", "for=_hidden", true),
+            ("192.0.2.1", "x-real-ip", "203.0.113.9", true),
+        ] {
+            let headers = HeaderMap::from_iter([(HeaderName::from_static(name), HeaderValue::from_static(value))]);
+            let source = RequestSource::new(remote.parse().expect("valid address"), false, &headers, &settings());
+            assert_eq!(source.is_client_hidden, is_hidden, "{remote} with {name}: {value}");
+        }
+    }
+
     #[tokio::test]
     async fn peer_request_inherits_client_request_id() {
         let current_id = async || correlation::current().map_or("none".to_owned(), |id| id.to_string());
@@ -112,8 +148,6 @@ mod tests {
 
     #[test]
     fn only_trusted_proxies_can_set_client_address() {
-        let trusted: Vec<IpNet> =
-            ["10.0.0.0/8", "fd00::/8"].map(|network| network.parse().expect("valid network")).into();
         let client = |remote: &str, lines: &[&'static str]| {
             let mut headers = HeaderMap::new();
             for line in lines {
@@ -122,7 +156,7 @@ mod tests {
                     HeaderValue::from_bytes(line.as_bytes()).expect("no control characters"),
                 );
             }
-            client_address(remote.parse().expect("valid address"), &headers, &trusted).to_string()
+            client_address(remote.parse().expect("valid address"), &headers, &settings()).0.to_string()
         };
         assert_eq!(client("192.0.2.1", &["203.0.113.9"]), "192.0.2.1", "an untrusted peer's header is ignored");
         assert_eq!(client("10.0.0.1", &["203.0.113.9"]), "203.0.113.9");
@@ -148,8 +182,7 @@ mod tests {
 
     #[test]
     fn forwarded_header_names_the_client_unless_x_forwarded_for_does() {
-        let trusted = ["10.0.0.0/8".parse().expect("valid network")];
-        let client = |headers: &HeaderMap| client_address([10, 0, 0, 1].into(), headers, &trusted).to_string();
+        let client = |headers: &HeaderMap| client_address([10, 0, 0, 1].into(), headers, &settings()).0.to_string();
         for (value, expected) in [
             ("for=198.51.100.7, proto=https; For=203.0.113.9, for=10.0.0.2", "203.0.113.9"),
             (r#"for="[2001:db8::9]:4711";by=10.0.0.1"#, "2001:db8::9"),

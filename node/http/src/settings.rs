@@ -1,9 +1,14 @@
 //! The settings of an HTTP listener.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+
+const IDLE_MAX: Duration = Duration::from_mins(2);
+/// A proxy answers 502 if the node closes a connection just as it is reused. Google Cloud's keep theirs for 600 s.
+const PROXY_IDLE_MAX: Duration = Duration::from_mins(11);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -29,6 +34,10 @@ pub struct Settings {
     pub chunk_bytes_min: Option<u64>,
     /// Proxies whose forwarding headers are honoured.
     pub trusted_proxies: Vec<IpNet>,
+    /// TCP load balancers whose PROXY protocol header is honoured.
+    pub proxy_protocol: Vec<IpNet>,
+    /// How long a connection may wait for its next request. `None` chooses by peer.
+    pub idle_max: Option<Duration>,
     /// `http.public_url`, if it is set.
     pub public_url: Option<Arc<str>>,
     /// Further values of `ns` that name this registry.
@@ -39,6 +48,21 @@ pub struct Settings {
     pub plain: bool,
     /// How long local permissions are trusted without quorum. `None` means no limit.
     pub stale_permissions_max: Option<Duration>,
+}
+
+impl Settings {
+    pub(super) fn is_trusted_proxy(&self, peer: IpAddr) -> bool {
+        self.trusted_proxies.iter().any(|network| network.contains(&peer.to_canonical()))
+    }
+
+    pub(super) fn is_tcp_proxy(&self, peer: IpAddr) -> bool {
+        self.proxy_protocol.iter().any(|network| network.contains(&peer.to_canonical()))
+    }
+
+    /// Includes the time to receive the next request's headers.
+    pub(super) fn idle_timeout(&self, peer: IpAddr) -> Duration {
+        self.idle_max.unwrap_or(if self.is_trusted_proxy(peer) { PROXY_IDLE_MAX } else { IDLE_MAX })
+    }
 }
 
 impl Default for Settings {
@@ -55,11 +79,26 @@ impl Default for Settings {
             write_stall_max: Duration::from_mins(1),
             chunk_bytes_min: None,
             trusted_proxies: Vec::new(),
+            proxy_protocol: Vec::new(),
+            idle_max: None,
             redirected_networks: Vec::new(),
             public_url: None,
             local_names: Vec::new(),
             plain: false,
             stale_permissions_max: None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trusted_proxy_may_idle_longer_than_cloud_balancers_do() {
+        let trusted_proxies = vec!["10.0.0.0/24".parse().expect("valid network")];
+        let settings = Settings { trusted_proxies, ..Settings::default() };
+        assert!(settings.idle_timeout([10, 0, 0, 1].into()) >= Duration::from_secs(620));
+        assert_eq!(settings.idle_timeout([10, 0, 1, 1].into()), IDLE_MAX);
     }
 }

@@ -11,7 +11,7 @@ use runtime::clock::{self, Instant};
 use serde_json::{Value, json};
 
 use super::error::ApiError;
-use super::{HttpState, RequestSource, access, request_source};
+use super::{HttpState, access, request_source};
 
 /// The account of all sites if the registry requires no login. It is a reserved name.
 const OPEN_ACCOUNT: &str = "anonymous";
@@ -67,7 +67,7 @@ impl Poll<'_> {
     }
 
     fn scope_of(&self, client: &Client) -> Result<Scope, ApiError> {
-        let address = self.parts.extensions.get::<RequestSource>().map(|source| source.address);
+        let address = request_source::grant_address(&self.parts.extensions);
         Ok(Scope::new(self.shared.authorizer.listable_prefixes(client, address)?))
     }
 

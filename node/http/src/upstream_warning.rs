@@ -12,6 +12,8 @@ pub(super) fn add(result: HttpResult, warning: Option<Warning>) -> HttpResult {
         Some(Warning::Stale) => {
             "299 - \"stale: the upstream registry could not confirm that this response is current\""
         }
+        // The `upstream` crate recognizes the first three words.
+        Some(Warning::Partial) => "299 - \"stale: partial list of stored entries; the upstream registry is failing\"",
         Some(Warning::Gone) => {
             "299 - \"gone: the upstream registry no longer has this content; serving a stored copy\""
         }

@@ -25,6 +25,9 @@ pub(super) fn rules(config: &Config, reader: &Reader) -> Vec<Diagnostic> {
     if !(CLIENT_WAIT_MS_MIN..=BODY_IDLE_MS_MAX).contains(&idle_ms) {
         report("http.body_idle_max", format!("{idle_ms} ms is out of range"), "set 1 s to 5 min");
     }
+    if let Some(idle) = http.idle_max.filter(|idle| !(CLIENT_WAIT_MS_MIN..=24 * 3_600_000).contains(&idle.as_ms())) {
+        report("http.idle_max", format!("{} ms is out of range", idle.as_ms()), "set 1 s to 24 h");
+    }
     if http.write_stall_max.as_ms() < CLIENT_WAIT_MS_MIN {
         let problem = format!("{} ms is too short for a client to read a response", http.write_stall_max.as_ms());
         report("http.write_stall_max", problem, "set at least 1 s");

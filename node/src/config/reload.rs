@@ -11,6 +11,8 @@ pub const RELOADABLE_KEYS: &[&str] = &[
     "http.body_idle_max",
     "http.write_stall_max",
     "http.trusted_proxies",
+    "http.proxy_protocol",
+    "http.idle_max",
     "storage.cache_bytes",
     "storage.bucket_redirect",
     "upload.open_max",

@@ -184,6 +184,8 @@ pub(super) fn http_settings(config: &Config, capacity: Capacity) -> node_http::S
         write_stall_max: http.write_stall_max.0,
         chunk_bytes_min: config.upload.chunk_bytes_min.map(|size| size.0),
         trusted_proxies: http.trusted_proxies.0.clone(),
+        proxy_protocol: http.proxy_protocol.0.clone(),
+        idle_max: http.idle_max.map(|span| span.0),
         public_url: http.public_url.as_ref().map(|url| url.0.as_str().into()),
         local_names: config.upstream.local_names.0.clone(),
         redirected_networks: config.storage.bucket_redirect.0.clone(),
@@ -258,6 +260,7 @@ mod tests {
         let set = "[http]\nconnections_max = 7\npulls_max = 5\npushes_max = 4\nwaiters_max = 3\n\
                    manifests_bytes_max = \"4MiB\"\n\
                    body_idle_max = \"2s\"\nwrite_stall_max = \"3s\"\ntrusted_proxies = [\"10.0.0.0/8\"]\n\
+                   proxy_protocol = [\"172.16.0.0/24\"]\nidle_max = \"11m\"\n\
                    stale_permissions_max = \"1h\"\n[upload]\nchunk_bytes_min = \"5MiB\"\n\
                    [storage]\nbucket_redirect = [\"192.0.2.0/24\"]";
         let expected = node_http::Settings {
@@ -272,6 +275,8 @@ mod tests {
             write_stall_max: Duration::from_secs(3),
             chunk_bytes_min: Some(5 << 20),
             trusted_proxies: vec!["10.0.0.0/8".parse().expect("valid network")],
+            proxy_protocol: vec!["172.16.0.0/24".parse().expect("valid network")],
+            idle_max: Some(Duration::from_mins(11)),
             redirected_networks: vec!["192.0.2.0/24".parse().expect("valid network")],
             public_url: None,
             local_names: Vec::new(),

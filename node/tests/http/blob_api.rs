@@ -108,7 +108,7 @@ async fn ranges(cluster: &TestCluster) {
     for range in ["bytes=500-0", "bytes=5000-10000"] {
         let refused =
             get_range(range).send().await.expect(416).has_header("content-range", "bytes */2048").has_body(b"");
-        assert_eq!((refused.header("cache-control"), refused.header("etag")), (None, None));
+        assert_eq!((refused.header("cache-control"), refused.header("etag")), (Some("no-store"), None));
     }
     get_range("items=0-1").send().await.expect(200).has_body(&content);
     get_range("bytes=0-1").header("if-range", "\"other\"").send().await.expect(200).has_body(&content);

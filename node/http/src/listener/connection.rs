@@ -1,4 +1,4 @@
-//! Serves one connection: the TLS handshake, then HTTP/1.1, or HTTP/2 if ALPN selects it.
+//! Serves one connection: the PROXY header, the TLS handshake, then HTTP/1.1, or HTTP/2 if ALPN selects it.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -27,6 +27,7 @@ use super::TLS_HANDSHAKE_BYTE;
 use super::backpressure::Backpressure;
 use super::header_timer::HeaderTimer;
 use super::parse_errors::{ErrorRewriter, ResponseTracker};
+use super::proxy_protocol;
 use super::read_limit::ReadLimit;
 use super::receive_buffer::{ReceiveBuffer, UploadCount};
 use super::socket::ClientSocket;
@@ -38,12 +39,10 @@ use crate::log_path::log_context;
 use crate::request_source::{REQUEST_ID, RequestSource};
 use crate::routes::Routes;
 use crate::scheduler::{Flow, Scheduler};
-use crate::tls_required_routes;
+use crate::{caching, tls_required_routes};
 
 /// The request line and all headers. The handlers check the limit of each part.
 const HEAD_BYTES_MAX: usize = REQUEST_HEAD_BYTES_MAX + CREDENTIALS_BYTES_MAX;
-/// Timeout for reading request headers, including the idle time before them.
-const HEADER_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long a closing connection waits for the rest of partially received headers.
 const HTTP1_CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// HTTP/2 needs longer, because responses may still be in flight after their handlers finish.
@@ -77,6 +76,7 @@ pub(super) struct ConnectionHandler {
 
 /// One accepted connection.
 struct Connection {
+    /// The TCP peer, or the client that its PROXY header names.
     remote: IpAddr,
     permit: ConnectionPermit,
     backpressure: Arc<Backpressure>,
@@ -87,7 +87,8 @@ impl ConnectionHandler {
     /// Serves the connection until either side closes it.
     ///
     /// Each phase is boxed. Otherwise every connection would keep memory for the largest of them.
-    pub(super) async fn serve(mut self, stream: TcpStream, remote: IpAddr, permit: ConnectionPermit) {
+    pub(super) async fn serve(mut self, mut stream: TcpStream, peer: IpAddr, permit: ConnectionPermit) {
+        let Some(remote) = Box::pin(self.resolve_remote(&mut stream, peer, &permit)).await else { return };
         let connection = Connection { remote, permit, backpressure: Arc::default(), flow: Arc::default() };
         let stall_max = self.limits.settings().write_stall_max;
         let buffer = ReceiveBuffer::new(self.uploads.clone());
@@ -104,11 +105,11 @@ impl ConnectionHandler {
             Ok(Ok((Box::new(stream), protocol)))
         });
         let result = tokio::select! {
-                    // A signature takes as long as many small requests, so handshakes take turns as transfers do.
-        result = self.scheduler.run(&connection.flow, || true, handshake.as_mut()) => result,
-                    () = self.handshake_expired() => return tracing::debug!(client = %remote, "TLS handshake timed out"),
-                    () = self.close_requested(&connection.permit) => return,
-                };
+            // A signature takes as long as many small requests, so handshakes take turns as transfers do.
+            result = self.scheduler.run(&connection.flow, || true, handshake.as_mut()) => result,
+            () = self.handshake_expired() => return tracing::debug!(client = %remote, "TLS handshake timed out"),
+            () = self.close_requested(&connection.permit) => return,
+        };
         drop(handshake);
         match result {
             Ok(Ok((stream, protocol))) => {
@@ -127,6 +128,20 @@ impl ConnectionHandler {
             }
             Err(error) => tracing::debug!(%error, client = %remote, "TLS handshake failed"),
         }
+    }
+
+    /// The client of a TCP load balancer, or else `peer`. `None` if the connection must close.
+    async fn resolve_remote(&self, stream: &mut TcpStream, peer: IpAddr, permit: &ConnectionPermit) -> Option<IpAddr> {
+        if !self.limits.settings().is_tcp_proxy(peer) {
+            return Some(peer);
+        }
+        let client = tokio::select! {
+            client = proxy_protocol::read_client(stream) => client,
+            () = self.handshake_expired() => Err(std::io::ErrorKind::TimedOut.into()),
+            () = self.close_requested(permit) => return None,
+        };
+        let client = client.inspect_err(|error| tracing::debug!(%error, %peer, "failed to read a PROXY header"));
+        Some(client.ok()?.unwrap_or(peer))
     }
 
     async fn handshake_expired(&self) {
@@ -150,7 +165,8 @@ impl ConnectionHandler {
         let stream = ReadLimit::new(stream, self.scheduler.clone(), self.uploads.clone(), responses.clone());
         let stream = ErrorRewriter::new(stream, responses.clone());
         let mut builder = http1::Builder::new();
-        builder.timer(HeaderTimer::default()).header_read_timeout(HEADER_TIMEOUT);
+        let idle_timeout = self.limits.settings().idle_timeout(connection.remote);
+        builder.timer(HeaderTimer::default()).header_read_timeout(idle_timeout);
         builder.max_buf_size(HEAD_BYTES_MAX).max_header_size(HEAD_BYTES_MAX);
         let service = self.service(connection, move || responses.begin());
         let serving = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
@@ -177,7 +193,8 @@ impl ConnectionHandler {
         let stream_activity = activity.clone();
         let service = self.service(connection, move || stream_activity.begin_stream());
         let serving = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
-        let (idle, grace) = (activity.idle_for(HEADER_TIMEOUT), activity.idle_after(HTTP2_CLOSE_GRACE));
+        let idle = activity.idle_for(self.limits.settings().idle_timeout(connection.remote));
+        let grace = activity.idle_after(HTTP2_CLOSE_GRACE);
         self.drive(serving, http2::Connection::graceful_shutdown, connection, idle, grace).await;
     }
 
@@ -205,6 +222,7 @@ impl ConnectionHandler {
             let (guard, pending) = (begin(), correlation::scope(current, routes.handle(request)));
             async move {
                 let mut response: Response<Body> = pending.await;
+                caching::set_default(response.status(), response.headers_mut());
                 if let Some(header) = header {
                     response.headers_mut().insert(REQUEST_ID, header);
                 }

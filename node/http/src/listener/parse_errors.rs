@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 use crate::body::BodyObserver;
+use crate::caching;
 use crate::connection_limit::ConnectionActivity;
 use crate::error::{ApiError, Code};
 use crate::framing::HEADERS_TOO_LARGE;
@@ -148,7 +149,8 @@ fn rewrite(response: &[u8]) -> Option<Vec<u8>> {
         StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => HEADERS_TOO_LARGE,
         _ => "malformed HTTP/1.1 request",
     };
-    let (headers, body) = ApiError::new(status, Code::Unsupported, message).into_parts();
+    let (mut headers, body) = ApiError::new(status, Code::Unsupported, message).into_parts();
+    caching::set_default(status, &mut headers);
     let kept = head.split("\r\n").filter(|line| !line.to_ascii_lowercase().starts_with("content-length:"));
     let mut bytes = kept.flat_map(|line| [line, "\r\n"]).collect::<String>().into_bytes();
     for (name, value) in &headers {
@@ -256,6 +258,7 @@ mod tests {
         let text = String::from_utf8(rewrite(response).expect("replaced")).expect("text");
         assert!(text.starts_with("HTTP/1.1 431 Request Header Fields Too Large\r\nconnection: close\r\n"), "{text}");
         assert!(text.contains("\r\ndocker-distribution-api-version: registry/2.0\r\n"), "{text}");
+        assert!(text.contains("\r\ncache-control: no-store\r\n"), "{text}");
         let (head, body) = text.split_once("\r\n\r\n").expect("header terminator");
         assert!(head.contains(&format!("content-length: {}", body.len())) && !head.contains("length: 0"), "{text}");
         assert!(body.starts_with(r#"{"errors":[{"code":"UNSUPPORTED""#), "{body}");

@@ -61,6 +61,8 @@ impl From<state::view::Error> for Error {
 pub enum Warning {
     /// The source could not be asked.
     Stale,
+    /// The source could not be asked, and the list has only the stored entries.
+    Partial,
     /// The source answered 404.
     Gone,
 }

@@ -31,7 +31,7 @@ pub(crate) use copy::parse_parts;
 use memo::{Memo, Path, Pending, wait_for_slot};
 
 /// How long a request without a cached copy waits. This leaves time to return a specific error.
-const COLD_WAIT: Duration = Duration::from_secs(15);
+pub(crate) const COLD_WAIT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Lookups {
     reads: Reads,

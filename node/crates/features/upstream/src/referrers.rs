@@ -41,15 +41,15 @@ impl Client {
     }
 
     /// Like [`Client::referrers`], but an existing referrers tag also replaces an API that answers 5xx and has never
-    /// worked. The list may then be incomplete, so no deletion may depend on it.
+    /// worked. The list may then be incomplete, so the API's error comes with it.
     #[boxed]
     pub async fn referrers_best_effort(
         &self,
         name: &RepositoryName,
         subject: &Digest,
-    ) -> Result<Vec<Descriptor>, Error> {
+    ) -> Result<(Vec<Descriptor>, Option<Error>), Error> {
         let (index, failure) = match self.referrers_api(name, subject).await {
-            Ok(Some(descriptors)) => return Ok(descriptors),
+            Ok(Some(descriptors)) => return Ok((descriptors, None)),
             Ok(None) => (self.referrers_index(name, subject).await?, None),
             Err(error) if self.may_lack_referrers_api(&error) => {
                 (self.referrers_index(name, subject).await.unwrap_or_default(), Some(error))
@@ -58,7 +58,7 @@ impl Client {
         };
         match (index.and_then(|index| parse::referrers(&index)), failure) {
             (None, Some(error)) => Err(error),
-            (descriptors, _) => Ok(descriptors.unwrap_or_default()),
+            (descriptors, failure) => Ok((descriptors.unwrap_or_default(), failure)),
         }
     }
 

@@ -88,6 +88,11 @@ async fn respond(backend: &Arc<Backend>, request: &Request) -> Result<Response<B
         Responder::File(media_type, handler) => {
             route.access.check(&context)?;
             let file = handler(context.with_dry_run(parts.method == Method::HEAD), input.fields).await?;
+            if file.size.is_none() && parts.version == http::Version::HTTP_10 {
+                let message = "this download needs HTTP/1.1, because HTTP/1.0 cannot show that it was cut short";
+                let hint = "have the proxy use HTTP/1.1; in nginx, set `proxy_http_version 1.1`";
+                return Err(Error::new(ErrorKind::InvalidArgument, message, hint));
+            }
             let mut response = encoded_response(StatusCode::OK, Body::from_stream(file.body));
             set_header(&mut response, "content-type", media_type);
             set_header(&mut response, "content-disposition", &format!("attachment; filename=\"{}\"", file.name));

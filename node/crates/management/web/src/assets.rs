@@ -42,7 +42,8 @@ pub(crate) fn serve(uri: &http::Uri) -> Option<Response<Body>> {
     let mut response = response::with_type(StatusCode::OK, media_type, content.into());
     // During an upgrade, a page from another node can ask for another version. That answer must not be cached.
     if uri.query().and_then(|query| query.strip_prefix("v=")) == Some(&VERSION) {
-        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=31536000, immutable"));
+        let lifetime = HeaderValue::from_static("public, max-age=31536000, immutable");
+        response.headers_mut().insert(header::CACHE_CONTROL, lifetime);
     }
     Some(response)
 }

@@ -75,6 +75,23 @@ async fn cold_range_is_served_from_the_whole_download() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_range_streams_during_the_download() {
+    let fixture = Fixture::start(1).await;
+    let gate = fixture.hold();
+    let client = fixture.cluster.at(0);
+    let request = fixture.request(Method::GET, "hub/app").header("range", "bytes=1000-");
+    let mut response = client.open(request).await.expect("the region answers");
+    assert_eq!(response.status, StatusCode::PARTIAL_CONTENT);
+    let mut body = response.next().await.expect("there is a body").expect("the first bytes arrive").to_vec();
+    drop(gate);
+    while let Some(piece) = response.next().await {
+        body.extend_from_slice(&piece.expect("the body is complete"));
+    }
+    assert!(fixture.layer.slice(1000..LAYER_BYTES) == body);
+    assert_eq!(fixture.downloads(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unverified_range_does_not_wait_for_the_download() {
     let fixture = Fixture::start(1).await;
     fixture.add_upstream("lazy", &fixture.source, "--unverified-ranges").await;

@@ -1,5 +1,7 @@
 //! Tag lists and referrers through the cache.
 
+use std::time::Duration;
+
 use tests::source_registry::{Fault, Match};
 
 use super::{Fixture, TAG, assert_serves, image, sorted_digests};
@@ -49,7 +51,42 @@ async fn pulled_signature_is_found_with_the_upstream_stopped() {
     let signature = fixture.source.push_referrer("app", &image(1).manifest, 2).await;
     fixture.run(&format!("upstream warm hub/app@{}", signature.manifest.digest)).await;
     fixture.source.set_down(true);
+    let response = fixture.get(&format!("hub/app/referrers/{}", image(1).manifest.digest)).await;
+    assert!(response.header("warning").contains("stale: partial list"), "{response:?}");
     let listed = fixture.list(&format!("hub/app/referrers/{}", image(1).manifest.digest)).await;
     assert_eq!(listed, sorted_digests(&[&signature]));
     fixture.cluster.at(0).pull_image("hub/app", &listed[0], &signature).await.unwrap();
+}
+
+#[tokio::test]
+async fn first_tag_list_is_complete_or_an_error() {
+    let fixture = Fixture::cache("--timeout 100ms").await;
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    fixture.source.push_image("app", "v2", &image(2)).await;
+    fixture.source.inject(Match::tags(), Fault::Status(502));
+    assert_eq!(fixture.get("hub/app/tags/list").await.status, 503);
+    fixture.source.clear_faults();
+    fixture.source.inject(Match::tags(), Fault::Delay(Duration::from_secs(1)));
+    assert_eq!(fixture.list("hub/app/tags/list").await, ["v1", "v2"]);
+}
+
+#[tokio::test]
+async fn first_referrers_list_waits_for_a_slow_upstream() {
+    let fixture = Fixture::cache("--timeout 3s").await;
+    let pulled = fixture.source.push_referrer("app", &image(1).manifest, 2).await;
+    let other = fixture.source.push_referrer("app", &image(1).manifest, 3).await;
+    assert_serves(&fixture.get(&format!("hub/app/manifests/{}", pulled.manifest.digest)).await, &pulled, "");
+    fixture.source.inject(Match::referrers(), Fault::Delay(Duration::from_millis(3500)));
+    let listed = fixture.list(&format!("hub/app/referrers/{}", image(1).manifest.digest)).await;
+    assert_eq!(listed, sorted_digests(&[&pulled, &other]));
+}
+
+#[tokio::test]
+async fn referrers_tag_that_replaces_a_failing_api_has_a_warning() {
+    let fixture = Fixture::cache("").await;
+    fixture.source.set_referrers_api(false);
+    let signature = fixture.source.push_referrer("app", &image(1).manifest, 2).await;
+    fixture.source.inject(Match::referrers(), Fault::Status(500));
+    let response = fixture.get(&format!("hub/app/referrers/{}", image(1).manifest.digest)).await;
+    assert!(response.is_marked_stale() && response.text().contains(&signature.manifest.digest), "{response:?}");
 }

@@ -30,6 +30,7 @@ pub struct ColdBlob {
     /// Set if the disk has no space, so that the blob passes through memory for this client alone.
     relayed: Option<ByteStream<Error>>,
     respond_by: Instant,
+    is_multipart: bool,
 }
 
 impl ColdBlob {
@@ -49,7 +50,7 @@ impl ColdBlob {
             }
         };
         let (size, relayed) = timeout_at(respond_by, opening).await.map_err(|_| no_answer(source))??;
-        Ok(ColdBlob { context: context.clone(), flight, size, relayed, respond_by })
+        Ok(ColdBlob { context: context.clone(), flight, size, relayed, respond_by, is_multipart: false })
     }
 
     pub fn size(&self) -> u64 {
@@ -60,8 +61,13 @@ impl ColdBlob {
         self.relayed.is_none()
     }
 
-    /// The whole blob streams as it arrives, and ends with an error unless it matches its digest. A client cannot
-    /// verify a part, so a part waits for the check unless the upstream's settings say otherwise.
+    /// For a read that the caller splits into parts. Each would be complete before the withheld end.
+    pub fn for_multipart(self) -> Self {
+        ColdBlob { is_multipart: true, ..self }
+    }
+
+    /// A range that reaches the blob's end streams as it arrives, and ends with an error unless the blob matches its
+    /// digest. Other ranges wait for that check, unless the upstream's settings say otherwise.
     #[boxed]
     pub async fn read(self, range: ByteRange) -> Result<ByteStream<Error>, Error> {
         let may_relay = self.flight.source.remote.settings.unverified_ranges;
@@ -69,7 +75,7 @@ impl ColdBlob {
     }
 
     pub(super) async fn stream(self, range: ByteRange, may_relay: bool) -> Result<ByteStream<Error>, Error> {
-        let ColdBlob { context, flight, size, relayed, respond_by } = self;
+        let ColdBlob { context, flight, size, relayed, respond_by, is_multipart } = self;
         let is_partial = range.bytes() != size;
         flight.has_range_readers.fetch_or(is_partial, Ordering::Relaxed);
         let is_in_own_region = |node| peers::is_in_own_region(&context, node);
@@ -84,7 +90,7 @@ impl ColdBlob {
                     .await
                     .map_err(|_| no_answer(&flight.source))??
             }
-            None => reader::read(context, flight.clone(), range, is_partial),
+            None => reader::read(context, flight.clone(), range, is_multipart || range.end < size),
         };
         // An early failure becomes an error status. After the deadline, the client gets the headers and keeps waiting.
         match timeout_at(respond_by, body.try_next()).await {

@@ -1,4 +1,7 @@
 //! Tag lists and referrers: the source's list, merged with what this cluster stores, without what it has deleted.
+//!
+//! Clients treat a list as complete. So the stored entries alone are served only while the source is failing, with a
+//! warning, and never as the tags of a cached repository.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,12 +18,12 @@ use state::{View, view};
 use super::{Error, Handle, Served, Warning};
 use crate::answer::{Answer, Found, Mode, Query};
 use crate::health::increment;
+use crate::lookup::COLD_WAIT;
 use crate::source::Source;
 
 /// Pages after the first reuse an expired list for this long, instead of downloading all of it again.
 const PAGING_GRACE: Duration = Duration::from_mins(1);
-/// The first download of a tag list gets this many timeouts, because the stored tags may be a small part of it.
-const FIRST_LIST_TIMEOUTS: u32 = 3;
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Handle {
     #[boxed]
@@ -42,13 +45,14 @@ impl Handle {
         let Some(source) = self.confirmed_source(repository).await? else {
             return Ok(self.registry.metadata().tags(repository, page, options).await?.into());
         };
-        let answer = self.list(&source, Query::Tags, is_stored, page.last.is_some()).await;
+        // An import has copied the source's tags, whereas a cache holds only those that were pulled.
+        let may_be_partial = is_stored && source.is_fallback();
+        let answer = self.list(&source, Query::Tags, may_be_partial, page.last.is_some()).await?;
         let warning = warning(&source, &answer);
-        let remote = match (answer.found, answer.failure) {
-            (Found::Tags(tags), _) => tags,
+        let remote = match answer.found {
+            Found::Tags(tags) => tags,
             _ if is_stored => [].into(),
-            (_, Some(failure)) => return Err(failure.into()),
-            (_, None) => return Ok(self.registry.metadata().tags(repository, page, options).await?.into()),
+            _ => return Ok(self.registry.metadata().tags(repository, page, options).await?.into()),
         };
         let view = self.registry.manifests().view(repository, options).await?;
         let remote = if source.is_detached(&view)? { [].into() } else { remote };
@@ -78,12 +82,11 @@ impl Handle {
             return Ok(self.registry.metadata().referrers(query, options).await?.into());
         };
         // Clients probe this API before they push a referrer, so a dead source of a cut-over must not fail it.
-        let is_stored = source.is_fallback() || is_attached;
-        let answer = self.list(&source, Query::Referrers(query.subject), is_stored, query.last.is_some()).await;
+        let may_be_partial = source.is_fallback() || is_attached;
+        let answer = self.list(&source, Query::Referrers(query.subject), may_be_partial, query.last.is_some()).await?;
         let warning = warning(&source, &answer);
-        let remote = match (answer.found, answer.failure) {
-            (Found::Referrers(rows), _) => rows,
-            (_, Some(failure)) if !is_stored => return Err(failure.into()),
+        let remote = match answer.found {
+            Found::Referrers(rows) => rows,
             _ => [].into(),
         };
         let view = self.registry.manifests().view(&query.repository, options).await?;
@@ -108,26 +111,60 @@ impl Handle {
         Ok(Served { value, warning })
     }
 
-    async fn list(&self, source: &Source, query: Query, is_stored: bool, is_later_page: bool) -> Answer {
+    /// Fails if the source's list is unknown, unless `may_be_partial` and the source is failing.
+    async fn list(
+        &self,
+        source: &Source,
+        query: Query,
+        may_be_partial: bool,
+        is_later_page: bool,
+    ) -> Result<Answer, Error> {
         let earlier = self.lookups.last_answer(source, &query);
-        let timeout = source.remote.settings.timeout();
-        let timeout = match earlier.filter(|answer| matches!(answer.found, Found::Tags(_) | Found::Referrers(_))) {
-            Some(answer) if is_later_page && clock::now() < answer.expires + PAGING_GRACE => return answer,
-            Some(_) => Some(timeout),
-            None if query == Query::Tags => is_stored.then_some(timeout * FIRST_LIST_TIMEOUTS),
-            None => is_stored.then_some(timeout),
+        let answer = match earlier.filter(has_list) {
+            Some(answer) if is_later_page && clock::now() < answer.expires + PAGING_GRACE => return Ok(answer),
+            Some(_) => self.lookups.ask(source, &query, Mode::Cached, Some(source.remote.settings.timeout())).await,
+            None if may_be_partial => self.ask_while_healthy(source, &query).await,
+            None => self.lookups.ask(source, &query, Mode::Cached, None).await,
         };
-        let answer = self.lookups.ask(source, &query, Mode::Cached, timeout).await;
-        if answer.failure.is_some() && timeout.is_some() {
+        if let Some(failure) = &answer.failure {
+            let is_only_slow = *failure == source.timeout_failure() && !is_failing(source);
+            if !has_list(&answer) && (!may_be_partial || is_only_slow) {
+                return Err(failure.clone().into());
+            }
             increment(&source.remote.stats.stale);
         }
-        answer
+        Ok(answer)
     }
+
+    /// Waits for a slow source, but not for one that is down.
+    async fn ask_while_healthy(&self, source: &Source, query: &Query) -> Answer {
+        let outage = async {
+            tokio::time::sleep(source.remote.settings.timeout()).await;
+            // This starts a health check.
+            let failure = source.record_timeout();
+            while !is_failing(source) {
+                tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
+            }
+            Answer::failed(failure)
+        };
+        tokio::select! {
+            answer = self.lookups.ask(source, query, Mode::Cached, Some(COLD_WAIT)) => answer,
+            answer = outage => answer,
+        }
+    }
+}
+
+fn has_list(answer: &Answer) -> bool {
+    matches!(answer.found, Found::Tags(_) | Found::Referrers(_))
+}
+
+fn is_failing(source: &Source) -> bool {
+    source.backing_off().is_some() || source.remote.health.lock().condition.is_some()
 }
 
 fn warning(source: &Source, answer: &Answer) -> Option<Warning> {
     if answer.failure.is_some() {
-        return Some(Warning::Stale);
+        return Some(if has_list(answer) { Warning::Stale } else { Warning::Partial });
     }
     (answer.found == Found::Missing && !source.is_fallback()).then_some(Warning::Gone)
 }
@@ -139,7 +176,7 @@ fn is_unconfirmed(source: &Source, view: &View) -> bool {
 
 /// With `--gone follow`, a current list from the upstream is complete.
 fn lists_stored(source: &Source, warning: Option<Warning>) -> bool {
-    !source.remote.settings.follows_deletions || warning == Some(Warning::Stale)
+    !source.remote.settings.follows_deletions || matches!(warning, Some(Warning::Stale | Warning::Partial))
 }
 
 /// True if a referrer or a signature tag of the subject is stored. Otherwise an empty list would claim that the image

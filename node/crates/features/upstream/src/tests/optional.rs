@@ -93,12 +93,18 @@ async fn existing_tag_replaces_a_failing_referrers_api_that_has_never_worked() {
         });
         let client = server.client();
         if has_worked {
-            assert_eq!(client.referrers_best_effort(&app(), &subject()).await, Ok(Vec::new()));
+            assert_eq!(client.referrers_best_effort(&app(), &subject()).await, Ok((Vec::new(), None)));
         }
         let listed = client.referrers_best_effort(&app(), &subject()).await;
         let expected = if has_tag && !has_worked { Ok(1) } else { Err(ErrorKind::Unavailable) };
-        assert_eq!(listed.map(|entries| entries.len()).map_err(|error| error.kind), expected);
+        assert_eq!(listed.map(|(entries, _)| entries.len()).map_err(|error| error.kind), expected);
     }
+}
+
+#[tokio::test]
+async fn list_that_is_marked_as_partial_is_an_error() {
+    let server = Server::start(|_| reply(200, "warning: 299 - \"stale: partial list\"", EMPTY_INDEX));
+    assert_fails(server.client().referrers(&app(), &subject()).await, ErrorKind::Unavailable, "partial list");
 }
 
 #[tokio::test]
