@@ -91,7 +91,7 @@ def start() -> None:
     spawn(BIN / "etcd", "--data-dir=/run/etcd")
     create_certificates()
     add_user(KUBECONFIG, "test", "system:masters")
-    add_user(KUBELET_KUBECONFIG, "system:node:machine", "system:nodes")
+    add_user(KUBELET_KUBECONFIG, "system:node:sandbox", "system:nodes")
     spawn(
         BIN / "kube-apiserver",
         *("--etcd-servers=http://127.0.0.1:2379", f"--bind-address={GATEWAY}", f"--advertise-address={GATEWAY}"),

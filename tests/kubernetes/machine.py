@@ -132,4 +132,4 @@ def start() -> None:
     )
     kubectl("create", "--filename=-", stdin=STORAGE_CLASS)
     wait_for_daemons("kube-proxy is ready", lambda: http_get("http://127.0.0.1:10256/healthz")[0] == 200)
-    wait_for_daemons("the kubelet is ready", lambda: kubectl("wait", "--for=condition=Ready", "node/machine"))
+    wait_for_daemons("the kubelet is ready", lambda: kubectl("wait", "--for=condition=Ready", "node/sandbox"))

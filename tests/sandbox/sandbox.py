@@ -96,8 +96,8 @@ class Runner(unittest.TextTestRunner):
 
 
 def main() -> None:
-    socket.sethostname("machine")
-    add_host("machine", GATEWAY)
+    socket.sethostname("sandbox")
+    add_host("sandbox", GATEWAY)
     run("mount", "--bind", WORK / "hosts", "/etc/hosts")
     resolver = Path("/etc/resolv.conf").resolve()
     run("mount", "-t", "tmpfs", "tmpfs", "/run")
