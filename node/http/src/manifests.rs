@@ -12,6 +12,7 @@ use domain::{Reference, RepositoryName, Tag, manifest, reference};
 use http::{Method, Response, StatusCode, header};
 use itertools::Itertools as _;
 use registry::PullKind;
+use registry::gate::Clearance;
 use registry::manifest::{GetError, PutRequest, StoredManifest, WaitPolicy};
 use registry::overtime::PushKind;
 use registry::read::Consistency;
@@ -68,9 +69,11 @@ async fn get(request: &RequestContext, name: RepositoryName, reference: &Referen
     // HEAD is always answered, because containerd shows no reason for its refusal, and pushes begin with it.
     // Security control: pull-gate
     if !is_head {
+        let is_cleared = may_bypass || matches!(served.value.clearance, Clearance::Ungated | Clearance::Passed);
+        let prepared = if is_cleared { Ok(()) } else { request.cache().prepare_pull(&name, served.value.digest).await };
         let denial = request.registry().manifests().check_pull(&name, reference, &served.value, may_bypass).await?;
         if let Some(denial) = denial {
-            return Err(ApiError::gated(&denial));
+            return Err(prepared.map_or_else(ApiError::from, |()| ApiError::gated(&denial)));
         }
     }
     upstream_warning::add(respond(request, name, served.value, is_scanner), served.warning)

@@ -5,6 +5,7 @@
 
 mod accidents;
 mod disasters;
+mod gates;
 mod images;
 mod limits;
 mod nodes;
@@ -108,6 +109,7 @@ const OPERATIONS: &[Operation] = operations! {
     Teams 2 images::restore,
     Teams 1 images::delete_and_undo,
     Scans 4 scanning::work,
+    Scans 1 gates::sign_upstream,
     Scans 1 images::delete_and_undo,
     LargeLayers 4 images::push_large,
     Accidents 4 accidents::draw,
@@ -128,6 +130,7 @@ const OPENING: &[Operation] = operations! {
     Mirrors 1 remote::add_mirror,
     Limits 2 limits::set,
     Scans 1 scanning::work,
+    Scans 1 gates::sign_upstream,
     Restores 1 disasters::back_up,
 };
 

@@ -16,6 +16,7 @@ pub fn is_schema1(media_type: &str) -> bool {
 }
 
 /// Whether layers of this type need no blob when they carry `urls`.
+/// The state machine depends on this function, so its results must never change.
 pub fn is_non_distributable(media_type: &str) -> bool {
     media_type.starts_with("application/vnd.oci.image.layer.nondistributable.v1.")
         || media_type == "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip"

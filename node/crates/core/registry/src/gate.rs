@@ -85,8 +85,12 @@ pub trait GateChecks: Send + Sync {
         unstored: Option<&PutManifest>,
     ) -> Result<Option<GateDenial>, ReadFault>;
 
-    /// Why a stored image cannot be pulled by its digest. Counts nothing.
+    /// Why a stored image, or one of its platforms, cannot be pulled by its digest. Counts nothing.
     async fn pull_denial(&self, repository: &RepositoryName, digest: Digest) -> Result<Option<GateDenial>, ReadFault>;
+
+    /// Verifies the signatures that a cache has fetched, and records the valid ones. Their layers arrive after their
+    /// manifests, when the check that `apply` has queued may be over.
+    async fn record_signatures(&self, repository: &RepositoryName, digest: Digest) -> Result<(), ReadFault>;
 
     fn count_refused_promotion(&self);
 

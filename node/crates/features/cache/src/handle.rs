@@ -17,7 +17,9 @@ use crate::lookup::Lookups;
 use crate::names::Names;
 use crate::source::{Route, Source, Sources};
 
+mod completion;
 mod cutover;
+mod gated;
 mod lists;
 mod manifests;
 mod status;
@@ -115,6 +117,11 @@ impl Handle {
             let (handle, tasks) = (handle.clone(), tasks.clone());
             move || handle.clone().measure_periodically(tasks.clone())
         });
+        tasks.supervise("cache completion", {
+            let handle = handle.clone();
+            let tasks = tasks.clone();
+            move || handle.clone().complete_images(tasks.clone())
+        });
         handle
     }
 
@@ -153,7 +160,7 @@ impl Handle {
     }
 
     /// The repository's source according to the local state.
-    fn source(&self, repository: &RepositoryName) -> Result<Option<Source>, Error> {
+    pub fn source(&self, repository: &RepositoryName) -> Result<Option<Source>, Error> {
         match self.sources.route(repository)? {
             Route::Local => Ok(None),
             Route::Remote(source) => Ok(Some(source)),

@@ -4,7 +4,7 @@
 //! crate is in memory, and losing it only costs requests to the source.
 //!
 //! ```text
-//! handle              public API: manifests, lists, writes during a cut-over, and the operator's commands
+//! handle              public API: manifests, lists, cut-overs, what gates need, and the operator's commands
 //! lookup              asks a source about manifests and lists, once for the cluster
 //! blob                downloads blobs once for the cluster, and streams them meanwhile
 //! names               maps the names that mirror clients use to repositories

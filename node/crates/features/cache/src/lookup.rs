@@ -28,6 +28,7 @@ mod wire;
 
 use copy::parse;
 pub(crate) use copy::parse_parts;
+pub(crate) use fetch::signature_digests;
 use memo::{Memo, Path, Pending, wait_for_slot};
 
 /// How long a request without a cached copy waits. This leaves time to return a specific error.

@@ -49,6 +49,10 @@ impl GateChecks for Gates {
         Gates::pull_denial(self, repository, digest).await
     }
 
+    async fn record_signatures(&self, repository: &RepositoryName, digest: Digest) -> Result<(), ReadFault> {
+        Gates::record_signatures(self, repository, digest).await
+    }
+
     fn count_refused_promotion(&self) {
         self.decisions.count(DecisionKind::Promotion, DecisionResult::Refused);
     }

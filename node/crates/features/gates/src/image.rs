@@ -35,6 +35,12 @@ impl Image {
         self.view.missing_facts(&self.query(GatePurpose::Promotion(None), Evidence::NONE))
     }
 
+    /// True while the leader may still record facts about the image.
+    pub(crate) fn is_check_due(&self) -> Result<bool, view::Error> {
+        Ok(self.view.is_gate_check_queued(&self.repository, &self.digest)?
+            || self.view.gates_of(&self.repository)?.iter().any(|(_, row)| row.pass_due.is_some()))
+    }
+
     /// The signers that the repository's gates name, sorted.
     pub(crate) fn signers(&self) -> Result<Vec<String>, view::Error> {
         let gates = self.view.gates_of(&self.repository)?;

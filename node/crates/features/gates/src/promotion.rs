@@ -27,7 +27,7 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 const IMPORT_PAUSE: Duration = Duration::from_mins(2);
 
 /// A refusal according to the local state.
-struct Review {
+pub(crate) struct Review {
     denial: GateDenial,
     is_stored: bool,
     /// A signature may still be found in the background.
@@ -35,6 +35,17 @@ struct Review {
 }
 
 impl Review {
+    /// `is_verified` says that the request has examined all signatures.
+    pub(crate) fn new(image: &Image, denial: GateDenial, is_verified: bool) -> Result<Review, view::Error> {
+        let is_stored = image.view.manifest(&image.repository, &image.digest)?.is_some();
+        Ok(Review { denial, is_stored, is_verifying: !is_verified && (!is_stored || image.is_check_due()?) })
+    }
+
+    /// True if only signatures or findings that could not be examined stand in the way.
+    pub(crate) fn is_undecided(&self) -> bool {
+        self.is_temporary() && !self.awaits_scan()
+    }
+
     fn causes(&self) -> impl Iterator<Item = &GateCause> {
         self.denial.reasons.iter().map(|(_, cause)| cause)
     }
@@ -80,14 +91,9 @@ fn first_denial(image: &Image, tags: &[Tag], evidence: &Evidence) -> Result<Opti
     Ok(None)
 }
 
-/// `None` if the tags can move. `is_verified` says that the request has examined all signatures.
+/// `None` if the tags can move.
 fn review(image: &Image, tags: &[Tag], evidence: &Evidence, is_verified: bool) -> Result<Option<Review>, view::Error> {
-    let Image { view, repository, digest, .. } = image;
-    let Some(denial) = first_denial(image, tags, evidence)? else { return Ok(None) };
-    let is_stored = view.manifest(repository, digest)?.is_some();
-    let is_check_due = view.is_gate_check_queued(repository, digest)?
-        || view.gates_of(repository)?.iter().any(|(_, row)| row.pass_due.is_some());
-    Ok(Some(Review { denial, is_stored, is_verifying: !is_verified && (is_check_due || !is_stored) }))
+    first_denial(image, tags, evidence)?.map(|denial| Review::new(image, denial, is_verified)).transpose()
 }
 
 impl Gates {
@@ -176,7 +182,7 @@ impl Gates {
                 let _result = timeout_at(limits.deadline, proposal).await;
             }
             if !self.may_keep_waiting(limits) {
-                let ruling = if review.awaits_scan() { Ruling::Refuse } else { Ruling::Undecided };
+                let ruling = if review.is_undecided() { Ruling::Undecided } else { Ruling::Refuse };
                 return Ok(ruling(review.denial));
             }
             sleep(REVIEW_INTERVAL).await;

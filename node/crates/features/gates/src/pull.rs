@@ -2,18 +2,21 @@
 
 use std::time::Duration;
 
+use consensus::Origin;
 use domain::{Digest, RepositoryName, Tag};
 use itertools::Itertools as _;
 use registry::ReadFault;
 use registry::gate::{DecisionResult, GateChecks as _, mark_passed};
-use runtime::clock;
-use state::command::{Evidence, PutManifest};
-use state::outcome::GateDenial;
-use state::view::{GateExemption, GatePurpose, Verdict, View};
+use runtime::clock::{self, Instant};
+use state::command::{Command, Evidence, GateChange, PutManifest};
+use state::outcome::{GateCause, GateDenial};
+use state::view::{self, GateExemption, GatePurpose, MissingFacts, Verdict, View};
+use tokio::time::{sleep, timeout};
 
 use crate::Gates;
 use crate::decisions::DecisionKind;
 use crate::image::Image;
+use crate::layers::Position;
 
 const TAR_HEADER_BYTES: usize = 512;
 const TAR_CHECKSUM: std::ops::Range<usize> = 148..156;
@@ -21,6 +24,9 @@ const TAR_CHECKSUM: std::ops::Range<usize> = 148..156;
 const SAMPLED_LAYERS_MAX: usize = 4;
 /// For the local store.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a refused pull waits for facts that are being recorded.
+const FACTS_WAIT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// False if the start of a layer is binary or could begin an archive, which no signature or attestation does.
 fn is_text(start: &[u8]) -> bool {
@@ -40,6 +46,32 @@ fn has_tar_checksum(header: &[u8]) -> bool {
     stated == unsigned || stated == signed
 }
 
+/// True if the facts that the leader is about to record could remove every cause of a refusal.
+fn awaits_facts(image: &Image, verdict: &Verdict) -> Result<bool, view::Error> {
+    let causes = || verdict.gates.iter().filter(|gate| !gate.is_observed).flat_map(|gate| &gate.causes);
+    let is_unassessed = |cause: &GateCause| matches!(cause, GateCause::Unassessed { .. });
+    let rests_on_facts = |cause: &GateCause| {
+        is_unassessed(cause) || matches!(cause, GateCause::Unsigned { .. } | GateCause::Vulnerable { .. })
+    };
+    Ok(!verdict.is_allowed()
+        && causes().all(rests_on_facts)
+        && (causes().all(is_unassessed) || image.is_check_due()?))
+}
+
+/// Adds the verdict on a platform to that on its index.
+pub(crate) fn add_platform(index: &mut Verdict, platform: Verdict) {
+    for result in platform.gates.into_iter().filter(|_| platform.exemption.is_none()) {
+        let Some(gate) = index.gates.iter_mut().find(|gate| gate.prefix == result.prefix) else { continue };
+        gate.grace_ends_ms = gate.grace_ends_ms.into_iter().chain(result.grace_ends_ms).min();
+        for cause in result.causes {
+            gate.is_observed = result.is_observed && (gate.is_observed || gate.causes.is_empty());
+            if !gate.causes.contains(&cause) {
+                gate.causes.push(cause);
+            }
+        }
+    }
+}
+
 impl Gates {
     pub(crate) async fn check_pull(
         &self,
@@ -49,11 +81,11 @@ impl Gates {
         unstored: Option<&PutManifest>,
     ) -> Result<Option<GateDenial>, ReadFault> {
         let view = self.metadata.reads.local_view()?;
-        let image = match unstored {
+        let mut image = match unstored {
             Some(put) => Image::pushed(view, put),
             None => Image::stored(view, repository, digest),
         };
-        let verdict = self.pull_verdict(&image, tag.cloned()).await?;
+        let verdict = self.pull_verdict(&mut image, tag, clock::now() + FACTS_WAIT).await?;
         let query = image.query(GatePurpose::Pull(tag), Evidence::NONE);
         if let Some(denial) = verdict.denial(&query) {
             self.count_pull(DecisionResult::Refused);
@@ -73,21 +105,74 @@ impl Gates {
         digest: Digest,
     ) -> Result<Option<GateDenial>, ReadFault> {
         let image = Image::stored(self.metadata.reads.local_view()?, repository, digest);
-        let verdict = self.pull_verdict(&image, None).await?;
+        let verdict = self.whole_pull_verdict(image.clone(), None, clock::now() + FACTS_WAIT).await?;
         Ok(verdict.denial(&image.query(GatePurpose::Pull(None), Evidence::NONE)))
     }
 
-    async fn pull_verdict(&self, image: &Image, tag: Option<Tag>) -> Result<Verdict, ReadFault> {
-        let decide = move |image: &Image| {
-            let query = image.query(GatePurpose::Pull(tag.as_ref()), Evidence::NONE);
-            image.view.verdict(&query)
+    /// The verdict on the pull of an image with all its stored platforms.
+    pub(crate) async fn whole_pull_verdict(
+        &self,
+        mut image: Image,
+        tag: Option<&Tag>,
+        deadline: Instant,
+    ) -> Result<Verdict, ReadFault> {
+        let deadline = deadline.min(clock::now() + FACTS_WAIT);
+        let mut verdict = self.pull_verdict(&mut image, tag, deadline).await?;
+        if verdict.gates.is_empty() || !verdict.is_allowed() || verdict.exemption.is_some() {
+            return Ok(verdict);
+        }
+        let platforms = image.read(|image| image.view.cached_platforms(&image.repository, &image.digest)).await?;
+        for digest in platforms {
+            image.digest = digest;
+            let platform = self.pull_verdict(&mut image, None, deadline).await?;
+            add_platform(&mut verdict, platform);
+        }
+        Ok(verdict)
+    }
+
+    /// The verdict on one manifest GET. It leaves the view that has decided in `image`.
+    async fn pull_verdict(
+        &self,
+        image: &mut Image,
+        tag: Option<&Tag>,
+        deadline: Instant,
+    ) -> Result<Verdict, ReadFault> {
+        loop {
+            let tag = tag.cloned();
+            let decide = move |image: &Image| {
+                let query = image.query(GatePurpose::Pull(tag.as_ref()), Evidence::NONE);
+                image.view.verdict(&query)
+            };
+            let verdict = image.read(decide).await?;
+            if !awaits_facts(image, &verdict)? || clock::now() >= deadline || !self.metadata.reads.quorum().has_quorum {
+                return self.unmask(&image.view, verdict).await;
+            }
+            sleep(POLL_INTERVAL).await;
+            image.view = self.metadata.reads.local_view()?;
+        }
+    }
+
+    pub(crate) async fn record_signatures(&self, repository: &RepositoryName, digest: Digest) -> Result<(), ReadFault> {
+        let image = Image::stored(self.metadata.reads.local_view()?, repository, digest);
+        let missing = MissingFacts { assessments: Vec::new(), ..image.read(Image::missing_facts).await? };
+        let gathered = self.gather(&image, missing, Position::default(), clock::now() + FACTS_WAIT).await?;
+        if gathered.is_complete() && gathered.evidence.is_empty() {
+            return Ok(());
+        }
+        let change = GateChange::RecordFacts {
+            repository: repository.clone(),
+            deferred: Vec::from_iter((!gathered.is_complete()).then_some(digest)),
+            evidence: gathered.evidence,
+            checked: Vec::new(),
+            seen: image.view.revision(),
         };
-        let verdict = image.read(decide).await?;
-        self.unmask(&image.view, verdict).await
+        // The next refused pull tries again.
+        let _result = timeout(FACTS_WAIT, self.metadata.writes.propose(Origin::system(), Command::Gate(change))).await;
+        Ok(())
     }
 
     /// Withdraws the exemption from an image whose layers only have the media types of an attachment.
-    pub(crate) async fn unmask(&self, view: &View, verdict: Verdict) -> Result<Verdict, ReadFault> {
+    async fn unmask(&self, view: &View, verdict: Verdict) -> Result<Verdict, ReadFault> {
         let Some(GateExemption::Attachment { unverified_layers }) = &verdict.exemption else { return Ok(verdict) };
         let mut samples = Vec::new();
         for digest in unverified_layers.iter().copied().unique().take(SAMPLED_LAYERS_MAX) {

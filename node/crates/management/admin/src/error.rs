@@ -443,6 +443,23 @@ impl From<auth::Error> for Error {
     }
 }
 
+impl From<cache::Error> for Error {
+    fn from(error: cache::Error) -> Self {
+        use registry::manifest::{GetError, PutError};
+        match error {
+            cache::Error::Read(fault) | cache::Error::Get(GetError::Read(fault)) => fault.into(),
+            cache::Error::Excluded { .. } | cache::Error::Unknown { .. } | cache::Error::Get(_) => {
+                Error::not_found(error, "check the name of the image")
+            }
+            cache::Error::Put(PutError::Gated(denial)) => Refusal::Gated(denial).into(),
+            cache::Error::Source(cache::Failure { kind: cache::FailureKind::Permanent, .. }) => {
+                Error::precondition(error, "check the image at the other registry")
+            }
+            _ => Error::unavailable(error, "repeat the request, which skips what was already fetched"),
+        }
+    }
+}
+
 impl From<ReadFault> for Error {
     fn from(fault: ReadFault) -> Error {
         Error::new(ErrorKind::Unavailable, fault, RETRY_HINT)

@@ -1,5 +1,7 @@
 //! Gates decide every tag move and every pull, with signatures and findings that arrive just before.
 
+mod caches;
+
 use bytes::Bytes;
 use domain::Severity;
 use http::{Method, StatusCode};

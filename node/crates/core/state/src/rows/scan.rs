@@ -48,6 +48,21 @@ pub struct ImageScan {
     pub is_trashed: bool,
 }
 
+impl ImageScan {
+    /// Rows store this reason since format level 15, so it must not change.
+    pub(crate) const FETCHING: &str = "the cache is fetching its layers";
+
+    /// True for a cached image that gets its job once its layers have arrived.
+    pub fn is_fetching(&self) -> bool {
+        self.origin.is_none() && self.reason == Self::FETCHING
+    }
+
+    /// The status for gates and reports.
+    pub fn effective_status(&self) -> ScanStatus {
+        if self.is_fetching() { ScanStatus::Pending } else { self.status }
+    }
+}
+
 /// The blobs that describe an image's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanDocuments {

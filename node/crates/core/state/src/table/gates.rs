@@ -8,10 +8,10 @@ use super::read::ReadState;
 use super::space::{KeyBuilder, Space};
 use crate::codec::{DecodeError, Field, Reader, Row, Writer, impl_row};
 use crate::rows::{
-    Assessment, Gate, GateOverride, GateRow, LastChange, OpenFindings, Policy, SignatureFact, SignerTrust,
+    Assessment, Gate, GateOverride, GateRow, LastChange, OpenFindings, Policy, PullNotice, SignatureFact, SignerTrust,
 };
 
-/// The latest assessment of an image.
+/// The latest assessment of an image. From format level 15, a [`PullNotice`] replaces `is_complete` and `graces`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AssessmentRow {
     pub(crate) assessment: Assessment,
@@ -55,14 +55,36 @@ impl AssessmentRow {
 }
 
 impl_row!(LastChange { revision, at_ms, actor });
-impl_row!(Gate { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe });
 impl_row!(GateRow { gate, changed, checked, pass_due, reverifying });
 impl_row!(GateOverride { reason, expires_ms, changed });
+impl_row!(PullNotice { ends_ms, reason });
 impl_row!(SignatureFact { signer_revision, manifest });
 impl_row!(Assessment { findings, exceptions, expires_ms, open });
 impl_row!(OpenFindings { severity, is_fixable, count, advisory });
 impl_row!(AssessmentRow { assessment, is_complete, graces });
 impl_row!(Grace { severity, only_fixable, since_ms });
+
+impl Row for Gate {
+    fn write(&self, writer: &mut Writer) {
+        self.tags.write_field(writer);
+        self.signed_by.write_field(writer);
+        self.deny.write_field(writer);
+        writer.bool(self.fixable);
+        writer.flag_pair([self.allow_unscanned, self.allow_artifacts]);
+        writer.bool(self.pulls);
+        writer.bool(self.observe);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let tags = Field::read_field(reader)?;
+        let signed_by = Field::read_field(reader)?;
+        let deny = Field::read_field(reader)?;
+        let fixable = reader.bool()?;
+        let [allow_unscanned, allow_artifacts] = reader.flag_pair()?;
+        let pulls = reader.bool()?;
+        Ok(Gate { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe: reader.bool()? })
+    }
+}
 
 impl Field for Severity {
     fn write_field(&self, writer: &mut Writer) {
@@ -120,9 +142,18 @@ pub(crate) fn expiry_key(expires_ms: u64, repository: &RepositoryName, image: &D
     KeyBuilder::new(Space::OverrideExpiries).u64(expires_ms).repository(repository).digest(image).build()
 }
 
+pub(crate) fn deadline_key(ends_ms: u64, repository: &RepositoryName, image: &Digest) -> Vec<u8> {
+    KeyBuilder::new(Space::PullDeadlines).u64(ends_ms).repository(repository).digest(image).build()
+}
+
 /// The tag under which cosign 2 keeps an image's signatures. `None` if the digest is too long for a tag.
 pub(crate) fn signature_tag(image: &Digest) -> Option<Tag> {
     Tag::parse(&format!("{}.sig", image.to_string().replace(':', "-"))).ok()
+}
+
+/// True for a repository of a cache, from the format level at which a cache fetches what scans need.
+pub(crate) fn is_fetching_cache(state: &impl ReadState, repository: &RepositoryName) -> Result<bool, Error> {
+    Ok(state.active_cache_of(repository.as_str())?.is_some() && state.is_level_active(crate::level::VERDICTS_LEVEL)?)
 }
 
 /// The gates that cover a repository or prefix, longest prefix first.
@@ -167,4 +198,15 @@ pub(crate) fn active_override(
     };
     let now_ms = cluster_time_ms(state)?;
     Ok((now_ms < row.expires_ms).then_some(row))
+}
+
+/// `None` once its grace period has ended.
+pub(crate) fn active_notice(
+    state: &impl ReadState,
+    repository: &RepositoryName,
+    image: &Digest,
+) -> Result<Option<PullNotice>, Error> {
+    let now_ms = cluster_time_ms(state)?;
+    let notice: Option<PullNotice> = state.row(&image_key(Space::PullNotices, repository, image))?;
+    Ok(notice.filter(|notice| notice.ends_ms.is_none_or(|ends_ms| now_ms < ends_ms)))
 }

@@ -7,12 +7,21 @@ use super::{Error, View};
 use crate::apply::gates::images::Images;
 use crate::apply::gates::query::{GateQuery, MissingFacts, Verdict};
 use crate::apply::gates::verdict::Examiner;
-use crate::rows::{Gate, GateOverride, GateRow, LastChange, SignatureFact, Signer};
+use crate::rows::{Gate, GateOverride, GateRow, LastChange, PullNotice, SignatureFact, Signer};
 use crate::table::gates::{self, gate_key, image_key};
 use crate::table::identity::named;
 use crate::table::read::ReadState;
 use crate::table::scan;
 use crate::table::space::{self, Space};
+
+/// A platform image that a pull gate serves only until its grace period ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScheduledRefusal {
+    pub repository: RepositoryName,
+    pub digest: Digest,
+    pub reason: String,
+    pub remaining_ms: u64,
+}
 
 impl View {
     /// Sorted by name.
@@ -50,6 +59,18 @@ impl View {
         Ok(active.map(|((repository, digest), row)| (repository, digest, row)).collect())
     }
 
+    /// Up to `limit` images in a grace period, sorted by its end.
+    pub fn scheduled_refusals(&self, limit: usize) -> Result<Vec<ScheduledRefusal>, Error> {
+        let now_ms = gates::cluster_time_ms(&self.rows)?;
+        let index = space::root(Space::PullDeadlines);
+        let future = [&index[..], &(now_ms + 1).to_be_bytes()].concat();
+        let rows = self.rows.list::<(u64, RepositoryName, Digest), PullNotice>(&index, Some(future), limit)?;
+        let refusals = rows.into_iter().map(|((ends_ms, repository, digest), PullNotice { reason, .. })| {
+            ScheduledRefusal { repository, digest, reason, remaining_ms: ends_ms - now_ms }
+        });
+        Ok(refusals.collect())
+    }
+
     /// The signature facts of an image that still count, by signer.
     pub fn verified_signers(
         &self,
@@ -68,6 +89,11 @@ impl View {
 
     pub fn verdict(&self, query: &GateQuery<'_>) -> Result<Verdict, Error> {
         Ok(self.examiner(query).verdict(&self.gates_of(query.repository)?, &query.digest, query.purpose)?)
+    }
+
+    /// The stored platforms of a cached index, whose scans the verdict on the pull of the index leaves out.
+    pub fn cached_platforms(&self, repository: &RepositoryName, digest: &Digest) -> Result<Vec<Digest>, Error> {
+        Ok(Images::stored(&self.rows, repository).cached_platforms(digest)?.unwrap_or_default())
     }
 
     /// The verdict if this were the only gate, and it had finished its first pass.
@@ -144,6 +170,15 @@ pub(super) fn check_invariants(rows: &Snapshot) {
     for (repository, image) in images(Space::GateQueue) {
         assert!(is_live(&repository, &image), "{repository}@{image} is queued for the gates, but is not live");
     }
+    let mut deadlines = 0;
+    for ((repository, image), notice) in rows.all::<(RepositoryName, Digest), PullNotice>(Space::PullNotices).unwrap() {
+        assert!(is_live(&repository, &image), "a notice has outlived {repository}@{image}");
+        if let Some(ends_ms) = notice.ends_ms {
+            assert_eq!(rows.row(&gates::deadline_key(ends_ms, &repository, &image)).unwrap(), Some(notice));
+            deadlines += 1;
+        }
+    }
+    assert_eq!(rows.all::<u64, PullNotice>(Space::PullDeadlines).unwrap().len(), deadlines, "the notices' deadlines");
     let names = |space| rows.keys::<String>(&space::root(space), None, usize::MAX).unwrap();
     assert_eq!(names(Space::Signers), names(Space::SignerTrusts), "the two rows of each signer");
     let overrides = rows.all::<(RepositoryName, Digest), GateOverride>(Space::GateOverrides).unwrap();

@@ -32,7 +32,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 const BODY_LIFETIME: Duration = Duration::from_hours(1);
 /// For the signatures that a pull copies during a cut-over.
 const SIGNATURES_TIMEOUT: Duration = Duration::from_secs(5);
-const SIGNATURES_MAX: usize = 16;
+/// Referrers of one image. Attestations have the same artifact type as signatures.
+const SIGNATURES_MAX: usize = 64;
+const EMPTY_CONFIG: &str = "application/vnd.oci.empty.v1+json";
 
 impl Lookups {
     pub(super) fn fetch(self: Arc<Self>, source: Source, query: Query, mode: Mode) -> BoxFuture<'static, Answer> {
@@ -284,9 +286,11 @@ impl Lookups {
     }
 }
 
-fn signature_digests(referrers: &[Referrer]) -> Vec<Digest> {
-    let signatures = referrers.iter().filter(|row| row.artifact_type.as_deref().is_some_and(is_signature_type));
-    signatures.map(|row| row.digest).take(SIGNATURES_MAX).collect()
+/// The referrers that may be signatures. A list may omit the artifact type, or have the config's type in its place.
+pub(crate) fn signature_digests(referrers: &[Referrer]) -> Vec<Digest> {
+    let typed = referrers.iter().filter(|row| row.artifact_type.as_deref().is_some_and(is_signature_type));
+    let untyped = referrers.iter().filter(|row| matches!(row.artifact_type.as_deref(), None | Some("" | EMPTY_CONFIG)));
+    typed.chain(untyped).map(|row| row.digest).take(SIGNATURES_MAX).collect()
 }
 
 /// Waits for a request about a manifest, and records its result. `None` if the source does not have the manifest.

@@ -58,6 +58,8 @@ impl Mutation<RetagImageResponse> for RetagImageRequest {
 
     async fn plan(&self, context: &Context) -> Result<Plan<RetagImageResponse>, Error> {
         let request = parse(self)?;
+        let refreshed = fetch_for_gates(context, &request).await?;
+        let context = refreshed.as_ref().unwrap_or(context);
         context.existing_repository(&self.repository)?;
         let command = CliCommand::new("tags copy").arg(image_name(&self.repository, &self.reference));
         let plan = Plan::with_sentence(String::new(), command.arg(format!("{}:{}", request.target, request.tag)));
@@ -89,6 +91,22 @@ impl Mutation<RetagImageResponse> for RetagImageRequest {
             RetagImageResponse { warnings: change.warnings.iter().map(ToString::to_string).collect(), ..response };
         Ok(report.revision.0)
     }
+}
+
+/// Has a cache or a cut-over fetch what gates need of the source image. Returns a context that includes it.
+async fn fetch_for_gates(context: &Context, request: &Request) -> Result<Option<Context>, Error> {
+    let services = context.services();
+    let is_gated = services.gates.covers(&request.source) || services.gates.covers(&request.target);
+    let source = services.cache.sources().resolve(&request.source)?;
+    let Some(source) = source.filter(|_| is_gated) else { return Ok(None) };
+    // A stored tag is not refreshed, because the caller may have tested the image that it names.
+    let stored = match &request.reference {
+        Reference::Tag(tag) => context.view().tag(&request.source, tag)?.map(|row| Reference::Digest(row.digest)),
+        Reference::Digest(_) => None,
+    };
+    let manifest = services.cache.resolve(&request.source, stored.as_ref().unwrap_or(&request.reference)).await?;
+    services.cache.prepare_promotion(&source, manifest.digest).await?;
+    context.refreshed().map(Some)
 }
 
 fn describe(request: &Request, report: &Report, is_dry_run: bool) -> RetagImageResponse {

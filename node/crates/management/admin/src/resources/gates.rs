@@ -33,6 +33,9 @@ pub struct GateRules {
     /// `deny` accepts an image whose scan ended without a result, and a stale database.
     #[serde(default)]
     pub allow_unscanned: bool,
+    /// `deny` accepts Helm charts and other artifacts that are not container images.
+    #[serde(default)]
+    pub allow_artifacts: bool,
     /// Also refuses pulls of every image under the prefix that does not pass.
     #[serde(default)]
     pub pulls: bool,
@@ -43,16 +46,26 @@ pub struct GateRules {
 
 impl From<GateSettings> for GateRules {
     fn from(settings: GateSettings) -> GateRules {
-        let GateSettings { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe } = settings;
+        let GateSettings { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe } =
+            settings;
         let deny = (!deny.is_empty()).then_some(deny);
-        GateRules { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe }
+        GateRules { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe }
     }
 }
 
 impl From<GateRules> for GateSettings {
     fn from(rules: GateRules) -> GateSettings {
-        let GateRules { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe } = rules;
-        GateSettings { tags, signed_by, deny: deny.unwrap_or_default(), fixable, allow_unscanned, pulls, observe }
+        let GateRules { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe } = rules;
+        GateSettings {
+            tags,
+            signed_by,
+            deny: deny.unwrap_or_default(),
+            fixable,
+            allow_unscanned,
+            allow_artifacts,
+            pulls,
+            observe,
+        }
     }
 }
 
@@ -137,5 +150,7 @@ pub async fn delete(context: &Context, GateName { prefix }: GateName) -> Result<
 pub async fn verdict(context: &Context, request: CheckGateRequest) -> Result<CheckGateResponse, Error> {
     // Security control: verdict-visibility
     context.visible_repository(&request.repository)?;
-    check::check(context.services(), context.view(), request).await
+    let repository = crate::parse::parse_repository(&request.repository)?;
+    let may_fetch = context.viewer().is_operator() || context.viewer().permissions(&repository).actions.pull;
+    check::check(context.services(), context.view(), request, may_fetch).await
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use domain::manifest::artifact;
 use domain::manifest::attachment::{self, Attachment};
 use domain::media_type::{DOCKER_LIST, OCI_INDEX};
 use domain::{Digest, RepositoryName, Tag};
@@ -10,7 +11,7 @@ use domain::{Digest, RepositoryName, Tag};
 use crate::command::PutManifest;
 use crate::rows::SignatureFact;
 use crate::table::content::BodyRow;
-use crate::table::gates::{signature_tag, signer_revision};
+use crate::table::gates::{is_fetching_cache, signature_tag, signer_revision};
 use crate::table::read::ReadState;
 use crate::table::trash::{self, TrashedManifest};
 use crate::table::{Error, space};
@@ -111,6 +112,22 @@ impl<'a, S: ReadState> Images<'a, S> {
             }
         }
         Ok(Some(platforms))
+    }
+
+    /// True for a chart or another manifest that no runtime runs.
+    pub(super) fn is_artifact(&self, digest: &Digest) -> Result<bool, Error> {
+        Ok(self.content(digest)?.is_some_and(|content| artifact::is_artifact(&content.body)))
+    }
+
+    /// The stored platforms of an index in a cache. `None` for other manifests. Each platform is fetched when a client
+    /// first pulls it, so its scan must not decide on the pulls of the others.
+    pub(crate) fn cached_platforms(&self, digest: &Digest) -> Result<Option<Vec<Digest>>, Error> {
+        if !is_fetching_cache(self.state, self.repository)?
+            || self.content(digest)?.is_none_or(|content| content.entries.is_none())
+        {
+            return Ok(None);
+        }
+        Ok(self.platforms(digest)?.map(|platforms| [platforms.images, platforms.disguised].concat()))
     }
 
     /// If the manifest is an attachment or an index of attachments, returns its layers that a runtime might unpack.

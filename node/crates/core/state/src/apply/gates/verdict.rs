@@ -16,7 +16,9 @@ use crate::glob;
 use crate::outcome::GateCause;
 use crate::rows::{Assessment, FindingCounts, Gate, GateRow, OpenFindings, ScanDatabase, ScanStatus, SignatureFact};
 use crate::table::Error;
-use crate::table::gates::{AssessmentRow, active_override, cluster_time_ms, image_key, signature_key, signer_revision};
+use crate::table::gates::{
+    AssessmentRow, active_notice, active_override, cluster_time_ms, image_key, signature_key, signer_revision,
+};
 use crate::table::read::ReadState;
 use crate::table::scan::ReadScans as _;
 use crate::table::space::Space;
@@ -166,7 +168,9 @@ impl<S: ReadState> Examiner<'_, S> {
         if result.signer.is_none() && !gate.signed_by.is_empty() {
             result.causes.push(GateCause::Unsigned { signers: gate.signed_by.clone() });
         }
-        if let Some(severity) = gate.deny {
+        if let Some(severity) = gate.deny
+            && (pull.is_none() || self.images.cached_platforms(image)?.is_none())
+        {
             let database = self.images.state.scan_database()?;
             let rule = ScanRule { gate, severity, is_pull: pull.is_some(), database };
             self.examine_scans(&rule, image, &mut result)?;
@@ -198,7 +202,14 @@ impl<S: ReadState> Examiner<'_, S> {
             && self.images.is_attached(&fact.manifest, image)?)
     }
 
+    fn is_allowed_artifact(&self, rule: &ScanRule<'_>, manifest: &Digest) -> Result<bool, Error> {
+        Ok(rule.gate.allow_artifacts && self.images.is_artifact(manifest)?)
+    }
+
     fn examine_scans(&self, rule: &ScanRule<'_>, image: &Digest, result: &mut GateResult) -> Result<(), Error> {
+        if self.is_allowed_artifact(rule, image)? {
+            return Ok(());
+        }
         if !rule.is_pull && rule.database.active.is_none() {
             result.causes.push(GateCause::ScanningOff);
             return Ok(());
@@ -211,7 +222,7 @@ impl<S: ReadState> Examiner<'_, S> {
             return Ok(());
         };
         for platform in &platforms.images {
-            self.examine_platform(rule, platform, result)?;
+            self.examine_with_notice(rule, platform, result)?;
         }
         result.causes.extend(platforms.disguised.iter().filter_map(|at| rule.unscanned(at, ScanStatus::Unsupported)));
         // A missing child cannot be pulled. It could be pushed after a promotion, though. The image itself is missing
@@ -222,11 +233,53 @@ impl<S: ReadState> Examiner<'_, S> {
         Ok(())
     }
 
+    fn examine_with_notice(&self, rule: &ScanRule<'_>, image: &Digest, result: &mut GateResult) -> Result<(), Error> {
+        let earlier = result.causes.len();
+        self.examine_platform(rule, image, result)?;
+        if rule.is_pull
+            && result.causes.len() > earlier
+            && let Some(notice) = active_notice(self.images.state, self.images.repository, image)?
+        {
+            result.causes.truncate(earlier);
+            result.grace_ends_ms = result.grace_ends_ms.into_iter().chain(notice.ends_ms).min();
+        }
+        Ok(())
+    }
+
+    /// Why these gates would refuse the pull of a signed platform image that has no notice. `None` unless the image is
+    /// live and has a scan row.
+    pub(super) fn scan_causes(&self, gates: &[GateRow], image: &Digest) -> Result<Option<Vec<GateCause>>, Error> {
+        let Images { state, repository, .. } = self.images;
+        if state.image_scan(repository, image)?.is_none_or(|scan| scan.is_trashed) {
+            return Ok(None);
+        }
+        let mut result = GateResult::default();
+        for GateRow { gate, .. } in gates {
+            let Some(severity) = gate.deny else { continue };
+            let rule = ScanRule { gate, severity, is_pull: true, database: state.scan_database()? };
+            self.examine_platform(&rule, image, &mut result)?;
+        }
+        Ok(Some(result.causes))
+    }
+
+    /// False if one of these gates refuses the pull for lack of a signature.
+    pub(super) fn has_signatures(&self, gates: &[GateRow], image: &Digest) -> Result<bool, Error> {
+        for row in gates.iter().filter(|row| row.is_ready()) {
+            if !self.examine_with_parents(row, &Gate { deny: None, ..row.gate.clone() }, image)?.causes.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     fn examine_platform(&self, rule: &ScanRule<'_>, image: &Digest, result: &mut GateResult) -> Result<(), Error> {
+        if self.is_allowed_artifact(rule, image)? {
+            return Ok(());
+        }
         let Images { state, repository, .. } = self.images;
         let (scan, set) = state.image_findings(repository, image)?.unwrap_or_default();
         let is_outdated = set.as_ref().is_some_and(|set| set.generation < rule.database.generation);
-        let status = match scan.status {
+        let status = match scan.effective_status() {
             ScanStatus::Pending | ScanStatus::Failed
                 if rule.is_pull && self.last_assessment(image)?.is_some_and(|row| row.is_complete) =>
             {
@@ -271,7 +324,7 @@ impl<S: ReadState> Examiner<'_, S> {
         Ok(())
     }
 
-    fn last_assessment(&self, image: &Digest) -> Result<Option<AssessmentRow>, Error> {
+    pub(super) fn last_assessment(&self, image: &Digest) -> Result<Option<AssessmentRow>, Error> {
         self.images.state.row(&image_key(Space::Assessments, self.images.repository, image))
     }
 

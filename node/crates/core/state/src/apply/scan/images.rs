@@ -1,7 +1,7 @@
 //! Keeps an image's scan row and jobs in step with the image, from its push to its purge.
 
 use domain::manifest::attachment;
-use domain::media_type::{DOCKER_LIST, OCI_INDEX};
+use domain::media_type::{DOCKER_LIST, OCI_INDEX, is_non_distributable};
 use domain::{Digest, RepositoryName};
 
 use super::records::job_id;
@@ -11,6 +11,7 @@ use crate::command::ScanChange;
 use crate::level::GATES_LEVEL;
 use crate::outcome::{Refusal, ScanRefusal};
 use crate::rows::{ImageScan, ScanJobKind, ScanPriority, ScanStatus};
+use crate::table::gates::is_fetching_cache;
 use crate::table::read::ReadState;
 use crate::table::scan::{Outdated, ReadScans as _};
 use crate::table::{Error, space};
@@ -50,10 +51,17 @@ pub(crate) fn initial_scan(
         // Naming the layers of an image must not reveal its packages.
         // Security control: scan-needs-all-layers
         if !state.link(repository, layer)?.is_some_and(|link| link.present) {
-            return Ok(row(ScanStatus::Incomplete, LAYERS_MISSING));
+            let is_fetched = is_fetching_cache(state, repository)? && !has_foreign_layers(&body.body);
+            return Ok(row(ScanStatus::Incomplete, if is_fetched { ImageScan::FETCHING } else { LAYERS_MISSING }));
         }
     }
     Ok(row(ScanStatus::Pending, ""))
+}
+
+fn has_foreign_layers(body: &[u8]) -> bool {
+    let document: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    let mut layers = document["layers"].as_array().into_iter().flatten();
+    layers.any(|layer| layer["urls"][0].is_string() && layer["mediaType"].as_str().is_some_and(is_non_distributable))
 }
 
 fn awaits_layers(row: &ImageScan) -> bool {

@@ -22,7 +22,7 @@ pub async fn explain(
     if context.view().gates_of(repository)?.is_empty() {
         return Ok(None);
     }
-    Ok(Some(context.services().gates.explain(context.view(), repository, digest, None, wait).await?))
+    Ok(Some(context.services().gates.explain(context.view(), repository, digest, None, None, wait).await?))
 }
 
 /// The gates on a namespace, on its parents and under it, sorted by prefix.

@@ -1,4 +1,4 @@
-//! Explains what the gates say about one image. It verifies the signatures now, and writes nothing.
+//! Explains what the gates say about one image. It takes the steps of a pull, so a cache fetches what it lacks.
 
 use std::time::Duration;
 
@@ -23,18 +23,50 @@ const CAUSES_MAX: usize = 50;
 #[boxed]
 pub async fn check_as_operator(services: &Services, request: CheckGateRequest) -> Result<CheckGateResponse, Error> {
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
-    check(services, &view, request).await
+    check(services, &view, request, true).await
 }
 
-/// The caller must have checked that the repository is visible.
+/// The caller must have checked that the repository is visible. `may_fetch` requires the permission to pull.
 #[boxed]
-pub async fn check(services: &Services, view: &View, request: CheckGateRequest) -> Result<CheckGateResponse, Error> {
+pub async fn check(
+    services: &Services,
+    view: &View,
+    request: CheckGateRequest,
+    may_fetch: bool,
+) -> Result<CheckGateResponse, Error> {
     let repository = parse_repository(&request.repository)?;
     let tag = (!request.tag.is_empty()).then(|| parse_tag(&request.tag)).transpose()?;
-    let digest = resolve(view, &repository, &request.reference)?;
-    let explaining = Box::pin(services.gates.explain(view, &repository, digest, tag.as_ref(), WAIT));
-    let Explanation { promotion, pull, signatures, problems } =
-        explaining.await.map_err(|fault| Error::unavailable(fault, "retry"))?;
+    let reference =
+        Reference::parse(&request.reference).map_err(|error| Error::invalid(error, "use a tag or a digest"))?;
+    let source = services.cache.source(&repository)?.filter(|_| may_fetch);
+    let mut view = view.clone();
+    let mut failure = None;
+    let digest = if let Some(source) = source {
+        let digest = services.cache.resolve(&repository, &reference).await?.digest;
+        failure = services.cache.prepare_check(&source, digest).await.err();
+        view = services.metadata.local_view()?;
+        digest
+    } else {
+        resolve(&view, &repository, &reference)?
+    };
+    let pulled_tag = if let Reference::Tag(tag) = &reference { Some(tag) } else { None };
+    let Explanation { promotion, is_undecided, pull, signatures, mut problems } =
+        services.gates.explain(&view, &repository, digest, pulled_tag, tag.as_ref(), WAIT).await?;
+    let is_vulnerable = |gate: &GateResult| gate.causes.iter().any(|cause| matches!(cause, Cause::Vulnerable { .. }));
+    let is_pull_decided = if pull.is_allowed() {
+        !view.cached_platforms(&repository, &digest)?.is_empty()
+    } else {
+        pull.gates.iter().any(is_vulnerable)
+    };
+    match failure {
+        Some(error) if !is_pull_decided => return Err(error.into()),
+        Some(error) => problems.push(format!("only the cached parts of the image were examined: {error}")),
+        None => {}
+    }
+    if is_undecided && pull.is_allowed() {
+        let message = format!("the gates cannot decide on the promotion yet: {}", problems.join("; "));
+        return Err(Error::unavailable(message, "retry, or use another region"));
+    }
     let subject = Subject { repository, digest, now_ms: view.cluster_time_ms()? };
     Ok(CheckGateResponse {
         repository: subject.repository.to_string(),
@@ -47,13 +79,12 @@ pub async fn check(services: &Services, view: &View, request: CheckGateRequest) 
     })
 }
 
-fn resolve(view: &View, repository: &RepositoryName, reference: &str) -> Result<Digest, Error> {
-    let reference = Reference::parse(reference).map_err(|error| Error::invalid(error, "use a tag or a digest"))?;
+fn resolve(view: &View, repository: &RepositoryName, reference: &Reference) -> Result<Digest, Error> {
     if view.repository(repository)?.is_none() {
         let message = format!("there is no repository `{repository}`");
         return Err(Error::new(ErrorKind::NotFound, message, "check the name, and that you may pull from it"));
     }
-    let digest = match &reference {
+    let digest = match reference {
         Reference::Tag(tag) => view.tag(repository, tag)?.map(|row| row.digest),
         Reference::Digest(digest) => view.manifest(repository, digest)?.map(|_| *digest),
     };

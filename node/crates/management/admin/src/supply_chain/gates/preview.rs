@@ -72,7 +72,6 @@ enum Finding {
 
 struct Trial<'a> {
     services: &'a Services,
-    view: View,
     prefix: &'a str,
     gate: Gate,
     deadline: Instant,
@@ -97,12 +96,19 @@ impl Trial<'_> {
     async fn examine_digest(&self, repository: &RepositoryName, digest: Digest) -> Result<Finding, Error> {
         let purpose = if self.gate.pulls { GatePurpose::Pull(None) } else { GatePurpose::Promotion(None) };
         let query = GateQuery::new(repository, digest, purpose);
+        let mut is_fetched = true;
+        if let Some(source) = self.services.cache.sources().resolve(repository)?
+            && !self.gate.signed_by.is_empty()
+        {
+            is_fetched = self.services.cache.fetch_signatures(&source, digest, self.deadline).await.is_ok();
+        }
+        let view = self.services.metadata.local_view()?;
         let wait = self.deadline.saturating_duration_since(clock::now()).min(IMAGE_WAIT);
-        let preview = self.services.gates.preview(&self.view, self.prefix, &self.gate, query, wait);
+        let preview = self.services.gates.preview(&view, self.prefix, &self.gate, query, wait);
         let (verdict, is_complete) = Box::pin(preview).await.map_err(|fault| Error::unavailable(fault, "retry"))?;
         Ok(match verdict.denial(&query) {
             None => Finding::Passes,
-            Some(_) if !is_complete => Finding::Unknown,
+            Some(_) if !is_complete || !is_fetched => Finding::Unknown,
             Some(denial) => Finding::Fails(denial.reasons.iter().take(CAUSES_MAX).map(|(_, cause)| cause).join("; ")),
         })
     }
@@ -112,13 +118,12 @@ pub(super) async fn run(services: &Services, prefix: &str, gate: Gate) -> Result
     let start = clock::now();
     let view = services.metadata.local_view()?;
     let search = {
-        let view = view.clone();
         let prefix = prefix.to_owned();
         move || find_used_images(&view, &prefix, start + SEARCH_TIME_MAX)
     };
     let (images, has_all) = runtime::spawn_blocking(search).await??;
     let found = images.len() as u64;
-    let trial = Trial { services, view, prefix, gate: Gate { observe: false, ..gate }, deadline: start + TIME_MAX };
+    let trial = Trial { services, prefix, gate: Gate { observe: false, ..gate }, deadline: start + TIME_MAX };
     let mut preview = GatePreview::default();
     for image in images {
         if clock::now() >= trial.deadline {

@@ -91,7 +91,7 @@ impl Platform {
     /// `None` for a signature or an attestation.
     fn read(view: &View, repository: &RepositoryName, digest: Digest, name: String) -> Result<Option<Platform>, Error> {
         if let Some((scan, set)) = view.image_findings(repository, &digest)? {
-            let status = Status::from(scan.status);
+            let status = Status::from(scan.effective_status());
             let is_unexplained = status == Status::Pending && scan.reason.is_empty();
             let reason = if is_unexplained { pending_reason(view)?.to_owned() } else { scan.reason };
             let scanner = scan.origin.map(|origin| origin.scanner).unwrap_or_default();
