@@ -1344,6 +1344,31 @@ tests:
         alertname: LongshoreScanQueueStalled
         exp_alerts: []
 
+  - name: LongshorePullRefusalScheduled fires
+    interval: 1m
+    input_series:
+      - series: longshore_gate_grace_remaining_seconds{job="longshore",region="paris"}
+        values: 604800-60x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LongshorePullRefusalScheduled
+        exp_alerts:
+          - exp_labels: { severity: warning, job: longshore }
+            exp_annotations:
+              summary: A pull gate will refuse an image in 6d 23h 40m 0s
+              description: The image is still served. Run `cluster-cli scan status` for all such images and the reasons.
+              runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorepullrefusalscheduled
+
+  - name: LongshorePullRefusalScheduled is silent (the finding was accepted)
+    interval: 1m
+    input_series:
+      - series: longshore_gate_grace_remaining_seconds{job="longshore",region="paris"}
+        values: 604800-60x10 0+0x30
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: LongshorePullRefusalScheduled
+        exp_alerts: []
+
   - name: LongshoreScanDatabaseStale fires
     interval: 1m
     input_series:

@@ -431,6 +431,16 @@ groups:
           description: Gates may refuse new images. Run `cluster-cli scan status` for the reason.
           runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorescanqueuestalled
 
+      - alert: LongshorePullRefusalScheduled
+        expr: min by (job) (longshore_gate_grace_remaining_seconds) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A pull gate will refuse an image in {{ $value | humanizeDuration }}
+          description: The image is still served. Run `cluster-cli scan status` for all such images and the reasons.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorepullrefusalscheduled
+
       - alert: LongshoreScanDatabaseStale
         expr: min by (job) (longshore_scan_database_stale) == 1
         for: 1h

@@ -184,6 +184,10 @@ metrics! {
          overridden, bypassed";
     GATE_QUEUE Gauge "longshore_gate_queue_images"
         "Images under a gate whose signatures or findings wait to be checked, up to 10,000";
+    GATE_GRACE_IMAGES Gauge "longshore_gate_grace_images"
+        "Images that a pull gate will refuse when their grace period ends, up to 10,000";
+    GATE_GRACE_REMAINING Gauge "longshore_gate_grace_remaining_seconds"
+        "Time until the first grace period ends, or 0 if none is running";
     QUOTAS Gauge "longshore_quotas" "Prefixes that have a quota";
     QUOTA_USED Gauge "longshore_quota_used"
         "Usage of the 100 fullest quotas, by prefix and resource: bytes, manifests, tags, repositories";

@@ -138,6 +138,8 @@ fn format_event(event: &Value) -> String {
         (if digest.is_empty() { "" } else { " in " }, text("region")),
         (" from ", text("from")),
         (" has ", text("advisory")),
+        (" will be refused at ", text("refused_at")),
+        (": ", text("reason")),
         (", ", text("severity")),
         ("", text("prefix")),
         ("expired: events after ", text("after")),

@@ -100,7 +100,7 @@ fn describe_gate(gate: &GateDecision) -> Vec<String> {
         lines.push(format!("it is signed by `{}`", gate.signer));
     }
     if let Some(remaining_ms) = gate.grace_ends_in_ms {
-        lines.push(format!("new findings will refuse pulls in {}", units::duration_ms(remaining_ms)));
+        lines.push(format!("its scan fails the gate; pulls will be refused in {}", units::duration_ms(remaining_ms)));
     }
     lines.extend(gate.causes.iter().map(|cause| cause.message.clone()));
     if lines.is_empty() {

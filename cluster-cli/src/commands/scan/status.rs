@@ -1,7 +1,7 @@
 //! `scan status` shows the queue and the workers. `scan retry` queues images again.
 
 use clap::Args;
-use proto::admin::{RetryScansRequest, ScanStatusRequest, ScanStatusResponse, ScanWait, ScanWorker};
+use proto::admin::{RetryScansRequest, ScanStatusRequest, ScanStatusResponse, ScanWait, ScanWorker, ScheduledRefusal};
 
 use super::database;
 use crate::commands::image::image;
@@ -70,6 +70,11 @@ fn render(status: &ScanStatusResponse, colour: bool) -> String {
     if status.more {
         text += "more jobs are waiting than are listed\n";
     }
+    if !status.scheduled_refusals.is_empty() {
+        let rows = status.scheduled_refusals.iter().map(refusal_row);
+        text.push('\n');
+        text += &table::render(&["IMAGE", "PULLS REFUSED IN", "REASON"], rows, colour);
+    }
     text
 }
 
@@ -105,6 +110,14 @@ fn wait_row(wait: &ScanWait) -> Vec<Cell> {
         Cell::number(units::thousands(wait.jobs)),
         Cell::number(units::duration_ms(wait.oldest_ms)),
         Cell::from(&wait.reason),
+    ]
+}
+
+fn refusal_row(refusal: &ScheduledRefusal) -> Vec<Cell> {
+    vec![
+        Cell::from(format!("{}@{}", refusal.repository, refusal.digest)),
+        Cell::number(units::duration_ms(refusal.grace_ends_in_ms)),
+        Cell::from(&refusal.reason),
     ]
 }
 

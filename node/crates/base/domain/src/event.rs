@@ -82,6 +82,8 @@ named! {
         UpstreamTagGone = 17 "upstream-tag-gone",
         /// A new advisory database added a finding to an image that was used in the last seven days.
         VulnerabilityFound = 18 "vulnerability-found",
+        /// A pull gate will refuse an image that it serves, when the grace period ends.
+        PullRefusalScheduled = 19 "pull-refusal-scheduled",
     }
 }
 
@@ -128,7 +130,10 @@ impl Kinds {
     pub const DEFAULT: Kinds = Kinds(0x7fcf);
     /// The kinds that are recorded regardless of the settings.
     pub const ALWAYS: Kinds = Kinds(
-        1 << Kind::RepositoryImported as u32 | 1 << Kind::UpstreamTagGone as u32 | 1 << Kind::VulnerabilityFound as u32,
+        1 << Kind::RepositoryImported as u32
+            | 1 << Kind::UpstreamTagGone as u32
+            | 1 << Kind::VulnerabilityFound as u32
+            | 1 << Kind::PullRefusalScheduled as u32,
     );
 
     pub fn from_slice(kinds: &[Kind]) -> Kinds {

@@ -45,7 +45,9 @@ pub use durability::{FailureDomains, MemberDomain, Requirement};
 pub use events::{
     Attempt, Deliveries, DeliveryProgress, Egress, Event, EventData, EventLog, EventOrigin, Subscription, Webhook,
 };
-pub use gate::{Assessment, Gate, GateOverride, GateRow, LastChange, OpenFindings, SignatureFact, Signer, SignerTrust};
+pub use gate::{
+    Assessment, Gate, GateOverride, GateRow, LastChange, OpenFindings, PullNotice, SignatureFact, Signer, SignerTrust,
+};
 pub use identity::{EndedSessions, SsoIssuer, SsoUser};
 pub use name_map::NameMap;
 pub use pulls::{Pulls, RegionPulls, RepositoryPulls};

@@ -41,6 +41,7 @@ use kv::database::{Entry, Snapshot, prefix_end};
 
 pub use events::ImagePresence;
 pub use eviction::CacheUsage;
+pub use gates::ScheduledRefusal;
 pub use inventory::{Content, ContentKind, is_immutable, tag_subject};
 pub use outlook::{TagExpiry, TagOutlook};
 pub use policies::StoredPolicy;

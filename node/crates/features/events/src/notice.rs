@@ -8,7 +8,7 @@ use domain::calendar::format_rfc3339;
 use domain::event::{Kind, Position};
 use serde_json::{Value, json};
 use state::access::covers;
-use state::rows::{Event, EventData, EventOrigin};
+use state::rows::{Event, EventData, EventOrigin, Gate};
 use state::view::{self, View};
 
 /// An event or a gap. Cheap to clone.
@@ -133,12 +133,14 @@ impl Notice {
                 } = &event.data;
                 let actor = Actor::parse(actor);
                 let advisory = event.data.advisory();
+                let refused_at_ms = (*kind == Kind::PullRefusalScheduled).then_some(at_ms + Gate::GRACE_MS);
                 let name_key = match kind {
                     Kind::PolicyChanged => "prefix",
                     Kind::BlobMounted => "from",
                     Kind::RepositoryImported => "import",
                     Kind::UpstreamTagGone => "upstream",
                     Kind::VulnerabilityFound => "advisory",
+                    Kind::PullRefusalScheduled => "reason",
                     _ => "region",
                 };
                 without_empty_fields(json!({
@@ -155,6 +157,7 @@ impl Notice {
                     "size": size,
                     name_key: advisory.as_ref().map_or(name, |advisory| &advisory.id),
                     "severity": advisory.as_ref().map(|advisory| advisory.severity.as_str()),
+                    "refused_at": refused_at_ms.map(format_rfc3339),
                     "backfill": is_backfill.then_some(true),
                 }))
             }

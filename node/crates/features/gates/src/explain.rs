@@ -23,6 +23,8 @@ pub struct Explanation {
     /// A push would get 503, because signatures or findings cannot be examined now.
     pub is_undecided: bool,
     pub pull: Verdict,
+    /// The cluster time of the verdicts.
+    pub now_ms: u64,
     /// Checked against the signers of the gates that cover the repository.
     pub signatures: Vec<SignatureCheck>,
     /// What could not be examined, and what limits the verdicts.
@@ -75,7 +77,8 @@ impl Gates {
             }
         }
         let tag = tag.cloned();
-        let mut explanation = Explanation { pull, signatures, problems, ..Explanation::default() };
+        let now_ms = view.cluster_time_ms()?;
+        let mut explanation = Explanation { pull, now_ms, signatures, problems, ..Explanation::default() };
         let explained = image.read(move |image| {
             let Image { view, repository, digest, .. } = image;
             let query = image.query(GatePurpose::Promotion(tag.as_ref()), &evidence);

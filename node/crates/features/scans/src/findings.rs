@@ -8,6 +8,7 @@ use domain::Severity;
 use serde::{Deserialize, Serialize};
 
 use crate::document::{self, Error, TEXT_BYTES_MAX, printable};
+use crate::purl::Purl;
 
 const KIND: &str = "findings";
 
@@ -33,6 +34,9 @@ pub struct Finding {
     /// Empty, or an HTTPS URL.
     #[serde(default)]
     pub url: String,
+    /// The package URL. Empty if the worker reported none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub purl: String,
 }
 
 impl Finding {
@@ -40,9 +44,14 @@ impl Finding {
         !self.fixed_version.is_empty()
     }
 
-    /// True if an exception for `advisory`, in one package or in all, applies to this finding.
+    /// True if an exception for `advisory`, in one package or in all, applies to this finding. `package` is a name
+    /// or a package URL.
     pub fn is_covered_by(&self, advisory: &str, package: Option<&str>) -> bool {
-        self.advisory.eq_ignore_ascii_case(advisory) && package.is_none_or(|package| self.package == package)
+        let is_selected = |package: &str| match Purl::parse(package) {
+            Some(pattern) => Purl::parse(&self.purl).is_some_and(|own| pattern.matches(&own)),
+            None => self.package == package,
+        };
+        self.advisory.eq_ignore_ascii_case(advisory) && package.is_none_or(is_selected)
     }
 
     fn sanitize(self) -> Finding {
@@ -55,6 +64,7 @@ impl Finding {
             fixed_version: printable(&self.fixed_version, TEXT_BYTES_MAX),
             title: printable(&self.title, TITLE_BYTES_MAX),
             url: if is_link && self.url.len() <= TEXT_BYTES_MAX { self.url } else { String::new() },
+            purl: printable(&self.purl, TEXT_BYTES_MAX),
         }
     }
 }
@@ -75,14 +85,15 @@ impl TryFrom<Vec<Finding>> for Findings {
 
 impl Findings {
     pub fn new(findings: Vec<Finding>) -> Result<Findings, Error> {
-        document::check_count(KIND, findings.len())?;
         if findings.iter().any(|finding| finding.advisory.is_empty() || finding.package.is_empty()) {
             return Err(Error::invalid(KIND, "a finding has no advisory or no package"));
         }
         let mut findings: Vec<Finding> = findings.into_iter().map(Finding::sanitize).collect();
         findings.sort_by(|a, b| (Reverse(a.severity), a).cmp(&(Reverse(b.severity), b)));
         let mut seen = BTreeSet::new();
-        findings.retain(|next| seen.insert((next.advisory.clone(), next.package.clone(), next.version.clone())));
+        findings
+            .retain(|next| seen.insert([&next.advisory, &next.package, &next.version, &next.purl].map(String::clone)));
+        document::check_count(KIND, findings.len())?;
         let findings = Findings(findings);
         // Escaping makes text longer, and what is stored must remain readable.
         if document::to_json(&findings).len() > document::BYTES_MAX {
@@ -117,10 +128,19 @@ impl Findings {
         counts
     }
 
-    /// The first finding of each advisory that `previous` does not have, the most severe first.
+    /// The first finding of each advisory that `previous` lacks or rates lower, the most severe first.
     pub fn added_since(&self, previous: &Findings) -> Vec<&Finding> {
-        let mut seen: BTreeSet<String> = previous.iter().map(|finding| finding.advisory.clone()).collect();
-        self.iter().filter(|finding| seen.insert(finding.advisory.clone())).collect()
+        let known = BTreeSet::from_iter(previous.iter().map(|finding| (finding.advisory.as_str(), finding.severity)));
+        let mut seen = BTreeSet::new();
+        let mut added = Vec::new();
+        for finding in self.iter() {
+            let advisory = finding.advisory.as_str();
+            let mut as_severe = known.range((advisory, finding.severity)..=(advisory, Severity::Critical));
+            if seen.insert(advisory) && as_severe.next().is_none() {
+                added.push(finding);
+            }
+        }
+        added
     }
 }
 
@@ -175,9 +195,24 @@ mod tests {
     }
 
     #[test]
+    fn package_url_covers_no_namesake_in_another_or_an_unknown_ecosystem() {
+        let with = |purl: &str| Finding { purl: purl.to_owned(), ..finding("CVE-2099-1", "a", Severity::Low) };
+        let findings = Findings::new(["", "pkg:npm/a@1", "pkg:pypi/a@1"].map(with).into()).unwrap();
+        let covered = findings.iter().map(|finding| finding.is_covered_by("CVE-2099-1", Some("pkg:npm/a")));
+        assert_eq!(Vec::from_iter(covered), [false, true, false]);
+    }
+
+    #[test]
     fn exception_covers_its_advisory_in_one_package_or_in_all() {
         let finding = finding("CVE-2099-1", "a", Severity::Low);
         assert!(finding.is_covered_by("cve-2099-1", None) && finding.is_covered_by("CVE-2099-1", Some("a")));
         assert!(!finding.is_covered_by("CVE-2099-10", None) && !finding.is_covered_by("CVE-2099-1", Some("b")));
+    }
+
+    #[test]
+    fn raised_severity_counts_as_added() {
+        let rated = |severity| Findings::new(vec![finding("CVE-2099-1", "a", severity)]).unwrap();
+        assert_eq!(rated(Severity::Critical).added_since(&rated(Severity::Unknown)).len(), 1);
+        assert!(rated(Severity::Low).added_since(&rated(Severity::High)).is_empty());
     }
 }

@@ -90,6 +90,7 @@ problem_codes! {
         ScanQueueStalled = "scan_queue_stalled": "An image has waited more than an hour for its vulnerability scan.",
         ScanDatabaseStale = "scan_database_stale": "The advisory database is older than its maximum age.",
         ScanDatabaseRejected = "scan_database_rejected": "The newest advisory database was not activated.",
+        PullRefusalScheduled = "pull_refusal_scheduled": "A pull gate will refuse an image that it still serves.",
         MirrorFailing = "mirror_failing": "Pushes to a mirror's target fail.",
         MirrorLagging = "mirror_lagging": "A mirror that is not paused is more than five minutes behind.",
         MirrorIncomplete = "mirror_incomplete": "A mirror could not push some images.",

@@ -203,6 +203,10 @@ fn safety_remedy(code: &str) -> Option<(&'static str, &'static str)> {
 fn scan_remedy(code: &str) -> Option<(&'static str, &'static str)> {
     Some(match code {
         "scan_queue_stalled" => ("Scans are waiting", "Run `cluster-cli scan status` for the reason."),
+        "pull_refusal_scheduled" => (
+            "Pulls will be refused",
+            "Run `cluster-cli scan status` to list the images. Replace them, or accept their findings.",
+        ),
         "scan_database_stale" => {
             ("The advisory database is stale", "Push or import a newer one, or check the upstream that it comes from.")
         }

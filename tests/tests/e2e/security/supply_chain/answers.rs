@@ -201,7 +201,7 @@ async fn check_exceptions(site: &Site) {
 
 async fn check_import(site: &Site) {
     let statement = |advisory: &str, status: &str, repository: &str| {
-        let product = format!("pkg:oci/api?repository_url=registry.example.com/{repository}");
+        let product = format!("pkg:oci/api?repository_url={}/{repository}", site.fixture.cluster.regions[0].http);
         json!({ "vulnerability": { "name": advisory }, "status": status, "products": [{ "@id": product }] })
     };
     let statements = [
@@ -216,13 +216,13 @@ async fn check_import(site: &Site) {
     site.fixture.cli.run(&format!("{command} --dry-run")).await;
     assert_eq!(site.lead.get(SCAN).await["excepted"], 0);
     let imported = site.fixture.cli.json(&command).await.expect("an import").remove(0);
-    assert_eq!(imported["imported"], json!([{ "advisory": LOW, "scope": "team/api", "package": "" }]));
+    assert_eq!(imported["imported"], json!([{ "advisory": LOW, "scope": "team/api@*", "package": "" }]));
     assert_eq!(imported["warnings"].as_array().map(Vec::len), Some(2));
     assert_eq!(site.lead.get(SCAN).await["summary"], "1 critical, 1 excepted");
     let first = site.lead.get("/scan/exceptions?limit=1").await;
     let second = format!("/scan/exceptions?limit=1&after={}", first["next"].as_str().expect("a cursor"));
     let scopes = [column(&first, "scope"), column(&site.lead.get(&second).await, "scope")];
-    assert_eq!(scopes, [json!(["team"]), json!(["team/api"])]);
+    assert_eq!(scopes, [json!(["team"]), json!(["team/api@*"])]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -255,6 +255,7 @@ async fn search_names_the_regions_that_used_an_image() {
         ("CVE-2099-0001 --region paris", 0),
         ("CVE-2099-0001 --prefix team/idle", 1),
         ("--package DEMO", 2),
+        ("--package demo==v1.0", 2),
         ("--package demo@2.0.0", 0),
     ] {
         await_found(&paris, arguments, |found| found["total"] == total).await;
@@ -313,4 +314,31 @@ async fn check_unused_image(site: &mut Site) {
     .await;
     let used = await_found(&paris, "CVE-2099-0001 --prefix team/api --used 7d", |_| true).await;
     assert_eq!(column(&used, "digest"), json!([site.arm64]));
+}
+
+#[tokio::test]
+async fn raised_severity_is_announced_before_pulls_are_refused() {
+    let mut site = Site::start(1).await;
+    let Fixture { cli, receiver, operator, .. } = &site.fixture;
+    cli.run("gate set team --deny high --pulls").await;
+    cli.run(&format!("webhook add notice {}/notice --kind pull-refusal-scheduled", receiver.url)).await;
+    site.scanner.report(&site.amd64, &[]).await;
+    site.scanner.report(&site.arm64, &[finding(CRITICAL, "demo", Severity::Unknown)]).await;
+    let raised = [finding(CRITICAL, "demo", Severity::Critical)];
+    site.scanner.rescan(&[(site.arm64.as_str(), raised.as_slice())]).await;
+
+    let delivered = || async { receiver.events("/notice").pop().ok_or_else(String::new) };
+    let event = wait::until("the event", WAIT_TIMEOUT, delivered).await;
+    let reason = "CVE-2099-0001 (critical)";
+    assert_eq!(json!(["tag", "digest", "reason"].map(|name| &event[name])), json!(["v1", site.arm64, reason]));
+    assert!(event["refused_at"].as_str() > event["time"].as_str(), "{event}");
+    let pull = HttpRequest::new(Method::GET, "/v2/team/api/manifests/v1");
+    assert_eq!(site.lead.send(pull).await.status, StatusCode::OK);
+    for command in ["status --json", "scan status"] {
+        let output = cli.run(command).await;
+        assert!(output.contains(reason), "{output}");
+    }
+    await_page(&site.lead, IMAGE_PAGE, &["Pulls will be refused in"]).await;
+    await_page(operator, "/console/admin/scanning", &["Pulls will be refused", reason]).await;
+    site.fixture.cluster.finish().await;
 }

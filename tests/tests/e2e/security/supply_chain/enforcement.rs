@@ -246,7 +246,13 @@ async fn pulls_and_promotions_follow_signers_findings_and_exceptions() {
     test.await_get(digest, StatusCode::OK).await;
     assert_success(&test.tag("prod-1", &image.manifest).await);
     test.cli.run("scan exception add CVE-2099-0001 team/api --ttl 1s --reason ending").await;
-    test.await_get(digest, StatusCode::FORBIDDEN).await;
+    wait::until("the grace period", WAIT_TIMEOUT, || async {
+        assert_success(&test.get(digest).await);
+        let images = metric(&test.cluster.regions[0], "longshore_gate_grace_images").await?;
+        if images == 1 { Ok(()) } else { Err(images.to_string()) }
+    })
+    .await;
+    assert_refused(&test.tag("prod-2", &image.manifest).await, "vulnerable");
     test.cluster.finish().await;
 }
 

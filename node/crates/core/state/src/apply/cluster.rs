@@ -5,7 +5,7 @@ use domain::{Durability, JoinAttemptId, MemberId, NodeId, RegionId, Revision};
 
 use super::{ApplyContext, ApplyResult};
 use crate::command::NewNode;
-use crate::level::{AUDIT_LEVEL, EVENTS_LEVEL, QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
+use crate::level::{AUDIT_LEVEL, EVENTS_LEVEL, QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL, VERDICTS_LEVEL};
 use crate::outcome::{InvalidCommand, Outcome};
 use crate::rows::{MemberState, Meta, Policy};
 use crate::table::cluster::{Grouping, MemberRow, NodeRow, TimeMark};
@@ -116,6 +116,11 @@ impl ApplyContext<'_> {
         self.write_meta()?;
         if before < SAFETY_LEVEL {
             self.state.caches()?.iter().try_for_each(|(prefix, _)| self.recount_quotas_above(prefix))?;
+        }
+        let has_scans = self.state.contains_key(&space::root(Space::ScanCounts))?;
+        if before < VERDICTS_LEVEL && level >= VERDICTS_LEVEL && has_scans {
+            // This announces the grace periods that are running.
+            self.start_scan_backfill("")?;
         }
         Ok(Outcome::Done)
     }

@@ -5,6 +5,7 @@
 
 mod facts;
 pub(crate) mod images;
+mod notices;
 pub(super) mod promotion;
 pub(crate) mod query;
 pub(crate) mod verdict;
@@ -117,7 +118,7 @@ impl ApplyContext<'_> {
         if gate.deny.is_none() && gate.signed_by.is_empty() {
             return Err(GateError::NoRequirement.into());
         }
-        if gate.deny.is_none() && (gate.fixable || gate.allow_unscanned) {
+        if gate.deny.is_none() && (gate.fixable || gate.allow_unscanned || gate.allow_artifacts) {
             return Err(GateError::NoSeverity.into());
         }
         if gate.tags.is_empty() && !gate.pulls {
@@ -149,7 +150,9 @@ impl ApplyContext<'_> {
         };
         let row = GateRow { gate: gate.clone(), changed: self.last_change()?, checked, pass_due, reverifying };
         self.state.put(gate_key(prefix), &row)?;
-        if did_scan != gate.deny.is_some() {
+        // The backfill also ends the notices of the images that pass the new settings.
+        let has_notices = !self.state.entries_with_prefix(&named(Space::PullNotices, prefix), None, 1)?.is_empty();
+        if has_notices || did_scan != gate.deny.is_some() {
             self.start_scan_backfill(prefix)?;
         }
         Ok(())

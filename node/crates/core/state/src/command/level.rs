@@ -2,11 +2,13 @@
 
 use domain::event::Kind;
 
-use super::{AuthChange, Command, EventsChange, GateChange, IdentityChange, NO_EXPIRY, SetPolicy, WebhookChange};
+use super::{
+    AuthChange, Command, EventsChange, GateChange, IdentityChange, NO_EXPIRY, ScanChange, SetPolicy, WebhookChange,
+};
 use crate::level::{
     AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, GATES_LEVEL, IDENTITY_LEVEL, LEASE_LEVEL, MANAGEMENT_LEVEL,
     MEMBERS_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, REMOTE_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL, SHARED_BUCKET_LEVEL,
-    TEAMS_LEVEL, WEBHOOK_GAPS_LEVEL,
+    TEAMS_LEVEL, VERDICTS_LEVEL, WEBHOOK_GAPS_LEVEL,
 };
 use crate::rows::{Principal, TokenPurpose};
 
@@ -103,7 +105,10 @@ impl Command {
             Command::SetPolicy(change) if change.needs_safety_level() => SAFETY_LEVEL,
             Command::Remote(change) => change.level(),
             Command::Team(_) => TEAMS_LEVEL,
+            Command::Gate(GateChange::SetGate { gate: Some(gate), .. }) if gate.allow_artifacts => VERDICTS_LEVEL,
+            Command::Scan(ScanChange::SetDatabase(Some(source))) if source.accepted.is_some() => VERDICTS_LEVEL,
             Command::Gate(_) | Command::Scan(_) => GATES_LEVEL,
+            _ if self.selects_event(Kind::PullRefusalScheduled) => VERDICTS_LEVEL,
             _ if self.selects_event(Kind::VulnerabilityFound) => GATES_LEVEL,
             Command::Events(change) if change.sets_team_webhook() => TEAMS_LEVEL,
             Command::SetRegionFlag { .. } | Command::MergeRegion { .. } => MEMBERS_LEVEL,

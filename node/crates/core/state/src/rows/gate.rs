@@ -63,6 +63,8 @@ pub struct Gate {
     pub fixable: bool,
     /// `deny` accepts an image whose scan ended without a result, and a database that is too old.
     pub allow_unscanned: bool,
+    /// `deny` accepts Helm charts and other artifacts that are not container images. Since format level 15.
+    pub allow_artifacts: bool,
     /// Also refuses pulls of every image under the prefix that does not pass.
     pub pulls: bool,
     /// Only reports what it would refuse.
@@ -72,7 +74,7 @@ pub struct Gate {
 impl Gate {
     pub const COUNT_MAX: usize = 10_000;
     pub const SIGNERS_MAX: usize = 32;
-    /// How long a pull gate tolerates a finding that a rescan has added, in cluster time.
+    /// How long a pull gate keeps serving an image that has stopped passing, in cluster time.
     pub const GRACE_MS: u64 = 7 * 86_400_000;
 
     /// True if the facts that `other` needs are enough for this gate.
@@ -122,6 +124,15 @@ impl GateOverride {
     pub const COUNT_MAX: usize = 10_000;
     pub const REASON_BYTES_MAX: usize = 1024;
     pub const TTL_MS_MAX: u64 = 90 * 86_400_000;
+}
+
+/// Keeps a platform image served after its scan has stopped passing the pull gates (format level 15 and later).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PullNotice {
+    /// The end of the grace period in cluster time. `None` while the image only waits for a scan or an assessment.
+    pub ends_ms: Option<u64>,
+    /// The worst finding, or the status of the scan.
+    pub reason: String,
 }
 
 /// Records that a node has verified a signer's signature of an image.

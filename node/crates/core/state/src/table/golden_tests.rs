@@ -495,6 +495,7 @@ fn gate_rows(lines: &mut GoldenLines) {
         deny: Some(severity),
         fixable: true,
         allow_unscanned: false,
+        allow_artifacts: false,
         pulls: true,
         observe: false,
     };
@@ -510,6 +511,9 @@ fn gate_rows(lines: &mut GoldenLines) {
     lines.row("assessment", &key(Space::Assessments), &AssessmentRow { assessment, is_complete: true, graces });
     lines.row("gate-queue", &key(Space::GateQueue), &Revision(9));
     lines.row("override-expiry", &expiry_key(5, &repository, &DIGEST), &Marker);
+    let notice = crate::rows::PullNotice { ends_ms: Some(5), reason: text("r") };
+    lines.row("pull-notice", &key(Space::PullNotices), &notice);
+    lines.row("pull-deadline", &super::gates::deadline_key(5, &repository, &DIGEST), &notice);
 }
 
 /// A line of `golden.txt` (name, key, value) never changes; new lines may be added.

@@ -269,6 +269,10 @@ pub(crate) enum Space {
     GateQueue = 0xd6,
     /// `until ‖ repository ‖ digest` → empty. Indexes the overrides by their expiry.
     OverrideExpiries = 0xd7,
+    /// `repository ‖ digest` → the notice that keeps a failing image served.
+    PullNotices = 0xd8,
+    /// `until ‖ repository ‖ digest` → the same notice, once its grace period has started.
+    PullDeadlines = 0xd9,
     /// `prefix` → whether its images are scanned.
     ScanSettings = 0xe0,
     /// `{}` → the advisory database.

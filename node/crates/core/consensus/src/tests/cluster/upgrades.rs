@@ -1,8 +1,9 @@
 //! Tests of mixed-release clusters and of repeated joins.
 
 use domain::NodeId;
+use domain::event::{Kind, Kinds};
 use runtime::Tasks;
-use state::command::SetPolicy;
+use state::command::EventsChange;
 use state::outcome::Refusal;
 use state::{Command, FORMAT_LEVEL};
 
@@ -12,7 +13,8 @@ use crate::{Config, Handle, ProposeError, bootstrap};
 
 /// A command that needs the newest level.
 fn newest_level_command() -> Command {
-    Command::SetPolicy(SetPolicy { strict_residency: Some(false), ..SetPolicy::default() })
+    let kinds = Some(Kinds::from_slice(&[Kind::PullRefusalScheduled]));
+    Command::Events(EventsChange::SetRetention { events_max: None, age_ms_max: None, kinds })
 }
 
 fn active_level(node: &TestNode) -> u32 {

@@ -51,6 +51,7 @@ impl ApplyContext<'_> {
             if self.state.row::<Revision>(&key)?.is_some_and(|queued| queued <= seen) {
                 self.state.delete(key)?;
             }
+            self.review_notice(repository, image)?;
         }
         Ok(deferred.iter().try_for_each(|image| self.queue_gate_check(repository, image))?)
     }
@@ -68,7 +69,8 @@ impl ApplyContext<'_> {
             let examiner = Examiner { images, evidence, wall_ms: self.proposal.wall_ms };
             // Only an image that exists has findings.
             let Some(row) = examiner.current_assessment(image)? else { continue };
-            self.state.put(image_key(Space::Assessments, repository, image), &row)?;
+            let key = image_key(Space::Assessments, repository, image);
+            self.with_notice(repository, &[*image], |state| state.put(key, &row))?;
         }
         Ok(())
     }

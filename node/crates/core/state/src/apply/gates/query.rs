@@ -52,7 +52,7 @@ pub struct GateResult {
     pub signer: Option<String>,
     /// For a pull, the index that passes in place of the image.
     pub parent: Option<Digest>,
-    /// For a pull, the cluster time at which new findings will refuse it.
+    /// For a pull, the cluster time at which the grace period ends.
     pub grace_ends_ms: Option<u64>,
     pub causes: Vec<GateCause>,
 }

@@ -1,8 +1,10 @@
-//! Emits `vulnerability-found` once per advisory and repository, when a rescan adds a finding to an image in use.
+//! Emits `vulnerability-found` once per advisory, severity and repository, when a rescan adds a finding to an image in
+//! use or raises its severity.
 
 use domain::{Digest, RepositoryName, Tag};
 
 use crate::apply::ApplyContext;
+use crate::level::VERDICTS_LEVEL;
 use crate::rows::{EventData, ExceptionKey, NewAdvisory, PackageSet, Policy, RegionPulls, ScanException};
 use crate::table::read::ReadState;
 use crate::table::scan::{self, AnnouncedRow, ReadScans as _};
@@ -18,8 +20,9 @@ const IMAGES_MAX: usize = 10_000;
 /// The advisories that are remembered per repository. They only have to outlast one database's rescans.
 const ANNOUNCED_MAX: usize = 4_096;
 
-fn fingerprint(advisory: &NewAdvisory) -> [u8; 8] {
-    let hash = blake3::hash(advisory.id.as_bytes());
+fn fingerprint(NewAdvisory { id, severity }: &NewAdvisory, level: u32) -> [u8; 8] {
+    let name = if level < VERDICTS_LEVEL { id.clone() } else { format!("{severity} {id}") };
+    let hash = blake3::hash(name.as_bytes());
     std::array::from_fn(|index| hash.as_bytes()[index])
 }
 
@@ -64,7 +67,7 @@ impl ApplyContext<'_> {
         let AnnouncedRow(mut announced) = self.state.row(&key)?.unwrap_or_default();
         let tag = self.state.keys::<Tag>(&space::tagged_prefix(repository, image), None, 1)?.pop();
         for advisory in advisories {
-            let fingerprint = fingerprint(advisory);
+            let fingerprint = fingerprint(advisory, self.meta.format_level);
             if !announced.contains(&fingerprint) && !self.is_accepted_everywhere(repository, advisory)? {
                 announced.push(fingerprint);
                 self.events.push(EventData { tag: tag.clone(), ..advisory.to_event(repository, image) });

@@ -37,9 +37,9 @@ impl ApplyContext<'_> {
         let stored = self.state.image_scan(repository, digest)?;
         let before = stored.as_ref();
         if before == after {
-            return Ok(());
+            return self.review_notice(repository, digest);
         }
-        self.state.set(scan::image_key(repository, digest), after)?;
+        self.with_notice(repository, &[*digest], |state| state.set(scan::image_key(repository, digest), after))?;
         let index_key = Index::ImageRepositories.key().digest(digest).repository(repository).build();
         self.state.set(index_key, after.map(|_| &Marker))?;
         let packages = |row: Option<&ImageScan>| Some(row?.documents?.packages);
@@ -85,7 +85,12 @@ impl ApplyContext<'_> {
     ) -> Result<(), Error> {
         let stored = self.state.package_set(repository, packages)?;
         let before = stored.as_ref();
-        self.state.set(scan::set_key(repository, packages), after)?;
+        let replaced = before.zip(after).filter(|(before, after)| before.findings.document != after.findings.document);
+        let affected = match replaced {
+            Some((before, _)) => self.unassessed_images(repository, packages, before.findings.document)?,
+            None => Vec::new(),
+        };
+        self.with_notice(repository, &affected, |state| state.set(scan::set_key(repository, packages), after))?;
         let counted =
             |set: Option<&PackageSet>| set.map(|set| (set.findings.document, set.findings.counts, set.images));
         if counted(before) == counted(after) {
@@ -101,7 +106,7 @@ impl ApplyContext<'_> {
                 }
             })?;
         }
-        if before.zip(after).is_some_and(|(before, after)| before.findings.document != after.findings.document) {
+        if replaced.is_some() {
             self.request_gate_passes(repository.as_str())?;
         }
         Ok(())

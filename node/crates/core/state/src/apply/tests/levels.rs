@@ -30,7 +30,7 @@ macro_rules! recording {
     };
 }
 
-const RECORDINGS: [Recording; 13] = [
+const RECORDINGS: [Recording; 14] = [
     recording!(1..=2, "level-1-2"),
     recording!(3..=3, "level-3"),
     recording!(4..=4, "level-4"),
@@ -43,7 +43,8 @@ const RECORDINGS: [Recording; 13] = [
     recording!(11..=11, "level-11"),
     recording!(12..=12, "level-12"),
     recording!(13..=13, "level-13"),
-    recording!(14..=FORMAT_LEVEL, "level-14"),
+    recording!(14..=14, "level-14"),
+    recording!(15..=FORMAT_LEVEL, "level-15"),
 ];
 
 /// The highest level of any release.

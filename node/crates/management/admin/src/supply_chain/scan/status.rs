@@ -20,11 +20,14 @@ use super::worker::{deleted_image, explain};
 use crate::local::scan_activity::LISTED_MS;
 use crate::parse::parse_repository;
 use crate::peers::fetch_status;
-use crate::types::{Problem, RetryScansRequest, RetryScansResponse, ScanStatusResponse, ScanWait, ScanWorker};
+use crate::types::{
+    Problem, RetryScansRequest, RetryScansResponse, ScanStatusResponse, ScanWait, ScanWorker, ScheduledRefusal,
+};
 use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, ProblemCode, Services};
 
 const JOBS_EXAMINED_MAX: usize = 50_000;
 const WAITS_LISTED_MAX: usize = 100;
+const REFUSALS_LISTED_MAX: usize = 1_000;
 /// An idle worker asks for jobs much more often. A busy one is recognized by its leases.
 const ALIVE_MS: u64 = 120_000;
 /// `cluster-cli status` warns about a job that has waited longer.
@@ -149,6 +152,16 @@ pub fn queue_age_ms(view: &View) -> Result<u64, StateError> {
     Ok(view.scan_queue()?.oldest_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms)))
 }
 
+fn scheduled_refusals(view: &View) -> Result<Vec<ScheduledRefusal>, StateError> {
+    let refusals = view.scheduled_refusals(REFUSALS_LISTED_MAX)?.into_iter().map(|refusal| ScheduledRefusal {
+        repository: refusal.repository.to_string(),
+        digest: refusal.digest.to_string(),
+        reason: refusal.reason,
+        grace_ends_in_ms: refusal.remaining_ms,
+    });
+    Ok(refusals.collect())
+}
+
 /// Reads the local state, so it also works without a quorum.
 #[boxed]
 pub async fn show(services: &Services) -> Result<ScanStatusResponse, Error> {
@@ -167,6 +180,7 @@ pub async fn show(services: &Services) -> Result<ScanStatusResponse, Error> {
             oldest_ms: queue_age_ms(&view)?,
             more: waits.iter().map(|wait| wait.jobs).sum::<u64>() < queue.catalogs + queue.matches,
             backfilling: view.is_scan_backfill_running()?,
+            scheduled_refusals: scheduled_refusals(&view)?,
             workers,
             waits,
             warnings,
@@ -178,6 +192,19 @@ pub async fn show(services: &Services) -> Result<ScanStatusResponse, Error> {
 /// The warnings about scanning in `cluster-cli status`. A cluster that does not scan has none.
 pub(crate) fn problems(view: &View) -> Result<Vec<Problem>, StateError> {
     let mut problems = Vec::new();
+    let refusals = view.scheduled_refusals(REFUSALS_LISTED_MAX)?;
+    if let Some(first) = refusals.first() {
+        let message = format!(
+            "pull gates will refuse {}{}, starting in {} with {}@{}: {}",
+            if refusals.len() == REFUSALS_LISTED_MAX { "at least " } else { "" },
+            count(refusals.len() as u64, "image"),
+            duration_ms(first.remaining_ms),
+            first.repository,
+            first.digest,
+            first.reason,
+        );
+        problems.push(ProblemCode::PullRefusalScheduled.with(message));
+    }
     let waited_ms = queue_age_ms(view)?;
     if waited_ms > QUEUE_AGE_MS_MAX {
         let message = format!("an image has waited {} for its vulnerability scan", duration_ms(waited_ms));

@@ -1,7 +1,7 @@
 //! The advisory database, the scan queue and the workers.
 
-use admin::types::{ScanDatabase, ScanStatusResponse, ScanWorker};
-use api::resources::scan::database::{self, PutDatabase};
+use admin::types::{ScanDatabase, ScanStatusResponse, ScanWorker, ScheduledRefusal};
+use api::resources::scan::database::{self, AcceptDatabase, PutDatabase};
 use api::resources::scan::status::{self, RetryScans};
 use api::{Access, Error, ErrorKind, NoInput, Operation};
 use domain::units::exact_duration;
@@ -12,6 +12,7 @@ use crate::administration::{input, parts};
 use crate::{Field, Form, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
 
 const SET: &str = "/console/admin/scanning/database";
+const ACCEPT: &str = "/console/admin/scanning/accept";
 const REMOVE: &str = "/console/admin/scanning/remove";
 const RETRY: &str = "/console/admin/scanning/retry";
 
@@ -19,6 +20,7 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::page(SCANNING, Access::Role(Operation::ScanStatus), page),
         action::route(SET, Access::Role(Operation::SetScanDatabase), form, set),
+        action::route(ACCEPT, Access::Role(Operation::SetScanDatabase), form, accept),
         action::route(REMOVE, Access::Role(Operation::SetScanDatabase), form, remove),
         action::route(RETRY, Access::Role(Operation::RetryScans), form, retry),
     ]
@@ -28,6 +30,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let status = status::get(&request.api, NoInput {}).await?;
     let body = html! {
         @for warning in &status.warnings { (ui::notice(Tone::Warning, &ui::sentence(warning), "", "")) }
+        @if !status.scheduled_refusals.is_empty() { (refusals_card(&status.scheduled_refusals)) }
         (database_card(&request, status.database.as_ref()))
         (queue_card(&request, &status))
         (workers_card(&status.workers))
@@ -35,10 +38,30 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     Ok(frame::page(&request, "Scanning", None, body).subtitle("What finds the vulnerabilities, and why a scan waits."))
 }
 
+fn refusals_card(refusals: &[ScheduledRefusal]) -> Markup {
+    let rows = html! {
+        @for image in refusals {
+            tr {
+                td {
+                    a href=(ui::image_url(&image.repository, &image.digest)) {
+                        (ui::text(&image.repository)) " " (ui::digest(&image.digest))
+                    }
+                }
+                td { (ui::duration(image.grace_ends_in_ms)) }
+                td { (ui::text(&image.reason)) }
+            }
+        }
+    };
+    ui::card("Pulls will be refused", ui::table("Images in a grace period", &["Image", ">Time left", "Reason"], rows))
+}
+
 fn database_card(request: &PageRequest, database: Option<&ScanDatabase>) -> Markup {
     let buttons = html! {
         @if request.can_operate() {
             @if database.is_some() { (ui::danger_button("Remove", REMOVE)) }
+            @if let Some(database) = database.filter(|database| !database.rejected_digest.is_empty()) {
+                (ui::button("Accept losses", &ui::url(ACCEPT, &[("digest", database.rejected_digest.as_str())])))
+            }
             (ui::button("Set database", SET))
         }
     };
@@ -129,6 +152,9 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
             .field(Field::text("repository", "Repository").value(request.get("repository")).required())
             .field(Field::text("reference", "Tag or digest").value(request.get("reference")).help(help)));
     }
+    if request.path == ACCEPT {
+        return Ok(form("Accept a database that has lost advisories", "Accept database"));
+    }
     if request.path == REMOVE {
         return Ok(form("Remove the advisory database", "Remove database"));
     }
@@ -162,6 +188,11 @@ async fn set(request: PageRequest) -> Result<Outcome, Error> {
         max_age_ms: input::duration_ms(&request, "max_age", "Maximum age")?,
     };
     Ok(parts::outcome(&database::put(&request.api, settings).await?))
+}
+
+async fn accept(request: PageRequest) -> Result<Outcome, Error> {
+    let digest = request.get("digest").to_owned();
+    Ok(parts::outcome(&database::accept(&request.api, AcceptDatabase { digest }).await?))
 }
 
 async fn remove(request: PageRequest) -> Result<Outcome, Error> {

@@ -30,6 +30,10 @@ fn body(repository: &RepositoryName, digest: &Digest, explanation: &Explanation)
     let purposes = [("Promotion to a gated tag", &explanation.promotion), ("Pulls", &explanation.pull)];
     let purposes = purposes.into_iter().filter(|(_, verdict)| !verdict.gates.is_empty());
     let mut facts = Vec::from_iter(purposes.map(|(label, verdict)| (label, describe(repository, digest, verdict))));
+    if let Some(ends_ms) = explanation.pull.gates.iter().filter_map(|gate| gate.grace_ends_ms).min() {
+        let remaining = ui::duration(ends_ms.saturating_sub(explanation.now_ms));
+        facts.push(("Grace period", html! { "The scan fails a gate. Pulls will be refused in " (remaining) "." }));
+    }
     if !explanation.signatures.is_empty() {
         let signatures = html! {
             @for check in explanation.signatures.iter().take(REASONS_MAX) {
@@ -55,6 +59,7 @@ fn describe(repository: &RepositoryName, digest: &Digest, verdict: &Verdict) -> 
         Some(GateExemption::Attachment { .. }) => (Tone::Neutral, "Exempt as a signature or attestation"),
         None if !verdict.is_allowed() => (Tone::Bad, "Refused"),
         None if has_causes => (Tone::Warning, "Allowed, but would be refused"),
+        None if verdict.gates.iter().any(|gate| gate.grace_ends_ms.is_some()) => (Tone::Warning, "Allowed for now"),
         None => (Tone::Good, "Allowed"),
     };
     html! {
@@ -92,9 +97,6 @@ fn reasons(repository: &RepositoryName, digest: &Digest, gate: &GateResult) -> M
                 (ui::prose(&format!("Gate for {name}{mode}: {cause}.")))
                 span.sub { (ui::prose(&ui::sentence(&next_step(repository, digest, cause)))) }
             }
-        }
-        @if gate.causes.is_empty() && gate.grace_ends_ms.is_some() {
-            p { (ui::prose(&format!("Gate for {name}: new findings will refuse pulls when their grace period ends."))) }
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Gates that deny by severity. Blob 20 lists the packages of image 100, and so on. Blobs from 40 are findings.
 
+mod notices;
+
 use bytes::Bytes;
 use domain::{Reference, Revision, Severity};
 use kv::database::CommitMode;
@@ -9,8 +11,8 @@ use super::{PASSES, causes, cosign_manifest, gated, image, index, promote, pull,
 use crate::apply::tests::fixture::{Fixture, digest, put, repo, tag};
 use crate::command::{Command, DatabaseCheck, Evidence, JobOutcome, JobResult, NewException, PutManifest, ScanChange};
 use crate::rows::{
-    Assessment, DatabaseReference, DatabaseSource, ExceptionKey, FindingCounts, Gate, OpenFindings, ScanDocuments,
-    ScanFindings, ScanJobId, ScanJobKind, ScanStatus,
+    Assessment, DatabaseReference, DatabaseSource, ExceptionKey, FindingCounts, Gate, Meta, OpenFindings,
+    ScanDocuments, ScanFindings, ScanJobId, ScanJobKind, ScanStatus,
 };
 use crate::table::Batch;
 use crate::table::space::{self, Space};
@@ -33,7 +35,7 @@ fn with_database(gate: Gate) -> Fixture {
         fixture.record("db", blob, 1);
     }
     let advisories = DatabaseReference { repository: repo("db"), reference: Reference::Tag(tag("v")) };
-    let source = DatabaseSource { advisories, java: None, max_age_ms: MAX_AGE_MS };
+    let source = DatabaseSource { advisories, java: None, max_age_ms: MAX_AGE_MS, accepted: None };
     fixture.run_ok(Command::Scan(ScanChange::SetDatabase(Some(Box::new(source)))));
     activate(&mut fixture, 190);
     fixture
@@ -96,8 +98,12 @@ fn except(fixture: &mut Fixture) {
 
 /// Much faster than the ticks of a week.
 fn skip_time(fixture: &Fixture, elapsed_ms: u64) {
+    change_meta(fixture, |meta| meta.cluster_time_ms += elapsed_ms);
+}
+
+fn change_meta(fixture: &Fixture, change: impl FnOnce(&mut Meta)) {
     let mut meta = fixture.view().meta().unwrap().unwrap();
-    meta.cluster_time_ms += elapsed_ms;
+    change(&mut meta);
     let mut batch = Batch::begin(&fixture.database).unwrap();
     batch.put(space::root(Space::Meta), &meta).unwrap();
     batch.commit(CommitMode::Visible).unwrap();
@@ -133,6 +139,28 @@ fn partial_scan_passes_only_if_the_gate_allows_it() {
 }
 
 #[test]
+fn allowing_artifacts_admits_no_partial_scan_and_no_disguised_image() {
+    let chart = |number: u8, layer: &str| {
+        let config = json!({ "mediaType": "application/vnd.cncf.helm.config.v1+json" });
+        let body = json!({ "schemaVersion": 2, "config": config, "layers": [{ "mediaType": layer }] }).to_string();
+        PutManifest { body: Bytes::from(body), ..put("r", number, &[], &["prod"]) }
+    };
+    let evidence = Evidence::default();
+    let mut fixture = with_database(denying());
+    let real = chart(110, "application/vnd.cncf.helm.chart.content.v1.tar+gzip");
+    assert_ne!(push(&mut fixture, real.clone(), &evidence), PASSES);
+    fixture.run_ok(set_gate("r", Gate { allow_artifacts: true, ..denying() }));
+    assert_eq!(push(&mut fixture, real, &evidence), PASSES);
+    assert!(pull(&fixture, 110).is_allowed());
+    assert_ne!(push(&mut fixture, chart(111, "application/vnd.oci.image.layer.v1.tar"), &evidence), PASSES);
+
+    scan(&mut fixture, 100, ScanStatus::Incomplete, CLEAN);
+    scan(&mut fixture, 101, ScanStatus::Unsupported, CLEAN);
+    let mixed = index(&fixture, 120, &[110, 100, 101], &["prod"]);
+    assert_eq!(push(&mut fixture, mixed, &evidence), ["not_scanned", "not_scanned"]);
+}
+
+#[test]
 fn outdated_scan_stops_promotions_but_not_pulls() {
     let mut fixture = with_database(denying());
     scan(&mut fixture, 100, ScanStatus::Scanned, CLEAN);
@@ -160,7 +188,8 @@ fn assessment_ends_with_its_exception() {
         assert!(pull(&fixture, 100).is_allowed(), "the last assessment stands");
         assert_eq!(fixture.view().due_gate_passes().unwrap(), ["r"]);
         record_assessment(&mut fixture, 100);
-        assert!(!pull(&fixture, 100).is_allowed(), "a known finding has no grace period");
+        assert_eq!(promote(&mut fixture, 100, "prod-2"), ["vulnerable"]);
+        assert!(pull(&fixture, 100).gates[0].grace_ends_ms.is_some());
     }
 }
 
