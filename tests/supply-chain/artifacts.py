@@ -25,15 +25,20 @@ INDEX = "application/vnd.oci.image.index.v1+json"
 CONFIG = "application/vnd.oci.image.config.v1+json"
 LAYER = "application/vnd.oci.image.layer.v1.tar+gzip"
 DATABASE = "tools/trivy-db:2"
-ALPINE = {"etc/alpine-release": "3.20.0\n", "etc/os-release": "ID=alpine\nVERSION_ID=3.20.0\n"}
+# An invented release never reaches its end of life.
+ALPINE = {"etc/alpine-release": "3.90.0\n", "etc/os-release": "ID=alpine\nVERSION_ID=3.90.0\n"}
 # Each advisory's source, package and affected versions.
 ADVISORIES: dict[str, tuple[str, str, Json]] = {
-    "CVE-2099-0001": ("alpine 3.20", "demo", {"FixedVersion": "1.1-r0"}),
+    "CVE-2099-0001": ("alpine 3.90", "demo", {"FixedVersion": "1.1-r0"}),
     "CVE-2099-0002": ("npm::test", "demo-js", {"VulnerableVersions": ["<2.0.0"], "PatchedVersions": ["2.0.0"]}),
-    "CVE-2099-0003": ("alpine 3.20", "demo", {"FixedVersion": "1.2-r0"}),
+    "CVE-2099-0003": ("alpine 3.90", "demo", {"FixedVersion": "1.2-r0"}),
     "CVE-2099-0004": ("maven::test", "org.demo:lib", {"VulnerableVersions": ["<2.0"]}),
+    "CVE-2099-0011": ("alpine 3.10", "unused", {"FixedVersion": "1.1-r0"}),
+    "CVE-2099-0012": ("debian 90", "unused", {"FixedVersion": "1.1"}),
+    "CVE-2099-0013": ("pip::test", "unused", {"VulnerableVersions": ["<2.0.0"]}),
     "CVE-2099-0005": ("npm::test", "unused", {"VulnerableVersions": ["<2.0.0"]}),
 }
+OFFLINE = "disable-telemetry skip-version-check offline-scan skip-db-update skip-java-db-update skip-vex-repo-update"
 secrets: dict[str, str] = {}
 
 
@@ -111,6 +116,10 @@ def advisory_file(ids: Sequence[str]) -> bytes:
         source, package, versions = ADVISORIES[name]
         entries.append([source, package, name, json.dumps(versions)])
         entries.append(["vulnerability", name, json.dumps({"Severity": "CRITICAL", "Title": "<b>\x1b[2J"})])
+    return bolt_file(entries)
+
+
+def bolt_file(entries: Sequence[Sequence[str]]) -> bytes:
     with tempfile.TemporaryDirectory() as folder:
         run("advisories", f"{folder}/trivy.db", stdin=json.dumps(entries))
         return Path(folder, "trivy.db").read_bytes()
@@ -130,11 +139,30 @@ def database(content: bytes, age: timedelta = timedelta()) -> Artifact:
     return packed_database("db", {"trivy.db": content, "metadata.json": metadata(2, age)})
 
 
-def java_database() -> Artifact:
+def java_database(jar: bytes = b"") -> Artifact:
+    """Identifies `jar` as org.demo:lib 1.0."""
     with closing(sqlite3.connect(":memory:")) as connection:
         connection.execute("create table artifacts(id, group_id, artifact_id)")
         connection.execute("create table indices(artifact_id, version, sha1, archive_type)")
+        connection.execute("insert into artifacts values(1, 'org.demo', 'lib')")
+        connection.execute("insert into indices values(1, '1.0', ?, 'jar')", [hashlib.sha1(jar).digest()])
+        connection.commit()
         return packed_database("javadb", {"trivy-java.db": connection.serialize(), "metadata.json": metadata(1)})
+
+
+def install_database(folder: str, content: Artifact) -> None:
+    """Unpacks a database for `trivy_image`. `folder` is db or java-db."""
+    Path("cache", folder).mkdir(parents=True, exist_ok=True)
+    Path("cache/archive").write_bytes(content.blobs[1])
+    run("tar", "-xf", "cache/archive", "-C", f"cache/{folder}")
+
+
+def trivy_image(name: str) -> str:
+    """The JSON report of `trivy image` for an image on the first node."""
+    options = ["--cache-dir=cache", "--cache-backend=memory", "--image-src=remote", "--scanners=vuln", "--format=json"]
+    options += [f"--{flag}" for flag in OFFLINE.split()]
+    login = ("--username=ci", f"--password={secrets['ci']}")
+    return run("trivy", "image", *options, *login, f"127.0.0.1:5000/{name}").stdout
 
 
 def create_robot(name: str, permissions: str, prefix: str) -> None:

@@ -1,13 +1,11 @@
 """Checks scanning in three regions, with real Trivy and an invented advisory database."""
 
 import gzip
-import io
 import json
 import os
 import re
 import shutil
 import socket
-import zipfile
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -34,6 +32,7 @@ from artifacts import (
     push,
     send,
 )
+from image_kinds import MAVEN_JAR
 from local_cluster import (
     Check,
     add_region,
@@ -49,12 +48,12 @@ from local_cluster import (
 
 REGIONS = {"paris": 1, "tokyo": 2, "virginia": 3}
 CONFIGURATION = 'reads.pull_count_interval = "1s"'
-FIRST = ["CVE-2099-0001", "CVE-2099-0002", "CVE-2099-0004"]
+FIRST = ["CVE-2099-0001", "CVE-2099-0002", "CVE-2099-0004", "CVE-2099-0011", "CVE-2099-0012"]
 SECOND = [*FIRST, "CVE-2099-0003"]
 APP = image(ALPINE | apk() | npm())
 # Runs the real Trivy. It first records what it can see, and waits or crashes if a file with the image's name says so.
 WRAPPER = """#!/bin/sh
-echo "$1 $3 secret=$(cat {folder}/scanner.secret) links=$(ip -o link show up | wc -l)" >>{folder}/trivy.calls
+echo "$1 $3 $5 secret=$(cat {folder}/scanner.secret) links=$(ip -o link show up | wc -l)" >>{folder}/trivy.calls
 while [ -e "{folder}/hold-$3" ]; do sleep 0.1; done
 [ ! -e "{folder}/crash-$3" ] || {{ echo "panic: invented crash" >&2 && exit 2; }}
 exec {trivy} "$@"
@@ -75,7 +74,7 @@ def start_worker(node: int = 2, *options: str) -> None:
 
 def catalogs(content: Artifact) -> int:
     """How often Trivy has started to read the image."""
-    return Path("trivy.calls").read_text().count(f"image {layout_name(content)} ")
+    return Path("trivy.calls").read_text().count(f"image {layout_name(content)} cyclonedx ")
 
 
 def layout_name(content: Artifact) -> str:
@@ -257,6 +256,9 @@ def what_trivy_skips_is_never_clean() -> None:
     conda = {"opt/conda/envs/app/conda-meta/demo-1.0-0.json": json.dumps({"name": "demo", "version": "1.0"})}
     cases = {
         "unknown-release": (image(future | apk()), "incomplete"),
+        "end-of-life": (image({"etc/alpine-release": "3.10.9\n"} | apk()), "incomplete"),
+        "unknown-distribution": (image({"usr/lib/os-release": "ID=arch\n"} | npm("2.0.0")), "incomplete"),
+        "unread-database": (image(ALPINE | apk("2.0-r0") | {"nix/store/demo/bin/demo": "x"}), "incomplete"),
         "conda": (image(conda), "incomplete"),
         "no-release-files": (image(apk()), "no_packages"),
         "only-libraries-match": (image(apk() | npm("2.0.0")), "incomplete"),
@@ -268,6 +270,28 @@ def what_trivy_skips_is_never_clean() -> None:
     for name, (_, status) in cases.items():
         scan = result(f"team/odd:{name}")
         assert (scan["status"], scan["clean"]) == (status, False), (name, scan)
+
+
+def scratch_and_distroless_images_are_clean() -> None:
+    package = "Package: base\nVersion: 1.0\nArchitecture: amd64\n"
+    distroless = {"etc/debian_version": "90.0\n", "var/lib/dpkg/status.d/base": package}
+    for name, files in {"scratch": {}, "distroless": distroless}.items():
+        scan = scan_of(f"team/minimal:{name}", image(files | npm("2.0.0")))
+        assert scan["clean"], (name, scan)
+
+
+def lost_source_needs_an_operator_and_ends_the_coverage() -> None:
+    python = {"app/demo-1.0.dist-info/METADATA": "Name: demo\nVersion: 1.0\n"}
+    activate([*SECOND, "CVE-2099-0013"])
+    assert scan_of("team/python:v1", image(python))["clean"]
+    smaller = database(advisory_file(SECOND))
+    push(DATABASE, smaller)
+    until("the rejection", lambda: "`pip::test` is missing" in report("scan database show")["database"]["rejection"])
+    assert result("team/python:v1")["clean"]
+    cli(f"scan database accept {smaller.digest}")
+    await_database(smaller)
+    scan = result("team/python:v1")
+    assert scan["status"] == "incomplete" and "pip packages" in scan["reason"], scan
 
 
 def layer_url_is_never_followed() -> None:
@@ -286,17 +310,12 @@ def layer_url_is_never_followed() -> None:
 
 
 def jar_is_incomplete_until_there_is_a_java_database() -> None:
-    jar = io.BytesIO()
-    with zipfile.ZipFile(jar, "w") as archive:
-        properties = "groupId=org.demo\nartifactId=lib\nversion=1.0\n"
-        archive.writestr("META-INF/maven/org.demo/lib/pom.properties", properties)
-    scan = scan_of("team/java:v1", image({"app/lib-1.0.jar": jar.getvalue()} | npm()))
+    scan = scan_of("team/java:v1", image({"app/lib-1.0.jar": MAVEN_JAR} | npm()))
     assert (scan["status"], advisories(scan)) == ("incomplete", {"CVE-2099-0002"}), scan
     generation = report("scan database show")["database"]["generation"]
     push("tools/trivy-java-db:1", java_database())
     cli(f"scan database set {DATABASE} --java tools/trivy-java-db:1")
     until("the Java database", lambda: report("scan database show")["database"]["generation"] > generation)
-    cli("scan retry team/java:v1")
     until("the second scan", lambda: result("team/java:v1")["status"] == "scanned")
     assert advisories(result("team/java:v1")) == {"CVE-2099-0002", "CVE-2099-0004"}
 
@@ -422,6 +441,8 @@ CHECKS: list[Check] = [
     empty_corrupt_and_older_databases_are_rejected,
     every_platform_is_scanned_and_a_pushed_sbom_is_ignored,
     what_trivy_skips_is_never_clean,
+    scratch_and_distroless_images_are_clean,
+    lost_source_needs_an_operator_and_ends_the_coverage,
     layer_url_is_never_followed,
     jar_is_incomplete_until_there_is_a_java_database,
     crash_and_bomb_fail_three_times_while_other_jobs_continue,

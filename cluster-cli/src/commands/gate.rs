@@ -67,6 +67,9 @@ pub(crate) struct GateSet {
     /// Deny only the findings that have a fix
     #[arg(long, requires = "deny")]
     fixable: bool,
+    /// Accept Helm charts and other artifacts that are not container images. Images still need a complete scan
+    #[arg(long, requires = "deny")]
+    allow_artifacts: bool,
     /// Accept an image that cannot be fully scanned, and a stale database
     #[arg(long, requires = "deny")]
     allow_unscanned: bool,
@@ -105,9 +108,18 @@ pub(crate) async fn run(command: GateCommand) -> Result<(), Failure> {
 }
 
 async fn set(options: GateSet) -> Result<(), Failure> {
-    let GateSet { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe, target } = options;
+    let GateSet { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe, target } = options;
     let deny = deny.map(|severity| severity.to_string()).unwrap_or_default();
-    let settings = normalize_gate(GateSettings { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe });
+    let settings = normalize_gate(GateSettings {
+        tags,
+        signed_by,
+        deny,
+        fixable,
+        allow_unscanned,
+        allow_artifacts,
+        pulls,
+        observe,
+    });
     change(target, Some(settings.map_err(|reason| Failure::usage(reason, ""))?)).await
 }
 
@@ -146,7 +158,8 @@ fn describe_requirements(gate: &GateSettings) -> String {
     if !gate.deny.is_empty() {
         let fixable = if gate.fixable { "fixable " } else { "" };
         let unscanned = if gate.allow_unscanned { " (unscanned images pass)" } else { "" };
-        requirements.push(format!("no {fixable}finding of severity {} or above{unscanned}", gate.deny));
+        let artifacts = if gate.allow_artifacts { " (charts and other artifacts pass)" } else { "" };
+        requirements.push(format!("no {fixable}finding of severity {} or above{unscanned}{artifacts}", gate.deny));
     }
     requirements.join(" and ")
 }

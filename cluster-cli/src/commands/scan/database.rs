@@ -1,6 +1,7 @@
 //! `scan database`: chooses the artifact that holds the advisory database, and shows its state.
 
 use clap::{Args, Subcommand};
+use domain::Digest;
 use domain::units::exact_duration;
 use policy::parse_period;
 use proto::admin::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseRequest};
@@ -14,6 +15,8 @@ pub(crate) enum DatabaseCommand {
     Set(DatabaseSet),
     /// Show the database in use, its age, and who can replace it
     Show(CommonArgs),
+    /// Accept a database that was rejected because it lacks advisories of the active one
+    Accept(DatabaseAccept),
     /// Stop using a database. Scans wait until another one is set
     Remove(CommonArgs),
 }
@@ -40,26 +43,40 @@ pub(crate) struct DatabaseSet {
     common: CommonArgs,
 }
 
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DatabaseAccept {
+    /// The rejected database, as `scan database show` names it
+    #[arg(value_parser = Digest::parse)]
+    digest: Digest,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
 pub(super) async fn run(command: DatabaseCommand) -> Result<(), Failure> {
     match command {
         DatabaseCommand::Set(DatabaseSet { artifact, java, max_age, common }) => {
             let java = java.unwrap_or_default();
-            change(Some(ScanDatabaseSettings { artifact, java, max_age_ms: max_age.unwrap_or(0) }), common).await
+            let settings = Some(ScanDatabaseSettings { artifact, java, max_age_ms: max_age.unwrap_or(0) });
+            change(SetScanDatabaseRequest { settings, ..Default::default() }, common).await
+        }
+        DatabaseCommand::Accept(DatabaseAccept { digest, common }) => {
+            change(SetScanDatabaseRequest { accept: digest.to_string(), ..Default::default() }, common).await
         }
         DatabaseCommand::Show(common) => show(common).await,
-        DatabaseCommand::Remove(common) => change(None, common).await,
+        DatabaseCommand::Remove(common) => {
+            change(SetScanDatabaseRequest { remove: true, ..Default::default() }, common).await
+        }
     }
 }
 
-/// `None` removes the database.
-async fn change(settings: Option<ScanDatabaseSettings>, common: CommonArgs) -> Result<(), Failure> {
-    let request = SetScanDatabaseRequest { remove: settings.is_none(), settings };
+async fn change(request: SetScanDatabaseRequest, common: CommonArgs) -> Result<(), Failure> {
     let response = common.endpoints.call(WRITE, &request, Client::set_scan_database).await?;
     warn(&response.warnings);
     let revision = units::thousands(response.revision);
     common.output.print(&response, |_| match &request.settings {
         Some(settings) => format!("advisory database set to {} at revision {revision}\n", settings.artifact),
-        None => format!("advisory database removed at revision {revision}\n"),
+        None if request.remove => format!("advisory database removed at revision {revision}\n"),
+        None => format!("losses accepted at revision {revision}; a worker checks the database again\n"),
     })
 }
 

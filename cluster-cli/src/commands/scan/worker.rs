@@ -6,8 +6,10 @@
 //! job                    runs one job under its lease, and submits the result
 //! database               downloads, unpacks and checks databases
 //! canary, image          a package set that a database must find vulnerable; downloads an image
-//! coverage               whether a database has a distribution's release
+//! inventory              finds software in an image that Trivy did not list
+//! coverage, sources      which packages a database covers; its advisories by source
 //! trivy, registry        the scanner's command lines; requests to the registry
+//! layer_cache            gives a stored analysis back to Trivy
 //! sandbox, bolt          runs a program under limits; reads Trivy's database file
 //! args, error, scratch   options; errors; the temporary directory
 //! ```
@@ -19,10 +21,13 @@ mod coverage;
 mod database;
 mod error;
 mod image;
+mod inventory;
 mod job;
+mod layer_cache;
 mod registry;
 mod sandbox;
 mod scratch;
+mod sources;
 mod trivy;
 
 use std::sync::Arc;
@@ -150,7 +155,7 @@ impl Worker {
             limit: self.jobs_max.saturating_sub(self.jobs.len()) as u32,
         };
         self.generations[index] = 0;
-        let Claim { database, candidate, catalogs, rescans } = registry.claim(&request).await?;
+        let Claim { database, candidate, losses_accepted, catalogs, rescans } = registry.claim(&request).await?;
         if let Some(database) = &database {
             self.generations[index] = database.generation;
             // A region that is cut off names an earlier database. Following it would download both in turn.
@@ -160,7 +165,8 @@ impl Worker {
         }
         self.tools.databases.retain(database.iter().chain(&candidate));
         if let Some(candidate) = candidate.filter(|_| self.checks.is_empty()) {
-            self.checks.spawn(check_candidate(self.tools.clone(), registry.clone(), candidate));
+            let baseline = database.clone().filter(|_| !losses_accepted);
+            self.checks.spawn(check_candidate(self.tools.clone(), registry.clone(), candidate, baseline));
         }
         let Some(database) = database else {
             self.database = None;
@@ -196,10 +202,11 @@ impl Worker {
 }
 
 /// Activates or rejects a database. A failure of the download or of this machine does neither.
-async fn check_candidate(tools: Arc<Tools>, registry: Arc<Registry>, candidate: Database) {
+async fn check_candidate(tools: Arc<Tools>, registry: Arc<Registry>, candidate: Database, baseline: Option<Database>) {
     let check = async {
         let directory = tools.scratch.job()?;
-        let result = tools.databases.check(&registry, &candidate, &tools.trivy, directory.path()).await;
+        let result =
+            tools.databases.check(&registry, &candidate, baseline.as_ref(), &tools.trivy, directory.path()).await;
         let java = candidate.java.as_ref().map(|java| java.digest.clone());
         let mut check = DatabaseCheck { digest: candidate.digest.clone(), java, built_ms: None, problem: None };
         match result {

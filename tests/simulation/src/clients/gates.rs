@@ -99,7 +99,7 @@ fn setup_commands(record_blob: Command) -> Vec<Command> {
     let archive = ManifestChild { digest: BLOB, size: 1, exempt: false, may_be_manifest: false };
     let reference = Reference::Digest(digest(DATABASE));
     let advisories = DatabaseReference { repository: GUARDED.repository(), reference };
-    let source = DatabaseSource { advisories, java: None, max_age_ms: u64::MAX };
+    let source = DatabaseSource { advisories, java: None, max_age_ms: u64::MAX, accepted: None };
     let candidate = Box::new(DatabaseCandidate { advisories: digest(DATABASE), java: None });
     let check = DatabaseCheck::Passed { built_ms: 1, layer: BLOB, java_layer: None };
     let gate = Gate {

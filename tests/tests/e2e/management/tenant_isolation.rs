@@ -57,6 +57,7 @@ const EXPECTED: &[(&str, [u16; 6], &str)] = &[
     // No advisory database is set.
     ("view", [401, 403, 403, 403, 404, 404], "getScanDatabase"),
     ("operate", [401, 403, 403, 403, 403, 404], "deleteScanDatabase"),
+    ("operate", [401, 403, 403, 403, 403, 409], "acceptScanDatabase"),
     // Robots have no password.
     ("account", [401, 200, 409, 200, 409, 409], "changePassword"),
     ("account", [401, 403, 403, 200, 200, 200], "listNamespaceMembers listNamespaceGroups listNamespaceRobots"),

@@ -14,8 +14,8 @@ const BUCKET_ELEMENT: u64 = 1;
 const DEPTH_MAX: usize = 64;
 const PAGE_BYTES_MAX: u64 = 256 << 20;
 
-/// Receives the names of the nested buckets, and a value in the innermost.
-type Visitor<'a> = &'a mut dyn FnMut(&[String], &[u8]);
+/// Receives the names of the nested buckets, and a key with its value in the innermost.
+type Visitor<'a> = &'a mut dyn FnMut(&[String], &[u8], &[u8]);
 
 struct Walk<'a> {
     file: &'a File,
@@ -23,24 +23,11 @@ struct Walk<'a> {
     /// No page is read twice, so this ends a cycle.
     unread_bytes: u64,
     buckets: Vec<String>,
-    /// Visits the outermost buckets instead of their content.
-    is_shallow: bool,
     visit: Visitor<'a>,
 }
 
 /// Visits every value. Returns `None` if the file is corrupt.
 pub(super) fn walk<'a>(file: &'a File, visit: Visitor<'a>) -> Option<()> {
-    start(file, false, visit)
-}
-
-/// The names of the outermost buckets. Returns `None` if their pages are corrupt.
-pub(super) fn buckets(file: &File) -> Option<Vec<String>> {
-    let mut names = Vec::new();
-    start(file, true, &mut |buckets, _| names.extend_from_slice(buckets))?;
-    Some(names)
-}
-
-fn start<'a>(file: &'a File, is_shallow: bool, visit: Visitor<'a>) -> Option<()> {
     let first = read(file, 0, META_BYTES)?;
     let page_bytes = number(&first, 24, 4)?;
     let second = read(file, page_bytes, META_BYTES)?;
@@ -51,7 +38,7 @@ fn start<'a>(file: &'a File, is_shallow: bool, visit: Visitor<'a>) -> Option<()>
     if number(&meta, 16, 4)? != MAGIC || page_bytes < 512 || pages.checked_mul(page_bytes)? > unread_bytes {
         return None;
     }
-    Walk { file, page_bytes, unread_bytes, buckets: Vec::new(), is_shallow, visit }.page(number(&meta, 32, 8)?, 0)
+    Walk { file, page_bytes, unread_bytes, buckets: Vec::new(), visit }.page(number(&meta, 32, 8)?, 0)
 }
 
 fn read(file: &File, offset: u64, length: usize) -> Option<Vec<u8>> {
@@ -93,12 +80,11 @@ impl Walk<'_> {
             let (key, rest) = data.split_at_checked(number(element, 8, 4)? as usize)?;
             let value = rest.get(..number(element, 12, 4)? as usize)?;
             if number(element, 0, 4)? != BUCKET_ELEMENT {
-                (self.visit)(&self.buckets, value);
+                (self.visit)(&self.buckets, key, value);
                 continue;
             }
             self.buckets.push(String::from_utf8_lossy(key).into_owned());
             match number(value, 0, 8)? {
-                _ if self.is_shallow => (self.visit)(&self.buckets, value),
                 // A small bucket has its page inside the value, after the root and the sequence number.
                 0 if !is_inline => self.elements(value.get(16..)?, depth + 1, true)?,
                 0 => return None,
@@ -145,15 +131,8 @@ mod tests {
         let mut file = tempfile::tempfile().expect("a temporary file");
         file.write_all(bytes).expect("the disk has space");
         let mut values = Vec::new();
-        walk(&file, &mut |buckets, value| values.push(format!("{} {}", buckets.join("/"), value.escape_ascii())))?;
+        walk(&file, &mut |buckets, _, value| values.push(format!("{} {}", buckets.join("/"), value.escape_ascii())))?;
         Some(values)
-    }
-
-    #[test]
-    fn outermost_buckets_are_listed() {
-        let mut file = tempfile::tempfile().unwrap();
-        file.write_all(&database(3)).unwrap();
-        assert_eq!(buckets(&file).unwrap(), ["source"]);
     }
 
     #[test]

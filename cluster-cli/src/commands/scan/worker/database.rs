@@ -7,14 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flate2::read::MultiGzDecoder;
-use scans::PackageSet;
 use scans::protocol::Database;
+use scans::trivy::Report;
 use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
 use super::canary::Canary;
 use super::error::{Error, blocking};
 use super::registry::{Registry, document_path, parse_digest};
+use super::sources::Sources;
 use super::trivy::{CACHE, Trivy};
 use super::{bolt, coverage};
 
@@ -22,9 +23,17 @@ const ADVISORIES_FILE: &str = "trivy.db";
 const JAVA_FILE: &str = "trivy-java.db";
 const METADATA_FILE: &str = "metadata.json";
 const METADATA_BYTES_MAX: u64 = 1 << 20;
+/// Leaves space for the advice in the reason of a rejection.
+const LOSSES_BYTES_MAX: usize = 220;
 
 /// The directories of archives, by digest. Concurrent users of an archive share one download.
-type Directories = BTreeMap<String, Arc<OnceCell<Arc<TempDir>>>>;
+type Directories = BTreeMap<String, Arc<OnceCell<Arc<Unpacked>>>>;
+
+struct Unpacked {
+    directory: TempDir,
+    /// Counted on first use. A Java database has none.
+    sources: OnceCell<Sources>,
+}
 
 pub(super) struct Databases {
     parent: PathBuf,
@@ -34,8 +43,8 @@ pub(super) struct Databases {
 
 /// Keeps the files of a database while a job uses them.
 pub(super) struct DatabaseFiles {
-    advisories: Arc<TempDir>,
-    java: Option<Arc<TempDir>>,
+    advisories: Arc<Unpacked>,
+    java: Option<Arc<Unpacked>>,
 }
 
 impl DatabaseFiles {
@@ -43,38 +52,54 @@ impl DatabaseFiles {
     pub(super) fn link_into(&self, directory: &Path) -> Result<(), Error> {
         let cache = directory.join(CACHE);
         fs::create_dir(&cache)?;
-        std::os::unix::fs::symlink(self.advisories.path(), cache.join("db"))?;
+        std::os::unix::fs::symlink(self.advisories.directory.path(), cache.join("db"))?;
         if let Some(java) = &self.java {
-            std::os::unix::fs::symlink(java.path(), cache.join("java-db"))?;
+            std::os::unix::fs::symlink(java.directory.path(), cache.join("java-db"))?;
         }
         Ok(())
     }
 
-    /// The release of the packages' distribution if the database has no advisories for it, or else nothing.
-    pub(super) fn uncovered(&self, packages: &PackageSet) -> Result<String, Error> {
-        let Some(os) = &packages.os else { return Ok(String::new()) };
-        let file = File::open(self.advisories.path().join(ADVISORIES_FILE))?;
-        let buckets = bolt::buckets(&file).ok_or_else(|| Error::Failed(format!("{ADVISORIES_FILE} is corrupt")))?;
-        Ok(coverage::missing_bucket(os, &buckets).unwrap_or_default())
+    async fn sources(&self) -> Result<&Sources, Error> {
+        let path = self.advisories.directory.path().join(ADVISORIES_FILE);
+        let count = move || -> Result<Sources, Error> {
+            let mut sources = Sources::default();
+            let file = File::open(path)?;
+            bolt::walk(&file, &mut |buckets, key, value| sources.observe(buckets, key, value))
+                .ok_or_else(|| Error::Failed(format!("{ADVISORIES_FILE} is corrupt")))?;
+            Ok(sources)
+        };
+        self.advisories.sources.get_or_try_init(|| blocking(count)).await
     }
 
-    pub(super) fn has_java(&self) -> bool {
-        self.java.is_some()
+    /// What the database does not cover in the image of the report, or else nothing.
+    pub(super) async fn uncovered(&self, report: &Report) -> Result<String, Error> {
+        Ok(coverage::uncovered(report, self.sources().await?))
+    }
+
+    async fn losses_since(&self, active: &DatabaseFiles) -> Result<Vec<String>, Error> {
+        let mut losses = self.sources().await?.losses_since(active.sources().await?);
+        let size = |java: &Unpacked| java.directory.path().join(JAVA_FILE).metadata().map(|file| file.len());
+        if let Some((after, before)) = self.java.as_deref().zip(active.java.as_deref())
+            && size(after)? < size(before)? / 2
+        {
+            losses.push("the Java index has less than half its size".to_owned());
+        }
+        Ok(losses)
     }
 
     /// Reads the files without Trivy. Returns the build time and the canary.
     fn inspect(&self) -> Result<(u64, Canary), Error> {
-        let built_ms = scans::trivy::built_ms(&fs::read(self.advisories.path().join(METADATA_FILE))?)?;
+        let built_ms = scans::trivy::built_ms(&fs::read(self.advisories.directory.path().join(METADATA_FILE))?)?;
         let mut canary = Canary::default();
-        let file = File::open(self.advisories.path().join(ADVISORIES_FILE))?;
-        if bolt::walk(&file, &mut |buckets, value| canary.observe(buckets, value)).is_none() {
+        let file = File::open(self.advisories.directory.path().join(ADVISORIES_FILE))?;
+        if bolt::walk(&file, &mut |buckets, _, value| canary.observe(buckets, value)).is_none() {
             return Err(Error::Invalid(format!("{ADVISORIES_FILE} is corrupt")));
         }
         if canary.advisories == 0 {
             return Err(Error::Invalid("the database has no advisories".to_owned()));
         }
         if let Some(java) = &self.java {
-            check_java(java.path())?;
+            check_java(java.directory.path())?;
         }
         Ok((built_ms, canary))
     }
@@ -112,7 +137,7 @@ impl Databases {
         repository: &str,
         layer: &str,
         name: &'static str,
-    ) -> Result<Arc<TempDir>, Error> {
+    ) -> Result<Arc<Unpacked>, Error> {
         let cell = self.lock().entry(layer.to_owned()).or_default().clone();
         let bytes_max = self.bytes_max;
         let download = || async move {
@@ -125,22 +150,24 @@ impl Databases {
             blocking(move || {
                 unpack(File::open(&archive)?, directory.path(), name, bytes_max)?;
                 fs::remove_file(&archive)?;
-                Ok(Arc::new(directory))
+                Ok(Arc::new(Unpacked { directory, sources: OnceCell::new() }))
             })
             .await
         };
-        let directory = cell.get_or_try_init(download).await?.clone();
-        match [name, METADATA_FILE].into_iter().find(|file| !directory.path().join(file).exists()) {
+        let unpacked = cell.get_or_try_init(download).await?.clone();
+        match [name, METADATA_FILE].into_iter().find(|file| !unpacked.directory.path().join(file).exists()) {
             Some(missing) => Err(Error::Invalid(format!("the archive has no {missing}"))),
-            None => Ok(directory),
+            None => Ok(unpacked),
         }
     }
 
     /// Returns the build time of a usable database. [`Error::Invalid`] means that it must be rejected.
+    /// It must have the advisories of the `baseline`.
     pub(super) async fn check(
         &self,
         registry: &Registry,
         candidate: &Database,
+        baseline: Option<&Database>,
         trivy: &Trivy,
         directory: &Path,
     ) -> Result<u64, Error> {
@@ -148,13 +175,24 @@ impl Databases {
         files.link_into(directory)?;
         let inspected = files.clone();
         let (built_ms, canary) = blocking(move || inspected.inspect()).await?;
-        let report = trivy.match_packages(directory, &canary.packages).await?;
-        if report.findings.as_slice().is_empty() && !canary.packages.packages.is_empty() {
+        let report = trivy.match_analysis(directory, &canary.analysis).await?;
+        if report.findings.as_slice().is_empty() && canary.analysis.has_packages() {
             return Err(Error::Invalid(
                 "Trivy finds nothing in packages that the database calls vulnerable".to_owned(),
             ));
         }
-        Ok(built_ms)
+        let Some(baseline) = baseline else { return Ok(built_ms) };
+        let accept = format!("run `cluster-cli scan database accept {}`", candidate.digest);
+        let active = self.load(registry, baseline).await.map_err(|error| {
+            Error::Failed(format!("cannot load the active database: {error}; to skip the comparison, {accept}"))
+        })?;
+        let losses = files.losses_since(&active).await?;
+        if losses.is_empty() {
+            return Ok(built_ms);
+        }
+        let count = crate::output::units::count(losses.len() as u64, "source");
+        let losses = scans::document::printable(&losses.join(", "), LOSSES_BYTES_MAX);
+        Err(Error::Invalid(format!("it has lost advisories in {count}: {losses}; if that is intended, {accept}")))
     }
 }
 

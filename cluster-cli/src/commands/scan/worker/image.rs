@@ -1,6 +1,6 @@
 //! Downloads one platform's image as an OCI layout, which Trivy reads without a network.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use archive::layout::{INDEX_FILE, VERSION, VERSION_FILE, blob_path};
 use domain::limits::MANIFEST_BYTES_MAX;
@@ -54,21 +54,27 @@ impl Manifest {
     }
 }
 
-/// Fills the directory `layout`. Returns an outcome and its reason if the image cannot be scanned.
+pub(super) enum Download {
+    /// Their files, starting with the lowest.
+    Layers(Vec<PathBuf>),
+    Unscannable(Outcome, String),
+}
+
+/// Fills the directory `layout`.
 pub(super) async fn download(
     registry: &Registry,
     repository: &str,
     digest: Digest,
     layout: &Path,
     bytes_max: u64,
-) -> Result<Option<(Outcome, String)>, Error> {
+) -> Result<Download, Error> {
     let body = registry.read(&format!("/v2/{repository}/manifests/{digest}"), MANIFEST_BYTES_MAX).await?;
     if domain::manifest::digest_of(digest.algorithm(), &body) != digest {
         return Err(Error::Failed(format!("the download of {digest} has another digest")));
     }
     let Manifest { config, layers } = match Manifest::parse(&body) {
         Ok(manifest) => manifest,
-        Err(reason) => return Ok(Some((Outcome::Unsupported, reason))),
+        Err(reason) => return Ok(Download::Unscannable(Outcome::Unsupported, reason)),
     };
     let blobs: Vec<&Descriptor> = layers.iter().chain([&config]).unique_by(|blob| blob.digest.clone()).collect();
     if blobs.iter().map(|blob| blob.size).fold(0, u64::saturating_add) > bytes_max {
@@ -82,17 +88,45 @@ pub(super) async fn download(
         let path = format!("/v2/{repository}/blobs/{digest}");
         let result = registry.download(&path, digest, &layout.join(blob_path(&digest)), blob.size).await;
         if matches!(result, Err(Error::Gone(_))) {
-            return Ok(Some((Outcome::Incomplete, format!("the blob {digest} is not in this registry"))));
+            return Ok(Download::Unscannable(
+                Outcome::Incomplete,
+                format!("the blob {digest} is not in this registry"),
+            ));
         }
         result?;
     }
+    write_manifest(layout, &config, &layers).await?;
+    let files = layers.iter().map(|layer| parse_digest(&layer.digest).map(|digest| layout.join(blob_path(&digest))));
+    Ok(Download::Layers(files.collect::<Result<_, _>>()?))
+}
+
+/// Writes an image of one empty layer, with a history text of that length. With `None`, the layer's file is left out,
+/// so that Trivy fails unless it finds the layer in its cache.
+pub(super) async fn write_placeholder(layout: &Path, history_bytes: Option<usize>) -> Result<(), Error> {
+    const EMPTY_TAR: &[u8] = &[0; 1024];
+    let describe = |media_type: &str, content: &[u8]| Descriptor {
+        media_type: media_type.to_owned(),
+        digest: Algorithm::Sha256.digest(content).to_string(),
+        size: content.len() as u64,
+    };
+    let layer = describe("application/vnd.oci.image.layer.v1.tar", EMPTY_TAR);
+    let history = json!([{"created_by": "x".repeat(history_bytes.unwrap_or_default())}]);
+    let config = json!({"history": history, "rootfs": {"type": "layers", "diff_ids": [layer.digest]}}).to_string();
+    fs::create_dir_all(layout.join("blobs/sha256")).await?;
+    fs::write(layout.join(blob_path(&Algorithm::Sha256.digest(config.as_bytes()))), &config).await?;
+    if history_bytes.is_some() {
+        fs::write(layout.join(blob_path(&Algorithm::Sha256.digest(EMPTY_TAR))), EMPTY_TAR).await?;
+    }
+    write_manifest(layout, &describe(CONFIG_TYPES[0], config.as_bytes()), &[layer]).await
+}
+
+async fn write_manifest(layout: &Path, config: &Descriptor, layers: &[Descriptor]) -> Result<(), Error> {
     let body = json!({"schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": config, "layers": layers}).to_string();
     let digest = Algorithm::Sha256.digest(body.as_bytes());
     let entry = json!({"mediaType": OCI_MANIFEST, "digest": digest.to_string(), "size": body.len()});
     fs::write(layout.join(blob_path(&digest)), body).await?;
     fs::write(layout.join(INDEX_FILE), json!({"schemaVersion": 2, "manifests": [entry]}).to_string()).await?;
-    fs::write(layout.join(VERSION_FILE), VERSION).await?;
-    Ok(None)
+    Ok(fs::write(layout.join(VERSION_FILE), VERSION).await?)
 }
 
 #[cfg(test)]

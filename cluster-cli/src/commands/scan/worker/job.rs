@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use scans::protocol::{CatalogJob, CatalogResult, Database, Extension, Outcome, RescanJob, RescanResult, Submission};
-use scans::{Findings, PackageSet};
+use scans::{Analysis, Findings, PackageSet};
 use serde_json::value::RawValue;
 use tokio::sync::watch;
 
 use super::database::{DatabaseFiles, Databases};
 use super::error::{self, Error, blocking};
-use super::image;
+use super::image::{self, Download};
+use super::inventory;
 use super::registry::{Registry, document_path, parse_digest};
 use super::scratch::Scratch;
 use super::trivy::Trivy;
@@ -52,13 +53,15 @@ struct Scan {
     outcome: Outcome,
     reason: String,
     sbom: Option<Box<RawValue>>,
+    analysis: String,
     findings: Option<Findings>,
     uncovered: String,
 }
 
 impl Scan {
     fn without_findings(outcome: Outcome, reason: &str) -> Scan {
-        Scan { outcome, reason: error::reason(reason), sbom: None, findings: None, uncovered: String::new() }
+        let reason = error::reason(reason);
+        Scan { outcome, reason, sbom: None, analysis: String::new(), findings: None, uncovered: String::new() }
     }
 
     fn summary(&self) -> String {
@@ -115,10 +118,11 @@ impl Job {
         let files = tools.databases.load(registry, database).await?;
         let directory = tools.scratch.job()?;
         files.link_into(directory.path())?;
+        let java_database = database.java.as_ref().map_or("", |java| java.layer.as_str());
         if self.is_rescan {
-            self.rescan(&tools.trivy, registry, directory.path(), &files).await
+            self.rescan(&tools.trivy, registry, directory.path(), &files, java_database).await
         } else {
-            self.catalog(&tools.trivy, registry, directory.path(), &files).await
+            self.catalog(&tools.trivy, registry, directory.path(), &files, java_database).await
         }
     }
 
@@ -128,32 +132,33 @@ impl Job {
         registry: &Registry,
         directory: &Path,
         files: &DatabaseFiles,
+        java_database: &str,
     ) -> Result<Scan, Error> {
         let digest = parse_digest(&self.claim.digest)?;
         // This becomes the image's name in the SBOM, which other repositories may share.
         let layout = format!("{}-{}", digest.algorithm().name(), digest.hex());
         let disk_bytes = trivy.sandbox.disk_bytes;
-        let obstacle =
+        let download =
             image::download(registry, &self.claim.repository, digest, &directory.join(&layout), disk_bytes).await?;
-        if let Some((outcome, reason)) = obstacle {
-            return Ok(Scan::without_findings(outcome, &reason));
+        let layers = match download {
+            Download::Layers(layers) => layers,
+            Download::Unscannable(outcome, reason) => return Ok(Scan::without_findings(outcome, &reason)),
+        };
+        let (sbom, report) = trivy.catalog(directory, &layout, java_database).await?;
+        let gaps = java_gap(&report.analysis).map(str::to_owned);
+        if gaps.is_none() && PackageSet::from_sbom(sbom.get().as_bytes(), String::new())?.packages.is_empty() {
+            return Ok(Scan::without_findings(Outcome::NoPackages, "the scanner found no packages"));
         }
-        let catalog = trivy.catalog(directory, &layout, files.has_java()).await?;
-        let packages = PackageSet::from_sbom(&catalog.sbom)?;
-        if packages.packages.is_empty() {
-            let outcome = if catalog.has_skipped_java { Outcome::Incomplete } else { Outcome::NoPackages };
-            let reason = describe_gaps(&packages, catalog.has_skipped_java, true);
-            return Ok(Scan::without_findings(outcome, reason.as_deref().unwrap_or("the scanner found no packages")));
-        }
-        let report = trivy.match_packages(directory, &packages).await?;
-        let gaps = describe_gaps(&packages, catalog.has_skipped_java, report.has_matched_os);
-        let sbom = serde_json::from_slice(&catalog.sbom).map_err(|error| Error::Invalid(error.to_string()))?;
+        let unread = inventory::gap(layers, &report, trivy.sandbox.timeout_ms).await?;
+        let gaps = gaps.into_iter().chain(unread).reduce(|first, second| format!("{first}; {second}"));
+        let uncovered = files.uncovered(&report).await?;
         Ok(Scan {
             outcome: if gaps.is_some() { Outcome::Incomplete } else { Outcome::Scanned },
             reason: error::reason(&gaps.unwrap_or_default()),
             sbom: Some(sbom),
+            analysis: report.analysis.encode(),
             findings: Some(report.findings),
-            uncovered: files.uncovered(&packages)?,
+            uncovered,
         })
     }
 
@@ -163,20 +168,22 @@ impl Job {
         registry: &Registry,
         directory: &Path,
         files: &DatabaseFiles,
+        java_database: &str,
     ) -> Result<Scan, Error> {
         let Extension { repository, digest, .. } = &self.claim;
         let file = directory.join("package-set");
         let bytes_max = scans::document::COMPRESSED_BYTES_MAX as u64;
         registry.download(&document_path(repository, digest), parse_digest(digest)?, &file, bytes_max).await?;
         let packages = PackageSet::decode(&tokio::fs::read(&file).await?)?;
-        let findings = Some(trivy.match_packages(directory, &packages).await?.findings);
-        let uncovered = files.uncovered(&packages)?;
-        Ok(Scan { outcome: Outcome::Scanned, reason: String::new(), sbom: None, findings, uncovered })
+        let analysis = current_analysis(&packages, java_database)?;
+        let report = trivy.match_analysis(directory, &analysis).await?;
+        let uncovered = files.uncovered(&report).await?;
+        Ok(Scan { findings: Some(report.findings), uncovered, ..Scan::without_findings(Outcome::Scanned, "") })
     }
 
     async fn submit(&self, tools: &Tools, registry: &Registry, database: &Database, scan: Scan) -> Result<(), Error> {
         let Extension { repository, digest, lease } = self.claim.clone();
-        let Scan { outcome, reason, sbom, findings, uncovered } = scan;
+        let Scan { outcome, reason, sbom, analysis, findings, uncovered } = scan;
         let mut submission =
             Submission { scanner: tools.trivy.name.clone(), generation: database.generation, ..Submission::default() };
         if self.is_rescan {
@@ -189,7 +196,8 @@ impl Job {
                 uncovered,
             });
         } else {
-            let result = CatalogResult { repository, digest, lease, outcome, reason, sbom, findings, uncovered };
+            let result =
+                CatalogResult { repository, digest, lease, outcome, reason, sbom, analysis, findings, uncovered };
             submission.catalogs.push(result);
         }
         let body = blocking(move || Ok(submission.encode()?)).await?;
@@ -197,38 +205,38 @@ impl Job {
     }
 }
 
-/// What Trivy left out, although it succeeded.
-fn describe_gaps(packages: &PackageSet, has_skipped_java: bool, has_matched_os: bool) -> Option<String> {
-    let unsupported = packages.os.as_ref().filter(|_| !has_matched_os);
-    let unsupported = unsupported.map(|os| format!("the scanner has no advisories for {} {}", os.family, os.version));
-    let java = "Java archives were skipped; add --java to `cluster-cli scan database set`, and retry the scan";
-    let has_conda = packages.packages.iter().any(|package| package.purl.starts_with("pkg:conda/"));
-    let conda = has_conda.then(|| "the scanner lists Conda packages, but has no advisories for them".to_owned());
-    let gaps = [packages.missing_os_packages().or(unsupported), has_skipped_java.then(|| java.to_owned()), conda];
-    gaps.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"))
+/// Fails if the layers must be read again. The registry catalogs the images of a set whose rescan keeps failing.
+fn current_analysis(packages: &PackageSet, java_database: &str) -> Result<Analysis, Error> {
+    let outdated = |cause: &str| Error::Failed(format!("{cause}, so the layers will be read again"));
+    if packages.analysis.is_empty() {
+        return Err(outdated("an earlier release stored these packages"));
+    }
+    let analysis = Analysis::decode(&packages.analysis)?;
+    if analysis.java_database.as_deref().is_some_and(|used| used != java_database) {
+        return Err(outdated("the Java database has changed"));
+    }
+    Ok(analysis)
+}
+
+fn java_gap(analysis: &Analysis) -> Option<&'static str> {
+    if analysis.java_database.as_ref()?.is_empty() {
+        return Some("Java archives were skipped; add --java to `cluster-cli scan database set`");
+    }
+    // As `no_packages`, the image would have no package set, and a new Java database would not reach it.
+    (!analysis.has_packages()).then_some("the Java database identifies none of the image's Java archives")
 }
 
 #[cfg(test)]
 mod tests {
-    use scans::{OperatingSystem, Package};
-
     use super::*;
 
     #[test]
-    fn skipped_archives_and_unsupported_distributions_are_gaps() {
-        let package = Package { properties: vec![("PkgType".to_owned(), "fedora".to_owned())], ..Package::default() };
-        let os = Some(OperatingSystem { family: "fedora".to_owned(), version: "40".to_owned() });
-        let packages = PackageSet { os, packages: vec![package] };
-        assert_eq!(describe_gaps(&packages, false, true), None);
-        assert!(describe_gaps(&packages, false, false).unwrap().contains("fedora 40"));
-        assert!(describe_gaps(&packages, true, true).unwrap().contains("--java"));
-        assert_eq!(describe_gaps(&PackageSet { os: None, ..packages }, false, false), None);
-    }
-
-    #[test]
-    fn conda_packages_are_a_gap() {
-        let package = Package { purl: "pkg:conda/demo@1".to_owned(), ..Package::default() };
-        let packages = PackageSet { os: None, packages: vec![package] };
-        assert!(describe_gaps(&packages, false, false).unwrap().contains("Conda"));
+    fn rescan_needs_an_analysis_from_the_active_java_database() {
+        assert!(current_analysis(&PackageSet::default(), "").is_err());
+        for (used, is_current) in [(None, true), (Some("active"), true), (Some("earlier"), false), (Some(""), false)] {
+            let analysis = Analysis { java_database: used.map(str::to_owned), ..Analysis::default() }.encode();
+            let packages = PackageSet { analysis, ..PackageSet::default() };
+            assert_eq!(current_analysis(&packages, "active").is_ok(), is_current, "{used:?}");
+        }
     }
 }

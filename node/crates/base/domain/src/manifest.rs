@@ -14,6 +14,7 @@ use crate::limits::{MANIFEST_BYTES_MAX, MANIFEST_CHILDREN_MAX, MEDIA_TYPE_BYTES_
 use crate::media_type::{DOCKER_LIST, DOCKER_MANIFEST, OCI_INDEX, OCI_MANIFEST, is_non_distributable, is_schema1};
 use crate::{Algorithm, Digest};
 
+pub mod artifact;
 pub mod attachment;
 mod document;
 mod object;

@@ -74,6 +74,11 @@ impl Writer {
         self.0.push(u8::from(value));
     }
 
+    /// Two flags in one byte. Without the second, this equals [`Writer::bool`], so it can extend a nested row.
+    pub fn flag_pair(&mut self, [first, second]: [bool; 2]) {
+        self.0.push(u8::from(first) + 2 * u8::from(second));
+    }
+
     pub fn u32(&mut self, value: u32) {
         self.0.extend_from_slice(&value.to_be_bytes());
     }
@@ -151,6 +156,13 @@ impl<'a> Reader<'a> {
             0 => Ok(false),
             1 => Ok(true),
             _ => Err(DecodeError("flag is neither 0 nor 1")),
+        }
+    }
+
+    pub fn flag_pair(&mut self) -> Result<[bool; 2], DecodeError> {
+        match self.u8()? {
+            bits @ 0..=3 => Ok([bits & 1 != 0, bits & 2 != 0]),
+            _ => Err(DecodeError("unknown flag")),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Decompresses a tar file into a temporary file, because its members are read in any order.
+//! Decompresses a tar file as a stream, or into a temporary file if its members are read in any order.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Write as _};
@@ -6,9 +6,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use domain::units::format_size;
-use flate2::bufread::GzDecoder;
-use ruzstd::decoding::StreamingDecoder;
+use flate2::bufread::{GzDecoder, MultiGzDecoder};
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder, StreamingDecoder};
 
 use crate::slice::invalid;
 
@@ -128,6 +128,44 @@ pub(crate) fn decompress(
     Ok(output.file)
 }
 
+/// Reads one frame after the other. It verifies no checksum.
+struct ZstdReader {
+    input: BufReader<File>,
+    frame: FrameDecoder,
+}
+
+impl Read for ZstdReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.frame.can_collect() == 0 {
+            let step = if !self.frame.is_finished() {
+                self.frame.decode_blocks(&mut self.input, BlockDecodingStrategy::UptoBlocks(1)).map(drop)
+            } else if self.input.fill_buf()?.is_empty() {
+                return Ok(0);
+            } else {
+                self.frame.init(&mut self.input)
+            };
+            match step {
+                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame { length, .. })) => {
+                    self.input.seek_relative(i64::from(length))?;
+                }
+                other => other.map_err(io::Error::other)?,
+            }
+        }
+        self.frame.read(buffer)
+    }
+}
+
+/// Streams the content of a file that may be compressed, and whose digest has been verified.
+pub fn reader(file: File) -> io::Result<Box<dyn Read>> {
+    let mut input = BufReader::new(file);
+    let compression = Compression::detect(input.fill_buf()?);
+    Ok(match compression {
+        Some(Compression::Gzip) => Box::new(MultiGzDecoder::new(input)),
+        Some(Compression::Zstd) => Box::new(ZstdReader { input, frame: FrameDecoder::new() }),
+        None => Box::new(input),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use ruzstd::encoding::{CompressionLevel, compress_to_vec};
@@ -190,5 +228,16 @@ mod tests {
         assert!(has_space(5 << 30, 6 << 30));
         assert!(!has_space(5 << 30, 5 << 30));
         assert!(!has_space(0, RESERVE_BYTES - 1));
+    }
+
+    #[test]
+    fn reader_joins_streams_and_skips_metadata_frames() {
+        let skippable = b"\x50\x2a\x4d\x18\x02\0\0\0xy".to_vec();
+        let frames = [skippable.clone(), zstd(b"a"), skippable, zstd(b"b")].concat();
+        for content in [b"ab".to_vec(), [gzip(b"a"), gzip(b"b")].concat(), frames] {
+            let file = tempfile::tempfile().unwrap();
+            file.write_all_at(&content, 0).unwrap();
+            assert_eq!(io::read_to_string(reader(file).unwrap()).unwrap(), "ab");
+        }
     }
 }

@@ -39,6 +39,9 @@ pub struct Claim {
     pub database: Option<Database>,
     /// A database that becomes active once a worker has checked it.
     pub candidate: Option<Database>,
+    /// An operator lets the candidate lack advisories of the active database.
+    #[serde(default)]
+    pub losses_accepted: bool,
     pub catalogs: Vec<CatalogJob>,
     pub rescans: Vec<RescanJob>,
 }
@@ -142,8 +145,11 @@ pub struct CatalogResult {
     pub reason: String,
     /// CycloneDX. A result has both an SBOM and findings, or neither.
     pub sbom: Option<Box<RawValue>>,
+    /// An encoded [`crate::Analysis`], which the node stores in the package set. Older workers send none.
+    #[serde(default)]
+    pub analysis: String,
     pub findings: Option<Findings>,
-    /// The distribution's release, such as `debian 13`, if the database has no advisories for it.
+    /// What the database does not cover, such as `debian 13, npm packages`.
     #[serde(default)]
     pub uncovered: String,
 }

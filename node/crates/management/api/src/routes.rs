@@ -274,6 +274,8 @@ routes! {
         putScanDatabase: "Choose the advisory database";
     delete "/scan/database" for Role(SetScanDatabase) => scan::database::delete,
         deleteScanDatabase: "Stop using an advisory database";
+    post "/scan/database/accept" for Role(SetScanDatabase) => scan::database::accept,
+        acceptScanDatabase: "Accept a database that lacks advisories of the active one";
 
     get "/scan/exceptions" for Anyone => scan::exceptions::list,
         listScanExceptions: "List exceptions to findings";

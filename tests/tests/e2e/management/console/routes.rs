@@ -71,6 +71,7 @@ const ROUTES: &[(Needs, &str, &str)] = &[
     (Needs::Operate, "/admin/signer/new /admin/signer/replace /admin/signer/remove", "name=payments"),
     (Needs::Operate, "/admin/override/new /admin/override/revoke", "repository=payments/api&digest=DIGEST"),
     (Needs::Operate, "/admin/scanning/database /admin/scanning/remove /admin/scanning/retry", "artifact=tools/db:3"),
+    (Needs::Operate, "/admin/scanning/accept", "digest=DIGEST"),
     (Needs::View, "/admin/people", "tab=limits"),
     (Needs::View, "/admin/people", "tab=issuers"),
     (Needs::Operate, "/admin/issuer/approve /admin/issuer/withdraw", "prefix=payments&url=https://ci.example.com"),

@@ -219,7 +219,8 @@ fn body_of(operation: &str) -> Value {
         "addScanException" => exception("payments"),
         "removeScanException" => json!({ "advisory": "CVE-2099-0001", "scope": "payments" }),
         "importScanExceptions" => {
-            let statements = json!([{ "vulnerability": "CVE-2099-0002", "status": "fixed" }]);
+            let statements =
+                json!([{ "vulnerability": "CVE-2099-0002", "status": "fixed", "products": ["pkg:npm/a"] }]);
             let document = json!({ "@context": "https://openvex.dev/ns", "statements": statements });
             json!({ "document": document.to_string(), "scope": "payments", "ttl_ms": 86_400_000 })
         }
@@ -231,6 +232,7 @@ fn body_of(operation: &str) -> Value {
         "claimScanJobs" => json!({ "worker": "w", "scanner": "s", "isolation": "none", "limit": 1 }),
         "extendScanJob" => json!({ "repository": "payments/api", "digest": tests::content::sha256(b""), "lease": 1 }),
         "checkScanDatabase" => json!({ "digest": tests::content::sha256(b""), "built_ms": 1 }),
+        "acceptScanDatabase" => json!({ "digest": tests::content::sha256(b"") }),
         "putScanDatabase" => json!({ "artifact": "tools/db:2" }),
         "retryScans" => json!({ "repository": "payments/api" }),
         "replayEvents" => json!({ "from": 1 }),
@@ -256,7 +258,10 @@ impl Operation {
     pub(crate) fn needs_scanning(&self) -> bool {
         let of_workers =
             ["claimScanJobs", "extendScanJob", "submitScanResults", "checkScanDatabase", "getScanDocument"];
-        of_workers.iter().chain(&["getScanDatabase", "deleteScanDatabase"]).any(|id| *id == self.id)
+        of_workers
+            .iter()
+            .chain(&["getScanDatabase", "deleteScanDatabase", "acceptScanDatabase"])
+            .any(|id| *id == self.id)
     }
 
     pub(crate) fn dry_run(&self) -> HttpRequest {

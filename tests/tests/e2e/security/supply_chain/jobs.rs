@@ -224,7 +224,14 @@ async fn only_a_good_newer_database_replaces_the_active_one() {
     let status = fixture.cli.run("status --json").await;
     assert!(status.contains("scan_database_rejected") && status.contains("scan_database_stale"), "{status}");
 
+    let rejected = json!({ "digest": fixture.operator.get("/scan/database").await["rejected_digest"] });
+    fixture.operator.call(200, "POST /scan/database/accept", rejected.clone()).await;
+    assert_eq!(worker.claim(&Value::Null).await["losses_accepted"], true);
+    assert_eq!(worker.check(days_ago(10), None).await, old, "the other checks still apply");
+
     push(&fixture, "tools/db", "2", 93).await;
+    assert_eq!(worker.claim(&Value::Null).await["losses_accepted"], false);
+    fixture.operator.call(409, "POST /scan/database/accept", rejected).await;
     let new = worker.check(days_ago(0), None).await;
     assert_eq!([gauge("database_stale").await, gauge("database_rejected").await], [Ok(0), Ok(0)]);
     let job = worker.next_job(&new, "rescans").await;

@@ -10,7 +10,8 @@ use crate::commands::policies::apply::{
     Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
 };
 
-const KEYS: &[&str] = &["prefix", "tags", "signed_by", "deny", "fixable", "allow_unscanned", "pulls", "observe"];
+const KEYS: &[&str] =
+    &["prefix", "tags", "signed_by", "deny", "fixable", "allow_unscanned", "allow_artifacts", "pulls", "observe"];
 pub(crate) const SECTION: Section = Section { name: "gate", label: "gate", identity: "prefix", keys: KEYS };
 
 pub(crate) struct GateKind;
@@ -30,6 +31,7 @@ impl Kind for GateKind {
                 .unwrap_or_default(),
             fixable: table.value("fixable", boolean).unwrap_or_default(),
             allow_unscanned: table.value("allow_unscanned", boolean).unwrap_or_default(),
+            allow_artifacts: table.value("allow_artifacts", boolean).unwrap_or_default(),
             pulls: table.value("pulls", boolean).unwrap_or_default(),
             observe: table.value("observe", boolean).unwrap_or_default(),
         };
@@ -49,6 +51,7 @@ impl Kind for GateKind {
                 ("deny", fields::text(&gate.deny)),
                 ("fixable", fields::flag(gate.fixable)),
                 ("allow_unscanned", fields::flag(gate.allow_unscanned)),
+                ("allow_artifacts", fields::flag(gate.allow_artifacts)),
                 ("pulls", fields::flag(gate.pulls)),
                 ("observe", fields::flag(gate.observe)),
             ])

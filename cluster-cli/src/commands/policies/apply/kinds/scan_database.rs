@@ -48,7 +48,11 @@ impl Kind for ScanDatabaseKind {
 
     fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
         let request = |settings: Option<ScanDatabaseSettings>| {
-            Request::ScanDatabase(SetScanDatabaseRequest { remove: settings.is_none(), settings })
+            Request::ScanDatabase(SetScanDatabaseRequest {
+                remove: settings.is_none(),
+                settings,
+                accept: String::new(),
+            })
         };
         let mut steps = Vec::new();
         for (id, _, new) in transition.writes(|all| &all.scan_database) {

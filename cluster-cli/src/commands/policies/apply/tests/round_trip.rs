@@ -189,10 +189,10 @@ fn mirror() -> impl Strategy<Value = MirrorStatus> {
 
 fn gate() -> impl Strategy<Value = GateSettings> {
     let requirements = (some_of(&["key", "keyless", "removed"]), one_of(&["critical", "unknown"]));
-    (some_of(GLOBS), requirements, any::<[bool; 4]>()).prop_map(|(tags, (signed_by, deny), flags)| {
-        let [fixable, allow_unscanned, pulls, observe] = flags;
+    (some_of(GLOBS), requirements, any::<[bool; 5]>()).prop_map(|(tags, (signed_by, deny), flags)| {
+        let [fixable, allow_unscanned, allow_artifacts, pulls, observe] = flags;
         let pulls = pulls || tags.is_empty();
-        GateSettings { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe }
+        GateSettings { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe }
     })
 }
 

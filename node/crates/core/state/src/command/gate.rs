@@ -121,7 +121,7 @@ fn trust_details(trust: &SignerTrust) -> Details {
 }
 
 fn gate_details(gate: &Gate) -> Details {
-    let Gate { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe } = gate;
+    let Gate { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe } = gate;
     let flag = |is_set: &bool| if *is_set { "true".to_owned() } else { String::new() };
     let mut details = vec![
         ("tags", tags.join(" ")),
@@ -129,6 +129,7 @@ fn gate_details(gate: &Gate) -> Details {
         ("deny", deny.map(|severity| severity.to_string()).unwrap_or_default()),
         ("fixable", flag(fixable)),
         ("allow-unscanned", flag(allow_unscanned)),
+        ("allow-artifacts", flag(allow_artifacts)),
         ("pulls", flag(pulls)),
         ("observe", flag(observe)),
     ];

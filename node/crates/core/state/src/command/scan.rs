@@ -123,6 +123,7 @@ impl ScanChange {
             Self::SetDatabase(Some(source)) => {
                 let mut details = vec![("max-age-ms", source.max_age_ms.to_string())];
                 details.extend(source.java.as_ref().map(|java| ("java", java.to_string())));
+                details.extend(source.accepted.map(|accepted| ("accepted", accepted.advisories.to_string())));
                 ("scan.database.set", source.advisories.to_string(), details)
             }
             Self::CheckDatabase { candidate, check, .. } => {

@@ -25,7 +25,7 @@ pub enum GateError {
     NoRequirement,
     #[error("the gate would apply to nothing; name the tags that it guards, or let it guard pulls")]
     NoTarget,
-    #[error("the settings for fixable findings and unscanned images have no effect; name a severity to deny")]
+    #[error("the settings for fixes, artifacts and unscanned images have no effect; name a severity to deny")]
     NoSeverity,
     #[error("an override needs a reason of 1 to {} bytes", GateOverride::REASON_BYTES_MAX)]
     Reason,

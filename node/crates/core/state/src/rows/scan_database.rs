@@ -20,6 +20,8 @@ pub struct DatabaseSource {
     pub java: Option<DatabaseReference>,
     /// A database that was built longer ago than this is stale.
     pub max_age_ms: u64,
+    /// An operator lets this candidate lack advisories of the active database. Since format level 15.
+    pub accepted: Option<DatabaseCandidate>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]

@@ -25,7 +25,7 @@ pub(crate) fn findings() -> ScanFindings {
 
 pub(crate) fn source() -> DatabaseSource {
     let advisories = DatabaseReference { repository: repository(), reference: Reference::parse("v").unwrap() };
-    DatabaseSource { java: Some(advisories.clone()), advisories, max_age_ms: 9 }
+    DatabaseSource { java: Some(advisories.clone()), advisories, max_age_ms: 9, accepted: None }
 }
 
 pub(crate) fn exception_key() -> ExceptionKey {

@@ -76,7 +76,6 @@ impl_row!(ScanLease { repository, fence, account, generation, since_ms, until_ms
 impl_row!(ScanWorkerReport { name, scanner, isolation });
 impl_row!(ScanWorker { report, account, region, seen_ms });
 impl_row!(ScanDatabase { source, generation, active, rejected });
-impl_row!(DatabaseSource { advisories, java, max_age_ms });
 impl_row!(DatabaseReference { repository, reference });
 impl_row!(DatabaseCandidate { advisories, java });
 impl_row!(DatabaseArtifact { repository, manifest, layer });
@@ -88,6 +87,24 @@ impl_row!(Outdated { all, failed });
 impl_row!(BackfillRow { cursor, outdated });
 impl_row!(TotalsRow { jobs, exceptions });
 impl_row!(AnnouncedRow(_));
+
+impl Row for DatabaseSource {
+    fn write(&self, writer: &mut Writer) {
+        self.advisories.write_field(writer);
+        writer.flag_pair([self.java.is_some(), self.accepted.is_some()]);
+        self.java.iter().for_each(|java| java.write_field(writer));
+        self.accepted.iter().for_each(|accepted| accepted.write_field(writer));
+        writer.u64(self.max_age_ms);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let advisories = Field::read_field(reader)?;
+        let [has_java, has_accepted] = reader.flag_pair()?;
+        let java = has_java.then(|| DatabaseReference::read_field(reader)).transpose()?;
+        let accepted = has_accepted.then(|| DatabaseCandidate::read_field(reader)).transpose()?;
+        Ok(DatabaseSource { advisories, java, accepted, max_age_ms: reader.u64()? })
+    }
+}
 
 /// Encodes an enum as its ordinal, which is its index in `$all`.
 macro_rules! impl_ordinal {
@@ -325,7 +342,8 @@ pub(crate) trait ReadScans: ReadState + Sized {
     ) -> Result<Vec<ScanException>, Error> {
         let images = self.with_parents(repository, digest)?;
         let covers = |key: &ExceptionKey| {
-            key.digest.is_none_or(|digest| key.prefix == repository.as_str() && images.contains(&digest))
+            (key.digest.is_none() || key.prefix == repository.as_str())
+                && key.image().is_none_or(|digest| images.contains(&digest))
         };
         let mut exceptions = self.inherited_exceptions(repository.as_str())?;
         // Security control: scan-exception-expiry

@@ -43,6 +43,7 @@ fn gates_card(gates: &[(String, GateRow)]) -> Markup {
                     @if let Some(severity) = gate.deny { (severity.as_str()) " and above" } @else { (ui::none()) }
                     @if gate.fixable { span.sub { "Only with a fix" } }
                     @if gate.allow_unscanned { span.sub { "Unscanned images pass" } }
+                    @if gate.allow_artifacts { span.sub { "Charts and other artifacts pass" } }
                 }
                 td {
                     @if gate.observe { "Observed" }

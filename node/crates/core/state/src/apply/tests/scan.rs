@@ -82,7 +82,7 @@ impl Scans {
         scans.set(SetPolicy { scan: Some(true), ..policy("team") });
         scans.add_account(WORKER, "", "scan");
         let advisories = DatabaseReference { repository: repo("db"), reference: Reference::Tag(tag("2")) };
-        let source = DatabaseSource { advisories, java: None, max_age_ms: 1_000 };
+        let source = DatabaseSource { advisories, java: None, max_age_ms: 1_000, accepted: None };
         scans.run(Command::Scan(ScanChange::SetDatabase(Some(Box::new(source)))));
         scans.activate(1);
         scans

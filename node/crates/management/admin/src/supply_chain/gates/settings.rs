@@ -25,14 +25,24 @@ const READY_WAIT: Duration = Duration::from_secs(3);
 const READY_POLL: Duration = Duration::from_millis(50);
 
 fn parse(settings: GateSettings) -> Result<rows::Gate, Error> {
-    let GateSettings { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe } = normalize_gate(settings)?;
-    Ok(rows::Gate { tags, signed_by, deny: parse_deny(&deny)?, fixable, allow_unscanned, pulls, observe })
+    let GateSettings { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe } =
+        normalize_gate(settings)?;
+    Ok(rows::Gate {
+        tags,
+        signed_by,
+        deny: parse_deny(&deny)?,
+        fixable,
+        allow_unscanned,
+        allow_artifacts,
+        pulls,
+        observe,
+    })
 }
 
 pub fn to_message(gate: rows::Gate) -> GateSettings {
-    let rows::Gate { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe } = gate;
+    let rows::Gate { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe } = gate;
     let deny = deny.map(|severity| severity.to_string()).unwrap_or_default();
-    GateSettings { tags, signed_by, deny, fixable, allow_unscanned, pulls, observe }
+    GateSettings { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe }
 }
 
 fn is_preparing(row: &GateRow) -> bool {
@@ -136,6 +146,7 @@ fn options(gate: &GateSettings) -> Settings {
         .with("deny", Some(&gate.deny).filter(|deny| !deny.is_empty()))
         .with_flag("fixable", gate.fixable)
         .with_flag("allow-unscanned", gate.allow_unscanned)
+        .with_flag("allow-artifacts", gate.allow_artifacts)
         .with_flag("pulls", gate.pulls)
         .with_flag("observe", gate.observe)
 }

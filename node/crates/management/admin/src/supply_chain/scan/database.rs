@@ -116,9 +116,12 @@ pub(super) fn candidate(view: &View) -> Result<Option<Artifacts>, StateError> {
 pub(super) fn offer(view: &View) -> Result<protocol::Claim, StateError> {
     let row = view.scan_database()?;
     let active = row.active.map(|active| Artifacts { advisories: active.advisories, java: active.java });
+    let next = candidate(view)?;
+    let accepted = row.source.and_then(|source| source.accepted);
     Ok(protocol::Claim {
         database: active.map(|active| active.into_protocol(row.generation)),
-        candidate: candidate(view)?.map(|next| next.into_protocol(row.generation + 1)),
+        losses_accepted: next.as_ref().is_some_and(|next| Some(next.manifests()) == accepted),
+        candidate: next.map(|next| next.into_protocol(row.generation + 1)),
         ..protocol::Claim::default()
     })
 }
@@ -163,6 +166,7 @@ fn parse_source(settings: &ScanDatabaseSettings) -> Result<DatabaseSource, Error
         advisories: parse(&settings.artifact)?,
         java: (!settings.java.is_empty()).then(|| parse(&settings.java)).transpose()?,
         max_age_ms: policy::scanning::max_age_ms(settings),
+        accepted: None,
     })
 }
 
@@ -173,6 +177,22 @@ fn options(settings: &ScanDatabaseSettings) -> Settings {
         .with("max-age", [exact_duration(settings.max_age_ms)])
 }
 
+/// Setting the source clears the rejection, so a worker checks the database again.
+fn plan_acceptance(view: &View, digest: &str) -> Result<Plan, Error> {
+    let unknown = || {
+        let hint = "run `cluster-cli scan database show` to see the rejected digest";
+        Error::precondition("the newest advisory database does not have this digest", hint)
+    };
+    let source = view.scan_database()?.source.ok_or_else(unknown)?;
+    let named = current(view, &source)?.map(|artifacts| artifacts.manifests());
+    let accepted = named.filter(|named| Digest::parse(digest).ok() == Some(named.advisories)).ok_or_else(unknown)?;
+    let source = DatabaseSource { accepted: Some(accepted), ..source };
+    let warning = "findings of the lost advisories disappear, and images that need a lost source become incomplete";
+    let plan = Plan::new(Action::Accept, "the advisory database", CliCommand::new("scan database accept").arg(digest));
+    let command = Command::Scan(ScanChange::SetDatabase(Some(Box::new(source))));
+    Ok(plan.warn(WarningCode::Gate, [warning]).proposing(command))
+}
+
 #[boxed]
 impl Mutation for SetScanDatabaseRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
@@ -180,6 +200,9 @@ impl Mutation for SetScanDatabaseRequest {
     }
 
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        if !self.accept.is_empty() {
+            return plan_acceptance(context.view(), &self.accept);
+        }
         let subject = "the advisory database";
         let old = describe(context.view())?.and_then(|database| database.settings);
         if self.remove {
@@ -240,6 +263,7 @@ pub fn describe(view: &View) -> Result<Option<ScanDatabase>, StateError> {
         stale: row.active.is_some() && row.is_stale(now_ms),
         candidate: candidate(view)?.map(|next| next.advisories.manifest.to_string()).unwrap_or_default(),
         rejection: rejection.unwrap_or_default(),
+        rejected_digest: rejected.map(|rejected| rejected.candidate.advisories.to_string()).unwrap_or_default(),
     }))
 }
 

@@ -56,6 +56,7 @@ fn row(request: &PageRequest, gate: &Gate) -> Markup {
                 @if let Some(severity) = &rules.deny { (severity) " and above" } @else { (ui::none()) }
                 @if rules.fixable { span.sub { "Only with a fix" } }
                 @if rules.allow_unscanned { span.sub { "Unscanned images pass" } }
+                @if rules.allow_artifacts { span.sub { "Charts and other artifacts pass" } }
             }
             td { (state) }
             td { @if request.can_operate() { div.row.buttons {
@@ -81,8 +82,9 @@ async fn fields(request: &PageRequest, rules: GateRules) -> Result<Vec<Field>, E
             .help("Names of signers. A signature by any one of them is enough.")
             .half(),
         Field::select("deny", "Deny findings", severities).values(rules.deny).help("Turns on scanning.").half(),
-        Field::checkbox("fixable", "Only findings with a fix", rules.fixable).half(),
+        Field::checkbox("fixable", "Only findings with a fix", rules.fixable),
         Field::checkbox("allow_unscanned", "Allow images that cannot be scanned", rules.allow_unscanned).half(),
+        Field::checkbox("allow_artifacts", "Allow charts and other artifacts", rules.allow_artifacts).half(),
         Field::checkbox("pulls", "Also guard pulls", rules.pulls)
             .help("Covers every image in the namespace, and can stop a service from starting.")
             .half(),
@@ -126,6 +128,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
         deny: request.optional("deny"),
         fixable: request.is_checked("fixable"),
         allow_unscanned: request.is_checked("allow_unscanned"),
+        allow_artifacts: request.is_checked("allow_artifacts"),
         pulls: request.is_checked("pulls"),
         observe: request.is_checked("observe"),
     };

@@ -3,12 +3,13 @@
 use super::{DATABASE_LAYERS, FINDINGS, PACKAGES, Scans, WORKER, findings, match_job, refused};
 use crate::apply::tests::access::{grant, is_denied, run_as};
 use crate::apply::tests::fixture::{Fixture, child, digest, is_refused, policy, put, repo};
+use crate::apply::tests::gates::set_gate;
 use crate::command::{
     AuthChange, Command, DatabaseCheck, JobOutcome, ManifestChild, NewException, PutManifest, ScanChange, SetPolicy,
 };
-use crate::level::{GATES_LEVEL, REMOTE_LEVEL};
+use crate::level::{GATES_LEVEL, REMOTE_LEVEL, VERDICTS_LEVEL};
 use crate::outcome::{Outcome, Refusal, ScanRefusal};
-use crate::rows::{Actions, ExceptionKey};
+use crate::rows::{Actions, DatabaseSource, ExceptionKey, Gate, scan_samples};
 
 const TTL_MS: u64 = 1_000;
 
@@ -120,5 +121,16 @@ fn scanning_needs_its_format_level() {
     let setting = Command::SetPolicy(SetPolicy { scan: Some(true), ..policy("team") });
     for command in [setting, grant("", "a", "scan", &[]), grant("", "a", "admin,bypass", &[])] {
         assert_eq!(fixture.run_refused(command), Refusal::LevelNotActive { needed: GATES_LEVEL, active: REMOTE_LEVEL });
+    }
+}
+
+#[test]
+fn allowed_artifacts_and_accepted_databases_need_their_format_level() {
+    let mut fixture = Fixture::initialized_at(GATES_LEVEL);
+    let gate = set_gate("team", Gate { allow_artifacts: true, ..Gate::default() });
+    let source = DatabaseSource { accepted: Some(scan_samples::CANDIDATE), ..scan_samples::source() };
+    for command in [gate, Command::Scan(ScanChange::SetDatabase(Some(Box::new(source))))] {
+        let refusal = Refusal::LevelNotActive { needed: VERDICTS_LEVEL, active: GATES_LEVEL };
+        assert_eq!(fixture.run_refused(command), refusal);
     }
 }
