@@ -5,6 +5,7 @@ mod caches;
 use bytes::Bytes;
 use domain::Severity;
 use http::{Method, StatusCode};
+use scans::protocol::Outcome;
 use serde_json::{Value, json};
 use tests::client::{HttpRequest, HttpResponse, Payload, basic};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
@@ -291,5 +292,19 @@ async fn import_and_its_fallback_move_a_guarded_tag_only_after_its_signature() {
     test.await_get("prod-new", StatusCode::OK).await;
     assert_refused(&test.get("prod-unsigned").await, "unsigned");
     assert_eq!(test.get("prod-signed").await.body, signed.manifest.body);
+    test.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partial_rescan_stops_no_pull_before_the_upgrade_is_complete() {
+    let settings = vec![("raft.format_level_max", "14".to_owned())];
+    let test = Gated::start(1, Options { settings, login: true, ..Options::default() }).await;
+    let mut worker = Scanner::start(&test.cluster).await;
+    test.cli.run("gate set team --deny critical --pulls").await;
+    let digest = test.image(API, 1).await.digest;
+    worker.report(&digest, &[]).await;
+    test.cli.run(&format!("scan retry {API}@{digest}")).await;
+    worker.report_problem(&digest, Outcome::Incomplete, "end of life").await;
+    assert_success(&test.get(&digest).await);
     test.cluster.finish().await;
 }

@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use boxed::boxed;
 use bytes::Bytes;
-use domain::{Digest, RepositoryName, Revision};
+use domain::{Digest, Revision};
 use futures_util::future::try_join_all;
 use runtime::clock::{self, Instant};
 use scans::protocol::{CatalogResult, Outcome, RescanResult, Submission};
 use scans::{Findings, PackageSet};
 use state::command::{JobOutcome, JobResult, ScanChange};
 use state::outcome::ScanRefusal;
-use state::rows::{FindingCounts, NewAdvisory, ScanDocuments, ScanFindings, ScanJobId, ScanJobKind, ScanStatus};
+use state::rows::{FindingCounts, Gate, NewAdvisory, ScanDocuments, ScanFindings, ScanJobId, ScanJobKind, ScanStatus};
+use state::{VERDICTS_LEVEL, View};
 
 use super::documents::{Document, check_residency};
 use super::jobs::obstacle;
@@ -75,7 +76,7 @@ fn encode_findings(findings: &Findings, uncovered: String) -> Result<EncodedFind
 }
 
 fn catalog_payload(result: CatalogResult) -> Result<Payload, scans::Error> {
-    let CatalogResult { outcome, reason, sbom, findings, uncovered, .. } = result;
+    let CatalogResult { outcome, reason, sbom, analysis, findings, uncovered, .. } = result;
     let status = match outcome {
         Outcome::Scanned => ScanStatus::Scanned,
         Outcome::NoPackages => ScanStatus::NoPackages,
@@ -87,7 +88,7 @@ fn catalog_payload(result: CatalogResult) -> Result<Payload, scans::Error> {
     let Some((sbom, findings)) = sbom.zip(findings) else {
         return Ok(Payload::Catalogued { status, reason, content: None });
     };
-    let packages = PackageSet::from_sbom(sbom.get().as_bytes())?;
+    let packages = PackageSet::from_sbom(sbom.get().as_bytes(), analysis)?;
     if status == ScanStatus::Scanned && packages.packages.is_empty() {
         let reason = "the scanner recognized no package".to_owned();
         return Ok(Payload::Catalogued { status: ScanStatus::NoPackages, reason, content: None });
@@ -101,13 +102,17 @@ fn catalog_payload(result: CatalogResult) -> Result<Payload, scans::Error> {
 }
 
 /// Refuses the whole submission if one result is malformed, or outside the worker's grants.
-fn validate(worker: &Worker, body: &[u8]) -> Result<Batch, Error> {
+fn validate(worker: &Worker, body: &[u8], format_level: u32) -> Result<Batch, Error> {
     let Submission { scanner, generation, catalogs, rescans } = Submission::decode(body).map_err(invalid)?;
     let job = |kind, repository: &str, digest: &str| -> Result<ScanJobId, Error> {
         Ok(ScanJobId { kind, repository: worker.authorize(repository)?, digest: parse_digest(digest)? })
     };
     let mut results = Vec::new();
-    for result in catalogs {
+    for mut result in catalogs {
+        // Below this level, one image is catalogued for its whole package set, so the set's digest must stay.
+        if format_level < state::VERDICTS_LEVEL {
+            result.analysis.clear();
+        }
         let job = job(ScanJobKind::Catalog, &result.repository, &result.digest)?;
         let fence = Revision(result.lease);
         results.push(Validated { job, fence, payload: catalog_payload(result).map_err(invalid)? });
@@ -123,6 +128,21 @@ fn validate(worker: &Worker, body: &[u8]) -> Result<Batch, Error> {
     Ok(Batch { scanner, generation, results })
 }
 
+/// Below [`VERDICTS_LEVEL`], a pull gate refuses a scanned image as soon as a later scan is partial. It tolerates a
+/// failed one, for which the upgrade then gives notice.
+fn stops_pulls_without_notice(view: &View, Validated { job, payload, .. }: &Validated) -> Result<bool, Error> {
+    let Payload::Catalogued { status, content, .. } = payload else { return Ok(false) };
+    let is_covered = content.as_ref().is_some_and(|content| content.findings.uncovered.is_empty());
+    let gives_notice = view.meta()?.is_some_and(|meta| meta.format_level >= VERDICTS_LEVEL);
+    if gives_notice || *status == ScanStatus::Scanned && is_covered {
+        return Ok(false);
+    }
+    let refuses = |gate: &Gate| gate.pulls && gate.deny.is_some() && !gate.allow_unscanned && !gate.observe;
+    let earlier = view.image_scan(&job.repository, &job.digest)?;
+    Ok(earlier.is_some_and(|scan| scan.documents.is_some() && scan.status != ScanStatus::Incomplete)
+        && view.gates_of(&job.repository)?.iter().any(|(_, row)| refuses(&row.gate)))
+}
+
 /// Leaves out the results whose jobs have ended, and fails if no other is left.
 fn keep_running(services: &Services, generation: u64, results: Vec<Validated>) -> Result<Vec<Validated>, Error> {
     let view = services.metadata.local_view()?;
@@ -132,6 +152,10 @@ fn keep_running(services: &Services, generation: u64, results: Vec<Validated>) -
         check_residency(services, &result.job.repository)?;
         match obstacle(&view, &result.job, result.fence)? {
             Some(obstacle) => error = obstacle,
+            None if stops_pulls_without_notice(&view, &result)? => {
+                let reason = "the image is not fully covered; the result is withheld until format level 15".to_owned();
+                running.push(Validated { payload: Payload::Failed { reason }, ..result });
+            }
             None => running.push(result),
         }
     }
@@ -150,7 +174,8 @@ pub async fn submit(services: &Services, worker: &Worker, body: Bytes) -> Result
     let Batch { scanner, generation, results } = {
         let _permit = services.scan_activity.decodes.acquire().await;
         let worker = worker.clone();
-        runtime::spawn_blocking(move || validate(&worker, &body)).await??
+        let format_level = services.metadata.format_level();
+        runtime::spawn_blocking(move || validate(&worker, &body, format_level)).await??
     };
     let running = keep_running(services, generation, results)?;
     if worker.origin.is_dry_run {
@@ -173,7 +198,7 @@ async fn store(services: &Services, result: &Validated, deadline: Instant) -> Re
         Payload::Failed { reason } => JobOutcome::Failed { reason: reason.clone() },
         Payload::Released => JobOutcome::Released,
         Payload::Matched(findings) => {
-            JobOutcome::Matched(Box::new(store_findings(services, repository, job.digest, findings, deadline).await?))
+            JobOutcome::Matched(Box::new(store_findings(services, job, job.digest, findings, deadline).await?))
         }
         Payload::Catalogued { status, reason, content: None } => {
             JobOutcome::Catalogued { status: *status, reason: reason.clone(), content: None }
@@ -183,7 +208,7 @@ async fn store(services: &Services, result: &Validated, deadline: Instant) -> Re
             let ((), (), findings) = tokio::try_join!(
                 sbom.store(services, repository, deadline),
                 packages.store(services, repository, deadline),
-                store_findings(services, repository, packages.digest, findings, deadline),
+                store_findings(services, job, packages.digest, findings, deadline),
             )?;
             let documents = ScanDocuments { sbom: sbom.digest, packages: packages.digest };
             JobOutcome::Catalogued {
@@ -199,15 +224,21 @@ async fn store(services: &Services, result: &Validated, deadline: Instant) -> Re
 /// Stores the findings of a package set, and compares them with those that they replace.
 async fn store_findings(
     services: &Services,
-    repository: &RepositoryName,
+    job: &ScanJobId,
     packages: Digest,
     findings: &EncodedFindings,
     deadline: Instant,
 ) -> Result<ScanFindings, Error> {
     let EncodedFindings { document, counts, uncovered } = findings;
+    let repository = &job.repository;
     document.store(services, repository, deadline).await?;
-    let set = services.metadata.local_view()?.package_set(repository, &packages)?;
-    let previous = set.map(|set| set.findings.document).filter(|previous| *previous != document.digest);
+    let previous = {
+        let view = services.metadata.local_view()?;
+        // An image that is catalogued again can come from another set.
+        let former = view.image_findings(repository, &job.digest)?.and_then(|(_, set)| set);
+        let sets = view.package_set(repository, &packages)?.into_iter().chain(former);
+        sets.map(|set| set.findings.document).find(|previous| *previous != document.digest)
+    };
     let mut advisories = Vec::new();
     if let Some(previous) = previous {
         // If the earlier findings are out of reach, a repeated event is better than a missing one.
