@@ -35,6 +35,7 @@ pub fn finding(advisory: &str, package: &str, severity: Severity) -> Finding {
         fixed_version: "2.0.0".to_owned(),
         title: format!("An invented flaw in {package}"),
         url: String::new(),
+        purl: format!("pkg:npm/{package}@1.0.0"),
     }
 }
 
@@ -150,6 +151,7 @@ impl Scanner {
             outcome: Outcome::Scanned,
             reason: String::new(),
             sbom: Some(serde_json::value::to_raw_value(&sbom).expect("a value is JSON")),
+            analysis: String::new(),
             findings: Some(Findings::new(findings.to_vec()).expect("valid findings")),
             uncovered: String::new(),
         };

@@ -1,11 +1,9 @@
 """Times the rescan of many images after a new database, against `trivy image` on each of them."""
 
 import json
-import os
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 from artifacts import (
     ALPINE,
@@ -15,12 +13,12 @@ from artifacts import (
     create_robot,
     database,
     image,
-    metadata,
+    install_database,
     npm,
     push,
-    secrets,
+    trivy_image,
 )
-from local_cluster import add_region, cli, main, run, start, until
+from local_cluster import add_region, cli, main, start, until
 
 IMAGES = 2000
 PACKAGE_SETS = 100
@@ -30,7 +28,6 @@ FILLER_BYTES = 256 << 10
 # `trivy image` takes the same time for each image, so a sample suffices.
 SAMPLE = 100
 JOBS = 2
-OFFLINE = "DISABLE_TELEMETRY SKIP_VERSION_CHECK OFFLINE_SCAN SKIP_DB_UPDATE SKIP_JAVA_DB_UPDATE SKIP_VEX_REPO_UPDATE"
 
 
 def name(number: int) -> str:
@@ -56,8 +53,7 @@ def await_scans(digest: str) -> None:
 
 
 def scan_with_trivy(number: int) -> None:
-    options = ("--cache-dir=cache", "--cache-backend=memory", "--image-src=remote", "--scanners=vuln", "--format=json")
-    assert "CVE-2099-0003" in run("trivy", "image", *options, f"127.0.0.1:5000/{name(number)}").stdout
+    assert "CVE-2099-0003" in trivy_image(name(number))
 
 
 def rescan_is_timed() -> None:
@@ -82,18 +78,14 @@ def rescan_is_timed() -> None:
     rescan_s = time.monotonic() - started
     until("all findings", lambda: json.loads(cli("scan find CVE-2099-0003 --limit 1 --json").stdout)["total"] == IMAGES)
 
-    Path("cache/db").mkdir(parents=True)
-    Path("cache/db/trivy.db").write_bytes(content)
-    Path("cache/db/metadata.json").write_text(metadata(2))
-    os.environ.update({f"TRIVY_{setting}": "true" for setting in OFFLINE.split()})
-    os.environ.update(TRIVY_USERNAME="ci", TRIVY_PASSWORD=secrets["ci"])
+    install_database("db", second)
     started = time.monotonic()
     with ThreadPoolExecutor(JOBS) as pool:
         list(pool.map(scan_with_trivy, range(SAMPLE)))
     trivy_s = (time.monotonic() - started) * IMAGES / SAMPLE
     print(
         f"| Rescan of {IMAGES:,} images with {PACKAGE_SETS} package sets, against `trivy image` on each "
-        f"| {trivy_s / rescan_s:.1f} × as fast; {rescan_s:.1f} s against {trivy_s:.0f} s | 15 × |"
+        f"| {trivy_s / rescan_s:.1f} × as fast; {rescan_s:.1f} s against {trivy_s:.0f} s | 10 × |"
     )
 
 

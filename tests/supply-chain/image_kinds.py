@@ -10,7 +10,18 @@ import zipfile
 import zlib
 from contextlib import closing
 
-from artifacts import CONFIG, LAYER, MANIFEST, Artifact, Files, Json, apk, descriptor, digest, npm
+from artifacts import (
+    CONFIG,
+    LAYER,
+    MANIFEST,
+    Artifact,
+    Files,
+    Json,
+    apk,
+    descriptor,
+    digest,
+    npm,
+)
 
 # The buckets that have an advisory for the system package `libdemo`, whose source is `demo`.
 DISTRIBUTIONS = (

@@ -1,22 +1,26 @@
-//! Builds a package set that a database must find vulnerable. Its packages come from the database's own advisories, so
+//! Builds an analysis that a database must find vulnerable. Its packages come from the database's own advisories, so
 //! the check also suits a private database.
 
-use scans::{OperatingSystem, Package, PackageSet};
+use scans::Analysis;
+use scans::analysis::Fields;
 use serde_json::Value;
 
-/// Distributions and their package types. Their buckets are named `FAMILY VERSION`.
-const DISTRIBUTIONS: [(&str, &str); 3] = [("alpine", "apk"), ("debian", "deb"), ("ubuntu", "deb")];
-/// Language ecosystems and their package types. Their buckets are named `ECOSYSTEM::SOURCE`.
-const ECOSYSTEMS: [(&str, &str); 3] = [("npm", "npm"), ("pip", "pypi"), ("go", "golang")];
-/// The most packages of the operating system, and of the languages.
+/// Their buckets are named `FAMILY VERSION`.
+const DISTRIBUTIONS: [&str; 3] = ["alpine", "debian", "ubuntu"];
+/// Language ecosystems and Trivy's types for their packages. Their buckets are named `ECOSYSTEM::SOURCE`.
+const ECOSYSTEMS: [(&str, &str); 3] = [("npm", "node-pkg"), ("pip", "python-pkg"), ("go", "gobinary")];
+/// The most packages of the operating system, and of each language.
 const SAMPLES_MAX: usize = 50;
 
 #[derive(Default)]
 pub(super) struct Canary {
     /// Empty if the database has none of the sources above.
-    pub(super) packages: PackageSet,
+    pub(super) analysis: Analysis,
     pub(super) advisories: u64,
-    os_samples: usize,
+}
+
+fn fields(pairs: &[(&str, &str)]) -> Fields {
+    pairs.iter().map(|(name, value)| ((*name).to_owned(), Value::from(*value))).collect()
 }
 
 impl Canary {
@@ -29,24 +33,29 @@ impl Canary {
         self.advisories += 1;
         if let Some((ecosystem, _)) = source.split_once("::") {
             self.sample_library(ecosystem, package, value);
-        } else if let Some((family, version)) = source.split_once(' ').filter(|_| self.os_samples < SAMPLES_MAX) {
-            self.sample_os_package(OperatingSystem { family: family.to_owned(), version: version.to_owned() }, package);
+        } else if let Some((family, version)) = source.split_once(' ') {
+            self.sample_os_package(family, version, package);
         }
     }
 
-    fn sample_os_package(&mut self, os: OperatingSystem, name: &str) {
-        let Some((_, kind)) = DISTRIBUTIONS.iter().find(|(family, _)| *family == os.family) else { return };
-        if *self.packages.os.get_or_insert_with(|| os.clone()) == os {
-            self.os_samples += 1;
+    fn sample_os_package(&mut self, family: &str, version: &str, name: &str) {
+        if self.analysis.os_packages.len() >= SAMPLES_MAX || !DISTRIBUTIONS.contains(&family) {
+            return;
+        }
+        let os = fields(&[("Family", family), ("Name", version)]);
+        if self.analysis.os.is_empty() || self.analysis.os == os {
+            self.analysis.os = os;
             // Every fix has a higher version.
-            self.add(&format!("{kind}/{}", os.family), name, "0");
+            let package = fields(&[("Name", name), ("Version", "0"), ("SrcName", name), ("SrcVersion", "0")]);
+            self.analysis.os_packages.push(package);
         }
     }
 
     fn sample_library(&mut self, ecosystem: &str, name: &str, advisory: &[u8]) {
-        let kind = ECOSYSTEMS.iter().find(|(known, _)| *known == ecosystem);
-        let has_space = self.packages.packages.len() - self.os_samples < SAMPLES_MAX;
-        let Some((_, kind)) = kind.filter(|_| has_space) else { return };
+        let Some((_, kind)) = ECOSYSTEMS.into_iter().find(|(known, _)| *known == ecosystem) else { return };
+        if self.analysis.libraries.get(kind).is_some_and(|packages| packages.len() >= SAMPLES_MAX) {
+            return;
+        }
         let advisory: Value = serde_json::from_slice(advisory).unwrap_or_default();
         // A range such as `>=1.2.0, <2.0.0` starts with its lowest version. Others include the very first one.
         let range = advisory["VulnerableVersions"][0].as_str().unwrap_or_default();
@@ -61,10 +70,8 @@ impl Canary {
     }
 
     fn add(&mut self, kind: &str, name: &str, version: &str) {
-        // Trivy takes the name from the component, so the package URL needs only to be distinct.
-        let purl = format!("pkg:{kind}/canary{}@{}", self.packages.packages.len(), domain::query::escape(version));
-        let package = Package { name: name.to_owned(), version: version.to_owned(), purl, properties: Vec::new() };
-        self.packages.packages.push(package);
+        let packages = self.analysis.libraries.entry(kind.to_owned()).or_default();
+        packages.push(fields(&[("Name", name), ("Version", version)]));
     }
 }
 
@@ -87,8 +94,9 @@ mod tests {
         ] {
             canary.observe(&[source.to_owned(), package.to_owned()], advisory.as_bytes());
         }
+        let packages = canary.analysis.os_packages.iter().chain(canary.analysis.libraries.values().flatten());
         let samples: Vec<String> =
-            canary.packages.packages.iter().map(|package| format!("{} {}", package.name, package.version)).collect();
+            packages.map(|package| format!("{} {}", package["Name"], package["Version"]).replace('"', "")).collect();
         assert_eq!(samples, ["demo 0", "below 0.0.1", "between 1.2"]);
         assert_eq!(canary.advisories, 6);
     }

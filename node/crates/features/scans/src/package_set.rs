@@ -2,7 +2,6 @@
 //! and times are left out, so images with the same packages have the same package set, and are matched only once.
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::document::{self, Error, TEXT_BYTES_MAX, printable};
 
@@ -10,7 +9,7 @@ const KIND: &str = "package set";
 
 const PROPERTY_PREFIX: &str = "aquasecurity:trivy:";
 
-/// The properties that say where a package was found. All others are kept, because matching may use them.
+/// The properties that say where a package was found. Older workers match with the others.
 const LOCATION_PROPERTIES: [&str; 4] = ["FilePath", "LayerDiffID", "LayerDigest", "PkgID"];
 
 /// Trivy's family for the packages of an image that has no release files.
@@ -21,6 +20,9 @@ pub struct PackageSet {
     pub os: Option<OperatingSystem>,
     /// Sorted, without duplicates.
     pub packages: Vec<Package>,
+    /// An encoded [`crate::Analysis`], which only workers read. Empty in the sets of older workers and nodes.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub analysis: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,13 +30,6 @@ pub struct OperatingSystem {
     /// Such as `alpine`.
     pub family: String,
     pub version: String,
-}
-
-impl OperatingSystem {
-    /// Alpine's development branch has the next release's number, and its advisories are filed under "edge".
-    pub fn advisory_version(&self) -> &str {
-        if self.family == "alpine" && self.version.contains("_alpha") { "edge" } else { self.version.as_str() }
-    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -105,7 +100,7 @@ impl Component {
 
 impl PackageSet {
     /// Reduces an uncompressed CycloneDX document that Trivy wrote.
-    pub fn from_sbom(json: &[u8]) -> Result<PackageSet, Error> {
+    pub fn from_sbom(json: &[u8], analysis: String) -> Result<PackageSet, Error> {
         let sbom: Sbom = document::parse("SBOM", json)?;
         if sbom.format != "CycloneDX" {
             return Err(Error::invalid("SBOM", "the format is not CycloneDX"));
@@ -116,12 +111,15 @@ impl PackageSet {
             family: printable(&os.name, TEXT_BYTES_MAX),
             version: printable(&os.version, TEXT_BYTES_MAX),
         });
-        // Trivy cannot match a component without a package URL.
-        let matchable = components.iter().filter(|component| !component.purl.is_empty());
+        // System packages lack a URL without a release file. Trivy matches them if a repository names the release.
+        let has_release = os.as_ref().is_some_and(|os| os.family != UNKNOWN_FAMILY);
+        let matchable = components
+            .iter()
+            .filter(|component| !component.purl.is_empty() || (has_release && component.kind == "library"));
         let mut packages: Vec<Package> = matchable.map(Component::to_package).collect();
         packages.sort();
         packages.dedup();
-        let set = PackageSet { os, packages };
+        let set = PackageSet { os, packages, analysis };
         // Escaping makes text longer, and what is stored must remain readable.
         if document::to_json(&set).len() > document::BYTES_MAX {
             return Err(Error::TooLarge);
@@ -137,54 +135,12 @@ impl PackageSet {
     pub fn decode(blob: &[u8]) -> Result<PackageSet, Error> {
         document::parse(KIND, &document::decompress(blob)?)
     }
-
-    /// Why the packages of the operating system are missing from this set, if they are.
-    pub fn missing_os_packages(&self) -> Option<String> {
-        let os = self.os.as_ref()?;
-        if os.family == UNKNOWN_FAMILY {
-            return Some("the image has system packages, but no release file such as /etc/os-release".to_owned());
-        }
-        let has_packages = self.packages.iter().any(|package| self.is_os_package(package));
-        (!has_packages).then(|| format!("the image is based on {}, but has no package database", os.family))
-    }
-
-    fn is_os_package(&self, package: &Package) -> bool {
-        self.os.as_ref().is_some_and(|os| package.property("PkgType") == Some(os.family.as_str()))
-    }
-
-    /// A CycloneDX document for `trivy sbom`.
-    pub fn to_sbom(&self) -> Vec<u8> {
-        let mut components = Vec::new();
-        let mut os_packages = Vec::new();
-        for (index, package) in self.packages.iter().enumerate() {
-            let property = |(key, value): &(String, String)| -> Value {
-                json!({"name": format!("{PROPERTY_PREFIX}{key}"), "value": value})
-            };
-            let properties: Vec<Value> = package.properties.iter().map(property).collect();
-            components.push(json!({
-                "bom-ref": index.to_string(), "type": "library", "name": package.name, "version": package.version,
-                "purl": package.purl, "properties": properties,
-            }));
-            if self.is_os_package(package) {
-                os_packages.push(index.to_string());
-            }
-        }
-        let mut dependencies = Vec::new();
-        if let Some(os) = &self.os {
-            let version = os.advisory_version();
-            components
-                .push(json!({"bom-ref": "os", "type": "operating-system", "name": os.family, "version": version}));
-            dependencies.push(json!({"ref": "os", "dependsOn": os_packages}));
-        }
-        document::to_json(&json!({
-            "bomFormat": "CycloneDX", "specVersion": "1.6", "version": 1,
-            "components": components, "dependencies": dependencies,
-        }))
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn library(name: &str, purl: &str, properties: &[(&str, &str)]) -> Value {
@@ -199,7 +155,7 @@ mod tests {
 
     fn set(components: &[Value]) -> PackageSet {
         let sbom = json!({"bomFormat": "CycloneDX", "components": components});
-        PackageSet::from_sbom(&document::to_json(&sbom)).expect("a valid SBOM")
+        PackageSet::from_sbom(&document::to_json(&sbom), String::new()).expect("a valid SBOM")
     }
 
     fn apk(property: (&str, &str)) -> Value {
@@ -222,7 +178,7 @@ mod tests {
         assert_ne!(base, set(&[os("alpine", "3.21"), apk(("SrcName", "demo"))]));
         assert_ne!(base, set(&[os("alpine", "3.20"), apk(("SrcName", "other"))]));
         assert_ne!(set(&[apk(("FutureField", "a"))]), set(&[apk(("FutureField", "b"))]));
-        assert_eq!(PackageSet::from_sbom(&base.to_sbom()), Ok(base));
+        assert_ne!(base.encode(), PackageSet { analysis: "{}".to_owned(), ..base.clone() }.encode());
     }
 
     #[test]
@@ -234,18 +190,15 @@ mod tests {
     }
 
     #[test]
-    fn system_without_release_files_or_package_database_is_noticed() {
-        let npm = library("demo-js", "pkg:npm/demo-js@1", &[]);
-        assert!(set(&[os("none", ""), library("libdemo", "", &[]), npm.clone()]).missing_os_packages().is_some());
-        assert!(set(&[os("alpine", "3.20"), npm.clone()]).missing_os_packages().is_some());
-        assert_eq!(set(&[os("alpine", "3.20"), apk(("SrcName", "demo"))]).missing_os_packages(), None);
-        assert_eq!(set(&[npm]).missing_os_packages(), None);
+    fn system_package_without_a_url_needs_a_known_release() {
+        assert!(set(&[os("none", ""), library("libdemo", "", &[])]).packages.is_empty());
+        assert_eq!(set(&[os("alpine", "3.20"), library("libdemo", "", &[])]).packages.len(), 1);
     }
 
     #[test]
     fn other_formats_are_refused() {
         for json in ["", "[]", r#"{"spdxVersion": "SPDX-2.3"}"#, r#"{"bomFormat": "other"}"#] {
-            assert!(PackageSet::from_sbom(json.as_bytes()).is_err(), "{json}");
+            assert!(PackageSet::from_sbom(json.as_bytes(), String::new()).is_err(), "{json}");
         }
     }
 }

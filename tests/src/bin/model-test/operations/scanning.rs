@@ -100,6 +100,7 @@ async fn submit(
             outcome: Outcome::Scanned,
             reason: String::new(),
             sbom: Some(sbom),
+            analysis: String::new(),
             findings: findings(),
             uncovered: String::new(),
         });

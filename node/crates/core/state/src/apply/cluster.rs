@@ -119,6 +119,7 @@ impl ApplyContext<'_> {
         }
         let has_scans = self.state.contains_key(&space::root(Space::ScanCounts))?;
         if before < VERDICTS_LEVEL && level >= VERDICTS_LEVEL && has_scans {
+            self.outdate_scans_without_analysis()?;
             // This announces the grace periods that are running.
             self.start_scan_backfill("")?;
         }

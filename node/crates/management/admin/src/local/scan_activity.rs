@@ -14,9 +14,12 @@ pub(crate) const LISTED_MS: u64 = 24 * 3_600_000;
 /// Each can take several times the 64 MiB that a submission may have.
 const DECODES_MAX: usize = 2;
 
+/// The account, the name and the scanner. Two scanners on one host must not look like an upgrade with each request.
+type Key = (String, String, String);
+
 pub struct ScanActivity {
-    /// By account and name, with the time of the last request.
-    workers: Mutex<BTreeMap<(String, String), (ScanWorker, Instant)>>,
+    /// With the time of the last request.
+    workers: Mutex<BTreeMap<Key, (ScanWorker, Instant)>>,
     /// A permit for each submission that is being decoded.
     pub(crate) decodes: Semaphore,
 }
@@ -27,8 +30,8 @@ impl Default for ScanActivity {
     }
 }
 
-fn key(worker: &ScanWorker) -> (String, String) {
-    (worker.account.clone(), worker.name.clone())
+fn key(worker: &ScanWorker) -> Key {
+    (worker.account.clone(), worker.name.clone(), worker.scanner.clone())
 }
 
 impl ScanActivity {
@@ -46,12 +49,17 @@ impl ScanActivity {
         }
     }
 
+    /// Lists each worker with its latest scanner.
     pub(crate) fn workers(&self) -> Vec<ScanWorker> {
         let workers = self.workers.lock();
         let with_age = |(worker, seen): &(ScanWorker, Instant)| ScanWorker {
             seen_ago_ms: clock::elapsed_ms(*seen),
             ..worker.clone()
         };
-        workers.values().map(with_age).filter(|worker| worker.seen_ago_ms <= LISTED_MS).collect()
+        let mut listed: Vec<ScanWorker> =
+            workers.values().map(with_age).filter(|worker| worker.seen_ago_ms <= LISTED_MS).collect();
+        listed.sort_by_cached_key(|worker| (worker.account.clone(), worker.name.clone(), worker.seen_ago_ms));
+        listed.dedup_by(|next, first| next.account == first.account && next.name == first.name);
+        listed
     }
 }

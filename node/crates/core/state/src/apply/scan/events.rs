@@ -5,7 +5,9 @@ use domain::{Digest, RepositoryName, Tag};
 
 use crate::apply::ApplyContext;
 use crate::level::VERDICTS_LEVEL;
-use crate::rows::{EventData, ExceptionKey, NewAdvisory, PackageSet, Policy, RegionPulls, ScanException};
+use crate::rows::{
+    EventData, ExceptionKey, NewAdvisory, PackageSet, Policy, RegionPulls, ScanException, ScanFindings, ScanJobId,
+};
 use crate::table::read::ReadState;
 use crate::table::scan::{self, AnnouncedRow, ReadScans as _};
 use crate::table::space::{self, Space};
@@ -54,6 +56,24 @@ impl ApplyContext<'_> {
             }
         }
         self.write_package_set(repository, packages, Some(&PackageSet { is_announced: true, ..set }))?;
+        Ok(true)
+    }
+
+    /// Writes the events for an image that is about to get `findings`, possibly with another package set. Returns false
+    /// if this command has no space for them.
+    pub(super) fn announce_recatalog(&mut self, job: &ScanJobId, findings: &ScanFindings) -> Result<bool, Error> {
+        if self.meta.format_level < VERDICTS_LEVEL || findings.gained.is_empty() {
+            return Ok(true);
+        }
+        let earlier = self.state.image_findings(&job.repository, &job.digest)?.and_then(|(_, set)| set);
+        if earlier.is_some_and(|set| Some(set.findings.document) == findings.previous)
+            && let Some(used) = self.recent_use(&job.repository, &job.digest)?
+        {
+            if self.events.len() >= EVENTS_MAX {
+                return Ok(false);
+            }
+            self.emit_advisories(&job.repository, &used, &findings.gained)?;
+        }
         Ok(true)
     }
 

@@ -6,18 +6,21 @@ use super::records::job_id;
 use super::{check_size, require};
 use crate::apply::{ApplyContext, ApplyError, into_refusal};
 use crate::command::{JobOutcome, JobResult, ScanChange};
+use crate::level::VERDICTS_LEVEL;
 use crate::outcome::{Refusal, ScanRefusal};
 use crate::rows::{
     ImageScan, NewAdvisory, ScanFindings, ScanJob, ScanJobId, ScanJobKind, ScanLease, ScanOrigin, ScanStatus,
 };
 use crate::table::Error;
 use crate::table::read::ReadState;
-use crate::table::scan::{self, ReadScans as _};
+use crate::table::scan::{self, Outdated, ReadScans as _};
 
 /// Rows store this reason, so it must not change.
 const WORKER_STOPPED: &str = "the worker stopped or hung while it scanned the image";
 /// After this many row changes, a command offers its results to no more repositories. Part of format level 14.
 const SHARING_CHANGES_MAX: u64 = 10_000;
+/// If a package set with this many images cannot be matched, its repository is catalogued. Part of format level 15.
+const RECATALOGS_MAX: usize = 500;
 
 /// Checks that a result fits its job and its limits. Returns the documents that it names.
 fn check_result(JobResult { job, outcome, .. }: &JobResult) -> Result<Vec<Digest>, ApplyError> {
@@ -167,6 +170,7 @@ impl ApplyContext<'_> {
         match outcome {
             JobOutcome::Catalogued { status, reason, content } => {
                 if let Some((documents, findings)) = content.as_deref() {
+                    self.announce_recatalog(job, findings)?;
                     self.store_findings(&job.repository, &documents.packages, findings, generation, origin.clone())?;
                 }
                 let row = ImageScan {
@@ -206,9 +210,14 @@ impl ApplyContext<'_> {
         let ScanJobId { kind, digest, repository } = job;
         self.remove_scan_job(job)?;
         if *kind == ScanJobKind::Match {
-            // The list of packages may be lost. Cataloguing an image stores it again, with current findings.
-            if let Some(image) = self.state.set_images(repository, digest, 1)?.pop() {
-                self.queue_scan_job(&job_id(ScanJobKind::Catalog, repository, &image), queued.priority, self.index)?;
+            // The package set may be lost or outdated. Cataloguing stores a current one, which can differ by image.
+            let limit = if self.meta.format_level >= VERDICTS_LEVEL { RECATALOGS_MAX } else { 1 };
+            let images = self.state.set_images(repository, digest, limit)?;
+            for image in &images {
+                self.queue_scan_job(&job_id(ScanJobKind::Catalog, repository, image), queued.priority, self.index)?;
+            }
+            if images.len() == RECATALOGS_MAX {
+                self.restart_scan_backfill(repository.as_str(), Outdated { all: self.index, ..Outdated::default() })?;
             }
             return Ok(());
         }

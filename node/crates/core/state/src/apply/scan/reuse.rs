@@ -115,6 +115,11 @@ impl ApplyContext<'_> {
             if !self.may_reuse(source, repository, origin)? || !self.may_reuse(source, repository, findings_origin)? {
                 continue;
             }
+            if let Some(set) = &set
+                && !self.announce_recatalog(job, &set.findings)?
+            {
+                return Ok(());
+            }
             if let Some((documents, set)) = row.documents.zip(set)
                 && self.state.package_set(repository, &documents.packages)?.is_none()
             {

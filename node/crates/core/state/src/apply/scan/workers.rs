@@ -3,7 +3,9 @@
 use super::{check_prefix, check_size};
 use crate::apply::{ApplyContext, ApplyError};
 use crate::command::ScanChange;
+use crate::level::VERDICTS_LEVEL;
 use crate::rows::{ScanWorker, ScanWorkerReport};
+use crate::table::Error;
 use crate::table::read::ReadState;
 use crate::table::scan::{self, Outdated, ReadScans as _};
 use crate::table::space::{self, Space};
@@ -16,7 +18,22 @@ fn version(scanner: &str) -> Vec<u64> {
     scanner.split(|char: char| !char.is_ascii_digit()).filter_map(|part| part.parse().ok()).take(3).collect()
 }
 
+/// True for a name such as `trivy 0.70.0 (analysis 2)`, which changes with each build of the scanner. Its worker
+/// submits the scanner's own analysis. Part of format level 15.
+fn has_analysis(scanner: &str) -> bool {
+    scanner.contains("(analysis ")
+}
+
 impl ApplyContext<'_> {
+    /// Call this when level 15 is activated. Nodes have stored no analysis before, even from an upgraded worker.
+    pub(in crate::apply) fn outdate_scans_without_analysis(&mut self) -> Result<(), Error> {
+        let workers: Vec<ScanWorker> = self.state.rows_under(&space::root(Space::ScanWorkers))?;
+        if workers.iter().any(|worker| has_analysis(&worker.report.scanner)) {
+            self.restart_scan_backfill("", Outdated { all: self.index, ..Outdated::default() })?;
+        }
+        Ok(())
+    }
+
     pub(super) fn record_scan_worker(
         &mut self,
         report: &ScanWorkerReport,
@@ -29,8 +46,14 @@ impl ApplyContext<'_> {
         let account = self.scan_account();
         let workers: Vec<ScanWorker> = self.state.rows_under(&space::root(Space::ScanWorkers))?;
         let own = workers.iter().filter(|worker| worker.account == account);
-        let newest = own.map(|worker| version(&worker.report.scanner)).filter(|known| !known.is_empty()).max();
-        if newest.is_some_and(|newest| newest < version(scanner)) {
+        let known: Vec<&str> = own.map(|worker| worker.report.scanner.as_str()).collect();
+        let is_upgrade = if self.meta.format_level >= VERDICTS_LEVEL && has_analysis(scanner) {
+            !known.is_empty() && !known.contains(&scanner.as_str())
+        } else {
+            let newest = known.into_iter().map(version).filter(|numbers| !numbers.is_empty()).max();
+            newest.is_some_and(|newest| newest < version(scanner))
+        };
+        if is_upgrade {
             for prefix in prefixes {
                 self.restart_scan_backfill(prefix, Outdated { all: self.index, ..Outdated::default() })?;
             }

@@ -209,6 +209,42 @@ fn package_set_that_cannot_be_matched_is_catalogued_again() {
 }
 
 #[test]
+fn all_images_of_an_outdated_set_are_catalogued_and_their_new_findings_announced() {
+    let mut scans = Scans::new();
+    for image in [101, 102] {
+        scans.push("team/a", image);
+        scans.catalog(WORKER, "team/a", image);
+    }
+    scans.pull("team/a", 102);
+    scans.activate(2);
+    (0..3).for_each(|_| scans.finish(WORKER, &match_job("team/a", PACKAGES), failure()));
+    scans.store_documents("team/a", &[PACKAGES + 1, FINDINGS + 1]);
+    for image in [101, 102] {
+        let outcome = scanned(PACKAGES + 1, findings(FINDINGS + 1, Some(FINDINGS)));
+        scans.finish(WORKER, &catalog_job("team/a", image), outcome);
+    }
+    assert!(scans.queue().is_empty());
+    assert_eq!(scans.announced(), ["team/a CVE-71"]);
+}
+
+#[test]
+fn unseen_build_catalogs_images_again() {
+    let mut scans = Scans::new();
+    scans.push("team/a", 101);
+    scans.catalog(WORKER, "team/a", 101);
+    let first = "trivy dev-9 (analysis 2)";
+    for (scanner, is_new) in [("trivy dev", false), (first, true), (first, false), ("trivy dev-1 (analysis 2)", true)] {
+        let report = ScanWorkerReport { scanner: scanner.into(), ..ScanWorkerReport::default() };
+        scans.change(WORKER, ScanChange::ReportWorker { report, prefixes: vec!["team".into()] });
+        scans.change(WORKER, ScanChange::AdvanceBackfill);
+        assert_eq!(scans.queue().len(), usize::from(is_new), "{scanner}");
+        if is_new {
+            scans.catalog(WORKER, "team/a", 101);
+        }
+    }
+}
+
+#[test]
 fn newer_scanner_catalogs_images_again() {
     let mut scans = Scans::new();
     scans.push("team/a", 101);
