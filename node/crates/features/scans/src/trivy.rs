@@ -181,7 +181,9 @@ mod tests {
             let report = json!({"SchemaVersion": 2, "Results": [{"Type": "jar", "Packages": packages}]});
             Report::read(report.to_string().as_bytes()).unwrap().analysis
         };
-        let package = |name: &str, place: &str| json!({"Name": name, "FilePath": place, "Layer": {"DiffID": place}, "Identifier": {"UID": place}});
+        let package = |name: &str, place: &str| -> Value {
+            json!({"Name": name, "FilePath": place, "Layer": {"DiffID": place}, "Identifier": {"UID": place}})
+        };
         let first = analysis(&[package("a", "app"), package("b", "app")]);
         assert_eq!(first, analysis(&[package("b", "srv"), package("a", "opt"), package("b", "opt")]));
         assert_eq!(Analysis::decode(&first.encode()), Ok(first));
