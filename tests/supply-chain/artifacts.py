@@ -157,12 +157,12 @@ def install_database(folder: str, content: Artifact) -> None:
     run("tar", "-xf", "cache/archive", "-C", f"cache/{folder}")
 
 
-def trivy_image(name: str) -> str:
+def trivy_image(name: str, *flags: str) -> str:
     """The JSON report of `trivy image` for an image on the first node."""
     options = ["--cache-dir=cache", "--cache-backend=memory", "--image-src=remote", "--scanners=vuln", "--format=json"]
     options += [f"--{flag}" for flag in OFFLINE.split()]
     login = ("--username=ci", f"--password={secrets['ci']}")
-    return run("trivy", "image", *options, *login, f"127.0.0.1:5000/{name}").stdout
+    return run("trivy", "image", *options, *flags, *login, f"127.0.0.1:5000/{name}").stdout
 
 
 def create_robot(name: str, permissions: str, prefix: str) -> None:

@@ -243,6 +243,7 @@ def oras_promotes_an_image_with_its_signature() -> None:
 
     image = new_image("staging")
     assert "denied" in promote(image, 1).lower()
+    assert "denied" in promote(sign_with_key(image, "tag"), 1).lower()
     promote(sign_with_key(image, "bundle"), 0)
     assert expect(200, "GET", "release/copy/manifests/prod") == image.manifest
 

@@ -4,16 +4,29 @@ import json
 import os
 from pathlib import Path
 
-from artifacts import DATABASE, Json, apk, create_robot, database, image, metadata, npm, push, secrets
-from local_cluster import Check, add_region, cli, main, run, start
+from artifacts import (
+    ALPINE,
+    DATABASE,
+    Json,
+    apk,
+    bolt_file,
+    create_robot,
+    database,
+    image,
+    install_database,
+    npm,
+    push,
+    trivy_image,
+)
+from local_cluster import Check, add_region, cli, main, start
 
 HOST = "127.0.0.1:5000"
 REPOSITORIES = ("team/api", "team/api/nested")
 APP = image(
-    apk()
+    ALPINE
+    | apk()
     | npm()
     | {
-        "etc/alpine-release": "3.90.0\n",
         "srv/node_modules/demo-js/package.json": json.dumps({"name": "demo-js", "version": "1.5.0"}),
         "srv/node_modules/@team/ui/package.json": json.dumps({"name": "@team/ui", "version": "1.0.0"}),
         "lib/site-packages/demo_js-1.0.0.dist-info/METADATA": "Name: demo-js\nVersion: 1.0.0\n",
@@ -92,10 +105,7 @@ def open_here(repository: str) -> Findings:
 
 
 def open_in_trivy(repository: str) -> Findings:
-    offline = ("--cache-dir=cache", "--skip-db-update", "--skip-version-check", "--disable-telemetry", "--offline-scan")
-    options = ("--image-src=remote", "--insecure", "--scanners=vuln", "--format=json", "--vex=vex.json")
-    login = ("env", "TRIVY_USERNAME=ci", f"TRIVY_PASSWORD={secrets['ci']}")
-    results = json.loads(run(*login, "trivy", "image", *offline, *options, f"{HOST}/{repository}:v1").stdout)["Results"]
+    results = json.loads(trivy_image(f"{repository}:v1", "--vex=vex.json"))["Results"]
     items = [item for result in results for item in result.get("Vulnerabilities", [])]
     return {(item["VulnerabilityID"], item["PkgName"], item["InstalledVersion"]) for item in items}
 
@@ -107,13 +117,12 @@ def every_advisory_affects_every_package() -> None:
         entries.append(["alpine 3.90", "demo", advisory, json.dumps({"FixedVersion": "1.1-r0"})])
         for source, package in (("npm::test", "demo-js"), ("npm::test", "@team/ui"), ("pip::test", "demo-js")):
             entries.append([source, package, advisory, json.dumps({"VulnerableVersions": ["<2.0.0"]})])
-    Path("cache/db").mkdir(parents=True)
-    Path("cache/db/metadata.json").write_text(metadata(2))
-    run("advisories", "cache/db/trivy.db", stdin=json.dumps(entries))
+    advisories = database(bolt_file(entries))
+    install_database("db", advisories)
     add_region(1, "paris", "")
     create_robot("ci", "all", "")
     create_robot("scanner", "scan", "team")
-    push(DATABASE, database(Path("cache/db/trivy.db").read_bytes()))
+    push(DATABASE, advisories)
     cli(f"scan database set {DATABASE}")
     cli("policy set team --scan on")
     os.environ["TMPDIR"] = str(Path.cwd())

@@ -66,9 +66,9 @@ pub(crate) struct ExceptionList {
 pub(crate) struct Key {
     /// Advisory id, such as CVE-2099-0001
     advisory: String,
-    /// Repository prefix, REPOSITORY@DIGEST for one image, or '' for all repositories
+    /// Repository prefix, REPOSITORY@* for one repository, REPOSITORY@DIGEST for one image, or '' for all repositories
     scope: String,
-    /// The only package that it covers. Default: all
+    /// The only package that it covers, by name or package URL. Default: all
     #[arg(long, value_name = "NAME")]
     package: Option<String>,
 }

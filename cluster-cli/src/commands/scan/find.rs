@@ -28,7 +28,7 @@ pub(crate) struct ScanFind {
     /// Advisory id, such as CVE-2099-0001
     #[arg(group = "subject", value_parser = NonEmptyStringValueParser::new())]
     advisory: Option<String>,
-    /// Package name, or NAME@VERSION, to search for instead. It need not be vulnerable
+    /// Package name, NAME@VERSION or package URL to search for instead. It need not be vulnerable
     #[arg(long, value_name = "NAME", group = "subject", value_parser = NonEmptyStringValueParser::new())]
     package: Option<String>,
     /// Only search the repositories under this prefix

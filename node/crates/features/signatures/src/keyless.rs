@@ -51,6 +51,10 @@ impl Keyless {
     pub(crate) fn verify(&self, image: &Digest, signature: Signature) -> Result<(), Refusal> {
         let (artifact, bundle) = match signature.material {
             Material::Bundle(bundle) => (to_artifact(image)?, *bundle),
+            Material::UnknownLogEntry(kind) => {
+                let reason = format!("log entries of type `{kind}` are not supported; sign with Rekor v1 or a key");
+                return Err(Refusal::Untrusted(printable(reason)));
+            }
             Material::Annotations(annotations) => (Artifact::from_blob(&signature.message), to_bundle(annotations)?),
         };
         if bundle.signing_certificate().is_none() {

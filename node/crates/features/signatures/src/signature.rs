@@ -3,7 +3,9 @@
 use domain::Digest;
 use itertools::Itertools as _;
 use serde::Deserialize;
+use serde_json::Value;
 use sigstore_verify::bundle::validate_bundle;
+use sigstore_verify::types::bundle::KindVersion;
 use sigstore_verify::types::{Bundle, DsseEnvelope, MediaType, SignatureBytes, SignatureContent, Statement};
 
 use crate::candidate::{Annotations, Candidate, Format};
@@ -26,6 +28,8 @@ pub(crate) struct Signature<'a> {
 /// Where the certificate and the log entries of a keyless signature are.
 pub(crate) enum Material<'a> {
     Bundle(Box<Bundle>),
+    /// All log entries have a type that cannot be verified, such as this one.
+    UnknownLogEntry(String),
     Annotations(&'a Annotations),
 }
 
@@ -62,7 +66,7 @@ impl<'a> Signature<'a> {
     }
 
     fn from_bundle(image: &Digest, blob: &[u8]) -> Result<Signature<'a>, Refusal> {
-        let bundle: Bundle = serde_json::from_slice(blob).map_err(Refusal::malformed)?;
+        let (bundle, unknown) = parse_bundle(blob).map_err(Refusal::malformed)?;
         let (envelope, statement) = statement(&bundle)?;
         // Security control: signature-predicate-type
         if statement.predicate_type != SIGNATURE_PREDICATE {
@@ -71,7 +75,13 @@ impl<'a> Signature<'a> {
         check_image(image, &subjects(&statement))?;
         check_structure(&bundle)?;
         let value = envelope.signature.sig.clone();
-        Ok(Signature { message: envelope.pae(), value, material: Material::Bundle(Box::new(bundle)) })
+        let message = envelope.pae();
+        let lacks_log = bundle.signing_certificate().is_some() && bundle.verification_material.tlog_entries.is_empty();
+        let material = match unknown {
+            Some(kind) if lacks_log => Material::UnknownLogEntry(kind),
+            _ => Material::Bundle(Box::new(bundle)),
+        };
+        Ok(Signature { message, value, material })
     }
 
     /// Like cosign, this ignores the repository in the payload, so that a signed image can be copied.
@@ -90,6 +100,25 @@ impl<'a> Signature<'a> {
             value.ok_or_else(|| Refusal::malformed("the layer's signature annotation is missing or invalid"))?;
         Ok(Signature { message: blob.to_vec(), value, material: Material::Annotations(annotations) })
     }
+}
+
+/// Leaves out log entries of unknown types, which a key signer does not need. Also returns one such type.
+fn parse_bundle(blob: &[u8]) -> Result<(Bundle, Option<String>), serde_json::Error> {
+    let error = match serde_json::from_slice(blob) {
+        Ok(bundle) => return Ok((bundle, None)),
+        Err(error) => error,
+    };
+    let mut json: Value = serde_json::from_slice(blob)?;
+    let Some(Value::Array(entries)) = json.pointer_mut("/verificationMaterial/tlogEntries") else { return Err(error) };
+    let unknown = entries.iter().find_map(unknown_type).ok_or(error)?;
+    entries.retain(|entry| unknown_type(entry).is_none());
+    Ok((Bundle::deserialize(&json)?, Some(unknown)))
+}
+
+fn unknown_type(entry: &Value) -> Option<String> {
+    let kind = entry.get("kindVersion").filter(|kind| KindVersion::deserialize(*kind).is_err())?;
+    let field = |name: &str| kind[name].as_str().filter(|text| !text.is_empty());
+    Some(format!("{} {}", field("kind")?, field("version")?))
 }
 
 fn statement(bundle: &Bundle) -> Result<(&DsseEnvelope, Statement), Refusal> {
@@ -144,6 +173,6 @@ pub fn predicate_type(bundle: &[u8]) -> Option<String> {
     if bundle.len() as u64 > BLOB_BYTES_MAX {
         return None;
     }
-    let bundle: Bundle = serde_json::from_slice(bundle).ok()?;
+    let (bundle, _) = parse_bundle(bundle).ok()?;
     Some(statement(&bundle).ok()?.1.predicate_type)
 }

@@ -49,6 +49,21 @@ async fn full_export_restores_equal_digests_in_a_second_cluster() {
     }
 }
 
+#[tokio::test]
+async fn only_a_backup_has_superseded_advisory_databases() {
+    let site = Site::start().await;
+    for (seed, kind) in [(1, "db"), (2, "db"), (3, "javadb"), (4, "javadb"), (5, "other"), (6, "other")] {
+        let Image { blobs, manifest } = Image::new(seed, &[100]);
+        let mut body: Value = serde_json::from_slice(&manifest.body).unwrap();
+        body["layers"][0]["mediaType"] = format!("application/vnd.aquasec.trivy.{kind}.layer.v1.tar+gzip").into();
+        let manifest = Manifest::new(manifest.media_type, body.to_string().into());
+        site.push(&format!("tools/{kind}"), "2", &Image { blobs, manifest }).await;
+    }
+    let summary = site.export("tools --dry-run").await;
+    assert!(summary["tags"] == 3 && summary["manifests"] == 4 && summary["blobs"] == 8, "{summary}");
+    assert_eq!(site.export("/ --dry-run").await["manifests"], 6);
+}
+
 /// Writes `full.tar` and `delta` for the target. Returns the images that only the delta has, by repository.
 async fn export_twice(source: &Site, target: &Site) -> [(&'static str, Image); 3] {
     let shared = [Content::new(1, 5000)];

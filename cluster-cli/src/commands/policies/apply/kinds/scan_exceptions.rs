@@ -31,6 +31,9 @@ pub(crate) fn stored(exception: ScanException) -> NewScanException {
 
 fn parse_scope(text: &str) -> Result<String, String> {
     let Some((name, digest)) = text.split_once('@') else { return values::prefix(text) };
+    if digest == "*" {
+        return Ok(format!("{}@*", repository(name)?));
+    }
     Ok(format!("{}@{}", repository(name)?, Digest::parse(digest).map_err(|error| error.to_string())?))
 }
 

@@ -9,10 +9,20 @@ pub struct ExceptionKey {
     pub prefix: String,
     /// Its case does not matter.
     pub advisory: String,
-    /// One platform manifest, or an index and its children.
+    /// One platform manifest, or an index and its children, or [`ExceptionKey::ANY_IMAGE`].
     pub digest: Option<Digest>,
-    /// The name of a package. `None` covers all.
+    /// The name or URL of a package. `None` covers all.
     pub package: Option<String>,
+}
+
+impl ExceptionKey {
+    /// Stands for all images of one repository, without those below it. To `apply` it is an ordinary digest.
+    pub const ANY_IMAGE: Digest = Digest::Sha256([0; 32]);
+
+    /// The only image that it covers.
+    pub fn image(&self) -> Option<Digest> {
+        self.digest.filter(|digest| *digest != Self::ANY_IMAGE)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -125,6 +125,21 @@ fn keyless_signature_needs_every_log_of_the_trusted_root() {
 }
 
 #[test]
+fn log_entry_of_an_unknown_type_matters_only_to_a_keyless_signer() {
+    for (kind, version) in [("dsse", "0.0.2"), ("future", "1")] {
+        let mut entry = parse(KEYLESS[0])["verificationMaterial"]["tlogEntries"][0].clone();
+        entry["kindVersion"] = json!({ "kind": kind, "version": version });
+        let [with_key, with_certificate, attestation] = [WITH_KEY[0], KEYLESS[0], ATTESTATION]
+            .map(|file| alter_bundle(file, |bundle| bundle["verificationMaterial"]["tlogEntries"] = json!([entry])));
+        assert_eq!(verify(&key(), &with_key), Ok(()));
+        assert_eq!(verify(&key(), &with_certificate), Err(Refusal::OtherKey));
+        assert_eq!(predicate_type(attestation.as_bytes()).as_deref(), Some("https://openvex.dev/ns"));
+        let refusal = verify(&keyless(ISSUER, IDENTITY, ROOT), &with_certificate);
+        assert!(matches!(&refusal, Err(Refusal::Untrusted(reason)) if reason.contains(kind)), "{refusal:?}");
+    }
+}
+
+#[test]
 fn signature_counts_only_for_the_signed_image() {
     let other = Digest::Sha256([1; 32]);
     for (signer, files) in [(key(), WITH_KEY), (keyless(ISSUER, IDENTITY, ROOT), KEYLESS)] {

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use domain::{Digest, Severity};
-use itertools::Itertools as _;
+use scans::search::PackageAlias;
 use scans::{Finding, Findings, Package, PackageSet};
 
 /// The estimated cost of a slot in a hash table, with its allocations.
@@ -20,11 +20,16 @@ pub(crate) struct Entry {
     pub(crate) advisory: String,
     pub(crate) severity: Option<Severity>,
     pub(crate) fixed_version: String,
+    /// Only for a finding.
+    pub(crate) purl: String,
+    /// Only for a package.
+    pub(crate) alias: PackageAlias,
 }
 
 impl Entry {
     fn bytes(&self) -> usize {
-        SLOT_BYTES + self.package.len() + self.version.len() + self.advisory.len() + self.fixed_version.len()
+        let texts = [&self.package, &self.version, &self.advisory, &self.fixed_version, &self.purl];
+        SLOT_BYTES + self.alias.bytes() + texts.into_iter().map(String::len).sum::<usize>()
     }
 }
 
@@ -65,16 +70,16 @@ fn finding_entry(finding: &Finding) -> (Term, Entry) {
         advisory: finding.advisory.clone(),
         severity: Some(finding.severity),
         fixed_version: finding.fixed_version.clone(),
+        purl: finding.purl.clone(),
+        alias: PackageAlias::default(),
     };
     (Term::Advisory(finding.advisory.to_ascii_lowercase()), entry)
 }
 
-/// A package is found by its name, by that of its source and, for Maven, by its artifact without the group.
 fn package_entries(package: &Package) -> Vec<(Term, Entry)> {
     let entry = Entry { package: package.name.clone(), version: package.version.clone(), ..Entry::default() };
-    let artifact = package.name.rsplit_once(':').map(|(_, artifact)| artifact);
-    let names = [Some(package.name.as_str()), artifact, package.source()].into_iter().flatten().dedup();
-    names.map(|name| (Term::Package(name.to_ascii_lowercase()), entry.clone())).collect()
+    let aliases = PackageAlias::all_of(package).into_iter();
+    aliases.map(|alias| (Term::Package(alias.term()), Entry { alias, ..entry.clone() })).collect()
 }
 
 /// Ascending document numbers, as differences in LEB128. Numbers start at 1.
@@ -181,6 +186,8 @@ impl Terms {
 
 #[cfg(test)]
 mod tests {
+    use itertools::Itertools as _;
+
     use super::*;
 
     fn document(number: u8) -> Digest {
@@ -214,18 +221,6 @@ mod tests {
         terms.insert(document(3), Vec::new());
         let found = [1, 2, 3, 4].map(|of| versions(&terms, "zlib", of));
         assert_eq!(found.each_ref().map(Option::as_deref), [Some("1 2"), Some("2"), Some(""), None]);
-    }
-
-    #[test]
-    fn package_is_found_by_its_artifact_and_by_its_source() {
-        let terms = |name: &str, source: &str| {
-            let properties = vec![("SrcName".to_owned(), source.to_owned())];
-            let package = Package { name: name.to_owned(), properties, ..Package::default() };
-            package_entries(&package).into_iter().map(|(term, _)| term).collect_vec()
-        };
-        let named = |name: &str| Term::Package(name.to_owned());
-        assert_eq!(terms("libssl3", "OpenSSL"), ["libssl3", "openssl"].map(named));
-        assert_eq!(terms("org.example:core", "core"), ["org.example:core", "core"].map(named));
     }
 
     #[test]

@@ -27,6 +27,8 @@ use crate::{Error, ErrorKind};
 const DETAILS_MAX: usize = 100;
 /// An error travels in a gRPC header, which must stay small.
 const DETAILS_IN_ERROR_MAX: usize = 5;
+const DATABASE_LAYERS: [&str; 2] =
+    ["application/vnd.aquasec.trivy.db.layer.v1.tar+gzip", "application/vnd.aquasec.trivy.javadb.layer.v1.tar+gzip"];
 
 #[derive(Default)]
 pub(super) struct Plan {
@@ -101,14 +103,21 @@ impl Plan {
 
 impl Planner<'_> {
     fn add_repository(&mut self, name: &RepositoryName) -> Result<(), Error> {
-        let digests = self.view.manifests(name, None, ITEMS_MAX + 1)?;
+        let mut digests = Vec::new();
+        // An export of everything is a backup, and a restore needs each manifest that is not in a cache.
+        let is_backup = self.options.prefix.is_empty() && self.view.upstream_of(name)?.is_none();
+        let times = push_times(self.view.tags_by_last_push(name, ITEMS_MAX + 1)?);
         let (mut in_index, mut subjects) = (BTreeSet::new(), BTreeSet::new());
-        for digest in &digests {
+        for digest in &self.view.manifests(name, None, ITEMS_MAX + 1)? {
             let (row, body) = (self.view.manifest(name, digest)?, self.view.manifest_body(name, digest)?);
             let Some((row, body)) = row.zip(body) else {
                 self.plan.report_missing(format!("{name}@{digest} has no body"));
                 continue;
             };
+            if !is_backup && !times.is_empty() && self.is_superseded_database(name, digest, &body)? {
+                continue;
+            }
+            digests.push(*digest);
             self.add_manifest(*digest, &body)?;
             subjects.extend(row.subject);
             let (is_index, mut absent) = ([OCI_INDEX, DOCKER_LIST].contains(&row.media_type.as_str()), BTreeSet::new());
@@ -132,9 +141,21 @@ impl Planner<'_> {
         }
         self.plan.summary.repositories += u64::from(!digests.is_empty());
         self.plan.summary.manifests += digests.len() as u64;
-        let times = push_times(self.view.tags_by_last_push(name, ITEMS_MAX + 1)?);
         digests.iter().try_for_each(|digest| self.add_entries(name, *digest, in_index.contains(digest), &times))?;
         subjects.iter().try_for_each(|subject| self.add_referrers_tag(name, subject))
+    }
+
+    /// True for a database of Trivy that is not active, and that no tag or index refers to.
+    fn is_superseded_database(&self, name: &RepositoryName, digest: &Digest, body: &[u8]) -> Result<bool, Error> {
+        let text = String::from_utf8_lossy(body);
+        let is_database = |layer: &str| {
+            text.contains(layer) && text.parse::<Value>().is_ok_and(|json| json["layers"][0]["mediaType"] == layer)
+        };
+        let is_active = |active: rows::ActiveDatabase| active.artifacts().any(|artifact| artifact.manifest == *digest);
+        Ok(DATABASE_LAYERS.into_iter().any(is_database)
+            && self.view.tags_of(name, digest, 1)?.is_empty()
+            && self.view.parents(name, digest, 1)?.is_empty()
+            && !self.view.scan_database()?.active.is_some_and(is_active))
     }
 
     /// Removes from `absent` what is no loss: a cache fetches content when it is pulled, and so does a cut-over.

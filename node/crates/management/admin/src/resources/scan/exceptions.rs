@@ -18,9 +18,9 @@ pub struct ExceptionName {
     /// Such as CVE-2099-0001.
     #[schemars(length(min = 1, max = ADVISORY_BYTES_MAX))]
     pub advisory: String,
-    /// A repository prefix, or `REPOSITORY@DIGEST`. Empty covers all repositories.
+    /// A repository prefix, `REPOSITORY@*` or `REPOSITORY@DIGEST`. Empty covers all repositories.
     pub scope: String,
-    /// Without it, the exception covers all packages.
+    /// A name or a package URL. Without it, the exception covers all packages.
     #[schemars(length(max = PACKAGE_BYTES_MAX))]
     pub package: Option<String>,
 }

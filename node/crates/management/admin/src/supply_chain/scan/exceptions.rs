@@ -45,7 +45,11 @@ pub(super) fn covering<'a>(all: &'a [rows::ScanException], finding: &Finding) ->
 fn describe_key(key: &ExceptionKey) -> ScanExceptionKey {
     ScanExceptionKey {
         advisory: key.advisory.clone(),
-        scope: key.digest.map_or_else(|| key.prefix.clone(), |digest| format!("{}@{digest}", key.prefix)),
+        scope: match key.image() {
+            Some(digest) => format!("{}@{digest}", key.prefix),
+            None if key.digest.is_some() => format!("{}@*", key.prefix),
+            None => key.prefix.clone(),
+        },
         package: key.package.clone().unwrap_or_default(),
     }
 }
@@ -75,14 +79,15 @@ fn parse_advisory(text: &str) -> Result<String, Error> {
     Ok(policy::scanning::normalize_advisory(text))
 }
 
-/// A prefix, or a repository with a digest.
+/// A prefix, or a repository with a digest or `*`.
 fn parse_scope(text: &str) -> Result<(String, Option<Digest>), Error> {
     let hint = "use a repository prefix, or REPOSITORY@DIGEST. A tag can move, so it cannot have an exception";
     let invalid = |error: Error| Error::invalid(format!("invalid scope: {}", error.message), hint);
     let Some((repository, digest)) = text.split_once('@') else {
         return Ok((parse_prefix(text).map_err(invalid)?, None));
     };
-    let digest = Digest::parse(digest).map_err(|error| Error::invalid(format!("invalid scope: {error}"), hint))?;
+    let digest = if digest == "*" { Ok(ExceptionKey::ANY_IMAGE) } else { Digest::parse(digest) };
+    let digest = digest.map_err(|error| Error::invalid(format!("invalid scope: {error}"), hint))?;
     Ok((parse_repository(repository).map_err(invalid)?.to_string(), Some(digest)))
 }
 
@@ -178,7 +183,7 @@ fn with_commands(mut plan: Plan, mut set: Vec<NewException>, mut remove: Vec<Exc
 fn unmatched_scopes(view: &View, set: &[NewException]) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
     for NewException { key, .. } in set.iter().take(WARNINGS_MAX) {
-        let exists = match &key.digest {
+        let exists = match &key.image() {
             Some(digest) => view.manifest(&parse_repository(&key.prefix)?, digest)?.is_some(),
             None => key.prefix.is_empty() || view.next_repository_under(&key.prefix, None)?.is_some(),
         };
@@ -202,9 +207,11 @@ impl Mutation<ImportScanExceptionsResponse> for ImportScanExceptionsRequest {
         let now_ms = clock::wall_ms();
         parse_expiry(ttl_ms, 0, now_ms)?;
         let view = context.shared_view();
-        let (statements, mut warnings) = runtime::spawn_blocking(move || vex::read(&view, &document, &scope)).await??;
+        let urls = crate::accounts::sso::registry_urls(context.services())?;
+        let vex::Import { exceptions, mut contradicted, mut warnings } =
+            runtime::spawn_blocking(move || vex::read(&view, &document, &scope, &urls)).await??;
         let mut by_key = BTreeMap::new();
-        for statement in statements {
+        for statement in exceptions {
             match parse_new(NewScanException { ttl_ms, ..statement }, now_ms) {
                 Ok(new) => drop(by_key.insert(new.key.clone(), new)),
                 Err(error) => warnings.push(format!("skipped a statement: {error}")),
@@ -214,16 +221,21 @@ impl Mutation<ImportScanExceptionsResponse> for ImportScanExceptionsRequest {
             let rest = warnings.split_off(WARNINGS_MAX).len();
             warnings.push(format!("skipped {rest} more statements"));
         }
+        contradicted.retain(|key| !by_key.contains_key(key));
+        let describe_removal = |key: &ExceptionKey| {
+            format!("the document withdraws the imported exception for {}", phrase(&describe_key(key)))
+        };
         let imported = Vec::from_iter(by_key.keys().map(describe_key));
         let ttl = exact_duration(ttl_ms);
         let command = CliCommand::new("scan exception import vex.json").arg(&self.scope).option("--ttl", &ttl);
         let plan =
             Plan::new(Action::Import, format!("{} for {ttl}", count(imported.len() as u64, "exception")), command)
-                .unchanged_if(imported.is_empty(), "the exceptions")
+                .unchanged_if(imported.is_empty() && contradicted.is_empty(), "the exceptions")
                 .effects(imported.iter().take(DETAILS_MAX).map(phrase))
+                .warn(WarningCode::Gate, contradicted.iter().take(DETAILS_MAX).map(describe_removal))
                 .warn(WarningCode::NoEffect, warnings);
         let response = ImportScanExceptionsResponse { imported, ..Default::default() };
-        Ok(with_commands(plan, by_key.into_values().collect(), Vec::new()).returning(response))
+        Ok(with_commands(plan, by_key.into_values().collect(), contradicted).returning(response))
     }
 }
 

@@ -153,7 +153,7 @@ impl Search {
                 if may_have_exceptions { self.view.image_exceptions(repository, &digest)? } else { Vec::new() };
             let packages = entries.iter().k_smallest(PACKAGES_MAX).map(|entry| describe_entry(entry, &exceptions));
             let image = FoundImage {
-                packages: packages.collect(),
+                packages: packages.dedup().collect(),
                 has_more_packages: entries.len() > PACKAGES_MAX,
                 ..usage::describe(&self.view, repository, digest)?
             };
@@ -212,7 +212,7 @@ impl Search {
 }
 
 fn describe_entry(entry: &Entry, exceptions: &[ScanException]) -> FoundPackage {
-    let Entry { package, version, advisory, severity, fixed_version } = entry.clone();
+    let Entry { package, version, advisory, severity, fixed_version, purl, alias: _ } = entry.clone();
     let Some(severity) = severity else { return FoundPackage { package, version, ..FoundPackage::default() } };
     let finding = scans::Finding {
         advisory,
@@ -222,6 +222,7 @@ fn describe_entry(entry: &Entry, exceptions: &[ScanException]) -> FoundPackage {
         fixed_version,
         title: String::new(),
         url: String::new(),
+        purl,
     };
     let excepted = super::exceptions::covering(exceptions, &finding).is_some();
     let scans::Finding { advisory, package, version, fixed_version, .. } = finding;

@@ -62,7 +62,9 @@ fn row(request: &PageRequest, namespace: &str, exception: &ScanException) -> Mar
         tr {
             td.strong { (ui::text(advisory)) @if !package.is_empty() { span.sub { "in " (ui::text(package)) } } }
             td {
-                @if let Some((repository, digest)) = scope.split_once('@') {
+                @if scope.ends_with("@*") {
+                    (ui::text(scope))
+                } @else if let Some((repository, digest)) = scope.split_once('@') {
                     a href=(ui::image_url(repository, digest)) { (ui::text(repository)) " " (ui::digest(digest)) }
                 } @else {
                     (parts::namespace(scope))
@@ -92,7 +94,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
             .field(Field::text("reason", "Reason").required().help("Everyone who may see the image can read it."))
             .field(ttl),
         IMPORT => Form::new(Nav::Namespaces, "Import OpenVEX", "Import exceptions", back)
-            .intro("Each statement with the status not_affected or fixed becomes an exception.")
+            .intro("Statements with the status not_affected or fixed become exceptions.")
             .fields([Field::textarea("document", "OpenVEX document").required(), scope, ttl]),
         _ => Form::new(Nav::Namespaces, "Remove an exception", "Remove exception", back),
     })

@@ -3,6 +3,7 @@
 use domain::units::parse_duration_ms;
 use domain::{Digest, RegionId, RegionName, RepositoryName};
 use runtime::clock;
+use scans::search::PackageQuery;
 use state::View;
 
 use crate::error::REGIONS_HINT;
@@ -24,8 +25,7 @@ pub(super) struct UsageFilter {
 
 pub(super) struct Query {
     pub(super) term: Term,
-    /// Of a package. Empty for any.
-    version: String,
+    package: PackageQuery,
     /// The visible part of the requested prefix.
     pub(super) prefixes: Vec<String>,
     pub(super) usage: Option<UsageFilter>,
@@ -39,10 +39,12 @@ impl Query {
             let message = format!("the advisory or package is longer than {TERM_CHARS_MAX} characters");
             return Err(Error::invalid(message, "shorten it"));
         }
-        let (package, version) = split_version(request.package.trim());
-        let term = match (request.advisory.trim(), package) {
+        let package = PackageQuery::parse(request.package.trim()).ok_or_else(|| {
+            Error::precondition("a search takes no version range or wildcard", "omit the version to list all versions")
+        })?;
+        let term = match (request.advisory.trim(), request.package.trim()) {
             (advisory, "") if !advisory.is_empty() => Term::Advisory(advisory.to_ascii_lowercase()),
-            ("", package) if !package.is_empty() => Term::Package(package.to_ascii_lowercase()),
+            ("", text) if !text.is_empty() => Term::Package(package.term()),
             _ => return Err(Error::precondition("a search needs either an advisory or a package", "name one of them")),
         };
         let prefix = parse_prefix(&request.prefix)?;
@@ -50,7 +52,7 @@ impl Query {
         let prefixes = visibility.prefixes_within(&prefix);
         Ok(Query {
             term,
-            version: version.to_owned(),
+            package,
             prefixes: prefixes.into_iter().map(str::to_owned).collect(),
             usage: parse_usage(view, &request.used, &request.region)?,
             after: parse_cursor(&request.after)?,
@@ -70,15 +72,10 @@ impl Query {
         if self.advisory().is_some() { DocumentKind::Findings } else { DocumentKind::Packages }
     }
 
-    /// True if an entry of the term also has the requested version.
+    /// True if an entry of the term also has the requested name and version.
     pub(super) fn accepts(&self, entry: &Entry) -> bool {
-        self.version.is_empty() || self.version == entry.version
+        self.advisory().is_some() || self.package.matches(&entry.alias, &entry.version)
     }
-}
-
-/// The name of an npm package can start with `@`.
-fn split_version(text: &str) -> (&str, &str) {
-    text.rsplit_once('@').filter(|(name, _)| !name.is_empty()).unwrap_or((text, ""))
 }
 
 fn parse_usage(view: &View, window: &str, region: &str) -> Result<Option<UsageFilter>, Error> {
@@ -102,15 +99,4 @@ fn parse_cursor(cursor: &str) -> Result<Option<(RepositoryName, Digest)>, Error>
         return Ok(None);
     }
     cursor.split_once('@').and_then(parse).map(Some).ok_or_else(unknown_cursor)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn scope_of_an_npm_package_is_no_version() {
-        let split = ["zlib", "zlib@1.3", "@types/node", "@types/node@22.0.0"].map(split_version);
-        assert_eq!(split, [("zlib", ""), ("zlib", "1.3"), ("@types/node", ""), ("@types/node", "22.0.0")]);
-    }
 }

@@ -44,11 +44,14 @@ pub(super) fn merge<'a>(
         for finding in findings.iter() {
             let candidates = by_advisory.get(&finding.advisory.to_ascii_lowercase());
             let exception = candidates.and_then(|candidates| exceptions::covering(candidates, finding));
-            let entry = merged.entry((exception.is_some(), Reverse(finding.severity), finding)).or_insert_with(|| {
+            // Without the package URL, which names the architecture.
+            let identity = [&finding.advisory, &finding.package, &finding.version, &finding.fixed_version];
+            let entry = merged.entry((exception.is_some(), Reverse(finding.severity), identity)).or_insert_with(|| {
                 let exception = exception.map(|exception| exceptions::describe(exception, now_ms));
                 Merged { finding, exception, platforms: Vec::new() }
             });
             entry.platforms.extend((platform.digest != image).then_some(platform));
+            entry.platforms.dedup_by_key(|platform| platform.digest);
         }
     }
     Ok(merged.into_values().collect())
@@ -67,7 +70,7 @@ pub(super) fn page(merged: &[Merged<'_>], start: usize, limit: usize) -> Vec<Sca
     let mut items = Vec::new();
     let mut bytes = 0;
     for Merged { finding, exception, platforms } in merged.iter().skip(start).take(limit) {
-        let Finding { advisory, package, version, severity, fixed_version, title, url } = Finding::clone(finding);
+        let Finding { advisory, package, version, severity, fixed_version, title, url, .. } = Finding::clone(finding);
         let platforms: Vec<String> = platforms.iter().map(|platform| platform.label()).collect();
         let texts = [&package, &version, &fixed_version, &title, &url].into_iter().chain(&platforms);
         bytes += texts.chain(exception.as_ref().map(|exception| &exception.reason)).map(String::len).sum::<usize>();
