@@ -30,7 +30,7 @@ macro_rules! recording {
     };
 }
 
-const RECORDINGS: [Recording; 14] = [
+const RECORDINGS: [Recording; 15] = [
     recording!(1..=2, "level-1-2"),
     recording!(3..=3, "level-3"),
     recording!(4..=4, "level-4"),
@@ -44,7 +44,8 @@ const RECORDINGS: [Recording; 14] = [
     recording!(12..=12, "level-12"),
     recording!(13..=13, "level-13"),
     recording!(14..=14, "level-14"),
-    recording!(15..=FORMAT_LEVEL, "level-15"),
+    recording!(15..=15, "level-15"),
+    recording!(16..=FORMAT_LEVEL, "level-16"),
 ];
 
 /// The highest level of any release.
