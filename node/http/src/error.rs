@@ -79,6 +79,7 @@ pub enum Overload {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
     DeniedByApply,
+    NoGrant,
     NotStarted,
 }
 
@@ -205,7 +206,7 @@ impl ApiError {
             Error::AccountInactive(_) => challenge("", ""),
             Error::PasswordRequired => unauthorized().with_header(header::WWW_AUTHENTICATE, "Basic realm=\"registry\""),
             Error::AccountsDisabled => ApiError::new(StatusCode::CONFLICT, Code::Unsupported, &error),
-            Error::Denied(_) => ApiError::denied(&error),
+            Error::Denied(_) => ApiError { cause: Some(Cause::NoGrant), ..ApiError::denied(&error) },
             Error::InvalidRequest(_) => ApiError::unsupported(&error),
             Error::TooManyLogins(_) => ApiError::too_many(Overload::Logins, &error),
             Error::TooManyChanges => ApiError::too_many(Overload::Writes, &error),

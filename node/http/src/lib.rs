@@ -264,10 +264,8 @@ async fn respond(shared: Arc<HttpState>, request: Request<Body>) -> Response<Bod
         let body = RequestBody::new(Body::empty(), &HeaderMap::new(), idle_max, shared.tasks.clone());
         result = Box::pin(handle_request(&shared, &mut parts, body, &mut mapping)).await;
     }
-    if let Err(error) = &result {
-        refusals::record(&shared, &parts, &mapping, error);
-    }
-    let mut response = result.unwrap_or_else(ApiError::into_response);
+    let mut response =
+        result.unwrap_or_else(|error| refusals::review(&shared, &parts, &mapping, error).into_response());
     mapping.restore(response.headers_mut());
     ollama::adapt_response(&parts, &mut response);
     response.headers_mut().insert(header_names::API_VERSION, header_names::API_VERSION_VALUE);

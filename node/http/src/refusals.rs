@@ -3,13 +3,13 @@
 
 use domain::path::{self, Resource};
 use domain::{Digest, RepositoryName, Tag};
-use http::Method;
 use http::request::Parts;
+use http::{Method, StatusCode};
 use state::rows::RefusedPush;
 
-use super::error::ApiError;
+use super::error::{ApiError, Cause, Code};
 use super::names::Mapping;
-use super::{AuthenticatedName, HttpState};
+use super::{AuthenticatedName, HttpState, access, request_source};
 
 fn may_be_push(method: &Method) -> bool {
     [Method::POST, Method::PUT, Method::PATCH].contains(method)
@@ -17,7 +17,7 @@ fn may_be_push(method: &Method) -> bool {
 
 /// Lets authentication leave the client's name in the request, as it does for the access log.
 pub(super) fn watch(parts: &mut Parts) {
-    if may_be_push(&parts.method) {
+    if may_be_push(&parts.method) || parts.method == Method::HEAD {
         parts.extensions.get_or_insert_default::<AuthenticatedName>();
     }
 }
@@ -35,12 +35,44 @@ fn pushed(method: &Method, path: &str) -> Option<(String, String)> {
     Some((path.name?, reference))
 }
 
-/// Does nothing for other requests and errors, or for a client that has not logged in.
-pub(super) fn record(shared: &HttpState, parts: &Parts, mapping: &Mapping, error: &ApiError) {
+/// Records an error that refuses the push of a client that has logged in. Returns the error to send.
+pub(super) fn review(shared: &HttpState, parts: &Parts, mapping: &Mapping, error: ApiError) -> ApiError {
+    let Some(account) = parts.extensions.get().and_then(AuthenticatedName::name) else { return error };
+    if parts.method == Method::HEAD && error.cause == Some(Cause::NoGrant) && mapping.local_name().is_none() {
+        return review_existence_check(shared, parts, account, &error).unwrap_or(error);
+    }
+    if let Some((name, reference)) = pushed(&parts.method, parts.uri.path())
+        && let Ok(repository) = RepositoryName::parse(mapping.local_name().unwrap_or(&name))
+    {
+        record(shared, account, repository, reference, &error);
+    }
+    error
+}
+
+/// A push starts with HEAD requests, whose responses cannot carry a reason. A client that has announced a push gets
+/// 404 whether or not the content exists, so that it starts an upload and prints why that is refused.
+fn review_existence_check(shared: &HttpState, parts: &Parts, account: &str, error: &ApiError) -> Option<ApiError> {
+    let path = path::parse(parts.uri.path())?;
+    let repository = RepositoryName::parse(&path.name?).ok()?;
+    let (code, reference) = match path.resource {
+        Resource::Manifest(reference) => (Code::ManifestUnknown, reference),
+        Resource::Blob(digest) => (Code::BlobUnknown, digest),
+        _ => return None,
+    };
+    let grants = shared.registry.access().ok()?;
+    let address = request_source::client(&parts.extensions);
+    let is_announced = shared.authorizer.was_denied_push(&access::caller(parts, &address), repository.as_str());
+    // Helm asks for a digest with a token for pulls. So does a kubelet, but its robot pushes nowhere.
+    let is_pusher = grants.account(account)?.is_user() || !grants.writable_prefixes(account).is_empty();
+    if is_announced || (is_pusher && Digest::parse(&reference).is_ok()) {
+        let reason = auth::describe_denial(&grants, Some(account), &repository, auth::PUSH);
+        record(shared, account, repository, String::new(), &error.clone().with_message(reason));
+    }
+    is_announced.then(|| ApiError::new(StatusCode::NOT_FOUND, code, error.message()))
+}
+
+fn record(shared: &HttpState, account: &str, repository: RepositoryName, reference: String, error: &ApiError) {
     let Some((status, code)) = error.as_refusal() else { return };
-    let Some(account) = parts.extensions.get().and_then(AuthenticatedName::name) else { return };
-    let Some((name, reference)) = pushed(&parts.method, parts.uri.path()) else { return };
-    let Ok(repository) = RepositoryName::parse(mapping.local_name().unwrap_or(&name)) else { return };
     shared.refusals.record(RefusedPush {
         repository,
         reference,
@@ -58,10 +90,8 @@ pub(super) fn record(shared: &HttpState, parts: &Parts, mapping: &Mapping, error
 
 #[cfg(test)]
 mod tests {
-    use http::StatusCode;
-
     use super::*;
-    use crate::error::{Code, Overload};
+    use crate::error::Overload;
 
     #[test]
     fn uploads_and_manifest_puts_are_pushes() {

@@ -4,6 +4,7 @@ mod access;
 mod contents;
 mod declarative;
 mod front;
+mod hints;
 mod hooks;
 mod policy;
 mod tags;

@@ -141,7 +141,7 @@ async fn every_front_end_gives_the_same_preview() {
 async fn recursive_change_deletes_what_it_previewed_and_a_restore_warns() {
     let fixture = start().await;
     let command = "policy set team --retention last=2 --recursive";
-    assert_eq!(lines(&preview(&fixture, command).await["details"])[1..], ["Delete team/releases:old"]);
+    assert_eq!(lines(&preview(&fixture, command).await["details"])[3..], ["Delete team/releases:old"]);
     fixture.cli.run(command).await;
     fixture.cli.run("gc run").await;
     let restore = preview(&fixture, "trash restore team/releases --since 0").await;

@@ -124,7 +124,7 @@ async fn suspicious_grants_and_names_cause_error_or_warning() {
     let cluster = Cluster::start(1, Options::default()).await;
     succeeds(&cluster, "robot create ci --ttl 90d --group dev");
     assert!(succeeds(&cluster, "grant dev push team").contains("`@dev`"));
-    assert!(!succeeds(&cluster, "grant @dev push team").contains("warning"));
+    assert!(!succeeds(&cluster, "grant @dev push team").contains("unclaimed"));
     assert!(!cli(&cluster, "grant ci admin team --tags pr-*").0);
     assert!(!cli(&cluster, "robot create system").0);
     assert!(succeeds(&cluster, "robot renew ci").contains("warning"));

@@ -50,8 +50,13 @@ pub(crate) fn by_prefix(all: &PreviewChangeResponse, next_retention_ms: Option<u
 }
 
 fn candidates(repository: &str, deletions: &[&PlannedDeletion]) -> RetentionCandidates {
-    let mut found =
-        RetentionCandidates { repository: repository.to_owned(), tags: Vec::new(), manifests: Vec::new(), untagged: 0 };
+    let mut found = RetentionCandidates {
+        repository: repository.to_owned(),
+        tags: Vec::new(),
+        manifests: Vec::new(),
+        untagged: 0,
+        freed_bytes: None,
+    };
     for PlannedDeletion { tag, digest, pushed_at_ms, due, .. } in deletions {
         match (tag.is_empty(), due) {
             (false, true) => found.tags.push((tag.clone(), digest.clone(), *pushed_at_ms)),

@@ -134,6 +134,8 @@ fn add_preview(combined: &mut PreviewChangeResponse, part: PreviewChangeResponse
     combined.revision = combined.revision.max(part.revision);
     combined.details.extend(part.details);
     combined.totals.extend(part.totals);
+    combined.freed_bytes += part.freed_bytes;
+    combined.freed_later_bytes += part.freed_later_bytes;
     combined.warnings.extend(part.warnings);
     combined.deletions.extend(part.deletions);
     combined.unprotected.extend(part.unprotected);

@@ -21,7 +21,10 @@ pub(crate) fn render_preview(preview: &RetentionPreview) -> String {
     let manifests = units::count(sum(|expiring| expiring.manifests.len() as u64), "manifest");
     let scanned = units::count(preview.looked_at, "repository");
     let mut page = format!("{tags} and {manifests} would be deleted now ({scanned} scanned)\n");
-    for RetentionCandidates { repository, tags, manifests, untagged } in &preview.repositories {
+    if preview.repositories.iter().any(|expiring| expiring.freed_bytes.is_some()) {
+        page.push_str(&format!("This frees {}\n", units::bytes(sum(|expiring| expiring.freed_bytes.unwrap_or(0)))));
+    }
+    for RetentionCandidates { repository, tags, manifests, untagged, .. } in &preview.repositories {
         page.push_str(&format!("\n{repository}\n"));
         for (tag, digest, at_ms) in tags.iter().take(LISTED_MAX) {
             page.push_str(&format!("  {tag}  {digest}  pushed {}\n", units::timestamp(*at_ms)));
@@ -51,6 +54,9 @@ pub(crate) struct RetentionCandidates {
     pub(crate) manifests: Vec<String>,
     /// Number of unreferenced manifests whose retention period would start now.
     pub(crate) untagged: u64,
+    /// Absent if the node does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) freed_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -63,9 +69,9 @@ pub(crate) struct RetentionPreview {
 }
 
 fn candidates_from_wire(wire: ExpiringRepository) -> RetentionCandidates {
-    let ExpiringRepository { repository, tags, manifests, untagged } = wire;
+    let ExpiringRepository { repository, tags, manifests, untagged, freed_bytes } = wire;
     let tags = tags.into_iter().map(|tag| (tag.tag, tag.digest, tag.at_ms)).collect();
-    RetentionCandidates { repository, tags, manifests, untagged }
+    RetentionCandidates { repository, tags, manifests, untagged, freed_bytes }
 }
 
 /// Previews what retention would delete under a prefix. If given, `retention` overrides the current rules.
@@ -109,11 +115,12 @@ mod tests {
                 tags: vec![("v1".to_owned(), "sha256:ab".to_owned(), 1_763_757_296_000)],
                 manifests: vec!["sha256:cd".to_owned(); 21],
                 untagged: 1,
+                freed_bytes: Some(500),
             }],
         };
         let output = render_preview(&preview);
         assert!(
-            output.starts_with("1 tag and 21 manifests would be deleted now (3 repositories scanned)\n"),
+            output.starts_with("1 tag and 21 manifests would be deleted now (3 repositories scanned)\nThis frees 500"),
             "{output}"
         );
         assert!(output.contains("  v1  sha256:ab  pushed 2025-11-21 20:34:56\n"), "{output}");

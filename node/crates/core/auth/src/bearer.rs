@@ -39,6 +39,9 @@ pub struct BearerToken {
     /// The holder replaces its token after a 403, but not after a 401.
     #[serde(rename = "f", skip_serializing_if = "std::ops::Not::not", default)]
     pub(crate) renews_on_forbidden: bool,
+    /// A repository for which the holder asked for `push` in vain. It grants nothing.
+    #[serde(rename = "p", skip_serializing_if = "Option::is_none", default)]
+    pub(crate) denied_push: Option<String>,
 }
 
 impl BearerToken {
@@ -68,7 +71,7 @@ impl BearerToken {
     /// Creates a token that is valid from now.
     pub(crate) fn new(holder: Option<(String, Revision)>, access: BTreeMap<String, String>) -> BearerToken {
         let holder = holder.map(|(name, generation)| (name, generation.0));
-        BearerToken { holder, expires: now() + LIFETIME.as_secs(), access, renews_on_forbidden: false }
+        BearerToken { holder, expires: now() + LIFETIME.as_secs(), access, ..BearerToken::default() }
     }
 
     pub(crate) fn sign(&self, signer: &Signer) -> String {

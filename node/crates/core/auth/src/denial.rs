@@ -17,12 +17,14 @@ pub fn describe_denial(
     needed: Actions,
 ) -> Rejection {
     let subject = account.map_or_else(|| "an anonymous client".to_owned(), |name| format!("`{name}`"));
-    let problem = describe_shortfall(&access.permissions(account, repository), needed);
+    let granted = access.permissions(account, repository);
+    let problem = describe_shortfall(&granted, needed);
     let remedy = match account.and_then(|name| access.owner_of(name)) {
         Some(owner) => format!("the robot and its owner `{owner}` both need the grant"),
         None => "ask an admin of the namespace or an operator".to_owned(),
     };
-    Rejection::new(format!("{subject} {problem}"), remedy)
+    let check = if granted.actions.push || !needed.push { "" } else { "check its name; if that is right, " };
+    Rejection::new(format!("{subject} {problem}"), format!("{check}{remedy}"))
 }
 
 fn describe_shortfall(granted: &Permissions, needed: Actions) -> String {

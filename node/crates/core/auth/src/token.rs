@@ -75,14 +75,23 @@ impl Authorizer {
             .map(|(name, generation)| refresh::issue(&signer, name, *generation, clock::wall_ms() / 1000));
         let mut token = BearerToken::new(holder, granted_scopes(&access, &client, request));
         token.renews_on_forbidden = request.renews_on_forbidden;
+        token.denied_push = request.scopes.iter().take(SCOPES_MAX).find_map(|scope| denied_push(&token, scope));
         Ok(IssuedTokens { access_token: token.sign(&signer), expires_in: LIFETIME, refresh_token })
     }
 
     /// Whether the caller's token, which may have expired, was issued with [`TokenRequest::renews_on_forbidden`].
     pub fn should_challenge_with_forbidden(&self, caller: &Caller<'_>) -> bool {
-        let Credentials::Bearer(text) = caller.credentials else { return false };
-        let token = self.registry.token_signer().ok().and_then(|signer| BearerToken::decode(&signer, text));
-        token.is_some_and(|token| token.renews_on_forbidden)
+        self.decode_token(caller).is_some_and(|token| token.renews_on_forbidden)
+    }
+
+    /// Whether the caller's token was requested for a push to this repository, and does not allow it.
+    pub fn was_denied_push(&self, caller: &Caller<'_>, repository: &str) -> bool {
+        self.decode_token(caller).is_some_and(|token| token.denied_push.as_deref() == Some(repository))
+    }
+
+    fn decode_token(&self, caller: &Caller<'_>) -> Option<BearerToken> {
+        let Credentials::Bearer(text) = caller.credentials else { return None };
+        BearerToken::decode(&self.registry.token_signer().ok()?, text)
     }
 
     async fn authenticate_for_token(
@@ -147,4 +156,11 @@ fn granted_scopes(access: &AccessControl, client: &Client, request: &TokenReques
         }
     }
     granted
+}
+
+/// The repository of a scope that names `push`, unless the token allows that. `*` does not announce a push.
+fn denied_push(token: &BearerToken, scope: &str) -> Option<String> {
+    let (name, actions) = scope.strip_prefix("repository:")?.rsplit_once(':')?;
+    let is_denied = actions.split(',').any(|action| action == "push") && !token.actions(name).push;
+    (is_denied && RepositoryName::parse(name).is_ok()).then(|| name.to_owned())
 }

@@ -94,6 +94,7 @@ impl Proposer {
                 uses_role: origin.uses_role,
                 ingest: origin.ingest,
                 evidence: origin.evidence,
+                promotion: origin.promotion,
             },
             command,
         }

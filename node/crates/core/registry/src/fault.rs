@@ -2,7 +2,7 @@
 
 use consensus::ProposeError;
 use domain::{MemberName, Revision};
-use state::outcome::{QuotaResource, Refusal, RemoteRefusal};
+use state::outcome::{InvalidCommand, QuotaResource, Refusal, RemoteRefusal, TeamRefusal};
 use state::view::{self, Freshness, View};
 
 /// The revision that a response reflects.
@@ -91,8 +91,9 @@ pub enum WriteFault {
 /// The message leaves out the usage and the limit, which may cover repositories that its reader cannot see.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the quota of {} on {} would be exceeded (this needs {} more); delete images, or ask an operator to raise it{}",
-    describe_scope(.prefix), .resource, format_amount(*.resource, *.requested), grace_note(*.resource)
+    "the quota of {} on {} would be exceeded (this needs {} more); {}",
+    describe_scope(.prefix), .resource, format_amount(*.resource, *.requested),
+    QuotaResource::advice_for(*.resource, *.requested, *.allowed)
 )]
 pub struct QuotaExceeded {
     /// The repository prefix that the quota applies to.
@@ -110,26 +111,13 @@ impl QuotaExceeded {
         let scope = describe_scope(&self.prefix);
         let limit = format_limit(self.resource, self.allowed);
         let [used, requested] = [self.used, self.requested].map(|count| format_amount(self.resource, count));
-        let note = grace_note(self.resource);
-        format!("the quota of {scope} is {limit}: {used} are in use, and this needs {requested} more{note}")
+        let advice = self.resource.advice_for(self.requested, self.allowed);
+        format!("the quota of {scope} is {limit}: {used} are in use, and this needs {requested} more; {advice}")
     }
 }
 
 fn describe_scope(prefix: &str) -> String {
     if prefix.is_empty() { "the whole registry".to_owned() } else { format!("`{prefix}`") }
-}
-
-fn grace_note(resource: QuotaResource) -> &'static str {
-    match resource {
-        QuotaResource::Bytes => {
-            "; unfinished uploads count, and layers of deleted images count until the grace period of garbage \
-             collection ends"
-        }
-        QuotaResource::Repositories => {
-            "; layers of deleted images count until the grace period of garbage collection ends"
-        }
-        QuotaResource::Manifests | QuotaResource::Tags => "",
-    }
 }
 
 fn format_limit(what: QuotaResource, allowed: u64) -> String {
@@ -183,7 +171,8 @@ impl WriteFault {
             | Refusal::TooOld
             | Refusal::Fenced
             | Refusal::NotYetDurable { .. } => WriteFault::Unavailable(Unavailable { detail, ..context.clone() }),
-            Refusal::Remote(
+            Refusal::Invalid(InvalidCommand::Team(TeamRefusal::Removed { .. }))
+            | Refusal::Remote(
                 RemoteRefusal::CacheReadOnly { .. }
                 | RemoteRefusal::ImportReadOnly { .. }
                 | RemoteRefusal::Purging { .. },
@@ -238,11 +227,11 @@ mod tests {
             allowed: 100_000_000_000,
         };
         let expected = "the quota of `team` is 100.0 GB: 99.9 GB are in use, and this needs 52.4 MB more";
-        assert_eq!(exceeded.describe_with_usage(), format!("{expected}{}", grace_note(QuotaResource::Bytes)));
+        assert_eq!(exceeded.describe_with_usage(), format!("{expected}; {}", QuotaResource::Bytes.advice()));
         assert!(exceeded.to_string().contains("52.4 MB") && !exceeded.to_string().contains("GB"), "{exceeded}");
         let tags =
             QuotaExceeded { prefix: String::new(), resource: QuotaResource::Tags, used: 9, requested: 2, allowed: 10 };
         let expected = "the quota of the whole registry is 10 tags: 9 are in use, and this needs 2 more";
-        assert_eq!(tags.describe_with_usage(), expected);
+        assert_eq!(tags.describe_with_usage(), format!("{expected}; {}", QuotaResource::Tags.advice()));
     }
 }

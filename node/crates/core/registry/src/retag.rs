@@ -15,7 +15,7 @@ use domain::{Digest, MemberId, Reference, RepositoryName, Revision, Tag};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use runtime::clock::{self, Instant};
 use state::View;
-use state::command::{Command, Proposal, ProposalSource, PutManifest};
+use state::command::{Command, Promotion, Proposal, ProposalSource, PutManifest};
 use state::outcome::{GateDenial, Refusal};
 
 use self::plan::Plan;
@@ -129,8 +129,10 @@ impl Manifests {
         if origin.is_dry_run {
             return Ok(report);
         }
+        // If the tag stays, the last put has no audit record that could stand for the others.
+        let of_parts = self.with_source(request, origin, report.previous != Some(report.digest));
         let time_left = self.metadata.wait_max().saturating_sub(started.elapsed()).max(COPY_TIME_MIN);
-        match tokio::time::timeout(time_left, self.copy(request, origin, blobs, stages, started)).await {
+        match tokio::time::timeout(time_left, self.copy(request, &of_parts, blobs, stages, started)).await {
             // These faults would suggest that the tag may have moved.
             Err(_)
             | Ok(Err(Error::Put(PutError::Write(WriteFault::OutcomeUnknown | WriteFault::NotYetDurable { .. })))) => {
@@ -138,7 +140,17 @@ impl Manifests {
             }
             Ok(result) => result?,
         }
-        Ok(Report { revision: self.put_copy(origin, last, started).await?, ..report })
+        let revision = self.put_copy(&self.with_source(request, origin, false), last, started).await?;
+        Ok(Report { revision, ..report })
+    }
+
+    fn with_source(&self, request: &Request, origin: &Origin, is_part: bool) -> Origin {
+        let from = match &request.reference {
+            Reference::Tag(tag) => format!("{}:{tag}", request.source),
+            Reference::Digest(digest) => format!("{}@{digest}", request.source),
+        };
+        let is_supported = self.metadata.reads.format_level() >= state::NAMESPACES_LEVEL;
+        Origin { promotion: is_supported.then_some(Promotion { from, is_part }), ..origin.clone() }
     }
 
     /// Why the retag is certain to fail at a gate. `trial` is the refusal that it gets without evidence.

@@ -1,8 +1,7 @@
 //! Computes a registry client's effective permissions in a repository, and its rate limit.
 //!
 //! The permissions are the union of the grants to the client, to its groups and to `*`, on the repository and on every
-//! prefix of its name. Anything not granted is denied. Grants to a team's robots and groups count only in the team's
-//! namespace.
+//! prefix of its name. Anything not granted is denied.
 
 pub(crate) mod index;
 mod listing;
@@ -21,7 +20,9 @@ use rpds::{HashTrieMapSync, RedBlackTreeSetSync};
 
 use self::index::{Index, Indexes};
 pub use self::listing::{is_anonymous_grantee, is_public_grantee};
-use crate::rows::{Actions, EndedSessions, Grant, Permissions, Policy, Principal, SsoIssuer, TagFilter};
+use crate::rows::{
+    Actions, EndedSessions, Grant, Permissions, Policy, PreviousSecret, Principal, SsoIssuer, TagFilter,
+};
 
 /// The grantee that matches all clients, including anonymous ones.
 pub const ALL_CLIENTS: &str = "*";
@@ -90,38 +91,23 @@ pub(crate) fn grantee_namespace(grantee: &str) -> Option<&str> {
     team_name(grantee.strip_prefix(GROUP_PREFIX).unwrap_or(grantee)).map(|(namespace, _)| namespace)
 }
 
-/// A grantee, and the prefix outside of which its grants are ignored.
-type ConfinedGrantee<'a> = (Cow<'a, str>, &'a str);
-
-/// Returns a team robot's name, and the team groups of an account, if `is_relevant` accepts their namespace.
-fn team_grantees(principal: &Principal, is_relevant: impl Fn(&str) -> bool) -> Vec<ConfinedGrantee<'_>> {
-    let own = principal.namespace().map(|namespace| (Cow::Borrowed(principal.name.as_str()), namespace));
-    let groups = principal.team_groups.iter().filter_map(|group| {
-        let (namespace, _) = group.rsplit_once('/').filter(|(namespace, _)| is_relevant(namespace))?;
-        Some((Cow::Owned(format!("{GROUP_PREFIX}{group}")), namespace))
-    });
-    own.into_iter().filter(|(_, namespace)| is_relevant(namespace)).chain(groups).collect()
-}
-
-/// Returns every grantee that applies to a client in the repository or namespace `name`.
-fn grantees_in<'a>(principal: Option<&'a Principal>, name: &str) -> Vec<ConfinedGrantee<'a>> {
-    let mut all: Vec<_> = grantees(principal).into_iter().map(|grantee| (grantee, "")).collect();
-    // Even a group of a parent namespace does not take a robot out of its own.
-    // Security control: team-robot-confined
-    let is_inside = principal.and_then(Principal::namespace).is_none_or(|namespace| covers(namespace, name));
-    if let Some(principal) = principal.filter(|_| is_inside) {
-        all.extend(team_grantees(principal, |namespace| covers(namespace, name)));
-    }
-    all
-}
-
-/// Returns the grantees that apply to a client everywhere: its name, its groups and `*`. A team robot has only `*`.
-pub(crate) fn grantees(principal: Option<&Principal>) -> Vec<Cow<'_, str>> {
-    let names = principal.into_iter().filter(|principal| principal.namespace().is_none()).flat_map(|principal| {
-        let groups = principal.all_groups().map(|group| format!("{GROUP_PREFIX}{group}").into());
+/// Returns the grantees that apply to a client: its name, its groups and `*`.
+fn grantees(principal: Option<&Principal>) -> Vec<Cow<'_, str>> {
+    let names = principal.into_iter().flat_map(|principal| {
+        let groups = principal.all_groups().chain(principal.team_groups.iter().map(String::as_str));
+        let groups = groups.map(|group| format!("{GROUP_PREFIX}{group}").into());
         std::iter::once(principal.name.as_str().into()).chain(groups)
     });
     names.chain([ALL_CLIENTS.into()]).collect()
+}
+
+/// Returns the prefix outside of which a grant on `prefix` does not count for a client. What a team group may do in
+/// its own namespace does not take a robot out of a nested one.
+fn confinement<'a>(principal: Option<&'a Principal>, prefix: &str, grantee: &str) -> &'a str {
+    let Some(own) = principal.and_then(Principal::namespace) else { return "" };
+    // Security control: team-robot-confined
+    let is_external = grantee_namespace(grantee).is_none_or(|namespace| !covers(namespace, prefix));
+    if is_external { "" } else { own }
 }
 
 /// Returns the grantees whose roles an account has. A user's robot has no role, even as a member of a group.
@@ -151,13 +137,14 @@ pub(crate) fn union_of_grants<E>(
     principal: Option<&Principal>,
     grant: impl Fn(&str, &str) -> Result<Option<Grant>, E>,
 ) -> Result<Permissions, E> {
-    let grantees = grantees_in(principal, name);
+    let grantees = grantees(principal);
     let mut combined = Actions::NONE;
     // `None` allows any tag.
     let (mut push_tags, mut delete_tags) = (Some(Vec::new()), Some(Vec::new()));
     for prefix in Policy::prefixes(name) {
-        for (grantee, _) in grantees.iter().filter(|(_, namespace)| covers(namespace, prefix)) {
-            let Some(Grant { actions, tags }) = grant(prefix, grantee)? else { continue };
+        for grantee in &grantees {
+            let granted = grant(prefix, grantee)?.filter(|_| covers(confinement(principal, prefix, grantee), name));
+            let Some(Grant { actions, tags }) = granted else { continue };
             combined = combined.union(actions);
             for (is_allowed, allowed_globs) in [(actions.push, &mut push_tags), (actions.delete, &mut delete_tags)] {
                 match allowed_globs {
@@ -275,7 +262,7 @@ impl AccessControl {
         account.expires_ms.is_some_and(|expiry_ms| expiry_ms <= self.now_ms()).then_some(Inactivity::Expired)
     }
 
-    /// The namespace that confines the team robot or team group of this name, or would once it is created. `None` if
+    /// The namespace that owns the team robot or team group of this name, or would once it is created. `None` if
     /// the name is a user's.
     pub fn namespace_of<'a>(&self, grantee: &'a str) -> Option<&'a str> {
         grantee_namespace(grantee).filter(|_| self.account(grantee).is_none_or(|account| !account.is_user()))
@@ -286,9 +273,15 @@ impl AccessControl {
         robot_owner(name).filter(|_| self.principals.get(name).is_none_or(|account| !account.is_user()))
     }
 
-    /// True if the principal is active and its secret is still the one set at revision `generation`.
+    /// True if the principal is active and the secret that was set at revision `generation` still works.
     pub fn is_current(&self, name: &str, generation: Revision) -> bool {
         self.principal(name).is_some_and(|principal| principal.generation == generation)
+            || self.previous_secret(name).is_some_and(|previous| previous.generation == generation)
+    }
+
+    /// The secret that an active robot had before its renewal, while the overlap lasts.
+    pub fn previous_secret(&self, name: &str) -> Option<&PreviousSecret> {
+        self.principal(name)?.previous_secret.as_deref().filter(|previous| self.now_ms() < previous.until_ms)
     }
 
     /// Returns the highest role of an active account and its groups.
@@ -427,6 +420,15 @@ impl AccessControl {
         sorted
     }
 
+    /// Robots never act as admins, whatever they were granted.
+    pub fn can_be_admin(&self, grantee: &str) -> bool {
+        match self.account(grantee) {
+            Some(account) => account.is_user(),
+            None if grantee.starts_with(GROUP_PREFIX) => true,
+            None => self.owner_of(grantee).is_none() && self.namespace_of(grantee).is_none(),
+        }
+    }
+
     /// Returns the grantees with `admin` on exactly this prefix, sorted.
     pub fn admin_grantees(&self, prefix: &str) -> Vec<&str> {
         let grants = self.grants.get(prefix).into_iter().flatten();
@@ -436,6 +438,11 @@ impl AccessControl {
     /// Returns the prefixes under which the client may pull. `""` covers all repositories.
     pub fn readable_prefixes(&self, name: Option<&str>) -> BTreeSet<String> {
         self.allowed_prefixes(name, Actions::PULL)
+    }
+
+    /// Returns the prefixes under which the account may push.
+    pub fn writable_prefixes(&self, name: &str) -> BTreeSet<String> {
+        self.allowed_prefixes(Some(name), Actions::PUSH)
     }
 
     /// Returns the prefixes under which the account may work as a scanner.
@@ -476,16 +483,10 @@ impl AccessControl {
 
     /// Returns the prefixes on which the principal has been granted the `needed` actions.
     fn prefixes_granting(&self, principal: Option<&Principal>, needed: Actions) -> BTreeSet<String> {
-        let granted_to = |grantee: &str| -> Vec<&str> {
-            self.grants_of(grantee)
-                .filter(|(_, grant)| grant.actions.includes(needed))
-                .map(|(prefix, _)| prefix)
-                .collect()
-        };
-        let mut prefixes: BTreeSet<&str> = grantees(principal).iter().flat_map(|grantee| granted_to(grantee)).collect();
-        let own = principal.and_then(Principal::namespace).unwrap_or_default();
-        for (grantee, namespace) in principal.map(|principal| team_grantees(principal, |_| true)).unwrap_or_default() {
-            for prefix in granted_to(&grantee).into_iter().filter(|prefix| covers(namespace, prefix)) {
+        let mut prefixes = BTreeSet::new();
+        for grantee in grantees(principal) {
+            for (prefix, _) in self.grants_of(&grantee).filter(|(_, grant)| grant.actions.includes(needed)) {
+                let own = confinement(principal, prefix, &grantee);
                 if covers(own, prefix) {
                     prefixes.insert(prefix);
                 } else if covers(prefix, own) {

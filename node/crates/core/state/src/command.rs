@@ -34,7 +34,7 @@ pub use self::events::{Arrival, DeliveryReport, EventsChange, SiteReport, Webhoo
 pub use self::gate::{Evidence, GateChange, VerifiedSignature};
 pub use self::identity::{IdentityChange, NO_EXPIRY, SsoLink};
 pub use self::members::MemberFlag;
-pub use self::proposal::{LegacyInput, Proposal, ProposalSource};
+pub use self::proposal::{LegacyInput, Promotion, Proposal, ProposalSource};
 pub use self::pulls::PullReport;
 pub use self::remote::{
     Eviction, EvictionRule, ImportReport, Ingest, KeyChanges, MirrorReport, PassSummary, RemoteChange, SentItem,

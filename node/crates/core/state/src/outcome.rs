@@ -176,7 +176,7 @@ pub enum InvalidCommand {
         /// One-based position in the command's list.
         position: u32,
     },
-    #[error("the garbage collection grace period applies to the entire registry; set it on the prefix \"\"")]
+    #[error("the garbage collection grace period applies to the entire registry; set it on the prefix /")]
     GraceNotGlobal,
     /// Blobs could be garbage collected before their manifest is pushed.
     #[error("the garbage collection grace period must be at least {}", exact_duration(*.at_least_ms))]
@@ -422,6 +422,35 @@ pub enum QuotaResource {
     Tags,
     /// Repositories that are not empty.
     Repositories,
+}
+
+impl QuotaResource {
+    pub const ALL: [Self; 4] = [Self::Bytes, Self::Manifests, Self::Tags, Self::Repositories];
+
+    /// What makes room under a quota on this resource.
+    pub fn advice(self) -> &'static str {
+        match self {
+            Self::Bytes => {
+                "delete whole images in the console or with `cluster-cli image delete`, or ask an operator for a \
+                 larger quota. If your team has extended the trash period, also purge them. Unfinished uploads count, \
+                 and so do the layers of failed pushes, until they expire or you delete their repository"
+            }
+            Self::Manifests => "delete images and not only their tags, or ask an operator for a larger quota",
+            Self::Tags => "delete tags, or ask an operator for a larger quota",
+            Self::Repositories => {
+                "delete a repository, push to one that has images, or ask an operator for a larger quota"
+            }
+        }
+    }
+
+    /// Like [`QuotaResource::advice`], for a write that was refused.
+    pub fn advice_for(self, requested: u64, allowed: u64) -> &'static str {
+        if requested > allowed {
+            "ask an operator for a larger quota, because no deletion would make enough room"
+        } else {
+            self.advice()
+        }
+    }
 }
 
 impl Refusal {

@@ -12,6 +12,7 @@ mod events;
 mod gate;
 mod identity;
 mod name_map;
+mod namespace;
 mod pulls;
 mod quota;
 mod region;
@@ -48,8 +49,10 @@ pub use events::{
 pub use gate::{
     Assessment, Gate, GateOverride, GateRow, LastChange, OpenFindings, PullNotice, SignatureFact, Signer, SignerTrust,
 };
-pub use identity::{EndedSessions, SsoIssuer, SsoUser};
+pub use identity::{EndedSessions, PreviousSecret, RobotUses, SsoAttempt, SsoIssuer, SsoUser};
 pub use name_map::NameMap;
+pub use namespace::NamespaceRemoval;
+pub(crate) use namespace::NamespaceRow;
 pub use pulls::{Pulls, RegionPulls, RepositoryPulls};
 pub use quota::{Quota, QuotaRow, Usage, UsageCursor};
 pub use region::Region;
@@ -273,12 +276,20 @@ pub struct CondemnedReplica {
 /// A blob's link into a repository.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// False if a sparse manifest references the blob but it has not been pushed.
+    /// False if a sparse manifest references the blob but it has not been pushed, and for a hidden link.
     pub present: bool,
     /// Number of manifests in the repository that reference the blob.
     pub references: u64,
     /// Cluster time since which no manifest has referenced the blob.
     pub unreferenced_since_ms: Option<u64>,
+}
+
+impl Link {
+    /// The blob's last manifest was deleted under a quota (format level 16 and later). The link counts for no quota and
+    /// serves no pull. Until it is collected, a push that has already seen the blob can still reference it.
+    pub fn is_hidden(&self) -> bool {
+        !self.present && self.references == 0
+    }
 }
 
 /// The metadata of a manifest. The body is stored separately.

@@ -220,6 +220,7 @@ fn invalid_command_kind(reason: &InvalidCommand) -> ErrorKind {
             ErrorKind::InvalidArgument
         }
         InvalidCommand::Grouping(_)
+        | InvalidCommand::Team(state::outcome::TeamRefusal::Removed { .. })
         | InvalidCommand::EmptyPlacement { .. }
         | InvalidCommand::NotEnoughRegions { .. }
         | InvalidCommand::UnknownToken
@@ -256,7 +257,7 @@ fn invalid_command_hint(reason: &InvalidCommand) -> Remedy {
         InvalidCommand::TooMany { .. } => "request less, or remove entries that are no longer needed".into(),
         InvalidCommand::Prefix => "a prefix consists of complete lowercase path components, such as team/api".into(),
         InvalidCommand::Glob { .. } => "a glob looks like v* or 1.?".into(),
-        InvalidCommand::GraceNotGlobal => Remedy::command("run `cluster-cli policy set '' --gc-grace DURATION`"),
+        InvalidCommand::GraceNotGlobal => Remedy::command("run `cluster-cli policy set / --gc-grace DURATION`"),
         InvalidCommand::GraceTooShort { .. } => "choose a grace period that is longer than your slowest push".into(),
         InvalidCommand::ZeroRetention => {
             Remedy::command("see the retention options in `cluster-cli policy set --help`")
@@ -278,7 +279,11 @@ fn invalid_command_hint(reason: &InvalidCommand) -> Remedy {
         InvalidCommand::CertificateConflict => "retry".into(),
         InvalidCommand::UnknownWebhook => Step::Webhooks.by("run `cluster-cli webhook list` to list the webhooks"),
         InvalidCommand::WebhookName => "use a name such as deploy-prod".into(),
-        InvalidCommand::WebhookConflict => Step::Receiver.by("`cluster-cli webhook add --replace` replaces it"),
+        InvalidCommand::WebhookConflict => Step::Receiver.by("`cluster-cli webhook create --replace` replaces it"),
+        InvalidCommand::Team(state::outcome::TeamRefusal::Removed { namespace }) => Remedy::command(format!(
+            "to free the name for another team, run `cluster-cli namespace remove {namespace} --purge`; to get the \
+             images back, first run `cluster-cli namespace create {namespace} --keep-trash`"
+        )),
         // The rest state their remedy, or are refusals of commands that only nodes propose.
         _ => "".into(),
     }
@@ -370,6 +375,7 @@ impl From<history::Error> for Error {
                     .or_without_cli(cause.without_cli())
             }
             history::Error::Put(PutError::Gated(denial)) => Refusal::Gated(denial).into(),
+            history::Error::Put(PutError::Write(fault @ WriteFault::Quota(_))) => fault.into(),
             history::Error::Put(PutError::TooManyTags { .. }) => {
                 Error::precondition(message, "delete some tags of that manifest, then retry")
             }
@@ -481,11 +487,9 @@ impl From<WriteFault> for Error {
             WriteFault::Denied => (ErrorKind::PermissionDenied, "ask an operator for access"),
             WriteFault::Internal { .. } => (ErrorKind::Internal, LOG_HINT),
             // The figures of a quota may include other tenants' repositories.
-            WriteFault::Quota(_) => {
-                return Error::precondition(
-                    "the change would exceed a quota",
-                    "delete images, or ask for a larger quota",
-                );
+            WriteFault::Quota(exceeded) => {
+                let advice = exceeded.resource.advice_for(exceeded.requested, exceeded.allowed);
+                return Error::precondition("the change would exceed a quota", advice);
             }
         };
         Error::new(code, fault, hint)

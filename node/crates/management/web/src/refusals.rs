@@ -16,6 +16,11 @@ fn target(refusal: &Refusal) -> String {
     }
 }
 
+/// The reason, without advice that the hint repeats.
+fn cause(refusal: &Refusal, hint: &str) -> String {
+    ui::sentence(refusal.reason.trim_end_matches(hint).trim_end_matches("; "))
+}
+
 /// Points out the viewer's latest refused push, to one repository or to any. Empty once a push there has succeeded.
 pub(crate) async fn notice(request: &PageRequest, repository: Option<&str>) -> Result<Markup, Error> {
     let Some(OwnRefusal { refusal, hint, .. }) = refusals::latest_unresolved(&request.api, repository).await? else {
@@ -24,12 +29,12 @@ pub(crate) async fn notice(request: &PageRequest, repository: Option<&str>) -> R
     let title = if request.viewer.name() == Some(refusal.account.as_str()) {
         format!("Your push to `{}` was refused", target(&refusal))
     } else {
-        format!("A push by your robot `{}` to `{}` was refused", refusal.account, target(&refusal))
+        format!("A push by the robot `{}` to `{}` was refused", refusal.account, target(&refusal))
     };
-    Ok(ui::notice(Tone::Warning, &title, &ui::sentence(&refusal.reason), &ui::sentence(&hint)))
+    Ok(ui::notice(Tone::Warning, &title, &cause(&refusal, &hint), &ui::sentence(&hint)))
 }
 
-/// The refused pushes of the viewer and their robots. Empty if there are none.
+/// The refused pushes of the viewer, their robots and their teams' robots. Empty if there are none.
 pub(crate) async fn own_card(request: &PageRequest) -> Result<Markup, Error> {
     let input = ListOwnRefusals { limit: Some(ROWS_MAX), ..ListOwnRefusals::default() };
     let items = refusals::list_own(&request.api, input).await?.items;
@@ -51,7 +56,7 @@ fn row(request: &PageRequest, item: &OwnRefusal) -> Markup {
                 @if is_robots { span.sub { "by " (ui::text(&refusal.account)) } }
             }
             td {
-                (ui::prose(&ui::sentence(&refusal.reason)))
+                (ui::prose(&cause(refusal, &item.hint)))
                 span.sub { (ui::prose(&ui::sentence(&item.hint))) }
             }
             td.nowrap {

@@ -15,13 +15,13 @@ use crate::management::management_api::fixture::{Api, Fixture, json_of};
 
 const DEPLOY: &str = "/webhooks/payments%2Fdeploy";
 
-async fn add_user(fixture: &Fixture, name: &str, permission: &str, prefix: &str) -> Api {
+pub(super) async fn add_user(fixture: &Fixture, name: &str, permission: &str, prefix: &str) -> Api {
     fixture.operator.create(&format!("/users/{name}"), json!({ "password": PASSWORD })).await;
     fixture.operator.create(&format!("/grants/{prefix}/{name}"), json!({ "permissions": [permission] })).await;
     fixture.login(name, PASSWORD)
 }
 
-fn browser(fixture: &Fixture, name: &str) -> Visitor {
+pub(super) fn browser(fixture: &Fixture, name: &str) -> Visitor {
     Visitor::new(&fixture.cluster, &format!("{name}:{PASSWORD}"))
 }
 
@@ -30,7 +30,7 @@ async fn push(api: &Api, repository: &str, tag: &str, number: u64) {
 }
 
 /// Returns the message that the client gets.
-async fn refused_push(api: &Api, repository: &str, tag: &str) -> Value {
+pub(super) async fn refused_push(api: &Api, repository: &str, tag: &str) -> Value {
     let manifest = Manifest::padded_index(99, 100);
     let request = HttpRequest::new(Method::PUT, format!("/v2/{repository}/manifests/{tag}"))
         .header("content-type", manifest.media_type)
@@ -41,7 +41,7 @@ async fn refused_push(api: &Api, repository: &str, tag: &str) -> Value {
 }
 
 /// Polls a listing until its items are as expected.
-async fn await_items(api: &Api, path: &str, is_expected: impl Fn(&[Value]) -> bool) -> Vec<Value> {
+pub(super) async fn await_items(api: &Api, path: &str, is_expected: impl Fn(&[Value]) -> bool) -> Vec<Value> {
     wait::until(path, WAIT_TIMEOUT, || async {
         let items = api.get(path).await["items"].as_array().expect("items").clone();
         if is_expected(&items) { Ok(items) } else { Err(format!("{items:?}")) }

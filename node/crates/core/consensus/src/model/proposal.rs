@@ -1,7 +1,7 @@
 //! The origin and result of a proposal.
 
 use domain::Revision;
-use state::command::{Evidence, Ingest};
+use state::command::{Evidence, Ingest, Promotion};
 use state::outcome::{Outcome, Refusal};
 
 /// The author of a proposal, for the final authorization check and the audit log.
@@ -24,6 +24,7 @@ pub struct Origin {
     pub ingest: Option<Ingest>,
     /// What this node has verified for the gates over the repository of a push or a restore.
     pub evidence: Evidence,
+    pub promotion: Option<Promotion>,
 }
 
 impl Origin {
@@ -38,6 +39,7 @@ impl Origin {
             uses_role: false,
             ingest: None,
             evidence: Evidence::default(),
+            promotion: None,
         }
     }
 

@@ -37,6 +37,7 @@ impl ApplyContext<'_> {
             // The link has already waited out the grace period, so the blob is deleted with its last link.
             if let Some(blob) = self.state.blob(digest)?
                 && blob.references == 0
+                && (link.present || is_past_grace(blob.unreferenced_since_ms))
             {
                 self.condemn(digest, &blob)?;
                 removed.push(RemovedItem::Blob(*digest, blob.size));

@@ -5,10 +5,13 @@ use domain::injected::{Bug, is_active};
 use domain::{Digest, RepositoryName};
 
 use super::{ApplyContext, ApplyResult};
+use crate::level::NAMESPACES_LEVEL;
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{EventData, Link, Repository};
 use crate::table::cluster::Marker;
+use crate::table::content::BodyRow;
 use crate::table::read::ReadState;
+use crate::table::team::TeamTrash;
 use crate::table::trash::{self, CountRow};
 use crate::table::{Error, space};
 
@@ -79,6 +82,9 @@ impl ApplyContext<'_> {
         let present = |link: Option<&Link>| link.is_some_and(|link| link.present);
         if present(before) != present(after) {
             let size = self.count_link(repository, digest, present(after))?;
+            if self.state.contains_key(&TeamTrash::Blobs.key(repository, digest))? {
+                self.change_team_trash(repository, size, !present(after))?;
+            }
             self.update_usage(repository, Some(digest), |used| {
                 used.bytes = if present(after) { used.bytes + size } else { used.bytes.saturating_sub(size) };
             })?;
@@ -113,7 +119,11 @@ impl ApplyContext<'_> {
         let after = Link { present: true, references, unreferenced_since_ms };
         self.protect_upload(repository)?;
         self.write_link(repository, digest, before.as_ref(), Some(&after))?;
-        if before.is_some_and(|link| !link.present) { self.scan_completed_images(repository, digest) } else { Ok(()) }
+        if before.is_some_and(|link| !link.present && !link.is_hidden()) {
+            self.scan_completed_images(repository, digest)
+        } else {
+            Ok(())
+        }
     }
 
     /// Counts a new reference from a manifest in the repository.
@@ -133,6 +143,22 @@ impl ApplyContext<'_> {
         // A placeholder link for a sparse manifest is deleted with its last reference.
         let should_keep = references > 0 || before.present;
         self.write_link(repository, digest, Some(&before), should_keep.then_some(&after))
+    }
+
+    /// Frees the byte quota that a permanently deleted manifest's blobs use. See [`Link::is_hidden`].
+    pub(super) fn hide_idle_links(&mut self, repository: &RepositoryName, deleted: &BodyRow) -> Result<(), Error> {
+        if self.meta.format_level < NAMESPACES_LEVEL
+            || self.state.quotas_of(repository)?.iter().all(|(_, quota)| quota.allowed.bytes.is_none())
+            || self.state.active_cache_of(repository.as_str())?.is_some()
+        {
+            return Ok(());
+        }
+        for (blob, _) in deleted.children.iter().filter(|(_, kind)| kind.blob) {
+            if let Some(link) = self.state.link(repository, blob)?.filter(|link| link.references == 0) {
+                self.write_link(repository, blob, Some(&link), Some(&Link { present: false, ..link }))?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn mount_blob(
@@ -167,7 +193,7 @@ impl ApplyContext<'_> {
         if self.state.repository(repository)?.is_none() {
             return Err(Refusal::UnknownRepository.into());
         }
-        let Some(before) = self.state.link(repository, digest)?.filter(|link| link.present) else {
+        let Some(before) = self.state.link(repository, digest)?.filter(|link| link.present || link.is_hidden()) else {
             // Clients delete an image's blobs after its manifest, which has already moved them to the trash.
             if self.state.contains_key(&trash::link_key(repository, digest))? {
                 return Ok(Outcome::Done);

@@ -29,7 +29,7 @@ pub(super) struct ResolvedChild {
     pub(super) kind: ChildKind,
     /// The blob's holders, if the child is a blob that must meet the durability policy.
     pub(super) holders: Option<Vec<Holder>>,
-    /// The blob is in the repository's trash, and must be linked again.
+    /// The blob is in the repository's trash or has a hidden link, and must be linked again.
     pub(super) is_trashed: bool,
 }
 
@@ -87,7 +87,9 @@ pub(super) fn validate_put(
     let new_tags = tags.values().filter(|row| row.is_none()).count() as u64;
     let mut bytes = if has_safeguards && existing.is_none() { put.body.len() as u64 } else { 0 };
     for child in children.iter().filter(|child| child.is_trashed) {
-        bytes += state.blob(&child.digest)?.map_or(0, |blob| blob.size);
+        if !quota::counts_blob(state, &put.repository, &child.digest)? {
+            bytes += state.blob(&child.digest)?.map_or(0, |blob| blob.size);
+        }
     }
     let added = Usage { bytes, manifests: u64::from(existing.is_none()), tags: new_tags, repositories: 0 };
     if !is_replay {
@@ -142,9 +144,11 @@ fn resolve_children(
     for (digest, (declared, exempt, may_be_manifest)) in descriptors {
         let row = if may_be_manifest { state.manifest(&put.repository, &digest)? } else { None };
         let manifest = row.is_some();
-        let linked = state.link(&put.repository, &digest)?.is_some_and(|link| link.present);
+        let link = state.link(&put.repository, &digest)?;
+        let linked = link.as_ref().is_some_and(|link| link.present);
         // The client may have seen the blob just before the last image that used it was deleted.
-        let is_trashed = !linked && state.contains_key(&trash::link_key(&put.repository, &digest))?;
+        let is_trashed = link.is_some_and(|link| link.is_hidden())
+            || (!linked && state.contains_key(&trash::link_key(&put.repository, &digest))?);
         let holders = if linked || is_trashed { state.holders(&digest)? } else { Vec::new() };
         if !holders.is_empty() {
             if declared != UNKNOWN_SIZE || !is_schema1(&put.media_type) {

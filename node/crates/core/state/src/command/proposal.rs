@@ -4,7 +4,7 @@ use domain::{MemberId, RequestId, Revision};
 
 use super::{Command, Evidence, Ingest};
 use crate::condition::Condition;
-use crate::level::{GATES_LEVEL, MANAGEMENT_LEVEL, REMOTE_LEVEL};
+use crate::level::{GATES_LEVEL, MANAGEMENT_LEVEL, NAMESPACES_LEVEL, REMOTE_LEVEL};
 
 /// A command with its request metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,9 @@ pub struct Proposal {
 impl Proposal {
     /// The lowest format level at which every node understands the proposal.
     pub fn level(&self) -> u32 {
-        self.command.level().max(if !self.source.evidence.is_empty() {
+        self.command.level().max(if self.source.promotion.is_some() {
+            NAMESPACES_LEVEL
+        } else if !self.source.evidence.is_empty() {
             GATES_LEVEL
         } else if self.source.ingest.is_some() {
             REMOTE_LEVEL
@@ -53,6 +55,16 @@ pub struct ProposalSource {
     pub ingest: Option<Ingest>,
     /// For the gates over the repository of a push or a restore.
     pub evidence: Evidence,
+    pub promotion: Option<Promotion>,
+}
+
+/// The retag or promotion that a manifest push belongs to, for its audit record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Promotion {
+    /// The source image, as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+    pub from: String,
+    /// A later push completes the promotion.
+    pub is_part: bool,
 }
 
 /// The extra fields of a log entry from the first release (cc11a46).

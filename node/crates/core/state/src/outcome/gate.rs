@@ -5,7 +5,7 @@ use std::fmt;
 use domain::text::escape;
 use domain::{Digest, RepositoryName, Severity, Tag};
 
-use crate::rows::GateOverride;
+use crate::rows::{Gate, GateOverride};
 
 /// Reasons that a message spells out.
 const REASONS_SHOWN_MAX: usize = 3;
@@ -19,7 +19,7 @@ pub enum GateError {
     #[error("the image has no override, or it has expired")]
     UnknownOverride,
     /// A gate names a signer that does not exist.
-    #[error("signer `{}` does not exist; add it first with `cluster-cli signer add`", escape(.name))]
+    #[error("signer `{}` does not exist; add it first with `cluster-cli signer create`", escape(.name))]
     MissingSigner { name: String },
     #[error("the gate would check nothing; name a signer, or a severity to deny")]
     NoRequirement,
@@ -159,7 +159,12 @@ impl GateDenial {
             GateCause::Unassessed { .. } | GateCause::MissingImage { .. } | GateCause::TooManyImages => return None,
             GateCause::Unsigned { .. } => "push the image by digest and sign it, or ask an operator",
             GateCause::DatabaseStale => "ask an operator to update it",
-            _ => "ask an operator",
+            GateCause::Vulnerable { .. } => {
+                "fix the findings that the console lists, or ask an operator for an exception"
+            }
+            GateCause::ScanPending { .. } => "try again once the scan has finished",
+            GateCause::NotScanned { .. } => "see the reason in the console, or ask an operator for an override",
+            GateCause::ScanningOff => "ask an operator to set it up",
         };
         let mut causes = String::new();
         self.write_causes(&mut causes).ok()?;
@@ -177,10 +182,8 @@ impl GateDenial {
             let joint = if previous.is_some() { ", and" } else { "" };
             if previous.replace(prefix) == Some(prefix) {
                 write!(f, ", and {cause}")?;
-            } else if prefix.is_empty() {
-                write!(f, "{joint} under the gate for all repositories: {cause}")?;
             } else {
-                write!(f, "{joint} under the gate for `{prefix}`: {cause}")?;
+                write!(f, "{joint} under the {}: {cause}", Gate::label(prefix))?;
             }
         }
         if reasons.len() > REASONS_SHOWN_MAX {

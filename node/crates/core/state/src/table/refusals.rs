@@ -56,9 +56,9 @@ pub(crate) fn account_prefix(account: &str) -> Vec<u8> {
     of_account(account).build()
 }
 
-/// The key prefix of the accounts named `USER+…`.
-pub(crate) fn robots_prefix(user: &str) -> Vec<u8> {
-    KeyBuilder::new(Space::Refusals).raw(&[1]).raw(user.as_bytes()).raw(b"+").build()
+/// The key prefix of the accounts whose names begin with `start`.
+pub(crate) fn accounts_prefix(start: &str) -> Vec<u8> {
+    KeyBuilder::new(Space::Refusals).raw(&[1]).raw(start.as_bytes()).build()
 }
 
 pub(crate) fn refusal_key(account: &str, position: Position) -> Vec<u8> {

@@ -120,6 +120,25 @@ impl View {
         Ok(forecaster.finish())
     }
 
+    /// The bytes that each item frees, as a quota counts them. A shared layer goes with the last of its manifests.
+    pub fn freed_bytes(&self, items: &[ForecastItem]) -> Result<Vec<u64>, Error> {
+        let mut removed_references = BTreeMap::<_, u64>::new();
+        let mut sizes = vec![0; items.len()];
+        for (item, size) in items.iter().zip(&mut sizes).filter(|(item, _)| item.tag.is_none()) {
+            let repository = &item.repository;
+            *size = self.manifest(repository, &item.digest)?.map_or(0, |row| row.size);
+            for child in self.children(repository, &item.digest)?.into_iter().filter(|child| child.blob) {
+                let removed = removed_references.entry((repository, child.digest)).or_default();
+                *removed += 1;
+                if self.link(repository, &child.digest)?.is_some_and(|link| link.present && link.references == *removed)
+                {
+                    *size += self.blob(&child.digest)?.map_or(0, |blob| blob.size);
+                }
+            }
+        }
+        Ok(sizes)
+    }
+
     pub(super) fn duplicate(&self) -> View {
         View::new(self.rows.clone(), self.revision, self.freshness).at_wall_ms(self.wall_ms)
     }

@@ -110,7 +110,10 @@ fn check_links(rows: &Rows<'_>) {
     for ((repository, digest), link) in &links {
         let count = references.remove(&(repository.clone(), *digest)).unwrap_or(0);
         assert_eq!(link.references, count, "references of link {repository} {digest}");
-        assert!(link.present || link.references > 0, "link {repository} {digest} is neither present nor referenced");
+        assert!(
+            !link.is_hidden() || rows.0.is_level_active(crate::NAMESPACES_LEVEL).unwrap(),
+            "link {repository} {digest} is neither present nor referenced"
+        );
         assert_eq!(
             link.unreferenced_since_ms.is_some(),
             link.references == 0,

@@ -20,7 +20,9 @@ use super::fields::{
 };
 use super::members::{read_region_flag, region_flag};
 use super::retention::{expire, quota, read_expire, read_quota, read_retention, retention};
-use crate::command::{Command, Inherit, ManifestChild, Precondition, Proposal, ProposalSource, PutManifest, SetPolicy};
+use crate::command::{
+    Command, Inherit, ManifestChild, Precondition, Promotion, Proposal, ProposalSource, PutManifest, SetPolicy,
+};
 
 pub(super) fn proposal(value: &Proposal) -> log::Proposal {
     let Proposal { request, as_of, wall_ms, actor, member, source, command } = value;
@@ -32,6 +34,8 @@ pub(super) fn proposal(value: &Proposal) -> log::Proposal {
         region: member.0,
         address: source.address.clone(),
         uses_role: source.uses_role,
+        promoted_from: source.promotion.as_ref().map(|promotion| promotion.from.clone()),
+        is_promoted_part: source.promotion.as_ref().is_some_and(|promotion| promotion.is_part),
         ingest: source.ingest.clone().map(super::remote::ingest),
         evidence: super::gates::evidence(&source.evidence),
         request_id: source.request.clone(),
@@ -53,6 +57,8 @@ pub(super) fn read_proposal(message: log::Proposal) -> Result<Proposal, Error> {
         uses_role,
         ingest,
         evidence,
+        promoted_from,
+        is_promoted_part,
         command,
     } = message;
     Ok(Proposal {
@@ -67,6 +73,7 @@ pub(super) fn read_proposal(message: log::Proposal) -> Result<Proposal, Error> {
             uses_role,
             ingest: ingest.map(super::remote::read_ingest).transpose()?,
             evidence: super::gates::read_evidence(evidence)?,
+            promotion: promoted_from.map(|from| Promotion { from, is_part: is_promoted_part }),
             condition: condition.map(super::condition::read_condition).transpose()?,
         },
         // Protobuf skips unknown fields, so a command from a newer release decodes as `None`.

@@ -191,9 +191,9 @@ fn explain_refusal(request: &Request, refusal: &Refusal, tag: Option<&Tag>) -> E
         }
         (Refusal::Immutable { .. }, _) => Error::precondition(refusal, "choose another tag"),
         // The quota's usage may include repositories that the caller cannot see.
-        (Refusal::QuotaExceeded { prefix, resource, .. }, _) => Error::precondition(
+        (Refusal::QuotaExceeded { prefix, resource, requested, allowed, .. }, _) => Error::precondition(
             format!("it would exceed the quota for {resource} of `{prefix}`"),
-            "delete other images, or ask an operator for a larger quota",
+            resource.advice_for(*requested, *allowed),
         ),
         (Refusal::UnknownDigests { digests }, _) => Error::precondition(
             format!("it is incomplete, and lacks {}", count(digests.len() as u64, "part")),

@@ -3,6 +3,7 @@
 //! The change is applied to a scratch copy of the state, and the real retention rules run on the result.
 
 mod images;
+mod ineffective;
 mod policies;
 mod remotes;
 mod replicas;
@@ -12,6 +13,7 @@ mod team;
 mod trash;
 mod wording;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use boxed::boxed;
@@ -27,10 +29,9 @@ use crate::error::{Error, ErrorKind};
 use crate::members::nodes_of;
 use crate::peers::{fetch_status, request_pull_report};
 use crate::phase::Services;
-use crate::policies::policy::explain_refusal;
+use crate::policies::policy::{explain_refusal, team as team_policy};
 use crate::runner::{Context, Operation};
 use crate::types::ReportPullsResponse;
-use crate::visibility::Visibility;
 pub use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
 
 const POLICY_CHANGES_MAX: usize = 10_000;
@@ -44,9 +45,23 @@ static TEAM_PREVIEWS: Semaphore = Semaphore::const_new(2);
 
 /// Catches up with the leader if there is one, and previews the change.
 #[boxed]
-pub async fn current(services: &Services, request: PreviewChangeRequest) -> Result<PreviewChangeResponse, Error> {
-    services.metadata.view(ReadConsistency::Pull, None).await?;
-    local(services, request).await
+pub async fn current(context: &Context, request: PreviewChangeRequest) -> Result<PreviewChangeResponse, Error> {
+    context.services().metadata.view(ReadConsistency::Pull, None).await?;
+    let context = &context.refreshed()?.for_rpc();
+    if !request.policies.iter().any(|change| team_policy::is_target(context, change)) {
+        context.authorize(Operation::PreviewChange)?;
+        return local(context.services(), request).await;
+    }
+    let mut changes = BTreeMap::<String, TeamSettings>::new();
+    for change in request.policies.iter().take(POLICY_CHANGES_MAX) {
+        team_policy::authorize(context, change, Operation::PreviewChange)?;
+        changes.entry(change.prefix.clone()).or_insert(team_policy::own(context.view(), &change.prefix)?).apply(change);
+    }
+    // Of several changes, one may depend on another.
+    if changes.len() == 1 {
+        changes.iter().try_for_each(|(namespace, settings)| team_policy::check(context, namespace, settings))?;
+    }
+    team_policies(context, changes).await
 }
 
 /// Previews a change on this node's state. The caller needs a role, because any repository may be named.
@@ -75,30 +90,30 @@ pub async fn local(services: &Services, request: PreviewChangeRequest) -> Result
     Ok(wording::describe(findings))
 }
 
-/// Previews a change of a team's policy on this node's state. Names only repositories in `visibility`.
+/// Previews new policies of teams on this node's state. Names only repositories that the caller may see.
 #[boxed]
-pub async fn team_policy(
-    services: &Services,
-    namespace: &str,
-    settings: TeamSettings,
-    visibility: Visibility,
+pub async fn team_policies(
+    context: &Context,
+    changes: BTreeMap<String, TeamSettings>,
 ) -> Result<PreviewChangeResponse, Error> {
-    let has_size_limit = settings.retention.as_ref().is_some_and(|rules| rules.size_bytes.is_some());
+    let services = context.services();
+    let has_size_limit =
+        changes.values().flat_map(|settings| &settings.retention).any(|rules| rules.size_bytes.is_some());
     if has_size_limit || services.registry.is_tracking_pulls() {
         collect_pulls(services).await?;
     }
     let turn = take_turn().await?;
     let view = services.metadata.local_view()?;
-    let namespace = namespace.to_owned();
+    let visibility = context.visibility().clone();
     let scan = move || {
         // The scan continues if the client disconnects, so it holds the turn.
         let _turn = turn;
-        team::preview(&view, &namespace, settings, &visibility)
+        team::preview(&view, &changes, &visibility)
     };
     Ok(wording::describe(spawn_blocking(scan).await??))
 }
 
-async fn take_turn() -> Result<tokio::sync::SemaphorePermit<'static>, Error> {
+pub(crate) async fn take_turn() -> Result<tokio::sync::SemaphorePermit<'static>, Error> {
     let message = "nothing was changed, because too many previews are running";
     let turn = tokio::time::timeout(TURN_TIMEOUT, TEAM_PREVIEWS.acquire()).await.ok().and_then(Result::ok);
     turn.ok_or_else(|| Error::new(ErrorKind::ResourceExhausted, message, "retry in a minute"))
@@ -157,7 +172,7 @@ pub(crate) async fn of_retag(
 
 /// A shared size limit can reach repositories that the caller may not see.
 fn describe_visible(context: &Context, mut findings: Findings, is_shared: bool) -> PreviewChangeResponse {
-    findings.deletions.retain(|deletion| context.visibility().covers(&deletion.repository));
+    findings.retain_repositories(|repository| context.visibility().covers(repository));
     let warning = "a size limit that is shared with other repositories may also delete images there";
     findings.warnings.extend(is_shared.then(|| warning.to_owned()));
     wording::describe(findings)

@@ -156,7 +156,9 @@ fn expiring_to_api(
     repository: &RepositoryName,
     items: Vec<ForecastItem>,
 ) -> Result<ExpiringRepository, StateError> {
-    let mut found = ExpiringRepository { repository: repository.to_string(), ..ExpiringRepository::default() };
+    let freed_bytes = Some(view.freed_bytes(&items)?.iter().sum());
+    let mut found =
+        ExpiringRepository { repository: repository.to_string(), freed_bytes, ..ExpiringRepository::default() };
     for ForecastItem { tag, digest, .. } in items {
         let Some(tag) = tag else {
             found.manifests.push(digest.to_string());

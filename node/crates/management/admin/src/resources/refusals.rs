@@ -1,4 +1,4 @@
-//! Refused pushes with their reasons: an account's own, and those to a namespace.
+//! Refused pushes with their reasons: an account's own, those of its teams' robots, and those to a namespace.
 
 use std::cmp::Reverse;
 
@@ -10,9 +10,10 @@ use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::access::{GROUP_PREFIX, client_actor, covers};
+use state::outcome::QuotaResource;
 use state::rows::{Policy, RefusedPush};
 
-use self::stored_reason::{is_about_immutability, is_about_quota};
+use self::stored_reason::{is_about_grants, is_about_immutability, is_about_quota};
 use crate::error::Error;
 use crate::resources::paging::{Page, page_size};
 use crate::runner::{Context, Operation};
@@ -25,6 +26,7 @@ const NOTICE_MS: u64 = 24 * 3_600_000;
 /// Changes of a repository among which a later, successful push is looked for.
 const LATER_CHANGES_MAX: usize = 100;
 const ADMINS_MAX: usize = 10;
+const PREFIXES_NAMED_MAX: usize = 5;
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 pub struct ListOwnRefusals {
@@ -94,7 +96,9 @@ pub(super) fn account_type(context: &Context, name: &str) -> &'static str {
 
 /// The name under which an account appears in the lists of `namespace`.
 pub(super) fn visible_account<'a>(context: &Context, namespace: &str, name: &'a str) -> &'a str {
-    let home = context.viewer().access().namespace_of(name);
+    let access = context.viewer().access();
+    // The list of members already names a robot that has a grant here.
+    let home = access.namespace_of(name).filter(|_| !access.grants_of(name).any(|(on, _)| covers(namespace, on)));
     // Security control: activity-hides-foreign-robots
     let is_foreign = home.is_some_and(|home| !covers(home, namespace) && !context.may_read_namespace(home));
     if is_foreign { FOREIGN_ROBOT } else { name }
@@ -102,6 +106,10 @@ pub(super) fn visible_account<'a>(context: &Context, namespace: &str, name: &'a 
 
 /// Classifies stored refusals, whose rows have a message but no typed cause.
 mod stored_reason {
+    pub(super) fn is_about_grants(reason: &str) -> bool {
+        reason.contains(" permission to ") || reason.contains(" only tags that match ")
+    }
+
     pub(super) fn is_about_quota(reason: &str) -> bool {
         reason.starts_with("the quota of ")
     }
@@ -113,6 +121,10 @@ mod stored_reason {
 
 fn describe(context: &Context, position: Position, push: RefusedPush) -> Refusal {
     let RefusedPush { repository, reference, account, address: _, region, status, code, reason, at_ms, count } = push;
+    // A team's robot can have access where the team's members have none, and a gate's reason describes the image.
+    let is_readable =
+        context.visibility().includes(&repository) || is_own(context, &account) || is_about_grants(&reason);
+    let reason = if is_readable { reason } else { "the reason is shown only to those who may pull there".to_owned() };
     Refusal {
         id: position.to_string(),
         repository: repository.to_string(),
@@ -159,15 +171,44 @@ pub async fn list_in_namespace(context: &Context, input: ListNamespaceRefusals) 
     context.blocking(scan).await
 }
 
-/// The refusals of an account and of its own robots, newest first.
+/// True for the caller, and for a robot that the caller owns.
+fn is_own(context: &Context, account: &str) -> bool {
+    let viewer = context.viewer();
+    viewer.name() == Some(viewer.access().owner_of(account).unwrap_or(account))
+}
+
+/// The refusals of an account, of its own robots and of its teams' robots, newest first.
 fn own(context: &Context, account: &str, repository: Option<&str>) -> Result<Vec<(Position, RefusedPush)>, Error> {
-    let mut all = context.view().refusals_of_robots(account)?;
+    let mut all = context.view().refusals_of_robots(&format!("{account}+"))?;
     // An imported user can be named like a robot.
-    all.retain(|(_, push)| context.viewer().access().owner_of(&push.account) == Some(account));
+    all.retain(|(_, push)| is_own(context, &push.account));
     all.extend(context.view().refusals_of(account)?);
+    if context.viewer().is_user() {
+        all.extend(of_team_robots(context, account)?);
+    }
     all.retain(|(_, push)| repository.is_none_or(|name| name == push.repository.as_str()));
     all.sort_by_key(|(position, _)| Reverse(*position));
     Ok(all)
+}
+
+/// A grant on a robot's namespace shows all its refusals. One on a part of it shows those in that part and, if it
+/// allows pushes, those outside the namespace.
+fn of_team_robots(context: &Context, user: &str) -> Result<Vec<(Position, RefusedPush)>, Error> {
+    let access = context.viewer().access();
+    let writable = access.writable_prefixes(user);
+    let mut joined = access.readable_prefixes(Some(user));
+    joined.retain(|prefix| RepositoryName::parse(prefix).is_ok_and(|name| is_member(context, &name)));
+    let is_joined = |name: &str| Policy::prefixes(name).any(|above| joined.contains(above));
+    let mut found = Vec::new();
+    for top in joined.iter().filter_map(|prefix| prefix.split('/').next()).unique() {
+        found.extend(context.view().refusals_of_robots(&format!("{top}/"))?);
+    }
+    found.retain(|(_, push)| match access.namespace_of(&push.account) {
+        Some(home) if covers(home, push.repository.as_str()) => is_joined(push.repository.as_str()),
+        Some(home) => is_joined(home) || writable.intersection(&joined).any(|prefix| covers(home, prefix)),
+        None => false,
+    });
+    Ok(found)
 }
 
 /// The users and groups to ask about a repository, those of the nearest prefix first.
@@ -189,28 +230,49 @@ fn is_member(context: &Context, repository: &RepositoryName) -> bool {
     !public.includes(own) || context.may_read_namespace(repository.as_str())
 }
 
-fn hint(push: &RefusedPush, admins: &[String]) -> String {
-    if push.status == 429 {
-        "wait and push again, or ask an operator for a higher rate limit".to_owned()
-    } else if is_about_quota(&push.reason) {
-        "delete images that are no longer needed, or ask an operator for a larger quota".to_owned()
-    } else if is_about_immutability(&push.reason) {
-        "push the image under a new tag".to_owned()
-    } else if push.status != 403 {
-        "correct the image or the client, and push again".to_owned()
-    } else if admins.is_empty() {
-        format!("if this push should work, ask an admin of `{}` or an operator", push.repository)
-    } else {
-        format!("the admins of `{}` are: {}", push.repository, admins.join(", "))
+/// What makes room under a full quota. `resource` is a name such as `bytes`.
+pub fn quota_advice(resource: &str) -> &'static str {
+    QuotaResource::ALL.into_iter().find(|known| known.to_string() == resource).map_or("", QuotaResource::advice)
+}
+
+fn hint(context: &Context, push: &RefusedPush, admins: &[String]) -> String {
+    let contacts = match admins {
+        [] => format!("ask an admin of `{}` or an operator", push.repository),
+        _ => format!("ask an admin of `{}`: {}", push.repository, admins.join(", ")),
+    };
+    match push.reason.split_once("; ") {
+        _ if push.status == 429 => "wait and push again, or ask an operator for a higher rate limit".to_owned(),
+        _ if is_about_immutability(&push.reason) => "push the image under a new tag".to_owned(),
+        _ if is_about_grants(&push.reason) => {
+            format!("{}if this push should work, {contacts}", describe_writable(context, push))
+        }
+        _ if is_about_quota(&push.reason) && !context.viewer().permissions(&push.repository).actions.delete => {
+            format!("you may not delete there, so {contacts}")
+        }
+        Some((_, remedy)) => remedy.to_owned(),
+        None if push.status == 403 => contacts,
+        None => "correct the image or the client, and push again".to_owned(),
     }
+}
+
+/// Says where the account may push instead, which shows up a mistyped name.
+fn describe_writable(context: &Context, push: &RefusedPush) -> String {
+    let mut prefixes = context.viewer().access().writable_prefixes(&push.account);
+    prefixes.retain(|prefix| context.visibility().covers(prefix));
+    if prefixes.is_empty() || prefixes.iter().any(|prefix| covers(prefix, push.repository.as_str())) {
+        return String::new();
+    }
+    format!("`{}` may push under `{}`; ", push.account, prefixes.iter().take(PREFIXES_NAMED_MAX).join("`, `"))
 }
 
 fn describe_own(context: &Context, position: Position, push: RefusedPush) -> OwnRefusal {
     let admins = if is_member(context, &push.repository) { admins_of(context, &push.repository) } else { Vec::new() };
-    OwnRefusal { hint: hint(&push, &admins), admins, refusal: describe(context, position, push) }
+    let refusal = describe(context, position, push.clone());
+    let shown = RefusedPush { reason: refusal.reason.clone(), ..push };
+    OwnRefusal { hint: hint(context, &shown, &admins), admins, refusal }
 }
 
-/// A user also sees the refused pushes of their own robots.
+/// A user also sees the refused pushes of their own robots, and of their teams' robots.
 #[boxed]
 pub async fn list_own(context: &Context, input: ListOwnRefusals) -> Result<Page<OwnRefusal>, Error> {
     let ListOwnRefusals { repository, after, limit } = input;
@@ -231,7 +293,9 @@ pub async fn latest_unresolved(context: &Context, repository: Option<&str>) -> R
     let Some(account) = context.viewer().name().map(str::to_owned) else { return Ok(None) };
     let repository = repository.map(str::to_owned);
     let scan = move |context: &Context| -> Result<Option<OwnRefusal>, Error> {
-        let latest = own(context, &account, repository.as_deref())?.into_iter().next();
+        // A team robot's refusal is pointed out only on the page of its repository.
+        let all = own(context, &account, repository.as_deref())?;
+        let latest = all.into_iter().find(|(_, push)| repository.is_some() || is_own(context, &push.account));
         let latest = latest.filter(|(_, push)| push.at_ms.saturating_add(NOTICE_MS) > runtime::clock::wall_ms());
         let Some((position, push)) = latest else { return Ok(None) };
         let actor = client_actor(&push.account);
@@ -249,7 +313,6 @@ pub async fn latest_unresolved(context: &Context, repository: Option<&str>) -> R
 #[cfg(test)]
 mod tests {
     use registry::QuotaExceeded;
-    use state::outcome::QuotaResource;
 
     use super::*;
 

@@ -82,7 +82,10 @@ pub(crate) fn layers_table(label: &str, layers: &[PolicyLayer]) -> Markup {
         html! {
             tr {
                 td { @if prefix.is_empty() { "All repositories" } @else { (ui::text(prefix)) } }
-                td { @if is_team { "Its team" } @else { "Operators" } }
+                td {
+                    @if is_team { "Its team" } @else { "Operators" }
+                    @if settings.scan { span.sub { "Turns on scanning" } }
+                }
                 td { (settings.retention.as_ref().map_or_else(ui::none, retention)) }
                 td { (parts::chips(&settings.immutable_tags)) }
                 td.nowrap { (settings.trash_ms.map_or_else(ui::none, trash)) }
@@ -129,6 +132,7 @@ pub(crate) fn quota_gauges(limits: QuotaLimits, usage: PolicyUsage) -> Markup {
         (gauge(usage.repositories, limits.repositories, ui::count, " repositories"))
         (gauge(usage.manifests, limits.manifests, ui::count, " manifests"))
         (gauge(usage.tags, limits.tags, ui::count, " tags"))
+        @if usage.trash_bytes > 0 { span.sub { (ui::size(usage.trash_bytes)) " in the trash" } }
         @if usage.counting { span.sub { "still counting" } }
     }
 }
@@ -136,7 +140,7 @@ pub(crate) fn quota_gauges(limits: QuotaLimits, usage: PolicyUsage) -> Markup {
 pub(crate) fn gauge(used: u64, limit: Option<u64>, figure: fn(u64) -> Markup, unit: &str) -> Markup {
     let Some(limit) = limit else { return html! {} };
     let (tone, note) = match limit.saturating_sub(used) {
-        0 => (Tone::Bad, "Full: delete images, or get a larger quota"),
+        0 => (Tone::Bad, "Full"),
         left if left <= limit / 10 => (Tone::Warning, "Almost full"),
         _ => (Tone::Busy, ""),
     };

@@ -63,7 +63,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         .fields(protection_fields(&settings, inherit.is_some())))
 }
 
-fn replication_fields(settings: &PolicySettings, inherit: Option<(&str, &str)>, regions: &[String]) -> [Field; 5] {
+fn replication_fields(settings: &PolicySettings, inherit: Option<(&str, &str)>, regions: &[String]) -> [Field; 6] {
     let modes = inherit.into_iter().chain([("everywhere", "Every region"), ("selected", "Selected regions")]);
     let mode = settings.placement.as_ref().map_or("", |names| if names.is_empty() { "everywhere" } else { "selected" });
     let counts = (1..=regions.len().min(domain::limits::VOTERS_MAX)).map(|count| count.to_string());
@@ -77,6 +77,7 @@ fn replication_fields(settings: &PolicySettings, inherit: Option<(&str, &str)>, 
     };
     [
         Field::heading("Replication").help("Regions that do not store an image fetch it on demand."),
+        Field::hidden("stored_placement", mode),
         Field::radios("placement", "Store images in", modes).value(mode),
         Field::checkboxes("regions", "Regions", regions.iter().zip(regions))
             .values(settings.placement.iter().flatten()),
@@ -100,7 +101,7 @@ fn quota_fields(QuotaLimits { bytes, manifests, tags, repositories }: QuotaLimit
     ]
 }
 
-pub(crate) fn retention_fields(rules: Option<&RetentionRules>, inherit: Option<(&str, &str)>) -> [Field; 8] {
+pub(crate) fn retention_fields(rules: Option<&RetentionRules>, inherit: Option<(&str, &str)>) -> [Field; 9] {
     let modes = inherit.into_iter().chain([("none", "Keep everything"), ("rules", "Delete by rules")]);
     let mode = rules.map_or("", |rules| if *rules == RetentionRules::default() { "none" } else { "rules" });
     let RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } =
@@ -108,12 +109,13 @@ pub(crate) fn retention_fields(rules: Option<&RetentionRules>, inherit: Option<(
     let period = |name, label, ms: Option<u64>| Field::text(name, label).values(ms.map(exact_duration)).half();
     [
         Field::heading("Retention").help("With rules, a tag is deleted unless one of them keeps it."),
+        Field::hidden("stored_retention", mode),
         Field::radios("retention", "Old images", modes).value(mode),
         Field::number("keep_last", "Keep this many of the newest tags").values(last).half(),
         Field::text("keep_matching", "Keep tags that match").value(matching.join(" ")).placeholder("such as v*").half(),
         period("keep_pushed", "Keep tags pushed within", pushed_ms).placeholder("such as 30d"),
         period("keep_pulled", "Keep tags pulled within", pulled_ms).placeholder("such as 90d"),
-        period("keep_untagged", "Keep untagged images for", untagged_ms).placeholder("Forever"),
+        period("keep_untagged", "Keep untagged images for", untagged_ms).placeholder("Forever, which frees no space"),
         Field::text("keep_size", "Evict least recently pulled images above")
             .values(size_bytes.map(exact_size))
             .placeholder("No limit")
@@ -177,6 +179,10 @@ pub(crate) fn read_trash(request: &PageRequest) -> Result<Option<u64>, Error> {
 pub(crate) fn read_retention(request: &PageRequest) -> Result<Option<RetentionRules>, Error> {
     match request.get("retention") {
         "rules" => read_rules(request).map(Some),
+        // Stored rules stay in the form when the user turns them off.
+        _ if request.get("stored_retention") != "rules" && read_rules(request).is_ok() => {
+            Err(Error::invalid("the retention rules would have no effect", "select \"Delete by rules\", or clear them"))
+        }
         mode => Ok((mode == "none").then(RetentionRules::default)),
     }
 }
@@ -212,6 +218,12 @@ fn read_settings(request: &PageRequest) -> Result<PolicySettings, Error> {
                 return Err(Error::invalid("no region is selected", "select at least one region"));
             }
             "selected" => Some(request.all("regions")),
+            _ if request.get("stored_placement") != "selected" && request.is_checked("regions") => {
+                return Err(Error::invalid(
+                    "the regions would have no effect",
+                    "choose \"Selected regions\", or clear them",
+                ));
+            }
             mode => (mode == "everywhere").then(Vec::new),
         },
         quota: Some(QuotaLimits {

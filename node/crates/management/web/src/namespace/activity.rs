@@ -65,9 +65,13 @@ fn filter(request: &PageRequest, namespace: &str) -> Markup {
 }
 
 /// An action of the audit log in plain words.
-fn describe(action: &str) -> &str {
-    match action {
-        "manifest.push" => "Pushed",
+fn describe(entry: &Activity) -> &str {
+    match entry.action.as_str() {
+        "manifest.push" => match entry.details.get("source") {
+            Some(source) if source.split([':', '@']).next() == entry.target.split('@').next() => "Retagged",
+            Some(_) => "Promoted",
+            None => "Pushed",
+        },
         "manifest.delete" | "image.delete" => "Image deleted",
         "tag.delete" => "Tag deleted",
         "blob.delete" => "Layer deleted",
@@ -97,14 +101,14 @@ fn describe(action: &str) -> &str {
     }
 }
 
-fn target(entry: &Activity) -> Markup {
-    let image = entry.target.split_once('@').filter(|(_, digest)| domain::Digest::parse(digest).is_ok());
+fn target(text: &str) -> Markup {
+    let image = text.split_once('@').filter(|(_, digest)| domain::Digest::parse(digest).is_ok());
     html! {
         @match image {
             Some((name, digest)) => {
-                (ui::text(name)) span.muted title=(entry.target) { "@" (ui::short_digest(digest)) }
+                (ui::text(name)) span.muted title=(text) { "@" (ui::short_digest(digest)) }
             }
-            None => { (ui::text(&entry.target)) }
+            None => { (ui::text(text)) }
         }
     }
 }
@@ -112,7 +116,7 @@ fn target(entry: &Activity) -> Markup {
 fn refusal(entry: &Activity) -> Markup {
     let detail = |name: &str| entry.details.get(name).map_or("", String::as_str);
     html! {
-        (target(entry))
+        (target(&entry.target))
         span.sub { (ui::prose(&ui::sentence(detail("reason")))) }
         @if detail("attempts") != "1" { span.sub { (detail("attempts")) " attempts" } }
     }
@@ -126,7 +130,10 @@ fn change(entry: &Activity) -> Markup {
     let chips = chips.filter(|value| (1..CHIP_BYTES_MAX).contains(&value.len()));
     html! {
         details {
-            summary { (target(entry)) @for value in chips { " " (ui::chip(value)) } }
+            summary {
+                (target(&entry.target)) @for value in chips { " " (ui::chip(value)) }
+                @if let Some(source) = entry.details.get("source") { " from " (target(source)) }
+            }
             (ui::facts(facts))
         }
     }
@@ -147,7 +154,7 @@ fn row(entry: &Activity) -> Markup {
                 @if is_refusal {
                     (ui::badge(Tone::Bad, "Push refused"))
                 } @else {
-                    span.strong { (describe(&entry.action)) }
+                    span.strong { (describe(entry)) }
                 }
             }
             td.full-width { @if is_refusal { (refusal(entry)) } @else { (change(entry)) } }

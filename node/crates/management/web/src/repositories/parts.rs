@@ -123,7 +123,7 @@ pub(super) fn quota_notices(quotas: &[QuotaUsage]) -> Markup {
                 Tone::Warning,
                 &format!("{} is full", quota_title(quota)),
                 &format!("Pushes that add {} are refused.", quota.resource),
-                "Delete what you no longer need, or ask an operator to raise the quota.",
+                &ui::sentence(api::resources::refusals::quota_advice(&quota.resource)),
             ))
         }
     }

@@ -197,7 +197,10 @@ impl ApplyContext<'_> {
     }
 
     fn describe_push(&self, put: &PutManifest) -> AuditRecord {
-        let record = AuditRecord::new("manifest.push", format!("{}@{}", put.repository, put.digest));
+        let mut record = AuditRecord::new("manifest.push", format!("{}@{}", put.repository, put.digest));
+        if let Some(promotion) = &self.proposal.source.promotion {
+            record = record.with(if promotion.is_part { "part-of" } else { "source" }, &promotion.from);
+        }
         self.gate_details.iter().fold(record.with_list("tags", &put.tags), |all, (name, value)| all.with(name, value))
     }
 
@@ -313,14 +316,15 @@ impl ApplyContext<'_> {
 }
 
 fn describe_account(action: &'static str, set: &SetPrincipal) -> AuditRecord {
-    let SetPrincipal { name, credential, groups, ttl_ms } = set;
+    let SetPrincipal { name, credential, groups, ttl_ms, overlap_ms } = set;
     // The OIDC issuer and claims are not secret.
     let oidc_config = credential.as_ref().and_then(|credential| credential.strip_prefix(OIDC_PREFIX));
     // Security control: audit-secret-redacted
     let secret = credential.as_ref().filter(|_| oidc_config.is_none()).map(|_| "changed");
     let record = AuditRecord::new(action, name).with_optional("secret", secret).with_optional("tokens", oidc_config);
     let groups = groups.as_ref().map(|all| all.iter().cloned().collect::<Vec<_>>().join(" "));
-    record.with_optional("groups", groups).with_optional("ttl-ms", *ttl_ms)
+    let record = record.with_optional("groups", groups).with_optional("ttl-ms", *ttl_ms);
+    record.with_optional("overlap-ms", (*overlap_ms > 0).then_some(overlap_ms))
 }
 
 fn describe_trash(change: &TrashChange, outcome: &Outcome) -> Option<AuditRecord> {

@@ -5,6 +5,7 @@
 
 use domain::{Digest, RepositoryName, Revision, Tag};
 
+use crate::apply::namespace_removal::check_not_removed;
 use super::imports::unfinished_job;
 use super::{check_fence, require};
 use crate::apply::retention::last_push;
@@ -119,6 +120,11 @@ pub(in crate::apply) fn check_writer(
     repository: &RepositoryName,
     ingest: Option<&Ingest>,
 ) -> Result<Option<ImportJob>, ApplyError> {
+    match (check_not_removed(state, repository.as_str()), ingest) {
+        (Err(ApplyError::Refused(_)), Some(Ingest::Cache { .. })) => return Err(RemoteRefusal::OutOfScope.into()),
+        (Err(ApplyError::Refused(_)), Some(_)) => return Err(RemoteRefusal::Deleted.into()),
+        (checked, _) => checked?,
+    }
     let (job, claim) = match ingest {
         None => return check_not_cached(state, repository).and(check_not_copying(state, repository)).map(|()| None),
         Some(Ingest::Cache { upstream }) => {
@@ -210,6 +216,9 @@ impl<'a> ApplyContext<'a> {
     }
 
     fn dispatch_local(&mut self, command: &Command, repository: &RepositoryName, write: Write<'_>) -> ApplyResult {
+        if !matches!(write, Write::Delete) || self.client().is_some() {
+            check_not_removed(self.state, repository.as_str())?;
+        }
         if !matches!(write, Write::Delete) {
             check_not_cached(self.state, repository)?;
         }
@@ -290,7 +299,7 @@ impl<'a> ApplyContext<'a> {
     }
 
     fn is_missing_child(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        Ok(self.state.link(repository, digest)?.is_some_and(|link| !link.present)
+        Ok(self.state.link(repository, digest)?.is_some_and(|link| !link.present && !link.is_hidden())
             && !self.graph(repository).is_live(digest)?)
     }
 

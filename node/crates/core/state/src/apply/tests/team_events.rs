@@ -214,7 +214,7 @@ fn refusals_are_deleted_with_their_account() {
     fixture.run_ok(robot("lead+ci"));
     let both = || vec![refusal("lead", "pay/api", "v1"), refusal("lead+ci", "pay/api", "v1")];
     refuse(&mut fixture, both());
-    assert_eq!(fixture.view().refusals_of_robots("lead").unwrap().len(), 1);
+    assert_eq!(fixture.view().refusals_of_robots("lead+").unwrap().len(), 1);
     fixture.run_ok(Command::Auth(AuthChange::RemovePrincipal { name: "lead".to_owned() }));
     refuse(&mut fixture, both());
     assert!(!has_rows(&fixture, Space::Refusals));

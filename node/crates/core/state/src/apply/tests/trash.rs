@@ -2,6 +2,7 @@
 
 mod images;
 mod jobs;
+mod quota;
 mod rules;
 mod signatures;
 mod undo;

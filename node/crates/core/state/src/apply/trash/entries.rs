@@ -5,6 +5,7 @@ use domain::{Digest, RepositoryName, Tag};
 use super::graph::{Graph, RELATED_MAX};
 use crate::apply::ApplyContext;
 use crate::apply::retention::last_push;
+use crate::apply::team_trash::is_team_period;
 use crate::level::{MANAGEMENT_LEVEL, SAFETY_LEVEL};
 use crate::rows::{Deletion, Manifest, TagRow, TrashUsage};
 use crate::table::cluster::Marker;
@@ -76,7 +77,9 @@ impl ApplyContext<'_> {
         deletion: &Deletion,
     ) -> Result<(), Error> {
         if deletion.period_ms == 0 {
+            let body = self.state.body(repository, digest)?;
             self.remove_manifest(repository, digest, row, untagged_since_ms)?;
+            body.map_or(Ok(()), |body| self.hide_idle_links(repository, &body))?;
             return self.forget_manifest(repository, digest).map(drop);
         }
         let Some(body) = self.state.body(repository, digest)? else { return Ok(()) };
@@ -106,6 +109,9 @@ impl ApplyContext<'_> {
                 self.write_link(repository, blob, Some(&link), None)?;
             }
         }
+        if is_team_period(self.state, repository.as_str(), deletion.period_ms)? {
+            self.count_team_trash(repository, digest, &trashed, true)?;
+        }
         Ok(())
     }
 
@@ -133,6 +139,7 @@ impl ApplyContext<'_> {
         let Some(trashed) = self.state.row::<TrashedManifest>(&key)? else { return Ok(Vec::new()) };
         self.state.delete(key)?;
         trashed.index_keys(repository, &item.digest).into_iter().try_for_each(|key| self.state.delete(key))?;
+        self.count_team_trash(repository, &item.digest, &trashed, false)?;
         let mut bytes = trashed.row.size;
         for blob in &trashed.blobs {
             bytes += self.count_trash_reference(repository, blob, false)?;
@@ -170,16 +177,16 @@ impl ApplyContext<'_> {
         blob: &Digest,
         is_added: bool,
     ) -> Result<u64, Error> {
-        if self.change_count(trash::link_key(repository, blob), is_added)? != u64::from(is_added) {
+        if self.change_count(trash::link_key(repository, blob), 1, is_added)? != u64::from(is_added) {
             return Ok(0);
         }
-        self.change_count(trash::blob_key(blob), is_added)?;
+        self.change_count(trash::blob_key(blob), 1, is_added)?;
         self.count_link(repository, blob, is_added)
     }
 
-    fn change_count(&mut self, key: Vec<u8>, is_added: bool) -> Result<u64, Error> {
+    pub(in crate::apply) fn change_count(&mut self, key: Vec<u8>, by: u64, is_added: bool) -> Result<u64, Error> {
         let CountRow(before) = self.state.row(&key)?.unwrap_or_default();
-        let count = if is_added { before + 1 } else { before.saturating_sub(1) };
+        let count = if is_added { before + by } else { before.saturating_sub(by) };
         self.state.set(key, (count > 0).then_some(&CountRow(count)))?;
         Ok(count)
     }

@@ -9,7 +9,7 @@ use state::access::{
 };
 use state::command::{AuthChange, Command};
 use state::rows::{Actions, Grant};
-use state::{IDENTITY_LEVEL, REMOTE_LEVEL, Resource, SAFETY_LEVEL, TEAMS_LEVEL};
+use state::{IDENTITY_LEVEL, NAMESPACES_LEVEL, REMOTE_LEVEL, Resource, SAFETY_LEVEL, TEAMS_LEVEL};
 
 use super::warnings;
 use crate::runner::{Warning, WarningCode};
@@ -56,7 +56,7 @@ impl Mutation for SetGrantRequest {
         let old = context.access().grant(&prefix, &grantee);
         let subject = subject(&prefix, &grantee);
         let mut plan = if grant.actions.is_empty() {
-            Plan::new(Action::Revoke, &subject, CliCommand::new("revoke").arg(&grantee).arg(&prefix))
+            Plan::new(Action::Revoke, &subject, CliCommand::new("revoke").arg(&grantee).prefix(&prefix))
                 .unchanged_if(old.is_none(), &subject)
         } else {
             let settings = |grant: &Grant| {
@@ -64,12 +64,12 @@ impl Mutation for SetGrantRequest {
             };
             let permissions =
                 if grant.actions == Actions::ALL { "admin".to_owned() } else { grant.actions.names().join(",") };
-            let command = CliCommand::new("grant").arg(&grantee).flag(&permissions).arg(&prefix);
+            let command = CliCommand::new("grant").arg(&grantee).flag(&permissions).prefix(&prefix);
             let differences = settings(&grant).diff(old.map(settings).as_ref());
             Plan::put(old.is_some(), &subject, differences, command.options("--tags", &grant.tags))
         };
         if plan.change.changed || context.is_rpc {
-            validate(context, &grantee, &grant)?;
+            validate(context, &prefix, &grantee, &grant)?;
             let metadata = &context.services().metadata;
             plan.change.warnings =
                 warnings(metadata, &prefix, &grantee, &grant, may_look_up(context, &grantee)).await?;
@@ -78,10 +78,11 @@ impl Mutation for SetGrantRequest {
     }
 }
 
-fn validate(context: &Context, grantee: &str, grant: &Grant) -> Result<(), Error> {
+fn validate(context: &Context, prefix: &str, grantee: &str, grant: &Grant) -> Result<(), Error> {
     let access = context.access();
-    if access.namespace_of(grantee).is_some() {
-        context.require_level(TEAMS_LEVEL)?;
+    if let Some(namespace) = access.namespace_of(grantee) {
+        let is_external = !grant.actions.is_empty() && !covers(namespace, prefix);
+        context.require_level(if is_external { NAMESPACES_LEVEL } else { TEAMS_LEVEL })?;
     } else if is_user_robot_name(grantee) {
         context.require_level(IDENTITY_LEVEL)?;
     } else if is_user_name(grantee) && !is_operator_name(grantee) {
@@ -133,6 +134,23 @@ pub async fn warnings(
     }
     if !grant.tags.is_empty() && !grant.actions.push && !grant.actions.delete {
         plan = plan.warn(WarningCode::NoEffect, ["tags limit only push and delete; every tag can be pulled"]);
+    }
+    if let Some(team) = access.namespace_of(grantee).filter(|team| !covers(team, prefix) && !grant.actions.is_empty()) {
+        plan = plan.warn(WarningCode::Exposure, [format!("the admins of `{team}` decide who can use this grant")]);
+    }
+    if !access.is_login_required
+        && !grant.actions.is_empty()
+        && !grant.actions.admin
+        && grant.actions.reserved().is_empty()
+    {
+        plan = plan.warn(WarningCode::NoEffect, ["the grant has no effect until this registry requires a login"]);
+    }
+    if grant.actions.push
+        && !grant.actions.admin
+        && access.owner_of(grantee).is_none()
+        && metadata.local_view()?.upstreams()?.iter().any(|cache| covers(&cache.prefix, prefix))
+    {
+        plan = plan.warn(WarningCode::NoEffect, ["`push` has no effect on a cache, which is read-only"]);
     }
     if !grant.actions.admin {
         let orphaned = warnings::last_admin(access, [prefix], |on, to, _| on == prefix && to == grantee);

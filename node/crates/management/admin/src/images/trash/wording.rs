@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use domain::repository::prefix_argument;
 use domain::{Reference, RepositoryName, Revision, Tag};
 use health::units::{count, duration_ms};
 use itertools::Itertools as _;
@@ -119,16 +120,18 @@ impl Target {
                 let (cause, hint) = self.explain_missing(view, &refusal);
                 (ErrorKind::NotFound, cause, hint)
             }
-            Refusal::Immutable { prefix, .. } => conflict(
+            Refusal::Immutable { prefix, tag } => conflict(
                 format!("{refusal}, which also protects the platforms and signatures of its image"),
                 Step::Policy.by(format!(
-                    "lift the protection with `cluster-cli policy set '{prefix}' --immutable-tags ''` and retry"
+                    "lift the protection with `cluster-cli policy set {scope} --immutable-tags ''{}` and retry",
+                    if is_protected_by_team(view, prefix, tag) { " --team" } else { "" },
+                    scope = prefix_argument(prefix)
                 )),
             ),
             // The quota's usage may include repositories that the caller cannot see.
-            Refusal::QuotaExceeded { prefix, resource, requested, .. } => conflict(
+            Refusal::QuotaExceeded { prefix, resource, requested, allowed, .. } => conflict(
                 format!("{requested} more {resource} would exceed the quota of `{prefix}`"),
-                "delete other images or raise the quota, and retry".into(),
+                resource.advice_for(*requested, *allowed).into(),
             ),
             Refusal::Referenced => conflict("it is part of an index".to_owned(), "delete the index instead".into()),
             Refusal::Invalid(InvalidCommand::RepositoryBusy) => conflict(
@@ -145,7 +148,11 @@ impl Target {
                     TrashAction::Restore => "`push` permission for all affected tags",
                     TrashAction::Purge => "`admin` permission",
                 };
-                (ErrorKind::PermissionDenied, format!("this needs the {needed}"), "ask an operator for it".into())
+                (
+                    ErrorKind::PermissionDenied,
+                    format!("this needs the {needed}"),
+                    "ask an admin of the namespace or an operator".into(),
+                )
             }
             _ => return refusal.into(),
         };
@@ -194,4 +201,8 @@ impl Target {
         }
         ("it is not in the trash".to_owned(), Step::Trash.by(format!("run `cluster-cli trash list {repository}`")))
     }
+}
+
+fn is_protected_by_team(view: &View, prefix: &str, tag: &str) -> bool {
+    matches!(view.team_policy(prefix), Ok(Some(team)) if state::glob::selects(&team.settings.immutable_tags, tag))
 }

@@ -30,18 +30,26 @@ pub(super) fn add_deletions(
     let forecast = after.forecast_deletions(prefix, FORECAST_ITEMS_MAX, &|| findings.has_time())?;
     findings.is_complete &= forecast.is_complete;
     let mut deletions = Vec::new();
-    for item in &forecast.items {
+    for (item, freed) in forecast.items.iter().zip(after.freed_bytes(&forecast.items)?) {
         let is_new =
             if item.is_due { has_new_rules(item.repository.as_str()) } else { is_sooner(before, after, item)? };
-        deletions.push((is_new, describe(after, item)?));
+        deletions.push((is_new, describe(after, item)?, freed));
     }
-    if !deletions.iter().all(|(is_new, _)| *is_new) {
+    if !deletions.iter().all(|(is_new, ..)| *is_new) {
         let earlier = before.forecast_deletions(prefix, FORECAST_ITEMS_MAX, &|| findings.has_time())?.items.into_iter();
         findings.is_complete &= findings.has_time();
         let earlier: HashSet<_> = earlier.map(|item| describe(after, &item)).collect::<Result<_, _>>()?;
-        deletions.retain(|(is_new, deletion)| *is_new || !earlier.contains(deletion));
+        deletions.retain(|(is_new, deletion, _)| *is_new || !earlier.contains(deletion));
     }
-    let deletions = deletions.into_iter().map(|(_, deletion)| deletion);
+    let manifests = deletions.iter().filter(|(_, deletion, _)| deletion.tag.is_empty());
+    findings.freed.extend(manifests.map(|(_, deletion, freed)| (deletion.clone(), *freed)));
+    let expired = deletions.iter().filter(|(_, deletion, _)| deletion.cause == "retention");
+    for repository in expired.map(|(_, deletion, _)| &deletion.repository).unique() {
+        if after.deletion_rules(repository)?.retention.retention.untagged_ms.is_none() {
+            findings.keeping_untagged.insert(repository.clone());
+        }
+    }
+    let deletions = deletions.into_iter().map(|(_, deletion, _)| deletion);
     // Prefixes that share a size limit have overlapping forecasts.
     findings.deletions = findings.deletions.drain(..).chain(deletions).unique().collect();
     findings.deletions.sort_by_key(|deletion| (!deletion.due, deletion.tag.is_empty()));

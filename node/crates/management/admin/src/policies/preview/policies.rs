@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use policy::{Policies, Setting};
+use policy::{Policies, PolicySettings, Setting};
 use state::View;
 use state::command::{Command, SetPolicy};
 use state::outcome::{InvalidCommand, Refusal};
 
 use super::scan::{Findings, outermost};
-use super::{images, replicas};
+use super::{images, ineffective, replicas, team};
 use crate::error::Error;
 use crate::policies::policy::model::{read, storage_regions, to_command};
 use crate::types::SetPolicyRequest;
+use crate::visibility::Visibility;
 
 /// A refusal, and the change that caused it if that is known.
 pub(super) type Refused = (Refusal, Box<SetPolicy>);
@@ -41,6 +42,12 @@ pub(super) fn preview(view: &View, requests: &[SetPolicyRequest]) -> Result<Resu
     findings.warnings = policy::lost_protections(&old, &new, storage_regions(view)?);
     findings.ends_protection = !findings.warnings.is_empty();
     findings.warnings.extend(policy::overrides(&old, &new));
+    findings.warnings.extend(team::above_new_ceilings(view, &after, &prefixes)?);
+    for request in requests {
+        let named = PolicySettings::from_request(request);
+        findings.warnings.extend(ineffective::in_caches(&after, &request.prefix, &named)?);
+        findings.warnings.extend(ineffective::warnings(&after, &request.prefix, &named, &Visibility::all())?);
+    }
     if old.stores_copies
         && requests.iter().any(|request| Setting::COPIED.iter().any(|setting| setting.is_inherited_by(request)))
     {

@@ -6,9 +6,10 @@ use state::View;
 use state::command::{Command, RemoteChange, WorkerChange};
 use state::rows::QuotaRow;
 
-use super::images;
 use super::scan::Findings;
+use super::{images, ineffective};
 use crate::error::{Error, ErrorKind};
+use crate::policies::policy::{model, team};
 
 const IMPORTED_MAX: usize = 10_000;
 
@@ -24,6 +25,12 @@ pub(super) fn preview(view: &View, request: &PreviewChangeRequest) -> Result<Fin
     } else {
         images::add_deletions(&mut findings, view, &after, &prefix, |_| is_cache)?;
         images::add_unprotected(&mut findings, view, &after, &prefix)?;
+    }
+    if is_cache && view.upstreams()?.iter().all(|cache| cache.prefix != prefix) {
+        for (scope, own) in model::read(&after, &[prefix.as_str()])?.own {
+            findings.warnings.extend(ineffective::in_caches(&after, &scope, &own)?);
+        }
+        findings.warnings.extend(team::overruled(&after, &prefix)?);
     }
     if keeps_images {
         add_exhausted_quotas(&mut findings, after, &prefix)?;

@@ -1,6 +1,6 @@
 //! What a preview has found so far, and its limits.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use domain::RepositoryName;
@@ -20,6 +20,10 @@ pub(super) struct Findings {
     /// False if the change cannot affect what rules delete.
     pub(super) has_forecast: bool,
     pub(super) deletions: Vec<PlannedDeletion>,
+    /// The bytes that each deleted manifest frees. Unlike `deletions`, this is not cut at [`ITEMS_MAX`].
+    pub(super) freed: HashMap<PlannedDeletion, u64>,
+    /// The repositories in which retention deletes tags, and no rule deletes their images.
+    pub(super) keeping_untagged: BTreeSet<String>,
     pub(super) unprotected: Vec<String>,
     pub(super) effects: Vec<PrefixEffect>,
     /// The regions that changed placements list.
@@ -36,12 +40,24 @@ impl Findings {
             ends_protection: false,
             has_forecast: false,
             deletions: Vec::new(),
+            freed: HashMap::new(),
+            keeping_untagged: BTreeSet::new(),
             unprotected: Vec::new(),
             effects: Vec::new(),
             targets: BTreeSet::new(),
             is_complete: true,
             deadline: clock::now() + DURATION_MAX,
         }
+    }
+
+    pub(super) fn retain_repositories(&mut self, is_shown: impl Fn(&str) -> bool) {
+        self.deletions.retain(|deletion| is_shown(&deletion.repository));
+        self.freed.retain(|deletion, _| is_shown(&deletion.repository));
+        self.keeping_untagged.retain(|repository| is_shown(repository));
+    }
+
+    pub(super) fn freed_bytes(&self, is_due: bool) -> u64 {
+        self.freed.iter().filter(|(deletion, _)| deletion.due == is_due).map(|(_, bytes)| bytes).sum()
     }
 
     pub(super) fn has_time(&self) -> bool {

@@ -1,34 +1,63 @@
 //! Previews a change to the policy of a team.
 
+use std::collections::BTreeMap;
+
 use policy::{TeamSettings, is_within};
 use state::View;
 
-use super::images;
-use super::scan::Findings;
+use super::scan::{Findings, outermost};
+use super::{images, ineffective};
 use crate::error::Error;
 use crate::policies::policy::team;
 use crate::visibility::Visibility;
 
+const WARNINGS_MAX: usize = 20;
+
 pub(super) fn preview(
     view: &View,
-    namespace: &str,
-    settings: TeamSettings,
+    changes: &BTreeMap<String, TeamSettings>,
     visibility: &Visibility,
 ) -> Result<Findings, Error> {
     let mut findings = Findings::new(view);
-    let after = view.after(&[team::to_command(namespace, settings)])??;
-    findings.warnings = team::overruled(&after, namespace)?;
-    let new_trash_ms = after.deletion_rules(namespace)?.trash_ms;
-    if new_trash_ms < view.deletion_rules(namespace)?.trash_ms {
-        findings.warnings.push(format!("`{namespace}`: {}", policy::describe_shorter_trash(new_trash_ms)));
-        findings.ends_protection = true;
+    let commands = changes.iter().map(|(namespace, settings)| team::to_command(namespace, settings.clone()));
+    let after = view.after(&Vec::from_iter(commands))??;
+    for (namespace, settings) in changes {
+        let named = policy::PolicySettings::from(settings.clone());
+        findings.warnings.extend(team::overruled(&after, namespace)?);
+        findings.warnings.extend(ineffective::warnings(&after, namespace, &named, visibility)?);
+        let new_trash_ms = after.deletion_rules(namespace)?.trash_ms;
+        if new_trash_ms < view.deletion_rules(namespace)?.trash_ms {
+            findings.warnings.push(format!("`{namespace}`: {}", policy::describe_shorter_trash(new_trash_ms)));
+            findings.ends_protection = true;
+        }
     }
-    images::add_unprotected(&mut findings, view, &after, namespace)?;
-    images::add_deletions(&mut findings, view, &after, namespace, |name| is_within(name, namespace))?;
+    for namespace in outermost(&changes.keys().map(String::as_str).collect()) {
+        images::add_unprotected(&mut findings, view, &after, namespace)?;
+        images::add_deletions(&mut findings, view, &after, namespace, |name| is_within(name, namespace))?;
+    }
     // A size limit that the namespace shares with others brings their images into the forecast.
     // Security control: team-preview-confined
-    findings.deletions.retain(|deletion| visibility.covers(&deletion.repository));
+    findings.retain_repositories(|repository| visibility.covers(repository));
     Ok(findings)
+}
+
+/// Names the team policies that keep more than a change by the operators allows. They stay, so that no image is lost.
+pub(super) fn above_new_ceilings(before: &View, after: &View, prefixes: &[&str]) -> Result<Vec<String>, Error> {
+    let mut warnings = Vec::new();
+    for layer in after.team_policies("")? {
+        let name = &layer.prefix;
+        let settings = team::to_settings(layer.settings);
+        let ceiling = |view: &View| team::exceeded_ceiling(view, name, &TeamSettings::default(), &settings);
+        if warnings.len() < WARNINGS_MAX
+            && prefixes.iter().any(|prefix| is_within(name, prefix) || is_within(prefix, name))
+            && let Some(reason) = ceiling(after)?
+            && ceiling(before)?.is_none()
+        {
+            let advice = format!("change it with `cluster-cli policy set {name} --team`");
+            warnings.push(format!("the team policy for `{name}` still applies, although {reason}; {advice}"));
+        }
+    }
+    Ok(warnings)
 }
 
 #[cfg(test)]
@@ -66,7 +95,7 @@ mod tests {
         let view = new_cluster(&database, TEAMS_LEVEL).after(&commands).unwrap().unwrap();
         let deletions = |visibility: Visibility| {
             let settings = TeamSettings { immutable_tags: vec!["v*".to_owned()], ..TeamSettings::default() };
-            preview(&view, "org/shop", settings, &visibility).unwrap().deletions
+            preview(&view, &[("org/shop".to_owned(), settings)].into(), &visibility).unwrap().deletions
         };
         assert_eq!(deletions(Visibility::all())[0].tag, "old");
         assert!(deletions(Visibility::under(&["org/shop".to_owned()].into())).is_empty());

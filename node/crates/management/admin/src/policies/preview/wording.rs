@@ -9,13 +9,16 @@ use super::scan::Findings;
 
 const NAMES_PER_WARNING_MAX: usize = 20;
 const DELETION_LINES_MAX: usize = 500;
+const KEEPS_UNTAGGED: &str = "Images that lose their tags stay and take up space. To free it, limit how long untagged \
+                              images are kept, such as `untagged=7d`";
 const INCOMPLETE: &str = "the preview stopped at its limit, so more images than these may be affected; preview longer \
                           prefixes one by one";
 
 pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
-    let lines = deletion_lines(&findings);
-    let totals = [&lines[..usize::from(findings.has_forecast)], &replica_lines(&findings)].concat();
-    let details = [lines, replica_lines(&findings)].concat();
+    let summary = summary_lines(&findings);
+    let totals = [summary.clone(), replica_lines(&findings)].concat();
+    let details = [summary, deletion_lines(&findings), replica_lines(&findings)].concat();
+    let [freed_bytes, freed_later_bytes] = [true, false].map(|is_due| findings.freed_bytes(is_due));
     let Findings { revision, mut warnings, deletions, unprotected, effects, is_complete, ends_protection, .. } =
         findings;
     if !unprotected.is_empty() {
@@ -39,6 +42,8 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
         complete: is_complete,
         destructive,
         totals,
+        freed_bytes,
+        freed_later_bytes,
     }
 }
 
@@ -76,14 +81,37 @@ fn deletion_warnings(deletions: &[PlannedDeletion]) -> Vec<String> {
     warnings
 }
 
-fn deletion_lines(findings: &Findings) -> Vec<String> {
+fn summary_lines(findings: &Findings) -> Vec<String> {
+    if !findings.has_forecast {
+        return Vec::new();
+    }
     let due: Vec<&PlannedDeletion> = findings.deletions.iter().filter(|deletion| deletion.due).collect();
     let manifests = due.iter().filter(|deletion| deletion.tag.is_empty()).count() as u64;
     let tags = count(due.len() as u64 - manifests, "tag");
     let bound = if findings.is_complete { "" } else { "At least " };
     let total = format!("{bound}{tags} and {} would be deleted now", count(manifests, "manifest"));
-    let mut lines = Vec::from_iter(findings.has_forecast.then_some(total));
-    lines.extend(due.iter().take(DELETION_LINES_MAX).map(|deletion| format!("Delete {}", deletion.image())));
+    let mut lines = vec![total];
+    lines.extend((!findings.deletions.is_empty()).then(|| describe_freed(findings)));
+    lines.extend((!findings.keeping_untagged.is_empty()).then(|| KEEPS_UNTAGGED.to_owned()));
+    lines
+}
+
+fn describe_freed(findings: &Findings) -> String {
+    let bound = if findings.is_complete { "" } else { "at least " };
+    let mut text = format!("This frees {bound}{}", bytes(findings.freed_bytes(true)));
+    if let later @ 1.. = findings.freed_bytes(false) {
+        text += &format!(" now and {} later", bytes(later));
+    }
+    if findings.freed.keys().any(|deletion| deletion.outcome == "trash") {
+        text += ". What moves to the trash stays stored until it expires";
+    }
+    text
+}
+
+fn deletion_lines(findings: &Findings) -> Vec<String> {
+    let due: Vec<&PlannedDeletion> = findings.deletions.iter().filter(|deletion| deletion.due).collect();
+    let mut lines =
+        Vec::from_iter(due.iter().take(DELETION_LINES_MAX).map(|deletion| format!("Delete {}", deletion.image())));
     if let more @ 1.. = due.len().saturating_sub(DELETION_LINES_MAX) {
         lines.push(format!("Delete {} more", thousands(more as u64)));
     }

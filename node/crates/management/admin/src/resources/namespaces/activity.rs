@@ -7,9 +7,10 @@ use boxed::boxed;
 use domain::actor::{Actor, ActorType};
 use domain::audit::Record;
 use domain::event::Position;
-use domain::{RepositoryName, Revision};
+use domain::{Digest, RepositoryName, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use state::View;
 use state::access::client_name;
 
 use crate::error::Error;
@@ -46,7 +47,7 @@ pub struct Activity {
     /// An action of the audit log, or `push.refused`.
     pub action: String,
     pub target: String,
-    /// For a refused push: `reason`, `status`, `code` and `attempts`.
+    /// For a refused push: `reason`, `status`, `code` and `attempts`. A retag or promotion has a `source`.
     pub details: BTreeMap<String, String>,
 }
 
@@ -66,6 +67,20 @@ fn concerns_namespace(context: &Context, record: &Record) -> bool {
     }
 }
 
+/// True for the push of a manifest that another entry stands for: a promotion, or the push of an index.
+fn is_part(view: &View, record: &Record) -> bool {
+    let has = |wanted: &str| record.details.iter().any(|(name, _)| name == wanted);
+    let is_in_own_index = || {
+        let (repository, digest) = record.target.split_once('@')?;
+        let repository = RepositoryName::parse(repository).ok()?;
+        let digest = Digest::parse(digest).ok()?;
+        let parent = view.parents(&repository, &digest, 1).ok()?.pop()?;
+        let index = view.manifest(&repository, &parent).ok()??;
+        Some(index.revision > record.revision && index.actor == view.manifest(&repository, &digest).ok()??.actor)
+    };
+    record.action == "manifest.push" && (has("part-of") || (!has("tags") && is_in_own_index() == Some(true)))
+}
+
 fn from_record(context: &Context, namespace: &str, record: Record) -> (Position, Activity) {
     let Record { revision, at_ms, actor, region, address: _, request: _, action, target, details } = record;
     let (actor, actor_type) = match client_name(&actor) {
@@ -73,6 +88,12 @@ fn from_record(context: &Context, namespace: &str, record: Record) -> (Position,
         Some(name) => (visible_account(context, namespace, name), account_type(context, name)),
         None => (actor.as_str(), Actor::parse(&actor).kind.unwrap_or(ActorType::Operator).name()),
     };
+    let mut details = BTreeMap::from_iter(details);
+    if let Some(source) = details.get_mut("source").filter(|_| action == "manifest.push")
+        && !context.visibility().covers(source.split([':', '@']).next().unwrap_or_default())
+    {
+        "another namespace".clone_into(source);
+    }
     let position = Position::before(revision);
     let activity = Activity {
         id: position.to_string(),
@@ -82,7 +103,7 @@ fn from_record(context: &Context, namespace: &str, record: Record) -> (Position,
         region,
         action,
         target,
-        details: details.into_iter().collect(),
+        details,
     };
     (position, activity)
 }
@@ -121,7 +142,7 @@ fn read_records(
     loop {
         let (mut records, rest) = context.view().activity(&input.namespace, before, limit + 1)?;
         records.retain(|record| matches_action(input.action.as_deref(), &record.action));
-        records.retain(|record| concerns_namespace(context, record));
+        records.retain(|record| concerns_namespace(context, record) && !is_part(context.view(), record));
         found.append(&mut records);
         scanned += limit + 1;
         if rest.is_none() || found.len() > limit || scanned >= SCANNED_MAX {

@@ -1,0 +1,65 @@
+//! Permanent deletions under a byte quota.
+
+use super::*;
+use crate::apply::tests::fixture::size;
+use crate::level::NAMESPACES_LEVEL;
+use crate::outcome::Refusal;
+use crate::rows::Quota;
+
+fn limit(bytes: u64) -> SetPolicy {
+    SetPolicy { quota: Some(Quota { bytes: Some(bytes), ..Quota::default() }), ..policy("r") }
+}
+
+fn used(fixture: &Fixture) -> u64 {
+    fixture.assert_invariants();
+    fixture.view().quotas().unwrap()[0].1.used.bytes
+}
+
+/// Blob 1 is still in use. Blob 2 belonged only to the deleted manifest 102.
+fn after_deletion(level: u32) -> Fixture {
+    let mut fixture = Fixture::initialized_at(level);
+    fixture.open(1, 1, 1);
+    fixture.set_grace(GRACE_MS);
+    fixture.set(limit(1_000_000));
+    (1..=2).for_each(|blob| fixture.record("r", blob, 1));
+    fixture.put_ok(put("r", 101, &[1], &["v1"]));
+    fixture.put_ok(put("r", 102, &[1, 2], &["v2"]));
+    fixture.run_ok(delete_manifest(102));
+    fixture
+}
+
+#[test]
+fn deletion_frees_unshared_layers_from_level_16_on() {
+    let [before, since] = [NAMESPACES_LEVEL - 1, NAMESPACES_LEVEL].map(|level| used(&after_deletion(level)));
+    assert_eq!(before - since, size(&digest(2)));
+}
+
+#[test]
+fn running_push_gets_a_freed_layer_back_if_it_fits() {
+    let mut fixture = after_deletion(NAMESPACES_LEVEL);
+    let push = put("r", 103, &[2], &["v3"]);
+    let needed = used(&fixture) + size(&digest(2)) + push.body.len() as u64;
+    fixture.set(limit(needed - 1));
+    assert!(matches!(fixture.put_refused(push.clone()), Refusal::QuotaExceeded { .. }));
+    fixture.set(limit(needed));
+    fixture.put_ok(push);
+    fixture.age(2 * GRACE_MS);
+    assert_eq!(used(&fixture), needed);
+}
+
+#[test]
+fn freed_layer_is_collected_after_the_grace_period() {
+    let mut fixture = after_deletion(NAMESPACES_LEVEL);
+    fixture.age(GRACE_MS / 2);
+    assert_eq!(fixture.stored_blobs(), [1, 2]);
+    fixture.age(GRACE_MS);
+    assert_eq!(fixture.stored_blobs(), [1]);
+    assert_eq!(fixture.view().link(&repo("r"), &digest(2)).unwrap(), None);
+}
+
+#[test]
+fn freed_layer_that_a_client_deletes_cannot_return() {
+    let mut fixture = after_deletion(NAMESPACES_LEVEL);
+    fixture.run_ok(Command::UnlinkBlob { repository: repo("r"), digest: digest(2) });
+    assert!(matches!(fixture.put_refused(put("r", 103, &[2], &[])), Refusal::UnknownDigests { .. }));
+}
