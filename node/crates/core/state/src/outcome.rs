@@ -427,7 +427,7 @@ pub enum QuotaResource {
 impl QuotaResource {
     pub const ALL: [Self; 4] = [Self::Bytes, Self::Manifests, Self::Tags, Self::Repositories];
 
-    /// What makes room under a quota on this resource.
+    /// How to get below a quota on this resource.
     pub fn advice(self) -> &'static str {
         match self {
             Self::Bytes => {
@@ -446,7 +446,7 @@ impl QuotaResource {
     /// Like [`QuotaResource::advice`], for a write that was refused.
     pub fn advice_for(self, requested: u64, allowed: u64) -> &'static str {
         if requested > allowed {
-            "ask an operator for a larger quota, because no deletion would make enough room"
+            "ask an operator for a larger quota, because no deletion would free enough"
         } else {
             self.advice()
         }

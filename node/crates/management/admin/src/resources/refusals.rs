@@ -230,7 +230,7 @@ fn is_member(context: &Context, repository: &RepositoryName) -> bool {
     !public.includes(own) || context.may_read_namespace(repository.as_str())
 }
 
-/// What makes room under a full quota. `resource` is a name such as `bytes`.
+/// How to get below a full quota. `resource` is a name such as `bytes`.
 pub fn quota_advice(resource: &str) -> &'static str {
     QuotaResource::ALL.into_iter().find(|known| known.to_string() == resource).map_or("", QuotaResource::advice)
 }
