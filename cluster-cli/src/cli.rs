@@ -3,37 +3,50 @@
 //! `--endpoint` and `--json` are accepted anywhere. A command supports them by flattening [`Endpoints`] or [`Output`]
 //! into its arguments. Any other command rejects them, so that they are never silently ignored.
 
+mod references;
+mod spellings;
+
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _, Parser};
 
+use crate::client::connect::accept_insecure;
 use crate::client::{Endpoints, dry_run};
 use crate::commands::{CliCommand, GROUPS};
+use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
 use crate::options::Output;
 use crate::output::errln;
 use crate::value_parsers::host_port;
 
-const EXAMPLES: &str = "\
-Examples:
-  cluster-cli dev                                              run a local three-region cluster
-  cluster-cli status --watch                                   monitor the cluster
-  cluster-cli init --region paris                              create a cluster
-  cluster-cli token create --join                              create a join token
-  cluster-cli join 10.1.0.4:7000 --region tokyo --token TOKEN  add a region (run on the new machine)
-  cluster-cli cordon paris --member paris-2                    take one member of a region out of service
-  cluster-cli policy set team --durability all                 make pushes wait for all regions
+/// The commands that `--help` leads with.
+const EVERYDAY: [(&str, &str); 12] = [
+    ("login URL", "Log in to a registry"),
+    ("search TEXT", "Find repositories, tags and digests"),
+    ("repo list", "List repositories"),
+    ("tags list REPOSITORY", "List the tags of a repository"),
+    ("image show IMAGE", "Show an image's platforms, signatures and regions"),
+    ("scan show IMAGE", "Show an image's vulnerabilities"),
+    ("wait --for complete=IMAGE", "Wait until an image is in every region"),
+    ("gate check IMAGE", "Check whether an image may be promoted and pulled"),
+    ("tags copy IMAGE TARGET", "Retag or promote an image"),
+    ("image delete IMAGE", "Delete an image"),
+    ("trash restore IMAGE", "Undo a deletion"),
+    ("status", "Show the health of all regions"),
+];
 
-Run `cluster-cli help COMMAND` for the options of a command.
-You can send commands to any node. It does not have to be the leader.
+const NOTES: &str = "\
+IMAGE is REPOSITORY:TAG or REPOSITORY@DIGEST. You can paste it with HOST/ or oci://HOST/ in front.
+The prefix / means all repositories.
+Run `cluster-cli help COMMAND` for details, or `cluster-cli dev` to try a local cluster.
 
 Exit codes: 0 success, 1 failure, 2 usage error, 3 try again later, 4 refused to protect a guarantee";
 
 /// Manage a Longshore cluster, a geo-replicated container registry.
 #[derive(Debug, Parser)]
-#[command(name = "cluster-cli", version = version::summary(), after_help = EXAMPLES, arg_required_else_help = true)]
+#[command(name = "cluster-cli", version = version::summary(), after_help = NOTES, arg_required_else_help = true)]
 pub(crate) struct Arguments {
     /// Allow unencrypted, unauthenticated connections to remote nodes (for clusters without mTLS)
     #[arg(long, global = true, env = "LONGSHORE_INSECURE", value_parser = clap::builder::FalseyValueParser::new())]
@@ -44,19 +57,25 @@ pub(crate) struct Arguments {
 }
 
 /// Parses the command line, or exits. `--endpoint` defaults to the cluster of the last `login`, `init` or `dev`.
-pub(crate) fn parse_arguments() -> Arguments {
+pub(crate) async fn parse_arguments() -> Result<Arguments, Failure> {
     let mut saved = ConfigDirectory::find().map(|home| home.current_endpoints()).unwrap_or_default();
     saved.retain(|endpoint| host_port(endpoint).is_ok());
-    try_parse(definition(saved.join(",").leak()), std::env::args_os()).unwrap_or_else(|error| {
-        // clap echoes an invalid argument verbatim, so escape any control characters.
-        if error.use_stderr()
-            && std::env::args_os().any(|arg| arg.to_string_lossy().contains(domain::text::is_unprintable))
-        {
-            errln!("{}", error.to_string().trim_end().replace('\n', "\n  "));
-            std::process::exit(error.exit_code());
-        }
-        error.exit()
-    })
+    let command = definition(saved.join(",").leak());
+    let words = Vec::from_iter(std::env::args_os());
+    let raw = references::with_raw_names(command.clone()).try_get_matches_from(&words).unwrap_or_else(exit);
+    accept_insecure(raw.get_flag("insecure"));
+    let words = references::rewrite(&command, &raw, &words).await?;
+    Ok(try_parse(command, words.into_iter()).unwrap_or_else(exit))
+}
+
+fn exit<T>(error: clap::Error) -> T {
+    // clap echoes an invalid argument verbatim, so escape any control characters.
+    if error.use_stderr() && std::env::args_os().any(|arg| arg.to_string_lossy().contains(domain::text::is_unprintable))
+    {
+        errln!("{}", error.to_string().trim_end().replace('\n', "\n  "));
+        std::process::exit(error.exit_code());
+    }
+    error.exit()
 }
 
 fn try_parse(mut command: Command, words: impl Iterator<Item = OsString>) -> Result<Arguments, clap::Error> {
@@ -74,7 +93,7 @@ pub(crate) fn definition(saved_endpoints: &'static str) -> Command {
         shared.get_arguments().map(|arg| arg.clone().global(true).env(None).default_value(None)).collect();
     let root = Arguments::command().mut_subcommands(|command| apply_globals(command, &globals, saved_endpoints));
     let template = help_template(&root);
-    dry_run::add_flags(root).args(globals).help_template(template)
+    spellings::add_aliases(dry_run::add_flags(root)).args(globals).help_template(template)
 }
 
 /// Hides each global option from the commands that do not declare it, and sets the default of `--endpoint`.
@@ -113,15 +132,17 @@ fn reject_unsupported(command: &mut Command, matches: &ArgMatches) -> Result<(),
     Err(command.error(ErrorKind::ArgumentConflict, message))
 }
 
-/// Lists the commands under one heading per task, which clap cannot do itself.
+/// Describes the everyday commands, and names all commands on one line per task.
 fn help_template(root: &Command) -> String {
     let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
-    let mut text = "{about}\n\n{usage-heading} {usage}\n".to_owned();
+    let mut text = format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{header}Everyday commands:{header:#}\n");
+    for (usage, about) in EVERYDAY {
+        text += &format!("  {literal}{usage:<25}{literal:#}  {about}\n");
+    }
+    text += &format!("\n{header}All commands:{header:#}\n");
     for (title, names) in GROUPS {
-        text += &format!("\n{header}{title}:{header:#}\n");
-        for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
-            let about = command.get_about().unwrap_or_default();
-            text += &format!("  {literal}{:<15}{literal:#}  {about}\n", command.get_name());
+        for (label, line) in std::iter::once(*title).chain(std::iter::repeat("")).zip(names.chunks(7)) {
+            text += &format!("  {label:<21}  {literal}{}{literal:#}\n", line.join(" "));
         }
     }
     text + &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}")

@@ -1,6 +1,7 @@
 //! The list of commands. Each module holds the arguments, admin API calls and output of one command group.
 
 mod access;
+mod account;
 mod activity;
 mod backup;
 mod bench;
@@ -22,7 +23,7 @@ mod join;
 mod latency;
 mod leave;
 mod limit;
-mod listing;
+pub(crate) mod listing;
 mod login;
 mod manual;
 mod members;
@@ -66,18 +67,15 @@ use crate::{CommonArgs, Endpoints, Failure};
 /// The sections of `--help` and of the CLI reference. Every visible command belongs to exactly one.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster setup", &["dev", "init", "token", "join", "leave", "merge-region"]),
-    ("Monitoring", &["status", "regions", "events", "audit", "webhook", "bench"]),
+    ("Monitoring", &["status", "regions", "events", "audit", "refusals", "webhook", "bench"]),
     (
         "Images and policies",
         &["repo", "tags", "image", "search", "usage", "scan", "wait", "trash", "policy", "apply", "gc", "uploads"],
     ),
     ("Signatures and gates", &["signer", "gate"]),
     ("Other registries", &["upstream", "import", "mirror", "export", "site"]),
-    (
-        "Registry access",
-        &["user", "robot", "group", "grant", "revoke", "role", "limit", "sso", "access", "can-i", "explain"],
-    ),
-    ("Operator access", &["login", "whoami", "operator", "rotate-keys"]),
+    ("Registry access", &["user", "robot", "group", "grant", "revoke", "role", "limit", "sso", "access"]),
+    ("Operator access", &["login", "logout", "whoami", "operator", "rotate-keys"]),
     ("TLS and DNS", &["cert", "dns"]),
     ("Latency", &["lease", "timing", "leader"]),
     ("Maintenance", &["cordon", "uncordon", "pause", "resume", "transfer-leader", "node"]),
@@ -126,16 +124,22 @@ pub(crate) enum CliCommand {
     /// Revoke repository permissions
     Revoke(grant::GrantRevoke),
     /// Check whether a user or robot has a permission on a repository
+    #[command(hide = true)]
     CanI(access::CanI),
     /// Show an account's effective permissions on a repository, and the grants that apply
+    #[command(hide = true)]
     Explain(access::AccessExplain),
     /// Rotate the cluster CA, the cluster encryption key and the token signing key
     #[command(after_help = rotate_keys::ROTATE_KEYS_HELP)]
     RotateKeys(Endpoints),
-    /// Show which operator you are logged in as
+    /// Show who you are logged in as
     Whoami(CommonArgs),
-    /// Log in to a cluster as an operator
+    /// Log in with your registry account, or as an operator
     Login(login::Login),
+    /// End the login of a registry account on this machine
+    Logout(login::account::Logout),
+    /// List refused pushes, with their reasons
+    Refusals(account::Refusals),
     /// Regain owner access after all operator keys are lost (run on a node's machine)
     RecoverAdmin(operator::RecoverAdmin),
     /// Generate a self-signed TLS certificate (the former name of `cert self-signed`)
@@ -260,6 +264,7 @@ pub(crate) enum CliCommand {
 
 #[expect(clippy::too_many_lines, reason = "one line for each command")]
 pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) -> Result<(), Failure> {
+    crate::client::required_role::check().await?;
     match command {
         CliCommand::Dev(options) => dev::run(options).await,
         CliCommand::Apply(options) => apply::run(options).await,
@@ -281,6 +286,8 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::CanI(options) => access::can_i(options).await,
         CliCommand::RotateKeys(options) => rotate_keys::rotate_keys(options).await,
         CliCommand::Whoami(options) => login::whoami(options).await,
+        CliCommand::Logout(options) => login::account::logout(options).await,
+        CliCommand::Refusals(options) => account::refusals(options).await,
         CliCommand::Login(options) => login::login(options).await,
         CliCommand::Certificate(options) => cert::self_signed::generate(options).await,
         CliCommand::Audit(options) => audit::audit(*options).await,

@@ -28,7 +28,6 @@ mod value_parsers;
 use std::process::ExitCode;
 
 use crate::cli::parse_arguments;
-use crate::client::connect::accept_insecure;
 
 // What most commands share. They import it from the crate root.
 use crate::client::{Client, Endpoints, READ, WRITE};
@@ -38,11 +37,10 @@ use crate::options::{CommonArgs, Output};
 use crate::output::progress::Progress;
 
 fn run() -> Result<(), Failure> {
-    let arguments = parse_arguments();
     let runtime = tokio::runtime::Runtime::new().map_err(|error| {
         Failure::failed(format!("cannot start the async runtime: {error}"), "check the process limits with `ulimit -a`")
     })?;
-    accept_insecure(arguments.insecure);
+    let arguments = runtime.block_on(parse_arguments())?;
     let result = runtime.block_on(commands::run(arguments.command, || cli::definition("")));
     // Do not wait for a task that may still be blocked on stdin.
     runtime.shutdown_background();

@@ -1,6 +1,8 @@
 //! Parsers for option values. Their errors show the expected format.
 
-use domain::{AvailabilityZone, Coordinates, Durability, MemberName, RegionName, RepositoryName, Tag, units};
+use domain::{
+    AvailabilityZone, Coordinates, Durability, MemberName, RegionName, RepositoryName, Tag, image_name, units,
+};
 pub(crate) use policy::parse_period as duration_ms;
 
 pub(crate) fn claim(text: &str) -> Result<(String, String), String> {
@@ -34,7 +36,24 @@ pub(crate) fn availability_zone(text: &str) -> Result<AvailabilityZone, String> 
 }
 
 pub(crate) fn repository(text: &str) -> Result<RepositoryName, String> {
-    RepositoryName::parse(text).map_err(|error| error.to_string())
+    match image_name::parse(text)? {
+        (name, None) => Ok(name),
+        (name, Some(_)) => Err(format!("this applies to all of `{name}`, so it takes no tag or digest")),
+    }
+}
+
+/// Unlike `docker`, this does not assume `latest`.
+pub(crate) fn image_target(text: &str) -> Result<(RepositoryName, String), String> {
+    let (name, reference) = image_name::parse(text)?;
+    Ok((name, reference.ok_or("expected REPOSITORY:TAG, such as team/api:v1.4, or REPOSITORY@DIGEST")?.to_string()))
+}
+
+/// Parses `REPOSITORY[:TAG]`.
+pub(crate) fn repository_and_tag(text: &str) -> Result<(RepositoryName, Option<Tag>), String> {
+    match image_name::split(text) {
+        (name, given, None) => Ok((repository(name)?, given.map(tag).transpose()?)),
+        _ => Err("expected REPOSITORY:TAG, without a digest".to_owned()),
+    }
 }
 
 pub(crate) fn tag(text: &str) -> Result<Tag, String> {

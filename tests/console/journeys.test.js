@@ -104,7 +104,7 @@ test("a tag is rolled back after a dry run", async () => {
   const bad = await registry.image("shop/search", "prod", { layers: { bad: 100 } });
   await openImage("shop/search", "prod");
   await activate("link", "Roll back");
-  assert.match(await mainText(), /cluster-cli tags rollback shop\/search prod --to[ =]\d+/);
+  assert.match(await mainText(), /cluster-cli tags rollback shop\/search:prod --to[ =]\d+/);
   assert.equal(await registry.resolve("shop/search", "prod"), bad.digest);
   await activate("button", "Roll back");
   assert.equal(await new Registry(tokyo).resolve("shop/search", "prod"), good.digest);

@@ -1,5 +1,6 @@
 //! Tests for command-line parsing.
 
+mod conventions;
 mod reference;
 
 use super::*;
@@ -69,7 +70,7 @@ fn documented_commands_parse() {
         "access open",
         "access explain ada team/app",
         "access explain * team/app --json",
-        "user add ada --group dev --group ops --password-stdin",
+        "user create ada --group dev --group ops --password-stdin",
         "user passwd ada",
         "user groups ada dev ops",
         "user remove ada",
@@ -151,7 +152,9 @@ fn invalid_usage_is_rejected() {
         "policy set team --gc-grace 24",
         "policy set team --gc-grace soon",
         "policy show Team",
-        "tags history team/api",
+        "image delete team/api",
+        "repo delete team/api:v1",
+        "cert self-signed localhost --ttl 826d",
         "tags history team/api .hidden",
         "tags rollback team/api latest --to yesterday",
         "tags copy staging/api:v1 prod/api",
@@ -205,8 +208,11 @@ fn help_lists_every_command_once() {
     let (root, help) = (definition(""), parse("--help").unwrap_err());
     let visible: Vec<_> =
         root.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
+    let (_, listing) = help.split_once("All commands:\n").unwrap();
+    let lines = listing.lines().take_while(|line| !line.is_empty());
+    let listed = Vec::from_iter(lines.flat_map(|line| line.rsplit("  ").next().unwrap().split(' ')));
     for name in &visible {
-        assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "list `{name}` once in commands::GROUPS");
+        assert_eq!(listed.iter().filter(|word| *word == name).count(), 1, "list `{name}` once in commands::GROUPS");
     }
     assert_eq!(GROUPS.iter().flat_map(|(_, names)| *names).count(), visible.len());
 }
@@ -221,6 +227,9 @@ fn former_names_are_hidden_aliases() {
         ("sync", "--read-again", "--scrub", "--node a:1"),
         ("operator", "appoint", "bind", "ada --issuer i --client-id c --claim a=b"),
         ("dns", "text", "txt", "name value"),
+        ("cert self-signed", "--days", "--ttl", "30 localhost"),
+        ("verify", "--repo", "--prefix", "team"),
+        ("audit", "--from", "--after", "7"),
         ("dns", "why", "explain", "192.0.2.7"),
     ] {
         let parsed = |name| parse(&format!("{command} {name} {rest}")).unwrap();
@@ -229,5 +238,5 @@ fn former_names_are_hidden_aliases() {
         assert!(help.contains(new) && !help.contains(old), "{help}");
     }
     assert!(parse("certificate localhost").is_ok() && parse("cert self-signed localhost").is_ok());
-    assert!(!parse("--help").unwrap_err().contains("\n  certificate"));
+    assert!(!parse("--help").unwrap_err().contains("certificate"));
 }

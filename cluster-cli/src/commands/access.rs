@@ -1,4 +1,4 @@
-//! `access`, `explain` and `can-i`: inspect registry permissions, and turn authentication on or off.
+//! `access`: inspects registry permissions, and turns authentication on or off.
 
 pub(crate) mod permissions;
 pub(crate) mod rpc;
@@ -29,7 +29,8 @@ pub(crate) enum AccessCommand {
 #[command(after_help = "\
 Examples:
   cluster-cli access explain ada team/app
-  cluster-cli access explain '*' team/app        show the permissions of anonymous clients")]
+  cluster-cli access explain '*' team/app        show the permissions of anonymous clients
+  cluster-cli access explain ada team/app push   exit with code 1 unless ada may push")]
 pub(crate) struct AccessExplain {
     /// User or robot name, or '*' for anonymous clients
     #[arg(value_name = "GRANTEE")]
@@ -37,17 +38,15 @@ pub(crate) struct AccessExplain {
     /// Repository name
     #[arg(value_name = "REPOSITORY", value_parser = repository)]
     repository: RepositoryName,
+    /// Answer only yes or no for this permission: pull, push, delete, admin, scan or bypass
+    #[arg(value_name = "PERMISSION", value_parser = parse_permissions)]
+    permission: Option<Permissions>,
     #[command(flatten)]
     common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Examples:
-  cluster-cli can-i push team/app --as ada
-  cluster-cli can-i pull public/app                 check anonymous access
-
-Exit codes: 0 allowed, 1 denied. To see which grants apply, run `cluster-cli access explain`.")]
+#[command(after_help = "The same as `cluster-cli access explain NAME REPOSITORY PERMISSION`.")]
 pub(crate) struct CanI {
     /// Permission to check: pull, push, delete, admin, scan or bypass
     #[arg(value_name = "PERMISSION", value_parser = parse_permissions)]
@@ -89,7 +88,7 @@ async fn require_login(endpoints: Endpoints, required: bool) -> Result<(), Failu
     }
     outln!("login is required for registry clients in all regions");
     if counts.principals == 0 {
-        errln!("no users or robots exist yet; next: cluster-cli user add NAME");
+        errln!("no users or robots exist yet; next: cluster-cli user create NAME");
     } else if counts.grants == 0 {
         errln!("no permissions are granted yet; next: cluster-cli grant NAME push PREFIX");
     }
@@ -125,13 +124,33 @@ pub(crate) async fn list_principals(options: CommonArgs, robots: bool) -> Result
     principals.retain(|principal| principal.is_robot == robots);
     options.output.print_each(&principals, |colour| match (principals.is_empty(), robots) {
         (true, true) => "no robots found; create one with `cluster-cli robot create NAME`\n".to_owned(),
-        (true, false) => "no users found; create one with `cluster-cli user add NAME`\n".to_owned(),
+        (true, false) => "no users found; create one with `cluster-cli user create NAME`\n".to_owned(),
         (false, _) => principals_table(&principals, colour),
     })
 }
 
 fn principals_table(principals: &[AccountInfo], colour: bool) -> String {
-    table::render(&["NAME", "KIND", "GROUPS", "EXPIRES IN", "SET BY"], principals.iter().map(principal_row), colour)
+    let mut headers = vec!["NAME", "KIND", "GROUPS", "EXPIRES IN", "SET BY"];
+    let has_robots = principals.iter().any(|principal| principal.is_robot);
+    headers.extend(has_robots.then_some("LAST USE"));
+    let row = |principal: &AccountInfo| {
+        let mut cells = principal_row(principal);
+        cells.extend(has_robots.then(|| table::Cell::from(last_use(principal))));
+        cells
+    };
+    table::render(&headers, principals.iter().map(row), colour)
+}
+
+fn last_use(account: &AccountInfo) -> String {
+    let time = |at_ms: Option<u64>| at_ms.map_or_else(|| "none recorded".to_owned(), units::timestamp);
+    let previous = account.previous_secret.as_ref().map(|secret| {
+        format!(
+            " (previous secret: {}, ends in {})",
+            time(secret.last_used_ms),
+            units::duration_ms(secret.expires_in_ms)
+        )
+    });
+    if account.is_robot { time(account.last_used_ms) + &previous.unwrap_or_default() } else { String::new() }
 }
 
 fn principal_row(principal: &AccountInfo) -> Vec<table::Cell> {
@@ -164,8 +183,14 @@ fn grants_table<'a>(grants: impl Iterator<Item = &'a GrantInfo>, colour: bool) -
 }
 
 pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
-    let AccessExplain { name, repository, common: CommonArgs { endpoints, output } } = options;
+    let AccessExplain { name, repository, permission, common: CommonArgs { endpoints, output } } = options;
     let principal_name = if name == "*" { "" } else { name.as_str() };
+    if let Some(permission) = permission {
+        if output.json {
+            return Err(Failure::usage("a check of one permission has no JSON output", "omit it, or omit --json"));
+        }
+        return can_i(CanI { permission, repository, name: principal_name.to_owned(), endpoints }).await;
+    }
     let access = fetch_access(&endpoints, Some((principal_name, &repository))).await?;
     let principal = access.principals.iter().find(|principal| principal.name == name);
     if principal.is_none() && !principal_name.is_empty() {
@@ -184,9 +209,6 @@ pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
     }
     if let Some(reason) = principal.and_then(AccountInfo::inactivity) {
         outln!("{name} cannot log in ({reason}), so only the grants to anonymous clients count");
-    }
-    if let Some(robot) = principal.filter(|principal| !principal.namespace.is_empty()) {
-        outln!("{name} is a team robot, and has no permissions of its own outside {}", robot.namespace);
     }
     let grants = matching_grants(&access, principal, repository.as_str());
     for network in grants.iter().filter_map(|grant| grant.who.strip_prefix(NETWORK_PREFIX)) {
@@ -229,17 +251,20 @@ fn matching_grants<'a>(
     principal: Option<&AccountInfo>,
     repository: &str,
 ) -> Vec<&'a GrantInfo> {
-    let covers = |prefix: &str| {
-        let rest = repository.strip_prefix(prefix);
+    let covers = |prefix: &str, name: &str| {
+        let rest = name.strip_prefix(prefix);
         prefix.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    let principal = principal.filter(|principal| covers(&principal.namespace));
     let applies = |grant: &&GrantInfo| {
+        // A grant inside a team group's namespace does not take a robot out of a nested one.
+        let team = grant.who.trim_start_matches('@').rsplit_once('/');
+        let is_external = team.is_none_or(|(namespace, _)| !covers(namespace, &grant.prefix));
+        let principal = principal.filter(|principal| is_external || covers(&principal.namespace, repository));
         let is_grantee = principal.is_some_and(|principal| {
             let group = grant.who.strip_prefix('@');
             principal.name == grant.who || group.is_some_and(|group| principal.all_groups().any(|name| name == group))
         });
-        covers(&grant.prefix) && (is_grantee || grant.who == "*" || grant.who.starts_with(NETWORK_PREFIX))
+        covers(&grant.prefix, repository) && (is_grantee || grant.who == "*" || grant.who.starts_with(NETWORK_PREFIX))
     };
     access.grants.iter().filter(applies).collect()
 }
@@ -289,9 +314,9 @@ mod tests {
     fn renders_principals_and_grants() {
         let expected = "login is required for registry clients
 
-  NAME  KIND   GROUPS  EXPIRES IN  SET BY
+  NAME  KIND   GROUPS  EXPIRES IN  SET BY  LAST USE
   ada   user   dev                 grace
-  ci    robot  dev     expired     grace
+  ci    robot  dev     expired     grace   none recorded
 
   GRANTEE  PERMISSIONS  PREFIX  TAGS
   *        pull         public  (all)

@@ -52,7 +52,7 @@ fn configure_targets(common: &mut CommonArgs) -> Result<(), Failure> {
     if !common.targets.iter().chain(&common.compare_with).any(|target| target.is_https) {
         return Ok(());
     }
-    let hint = "pass a PEM CA bundle with --ca";
+    let hint = "pass a PEM CA bundle with --ca-file";
     let client = match &common.ca {
         Some(file) => {
             let pem = std::fs::read(file).map_err(|error| Failure::io("read", file, &error, hint))?;

@@ -33,7 +33,7 @@ pub(crate) enum CertCommand {
 #[command(after_help = "\
 Examples:
   cluster-cli cert set --acme https://acme.example.com/directory --agree-terms --contact ops@example.com
-  cluster-cli cert set --chain fullchain.pem --key key.pem
+  cluster-cli cert set --chain-file fullchain.pem --key-file key.pem
 
 Nodes with http.cluster_certificate = true serve this certificate. ACME requires the nodes to serve DNS for the
 registry's hostname: see `cluster-cli dns set`.")]
@@ -57,10 +57,10 @@ pub(crate) struct CertSet {
     #[arg(long, value_name = "FILE", requires = "acme")]
     ca_file: Option<PathBuf>,
     /// Certificate chain (PEM), leaf certificate first. It is not renewed automatically
-    #[arg(long, value_name = "FILE", requires = "key")]
+    #[arg(long = "chain-file", alias = "chain", value_name = "FILE", requires = "key")]
     chain: Option<PathBuf>,
     /// Private key (PEM) of the certificate
-    #[arg(long, value_name = "FILE", requires = "chain")]
+    #[arg(long = "key-file", value_name = "FILE", requires = "chain")]
     key: Option<PathBuf>,
     #[command(flatten)]
     common: CommonArgs,

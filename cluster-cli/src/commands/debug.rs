@@ -33,12 +33,12 @@ pub(crate) enum DebugCommand {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Example:
-  cluster-cli debug bundle --output-file incident.tar.gz
+  cluster-cli debug bundle --output incident.tar.gz
 
 The command needs no quorum. The bundle has no secrets, but it names hosts, users and repositories.")]
 pub(crate) struct Bundle {
     /// File to create or replace, with mode 0600. Default: longshore-debug-TIME.tar.gz
-    #[arg(long, short, alias = "output", value_name = "FILE")]
+    #[arg(long = "output", value_name = "FILE")]
     output_file: Option<PathBuf>,
     #[command(flatten)]
     common: CommonArgs,

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
-use domain::{Digest, RepositoryName, Tag};
+use domain::{RepositoryName, Tag};
 use proto::admin::{
     DeleteImageRequest, DeleteRepositoryRequest, DeleteTagsRequest, ShowTrashOperationRequest, TrashOperation,
 };
@@ -59,7 +59,7 @@ This deletes every tag of the image, and the platform manifests, signatures and 
 for confirmation if the trash is off.")]
 pub(crate) struct ImageArgs {
     /// REPOSITORY:TAG or REPOSITORY@DIGEST
-    #[arg(value_name = "IMAGE", value_parser = image_target)]
+    #[arg(value_name = "IMAGE", value_parser = value_parsers::image_target)]
     image: (RepositoryName, String),
     #[command(flatten)]
     options: ChangeOptions,
@@ -67,34 +67,20 @@ pub(crate) struct ImageArgs {
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
-Example:
+Examples:
+  cluster-cli tags delete team/api:pr-16
   cluster-cli tags delete team/api pr-17 pr-18
 
 The images stay, and can be pulled by digest. To delete an image, use `image delete`.")]
 pub(crate) struct TagsArgs {
-    /// Repository name
-    #[arg(value_name = "REPOSITORY", value_parser = value_parsers::repository)]
-    repository: RepositoryName,
-    /// Up to 100 tags. Either all are deleted, or none
-    #[arg(value_name = "TAG", required = true, value_parser = value_parsers::tag)]
-    tags: Vec<Tag>,
+    /// Repository name, with or without the first tag
+    #[arg(value_name = "REPOSITORY[:TAG]", value_parser = value_parsers::repository_and_tag)]
+    first: (RepositoryName, Option<Tag>),
+    /// More tags of that repository, up to 100 in all. Either all are deleted, or none
+    #[arg(value_name = "[REPOSITORY:]TAG")]
+    others: Vec<String>,
     #[command(flatten)]
     options: ChangeOptions,
-}
-
-/// Parses `REPOSITORY`, `REPOSITORY:TAG` or `REPOSITORY[:TAG]@DIGEST`.
-pub(crate) fn parse_target(text: &str) -> Result<(RepositoryName, Option<String>), String> {
-    let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
-    let (name, tag) = name.split_once(':').map_or((name, None), |(name, tag)| (name, Some(tag)));
-    tag.map(value_parsers::tag).transpose()?;
-    digest.map(Digest::parse).transpose().map_err(|error| error.to_string())?;
-    Ok((value_parsers::repository(name)?, digest.or(tag).map(str::to_owned)))
-}
-
-/// Unlike other commands, a change does not assume `latest`.
-pub(crate) fn image_target(text: &str) -> Result<(RepositoryName, String), String> {
-    let (repository, reference) = parse_target(text)?;
-    Ok((repository, reference.ok_or("expected REPOSITORY:TAG or REPOSITORY@DIGEST")?))
 }
 
 pub(crate) async fn repository(RepositoryArgs { repository, options }: RepositoryArgs) -> Result<(), Failure> {
@@ -120,8 +106,16 @@ pub(crate) async fn image(ImageArgs { image: (repository, reference), options }:
     options.finish(options.endpoints.call(WRITE, &request, Client::delete_image).await?).await
 }
 
-pub(crate) async fn tags(TagsArgs { repository, tags, options }: TagsArgs) -> Result<(), Failure> {
-    let tags = tags.iter().map(Tag::to_string).collect();
+pub(crate) async fn tags(TagsArgs { first: (repository, first), others, options }: TagsArgs) -> Result<(), Failure> {
+    let usage = |message: String| Failure::usage(message, "name tags of one repository, such as `team/api v1 v2`");
+    let start = format!("{repository}:");
+    let mut tags = Vec::from_iter(first.map(|tag| tag.to_string()));
+    for text in &others {
+        tags.push(value_parsers::tag(text.strip_prefix(&start).unwrap_or(text)).map_err(usage)?.to_string());
+    }
+    if tags.is_empty() {
+        return Err(usage("the tag is missing".to_owned()));
+    }
     let request = DeleteTagsRequest { repository: repository.to_string(), tags, dry_run: options.dry_run };
     options.finish(options.endpoints.call(WRITE, &request, Client::delete_tags).await?).await
 }
@@ -192,20 +186,4 @@ fn render(operation: &TrashOperation) -> String {
         (operation.tags > 0).then(|| format!("  tags      {}\n", tag_list(&operation.tag_names, operation.tags, 10)));
     let revision = (!operation.dry_run).then(|| format!("  revision  {}\n", operation.revision));
     [Some(format!("{}\n", operation.summary)), digest, tags, revision].into_iter().flatten().collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn image_deletion_never_assumes_a_tag() {
-        assert!(["team/api", "team/api:", "team/api@", "team/api@v1"].iter().all(|text| image_target(text).is_err()));
-    }
-
-    #[test]
-    fn digest_takes_precedence_over_tag() {
-        let digest = Digest::Sha256([1; 32]).to_string();
-        assert_eq!(image_target(&format!("team/api:v1@{digest}")).unwrap().1, digest);
-    }
 }

@@ -30,7 +30,7 @@ pub(crate) async fn run(command: DnsCommand) -> Result<(), Failure> {
         DnsCommand::Unmap(options) => unmap(options).await,
         DnsCommand::Txt(options) => set_txt_records(options).await,
         DnsCommand::Delegation(options) => delegation(options).await,
-        DnsCommand::AddKey(options) => add_key(options).await,
+        DnsCommand::CreateKey(options) => add_key(options).await,
         DnsCommand::RemoveKey(options) => remove_key(options).await,
         DnsCommand::Ds(options) => ds(options).await,
         DnsCommand::Check(options) => check::run(options).await,
@@ -139,7 +139,7 @@ async fn ds(options: CommonArgs) -> Result<(), Failure> {
     let active = status.keys.iter().filter(|key| key.signs);
     let records: Vec<_> = active.map(|key| Record::new(&name, DELEGATION_TTL_S, "DS", &key.ds)).collect();
     if records.is_empty() {
-        return Err(Failure::unavailable("no DNSSEC signing key is active", "run `cluster-cli dns add-key`"));
+        return Err(Failure::unavailable("no DNSSEC signing key is active", "run `cluster-cli dns create-key`"));
     }
     print_records(&records, options.output.json)
 }

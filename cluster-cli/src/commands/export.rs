@@ -21,9 +21,9 @@ use crate::{Endpoints, Failure, Output, Progress};
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli export team --to /mnt/transfer/team
-  cluster-cli export / --to full.tar
-  cluster-cli export / --to delta.tar --since full.tar
+  cluster-cli export team --output /mnt/transfer/team
+  cluster-cli export / --output full.tar
+  cluster-cli export / --output delta.tar --since full.tar
 
 To resume an interrupted export, run the same command again. To load an export, use `cluster-cli import start`.")]
 pub(crate) struct Export {
@@ -31,7 +31,8 @@ pub(crate) struct Export {
     #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
     prefix: String,
     /// A new or empty directory, or a new file whose name ends in .tar
-    #[arg(long, value_name = "DIR|FILE.tar", value_parser = local_path, required_unless_present = "dry_run")]
+    #[arg(long = "output", alias = "to", value_name = "DIR|FILE.tar", value_parser = local_path)]
+    #[arg(required_unless_present = "dry_run")]
     to: Option<PathBuf>,
     /// Omit the blobs that the other site has: an inventory file, or an earlier export. May be repeated
     #[arg(long, value_name = "INVENTORY")]
@@ -39,7 +40,7 @@ pub(crate) struct Export {
     /// Export what exists of images that lack a blob or a platform, and skip unreadable blobs
     #[arg(long)]
     allow_incomplete: bool,
-    /// Write only the list of digests to the file in --to, for --since at the other site
+    /// Write only the list of digests to the file in --output, for --since at the other site
     #[arg(long, conflicts_with_all = ["since", "dry_run"])]
     inventory_only: bool,
     /// Show the size of the export, and write nothing
@@ -117,13 +118,13 @@ fn open(path: &Path, prefix: &str) -> Result<Destination, Failure> {
     let show = |bytes| progress.show(&format!("verifying the interrupted export: {}", units::bytes(bytes)));
     Destination::open(path, prefix, &show).map_err(|error| {
         let hint = match &error {
-            OpenError::Io(error) => return Failure::io("write", path, error, "choose another path with --to"),
+            OpenError::Io(error) => return Failure::io("write", path, error, "choose another path with --output"),
             OpenError::Finished => {
                 let earlier = shell_word(&path.to_string_lossy());
-                format!("choose a new path with --to; to export only new blobs, add --since={earlier}")
+                format!("choose a new path with --output; to export only new blobs, add --since={earlier}")
             }
-            OpenError::Locked => "wait for that export, or choose a new path with --to".to_owned(),
-            OpenError::Occupied(_) | OpenError::OtherPrefix => "choose a new path with --to".to_owned(),
+            OpenError::Locked => "wait for that export, or choose a new path with --output".to_owned(),
+            OpenError::Occupied(_) | OpenError::OtherPrefix => "choose a new path with --output".to_owned(),
         };
         Failure::usage(format!("cannot export to {}: {error}", path.display()), hint)
     })

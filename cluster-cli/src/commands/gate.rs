@@ -10,6 +10,7 @@ use policy::gates::normalize_gate;
 use proto::admin::{GatePreview, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest};
 
 use crate::commands::listing::{self, ListOptions};
+use crate::commands::policies::policy::rpc::probe_team;
 use crate::output::{Cell, Style, table, units, warn};
 use crate::{Client, CommonArgs, Failure, WRITE};
 
@@ -42,12 +43,16 @@ pub(crate) enum GateCommand {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct GateTarget {
-    /// Repository prefix, or '' for all repositories
+    /// Repository prefix, or / for all repositories
     #[arg(value_parser = listing::prefix)]
     prefix: String,
     /// Change nothing. For `gate set`, list the images used in the last 7 days that would not pass
     #[arg(long)]
     dry_run: bool,
+    /// Change the team's gate instead of the operators'. Implied for a namespace's admin
+    #[arg(long)]
+    team: bool,
+
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -96,7 +101,12 @@ pub(crate) async fn run(command: GateCommand) -> Result<(), Failure> {
     match command {
         GateCommand::Set(options) => set(options).await,
         GateCommand::List(PrefixList { prefix, list }) => {
-            let request = |after, limit| ListGatesRequest { prefix: prefix.clone().unwrap_or_default(), after, limit };
+            let request = |after, limit| ListGatesRequest {
+                prefix: prefix.clone().unwrap_or_default(),
+                after,
+                limit,
+                with_teams: true,
+            };
             list.print(request, Client::list_gates, render_list).await
         }
         GateCommand::Remove(target) => change(target, None).await,
@@ -125,10 +135,16 @@ async fn set(options: GateSet) -> Result<(), Failure> {
 
 /// `None` removes the gate.
 async fn change(target: GateTarget, settings: Option<GateSettings>) -> Result<(), Failure> {
-    let GateTarget { prefix, dry_run, common } = target;
+    let GateTarget { prefix, dry_run, team, common } = target;
     let subject = format!("gate for {}", describe_prefix(&prefix));
-    let request = SetGateRequest { prefix, remove: settings.is_none(), settings, dry_run };
-    let response = common.endpoints.call(WRITE, &request, Client::set_gate).await?;
+    let request = SetGateRequest { prefix, remove: settings.is_none(), settings, dry_run, team };
+    let send = async |client: &Client, request| {
+        if team {
+            probe_team(client).await?;
+        }
+        client.set_gate(request).await
+    };
+    let response = common.endpoints.call(WRITE, &request, send).await?;
     warn(&response.warnings);
     let revision = units::thousands(response.revision);
     common.output.print(&response, |colour| match &request.settings {
@@ -185,6 +201,7 @@ fn render_list(response: &ListGatesResponse, colour: bool) -> String {
             missing => Cell::styled(format!("{requirements}; removed: {}", missing.join(", ")), Style::Bad),
         };
         let prefix = if gate.prefix.is_empty() { "(all)" } else { gate.prefix.as_str() };
+        let prefix = format!("{prefix}{}", if gate.team { " (team)" } else { "" });
         vec![Cell::from(prefix), Cell::from(describe_targets(&settings)), requirements, Cell::from(&gate.state)]
     });
     let empty = "no gates found; set one with `cluster-cli gate set PREFIX --tags GLOB --signed-by NAME`";

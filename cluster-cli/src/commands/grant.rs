@@ -7,6 +7,7 @@ use proto::admin::{SetGrantRequest, ShowScanDatabaseRequest};
 use crate::client::dry_run;
 use crate::commands::access::permissions::{Permissions, canonical_grantee, parse_permissions};
 use crate::commands::access::rpc::access_for;
+use crate::commands::listing;
 use crate::output::{outln, units, warn};
 use crate::{Client, Endpoints, Exit, Failure, WRITE};
 
@@ -18,7 +19,7 @@ Examples:
   cluster-cli grant ci-app push team/app --tags 'v*'      allow updates only to tags that match v*
   cluster-cli grant '*' pull public                       allow anonymous pulls
   cluster-cli grant '*' pull hub --network 10.0.0.0/8     allow anonymous pulls only from this network
-  cluster-cli grant ada all \"\"                            allow pull, push and delete in every repository
+  cluster-cli grant ada all /                             allow pull, push and delete in every repository
   cluster-cli grant ada admin team                        allow full access to team, and let ada manage the namespace
   cluster-cli grant scanner scan team                     let a scan worker read images and submit findings
   cluster-cli grant release push,bypass team              also allow pulls that a gate would refuse
@@ -32,8 +33,8 @@ pub(crate) struct GrantSet {
     /// Comma-separated list of pull, push, delete, all, admin, scan or bypass
     #[arg(value_name = "PERMISSIONS", value_parser = parse_permissions)]
     permissions: Permissions,
-    /// Repository prefix (complete path components), or "" for all repositories
-    #[arg(value_name = "PREFIX")]
+    /// Repository prefix (complete path components), or / for all repositories
+    #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
     prefix: String,
     /// Only allow updating and deleting tags that match this glob (repeatable). Default: all tags
     #[arg(long = "tags", value_name = "GLOB")]
@@ -51,7 +52,7 @@ pub(crate) struct GrantRevoke {
     #[arg(value_name = "GRANTEE")]
     grantee: String,
     /// Repository prefix of the grant
-    #[arg(value_name = "PREFIX")]
+    #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
     prefix: String,
     /// Network of the grant, as given to `grant` (repeatable)
     #[arg(long = "network", value_name = "CIDR", value_delimiter = ',')]
@@ -93,6 +94,13 @@ pub(crate) async fn revoke(GrantRevoke { grantee, prefix, networks, endpoints }:
     for_each(grantees(&grantee, &networks)?, async |grantee| {
         let access = access_for(&endpoints, &grantee).await?;
         if !access.grants.iter().any(|grant| grant.who == grantee && grant.prefix == prefix) {
+            if endpoints.is_registry() {
+                // The grant may be hidden. A dry run names the permission that the account lacks.
+                let request =
+                    SetGrantRequest { prefix: prefix.clone(), grantee: grantee.clone(), ..Default::default() };
+                let plan = async |client: &Client, request| client.clone().with_dry_run(true).set_grant(request).await;
+                endpoints.call(crate::READ, &request, plan).await?;
+            }
             let hint = "run `cluster-cli access show` to list the grants";
             return Err(Failure::usage(format!("{grantee} has no grant on prefix `{prefix}`"), hint));
         }
@@ -114,7 +122,7 @@ pub(crate) async fn set_grant(
     let actions = Some(permissions);
     let request = SetGrantRequest { prefix: prefix.to_owned(), grantee: grantee.to_owned(), actions, tags };
     let send = async |client: &Client, request: SetGrantRequest| {
-        if (permissions.scan || permissions.bypass) && !dry_run::is_requested() {
+        if (permissions.scan || permissions.bypass) && !dry_run::is_requested() && !endpoints.is_registry() {
             // An older node would ignore these permissions and report success, but it rejects this call.
             client.show_scan_database(ShowScanDatabaseRequest {}).await?;
         }

@@ -4,7 +4,7 @@ mod contents;
 mod render;
 
 use clap::{Args, Subcommand};
-use domain::{Reference, RepositoryName};
+use domain::RepositoryName;
 use health::images::{ImageState, image_name, transfer_estimate};
 use proto::admin::{ImageInRegion, ImageStatusRequest, ImageStatusResponse, ListImagesRequest, ShowImageRequest};
 
@@ -12,7 +12,7 @@ pub(super) use self::contents::section;
 use super::delete;
 use super::listing::{ListOptions, QUERY, state_cell, warn_if_stale};
 use crate::output::{Cell, Style, table, units};
-use crate::value_parsers::repository;
+use crate::value_parsers::{image_target, repository};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ};
 
 /// An image reference: `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
@@ -61,8 +61,8 @@ Examples:
 
 The configuration, and a Helm chart's README and values, need the role operate.")]
 pub(crate) struct ImageShow {
-    /// Image reference, by tag or digest
-    #[arg(value_name = "REPOSITORY:TAG", value_parser = image)]
+    /// REPOSITORY:TAG or REPOSITORY@DIGEST
+    #[arg(value_name = "IMAGE", value_parser = image)]
     image: Image,
     #[command(flatten)]
     common: CommonArgs,
@@ -74,8 +74,8 @@ Examples:
   cluster-cli image status team/api:v1.4
   cluster-cli image status team/api@sha256:… --json")]
 pub(crate) struct ImageStatus {
-    /// Image reference, by tag or digest
-    #[arg(value_name = "REPOSITORY:TAG", value_parser = image)]
+    /// REPOSITORY:TAG or REPOSITORY@DIGEST
+    #[arg(value_name = "IMAGE", value_parser = image)]
     image: Image,
     #[command(flatten)]
     common: CommonArgs,
@@ -83,10 +83,7 @@ pub(crate) struct ImageStatus {
 
 /// Parses `team/api:v1` or `team/api@sha256:…`.
 pub(crate) fn image(text: &str) -> Result<Image, String> {
-    let parts = text.split_once('@').or_else(|| text.rsplit_once(':'));
-    let (name, reference) = parts.ok_or_else(|| "expected REPOSITORY:TAG, such as team/api:v1.4".to_owned())?;
-    let reference = Reference::parse(reference).map_err(|error| error.to_string())?.to_string();
-    Ok(Image { repository: repository(name)?, reference })
+    image_target(text).map(|(repository, reference)| Image { repository, reference })
 }
 
 pub(crate) async fn run(command: ImageCommand) -> Result<(), Failure> {

@@ -73,7 +73,9 @@ pub(crate) async fn init(options: Init) -> Result<(), Failure> {
         let node = shell_word(&if node == *advertised { node } else { format!("{node},{advertised}") });
         outln!("your key is enrolled as owner {operator}; next: cluster-cli token create --join --endpoint {node}");
         if !open {
-            outln!("login is required for registry clients; add a user: cluster-cli user add NAME --endpoint {node}");
+            outln!(
+                "login is required for registry clients; add a user: cluster-cli user create NAME --endpoint {node}"
+            );
         }
     }
     Ok(())

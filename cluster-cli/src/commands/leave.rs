@@ -172,11 +172,11 @@ async fn leave_warnings(endpoints: &Endpoints, cluster: &Cluster, scope: &Scope)
             [only] => format!("only one replica, in {only}"),
             _ => format!("{} replicas, in {}", remaining.len(), remaining.join(", ")),
         };
-        let prefix = &policy.prefix;
+        let prefix = domain::repository::prefix_argument(&policy.prefix);
         let placement = [&remaining[..], &["REGION"]].concat().join(",");
         format!(
             "without {leaving}, `{prefix}` has {replicas}; first add a region with: \
-             cluster-cli policy set '{prefix}' --placement {placement}"
+             cluster-cli policy set {prefix} --placement {placement}"
         )
     };
     let is_member = scope.member.is_some();

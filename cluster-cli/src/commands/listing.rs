@@ -13,7 +13,7 @@ use crate::value_parsers::repository;
 use crate::{Client, Endpoints, Failure, Output, READ};
 
 /// A node builds its index for the first query.
-pub(super) const QUERY: CallOptions = CallOptions { deadline: std::time::Duration::from_secs(60), ..READ };
+pub(crate) const QUERY: CallOptions = CallOptions { deadline: std::time::Duration::from_secs(60), ..READ };
 /// A page of the largest items still fits in one gRPC message.
 const PAGE_ITEMS: u32 = 500;
 
@@ -53,7 +53,7 @@ macro_rules! impl_paged {
 
 impl_paged!(ListRepositoriesResponse, ListTagsResponse, ListImagesResponse);
 impl_paged!(ShowScanResponse, FindImagesResponse, ListScanExceptionsResponse);
-impl_paged!(ListSignersResponse, ListGatesResponse, ListGateOverridesResponse);
+impl_paged!(ListSignersResponse, ListGatesResponse, ListGateOverridesResponse, ListForeignSettingsResponse);
 impl_paged!(SearchResponse, ShowUsageResponse, ListUnusedResponse, ListSitesResponse);
 
 impl ListOptions {
@@ -73,6 +73,12 @@ impl ListOptions {
 
 /// A node without quorum answers from its local state.
 pub(super) async fn warn_if_stale(endpoints: &Endpoints) {
+    if endpoints.is_registry() {
+        if endpoints.get("/whoami").await.is_ok_and(|identity| identity["as_of"]["stale"] == true) {
+            errln!("warning: this may be out of date, because the region has no quorum; run `cluster-cli status`");
+        }
+        return;
+    }
     let status = endpoints.call(READ, &admin::NodeStatusRequest {}, Client::node_status).await;
     if let Ok(admin::NodeStatusResponse { region, member, quorum_heard: false, .. }) = status {
         let member = health::cluster::member_name(&region, &member);
@@ -80,7 +86,7 @@ pub(super) async fn warn_if_stale(endpoints: &Endpoints) {
     }
 }
 
-/// Parses `team`, `team/` or the empty prefix.
+/// Parses `team`, `team/`, or `/` for the empty prefix.
 pub(super) fn prefix(text: &str) -> Result<String, String> {
     match text.strip_suffix('/').unwrap_or(text) {
         "" => Ok(String::new()),

@@ -28,7 +28,7 @@ pub(crate) struct MergeRegion {
     #[arg(value_name = "SOURCE", value_parser = region_name)]
     source: RegionName,
     /// Region that receives them
-    #[arg(long = "into", value_name = "TARGET", value_parser = region_name)]
+    #[arg(long = "into", value_name = "REGION", value_parser = region_name)]
     target: RegionName,
     /// Check the merge without changing anything
     #[arg(long)]

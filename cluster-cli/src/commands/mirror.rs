@@ -19,7 +19,8 @@ use crate::{Client, CommonArgs, Failure, READ, WRITE};
 #[derive(Debug, Subcommand)]
 pub(crate) enum MirrorCommand {
     /// Push the images under a prefix to another registry, now and after every change
-    Push(Box<MirrorPush>),
+    #[command(alias = "push")]
+    Create(Box<MirrorPush>),
     /// List mirrors and their lag
     #[command(after_help = "Examples:\n  cluster-cli mirror list --json")]
     List(CommonArgs),
@@ -66,8 +67,8 @@ pub(crate) enum MirrorCommand {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli mirror push team https://backup.example.com --username ci --password-file token.txt
-  cluster-cli mirror push / https://old.example.com --name rollback --deletes --via paris --wait")]
+  cluster-cli mirror create team https://backup.example.com --username ci --password-file token.txt
+  cluster-cli mirror create / https://old.example.com --name rollback --prune --via paris --wait")]
 pub(crate) struct MirrorPush {
     /// Repository prefix, or / for all repositories
     #[arg(value_parser = prefix)]
@@ -79,7 +80,7 @@ pub(crate) struct MirrorPush {
     #[arg(long)]
     name: Option<String>,
     /// Also delete at the target what is deleted here, if this mirror sent it
-    #[arg(long)]
+    #[arg(long = "prune", alias = "deletes")]
     deletes: bool,
     /// Remove PREFIX from the names at the target
     #[arg(long)]
@@ -114,7 +115,7 @@ pub(super) fn default_name(prefix: &str) -> String {
 
 pub(crate) async fn run(command: MirrorCommand) -> Result<(), Failure> {
     let (mirror, change, outcome, wait) = match command {
-        MirrorCommand::Push(options) => return push(*options).await,
+        MirrorCommand::Create(options) => return push(*options).await,
         MirrorCommand::List(common) => return show_all(common, render_list).await,
         MirrorCommand::Status { name: None, common, .. } => return show_all(common, follow::render_each).await,
         MirrorCommand::Status { name: Some(name), wait, watch, common } => {
@@ -190,7 +191,7 @@ async fn wait_until_current(mirror: &Named) -> Result<(), Failure> {
 async fn show_all(common: CommonArgs, render: fn(&[MirrorStatus], bool) -> String) -> Result<(), Failure> {
     let mirrors = common.endpoints.call(READ, &ShowMirrorsRequest::default(), Client::show_mirrors).await?.mirrors;
     common.output.print_each(&mirrors, |colour| match mirrors.as_slice() {
-        [] => "no mirrors are configured; add one with `cluster-cli mirror push PREFIX URL`\n".to_owned(),
+        [] => "no mirrors are configured; add one with `cluster-cli mirror create PREFIX URL`\n".to_owned(),
         mirrors => render(mirrors, colour),
     })
 }

@@ -22,7 +22,7 @@ use crate::{Client, CommonArgs, Endpoints, Failure, Output, WRITE};
 #[derive(Debug, Subcommand)]
 pub(crate) enum OperatorCommand {
     /// Create an enrollment token for a new operator
-    #[command(visible_alias = "create")]
+    #[command(aliases = ["create", "add"])]
     Invite(OperatorInvite),
     /// Add an operator who logs in through an OIDC identity provider (SSO)
     #[command(alias = "appoint")]

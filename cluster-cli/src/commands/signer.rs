@@ -16,9 +16,10 @@ use crate::{Client, CommonArgs, Failure, WRITE};
 
 const ADD_HELP: &str = "\
 Examples:
-  cluster-cli signer add release --key cosign.pub
-  cluster-cli signer add ci --issuer https://token.actions.githubusercontent.com --identity 'https://github.com/acme/*'
-  cluster-cli signer add staff --issuer https://id.example.com --identity '*@example.com' --trusted-root root.json
+  cluster-cli signer create release --key-file cosign.pub
+  cluster-cli signer create ci --issuer https://token.actions.githubusercontent.com \\
+      --identity 'https://github.com/acme/*'
+  cluster-cli signer create staff --issuer https://id.example.com --identity '*@example.com' --trusted-root root.json
 
 A signer has no effect until a gate names it. Nodes never contact Sigstore.";
 
@@ -26,7 +27,7 @@ A signer has no effect until a gate names it. Nodes never contact Sigstore.";
 pub(crate) enum SignerCommand {
     /// Add a public key or a keyless identity
     #[command(after_help = ADD_HELP)]
-    Add(SignerAdd),
+    Create(SignerAdd),
     /// List the signers, and the gates that name them
     List(SignerList),
     /// Remove a signer. Its signatures stop counting immediately, in every region
@@ -39,7 +40,8 @@ pub(crate) struct SignerAdd {
     /// The name by which gates refer to it
     name: String,
     /// Public key in PEM format, such as cosign.pub
-    #[arg(long, value_name = "FILE", allow_hyphen_values = true, conflicts_with_all = ["identity", "trusted_root"])]
+    #[arg(long = "key-file", value_name = "FILE", allow_hyphen_values = true)]
+    #[arg(conflicts_with_all = ["identity", "trusted_root"])]
     key: Option<PathBuf>,
     /// Exact URL of the OIDC issuer that the signing certificate names
     #[arg(long, value_name = "URL", requires = "identity")]
@@ -77,7 +79,7 @@ pub(crate) struct SignerRemove {
 
 pub(crate) async fn run(command: SignerCommand) -> Result<(), Failure> {
     match command {
-        SignerCommand::Add(options) => add(options).await,
+        SignerCommand::Create(options) => add(options).await,
         SignerCommand::List(SignerList { list }) => {
             let request = |after, limit| ListSignersRequest { after, limit, with_trust: false };
             list.print(request, Client::list_signers, render_list).await
@@ -154,6 +156,6 @@ fn render_list(response: &ListSignersResponse, colour: bool) -> String {
             Cell::from(listing::time(signer.changed_at_ms)),
         ]
     });
-    let empty = "no signers found; add one with `cluster-cli signer add NAME --key cosign.pub`";
+    let empty = "no signers found; add one with `cluster-cli signer create NAME --key-file cosign.pub`";
     table::render_or(empty, &["NAME", "KEY OR IDENTITY", "ROOT", "GATES", "CHANGED (UTC)"], rows, colour)
 }

@@ -16,10 +16,10 @@ use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SsoCommand {
-    /// List the issuers
+    /// List the issuers, and the claims that they sent at recent logins
     List(CommonArgs),
     /// Let users log in through an OpenID Connect issuer
-    Add(Box<SsoAdd>),
+    Create(Box<SsoAdd>),
     /// Remove an issuer and log out its users. Their accounts and grants remain
     Remove {
         /// Name of the issuer
@@ -56,7 +56,7 @@ pub(crate) struct SsoUser {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
-  cluster-cli sso add corp --issuer https://id.example.com --client-id longshore --require-claim groups=staff")]
+  cluster-cli sso create corp --issuer https://id.example.com --client-id longshore --claim groups=staff")]
 pub(crate) struct SsoAdd {
     /// Short name for the issuer, such as corp
     name: String,
@@ -73,7 +73,7 @@ pub(crate) struct SsoAdd {
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// Who may log in. Repeatable: a user needs one value of each claim
-    #[arg(long, value_name = "CLAIM=VALUE", value_parser = claim, required_unless_present = "allow_anyone")]
+    #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = claim, required_unless_present = "allow_anyone")]
     require_claim: Vec<(String, String)>,
     /// Let anyone with an account at the issuer log in
     #[arg(long, conflicts_with = "require_claim")]
@@ -118,7 +118,7 @@ fn group_mapping(text: &str) -> Result<SsoGroupMapping, String> {
 pub(crate) async fn run(command: SsoCommand) -> Result<(), Failure> {
     let (result, endpoints, change) = match command {
         SsoCommand::List(options) => return list(options).await,
-        SsoCommand::Add(options) => {
+        SsoCommand::Create(options) => {
             (format!("issuer {} saved", options.name), options.endpoints.clone(), Change::Add(add_request(*options)?))
         }
         SsoCommand::Remove { name, endpoints } => {
@@ -181,6 +181,18 @@ fn add_request(options: SsoAdd) -> Result<AddSsoIssuerRequest, Failure> {
     })
 }
 
+fn render_logins(issuer: &SsoIssuer) -> String {
+    let mut text = String::new();
+    for login in &issuer.recent_logins {
+        let result = if login.refusal.is_empty() { "accepted" } else { "refused: " };
+        text += &format!("\nlogin through {} at {}\n", issuer.name, units::timestamp(login.at_ms));
+        text += &format!("  {result}{}\n  sub: {}\n", login.refusal, login.subject);
+        text.extend(login.claims.iter().map(|claim| format!("  {}: {}\n", claim.name, claim.value)));
+        text += &format!("  also sent: {}\n", login.other_claims.join(" "));
+    }
+    text
+}
+
 async fn list(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let issuers = endpoints.call(READ, &ListSsoIssuersRequest {}, Client::list_sso_issuers).await?.issuers;
     let row = |SsoIssuer { name, url, client_id, users, required_claims, group_mappings, .. }: &SsoIssuer| {
@@ -198,8 +210,9 @@ async fn list(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failur
     };
     output.print_each(&issuers, |colour| {
         if issuers.is_empty() {
-            return "no issuers found; see `cluster-cli sso add --help`\n".to_owned();
+            return "no issuers found; see `cluster-cli sso create --help`\n".to_owned();
         }
         table::render(&["NAME", "ISSUER", "CLIENT", "USERS", "ADMITS", "GROUPS"], issuers.iter().map(row), colour)
+            + &issuers.iter().map(render_logins).collect::<String>()
     })
 }

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::delete;
 use crate::client::wire::non_empty;
 use crate::output::{Cell, Style, table, units};
-use crate::value_parsers::{repository, tag};
+use crate::value_parsers::{repository_and_tag, tag};
 use crate::{Client, CommonArgs, Endpoints, Failure, Output, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
@@ -29,17 +29,34 @@ pub(crate) enum TagsCommand {
 }
 
 #[derive(Args, Clone, Debug)]
+struct TagName {
+    /// The repository and the tag
+    #[arg(value_name = "REPOSITORY:TAG", value_parser = repository_and_tag)]
+    image: (RepositoryName, Option<Tag>),
+    /// The tag as an argument of its own
+    #[arg(hide = true, value_parser = tag)]
+    tag: Option<Tag>,
+}
+
+impl TagName {
+    fn into_parts(self) -> Result<(RepositoryName, Tag), Failure> {
+        let (repository, tag) = self.image;
+        let invalid = || Failure::usage("expected exactly one tag", format!("use `{repository}:TAG`"));
+        let tag = tag.xor(self.tag).ok_or_else(invalid)?;
+        Ok((repository, tag))
+    }
+}
+
+#[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli tags history team/api latest
-  cluster-cli tags history team/api latest --limit 1 --json")]
+  cluster-cli tags history team/api:latest
+  cluster-cli tags history team/api:latest --limit 1 --json
+
+Deleted tags also have a history.")]
 pub(crate) struct TagsHistory {
-    /// Repository name
-    #[arg(value_name = "REPOSITORY", value_parser = repository)]
-    repository: RepositoryName,
-    /// Tag name. Deleted tags also have a history
-    #[arg(value_name = "TAG", value_parser = tag)]
-    tag: Tag,
+    #[command(flatten)]
+    name: TagName,
     /// Maximum number of entries to show
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
@@ -52,17 +69,13 @@ pub(crate) struct TagsHistory {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli tags rollback team/api latest                 restore the previous manifest; run again to undo
-  cluster-cli tags rollback team/api latest --to 128417     restore the tag as of revision 128417
+  cluster-cli tags rollback team/api:latest                 restore the previous manifest; run again to undo
+  cluster-cli tags rollback team/api:latest --to 128417     restore the tag as of revision 128417
 
 A rollback is an ordinary tag update. It fails if the tag is immutable or is updated concurrently.")]
 pub(crate) struct TagsRollback {
-    /// Repository name
-    #[arg(value_name = "REPOSITORY", value_parser = repository)]
-    repository: RepositoryName,
-    /// Tag to roll back
-    #[arg(value_name = "TAG", value_parser = tag)]
-    tag: Tag,
+    #[command(flatten)]
+    name: TagName,
     /// Restore the tag as of this revision. Default: restore its previous manifest
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
@@ -83,7 +96,8 @@ pub(crate) async fn run(command: TagsCommand) -> Result<(), Failure> {
     }
 }
 
-async fn history(TagsHistory { repository, tag, limit, endpoints, output }: TagsHistory) -> Result<(), Failure> {
+async fn history(TagsHistory { name, limit, endpoints, output }: TagsHistory) -> Result<(), Failure> {
+    let (repository, tag) = name.into_parts()?;
     let request = TagHistoryRequest { repository: repository.to_string(), tag: tag.to_string(), limit };
     let from_wire = |wire| {
         let WireMove { revision, digest, stored, at_ms, actor, actor_type, region } = wire;
@@ -95,8 +109,9 @@ async fn history(TagsHistory { repository, tag, limit, endpoints, output }: Tags
 }
 
 async fn rollback(
-    TagsRollback { repository, tag, to, dry_run, common: CommonArgs { endpoints, output } }: TagsRollback,
+    TagsRollback { name, to, dry_run, common: CommonArgs { endpoints, output } }: TagsRollback,
 ) -> Result<(), Failure> {
+    let (repository, tag) = name.into_parts()?;
     let request = RollbackTagRequest { repository: repository.to_string(), tag: tag.to_string(), to };
     let RollbackTagResponse { revision, from, to } = if dry_run {
         endpoints.call(super::listing::QUERY, &request, Client::preview_rollback).await?

@@ -56,7 +56,7 @@ pub(crate) struct TokenCreate {
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration_ms)]
     ttl: u64,
     /// Write the token to this file, with mode 0600, instead of printing it. Replaces the file atomically
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "output", value_name = "FILE")]
     output_file: Option<PathBuf>,
     /// Peer address of the new node, to include in the printed join command
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]

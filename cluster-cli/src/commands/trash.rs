@@ -3,7 +3,8 @@
 use clap::{Args, Subcommand};
 use proto::admin::{ListTrashRequest, ListTrashResponse, PurgeTrashRequest, RestoreTrashRequest, TrashItem};
 
-use super::delete::{ChangeOptions, confirm, parse_target, tag_list};
+use super::delete::{ChangeOptions, confirm, tag_list};
+use crate::commands::listing;
 use crate::output::{Cell, errln, table, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
@@ -28,7 +29,7 @@ Examples:
   cluster-cli trash list team/api --json")]
 pub(crate) struct TrashList {
     /// Repository or prefix. Name a deleted repository to see its images. Default: all repositories
-    #[arg(value_name = "PREFIX")]
+    #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
     prefix: Option<String>,
     /// Only list what was deleted at or after this revision
     #[arg(long, value_name = "REVISION")]
@@ -39,7 +40,7 @@ pub(crate) struct TrashList {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Selection {
-    /// REPOSITORY, REPOSITORY:TAG or REPOSITORY@DIGEST. With --recursive, a prefix or "" for all repositories
+    /// REPOSITORY, REPOSITORY:TAG or REPOSITORY@DIGEST. With --recursive, a prefix or / for all repositories
     #[arg(value_name = "TARGET")]
     target: String,
     /// Include every repository under the prefix
@@ -102,7 +103,7 @@ async fn fetch(endpoints: &Endpoints, request: ListTrashRequest) -> Result<ListT
 async fn list(TrashList { prefix, since, common: CommonArgs { endpoints, output } }: TrashList) -> Result<(), Failure> {
     let (prefix, since) = (prefix.unwrap_or_default(), since.unwrap_or(0));
     let trash = fetch(&endpoints, ListTrashRequest { prefix, since, ..Default::default() }).await?;
-    super::listing::warn_if_stale(&endpoints).await;
+    listing::warn_if_stale(&endpoints).await;
     output.print_each(&trash.items, |colour| render(&trash, colour))
 }
 
@@ -146,11 +147,13 @@ impl Selection {
     async fn resolve(&self, endpoints: &Endpoints, since: u64) -> Result<Vec<(String, Option<String>)>, Failure> {
         if !self.recursive {
             let hint = "use REPOSITORY, REPOSITORY:TAG or REPOSITORY@DIGEST, or a prefix with --recursive";
-            let (repository, reference) = parse_target(&self.target).map_err(|error| Failure::usage(error, hint))?;
-            return Ok(vec![(repository.to_string(), reference)]);
+            let (repository, reference) =
+                domain::image_name::parse(&self.target).map_err(|error| Failure::usage(error, hint))?;
+            return Ok(vec![(repository.to_string(), reference.map(|reference| reference.to_string()))]);
         }
-        let request =
-            ListTrashRequest { prefix: self.target.clone(), since, by_repository: true, ..Default::default() };
+        let hint = "with --recursive, use a prefix, or / for all repositories";
+        let prefix = listing::prefix(&self.target).map_err(|error| Failure::usage(error, hint))?;
+        let request = ListTrashRequest { prefix, since, by_repository: true, ..Default::default() };
         let items = fetch(endpoints, request).await?.items;
         if items.is_empty() {
             errln!("nothing found in the trash under this prefix");
@@ -185,7 +188,7 @@ async fn purge(TrashPurge { selection, options }: TrashPurge) -> Result<(), Fail
         for request in requests(true) {
             previews.push(options.endpoints.call(WRITE, &request, Client::purge_trash).await?);
         }
-        let name = selection.target.split([':', '@']).next().filter(|name| !name.is_empty());
+        let name = selection.target.split([':', '@']).next().filter(|name| !matches!(*name, "" | "/"));
         confirm(name.unwrap_or("all repositories"), &previews)?;
     }
     for request in requests(options.dry_run) {

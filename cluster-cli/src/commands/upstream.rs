@@ -23,7 +23,7 @@ use crate::{Client, CommonArgs, Failure, Progress, READ, WRITE};
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpstreamCommand {
     /// Cache another registry under a prefix
-    Add(Box<UpstreamAdd>),
+    Create(Box<UpstreamAdd>),
     /// List upstreams with their cache sizes and hit ratios
     #[command(after_help = "Examples:\n  cluster-cli upstream list --json")]
     List(CommonArgs),
@@ -53,9 +53,9 @@ pub(crate) enum UpstreamCommand {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli upstream add docker.io --prefix docker.io --size 500GB
-  cluster-cli upstream add docker.io --replace --via paris --allow 'library/*' --username ci --password-file token.txt
-  cluster-cli upstream add harbor --url https://harbor.example.com --prefix harbor --allow-network 10.8.0.0/16")]
+  cluster-cli upstream create docker.io --prefix docker.io --size 500GB
+  cluster-cli upstream create docker.io --replace --include 'library/*' --username ci --password-file token.txt
+  cluster-cli upstream create harbor --url https://harbor.example.com --prefix harbor --allow-network 10.8.0.0/16")]
 pub(crate) struct UpstreamAdd {
     /// Upstream name. Use the registry's host name, such as docker.io, so that containerd finds it
     name: String,
@@ -69,10 +69,10 @@ pub(crate) struct UpstreamAdd {
     #[arg(long, value_name = "REGION", value_parser = region_name)]
     via: Option<RegionName>,
     /// Only cache the upstream's repositories that match this glob (repeatable)
-    #[arg(long, value_name = "GLOB")]
+    #[arg(long = "include", alias = "allow", value_name = "GLOB")]
     allow: Vec<String>,
     /// Never cache the upstream's repositories that match this glob (repeatable)
-    #[arg(long, value_name = "GLOB")]
+    #[arg(long = "exclude", alias = "deny", value_name = "GLOB")]
     deny: Vec<String>,
     /// Serve a tag for this long before checking it again. 0 checks on every pull. Default: 5m
     #[arg(long, value_name = "DURATION", value_parser = duration_or_zero)]
@@ -134,7 +134,7 @@ fn image_or_latest(text: &str) -> Result<Image, String> {
 
 pub(crate) async fn run(command: UpstreamCommand) -> Result<(), Failure> {
     match command {
-        UpstreamCommand::Add(options) => add(*options).await,
+        UpstreamCommand::Create(options) => add(*options).await,
         UpstreamCommand::List(common) => show(String::new(), common, render_list).await,
         UpstreamCommand::Status { name, common } => show(or_empty(name), common, render_each).await,
         UpstreamCommand::Warm(options) => warm(options).await,
@@ -213,7 +213,7 @@ async fn show(name: String, common: CommonArgs, render: fn(&[UpstreamStatus], bo
         errln!("warning: the figures leave out {}, which did not respond", response.unreachable.join(", "));
     }
     common.output.print_each(&response.upstreams, |colour| match response.upstreams.as_slice() {
-        [] => "no upstreams are configured; add one with `cluster-cli upstream add docker.io`\n".to_owned(),
+        [] => "no upstreams are configured; add one with `cluster-cli upstream create docker.io`\n".to_owned(),
         upstreams => render(upstreams, colour),
     })
 }

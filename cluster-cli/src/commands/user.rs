@@ -21,7 +21,7 @@ pub(crate) enum UserCommand {
     /// List users
     List(CommonArgs),
     /// Create a user who logs in with a password
-    Add(UserAdd),
+    Create(UserAdd),
     /// Create users from the htpasswd file of another registry
     Import(import::UserImport),
     /// Change a user's password and invalidate tokens issued for the old one
@@ -39,8 +39,8 @@ pub(crate) enum UserCommand {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli user add ada --group dev
-  pass show registry/ada | cluster-cli user add ada --password-stdin
+  cluster-cli user create ada --group dev
+  pass show registry/ada | cluster-cli user create ada --password-stdin
 
 This command hashes the password locally with Argon2id and sends only the hash to the cluster.")]
 pub(crate) struct UserAdd {
@@ -93,7 +93,7 @@ pub(crate) struct UserName {
 pub(crate) async fn run(command: UserCommand) -> Result<(), Failure> {
     match command {
         UserCommand::List(options) => list_principals(options, false).await,
-        UserCommand::Add(options) => add_user(options).await,
+        UserCommand::Create(options) => add_user(options).await,
         UserCommand::Import(options) => import::run(options).await,
         UserCommand::Passwd(options) => set_password(options).await,
         UserCommand::Groups(options) => set_groups(options).await,
@@ -140,7 +140,7 @@ fn read_password(name: &str, from_stdin: bool) -> Result<String, Failure> {
 async fn add_user(UserAdd { name, groups, password_stdin, endpoints }: UserAdd) -> Result<(), Failure> {
     let kept = hash_password(&read_password(&name, password_stdin)?);
     let groups = Some(Groups { names: groups });
-    let request = SetPrincipalRequest { name: name.clone(), is_new: true, kept, groups, ttl_ms: None };
+    let request = SetPrincipalRequest { name: name.clone(), is_new: true, kept, groups, ttl_ms: None, overlap_ms: 0 };
     let revision = set_principal(&endpoints, &request).await?.revision;
     outln!("user {name} created at revision {}", units::thousands(revision));
     errln!("next: cluster-cli grant {} push PREFIX", shell_word(&name));
@@ -148,6 +148,9 @@ async fn add_user(UserAdd { name, groups, password_stdin, endpoints }: UserAdd) 
 }
 
 async fn set_password(UserPasswd { name, password_stdin, endpoints }: UserPasswd) -> Result<(), Failure> {
+    if endpoints.is_registry() && endpoints.get("/whoami").await?["name"] == name {
+        return super::account::change_password(&endpoints, &read_password(&name, password_stdin)?).await;
+    }
     let kept = hash_password(&read_password(&name, password_stdin)?);
     let request = SetPrincipalRequest { name: name.clone(), kept, ..Default::default() };
     let revision = set_principal(&endpoints, &request).await?.revision;

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::client::wire::non_empty;
 use crate::client::{BLOB_READ, CallOptions};
+use crate::commands::listing;
 use crate::output::{outln, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, Output, Progress};
 
@@ -21,13 +22,13 @@ const PROBLEMS_MAX: usize = 1000;
 #[command(after_help = "\
 Examples:
   cluster-cli verify                          check all repositories without reading blob contents
-  cluster-cli verify --repo team --deep       verify every byte of team and team/… in every region
+  cluster-cli verify --prefix team --deep     verify every byte of team and team/… in every region
   cluster-cli verify --repair                 also repair the bad replicas that are found
 
 Exit codes: 0 no problems, 1 problems found, 3 a member did not respond.")]
 pub(crate) struct Verify {
     /// Only check repositories under this prefix
-    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    #[arg(long = "prefix", value_name = "PREFIX", default_value = "/", value_parser = listing::prefix)]
     repo: String,
     /// Read and verify the contents of every replica. This can take a long time
     #[arg(long)]

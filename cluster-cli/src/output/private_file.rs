@@ -6,7 +6,7 @@ use atomic_file::StagedFile;
 
 use crate::failure::Failure;
 
-const HINT: &str = "pass --output-file with a path in a writable directory";
+const HINT: &str = "pass --output with a path in a writable directory";
 
 pub(crate) struct PrivateFile(PathBuf);
 

@@ -136,7 +136,7 @@ scanner:
   registryUrl: ""
   # A CA bundle for that URL.
   caSecret: {name: "", key: ca.crt}
-  # Further options of `cluster-cli scan worker`: [--jobs, "4"]
+  # Further options of `cluster-cli scan worker`: [--concurrency, "4"]
   extraArgs: []
   # Space for databases and images.
   scratchSize: 150Gi

@@ -99,7 +99,7 @@ impl Mapping {
 fn unknown_namespace(ns: &str) -> ApiError {
     let cause = format!("this registry does not mirror `{:.100}`", domain::text::escape(ns));
     let message = format!(
-        "{cause}; add it with `cluster-cli upstream add`, or list it in `upstream.local_names` if it is a name of \
+        "{cause}; add it with `cluster-cli upstream create`, or list it in `upstream.local_names` if it is a name of \
          this registry"
     );
     ApiError::new(StatusCode::NOT_FOUND, Code::NameUnknown, message)

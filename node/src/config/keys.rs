@@ -451,7 +451,7 @@ sections! {
 
     /// Garbage collection.
     Gc in gc {
-        /// Deprecated: use `cluster-cli policy set '' --gc-grace`. While that policy has its default of 24 h, the
+        /// Deprecated: use `cluster-cli policy set / --gc-grace`. While that policy has its default of 24 h, the
         /// leader sets it to this.
         grace: Option<Span> = Unset("\"24h\"");
     }

@@ -18,7 +18,7 @@ pub(super) fn apply_deprecated(config: &mut Config, reader: &Reader) -> Vec<Diag
     if let Some(grace) = config.gc.grace {
         let problem = "is deprecated; it applies only while the cluster's grace period is the default";
         let seconds = grace.as_ms().div_ceil(1000).max(1);
-        let remedy = format!("run `cluster-cli policy set '' --gc-grace {seconds}s`, then remove the key");
+        let remedy = format!("run `cluster-cli policy set / --gc-grace {seconds}s`, then remove the key");
         warnings.push(reader.diagnostic("gc.grace", problem, &remedy));
     }
     warnings

@@ -9,6 +9,7 @@ mod front_ends;
 mod inventory;
 pub(crate) mod management_api;
 pub(crate) mod overview;
+mod pasted_names;
 mod policy_previews;
 mod safeguards;
 mod tenant_isolation;

@@ -119,7 +119,7 @@ fn issuer_parameter(origin: &Origin, issuers: &[String], chosen: Option<String>)
     match chosen {
         _ if issuers.is_empty() => Err(Failure::new(
             format!("{host} has no single sign-on"),
-            format!("use a password with `docker login {host}`, or ask an operator to run `cluster-cli sso add`"),
+            format!("use a password with `docker login {host}`, or ask an operator to run `cluster-cli sso create`"),
         )),
         None => Ok(String::new()),
         Some(name) if issuers.contains(&name) => Ok(format!("&issuer={}", query::escape(&name))),

@@ -20,6 +20,10 @@ A command that does not use `--endpoint` or `--json` rejects it with exit code 2
 Without `--endpoint`, the CLI uses `LONGSHORE_ENDPOINTS`, then the cluster of the last `login`, `init` or `dev`, then
 127.0.0.1:7001 to 7003.
 
+An image is `REPOSITORY:TAG` or `REPOSITORY@DIGEST`, and can be [pasted with the registry's
+address](../operating/inventory.md#name-an-image). The prefix `/` means all repositories. Former spellings of commands
+and options still work, but are not listed.
+
 ## Exit codes
 
 | Code | Meaning |
@@ -116,9 +120,7 @@ fn render_page() -> String {
 
 fn render_command(root: &Command, command: &Command, level: &str) -> String {
     let name = command.get_bin_name().unwrap().trim_start_matches("cluster-cli ");
-    let mut text = format!("\n{level} {name}\n\n{}.", command.get_about().unwrap());
-    text.extend(command.get_all_aliases().map(|alias| format!(" Alias: `{alias}`.")));
-    text += if name == "cert self-signed" { " Alias: `cluster-cli certificate`.\n" } else { "\n" };
+    let mut text = format!("\n{level} {name}\n\n{}.\n", command.get_about().unwrap());
     if command.has_subcommands() {
         text.extend(command.get_subcommands().map(|subcommand| render_command(root, subcommand, "####")));
         return text;
@@ -147,7 +149,6 @@ fn render_arguments<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
             let defaults = arg.get_default_values().iter().filter(|value| !value.is_empty());
             help.extend(defaults.map(|value| format!(". Default: `{}`", value.display())));
         }
-        help.extend(arg.get_all_aliases().into_iter().flatten().map(|alias| format!(". Alias: `--{alias}`")));
         let short = arg.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
         format!("| {short}`{arg}` | {help} |\n")
     };

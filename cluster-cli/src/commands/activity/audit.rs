@@ -25,9 +25,9 @@ const HEADING: [&str; 6] = ["REVISION", "TIME", "REGION", "ACTOR", "ACTION", "TA
 #[command(after_help = "\
 Examples:
   cluster-cli audit                                           show the latest 50 records
-  cluster-cli audit --target team/api --last 500              filter by repository prefix
+  cluster-cli audit --target team/api --limit 500             filter by repository prefix
   cluster-cli audit --action grant --actor ada                show what ada granted and revoked
-  cluster-cli audit --from 0 --follow --json > audit.jsonl    export continuously; resume with --from REVISION
+  cluster-cli audit --after 0 --follow --json > audit.jsonl   export continuously; resume with --after REVISION
   cluster-cli audit --verify                                  check for missing or modified records
   cluster-cli audit --verify --file audit.jsonl               check an exported log
 
@@ -35,10 +35,10 @@ The records form a hash chain: each record's `link` is a hash of that record and
 the cluster and pass it to --checkpoint later to detect tampering with any record up to that point.")]
 pub(crate) struct Audit {
     /// Show the latest N records
-    #[arg(long, value_name = "N", default_value_t = 50)]
+    #[arg(long = "limit", value_name = "N", default_value_t = 50)]
     last: usize,
     /// Show all records after this revision, oldest first
-    #[arg(long, value_name = "REVISION", conflicts_with = "last")]
+    #[arg(long = "after", alias = "from", value_name = "REVISION", conflicts_with = "last")]
     from: Option<u64>,
     /// Keep running and print new records
     #[arg(long, short)]

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use domain::RepositoryName;
 use domain::event::Kind;
 use domain::text::escape;
 use proto::admin::events_request::Start;
@@ -13,8 +12,9 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::client::CallOptions;
+use crate::commands::listing;
 use crate::output::{errln, outln, print_json, units};
-use crate::value_parsers::{duration_ms, repository};
+use crate::value_parsers::duration_ms;
 use crate::{Client, CommonArgs, Endpoints, Exit, Failure, WRITE};
 
 /// How long `--follow` waits before retrying when the cluster is unavailable.
@@ -33,11 +33,11 @@ pub(crate) fn kind() -> impl TypedValueParser<Value = Kind> {
 #[command(after_help = "\
 Examples:
   cluster-cli events --follow                            stream new events
-  cluster-cli events --from 128400 --kind region-ready   show images replicated since revision 128400
+  cluster-cli events --since 128400 --kind region-ready  show images replicated since revision 128400
   cluster-cli events --keep 30d --keep-events 5000000    extend retention (default: 7 days, one million events)")]
 pub(crate) struct Events {
     /// Start at this revision. Default: the oldest retained event, or the next new event with --follow
-    #[arg(long, value_name = "REVISION")]
+    #[arg(long = "since", alias = "from", value_name = "REVISION")]
     from: Option<u64>,
     /// Start after the event with this id
     #[arg(long, value_name = "ID", conflicts_with = "from")]
@@ -49,8 +49,8 @@ pub(crate) struct Events {
     #[arg(long = "kind", value_name = "KIND", value_delimiter = ',', value_parser = kind(), ignore_case = true)]
     kinds: Vec<Kind>,
     /// Only show events for repositories under this prefix
-    #[arg(long, value_parser = repository)]
-    prefix: Option<RepositoryName>,
+    #[arg(long, value_parser = listing::prefix)]
+    prefix: Option<String>,
     #[command(flatten)]
     keep: EventRetention,
     #[command(flatten)]
@@ -180,7 +180,7 @@ async fn fetch_events(
             .or(options.from.map(Start::FromRevision))
             .or(options.follow.then_some(Start::Now(true))),
         kinds: kind_names(&options.kinds),
-        prefix: options.prefix.as_ref().map(ToString::to_string).unwrap_or_default(),
+        prefix: options.prefix.clone().unwrap_or_default(),
     };
     endpoints.call(LONG_POLL, request, Client::events).await
 }

@@ -25,7 +25,7 @@ pub(crate) async fn run(command: WebhookCommand) -> Result<(), Failure> {
         WebhookCommand::History(hook) => return history(hook).await,
         WebhookCommand::Allow(options) => return update_allowlist(options, false).await,
         WebhookCommand::Forbid(options) => return update_allowlist(options, true).await,
-        WebhookCommand::Add(options) => (options.hook.clone(), build_add_request(*options)?, "is configured"),
+        WebhookCommand::Create(options) => (options.hook.clone(), build_add_request(*options)?, "is configured"),
         WebhookCommand::Ping(hook) => (hook, Change::Ping(true), ""),
         WebhookCommand::Redeliver { hook, events } => {
             let events = events.iter().map(ToString::to_string).collect();
@@ -89,7 +89,7 @@ fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
     let settings = Some(WebhookSettings {
         format: format.name().to_owned(),
         kinds: kind_names(&kinds),
-        prefix: options.prefix.map(|prefix| prefix.to_string()).unwrap_or_default(),
+        prefix: options.prefix.unwrap_or_default(),
         tags: options.tags,
         region: options.region.map(|region| region.to_string()).unwrap_or_default(),
         timeout_ms: options.timeout,
@@ -127,7 +127,7 @@ async fn list(common: CommonArgs) -> Result<(), Failure> {
         return hooks.iter().try_for_each(print_json);
     }
     if hooks.is_empty() {
-        outln!("no webhooks are configured; add one with `cluster-cli webhook add NAME URL`");
+        outln!("no webhooks are configured; add one with `cluster-cli webhook create NAME URL`");
         return Ok(());
     }
     let row = |hook: &WebhookStatus| {

@@ -15,7 +15,7 @@ Examples:
   cluster-cli bench manifests http://127.0.0.1:5001 --count 5000 --json
   cluster-cli bench pull http://ci:SECRET@127.0.0.1:5001                  with credentials
   cluster-cli bench push http://127.0.0.1:5001 --compare-with http://127.0.0.1:5000   compare two registries
-  cluster-cli bench pull https://registry.example.com --ca registry.crt
+  cluster-cli bench pull https://registry.example.com --ca-file registry.crt
 
 Works with any registry that speaks the OCI distribution protocol over HTTP/1.1.
 Pushed data is not deleted afterwards.";
@@ -50,7 +50,7 @@ pub(crate) struct CommonArgs {
     #[arg(long, value_name = "PID", conflicts_with = "compare_with")]
     pub(crate) server_pid: Vec<u32>,
     /// CA bundle (PEM) for https:// URLs. Default: the system trust store
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "ca-file", value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
     /// Repository to push to
     #[arg(long, value_name = "NAME", default_value = "bench/longshore")]

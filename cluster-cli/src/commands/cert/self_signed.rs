@@ -11,6 +11,7 @@ use tls::{SelfSignedCertificate, generate_self_signed};
 
 use crate::Failure;
 use crate::output::{errln, outln};
+use crate::value_parsers::duration_ms;
 
 /// Names of the files that [`write_self_signed`] creates.
 pub(crate) const CERTIFICATE_FILE: &str = "registry.crt";
@@ -19,7 +20,7 @@ pub(crate) const KEY_FILE: &str = "registry.key";
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Example:
-  cluster-cli cert self-signed registry.example.com paris.registry.example.com --out /etc/longshore
+  cluster-cli cert self-signed registry.example.com paris.registry.example.com --output /etc/longshore
 
 Each client must be configured to trust the generated certificate. For a publicly trusted certificate, use a CA: see
 `cluster-cli cert set --help`.")]
@@ -27,18 +28,26 @@ pub(crate) struct Certificate {
     /// Hostnames and IP addresses that clients connect to
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<String>,
-    /// Validity period in days
-    #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=825))]
+    /// Time until the certificate expires, rounded up to whole days
+    #[arg(long = "ttl", alias = "days", value_name = "DURATION", default_value = "365d", value_parser = days)]
     pub(crate) days: u32,
     /// Output directory for the certificate and key
-    #[arg(long, value_name = "DIR", default_value = ".")]
+    #[arg(long = "output", value_name = "DIR", default_value = ".")]
     pub(crate) out: PathBuf,
+}
+
+/// A number without a unit counts days.
+fn days(text: &str) -> Result<u32, String> {
+    match text.parse::<u64>().or_else(|_| duration_ms(text).map(|ms| ms.div_ceil(86_400_000)))? {
+        days @ 1..=825 => Ok(days as u32),
+        _ => Err("expected 1d to 825d".to_owned()),
+    }
 }
 
 pub(crate) async fn generate(Certificate { names, days, out }: Certificate) -> Result<(), Failure> {
     for file in [CERTIFICATE_FILE, KEY_FILE].map(|name| out.join(name)) {
         if file.exists() {
-            let hint = "move the file, or choose a different directory with --out";
+            let hint = "move the file, or choose a different directory with --output";
             return Err(Failure::refused(format!("{} already exists", file.display()), hint));
         }
     }
@@ -67,7 +76,7 @@ pub(crate) fn write_self_signed(directory: &Path, names: &[String], days: u32) -
         write_file(&files.0, &certificate, 0o644)
     };
     write_files().map_err(|error: io::Error| {
-        Failure::io("write the certificate to", directory, &error, "choose a different directory with --out")
+        Failure::io("write the certificate to", directory, &error, "choose a different directory with --output")
     })?;
     Ok(files)
 }

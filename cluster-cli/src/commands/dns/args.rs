@@ -32,7 +32,8 @@ pub(crate) enum DnsCommand {
     /// Print the delegation records to add to the parent zone
     Delegation(CommonArgs),
     /// Generate a DNSSEC signing key. Adding a second key starts a rollover
-    AddKey(Endpoints),
+    #[command(alias = "add-key")]
+    CreateKey(Endpoints),
     /// Permanently delete a DNSSEC signing key
     RemoveKey(DnsRemoveKey),
     /// Print the DNSSEC DS records to add to the parent zone

@@ -46,7 +46,7 @@ fn read(path: &Path) -> io::Result<String> {
 }
 
 pub(super) fn write(path: &Path, content: &[u8]) -> Result<(), Failure> {
-    let failure = |error: io::Error| Failure::io("write", path, &error, "choose a new path with --to");
+    let failure = |error: io::Error| Failure::io("write", path, &error, "choose a new path with --output");
     let mut file = File::create_new(path).map_err(failure)?;
     file.write_all(content).and_then(|()| file.sync_all()).inspect_err(|_| drop(fs::remove_file(path))).map_err(failure)
 }

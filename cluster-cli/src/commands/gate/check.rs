@@ -18,8 +18,8 @@ Examples:
   cluster-cli gate check team/api:v1
   cluster-cli gate check team/api@sha256:… --tag prod-eu --json")]
 pub(crate) struct GateCheck {
-    /// Image reference, by tag or digest
-    #[arg(value_name = "REPOSITORY:TAG", value_parser = image)]
+    /// REPOSITORY:TAG or REPOSITORY@DIGEST
+    #[arg(value_name = "IMAGE", value_parser = image)]
     image: Image,
     /// The tag that would move to the image. Default: one that every gate guards
     #[arg(long, value_name = "TAG", value_parser = tag)]
@@ -58,7 +58,8 @@ fn render(response: &CheckGateResponse, colour: bool) -> String {
         for gate in &verdict.gates {
             let mode = if gate.observed { " (not enforced)" } else { "" };
             for line in describe_gate(gate) {
-                text += &format!("  gate for {}{mode}: {}\n", describe_prefix(&gate.prefix), escape(&line));
+                let kind = if gate.team { "team gate" } else { "gate" };
+                text += &format!("  {kind} for {}{mode}: {}\n", describe_prefix(&gate.prefix), escape(&line));
             }
         }
     }

@@ -17,6 +17,7 @@ use crate::{CommonArgs, Failure};
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImportCommand {
     /// Copy another registry, an OCI layout, a `docker save` archive, or the storage of CNCF distribution
+    #[command(aliases = ["create", "add"])]
     Start(Box<ImportStart>),
     /// Show an import's progress, rate, ETA and failed images
     #[command(after_help = "Examples:\n  cluster-cli import status old --wait")]
@@ -87,6 +88,7 @@ pub(crate) enum ImportCommand {
     },
     /// Delete an import. The images that it copied remain, and retention applies to them
     #[command(after_help = "Examples:\n  cluster-cli import cancel old")]
+    #[command(aliases = ["remove", "delete"])]
     Cancel {
         #[command(flatten)]
         import: Named,
@@ -131,7 +133,7 @@ pub(crate) struct ImportStart {
     #[arg(long, value_name = "GLOB")]
     exclude: Vec<String>,
     /// Only copy tags that match this glob (repeatable)
-    #[arg(long = "tag", value_name = "GLOB")]
+    #[arg(long, value_name = "GLOB")]
     tags: Vec<String>,
     /// Copy every manifest of a directory or bucket, but no tag. Use it for Harbor's storage, whose tags are outdated
     #[arg(long, conflicts_with_all = ["tags", "prune", "restore"])]

@@ -7,6 +7,7 @@ use proto::admin::{RemovalsRequest, RemovalsResponse, Removed, RemovedKind, RunG
 use serde::Serialize;
 
 use self::retention::{preview_retention, render_preview};
+use crate::commands::listing;
 use crate::output::{self, Cell, out, outln, print_json, table, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
@@ -28,8 +29,8 @@ Examples:
 
 Retention runs automatically at least every 10 minutes. Unreferenced blobs are deleted after their grace period.")]
 pub(crate) struct GcPreview {
-    /// Repository prefix (complete path components). Default: all repositories
-    #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    /// Repository prefix (complete path components), or / for all repositories
+    #[arg(value_name = "PREFIX", default_value = "/", value_parser = listing::prefix)]
     prefix: String,
     #[command(flatten)]
     common: CommonArgs,
@@ -44,8 +45,8 @@ Examples:
 The report covers the latest 1,000 deletion batches. You can restore a deleted tag with `cluster-cli tags rollback` as
 long as its manifest exists.")]
 pub(crate) struct GcReport {
-    /// Repository prefix (complete path components). Default: all repositories
-    #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
+    /// Repository prefix (complete path components), or / for all repositories
+    #[arg(value_name = "PREFIX", default_value = "/", value_parser = listing::prefix)]
     prefix: String,
     /// Maximum number of entries to show
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]

@@ -30,7 +30,7 @@ pub(crate) struct Connection {
     #[arg(long, value_name = "NAME", conflicts_with = "username")]
     credential_helper: Option<String>,
     /// CA bundle (PEM) for the registry, in addition to the nodes' system trust store
-    #[arg(long, alias = "ca-bundle", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// The only token service that may receive the password. Default: the one that the registry names now
     #[arg(long, value_name = "URL")]
@@ -45,7 +45,7 @@ pub(crate) struct Connection {
     #[arg(long, alias = "plain")]
     allow_http: bool,
     /// Do not check that the registry answers and accepts the login
-    #[arg(long)]
+    #[arg(long = "skip-checks")]
     skip_check: bool,
 }
 

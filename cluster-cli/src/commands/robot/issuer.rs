@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use proto::admin::{ApproveIssuerRequest, ApprovedIssuer, ListApprovedIssuersRequest};
 
+use crate::commands::listing;
 use crate::output::{outln, table, units, warn};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
@@ -13,13 +14,14 @@ pub(crate) enum IssuerCommand {
     /// Let the teams under a prefix create robots that log in with an issuer's ID tokens
     #[command(after_help = "\
 Examples:
-  cluster-cli robot issuer approve https://token.actions.githubusercontent.com \"\"      for all namespaces
+  cluster-cli robot issuer approve https://token.actions.githubusercontent.com /      for all namespaces
   cluster-cli robot issuer approve https://gitlab.example.com payments
 
 Every node fetches the issuer's keys from that address.")]
     Approve(Approval),
-    /// Withdraw an approval. The team robots that rely on it can no longer log in
-    Withdraw(Approval),
+    /// Revoke an approval. The team robots that rely on it can no longer log in
+    #[command(alias = "withdraw")]
+    Revoke(Approval),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -27,8 +29,8 @@ pub(crate) struct Approval {
     /// The issuer's https:// URL, exactly as in the `iss` claim of its tokens
     #[arg(value_name = "URL")]
     url: String,
-    /// Namespace, including those under it, or "" for all namespaces
-    #[arg(value_name = "PREFIX")]
+    /// Namespace, including those under it, or / for all namespaces
+    #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
     prefix: String,
     #[command(flatten)]
     endpoints: Endpoints,
@@ -38,7 +40,7 @@ pub(crate) async fn run(command: IssuerCommand) -> Result<(), Failure> {
     match command {
         IssuerCommand::List(options) => list(options).await,
         IssuerCommand::Approve(approval) => set(approval, true).await,
-        IssuerCommand::Withdraw(approval) => set(approval, false).await,
+        IssuerCommand::Revoke(approval) => set(approval, false).await,
     }
 }
 

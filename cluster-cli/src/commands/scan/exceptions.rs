@@ -16,8 +16,8 @@ use crate::{Client, CommonArgs, Failure, WRITE};
 
 const ADD_HELP: &str = "\
 Examples:
-  cluster-cli scan exception add CVE-2099-0001 team/api --ttl 30d --reason 'the parser is not reachable'
-  cluster-cli scan exception add CVE-2099-0001 team --package libdemo --ttl 7d --reason 'fix is planned'
+  cluster-cli scan exception create CVE-2099-0001 team/api --ttl 30d --reason 'the parser is not reachable'
+  cluster-cli scan exception create CVE-2099-0001 team --package libdemo --ttl 7d --reason 'fix is planned'
 
 The finding stays visible, but gates ignore it until the exception expires.";
 
@@ -25,7 +25,7 @@ The finding stays visible, but gates ignore it until the exception expires.";
 pub(crate) enum ExceptionCommand {
     /// Create or replace an exception
     #[command(after_help = ADD_HELP)]
-    Add {
+    Create {
         #[command(flatten)]
         key: Key,
         /// How long it applies, such as 30d
@@ -66,7 +66,8 @@ pub(crate) struct ExceptionList {
 pub(crate) struct Key {
     /// Advisory id, such as CVE-2099-0001
     advisory: String,
-    /// Repository prefix, REPOSITORY@* for one repository, REPOSITORY@DIGEST for one image, or '' for all repositories
+    /// Repository prefix, REPOSITORY@* for one repository, REPOSITORY@DIGEST for one image, or / for all repositories
+    #[arg(value_name = "PREFIX[@DIGEST]", value_parser = scope)]
     scope: String,
     /// The only package that it covers, by name or package URL. Default: all
     #[arg(long, value_name = "NAME")]
@@ -83,7 +84,8 @@ impl From<Key> for ScanExceptionKey {
 pub(crate) struct Import {
     /// OpenVEX document
     file: PathBuf,
-    /// Repository prefix, REPOSITORY@DIGEST or '' for all repositories. No exception applies outside it
+    /// Repository prefix, REPOSITORY@DIGEST or / for all repositories. No exception applies outside it
+    #[arg(value_name = "PREFIX[@DIGEST]", value_parser = scope)]
     scope: String,
     /// How long the exceptions apply, such as 90d
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
@@ -95,9 +97,14 @@ pub(crate) struct Import {
     common: CommonArgs,
 }
 
+/// A node validates the scope.
+fn scope(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(if text == "/" { "" } else { text }.to_owned())
+}
+
 pub(super) async fn run(command: ExceptionCommand) -> Result<(), Failure> {
     match command {
-        ExceptionCommand::Add { key, ttl, reason, common } => {
+        ExceptionCommand::Create { key, ttl, reason, common } => {
             let key = ScanExceptionKey::from(key);
             let done = format!("exception for {} applies for {}", describe(&key), units::duration_ms(ttl));
             let ScanExceptionKey { advisory, scope, package } = key;

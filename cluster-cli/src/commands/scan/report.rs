@@ -20,8 +20,8 @@ An index shows the findings of all its runnable platforms. Each platform has its
 #[derive(Args, Clone, Debug)]
 #[command(after_help = HELP)]
 pub(crate) struct ScanShow {
-    /// Image reference, by tag or digest
-    #[arg(value_name = "REPOSITORY:TAG", value_parser = image)]
+    /// REPOSITORY:TAG or REPOSITORY@DIGEST
+    #[arg(value_name = "IMAGE", value_parser = image)]
     image: Image,
     /// Print the SBOM that the scanner generated, as CycloneDX JSON. Needs the role operate
     #[arg(long, conflicts_with = "limit")]

@@ -5,9 +5,8 @@ use proto::admin::{RetryScansRequest, ScanStatusRequest, ScanStatusResponse, Sca
 
 use super::database;
 use crate::commands::image::image;
-use crate::commands::listing::QUERY;
+use crate::commands::listing::{QUERY, prefix};
 use crate::output::{Cell, Style, table, units, warn};
-use crate::value_parsers::repository;
 use crate::{Client, CommonArgs, Failure, WRITE};
 
 #[derive(Args, Clone, Debug)]
@@ -15,9 +14,9 @@ use crate::{Client, CommonArgs, Failure, WRITE};
 Examples:
   cluster-cli scan retry team/api          the images under this prefix whose scan failed or is incomplete
   cluster-cli scan retry team/api:v1       this image, whatever its status
-  cluster-cli scan retry '' --all          every image, as after a total loss")]
+  cluster-cli scan retry / --all           every image, as after a total loss")]
 pub(crate) struct ScanRetry {
-    /// Repository prefix, "" for all repositories, or an image by tag or digest
+    /// Repository prefix, / for all repositories, or an image by tag or digest
     #[arg(value_name = "REPOSITORY[:TAG]", value_parser = target)]
     target: RetryScansRequest,
     /// Repeat every scan under the prefix, whatever its status
@@ -28,11 +27,8 @@ pub(crate) struct ScanRetry {
 }
 
 fn target(text: &str) -> Result<RetryScansRequest, String> {
-    if text.is_empty() {
-        return Ok(RetryScansRequest::default());
-    }
     if !text.contains([':', '@']) {
-        return Ok(RetryScansRequest { repository: repository(text)?.to_string(), ..RetryScansRequest::default() });
+        return Ok(RetryScansRequest { repository: prefix(text)?, ..RetryScansRequest::default() });
     }
     let image = image(text)?;
     Ok(RetryScansRequest { repository: image.repository.to_string(), reference: image.reference, all: false })

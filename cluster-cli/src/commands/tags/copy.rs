@@ -4,7 +4,6 @@ use clap::Args;
 use domain::{RepositoryName, Tag};
 use proto::admin::RetagImageRequest;
 
-use crate::commands::delete::image_target;
 use crate::output::warn;
 use crate::{Client, Endpoints, Failure, Output, WRITE, value_parsers};
 
@@ -18,7 +17,7 @@ Another repository also gets the image's platforms, referrers and signatures. No
 last, so a failure leaves it unchanged, and the command is safe to repeat.")]
 pub(crate) struct TagsCopy {
     /// REPOSITORY:TAG or REPOSITORY@DIGEST
-    #[arg(value_name = "IMAGE", value_parser = image_target)]
+    #[arg(value_name = "IMAGE", value_parser = value_parsers::image_target)]
     image: (RepositoryName, String),
     /// The tag to set, as REPOSITORY:TAG
     #[arg(value_name = "TARGET", value_parser = parse_target)]
@@ -33,8 +32,8 @@ pub(crate) struct TagsCopy {
 }
 
 fn parse_target(text: &str) -> Result<(RepositoryName, Tag), String> {
-    let (repository, tag) = text.split_once(':').ok_or("expected REPOSITORY:TAG")?;
-    Ok((value_parsers::repository(repository)?, value_parsers::tag(tag)?))
+    let (repository, tag) = value_parsers::repository_and_tag(text)?;
+    Ok((repository, tag.ok_or("expected REPOSITORY:TAG")?))
 }
 
 pub(super) async fn copy(TagsCopy { image, target, dry_run, endpoints, output }: TagsCopy) -> Result<(), Failure> {

@@ -70,7 +70,10 @@ impl FailedLine {
         let command = match error {
             LineError::NotBcrypt(name) | LineError::Cost(name) => {
                 let options = groups.iter().map(|group| format!(" --group {}", shell_word(group)));
-                Some(options.fold(format!("cluster-cli user add {}", shell_word(name)), |line, option| line + &option))
+                Some(
+                    options
+                        .fold(format!("cluster-cli user create {}", shell_word(name)), |line, option| line + &option),
+                )
             }
             LineError::Syntax | LineError::Name | LineError::Reserved(_) => None,
         };
@@ -123,8 +126,14 @@ impl Accounts {
                 Ok(Account { name, hash }) => {
                     let kept = hash.to_owned();
                     let groups = Some(Groups { names: groups.to_vec() });
-                    let request =
-                        SetPrincipalRequest { name: name.to_owned(), is_new: true, kept, groups, ttl_ms: None };
+                    let request = SetPrincipalRequest {
+                        name: name.to_owned(),
+                        is_new: true,
+                        kept,
+                        groups,
+                        ttl_ms: None,
+                        overlap_ms: 0,
+                    };
                     match set_principal(endpoints, &request).await {
                         Ok(_) => report.created.push(name.to_owned()),
                         Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),

@@ -68,7 +68,7 @@ async fn names_of_other_registries_can_be_granted_shown_and_removed() {
     let names = ["org", "org+robot", "robot$ci", "robot$project+ci", "_token", "$oauthtoken", "AWS", r"CORP\build"];
     let file = names.map(|name| format!("{name}:{HASH}\n")).concat() + "robot$old:{SHA}x\n";
     let error = import(&cluster, file, "--group old").await.expect_err("one line is not bcrypt");
-    assert!(error.contains("cluster-cli user add 'robot$old' --group old"), "{error}");
+    assert!(error.contains("cluster-cli user create 'robot$old' --group old"), "{error}");
     let takeover = put("/account/robots/robot", &password("org", "old-password"), &json!({}));
     assert_eq!(send(&cluster, 0, takeover).await.status, 403);
 

@@ -135,7 +135,7 @@ async fn old_nodes_with_a_quorum_of_their_own_stop_serving_and_leave_dns() {
 async fn lose_metadata() -> (Drill, tests::receiver::Receiver) {
     let (cluster, _, receiver) = webhooks::start(2, options()).await;
     let mut drill = Drill::new(cluster).await;
-    drill.run("owner", &format!("cluster-cli webhook add deploy {}/hook --kind tag-moved", receiver.url)).await;
+    drill.run("owner", &format!("cluster-cli webhook create deploy {}/hook --kind tag-moved", receiver.url)).await;
     drill.run("owner", &format!("cluster-cli dns set {DNS_NAME} && cluster-cli dns add-key")).await;
     drill.follow("Take a backup").await;
     let backup = fs::metadata(drill.cluster.directory().join("longshore.backup")).expect("a backup");
@@ -188,7 +188,7 @@ async fn restore_without_keys_names_what_is_lost_and_how_to_log_in() {
     drill.start(1).await;
     drill.await_fenced(1).await;
     drill.follow("Rejoin the other regions").await;
-    drill.await_status("cluster-cli status", "webhook add deploy").await;
+    drill.await_status("cluster-cli status", "webhook create deploy").await;
     let failed = drill.attempt("owner", "cluster-cli status --check").await.expect_err("secrets are lost");
     let repairs =
         printed.lines().filter(|line| line.starts_with("  - ")).flat_map(|line| line.split('`').skip(1).step_by(2));

@@ -34,7 +34,7 @@ impl Site {
 
     /// Runs a command line in a shell. Only the password prompt is replaced, because there is no terminal.
     async fn shell(&self, line: &str) {
-        let prompts = line.contains(" user add ") || line.contains(" user passwd ");
+        let prompts = line.contains(" user create ") || line.contains(" user passwd ");
         let line = if prompts { format!("echo {PASSWORD} | {line} --password-stdin") } else { line.to_owned() };
         let mut shell = std::process::Command::new("/bin/sh");
         environment::isolate(&mut shell)
@@ -47,7 +47,7 @@ impl Site {
     }
 
     async fn add_user(&self, name: &str) -> Visitor {
-        self.shell(&format!("cluster-cli user add {name}")).await;
+        self.shell(&format!("cluster-cli user create {name}")).await;
         Visitor::new(&self.cluster, &format!("{name}:{PASSWORD}"))
     }
 

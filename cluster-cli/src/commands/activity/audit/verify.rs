@@ -128,7 +128,7 @@ pub(crate) fn print_report(report: &ChainReport, json: bool) -> Result<(), Failu
         return Err(Failure::failed(message, hint).with_details(revisions.collect()));
     }
     if *checkpoint == Some(false) {
-        let hint = "the record may have expired; run `cluster-cli audit --from 0` to see the oldest retained records";
+        let hint = "the record may have expired; run `cluster-cli audit --after 0` to see the oldest retained records";
         return Err(Failure::failed("no audit record has the expected chain hash", hint));
     }
     if !json && *records > 0 {

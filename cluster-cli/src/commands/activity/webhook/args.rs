@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
 use domain::event::{Format, Kind, Position};
-use domain::{Network, RegionName, RepositoryName};
+use domain::{Network, RegionName};
 
 use crate::CommonArgs;
 use crate::commands::activity::events::kind;
-use crate::value_parsers::{duration_ms, region_name, repository};
+use crate::commands::listing;
+use crate::value_parsers::{duration_ms, region_name};
 
 fn format() -> impl TypedValueParser<Value = Format> {
     PossibleValuesParser::new(Format::ALL.iter().map(|format| format.name())).try_map(|name| name.parse::<Format>())
@@ -18,7 +19,7 @@ fn format() -> impl TypedValueParser<Value = Format> {
 #[derive(Debug, Subcommand)]
 pub(crate) enum WebhookCommand {
     /// Create a webhook that sends new events to a URL
-    Add(Box<WebhookAdd>),
+    Create(Box<WebhookAdd>),
     /// List webhooks and their delivery progress
     List(CommonArgs),
     /// Send a test request to the receiver from the node that handles this command
@@ -40,7 +41,7 @@ pub(crate) enum WebhookCommand {
         #[command(flatten)]
         hook: WebhookSelector,
         /// First revision to deliver
-        #[arg(long, value_name = "REVISION")]
+        #[arg(long = "since", alias = "from", value_name = "REVISION")]
         from: u64,
     },
     /// Pause delivery. The webhook keeps its position in the feed
@@ -84,9 +85,9 @@ pub(crate) enum Preset {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli webhook add ci https://ci.example.com/hook --prefix team --tag 'v*'
-  cluster-cli webhook add deploy https://tokyo.example.com/hook --region tokyo --kind region-ready --skip-backfill
-  cluster-cli webhook add gitlab https://gitlab.example.com/api/v4/container_registry_event/events \\
+  cluster-cli webhook create ci https://ci.example.com/hook --prefix team --tags 'v*'
+  cluster-cli webhook create deploy https://tokyo.example.com/hook --region tokyo --kind region-ready --skip-backfill
+  cluster-cli webhook create gitlab https://gitlab.example.com/api/v4/container_registry_event/events \\
       --preset gitlab --header @authorization.txt")]
 pub(crate) struct WebhookAdd {
     #[command(flatten)]
@@ -105,10 +106,10 @@ pub(crate) struct WebhookAdd {
     #[arg(long, conflicts_with_all = ["format", "kinds"], ignore_case = true)]
     pub(crate) preset: Option<Preset>,
     /// Only send events for repositories under this prefix
-    #[arg(long, value_parser = repository)]
-    pub(crate) prefix: Option<RepositoryName>,
+    #[arg(long, value_parser = listing::prefix)]
+    pub(crate) prefix: Option<String>,
     /// Only send events for tags that match this glob (repeatable)
-    #[arg(long = "tag", value_name = "GLOB")]
+    #[arg(long, value_name = "GLOB")]
     pub(crate) tags: Vec<String>,
     /// Deliver from this region, and send `region-ready` only for this region. Default: deliver from the leader, for
     /// all regions
@@ -147,7 +148,7 @@ pub(crate) struct WebhookAllow {
     #[arg(long = "port", value_name = "PORT")]
     pub(crate) ports: Vec<u16>,
     /// Unencrypted http:// URLs, including port 80
-    #[arg(long)]
+    #[arg(long = "http", alias = "plain")]
     pub(crate) plain: bool,
     #[command(flatten)]
     pub(crate) common: CommonArgs,

@@ -47,8 +47,11 @@ pub(crate) fn word(text: &str) -> Result<String, String> {
 }
 
 pub(crate) fn prefix(text: &str) -> Result<String, String> {
-    let explain = |error| format!("{error}; write a prefix such as \"team/app\", or \"\" for all repositories");
-    if text.is_empty() { Ok(String::new()) } else { repository(text).map(|name| name.to_string()).map_err(explain) }
+    let explain = |error| format!("{error}; write a prefix such as \"team/app\", or \"/\" for all repositories");
+    match text {
+        "" | "/" => Ok(String::new()),
+        _ => repository(text).map(|name| name.to_string()).map_err(explain),
+    }
 }
 
 /// Also accepts 0, so that every stored value can be read. A node checks the range of a value that changes.

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use domain::{Durability, RepositoryName};
 use policy::{QuotaLimits, RetentionRules, Setting, parse_trash};
 
+use crate::commands::listing;
 use crate::commands::policies::preview::Review;
 use crate::value_parsers::{durability, duration_ms, repository};
 use crate::{CommonArgs, Endpoints, Output};
@@ -38,13 +39,13 @@ pub(crate) enum PolicyCommand {
 #[command(after_help = "\
 Examples:
   cluster-cli policy set team/api --durability all
-  cluster-cli policy set \"\" --durability majority                 set the registry-wide default
+  cluster-cli policy set / --durability majority                  set the registry-wide default
   cluster-cli policy set team --immutable-tags 'v*' --immutable-tags '?.?.?'
   cluster-cli policy set mirror --sparse accept
   cluster-cli policy set eu --placement paris,oslo --dry-run      preview replicas to add and delete
   cluster-cli policy set eu --placement paris,oslo --residency strict
   cluster-cli policy set team/api --inherit durability,immutable-tags
-  cluster-cli policy set \"\" --gc-grace 24h
+  cluster-cli policy set / --gc-grace 24h
   cluster-cli policy set team --trash 7d
   cluster-cli policy set team --scan on
   cluster-cli policy set team --quota 100GB,tags=10000
@@ -54,8 +55,8 @@ Settings that you omit are unchanged. A new policy follows its parent for every 
 A longer prefix keeps the values that it sets itself, unless you pass --recursive.")]
 #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true))]
 pub(crate) struct PolicySet {
-    /// Repository prefix (complete path components), or "" for all repositories
-    #[arg(value_name = "PREFIX")]
+    /// Repository prefix (complete path components), or / for all repositories
+    #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
     pub(crate) prefix: String,
     /// Regions that must store a push before it is acknowledged: local, majority, all or a number
     #[arg(long, group = "settings", value_name = "LEVEL", value_parser = durability)]
@@ -71,7 +72,7 @@ pub(crate) struct PolicySet {
     #[arg(long, group = "settings", value_name = "GLOB")]
     pub(crate) immutable_tags: Option<Vec<String>>,
     /// How long garbage collection keeps unreferenced blobs and the history of deleted tags, such as 24h or 7d. This
-    /// setting is registry-wide and requires the prefix ""
+    /// setting is registry-wide and requires the prefix /
     #[arg(long, group = "settings", value_name = "DURATION", value_parser = duration_ms)]
     pub(crate) gc_grace: Option<u64>,
     /// Regions that store the blobs, or `everywhere`. Other regions fetch them on demand
@@ -105,6 +106,10 @@ pub(crate) struct PolicySet {
     /// Also update longer prefixes that have their own policy
     #[arg(long)]
     pub(crate) recursive: bool,
+    /// Change the team's policy instead of the operators'. Implied for a namespace's admin
+    #[arg(long, conflicts_with = "recursive")]
+    pub(crate) team: bool,
+
     #[command(flatten)]
     pub(crate) review: Review,
     #[command(flatten)]
@@ -121,8 +126,12 @@ This also removes the prefix's quota, retention rules, trash period and placemen
 apply, including its retention rules.")]
 pub(crate) struct PolicyRemove {
     /// Repository prefix, as shown by `policy show`
-    #[arg(value_name = "PREFIX")]
+    #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
     pub(crate) prefix: String,
+    /// Remove the team's policy instead of the operators'. Implied for a namespace's admin
+    #[arg(long)]
+    pub(crate) team: bool,
+
     #[command(flatten)]
     pub(crate) review: Review,
     #[command(flatten)]

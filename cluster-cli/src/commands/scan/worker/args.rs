@@ -11,11 +11,11 @@ use crate::value_parsers::{bytes, duration_ms};
 #[command(after_help = "\
 Example:
   cluster-cli robot create scanner > scanner.secret
-  cluster-cli grant scanner scan \"\"
+  cluster-cli grant scanner scan /
   cluster-cli scan worker --registry https://registry.example.com --username scanner --password-file scanner.secret
 
 The worker needs Trivy. It keeps databases and images in a new directory under $TMPDIR, and removes it on exit.
-To scan faster, raise --jobs or start more workers.")]
+To scan faster, raise --concurrency or start more workers.")]
 pub(crate) struct ScanWorker {
     /// URL of the registry. Repeat it to take jobs from several regions
     #[arg(long = "registry", value_name = "URL", required = true, value_delimiter = ',', value_parser = origin)]
@@ -33,7 +33,8 @@ pub(crate) struct ScanWorker {
     #[arg(long, value_name = "PROGRAM", default_value = "trivy")]
     pub(crate) trivy: PathBuf,
     /// Number of scans at the same time
-    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=64))]
+    #[arg(long = "concurrency", value_name = "N", default_value_t = 2)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) jobs: u16,
     /// Time limit for each run of Trivy
     #[arg(long = "timeout", value_name = "DURATION", default_value = "15m", value_parser = duration_ms)]

@@ -11,6 +11,7 @@
 //! deletion_budget                          how much may be deleted per day
 //! rejection                                a reason with its remedy
 //! severity                                 severities of vulnerabilities
+//! image_name                               image names as people type or paste them
 //! reference, upload_id, correlation_id     manifest references, upload session ids, request ids
 //! token                                    join, enrollment and OIDC login tokens
 //! audit, event, calendar                   audit records, event types, timestamp formatting
@@ -39,6 +40,7 @@ pub mod entity_tag;
 pub mod event;
 pub mod fair_share;
 pub mod ids;
+pub mod image_name;
 pub mod injected;
 pub mod limits;
 pub mod manifest;

@@ -44,6 +44,11 @@ impl RepositoryName {
     }
 }
 
+/// A prefix as people write it in commands and forms: `/` for the empty one, which covers all repositories.
+pub fn prefix_argument(prefix: &str) -> &str {
+    if prefix.is_empty() { "/" } else { prefix }
+}
+
 fn is_component(text: &str) -> bool {
     let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = text.as_bytes();

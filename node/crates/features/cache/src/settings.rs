@@ -75,8 +75,8 @@ impl Settings {
         Ok(Settings {
             version: defaults.version,
             via: Some(given.via.clone()).filter(|region| !region.is_empty()),
-            allow: check_globs("--allow", &given.allow)?,
-            deny: check_globs("--deny", &given.deny)?,
+            allow: check_globs("--include", &given.allow)?,
+            deny: check_globs("--exclude", &given.deny)?,
             ttl_ms: check_range("--ttl", given.ttl_ms.unwrap_or(defaults.ttl_ms), 0, 365 * DAY_MS)?,
             negative_ttl_ms: check_range("--negative-ttl", negative_ttl_ms, 0, DAY_MS)?,
             timeout_ms: check_range("--timeout", given.timeout_ms.unwrap_or(defaults.timeout_ms), 100, 10_000)?,
@@ -172,8 +172,8 @@ mod tests {
             ("--gone", UpstreamSettings { gone: "drop".into(), ..base() }),
             ("--ttl", UpstreamSettings { ttl_ms: Some(u64::MAX), ..base() }),
             ("--timeout", UpstreamSettings { timeout_ms: Some(0), ..base() }),
-            ("--allow", UpstreamSettings { allow: vec!["nginx:1".into()], ..base() }),
-            ("--deny", UpstreamSettings { deny: vec!["library/".into()], ..base() }),
+            ("--include", UpstreamSettings { allow: vec!["nginx:1".into()], ..base() }),
+            ("--exclude", UpstreamSettings { deny: vec!["library/".into()], ..base() }),
         ] {
             assert!(Settings::from_message(&given).unwrap_err().to_string().contains(flag), "{flag}");
         }

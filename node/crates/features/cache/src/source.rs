@@ -39,7 +39,7 @@ pub struct Remote {
     names: NameMap,
     /// If not empty, the only names that may be fetched.
     repositories: BTreeSet<String>,
-    /// Selects tags with the globs of an import's `--tag`.
+    /// Selects tags with the globs of an import's `--tags`.
     tags: NameMap,
     connection: rows::Remote,
     clients: Remotes,

@@ -25,7 +25,7 @@ const PROXY_DNS_HINT: &str = "the node checks a receiver's addresses before it u
 pub(crate) enum EgressError {
     #[error("invalid webhook URL: expected https://host:port/path in ASCII, without user info or a fragment")]
     InvalidUrl,
-    #[error("webhook URLs must use https://; to allow http://, run `cluster-cli webhook allow --plain`")]
+    #[error("webhook URLs must use https://; to allow http://, run `cluster-cli webhook allow --http`")]
     PlainHttp,
     #[error("port {0} is not allowed for webhooks; to allow it, run `cluster-cli webhook allow --port {0}`")]
     PortNotAllowed(u16),

@@ -51,7 +51,7 @@ impl DeliveryOutcome {
     /// Explains why [`Secrets::unseal`] failed.
     pub(crate) fn missing_key() -> Self {
         let cause = "this node lacks the key to decrypt the webhook's secrets";
-        let detail = format!("{cause}; set them again with `cluster-cli webhook add --replace`");
+        let detail = format!("{cause}; set them again with `cluster-cli webhook create --replace`");
         let without_cli = Some(format!("{cause}; ask an operator"));
         Self { without_cli, ..Self::failed(DeliveryStatus::MISCONFIGURED, detail) }
     }

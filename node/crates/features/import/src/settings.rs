@@ -176,7 +176,7 @@ impl Options {
         let changes_names = !given.prefix.is_empty() || !given.map.is_empty();
         let selects_less = !given.tags.is_empty() || !given.repositories.is_empty();
         if given.restore && (changes_names || selects_less || given.every_ms > 0 || given.overwrite) {
-            let message = "--restore excludes --prefix, --map, --tag, --repository, --every and --overwrite";
+            let message = "--restore excludes --prefix, --map, --tags, --repository, --every and --overwrite";
             return Err(OperationError::invalid(message, "omit them; --include and --exclude select repositories"));
         }
         Ok(options)
@@ -192,15 +192,15 @@ impl Options {
         require((1..=100).contains(&self.prune_max_percent), "--prune-max is out of range", "use 1 to 100")?;
         require(self.every_ms == 0 || EVERY_MS.contains(&self.every_ms), "--every is out of range", "use 1s to 365d")?;
         require(self.bases.len() <= BASES_MAX, "there are too many --base exports", "use at most 64")?;
-        require(self.tags.len() <= FILTERS_MAX, "there are too many --tag filters", "use at most 32")?;
+        require(self.tags.len() <= FILTERS_MAX, "there are too many --tags filters", "use at most 32")?;
         require(
             self.tags.iter().all(is_glob),
-            "a --tag filter is invalid",
+            "a --tags filter is invalid",
             "use a tag with `*` and `?`, as in `v1.*`",
         )?;
         require(
             !self.no_tags || (self.tags.is_empty() && !self.prune && !self.restore),
-            "--no-tags excludes --tag, --prune and --restore",
+            "--no-tags excludes --tags, --prune and --restore",
             "omit them, or omit --no-tags",
         )?;
         require(list_bytes <= NAME_LIST_BYTES_MAX, "the repository list exceeds 200 KiB", "use several imports")?;
@@ -360,7 +360,7 @@ mod tests {
             ("--restore", ImportSettings { restore: true, prefix: "copy".into(), ..base() }),
             ("--every", ImportSettings { every_ms: 999, ..base() }),
             ("--prune-max", ImportSettings { prune_max_percent: Some(101), ..base() }),
-            ("--tag", ImportSettings { tags: vec!["a/b".into()], ..base() }),
+            ("--tags", ImportSettings { tags: vec!["a/b".into()], ..base() }),
             ("--no-tags", ImportSettings { no_tags: true, prune: true, ..base() }),
             ("--site", ImportSettings { site: "ship".into(), ..base() }),
             ("--site", ImportSettings { site: "Ship 7".into(), follow: true, ..base() }),

@@ -31,13 +31,13 @@ pub fn sealed(view: &View) -> Result<Vec<SealedSecret>, Error> {
     let mut secrets = Vec::new();
     let mut add = |owner, repair, context, sealed| secrets.push(SealedSecret { owner, repair, context, sealed });
     for (name, hook) in view.webhooks()? {
-        let repair = repeat(&format!("webhook add {name} URL"));
+        let repair = repeat(&format!("webhook create {name} URL"));
         add(format!("webhook {name}"), repair, events::sealing_context(&name), hook.subscription.sealed);
     }
     for key in view.dns_keys()? {
         let tag = key.tag;
         let repair = format!(
-            "run `cluster-cli dns add-key`, replace the DS record, then run `cluster-cli dns remove-key {tag} \
+            "run `cluster-cli dns create-key`, replace the DS record, then run `cluster-cli dns remove-key {tag} \
              --ds-withdrawn`"
         );
         add(format!("DNSSEC key {tag}"), repair, DNSSEC_CONTEXT.to_owned(), key.sealed);
@@ -48,18 +48,18 @@ pub fn sealed(view: &View) -> Result<Vec<SealedSecret>, Error> {
     }
     for (kind, name, remote) in view.remotes()? {
         let command = match kind {
-            RemoteKind::Upstream => format!("upstream add {name} --url URL"),
+            RemoteKind::Upstream => format!("upstream create {name} --url URL"),
             RemoteKind::Import => format!("import start {name} --from URL"),
             RemoteKind::Mirror => {
                 let prefix = view.mirror(&name)?.map(|row| row.prefix).filter(|prefix| !prefix.is_empty());
-                format!("mirror push {} URL --name {name}", prefix.as_deref().unwrap_or("/"))
+                format!("mirror create {} URL --name {name}", prefix.as_deref().unwrap_or("/"))
             }
         };
         let login = if remote.username.is_empty() { "" } else { " --username USER --password-file FILE" };
         add(format!("{kind} {name}"), repeat(&(command + login)), kind.sealing_context(&name), remote.sealed);
     }
     for (name, row) in view.sso_issuers()? {
-        let repair = repeat(&format!("sso add {name} --issuer URL --client-id ID --client-secret-file FILE"));
+        let repair = repeat(&format!("sso create {name} --issuer URL --client-id ID --client-secret-file FILE"));
         add(format!("SSO issuer {name}"), repair, auth::sso::sealing_context(&name), row.sealed_secret);
     }
     secrets.retain(|secret| !secret.sealed.is_empty());

@@ -72,6 +72,17 @@ impl PageRequest {
         Some(self.get(name).to_owned()).filter(|value| !value.is_empty())
     }
 
+    /// A field in which the user may have pasted an image's name, without this registry's address.
+    pub(crate) fn local_name(&self, field: &str) -> Result<&str, api::Error> {
+        api::resources::inventory::local_name(&self.api, self.get(field))
+    }
+
+    /// The repository in `field`, and the tag or digest that was pasted with it, or else is in `reference_field`.
+    pub(crate) fn image(&self, field: &str, reference_field: &str) -> Result<(String, String), api::Error> {
+        let (repository, tag, digest) = domain::image_name::split(self.local_name(field)?);
+        Ok((repository.to_owned(), digest.or(tag).unwrap_or(self.get(reference_field)).to_owned()))
+    }
+
     pub(crate) fn all(&self, name: &str) -> Vec<String> {
         self.params.all(name)
     }

@@ -6,7 +6,7 @@ use admin::types::ListRepositoriesRequest;
 use api::resources::inventory;
 use api::{Backend, Error, ErrorKind, Request};
 use axum::body::Body;
-use domain::{Digest, RepositoryName, Tag};
+use domain::RepositoryName;
 use http::{Method, Response};
 
 use crate::{NamespaceTab, Params, Route, layout, response, ui};
@@ -21,14 +21,10 @@ pub(crate) fn routes() -> Vec<Route> {
 /// The console's address for `/NAME`, `/NAME:TAG` or `/NAME@DIGEST`. It does not depend on what exists.
 pub(crate) fn target(path: &str) -> Option<String> {
     let text = path.strip_prefix('/')?.trim_end_matches('/').replace("%3A", ":").replace("%40", "@");
-    let (tagged, digest) = text.split_once('@').map_or((text.as_str(), None), |(name, digest)| (name, Some(digest)));
-    let (name, tag) = tagged.split_once(':').map_or((tagged, None), |(name, tag)| (name, Some(tag)));
-    let is_valid = RepositoryName::parse(name).is_ok()
-        && name.split('/').next() != Some("console")
-        && tag.is_none_or(|tag| Tag::parse(tag).is_ok())
-        && digest.is_none_or(|digest| Digest::parse(digest).is_ok());
-    is_valid.then(|| match digest.or(tag) {
-        Some(reference) => ui::image_url(name, reference),
+    let (name, reference) = domain::image_name::parse(&text).ok()?;
+    let name = name.as_str();
+    (name.split('/').next() != Some("console")).then(|| match reference {
+        Some(reference) => ui::image_url(name, &reference.to_string()),
         None => ui::url(OPEN, &[("name", name)]),
     })
 }

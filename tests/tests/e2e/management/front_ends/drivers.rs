@@ -140,7 +140,7 @@ impl Site {
     }
 
     async fn shell(&self, case: &Case, line: &str) -> (bool, String) {
-        let prompts = line.contains(" user add ") || line.contains(" user passwd ");
+        let prompts = line.contains(" user create ") || line.contains(" user passwd ");
         let script = format!("echo \"$INPUT\" | {line} {}", if prompts { "--password-stdin" } else { "" });
         let mut shell = std::process::Command::new("/bin/sh");
         environment::isolate(&mut shell)

@@ -76,7 +76,7 @@ pub(super) async fn skips_proxy_cache_projects(case: Case) {
     let image = case.seed("team/app", "v1", 2).await;
     let start = case.import_command();
     let plan = case.cli.json(&format!("{start} --dry-run")).await.expect("the dry run succeeds").remove(0);
-    assert!(plan.to_string().contains("upstream add"), "{plan}");
+    assert!(plan.to_string().contains("upstream create"), "{plan}");
     case.cli.run(&format!("{start} --wait")).await;
     case.run("import verify").await;
     case.assert_serves("team/app", "v1", &image).await;

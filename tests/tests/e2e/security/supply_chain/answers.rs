@@ -196,7 +196,7 @@ async fn check_exceptions(site: &Site) {
     assert_eq!(code, Some(2));
     let fields = [("advisory", LOW), ("scope", "team"), ("reason", "planned"), ("ttl", "30d")];
     let preview = operator.send(form("/console/exception/new?namespace=team", &fields)).await.text();
-    assert!(preview.contains("scan exception add CVE-2099-0002 team --ttl 30d --reason planned"), "{preview}");
+    assert!(preview.contains("scan exception create CVE-2099-0002 team --ttl 30d --reason planned"), "{preview}");
 }
 
 async fn check_import(site: &Site) {

@@ -17,6 +17,8 @@ pub(crate) struct Merge<'a> {
     pub(crate) pruned: BTreeSet<ResourceId>,
     /// The robots among `pruned`.
     pub(crate) pruned_robots: BTreeSet<String>,
+    /// The file's entries that must have no effect.
+    pub(crate) skipped: &'a BTreeSet<ResourceId>,
 }
 
 impl Merge<'_> {
@@ -29,7 +31,7 @@ impl Merge<'_> {
         let stored = field(&self.cluster.settings);
         let mut entries = stored.clone();
         entries.retain(|id, _| !self.pruned.contains(id));
-        for (id, declared) in field(self.file) {
+        for (id, declared) in field(self.file).iter().filter(|(id, _)| !self.skipped.contains(*id)) {
             entries.insert(id.clone(), complete(declared.clone(), stored.get(id), self.cluster.comparisons.get(id)));
         }
         entries
@@ -96,6 +98,6 @@ impl Transition<'_> {
         if self.target.has_account(name) {
             return Ok(());
         }
-        Err(format!("there is no user or robot `{name}`; declare a [[robot]], or first run `cluster-cli user add`"))
+        Err(format!("there is no user or robot `{name}`; declare a [[robot]], or first run `cluster-cli user create`"))
     }
 }

@@ -45,7 +45,7 @@ impl Kind for PolicyKind {
         };
         let prefix = table.value("prefix", values::prefix)?;
         if !prefix.is_empty() && settings.gc_grace_ms.is_some() {
-            table.reject("gc_grace", "this setting is registry-wide; move it to the policy with prefix = \"\"");
+            table.reject("gc_grace", "this setting is registry-wide; move it to the policy with prefix = \"/\"");
         }
         file.policies.own.insert(prefix.clone(), settings);
         Some(SECTION.id(&prefix))
@@ -59,7 +59,9 @@ impl Kind for PolicyKind {
         target.policies.own.retain(|prefix, _| !merge.pruned.contains(&SECTION.id(prefix)));
         // A prefix sorts after its parents, so their values are final by then.
         for (prefix, declared) in &merge.file.policies.own {
-            target.policies.replace(prefix, declared.clone());
+            if !merge.skipped.contains(&SECTION.id(prefix)) {
+                target.policies.replace(prefix, declared.clone());
+            }
         }
     }
 

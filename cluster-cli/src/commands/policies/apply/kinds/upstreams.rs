@@ -97,7 +97,9 @@ impl Kind for UpstreamKind {
         table.require(&["name"]);
         let follows = table.value("gone", |text| values::switch(text, FOLLOW, KEEP)).unwrap_or_default();
         let settings = UpstreamSettings {
-            prefix: table.value("prefix", |text| values::prefix(&word(text)?)).unwrap_or_default(),
+            prefix: table
+                .value("prefix", |text| values::prefix(&word(text.trim_end_matches('/'))?))
+                .unwrap_or_default(),
             via: table.value("via", word).unwrap_or_default(),
             allow: table.list("allow", word).unwrap_or_default(),
             deny: table.list("deny", word).unwrap_or_default(),

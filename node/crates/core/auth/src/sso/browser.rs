@@ -21,7 +21,7 @@ use crate::session::{CookieValue, SessionKind};
 const LOGIN_MS_MAX: u64 = 15 * 60_000;
 const COOKIE_PREFIX: &str = "lsb1-";
 const SCOPE_ADVICE: &str = "; ask an owner of the cluster to allow the client these scopes at the issuer, or to list \
-    the allowed ones with `--exact-scopes` and `--scope` of `cluster-cli sso add`";
+    the allowed ones with `--exact-scopes` and `--scope` of `cluster-cli sso create`";
 
 /// Where a login leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,11 +31,23 @@ pub enum Destination {
     Helper(HelperRequest),
 }
 
+/// Why the browser is sent to the issuer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Intent {
+    #[default]
+    LogIn,
+    SwitchAccount,
+    LogOut,
+}
+
 /// A login that waits for the issuer's callback. Only the browser that started it has the cookie that holds it.
 #[derive(Serialize, Deserialize)]
 pub struct PendingLogin {
     pub destination: Destination,
-    issuer: String,
+    /// Unless this is `LogIn`, the callback follows a logout and has no code.
+    #[serde(default)]
+    pub intent: Intent,
+    pub issuer: String,
     url: String,
     origin: String,
     state: String,
@@ -69,23 +81,32 @@ impl Authorizer {
         issuer: &str,
         origin: &str,
         destination: Destination,
+        intent: Intent,
     ) -> Result<(String, CookieValue), SsoError> {
         let issuer = Issuer::find(&*self.admit_sso_step(caller).await?, issuer, None)?;
         let Pkce { challenge, verifier } = Pkce::generate();
         let [state, nonce] = [(); 2].map(|()| encode_hex(&random::bytes::<16>()));
+        let callback = format!("{origin}{CALLBACK_PATH}");
         let parameters = [
-            ("redirect_uri", &*format!("{origin}{CALLBACK_PATH}")),
+            ("redirect_uri", callback.as_str()),
             ("state", &state),
             ("nonce", &nonce),
             ("code_challenge", &challenge),
             ("code_challenge_method", "S256"),
         ];
         let is_offline = matches!(destination, Destination::Helper(_));
-        let target =
-            Provider::connect(&self.authenticator.issuers, &issuer).await?.authorization_url(&parameters, is_offline);
+        let provider = Provider::connect(&self.authenticator.issuers, &issuer).await?;
+        let is_switch = intent == Intent::SwitchAccount;
+        // With `prompt=login`, Keycloak only asks for the password of the same user.
+        let (target, intent) = if intent == Intent::LogOut || (is_switch && provider.has_logout_redirect()) {
+            (provider.logout_url(&callback, &state)?, intent)
+        } else {
+            (provider.authorization_url(&parameters, is_offline, is_switch), Intent::LogIn)
+        };
+        drop(provider);
         let (origin, expires_ms) = (origin.to_owned(), clock::wall_ms() + LOGIN_MS_MAX);
         let (url, issuer) = (issuer.row.url, issuer.name);
-        let pending = PendingLogin { destination, issuer, url, origin, state, nonce, verifier, expires_ms };
+        let pending = PendingLogin { destination, intent, issuer, url, origin, state, nonce, verifier, expires_ms };
         let value = self.authenticator.sessions.signer().await?.seal(COOKIE_PREFIX, &pending);
         Ok((target, CookieValue { value, lifetime: Duration::from_millis(LOGIN_MS_MAX) }))
     }

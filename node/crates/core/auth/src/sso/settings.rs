@@ -11,6 +11,9 @@ use state::rows::SsoIssuer;
 use super::error::{SsoError, quote};
 
 pub const CALLBACK_PATH: &str = "/console/sso/callback";
+/// These limit what is kept about one login.
+const CLAIMS_SHOWN_MAX: usize = 50;
+const VALUE_CHARACTERS_MAX: usize = 1000;
 
 /// Binds a sealed client secret to its issuer.
 pub fn sealing_context(issuer: &str) -> String {
@@ -78,6 +81,26 @@ impl Issuer {
         self.settings.required_claims.keys().chain(groups).map(String::as_str)
     }
 
+    /// By default, Keycloak sends the group `staff` as `/staff`. At other issuers, those can be different groups.
+    fn has_value(&self, claims: &Claims, name: &str, value: &str) -> bool {
+        let has_paths = name == self.settings.groups_claim && self.row.url.rsplit('/').nth(1) == Some("realms");
+        claims.has_value(name, value) || (has_paths && claims.has_value(name, &format!("/{value}")))
+    }
+
+    /// The claims that the settings name, with their values. The values of the others are left empty.
+    pub(super) fn describe_claims(&self, claims: &Claims) -> Vec<(String, String)> {
+        let Settings { username_claim, groups_claim, required_claims, .. } = &self.settings;
+        let named: BTreeSet<&str> =
+            required_claims.keys().chain([username_claim, groups_claim]).map(String::as_str).collect();
+        let value = |name: &str| {
+            let Some(json) = claims.json(name) else { return "(not sent)".to_owned() };
+            let start: String = json.chars().take(VALUE_CHARACTERS_MAX).collect();
+            format!("{}{}", domain::text::escape(&start), if start.len() < json.len() { "…" } else { "" })
+        };
+        let others = claims.names().filter(|name| !named.contains(name)).map(|name| (quote(name), String::new()));
+        named.iter().map(|name| (quote(name), value(name))).chain(others).take(CLAIMS_SHOWN_MAX).collect()
+    }
+
     /// True if fetching more claims cannot change the outcome.
     pub(super) fn has_all_claims(&self, claims: &Claims) -> bool {
         // An issuer may put the address in the ID token, and say only at its userinfo endpoint that it is unverified.
@@ -88,7 +111,7 @@ impl Issuer {
     /// The first claim that is known to keep the user from logging in. Also check [`Issuer::withheld_claim`].
     pub(super) fn unmet_claim(&self, claims: &Claims) -> Option<&str> {
         let is_met = |name: &str, values: &[String]| {
-            !is_unverified(claims, name) && values.iter().any(|value| claims.has_value(name, value))
+            !is_unverified(claims, name) && values.iter().any(|value| self.has_value(claims, name, value))
         };
         let mut known = self.settings.required_claims.iter().filter(|(name, _)| !claims.is_withheld(name));
         known.find(|(name, values)| !is_met(name, values)).map(|(name, _)| name.as_str())
@@ -102,7 +125,7 @@ impl Issuer {
     pub(super) fn groups(&self, claims: &Claims) -> BTreeSet<String> {
         let name = &self.settings.groups_claim;
         let mappings = self.row.group_mappings.iter().filter(|_| !is_unverified(claims, name));
-        mappings.filter(|(value, _)| claims.has_value(name, value)).map(|(_, group)| group.clone()).collect()
+        mappings.filter(|(value, _)| self.has_value(claims, name, value)).map(|(_, group)| group.clone()).collect()
     }
 
     /// The name for a new user, or the reason why there is none.
@@ -111,7 +134,7 @@ impl Issuer {
         match claims.text(claim) {
             None => Err(format!(
                 "the issuer sent no `{claim}` claim to name your account; an owner of the cluster can fix that for all \
-                 users by repeating `cluster-cli sso add` with `--replace --username-claim {}`",
+                 users by repeating `cluster-cli sso create` with `--replace --username-claim {}`",
                 if claims.text("email").is_some() { "email" } else { "CLAIM" }
             )),
             Some(_) if is_unverified(claims, claim) => Err("the issuer has not verified your email address".to_owned()),
@@ -141,6 +164,19 @@ mod tests {
     fn claims(mut value: Value) -> Claims {
         value["sub"] = json!("1");
         Claims::from_userinfo(value.to_string().as_bytes(), "1").unwrap()
+    }
+
+    #[test]
+    fn leading_slash_of_a_group_is_optional_only_at_keycloak() {
+        let mut issuer = issuer(Settings { groups_claim: "groups".to_owned(), ..Settings::default() });
+        for (url, group, expected) in [
+            ("https://id.example.com/realms/staff", "/staff", true),
+            ("https://id.example.com/realms/staff", "/guests/staff", false),
+            ("https://id.example.com", "/staff", false),
+        ] {
+            issuer.row.url = url.to_owned();
+            assert_eq!(issuer.has_value(&claims(json!({ "groups": [group] })), "groups", "staff"), expected);
+        }
     }
 
     #[test]

@@ -43,14 +43,15 @@ pub enum GroupingRefusal {
     #[error("region {region} is a witness, which must be the only member of its region; it cannot be merged")]
     MergesWitness { region: String },
     #[error(
-        "the placement of `{prefix}` names region {region}; change it first with `cluster-cli policy set '{prefix}' \
-         --placement REGIONS`"
+        "the placement of `{name}` names region {region}; change it first with `cluster-cli policy set {name} \
+         --placement REGIONS`",
+        name = domain::repository::prefix_argument(.prefix)
     )]
     NamedByPlacement { region: String, prefix: String },
     #[error("DNS maps {network} to region {region}; map it elsewhere first, or run `cluster-cli dns unmap {network}`")]
     NamedByDns { region: String, network: String },
     #[error(
-        "webhook {webhook} is bound to region {region}; bind it elsewhere first with `cluster-cli webhook add \
+        "webhook {webhook} is bound to region {region}; bind it elsewhere first with `cluster-cli webhook create \
          --replace`"
     )]
     NamedByWebhook { region: String, webhook: String },

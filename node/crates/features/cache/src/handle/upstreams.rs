@@ -47,7 +47,8 @@ impl Handle {
         let has_login = !row.remote.username.is_empty() || !row.remote.credential_helper.is_empty();
         let warning = (has_login && Settings::decode(&row.settings).allow.is_empty()).then(|| {
             format!(
-                "everyone who may pull from `{}` can pull every private image that this login can; --allow limits that",
+                "everyone who may pull from `{}` can pull every private image that this login can; \
+                 --include limits that",
                 row.prefix
             )
         });

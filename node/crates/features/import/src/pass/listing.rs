@@ -131,7 +131,8 @@ impl Pass {
         if images == 0 && self.job.settings.options.follow {
             tally.note(NO_IMAGES);
         } else if images == 0 {
-            let cause = tally.problems.values().next().map_or("check --tag and the account's permissions", |text| text);
+            let cause =
+                tally.problems.values().next().map_or("check --tags and the account's permissions", |text| text);
             return Err(Failure::Permanent(format!(
                 "the source lists no images in the selected repositories: {cause}"
             )));

@@ -32,7 +32,7 @@ pub(super) fn describe(projects: &BTreeSet<String>, mode: Mode) -> String {
     }
     format!(
         "skipped the proxy cache projects, because copying one pulls every tag of its upstream: {names}; replace each \
-         with `cluster-cli upstream add NAME --url URL --prefix PROJECT`"
+         with `cluster-cli upstream create NAME --url URL --prefix PROJECT`"
     )
 }
 

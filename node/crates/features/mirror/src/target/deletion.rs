@@ -23,7 +23,7 @@ const CONCURRENT_TAGS: usize = 8;
 const RESOLVED_TAGS_MAX: usize = 1_000;
 const USED_MANIFESTS_MAX: usize = 1_000_000;
 const REFUSALS_MAX: usize = 10_000;
-const REFUSAL_ADVICE: &str = "delete it at the target by other means, or replace the mirror without --deletes";
+const REFUSAL_ADVICE: &str = "delete it at the target by other means, or replace the mirror without --prune";
 
 type Usage = Arc<OnceCell<HashSet<Digest>>>;
 
@@ -77,11 +77,11 @@ impl Repository<'_> {
         outcome
     }
 
-    /// Without `--deletes`, a record lasts as long as the tag's history or the trash entry.
+    /// Without `--prune`, a record lasts as long as the tag's history or the trash entry.
     async fn expire_record(&self, reference: &Reference) -> Result<(), Error> {
         let reads = &self.target.context.reads;
         let is_remembered = match reference {
-            Reference::Tag(tag) => !reads.local_view()?.tag_history(self.local, tag, 1)?.is_empty(),
+            Reference::Tag(tag) => !reads.local_view()?.full_tag_history(self.local, tag, 1)?.is_empty(),
             Reference::Digest(digest) => reads.local_view()?.is_in_trash(self.local, digest)?,
         };
         if is_remembered { Ok(()) } else { self.ledger.forget(reference).await }

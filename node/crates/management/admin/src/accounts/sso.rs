@@ -9,7 +9,6 @@ use auth::sso::{CALLBACK_PATH, Settings, check_issuer, sealing_context};
 use boxed::boxed;
 use consensus::{Origin, WatchTopic};
 use domain::text::is_unprintable;
-use state::access::AccessControl;
 use state::command::{AuthChange, IdentityChange, SsoLink};
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows;
@@ -19,7 +18,7 @@ use crate::error::VERSION_HINT;
 use crate::types::change_sso_request::Change;
 use crate::types::{
     AddSsoIssuerRequest, ChangeSsoRequest, ChangeSsoResponse, LinkSsoUserRequest, ListSsoIssuersResponse, SsoClaim,
-    SsoGroupMapping, SsoIssuer,
+    SsoGroupMapping, SsoIssuer, SsoLogin,
 };
 use crate::{Error, Services};
 
@@ -31,7 +30,7 @@ const MAPPINGS_MAX: usize = 1000;
 /// For required claim values, and for scopes.
 const LIST_ITEMS_MAX: usize = 64;
 const RESEAL_RETRY_DELAY: Duration = Duration::from_secs(5);
-const HELP_HINT: &str = "see `cluster-cli sso add --help`";
+const HELP_HINT: &str = "see `cluster-cli sso create --help`";
 
 #[boxed]
 pub async fn change(
@@ -125,7 +124,7 @@ fn parse_issuer(request: &AddSsoIssuerRequest) -> Result<(String, rows::SsoIssue
     let is_address = |rest: &str| !rest.is_empty() && !rest.starts_with('/') && !rest.contains(['@', '?', '#', ' ']);
     let checks = [
         (url.strip_prefix("https://").is_some_and(is_address), "the issuer must be an https:// URL without a query"),
-        (claims.is_empty() == request.allow_anyone, "pass either --require-claim or --allow-anyone"),
+        (claims.is_empty() == request.allow_anyone, "pass either --claim or --allow-anyone"),
         ((1000..=30 * DAY_MS).contains(&login_ttl_ms), "--login-ttl must be between 1s and 30d"),
         ((1000..=366 * DAY_MS).contains(&robot_grace_ms), "--robot-grace must be between 1s and 366d"),
         (group_mappings.len() <= MAPPINGS_MAX, "an issuer has at most 1,000 group mappings"),
@@ -170,15 +169,23 @@ pub fn registry_urls(services: &Services) -> Result<BTreeSet<String>, Error> {
     Ok(urls)
 }
 
-pub fn list(access: &AccessControl) -> ListSsoIssuersResponse {
+fn describe_login(rows::SsoAttempt { at_ms, subject, refusal, claims }: rows::SsoAttempt) -> SsoLogin {
+    let claims = claims.into_iter().map(|(name, value)| SsoClaim { name, value });
+    let (others, claims): (Vec<_>, Vec<_>) = claims.partition(|claim| claim.value.is_empty());
+    SsoLogin { at_ms, subject, refusal, claims, other_claims: others.into_iter().map(|claim| claim.name).collect() }
+}
+
+pub fn show(services: &Services) -> Result<ListSsoIssuersResponse, Error> {
+    let view = services.metadata.local_view()?;
+    let access = services.metadata.access()?;
     let accounts = access.principals();
-    let describe = |(name, row): (&String, &rows::SsoIssuer)| {
+    let describe = |(name, row): (&String, &rows::SsoIssuer)| -> Result<SsoIssuer, Error> {
         let settings = Settings::decode(row).unwrap_or_default();
         let claims = settings.required_claims.iter().flat_map(|(name, values)| {
             values.iter().map(|value| SsoClaim { name: name.clone(), value: value.clone() })
         });
         let mappings = row.group_mappings.iter().cloned();
-        SsoIssuer {
+        Ok(SsoIssuer {
             name: name.clone(),
             url: row.url.clone(),
             required_claims: claims.collect(),
@@ -195,13 +202,10 @@ pub fn list(access: &AccessControl) -> ListSsoIssuersResponse {
             has_private_ca: !settings.ca_pem.is_empty(),
             users: accounts.iter().filter(|user| user.sso.as_ref().is_some_and(|sso| sso.url == row.url)).count()
                 as u64,
-        }
+            recent_logins: view.sso_attempts(name)?.into_iter().map(describe_login).collect(),
+        })
     };
-    ListSsoIssuersResponse { issuers: access.issuers.iter().map(describe).collect() }
-}
-
-pub fn show(services: &Services) -> Result<ListSsoIssuersResponse, Error> {
-    Ok(list(&*services.metadata.access()?))
+    Ok(ListSsoIssuersResponse { issuers: access.issuers.iter().map(describe).collect::<Result<_, _>>()? })
 }
 
 fn next_reseal(services: &Services) -> Option<IdentityChange> {

@@ -157,7 +157,7 @@ fn options(settings: &WebhookSettings) -> Settings {
         .with("format", [&settings.format])
         .with("kind", &settings.kinds)
         .with("prefix", non_empty(&settings.prefix))
-        .with("tag", &settings.tags)
+        .with("tags", &settings.tags)
         .with("region", non_empty(&settings.region))
         .with("timeout", [exact_duration(settings.timeout_ms)])
         .with("threshold", [settings.threshold])
@@ -177,7 +177,7 @@ fn describe_settings(context: &Context, name: &str, given: &AddWebhook) -> Resul
         settings = given.settings.clone().unwrap_or_default();
     }
     let command = options(&settings)
-        .append_to(command("add", name).flag_if(!url.is_empty(), "\"$WEBHOOK_URL\""))
+        .append_to(command("create", name).flag_if(!url.is_empty(), "\"$WEBHOOK_URL\""))
         .flag_if(!headers.is_empty(), "--header @headers.txt")
         .flag_if(!authorities.is_empty(), "--ca-file ca.pem")
         .flag_if(before.is_some(), "--replace");
@@ -209,7 +209,7 @@ fn describe_action(context: &Context, name: &str, change: &Change) -> Result<Pla
             plan(Action::Retire, "the old signing secret of ", command("rotate-secret", name).flag("--finish"))
         }
         Change::ReplayFrom(from) => {
-            let command = command("replay", name).option("--from", from);
+            let command = command("replay", name).option("--since", from);
             plan(Action::Send, &format!("the events since revision {from} to "), command)
         }
         Change::Redeliver(RedeliverEvents { events }) => {
@@ -261,6 +261,7 @@ async fn ping(services: &Services, name: &str) -> Result<ChangeWebhookResponse, 
     }
     let without_cli = without_cli.map(|detail| format!("{pinged}: {detail}"));
     let message = if detail.is_empty() { pinged } else { format!("{pinged}: {detail}") };
-    let hint = Step::Receiver.by("fix the receiver, or correct the webhook with `cluster-cli webhook add --replace`");
+    let hint =
+        Step::Receiver.by("fix the receiver, or correct the webhook with `cluster-cli webhook create --replace`");
     Err(Error::new(ErrorKind::Aborted, message, hint).or_without_cli(without_cli))
 }

@@ -55,7 +55,7 @@ fn is_obstacle(reason: &InvalidCommand) -> bool {
 fn via_obstacles(services: &Services, view: &View, source: &str, target: &str) -> Result<Vec<String>, StateError> {
     let mut remotes = Vec::new();
     for upstream in services.cache.statuses(view, None)? {
-        remotes.push(("upstream", "add", upstream.name, upstream.settings.unwrap_or_default().via));
+        remotes.push(("upstream", "create", upstream.name, upstream.settings.unwrap_or_default().via));
     }
     for import in services.imports.statuses(view, None)? {
         if view.import(&import.name)?.is_some_and(|row| row.phase != ImportPhase::Finished) {
@@ -63,7 +63,7 @@ fn via_obstacles(services: &Services, view: &View, source: &str, target: &str) -
         }
     }
     for mirror in services.mirrors.statuses(view, None)? {
-        remotes.push(("mirror", "push", mirror.name, mirror.settings.unwrap_or_default().via));
+        remotes.push(("mirror", "create", mirror.name, mirror.settings.unwrap_or_default().via));
     }
     let bound = remotes.into_iter().filter(|(.., via)| via == source);
     let obstacles = bound.map(|(kind, verb, name, _)| {

@@ -107,7 +107,8 @@ impl Mutation<RollbackTagResponse> for RollbackTagRequest {
         let Rollback { from, to, revision } = roll_back(context, self, trial).await?;
         let repository = parse_repository(&self.repository)?;
         let image = image_name(&self.repository, &self.tag);
-        let command = CliCommand::new("tags rollback").arg(&repository).arg(&self.tag).options("--to", self.to);
+        let command =
+            CliCommand::new("tags rollback").arg(format!("{repository}:{}", self.tag)).options("--to", self.to);
         let response = to_response(from, to, revision);
         let mut plan = match (response.from.as_str(), &response.to) {
             ("", to) => Plan::new(Action::Restore, format!("the deleted tag {image} to {to:.19}"), command),

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
 use consensus::{ProposeError, ReadConsistency};
+use domain::repository::prefix_argument;
 use domain::{RegionId, RepositoryName};
 use policy::Setting;
 use state::command::SetPolicy;
@@ -85,8 +86,9 @@ fn single_replica_warnings(view: &View) -> Result<Vec<String>, StateError> {
         let only = remaining.first().filter(|_| is_reduced)?;
         Some(format!(
             "`{prefix}` has only one replica, in {}, because other regions of its placement have left; add one with: \
-             cluster-cli policy set '{prefix}' --placement {0},REGION",
-            only.name
+             cluster-cli policy set {scope} --placement {0},REGION",
+            only.name,
+            scope = prefix_argument(&prefix)
         ))
     };
     Ok(view.placements()?.into_iter().filter_map(warning).collect())
@@ -183,6 +185,7 @@ fn team_to_api(PolicyLayer { prefix, settings, .. }: PolicyLayer) -> TeamPolicy 
         prefix,
         immutable_tags: settings.immutable_tags,
         trash_ms: settings.trash_ms,
+        scan: settings.scan,
         retention: settings.retention.map(retention::rule_to_api),
     }
 }

@@ -26,14 +26,23 @@ pub(crate) fn authorize(context: &Context, prefix: &str, operation: Operation) -
 #[boxed]
 impl Mutation for SetPolicyRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        if team::is_target(caller, self) {
+            return team::authorize(caller, self, Operation::SetPolicy);
+        }
         authorize(caller, &self.prefix, Operation::SetPolicy)
     }
 
-    fn resource(&self, _: &Context) -> Option<Resource> {
-        Some(Resource::Policy(self.prefix.clone()))
+    fn resource(&self, context: &Context) -> Option<Resource> {
+        let prefix = self.prefix.clone();
+        Some(if team::is_target(context, self) { Resource::TeamPolicy(prefix) } else { Resource::Policy(prefix) })
     }
 
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
+        if team::is_target(context, self) {
+            let mut settings = team::own(context.view(), &self.prefix)?;
+            settings.apply(self);
+            return PutTeamPolicy { namespace: self.prefix.clone(), settings }.plan(context).await;
+        }
         let request = self.clone();
         let plan = context.blocking(move |context| describe(context.view(), &request)).await?;
         if context.is_rpc {
@@ -66,7 +75,7 @@ fn describe(view: &View, request: &SetPolicyRequest) -> Result<Plan, Error> {
         Plan::new(action, subject(prefix), to_command(request)).details(to_options(new).diff(old.as_ref()))
     } else {
         let parent = policy::ancestors(prefix).find(|above| policies.own.contains_key(*above));
-        Plan::new(Action::Remove, subject(prefix), CliCommand::new("policy remove").arg(prefix))
+        Plan::new(Action::Remove, subject(prefix), CliCommand::new("policy remove").prefix(prefix))
             .effects([format!("The policy of {} applies instead", describe_prefix(parent.unwrap_or_default()))])
     };
     Ok(plan.proposing(Command::SetPolicy(change)))
@@ -88,7 +97,9 @@ pub(crate) fn to_command(request: &SetPolicyRequest) -> CliCommand {
         // The command needs an option, and this one sets nothing.
         named.quota = Some(QuotaLimits::default());
     }
-    to_options(&named).with("inherit", &request.inherit).append_to(CliCommand::new("policy set").arg(&request.prefix))
+    to_options(&named)
+        .with("inherit", &request.inherit)
+        .append_to(CliCommand::new("policy set").prefix(&request.prefix))
 }
 
 /// Replaces all settings of the team. An absent field counts as not set.
@@ -120,17 +131,20 @@ impl Mutation for PutTeamPolicy {
             true => Action::Update,
             false => Action::Create,
         };
-        let plan = Plan::new(action, &subject, CliCommand::default()).details(new.diff(exists.then_some(&old)));
-        if new.diff(Some(&old)).is_empty() {
-            return Ok(plan.unchanged_if(true, &subject));
+        let request = PolicySettings::from(stored.clone()).request_to(&settings.clone().into(), namespace);
+        let differs = !new.diff(Some(&old)).is_empty();
+        let command = if differs { to_command(&request).flag("--team") } else { CliCommand::default() };
+        let plan = Plan::new(action, &subject, command).details(new.diff(exists.then_some(&old))).pinned();
+        if !differs {
+            return Ok(plan.unchanged_if(true, &subject).proposing(team::to_command(namespace, stored)).rate_limited());
         }
-        let is_administered = |prefix: &&str| context.may_in_namespace(prefix, Operation::SetPolicy);
-        let administered = policy::ancestors(namespace).take_while(is_administered).last().unwrap_or(namespace);
-        team::check(context.view(), namespace, settings, administered)?;
+        team::check(context, namespace, settings)?;
         context.count_change()?;
-        let preview =
-            preview::team_policy(context.services(), namespace, settings.clone(), context.visibility().clone()).await?;
-        let plan = plan.deleting(&preview).effects(preview.details);
-        Ok(plan.proposing(team::to_command(namespace, settings.clone())).pinned())
+        let plan = plan.proposing(team::to_command(namespace, settings.clone()));
+        if context.is_rpc && !context.is_dry_run() {
+            return Ok(plan);
+        }
+        let preview = preview::team_policies(context, [(namespace.clone(), settings.clone())].into()).await?;
+        Ok(plan.deleting(&preview).effects(preview.details))
     }
 }

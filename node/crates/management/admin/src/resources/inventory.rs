@@ -4,12 +4,28 @@ pub mod docker_search;
 mod history;
 
 use boxed::boxed;
+use domain::image_name::{HOST_HINT, Pasted};
 
 use crate::images::inventory;
 use crate::{Context, Error, ErrorKind, types};
 pub use history::{TagInput, TagTarget, history, rollback, tag};
 
 const ATTEMPTS_MAX: usize = 4;
+
+/// Removes this registry's address from a pasted name, and refuses another registry's.
+pub fn local_name<'a>(context: &Context, text: &'a str) -> Result<&'a str, Error> {
+    let Some(pasted) = Pasted::parse(text) else { return Ok(text) };
+    let urls = crate::accounts::sso::registry_urls(context.services())?;
+    let is_own = pasted.is_at(context.host()) || urls.iter().any(|url| pasted.is_at(url));
+    let is_in_use = match pasted.literal_name().filter(|name| context.visibility().includes(name)) {
+        Some(name) => {
+            context.view().next_repository_under(name.as_str(), None)?.is_some()
+                || !context.view().trash_usage_under(name.as_str())?.is_empty()
+        }
+        None => false,
+    };
+    pasted.resolve(is_own, is_in_use).map_err(|message| Error::invalid(message, HOST_HINT))
+}
 
 /// A query reads a newer state than its context, and could show what was pushed after a revocation. It is therefore
 /// repeated if the caller's permissions have changed.

@@ -16,6 +16,10 @@ impl CliCommand {
         self.flag(&quote(&value.to_string()))
     }
 
+    pub fn prefix(self, prefix: &str) -> CliCommand {
+        self.arg(domain::repository::prefix_argument(prefix))
+    }
+
     pub fn flag(self, name: &str) -> CliCommand {
         CliCommand(format!("{} {name}", self.0))
     }

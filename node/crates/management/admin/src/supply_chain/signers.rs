@@ -5,7 +5,6 @@ use consensus::ReadConsistency;
 use domain::Algorithm;
 use domain::actor::{self, Actor};
 use domain::role::is_operator_name;
-use policy::describe_prefix;
 use signatures::SignerError;
 use state::command::{Command, GateChange};
 use state::rows::{self, Gate, GateRow, LastChange};
@@ -58,7 +57,7 @@ pub fn describe(signer: rows::Signer, gates: &[(String, GateRow)], with_trust: b
     let fingerprint = fingerprint(&trust);
     let trust = to_message(trust);
     let naming = gates.iter().filter(|(_, row)| row.gate.signed_by.contains(&name));
-    let gates = naming.map(|(prefix, _)| prefix.clone()).collect();
+    let gates = naming.map(|(id, _)| Gate::prefix_of(id).to_owned()).collect();
     Signer {
         name,
         fingerprint,
@@ -95,9 +94,9 @@ fn settings(trust: &rows::SignerTrust) -> Settings {
 }
 
 fn add_command(name: &str, trust: &rows::SignerTrust) -> CliCommand {
-    let command = CliCommand::new("signer add").arg(name);
+    let command = CliCommand::new("signer create").arg(name);
     match trust {
-        rows::SignerTrust::Key(_) => command.option("--key", "cosign.pub"),
+        rows::SignerTrust::Key(_) => command.option("--key-file", "cosign.pub"),
         rows::SignerTrust::Keyless { issuer, identity, trusted_root } => command
             .option("--issuer", issuer)
             .option("--identity", identity)
@@ -168,7 +167,7 @@ fn effects(view: &View, name: &str, is_removed: bool) -> Result<Vec<String>, Err
             (true, true) => format!("the images that only `{name}` has signed"),
             (false, _) => format!("the images that only `{name}` has signed, unless they verify with its new settings"),
         };
-        warnings.push(format!("the gate for {} {} of {images}", describe_prefix(prefix), describe_refusals(gate)));
+        warnings.push(format!("the {} {} of {images}", Gate::label(prefix), describe_refusals(gate)));
     }
     if gates.len() > GATES_LISTED_MAX {
         warnings.push(format!("{} more gates name `{name}`", gates.len() - GATES_LISTED_MAX));

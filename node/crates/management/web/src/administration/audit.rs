@@ -36,6 +36,7 @@ const CATEGORIES: [&str; 19] = [
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let [actor, action, target] = FILTERS.map(|name| request.optional(name));
+    let target = target.map(|text| request.local_name("target").map_or(text, str::to_owned));
     let is_filtered = actor.is_some() || action.is_some() || target.is_some();
     let (after, limit) = (request.get("after").parse().ok(), Some(input::ROWS_PER_PAGE));
     let page = audit::list(&request.api, ListAudit { actor, action, target, after, limit }).await?;

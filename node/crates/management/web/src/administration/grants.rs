@@ -142,7 +142,7 @@ pub(super) async fn namespace_field(request: &PageRequest) -> Result<Field, Erro
     Ok(Field::text("prefix", "Namespace or repository")
         .value(request.get("prefix"))
         .suggestions(known.iter().take(LISTED_MAX as usize).map(|prefix| input::prefix_value(prefix)))
-        .help("Covers every repository under it. Enter `*` for all repositories."))
+        .help("Covers every repository under it. Enter `/` for all repositories."))
 }
 
 /// The value, label and help of each permission beyond pull, push and delete. Only operators can grant the last two.

@@ -4,13 +4,12 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use api::{Error, ErrorKind, Listing};
+pub(crate) use domain::repository::prefix_argument as prefix_value;
 use domain::units::{parse_duration_ms, parse_size};
 
 use crate::PageRequest;
 
 pub(crate) const ROWS_PER_PAGE: u32 = 50;
-/// Stands for the empty prefix in a form, so that leaving a field blank never selects every repository.
-pub(crate) const ALL_REPOSITORIES: &str = "*";
 
 pub(crate) fn listing(request: &PageRequest) -> Listing {
     Listing { q: request.optional("q"), after: request.optional("after"), limit: Some(ROWS_PER_PAGE) }
@@ -21,18 +20,14 @@ pub(crate) fn words(request: &PageRequest, name: &str) -> Vec<String> {
     request.get(name).split(',').flat_map(str::split_whitespace).map(str::to_owned).collect()
 }
 
-/// Reads `team`, `team/` and `team/*` alike.
+/// Reads `team`, `team/` and `team/*` alike. `/` and `*` select every repository, and a blank field never does.
 pub(crate) fn prefix(request: &PageRequest) -> Result<String, Error> {
-    match request.get("prefix").trim_end_matches("/*").trim_end_matches('/') {
-        "" => Err(Error::invalid("the namespace is empty", "enter one, or `*` for all repositories")),
-        ALL_REPOSITORIES => Ok(String::new()),
+    let text = request.get("prefix");
+    match text.trim_end_matches("/*").trim_end_matches('/') {
+        "" if text != "/" => Err(Error::invalid("the namespace is empty", "enter one, or `/` for all repositories")),
+        "*" => Ok(String::new()),
         prefix => Ok(prefix.to_owned()),
     }
-}
-
-/// The inverse of [`prefix`].
-pub(crate) fn prefix_value(prefix: &str) -> &str {
-    if prefix.is_empty() { ALL_REPOSITORIES } else { prefix }
 }
 
 /// Puts the `namespace` of a team's form in front of an entered name, unless it is already there.

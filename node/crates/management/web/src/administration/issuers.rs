@@ -65,7 +65,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         .help("Exactly as in the `iss` claim of its ID tokens. Every node fetches the issuer's keys from there.");
     let prefix = Field::text("prefix", "Namespace")
         .value(request.get("prefix"))
-        .help("Also covers the namespaces under it. Enter `*` for all namespaces.");
+        .help("Also covers the namespaces under it. Enter `/` for all namespaces.");
     Ok(form("Approve issuer")
         .intro("Lets teams create robots that log in with the ID tokens of a CI system.")
         .fields([url.required(), prefix.required()]))

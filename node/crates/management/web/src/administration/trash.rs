@@ -22,7 +22,10 @@ pub(super) fn actions() -> [Route; 2] {
 }
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
-    let (prefix, after) = (input::prefix(&request).unwrap_or_default(), request.get("after").to_owned());
+    let entered = input::prefix(&request).unwrap_or_default();
+    let name = api::resources::inventory::local_name(&request.api, &entered).unwrap_or(&entered);
+    let prefix = domain::image_name::split(name).0.to_owned();
+    let after = request.get("after").to_owned();
     let query = ListTrashRequest { prefix: prefix.clone(), after, limit: input::ROWS_PER_PAGE, ..Default::default() };
     // Text that is no name matches nothing. An error page would take the filter away.
     let is_valid = prefix.is_empty() || RepositoryName::parse(&prefix).is_ok();

@@ -52,7 +52,7 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
         }
     };
     let table = ui::table("Users", &["User", "Logs in with", "Groups", "Role", "~Last changed by"], rows);
-    let explanation = "Add people with a password, or connect your identity provider with `cluster-cli sso add`.";
+    let explanation = "Add people with a password, or connect your identity provider with `cluster-cli sso create`.";
     Ok(parts::paged(request, &page, table, ui::empty(Icon::User, "No users yet", explanation, html! {})))
 }
 

@@ -7,7 +7,9 @@ use axum::body::Body;
 use http::{Response, StatusCode};
 use maud::{Markup, html};
 
+use super::common::query;
 use crate::form::Field;
+use crate::params::Params;
 use crate::ui::{self, Tone};
 use crate::{layout, response};
 
@@ -20,12 +22,16 @@ fn host(request: &Request) -> &str {
     request.origin.rsplit('/').next().unwrap_or_default()
 }
 
-fn issuer_buttons(issuers: &[(String, String)], hidden: &[Field]) -> Markup {
+fn issuer_buttons(issuers: &[(String, String)], hidden: &[Field], has_logout: impl Fn(&str) -> bool) -> Markup {
     html! {
         form.stack.issuers method="post" action="/console/sso/start" {
             @for field in hidden { (field) }
             @for (name, label) in issuers {
                 button.button.primary.wide name="issuer" value=(name) { span { "Continue with " (ui::text(label)) } }
+                button.button.wide name="switch" value=(name) { span { "Use another account at " (ui::text(label)) } }
+                @if has_logout(name) {
+                    button.button.wide name="logout" value=(name) { span { "Log out of " (ui::text(label)) } }
+                }
             }
         }
     }
@@ -44,11 +50,18 @@ pub(super) struct LoginPage<'a> {
 impl LoginPage<'_> {
     pub(super) fn respond(&self, backend: &Backend, request: &Request) -> Response<Body> {
         let LoginOptions { issuers, can_browse, has_users } = login_options(backend);
+        let params = Params::parse(query(request));
+        let logged_out = params.get("logged_out");
+        let is_refused = self.problem.is_some_and(|(status, _)| status == StatusCode::FORBIDDEN);
         let body = html! {
             p.muted { "Use your account for " strong { (host(request)) } "." }
             @if let Some((_, message)) = self.problem { (alert(message)) }
+            @if let Some((_, label)) = issuers.iter().find(|(name, _)| name == logged_out) {
+                @let cause = format!("You may still be logged in to {label}, so one click can log you in again.");
+                (ui::notice(Tone::Warning, "Logged out of the registry", &cause, "Log out there too."))
+            }
             @if !issuers.is_empty() {
-                (issuer_buttons(&issuers, &[Field::hidden("next", self.next)]))
+                (issuer_buttons(&issuers, &[Field::hidden("next", self.next)], |name| is_refused || name == logged_out))
                 p.separator.muted.small { "or" }
             }
             (self.password_form(issuers.is_empty()))
@@ -58,7 +71,7 @@ impl LoginPage<'_> {
             } @else if issuers.is_empty() {
                 (ui::disclosure("No account yet?", html! {
                     p.muted.small { "An owner of the cluster creates the first administrator with:" }
-                    (ui::command("cluster-cli user add admin"))
+                    (ui::command("cluster-cli user create admin"))
                     (ui::command("cluster-cli role set admin operate"))
                 }))
             }
@@ -94,7 +107,7 @@ pub(super) fn helper_confirmation(request: &Request, helper: &HelperRequest, iss
     let body = html! {
         p { "Docker, podman and Helm will use " strong { (host(request)) } " with all of your permissions." }
         p.muted { "Continue only if you just ran " code.nowrap { "docker-credential-longshore login" } " yourself." }
-        (issuer_buttons(issuers, &hidden))
+        (issuer_buttons(issuers, &hidden, |_| false))
     };
     layout::standalone("Log in from the command line", body)
 }

@@ -42,24 +42,26 @@ async fn form(request: PageRequest) -> Result<Form, api::Error> {
         // The source tag could move between the preview and the confirmation.
         Field::hidden("digest", digest),
         Field::text("target", "Target repository").value(repository).help(help).required(),
-        Field::text("tag", "Target tag").value(tag).required(),
+        Field::text("tag", "Target tag").value(tag).help("A tag in the field above takes precedence."),
     ];
     let title = format!("Retag or promote {}", parts::short_name(repository, reference));
     let form = Form::new(Nav::Repositories, title, "Set tag", ui::image_url(repository, reference));
     let form = form.intro("Points a tag to this image, in every region. No layer is uploaded again.").fields(fields);
-    let target = request.optional("target").unwrap_or_else(|| repository.to_owned());
-    Ok(match (RepositoryName::parse(&target), Tag::parse(request.get("tag"))) {
+    let (target, tag) = request.image("target", "tag").unwrap_or_default();
+    let target = if target.is_empty() { repository } else { &target };
+    Ok(match (RepositoryName::parse(target), Tag::parse(&tag)) {
         (Ok(target), Ok(tag)) => form.guard(Resource::Tag(target, tag)),
         _ => form,
     })
 }
 
 async fn run(request: PageRequest) -> Result<Outcome, api::Error> {
+    let (target, tag) = request.image("target", "tag")?;
     let input = RetagInput {
         repository: request.get("repository").to_owned(),
         reference: request.optional("digest").unwrap_or_else(|| request.get("reference").to_owned()),
-        tag: request.get("tag").to_owned(),
-        target_repository: request.optional("target"),
+        tag,
+        target_repository: Some(target).filter(|target| !target.is_empty()),
     };
     let change = retag::retag(&request.api, input).await?;
     let details = html! {

@@ -7,7 +7,7 @@ use state::command::{Command, TeamChange};
 
 use crate::runner::{WarningCode, non_empty};
 use crate::types::{ApproveIssuerRequest, ApprovedIssuer, ListApprovedIssuersResponse};
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan};
 
 const ROBOTS_NAMED_MAX: usize = 20;
 
@@ -20,11 +20,11 @@ impl Mutation for ApproveIssuerRequest {
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         let ApproveIssuerRequest { url, prefix, is_approved } = self.clone();
         let subject = format!("the issuer {url:.200} for {}", non_empty(&prefix).unwrap_or("all namespaces"));
-        let command = |action| CliCommand::new("robot issuer").flag(action).arg(&url).arg(&prefix);
+        let command = |action| CliCommand::new("robot issuer").flag(action).arg(&url).prefix(&prefix);
         let plan = if is_approved {
             Plan::new(Action::Approve, &subject, command("approve"))
         } else {
-            Plan::new(Action::Revoke, &subject, command("withdraw"))
+            Plan::new(Action::Revoke, &subject, command("revoke"))
                 .warn(WarningCode::Availability, withdrawal_warnings(context.access(), &url, &prefix))
         };
         let was_approved =
@@ -61,8 +61,4 @@ pub fn list(access: &AccessControl) -> ListApprovedIssuersResponse {
     let approved = access.approved_issuers.iter();
     let issuers = approved.map(|issuer| ApprovedIssuer { url: issuer.url.clone(), prefix: issuer.prefix.clone() });
     ListApprovedIssuersResponse { issuers: issuers.collect() }
-}
-
-pub fn show(services: &Services) -> Result<ListApprovedIssuersResponse, Error> {
-    Ok(list(&*services.metadata.access()?))
 }

@@ -37,15 +37,18 @@ fn authorize(caller: &Context, name: &str, operation: Operation) -> Result<(), E
 #[boxed]
 impl Mutation<SetPrincipalResponse> for SetPrincipalRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        if non_empty(&self.kept).is_some_and(|kept| StoredCredential(kept).is_slow_to_verify()) {
+            return caller.authorize(Operation::SetPrincipal);
+        }
         authorize(caller, &self.name, Operation::SetPrincipal)?;
-        if self.ttl_ms > Some(ROBOT_TTL_S_MAX * 1000) && !caller.may(Operation::SetPrincipal) {
+        let ttl_ms = self.ttl_ms.or(self.is_new.then_some(NO_EXPIRY));
+        if ttl_ms > Some(ROBOT_TTL_S_MAX * 1000) && !caller.may(Operation::SetPrincipal) {
             let message = format!("your robots may live for at most {}", exact_duration(ROBOT_TTL_S_MAX * 1000));
             return Err(caller.denied(message, "choose a shorter lifetime"));
         }
-        // Only operators assign groups and passwords. A namespace's admins may also choose how its robots log in.
-        let needs_role = self.groups.is_some()
-            || non_empty(&self.kept).is_some_and(|kept| StoredCredential(kept).is_slow_to_verify())
-            || (self.kept.starts_with(OIDC_PREFIX) && caller.namespace_of(&self.name).is_none());
+        // Only operators assign groups. A namespace's admins may also choose how its robots log in.
+        let needs_role =
+            self.groups.is_some() || (self.kept.starts_with(OIDC_PREFIX) && caller.namespace_of(&self.name).is_none());
         if needs_role { caller.authorize(Operation::SetPrincipal) } else { Ok(()) }
     }
 
@@ -61,6 +64,7 @@ impl Mutation<SetPrincipalResponse> for SetPrincipalRequest {
         let is_user = before.map_or(StoredCredential(&self.kept).is_slow_to_verify(), Principal::is_user);
         let mut plan =
             if is_user { describe_user(self, before, groups) } else { describe_robot(context, self, groups) };
+        plan = warn_about_overlap(plan, context.access(), self);
         for group in old.symmetric_difference(groups) {
             plan = warnings::of_group(plan, context.access(), group, |user| user == self.name);
         }
@@ -72,7 +76,7 @@ impl Mutation<SetPrincipalResponse> for SetPrincipalRequest {
 }
 
 fn validate(context: &Context, request: SetPrincipalRequest) -> Result<SetPrincipal, Error> {
-    let SetPrincipalRequest { name, is_new, kept: credential, groups, ttl_ms } = request;
+    let SetPrincipalRequest { name, is_new, kept: credential, groups, ttl_ms, overlap_ms } = request;
     let credential = (!credential.is_empty()).then_some(credential);
     if credential.as_ref().is_some_and(|credential| !StoredCredential(credential).is_valid()) {
         let message =
@@ -116,7 +120,7 @@ fn validate(context: &Context, request: SetPrincipalRequest) -> Result<SetPrinci
     // A team robot is in no group of the operators, so an empty list changes nothing.
     let groups = groups.filter(|groups| !is_team_robot || !groups.names.is_empty());
     let groups = groups.map(|groups| groups.names.into_iter().collect());
-    Ok(SetPrincipal { name, credential, groups, ttl_ms })
+    Ok(SetPrincipal { name, credential, groups, ttl_ms, overlap_ms })
 }
 
 /// Refuses a name that could pass for the cluster itself, and a secret that would turn a user into a robot or the
@@ -157,7 +161,7 @@ fn describe_user(request: &SetPrincipalRequest, before: Option<&Principal>, grou
     let mut details = Settings::default().with("groups", groups).diff(old.as_ref());
     let passwd = CliCommand::new("user passwd").arg(name);
     let command = match before {
-        None => CliCommand::new("user add").arg(name).options("--group", groups),
+        None => CliCommand::new("user create").arg(name).options("--group", groups),
         Some(_) if request.kept.is_empty() => groups_command(name, groups),
         Some(_) if details.is_empty() => passwd,
         Some(_) => passwd.and(groups_command(name, groups)),
@@ -178,6 +182,19 @@ fn login_settings(credential: &str) -> Settings {
         .with("claim", claims)
 }
 
+/// True if the request replaces a robot's secret that has not expired.
+fn has_secret_to_keep(access: &AccessControl, request: &SetPrincipalRequest) -> bool {
+    let robot = access.account(&request.name).filter(|robot| robot.credential.starts_with(ROBOT_HASH_PREFIX));
+    !request.kept.is_empty() && robot.is_some_and(|robot| robot.expires_ms.is_none_or(|end| access.now_ms() < end))
+}
+
+fn warn_about_overlap(plan: Plan, access: &AccessControl, request: &SetPrincipalRequest) -> Plan {
+    let is_useless = request.overlap_ms > 0 && !has_secret_to_keep(access, request);
+    let ends_earlier = !request.kept.is_empty() && access.previous_secret(&request.name).is_some();
+    plan.warn(WarningCode::NoEffect, is_useless.then_some("the overlap has no effect: no valid secret is replaced"))
+        .warn(WarningCode::Availability, ends_earlier.then_some("this ends the overlap of the last renewal"))
+}
+
 fn describe_robot(context: &Context, request: &SetPrincipalRequest, groups: &BTreeSet<String>) -> Plan {
     let SetPrincipalRequest { name, kept, ttl_ms, .. } = request;
     let subject = format!("the robot {name}");
@@ -192,7 +209,11 @@ fn describe_robot(context: &Context, request: &SetPrincipalRequest, groups: &BTr
     let renew = login.append_to(CliCommand::new("robot renew").arg(name).options("--ttl", lifetime(left_ms)));
     let old = login_settings(&before.credential).with("group", &before.groups);
     let mut details = login.with("group", groups).diff(Some(&old));
-    if kept.starts_with(ROBOT_HASH_PREFIX) {
+    let overlap = (request.overlap_ms > 0).then(|| exact_duration(request.overlap_ms));
+    let renew = renew.options("--overlap", &overlap);
+    if let Some(period) = overlap.filter(|_| has_secret_to_keep(context.access(), request)) {
+        details.push(Detail::Effect(format!("The current secret keeps working for {period}")));
+    } else if kept.starts_with(ROBOT_HASH_PREFIX) {
         details.push(Detail::Effect("The current secret stops working immediately".to_owned()));
     }
     if ttl_ms.is_some() {

@@ -34,7 +34,7 @@ pub async fn tags(
     request: ListTagsRequest,
 ) -> Result<ListTagsResponse, Error> {
     check_choice("sort", &request.sort, &TAG_ORDERS)?;
-    let text = parse_query(&request.q)?;
+    let text = parse_query(domain::image_name::split(&request.q).1.unwrap_or(&request.q))?;
     let page = PageRequest::parse(&request.after, request.limit)?;
     let conditions = services.availability.conditions();
     let name = request.repository.clone();

@@ -128,9 +128,10 @@ pub async fn search(
 }
 
 /// Removes the registry's address from a pasted reference, unless it is part of a name such as `example.com/api`.
-fn strip_host(text: &str, is_in_a_name: impl FnOnce(&str) -> bool) -> &str {
+fn strip_host(pasted: &str, is_in_a_name: impl FnOnce(&str) -> bool) -> &str {
+    let text = domain::image_name::strip_scheme(pasted);
     let Some((first, rest)) = text.split_once('/') else { return text };
-    let is_host = first.contains(['.', ':']) || first == "localhost";
+    let is_host = text != pasted || first.contains(['.', ':']) || first == "localhost";
     if is_host && !is_in_a_name(&text[..=first.len()]) { rest } else { text }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use domain::repository::prefix_argument;
 use domain::{Durability, RegionId, RepositoryName};
 use health::units::{bytes, count, thousands};
 use itertools::Itertools as _;
@@ -69,9 +70,10 @@ fn exhausted_quota(prefix: &str, QuotaRow { allowed, used, .. }: &QuotaRow) -> O
     }
     (!causes.is_empty()).then(|| {
         format!(
-            "its quota is used up ({}). Delete images, or run `cluster-cli policy set '{prefix}' --quota {}`",
+            "its quota is used up ({}). Delete images, or run `cluster-cli policy set {scope} --quota {}`",
             causes.join(", "),
-            quota_argument(raised)
+            quota_argument(raised),
+            scope = prefix_argument(prefix)
         )
     })
 }
@@ -98,7 +100,10 @@ pub(super) fn widen_placement<'a>(
     } else {
         ", or".to_owned()
     };
-    format!("{condition} run `cluster-cli policy set '{prefix}' --placement {names}{flags}`")
+    format!(
+        "{condition} run `cluster-cli policy set {scope} --placement {names}{flags}`",
+        scope = prefix_argument(prefix)
+    )
 }
 
 /// The members that store blobs, each with the reason why it cannot acknowledge a replica now.
@@ -168,7 +173,7 @@ impl Capacity {
             (1, _) => "--durability local".to_owned(),
             _ => format!("--durability {}", Durability::AtLeast(have)),
         };
-        Some(format!("{cause}, or run `cluster-cli policy set '{prefix}' {flags}`"))
+        Some(format!("{cause}, or run `cluster-cli policy set {scope} {flags}`", scope = prefix_argument(prefix)))
     }
 }
 

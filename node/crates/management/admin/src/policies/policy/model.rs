@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domain::RegionId;
+use domain::repository::prefix_argument;
 use itertools::Itertools as _;
 use policy::{Policies, PolicySettings, QuotaLimits, Setting, describe_prefix};
 use state::command::{Inherit, SetPolicy};
@@ -84,7 +85,10 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
             "strict residency needs a list of regions, but the placement of {} is everywhere",
             describe_prefix(prefix)
         );
-        let hint = format!("set both: cluster-cli policy set '{prefix}' --placement REGION,REGION --residency strict");
+        let hint = format!(
+            "set both: cluster-cli policy set {scope} --placement REGION,REGION --residency strict",
+            scope = prefix_argument(prefix)
+        );
         return Err(Error::invalid(message, hint));
     }
     if policies.stores_copies {

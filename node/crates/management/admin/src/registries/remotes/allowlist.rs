@@ -17,7 +17,7 @@ pub(super) fn check(allowed: &Egress, connection: &RemoteConnection) -> Result<(
     let is_listed = |port: u32| allowed.ports.iter().any(|listed| u32::from(*listed) == port);
     missing
         .extend(connection.allow_ports.iter().filter(|port| !is_listed(**port)).map(|port| format!("--port {port}")));
-    missing.extend((connection.plain && !allowed.plain).then(|| "--plain".to_owned()));
+    missing.extend((connection.plain && !allowed.plain).then(|| "--http".to_owned()));
     if missing.is_empty() {
         return Ok(());
     }
@@ -60,7 +60,7 @@ mod tests {
         let wanted =
             RemoteConnection { allow_networks, allow_ports: vec![5000, 22], plain: true, ..Default::default() };
         let hint = check(&allowed(), &wanted).unwrap_err().hint().to_owned();
-        assert!(hint.ends_with("allow --network 10.8.0.0/15 --port 22 --plain`"), "{hint}");
+        assert!(hint.ends_with("allow --network 10.8.0.0/15 --port 22 --http`"), "{hint}");
     }
 
     #[test]

@@ -85,7 +85,7 @@ fn connection_options(connection: &RemoteConnection) -> Settings {
         .with("allow-network", &connection.allow_networks)
         .with("allow-port", &connection.allow_ports)
         .with_flag("allow-http", connection.plain)
-        .with_flag("skip-check", connection.skip_check)
+        .with_flag("skip-checks", connection.skip_check)
 }
 
 pub(super) fn url(connection: &Option<RemoteConnection>) -> Option<&str> {

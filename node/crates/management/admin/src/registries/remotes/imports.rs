@@ -33,7 +33,7 @@ fn options(settings: &ImportSettings) -> Settings {
         .with("map", &settings.map)
         .with("include", &settings.include)
         .with("exclude", &settings.exclude)
-        .with("tag", &settings.tags)
+        .with("tags", &settings.tags)
         .with_flag("no-tags", settings.no_tags)
         .with("repository", &settings.repositories)
         .with("gitlab-api", non_empty(&settings.gitlab_api))

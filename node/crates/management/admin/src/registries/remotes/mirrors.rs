@@ -21,7 +21,7 @@ fn options(settings: &MirrorSettings) -> Settings {
     Settings::default()
         .with_argument("prefix", describe_prefix(&settings.prefix))
         .with_flag("strip-prefix", settings.strip_prefix)
-        .with_flag("deletes", settings.deletes)
+        .with_flag("prune", settings.deletes)
         .with("via", non_empty(&settings.via))
 }
 
@@ -39,7 +39,7 @@ impl Mutation for AddMirrorRequest {
         check_address(context, &self.connection)?;
         let before = find(context, &self.name)?.and_then(|status| status.settings).filter(|_| self.replace);
         let settings = self.settings.clone().unwrap_or_default();
-        let command = CliCommand::new("mirror push").arg(non_empty(&settings.prefix).unwrap_or("/"));
+        let command = CliCommand::new("mirror create").arg(non_empty(&settings.prefix).unwrap_or("/"));
         let command = url(&self.connection).into_iter().fold(command, CliCommand::arg).option("--name", &self.name);
         let subject = format!("the mirror {}", self.name);
         Ok(put(&subject, command, &self.connection, &options(&settings), before.as_ref().map(options)))

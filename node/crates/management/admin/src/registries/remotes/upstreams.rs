@@ -21,8 +21,8 @@ fn options(settings: &UpstreamSettings) -> Settings {
     Settings::default()
         .with("prefix", non_empty(&settings.prefix))
         .with("via", non_empty(&settings.via))
-        .with("allow", &settings.allow)
-        .with("deny", &settings.deny)
+        .with("include", &settings.allow)
+        .with("exclude", &settings.deny)
         .with("ttl", period(settings.ttl_ms, "5min"))
         .with("negative-ttl", period(settings.negative_ttl_ms, "30s"))
         .with("timeout", period(settings.timeout_ms, "2s"))
@@ -50,7 +50,7 @@ impl Mutation for AddUpstreamRequest {
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         check_address(context, &self.connection)?;
         let before = stored(context, &self.name)?.and_then(|status| status.settings).filter(|_| self.replace);
-        let command = CliCommand::new("upstream add").arg(&self.name).options("--url", url(&self.connection));
+        let command = CliCommand::new("upstream create").arg(&self.name).options("--url", url(&self.connection));
         let settings = options(&self.settings.clone().unwrap_or_default());
         let plan = put(
             &format!("the upstream {}", self.name),

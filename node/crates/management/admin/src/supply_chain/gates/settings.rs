@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::Origin;
 use policy::describe_prefix;
 use policy::gates::{normalize_gate, parse_deny};
 use runtime::clock;
@@ -15,6 +15,7 @@ use state::{Resource, View};
 use super::preview;
 use crate::images::inventory::parse_prefix;
 use crate::paging::page_after;
+use crate::policies::preview::take_turn;
 use crate::types::{
     Gate, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest, SetGateResponse, WarningCode,
 };
@@ -59,18 +60,21 @@ fn missing_signers(view: &View, gate: &rows::Gate) -> Result<Vec<String>, Error>
     Ok(missing)
 }
 
-pub fn describe(view: &View, prefix: String, row: GateRow) -> Result<Gate, Error> {
+pub fn describe(view: &View, id: &str, row: GateRow) -> Result<Gate, Error> {
     let state = match &row {
         row if row.gate.observe => "observing",
         row if is_preparing(row) => "preparing",
         _ => "enforcing",
     };
     let missing_signers = missing_signers(view, &row.gate)?;
-    Ok(Gate { prefix, settings: Some(to_message(row.gate)), state: state.to_owned(), missing_signers })
+    let prefix = rows::Gate::prefix_of(id).to_owned();
+    let team = rows::Gate::is_team(id);
+    Ok(Gate { prefix, settings: Some(to_message(row.gate)), state: state.to_owned(), missing_signers, team })
 }
 
-/// True if the gate of `prefix` can apply to a visible repository.
-pub fn is_visible(visibility: &Visibility, prefix: &str) -> bool {
+/// True if the gate can apply to a visible repository.
+pub fn is_visible(visibility: &Visibility, id: &str) -> bool {
+    let prefix = rows::Gate::prefix_of(id);
     // Security control: gate-visibility
     let repositories = visibility.prefixes_within(prefix);
     !repositories.is_empty()
@@ -82,56 +86,75 @@ pub fn cursor(prefix: &str) -> String {
 }
 
 #[boxed]
-pub async fn list(services: &Services, request: ListGatesRequest) -> Result<ListGatesResponse, Error> {
+pub async fn list(context: &Context, request: ListGatesRequest) -> Result<ListGatesResponse, Error> {
     let scope = Visibility::under(&[parse_prefix(&request.prefix)?].into());
-    let view = services.metadata.view(ReadConsistency::Pull, None).await?;
+    let visibility = context.visibility().clone();
+    let view = context.shared_view();
     let read = move || -> Result<ListGatesResponse, Error> {
         let mut gates = view.gates()?;
-        gates.retain(|(prefix, _)| is_visible(&scope, prefix));
+        gates.retain(|(prefix, _)| is_visible(&scope, prefix) && is_visible(&visibility, prefix));
+        gates.retain(|(id, _)| request.with_teams || !rows::Gate::is_team(id));
         let (page, next) = page_after(gates, &request.after, request.limit, |(prefix, _)| cursor(prefix))?;
-        let items = page.into_iter().map(|(prefix, row)| describe(&view, prefix, row)).collect::<Result<_, _>>()?;
+        let items = page.into_iter().map(|(prefix, row)| describe(&view, &prefix, row)).collect::<Result<_, _>>()?;
         Ok(ListGatesResponse { items, next })
     };
     runtime::spawn_blocking(read).await?
 }
 
+/// See [`rows::Gate::id`]. A team can only mean its own gate.
+fn target(context: &Context, request: &SetGateRequest) -> Result<String, Error> {
+    Ok(rows::Gate::id(&parse_prefix(&request.prefix)?, request.team || context.acts_for_team()))
+}
+
 #[boxed]
 impl Mutation<SetGateResponse> for SetGateRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
+        let prefix = parse_prefix(&self.prefix)?;
+        if self.team || caller.acts_for_team() && !prefix.is_empty() {
+            return caller.authorize_namespace(&prefix, Operation::SetGate);
+        }
         caller.authorize(Operation::SetGate)
     }
 
-    fn resource(&self, _: &Context) -> Option<Resource> {
-        parse_prefix(&self.prefix).ok().map(Resource::Gate)
+    fn resource(&self, context: &Context) -> Option<Resource> {
+        target(context, self).ok().map(Resource::Gate)
     }
 
     async fn plan(&self, context: &Context) -> Result<Plan<SetGateResponse>, Error> {
         let prefix = parse_prefix(&self.prefix)?;
         let gate = (!self.remove).then(|| parse(self.settings.clone().unwrap_or_default())).transpose()?;
-        let subject = format!("the gate for {}", crate::syntax::describe_prefix(&prefix));
+        let id = target(context, self)?;
+        let is_team = rows::Gate::is_team(&id);
+        let kind = if is_team { "team gate" } else { "gate" };
+        let subject = format!("the {kind} for {}", crate::syntax::describe_prefix(&prefix));
         let mut response = SetGateResponse::default();
         let plan = if let Some(gate) = &gate {
-            let old = context.view().gate(&prefix)?.map(|row| options(&to_message(row.gate)));
+            let old = context.view().gate(&id)?.map(|row| options(&to_message(row.gate)));
             let new = options(&to_message(gate.clone()));
             if context.is_dry_run() {
+                let _turn = if context.acts_for_team() { Some(take_turn().await?) } else { None };
                 response.preview = Some(Box::pin(preview::run(context.services(), &prefix, gate.clone())).await?);
             }
             Plan::put(
                 old.is_some(),
                 &subject,
                 new.diff(old.as_ref()),
-                new.append_to(CliCommand::new("gate set").arg(&prefix)),
+                new.append_to(CliCommand::new("gate set").prefix(&prefix).flag_if(is_team, "--team")),
             )
         } else {
-            Plan::new(Action::Remove, subject, CliCommand::new("gate remove").arg(&prefix))
+            Plan::new(
+                Action::Remove,
+                subject,
+                CliCommand::new("gate remove").prefix(&prefix).flag_if(is_team, "--team"),
+            )
         };
-        let plan = plan.warn(WarningCode::Gate, warnings(context.view(), &prefix, gate.as_ref())?);
-        Ok(plan.proposing(Command::Gate(GateChange::SetGate { prefix, gate })).returning(response))
+        let plan = plan.warn(WarningCode::Gate, warnings(context.view(), &id, gate.as_ref())?).rate_limited();
+        Ok(plan.proposing(Command::Gate(GateChange::SetGate { prefix: id, gate })).returning(response))
     }
 
     async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan<SetGateResponse>) -> Result<u64, Error> {
         let revision = context.propose(origin, &plan.commands).await?;
-        if !context.is_dry_run() && !wait_until_prepared(context.services(), &parse_prefix(&self.prefix)?).await? {
+        if !context.is_dry_run() && !wait_until_prepared(context.services(), &target(context, self)?).await? {
             plan.change
                 .warn(WarningCode::Gate, ["the gate refuses pulls only after it has checked the existing images"]);
         }
@@ -152,10 +175,10 @@ fn options(gate: &GateSettings) -> Settings {
 }
 
 /// False if the gate is still preparing after [`READY_WAIT`].
-async fn wait_until_prepared(services: &Services, prefix: &str) -> Result<bool, Error> {
+async fn wait_until_prepared(services: &Services, id: &str) -> Result<bool, Error> {
     let deadline = clock::now() + READY_WAIT;
     loop {
-        let is_prepared = !services.metadata.local_view()?.gate(prefix)?.is_some_and(|row| is_preparing(&row));
+        let is_prepared = !services.metadata.local_view()?.gate(id)?.is_some_and(|row| is_preparing(&row));
         if is_prepared || clock::now() >= deadline {
             return Ok(is_prepared);
         }
@@ -164,11 +187,12 @@ async fn wait_until_prepared(services: &Services, prefix: &str) -> Result<bool, 
 }
 
 /// What the operator may not expect. `view` is from before the change, and `gate` is `None` for a removal.
-fn warnings(view: &View, prefix: &str, gate: Option<&rows::Gate>) -> Result<Vec<String>, Error> {
+fn warnings(view: &View, id: &str, gate: Option<&rows::Gate>) -> Result<Vec<String>, Error> {
+    let prefix = rows::Gate::prefix_of(id);
     let scope = describe_prefix(prefix);
     let mut warnings = Vec::new();
     let stops_denying =
-        gate.is_none_or(|gate| gate.deny.is_none()) && view.gate(prefix)?.is_some_and(|row| row.gate.deny.is_some());
+        gate.is_none_or(|gate| gate.deny.is_none()) && view.gate(id)?.is_some_and(|row| row.gate.deny.is_some());
     if stops_denying && !view.scan_setting(prefix)?.1 {
         warnings.push(format!("scan results in {scope} are deleted, except where a policy or another gate scans"));
     }

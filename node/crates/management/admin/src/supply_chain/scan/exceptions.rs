@@ -5,7 +5,6 @@ mod vex;
 use std::collections::BTreeMap;
 
 use boxed::boxed;
-use consensus::ReadConsistency;
 use domain::Digest;
 use domain::actor::{self, Actor};
 use domain::digest::{decode_hex_bytes, encode_hex};
@@ -28,7 +27,7 @@ use crate::types::{
     ImportScanExceptionsRequest, ImportScanExceptionsResponse, ListScanExceptionsRequest, ListScanExceptionsResponse,
     NewScanException, ScanException, ScanExceptionKey, SetScanExceptionsRequest, WarningCode,
 };
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Visibility};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Visibility};
 
 pub const ADVISORY_BYTES_MAX: usize = rows::NewAdvisory::ID_BYTES_MAX;
 pub const PACKAGE_BYTES_MAX: usize = rows::ScanException::PACKAGE_BYTES_MAX;
@@ -83,7 +82,7 @@ fn parse_advisory(text: &str) -> Result<String, Error> {
 fn parse_scope(text: &str) -> Result<(String, Option<Digest>), Error> {
     let hint = "use a repository prefix, or REPOSITORY@DIGEST. A tag can move, so it cannot have an exception";
     let invalid = |error: Error| Error::invalid(format!("invalid scope: {}", error.message), hint);
-    let Some((repository, digest)) = text.split_once('@') else {
+    let (repository, _, Some(digest)) = domain::image_name::split(text) else {
         return Ok((parse_prefix(text).map_err(invalid)?, None));
     };
     let digest = if digest == "*" { Ok(ExceptionKey::ANY_IMAGE) } else { Digest::parse(digest) };
@@ -149,7 +148,8 @@ impl Mutation for SetScanExceptionsRequest {
             ([new], []) => {
                 let key = describe_key(&set[0].key);
                 let ttl = exact_duration(new.ttl_ms.max(new.expires_at_ms.saturating_sub(now_ms)));
-                let command = command("scan exception add", &key).option("--ttl", &ttl).option("--reason", &new.reason);
+                let command =
+                    command("scan exception create", &key).option("--ttl", &ttl).option("--reason", &new.reason);
                 Plan::new(Action::Accept, format!("{} for {ttl}", phrase(&key)), command)
             }
             _ => Plan::new(Action::Change, format!("{} exceptions", set.len() + remove.len()), CliCommand::default()),
@@ -165,7 +165,7 @@ fn phrase(ScanExceptionKey { advisory, scope, package }: &ScanExceptionKey) -> S
 
 fn command(subcommand: &str, key: &ScanExceptionKey) -> CliCommand {
     let package = Some(&key.package).filter(|package| !package.is_empty());
-    CliCommand::new(subcommand).arg(&key.advisory).arg(&key.scope).options("--package", package)
+    CliCommand::new(subcommand).arg(&key.advisory).prefix(&key.scope).options("--package", package)
 }
 
 /// Splits the changes into commands of bounded size.
@@ -227,7 +227,7 @@ impl Mutation<ImportScanExceptionsResponse> for ImportScanExceptionsRequest {
         };
         let imported = Vec::from_iter(by_key.keys().map(describe_key));
         let ttl = exact_duration(ttl_ms);
-        let command = CliCommand::new("scan exception import vex.json").arg(&self.scope).option("--ttl", &ttl);
+        let command = CliCommand::new("scan exception import vex.json").prefix(&self.scope).option("--ttl", &ttl);
         let plan =
             Plan::new(Action::Import, format!("{} for {ttl}", count(imported.len() as u64, "exception")), command)
                 .unchanged_if(imported.is_empty() && contradicted.is_empty(), "the exceptions")
@@ -237,16 +237,6 @@ impl Mutation<ImportScanExceptionsResponse> for ImportScanExceptionsRequest {
         let response = ImportScanExceptionsResponse { imported, ..Default::default() };
         Ok(with_commands(plan, by_key.into_values().collect(), contradicted).returning(response))
     }
-}
-
-/// Lists all exceptions, for an operator.
-#[boxed]
-pub async fn list(
-    services: &Services,
-    request: ListScanExceptionsRequest,
-) -> Result<ListScanExceptionsResponse, Error> {
-    let view = services.metadata.view(ReadConsistency::Pull, None).await?;
-    runtime::spawn_blocking(move || page(&view, &Visibility::all(), &request)).await?
 }
 
 /// Lists the exceptions that can apply to a visible repository. This is a scan, so use `spawn_blocking`.

@@ -231,7 +231,7 @@ impl Mutation<RetryScansResponse> for RetryScansRequest {
     async fn plan(&self, context: &Context) -> Result<Plan<RetryScansResponse>, Error> {
         let request = self.clone();
         let (change, queued) = context.blocking(move |context| plan_retry(context.view(), request)).await?;
-        let target = image_name(&self.repository, &self.reference);
+        let target = image_name(domain::repository::prefix_argument(&self.repository), &self.reference);
         let command = CliCommand::new("scan retry").arg(&target).flag_if(self.all, "--all");
         let mut plan = match queued {
             0 => Plan::with_sentence(format!("No image in {target} needs another scan"), command),

@@ -53,7 +53,7 @@ async fn download_form(_: PageRequest) -> Result<Page, Error> {
                 (Field::radios("allow_incomplete", "If an image is incomplete", choices).value("false"))
                 div.field {
                     p.help { "The CLI can also resume an export, or leave out what the other site has." }
-                    (ui::command("cluster-cli export NAMESPACE --to DIRECTORY"))
+                    (ui::command("cluster-cli export NAMESPACE --output DIRECTORY"))
                 }
             } }
             div.card-foot { button.button.primary { "Download" } (ui::button("Show progress", EXPORTS)) }

@@ -106,7 +106,7 @@ async fn settings_form(request: PageRequest) -> Result<Form, Error> {
     let settings = mirror.settings.clone().unwrap_or_default();
     let address = Field::text("url", "URL of the target").required().placeholder("https://backup.example.com");
     let form = form.fields([
-        Field::text("prefix", "Namespace").values(prefix).required().help("`*` for all repositories.").half(),
+        Field::text("prefix", "Namespace").values(prefix).required().help("`/` for all repositories.").half(),
         common::via_field(&request, "Push from", &settings.via).await?,
         Field::checkbox("strip_prefix", "Remove the namespace from the names at the target", settings.strip_prefix),
         Field::checkbox("deletes", "Also delete at the target what is deleted here", settings.deletes),

@@ -4,6 +4,7 @@ use admin::types::values::{RemoteKind, Resource};
 use admin::types::{UpstreamSettings, UpstreamStatus};
 use api::resources::remotes::upstreams::{self, DeleteUpstream, PutUpstream, UpstreamName, Warm};
 use api::{Access, Error, Operation};
+use domain::image_name;
 use domain::units::{exact_duration, exact_size};
 use health::remotes::{hit_ratio, upstream_settings};
 use maud::html;
@@ -167,12 +168,16 @@ async fn control_form(request: PageRequest) -> Result<Form, Error> {
 }
 
 async fn control(request: PageRequest) -> Result<Outcome, Error> {
-    let [upstream, repository, reference] =
-        ["name", "repository", "reference"].map(|name| request.get(name).to_owned());
+    let upstream = request.get("name").to_owned();
     if request.path == REMOVE {
         let input = DeleteUpstream { upstream, keep_images: request.is_checked("keep_images") };
         return Ok(parts::outcome(&upstreams::delete(&request.api, input).await?).next("Continue", UPSTREAMS));
     }
+    // The name may have been pasted with this registry's address, the upstream's, or both.
+    let text = image_name::strip_scheme(request.local_name("repository").unwrap_or(request.get("repository")));
+    let (repository, tag, digest) = image_name::split(text.strip_prefix(&format!("{upstream}/")).unwrap_or(text));
+    let repository = repository.to_owned();
+    let reference = digest.or(tag).unwrap_or(request.get("reference")).to_owned();
     let input = Warm { upstream, repository, reference, platforms: input::words(&request, "platforms") };
     Ok(parts::outcome(&upstreams::warm(&request.api, input).await?))
 }

@@ -1,7 +1,8 @@
 //! Lists, sets and removes gates.
 
-use admin::types::GatePreview;
-use api::resources::gates::{self, Gate, GateName, GateRules, PutGate};
+use admin::types::{GatePreview, values};
+use api::resources::gates::{self, Gate, GateName, GateRules, PutGate, PutTeamGate};
+use api::resources::namespaces::NamespaceName;
 use api::resources::signers;
 use api::{Access, Error, Listing, Operation, Resource};
 use domain::Severity;
@@ -9,11 +10,13 @@ use maud::{Markup, html};
 
 use super::frame::{self, GATES};
 use crate::administration::{input, parts};
-use crate::{Field, Form, Icon, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
+use crate::{Field, Form, Icon, NamespaceTab, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
 
 const NEW: &str = "/console/admin/gate/new";
 const EDIT: &str = "/console/admin/gate/edit";
 const REMOVE: &str = "/console/admin/gate/remove";
+pub(crate) const TEAM_EDIT: &str = "/console/namespace/gate/edit";
+const TEAM_REMOVE: &str = "/console/namespace/gate/remove";
 const FAILING_SHOWN_MAX: usize = 100;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -22,6 +25,8 @@ pub(super) fn routes() -> Vec<Route> {
         action::route(NEW, Access::Role(Operation::SetGate), form, save),
         action::route(EDIT, Access::Role(Operation::SetGate), form, save),
         action::route(REMOVE, Access::Role(Operation::SetGate), form, remove),
+        action::route(TEAM_EDIT, Access::Account, team_form, save_team),
+        action::route(TEAM_REMOVE, Access::Account, team_form, remove_team),
     ]
 }
 
@@ -46,7 +51,7 @@ fn row(request: &PageRequest, gate: &Gate) -> Markup {
     };
     html! {
         tr {
-            td { (parts::namespace(&gate.prefix)) }
+            td { (parts::namespace(&gate.prefix)) @if gate.team { span.sub { "Set by its team" } } }
             td { (parts::chips(&rules.tags)) @if rules.pulls { span.sub { "And all pulls" } } }
             td {
                 (parts::chips(&rules.signed_by))
@@ -59,7 +64,7 @@ fn row(request: &PageRequest, gate: &Gate) -> Markup {
                 @if rules.allow_artifacts { span.sub { "Charts and other artifacts pass" } }
             }
             td { (state) }
-            td { @if request.can_operate() { div.row.buttons {
+            td { @if gate.team { (team_buttons(request, &gate.prefix)) } @else if request.can_operate() { div.row.buttons {
                 (parts::row_button("Remove", name, &ui::url(REMOVE, &[("prefix", name)])))
                 (parts::row_button("Edit", name, &ui::url(EDIT, &[("prefix", name)])))
             } } }
@@ -68,7 +73,8 @@ fn row(request: &PageRequest, gate: &Gate) -> Markup {
 }
 
 async fn fields(request: &PageRequest, rules: GateRules) -> Result<Vec<Field>, Error> {
-    let signers = signers::list(&request.api, Listing::default()).await?.items;
+    let signers =
+        if request.can_operate() { signers::list(&request.api, Listing::default()).await?.items } else { Vec::new() };
     let severities = Severity::ALL.into_iter().rev().map(|level| (level.as_str(), format!("{level} and above")));
     let severities = [("", "Nothing".to_owned())].into_iter().chain(severities);
     Ok(vec![
@@ -99,7 +105,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         let fields = fields(&request, GateRules::default()).await?;
         return Ok(form("New gate", "Create gate")
             .guard(Resource::Gate(input::prefix(&request).unwrap_or_default()))
-            .field(prefix.help("Also covers the namespaces under it. Enter `*` for all repositories."))
+            .field(prefix.help("Also covers the namespaces under it. Enter `/` for all repositories."))
             .fields(fields));
     }
     let Gate { prefix, rules, .. } = gates::get(&request.api, name(&request)?).await?;
@@ -122,17 +128,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
     if request.path == NEW {
         input::require_unused(input::prefix_value(&prefix), gates::get(&request.api, name(&request)?).await)?;
     }
-    let rules = GateRules {
-        tags: input::words(&request, "tags"),
-        signed_by: input::words(&request, "signed_by"),
-        deny: request.optional("deny"),
-        fixable: request.is_checked("fixable"),
-        allow_unscanned: request.is_checked("allow_unscanned"),
-        allow_artifacts: request.is_checked("allow_artifacts"),
-        pulls: request.is_checked("pulls"),
-        observe: request.is_checked("observe"),
-    };
-    let change = gates::put(&request.api, PutGate { prefix, rules }).await?;
+    let change = gates::put(&request.api, PutGate { prefix, rules: read_rules(&request) }).await?;
     Ok(parts::outcome_with(&change, change.result.preview.as_ref().map(preview).unwrap_or_default()))
 }
 
@@ -162,4 +158,53 @@ fn preview(preview: &GatePreview) -> Markup {
 
 async fn remove(request: PageRequest) -> Result<Outcome, Error> {
     Ok(parts::outcome(&gates::delete(&request.api, name(&request)?).await?))
+}
+
+fn read_rules(request: &PageRequest) -> GateRules {
+    GateRules {
+        tags: input::words(request, "tags"),
+        signed_by: input::words(request, "signed_by"),
+        deny: request.optional("deny"),
+        fixable: request.is_checked("fixable"),
+        allow_unscanned: request.is_checked("allow_unscanned"),
+        allow_artifacts: request.is_checked("allow_artifacts"),
+        pulls: request.is_checked("pulls"),
+        observe: request.is_checked("observe"),
+    }
+}
+
+pub(crate) fn team_buttons(request: &PageRequest, namespace: &str) -> Markup {
+    html! { @if request.can_manage(namespace) { div.row.buttons {
+        (parts::row_button("Remove", namespace, &parts::named(TEAM_REMOVE, namespace)))
+        (parts::row_button("Edit", namespace, &parts::named(TEAM_EDIT, namespace)))
+    } } }
+}
+
+async fn team_form(request: PageRequest) -> Result<Form, Error> {
+    let namespace = request.get("name");
+    request.api.authorize_namespace(namespace, Operation::SetGate)?;
+    let resource = Resource::Gate(values::Gate::id(namespace, true));
+    let back = NamespaceTab::Vulnerabilities.url(namespace);
+    if request.path == TEAM_REMOVE {
+        let form = Form::new(Nav::Namespaces, format!("Remove the team gate for {namespace}"), "Remove gate", back);
+        return Ok(form.guard(resource).destructive(namespace));
+    }
+    let mut rules = GateRules::default();
+    if request.api.etag(&resource)?.is_some() {
+        rules = gates::get_of_team(&request.api, NamespaceName { namespace: namespace.to_owned() }).await?.rules;
+    }
+    let fields = fields(&request, rules).await?;
+    let form = Form::new(Nav::Namespaces, format!("Team gate for {namespace}"), "Save gate", back);
+    Ok(form.intro("An image must pass this gate and those of the operators.").edits(resource).fields(fields))
+}
+
+async fn save_team(request: PageRequest) -> Result<Outcome, Error> {
+    let input = PutTeamGate { namespace: request.get("name").to_owned(), rules: read_rules(&request) };
+    let change = gates::put_of_team(&request.api, input).await?;
+    Ok(parts::outcome_with(&change, change.result.preview.as_ref().map(preview).unwrap_or_default()))
+}
+
+async fn remove_team(request: PageRequest) -> Result<Outcome, Error> {
+    let input = NamespaceName { namespace: request.get("name").to_owned() };
+    Ok(parts::outcome(&gates::delete_of_team(&request.api, input).await?))
 }

@@ -52,7 +52,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
     }
     Ok(Form::new(Nav::SupplyChain, "New override", "Add override", OVERRIDES).fields([
         Field::text("repository", "Repository").value(request.get("repository")).required(),
-        Field::text("digest", "Digest").value(request.get("digest")).placeholder("sha256:…").required(),
+        Field::text("digest", "Digest").value(request.get("digest")).placeholder("sha256:…"),
         Field::text("reason", "Reason").required().help("Everyone who may see the image can read it."),
         Field::text("ttl", "Expires after").value("4h").required().help("At most 90 days.").half(),
     ]))
@@ -63,7 +63,9 @@ fn name(request: &PageRequest) -> OverrideName {
 }
 
 async fn add(request: PageRequest) -> Result<Outcome, Error> {
-    let OverrideName { repository, digest } = name(&request);
+    let (repository, _, digest) = domain::image_name::split(request.local_name("repository")?);
+    let repository = repository.to_owned();
+    let digest = digest.unwrap_or(request.get("digest")).to_owned();
     let reason = request.get("reason").to_owned();
     let ttl_ms = input::duration_ms(&request, "ttl", "Expires after")?.unwrap_or(0);
     Ok(parts::outcome(&overrides::put(&request.api, PutOverride { repository, digest, reason, ttl_ms }).await?))

@@ -183,8 +183,8 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
 
 async fn set(request: PageRequest) -> Result<Outcome, Error> {
     let settings = PutDatabase {
-        artifact: request.get("artifact").to_owned(),
-        java: request.optional("java"),
+        artifact: request.local_name("artifact")?.to_owned(),
+        java: Some(request.local_name("java")?.to_owned()).filter(|java| !java.is_empty()),
         max_age_ms: input::duration_ms(&request, "max_age", "Maximum age")?,
     };
     Ok(parts::outcome(&database::put(&request.api, settings).await?))
@@ -200,9 +200,13 @@ async fn remove(request: PageRequest) -> Result<Outcome, Error> {
 }
 
 async fn retry(request: PageRequest) -> Result<Outcome, Error> {
+    let (repository, reference) = request.image("repository", "reference")?;
+    if repository.is_empty() {
+        return Err(Error::invalid("the repository is empty", "enter one, or `/` for all repositories"));
+    }
     let scans = RetryScans {
-        repository: request.get("repository").to_owned(),
-        reference: request.optional("reference"),
+        repository: repository.trim_end_matches('/').to_owned(),
+        reference: Some(reference).filter(|reference| !reference.is_empty()),
         all: false,
     };
     Ok(parts::outcome(&status::retry(&request.api, scans).await?))

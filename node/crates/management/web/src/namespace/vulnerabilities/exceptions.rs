@@ -84,7 +84,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
     let namespace = request.get("namespace");
     let back = NamespaceTab::Vulnerabilities.url(namespace);
     let scope = Field::text("scope", "Applies to").required().value(namespace);
-    let scope = scope.help("A repository prefix, `REPOSITORY@DIGEST`, or `*` for all repositories.");
+    let scope = scope.help("A repository prefix, `REPOSITORY@DIGEST`, or `/` for all repositories.");
     let ttl = Field::text("ttl", "Expires after").required().value("30d").half();
     Ok(match request.path.as_str() {
         NEW => Form::new(Nav::Namespaces, "New exception", "Add exception", back)
@@ -101,9 +101,12 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
 }
 
 fn scope(request: &PageRequest) -> Result<String, Error> {
-    match request.get("scope").trim_end_matches("/*") {
-        "" => Err(Error::invalid("the scope is empty", "enter a prefix, or `*` for all repositories")),
-        input::ALL_REPOSITORIES => Ok(String::new()),
+    // The link that removes an exception has its stored scope.
+    let is_entered = matches!(request.path.as_str(), NEW | IMPORT);
+    let scope = if is_entered { request.local_name("scope")? } else { request.get("scope") };
+    match scope.trim_end_matches("/*") {
+        "" => Err(Error::invalid("the scope is empty", "enter a prefix, or `/` for all repositories")),
+        "/" | "*" => Ok(String::new()),
         scope => Ok(scope.to_owned()),
     }
 }

@@ -50,7 +50,7 @@ impl Plan {
                 title: "Create a join token",
                 explanation: "Run this as an owner of the cluster. The token works once, within an hour.".to_owned(),
                 command: create
-                    .option("--output-file", file)
+                    .option("--output", file)
                     .option("--endpoint", &peer.peer_address)
                     .flag("--quiet")
                     .to_string(),
