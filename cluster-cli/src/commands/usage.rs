@@ -46,12 +46,16 @@ fn render(response: &ShowUsageResponse, colour: bool) -> String {
     let row = |name: String, usage: &PrefixUsage| {
         let (size, quotas) = (usage.size.unwrap_or_default(), Vec::from_iter(usage.quotas.iter().map(describe_quota)));
         let counts = [number(usage.repositories), number(usage.tags), bytes(size.bytes), bytes(size.exclusive_bytes)];
-        [&[name.into()], &counts[..], &[names(&quotas, false).into()]].concat()
+        [&[name.into()], &counts[..], &[bytes(usage.trash_bytes), names(&quotas, false).into()]].concat()
     };
     let rows =
         response.items.iter().map(|item| row(item.prefix.clone() + if item.has_children { "/" } else { "" }, item));
     let total = response.summary.iter().map(|summary| row("Total".to_owned(), summary));
-    table::render(&["PREFIX", "REPOSITORIES", "TAGS", "SIZE", "EXCLUSIVE", "QUOTA"], rows.chain(total), colour)
+    table::render(
+        &["PREFIX", "REPOSITORIES", "TAGS", "SIZE", "EXCLUSIVE", "IN TRASH", "QUOTA"],
+        rows.chain(total),
+        colour,
+    )
 }
 
 fn render_unused(response: &ListUnusedResponse, colour: bool) -> String {

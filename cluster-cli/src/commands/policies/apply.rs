@@ -12,6 +12,7 @@ mod resource;
 mod review;
 mod rpc;
 mod steps;
+mod team;
 mod values;
 
 use std::collections::BTreeMap;
@@ -68,6 +69,9 @@ pub(crate) struct Apply {
     /// Delete what the file does not declare. Affects only the kinds of entry that the file has
     #[arg(long)]
     prune: bool,
+    /// Also apply the entries that the other party, a team or the operators, has changed or deleted
+    #[arg(long, conflicts_with = "export")]
+    take_over: bool,
     /// Print the secrets that this run generates for robots and webhooks
     #[arg(long)]
     show_secrets: bool,
@@ -101,6 +105,17 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
     let file = read_file(path)?;
     let mut cluster = rpc::read_cluster(&options.endpoints, |section| file.sections.contains(section.name)).await?;
     let endpoints = options.endpoints.clone().quiet();
+    rpc::read_owners(&endpoints, &mut cluster.settings).await?;
+    if cluster.settings.is_team {
+        let problems = team::problems(&file);
+        if !problems.is_empty() {
+            return Err(invalid_file(path, problems));
+        }
+        team::confine(&mut cluster.settings, Some(&file));
+    }
+    if options.take_over {
+        cluster.settings.foreign.retain(|id| !file.declares(id));
+    }
     let dry_run = options.review.dry_run || options.check;
     let reviewer = Reviewer::new(&endpoints, &file, dry_run).await?;
     let Reviewed { plan, effects, preview } = reviewer.review(&mut cluster, options.prune).await?;
@@ -128,7 +143,11 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
 }
 
 async fn print_export(options: &Apply) -> Result<(), Failure> {
-    let settings = rpc::read_cluster(&options.endpoints, |_| true).await?.settings;
+    let mut settings = rpc::read_cluster(&options.endpoints, |_| true).await?.settings;
+    rpc::read_owners(&options.endpoints, &mut settings).await?;
+    if settings.is_team {
+        team::confine(&mut settings, None);
+    }
     if !options.output.json {
         out!("{}", export::to_toml(&settings));
         return Ok(());

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use self::args::{Admission, PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow};
 use self::placement::{placement_report, render_scan};
-use self::rpc::{Policy, PolicyList, fetch_policies, set_policy, set_policy_in_turn};
+use self::rpc::{Policy, PolicyList, acts_for_team, fetch_policies, set_policy, set_policy_in_turn};
 use crate::commands::policies::gc::describe_next_run;
 use crate::commands::policies::gc::retention::{preview_retention, render_preview};
 use crate::commands::policies::preview::Review;
@@ -47,7 +47,14 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
         scan: options.scan.map(|mode| mode.eq_ignore_ascii_case("on")),
         gc_grace_ms: options.gc_grace,
     };
-    let request = SetPolicyRequest { inherit: options.inherit, ..named.into_request(&prefix) };
+    let team = options.team || acts_for_team(&common.endpoints).await?;
+    let request = SetPolicyRequest { inherit: options.inherit, team, ..named.into_request(&prefix) };
+    if team && recursive {
+        return Err(Failure::usage("--recursive needs the role `operate`", "set each team policy separately"));
+    }
+    if team {
+        return change(&common, review, &[request]).await;
+    }
     let current = fetch_policies(&common.endpoints, None).await?.model;
     let mut wanted = current.clone();
     wanted.apply(&request);
@@ -60,8 +67,8 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn remove(PolicyRemove { prefix, review, common }: PolicyRemove) -> Result<(), Failure> {
-    change(&common, review, &[SetPolicyRequest { prefix, remove: true, ..Default::default() }]).await
+async fn remove(PolicyRemove { prefix, team, review, common }: PolicyRemove) -> Result<(), Failure> {
+    change(&common, review, &[SetPolicyRequest { prefix, remove: true, team, ..Default::default() }]).await
 }
 
 /// Previews the requests together, and then sends them in order.
@@ -273,9 +280,10 @@ fn retentions_table(policies: &[Policy], colour: bool) -> String {
 
 /// Renders what teams have set in addition. Returns an empty string if they have set nothing.
 fn teams_table(policies: &[Policy], colour: bool) -> String {
-    let row = |TeamPolicy { prefix, immutable_tags, trash_ms, retention }: &TeamPolicy| {
+    let row = |TeamPolicy { prefix, immutable_tags, trash_ms, retention, scan }: &TeamPolicy| {
+        let scan = scan.then(|| describe_scanning(true));
         let immutable = (!immutable_tags.is_empty()).then(|| format!("immutable tags {}", immutable_tags.join(" ")));
-        let settings = [immutable, trash_ms.map(describe_trash), retention.as_ref().map(describe_retention)];
+        let settings = [immutable, trash_ms.map(describe_trash), retention.as_ref().map(describe_retention), scan];
         vec![describe_prefix(prefix).into(), settings.into_iter().flatten().join("; ").into()]
     };
     let rows: Vec<Vec<Cell>> = policies.iter().flat_map(|policy| &policy.teams).map(row).collect();

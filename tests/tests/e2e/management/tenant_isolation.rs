@@ -46,8 +46,8 @@ const EXPECTED: &[(&str, [u16; 6], &str)] = &[
     ("view", [401, 403, 403, 403, 200, 200], "listUpstreams getUpstream listImports getImport listMirrors getMirror"),
     ("view", [401, 403, 403, 403, 200, 200], "listExports listSites listRateLimits getRateLimit"),
     ("account", [401, 200, 200, 200, 200, 200], "listNamespaces"),
-    ("account", [401, 403, 403, 200, 200, 200], "getNamespace getTeamPolicy"),
-    ("account", [401, 403, 403, 200, 403, 200], "putTeamPolicy deleteTeamPolicy"),
+    ("account", [401, 403, 403, 200, 200, 200], "getNamespace getTeamPolicy getTeamGate"),
+    ("account", [401, 403, 403, 200, 403, 200], "putTeamPolicy deleteTeamPolicy putTeamGate deleteTeamGate"),
     ("operate", [401, 403, 403, 403, 403, 200], "createNamespace"),
     // No role gives the permission `scan`.
     ("account", [401, 403, 403, 403, 403, 403], "claimScanJobs extendScanJob submitScanResults getScanDocument"),

@@ -13,6 +13,10 @@ use super::resource::ResourceId;
 const SCOPE: &str =
     "Secrets, users, imports, gate overrides, the allowlist, and what users and teams manage are not exported.";
 
+fn scope(settings: &Settings) -> &'static str {
+    if settings.is_team { "Secrets and what operators manage are not exported." } else { SCOPE }
+}
+
 struct Entry {
     id: ResourceId,
     fields: Fields,
@@ -29,11 +33,12 @@ fn entries(settings: &Settings) -> Vec<Entry> {
             entries.push(Entry { note: kind.export_note(&id, settings), id, fields });
         }
     }
+    entries.retain(|entry| !settings.foreign.contains(&entry.id));
     entries
 }
 
 pub(crate) fn to_toml(settings: &Settings) -> String {
-    let mut text = format!("# Longshore settings. Apply them with `cluster-cli apply -f FILE`.\n# {SCOPE}\n");
+    let mut text = format!("# Longshore settings. Apply them with `cluster-cli apply -f FILE`.\n# {}\n", scope(settings));
     for entry in entries(settings) {
         text += &format!("\n[[{}]]\n", entry.id.section);
         for (key, value) in &entry.fields {
@@ -57,5 +62,5 @@ pub(crate) fn to_json(settings: &Settings) -> BTreeMap<&'static str, Vec<Value>>
 /// The comments of the TOML file, for which JSON has no place.
 pub(crate) fn notes(settings: &Settings) -> Vec<String> {
     let notes = entries(settings).into_iter().filter_map(|entry| Some(format!("{}: {}", entry.id, entry.note?)));
-    std::iter::once(SCOPE.to_owned()).chain(notes).collect()
+    std::iter::once(scope(settings).to_owned()).chain(notes).collect()
 }

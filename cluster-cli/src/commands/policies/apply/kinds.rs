@@ -10,6 +10,7 @@ pub(crate) mod grants;
 pub(crate) mod groups;
 pub(crate) mod limits;
 pub(crate) mod mirrors;
+pub(crate) mod namespaces;
 pub(crate) mod policies;
 pub(crate) mod robots;
 pub(crate) mod roles;
@@ -35,7 +36,7 @@ use super::steps::{Request, Step};
 use super::values::Environment;
 
 /// In the order of the export and the diff.
-pub(crate) const KINDS: [(&Section, &dyn Kind); 13] = [
+pub(crate) const KINDS: [(&Section, &dyn Kind); 14] = [
     (&policies::SECTION, &policies::PolicyKind),
     (&robots::SECTION, &robots::RobotKind),
     (&groups::SECTION, &groups::GroupKind),
@@ -49,6 +50,7 @@ pub(crate) const KINDS: [(&Section, &dyn Kind); 13] = [
     (&gates::SECTION, &gates::GateKind),
     (&scan_database::SECTION, &scan_database::ScanDatabaseKind),
     (&scan_exceptions::SECTION, &scan_exceptions::ScanExceptionKind),
+    (&namespaces::SECTION, &namespaces::NamespaceKind),
 ];
 
 pub(crate) type Names = BTreeSet<String>;
@@ -70,8 +72,17 @@ pub(crate) struct Settings {
     pub(crate) gates: Entries<GateSettings>,
     pub(crate) scan_database: Entries<ScanDatabaseSettings>,
     pub(crate) scan_exceptions: Entries<NewScanException>,
+    /// In a cluster, only those that were created as such.
+    pub(crate) namespaces: Entries<namespaces::Namespace>,
+    pub(crate) removed_namespaces: Names,
     /// A file cannot declare users. An imported one can have a name that looks like that of a user's or team's robot.
     pub(crate) users: Names,
+    /// True if these are the settings of a team, as its admin sees them.
+    pub(crate) is_team: bool,
+    /// The prefixes on which that admin has `admin`.
+    pub(crate) administered: Names,
+    /// What the other party changed or deleted last: the operators for a team, and otherwise a team.
+    pub(crate) foreign: BTreeSet<ResourceId>,
 }
 
 impl Settings {
@@ -188,7 +199,7 @@ fn note_on_accounts<'a>(cluster: &Settings, accounts: impl IntoIterator<Item = &
         !cluster.users.contains(name) && !cluster.is_user_robot(name) && cluster.namespace_of(name).is_none()
     };
     let mut absent = accounts.into_iter().filter(|name| cluster.has_account(name) && !is_exported(name));
-    let first = absent.next()?;
+    let first = absent.next().filter(|_| !cluster.is_team)?;
     Some(match absent.count() {
         0 => format!("Another cluster first needs the account {first}."),
         more => format!("Another cluster first needs the account {first}, and {more} more."),

@@ -60,6 +60,8 @@ pub(crate) struct Plan {
     pub(crate) unchanged: usize,
     /// Resources that stay although the file does not declare them.
     pub(crate) unmanaged: Vec<ResourceId>,
+    /// Entries that differ from the cluster, but that the other party owns.
+    pub(crate) skipped: Vec<ResourceId>,
     pub(crate) warnings: Vec<String>,
     /// All settings of the cluster after the changes.
     #[serde(skip)]
@@ -75,8 +77,21 @@ pub(crate) struct Plan {
 }
 
 pub(crate) fn plan(file: &SettingsFile, cluster: &Snapshot, prune: bool) -> Plan {
-    let target = target(file, cluster, prune);
-    let mut plan = Plan::default();
+    let complete = plan_without(file, cluster, prune, &BTreeSet::new());
+    let changed = complete.changes.iter().map(|change| &change.id);
+    let skipped: BTreeSet<_> =
+        changed.filter(|id| cluster.settings.foreign.contains(*id) && file.declares(id)).cloned().collect();
+    if skipped.is_empty() { complete } else { plan_without(file, cluster, prune, &skipped) }
+}
+
+fn plan_without(file: &SettingsFile, cluster: &Snapshot, prune: bool, skipped: &BTreeSet<ResourceId>) -> Plan {
+    let target = target(file, cluster, prune, skipped);
+    let mut plan = Plan { skipped: skipped.iter().cloned().collect(), ..Plan::default() };
+    let owner = if cluster.settings.is_team { "an operator" } else { "its team" };
+    let advice = "remove the entry from the file, or pass --take-over";
+    for id in skipped {
+        plan.warnings.push(format!("{id} is skipped, because {owner} changed or deleted it last; {advice}"));
+    }
     for (_, kind) in KINDS {
         add_changes(&mut plan, kind, file, cluster, &target);
     }
@@ -106,16 +121,17 @@ pub(crate) fn has_drift(plan: &Plan, current: &Settings) -> bool {
     changed.any(|id| id.section != policies::SECTION.name || before.differs_at(&after, &id.name))
 }
 
-fn target(file: &SettingsFile, cluster: &Snapshot, prune: bool) -> Settings {
+fn target(file: &SettingsFile, cluster: &Snapshot, prune: bool, skipped: &BTreeSet<ResourceId>) -> Settings {
     let current = &cluster.settings;
     let mut pruned = BTreeSet::<ResourceId>::new();
     for (_, kind) in KINDS.into_iter().filter(|(section, _)| prune && file.sections.contains(section.name)) {
         pruned
             .extend(kind.entries(current).into_keys().filter(|id| !file.declares(id) && kind.is_prunable(id, current)));
     }
+    pruned.retain(|id| !current.foreign.contains(id));
     let robot_ids = pruned.iter().filter(|id| id.section == robots::SECTION.name);
     let pruned_robots = robot_ids.map(|id| id.name.clone()).collect();
-    let merge = Merge { file: &file.settings, cluster, pruned, pruned_robots };
+    let merge = Merge { file: &file.settings, cluster, pruned, pruned_robots, skipped };
     let mut target = current.clone();
     for (_, kind) in KINDS {
         kind.merge(&merge, &mut target);
@@ -127,7 +143,7 @@ fn add_changes(plan: &mut Plan, kind: &dyn Kind, file: &SettingsFile, cluster: &
     let current = &cluster.settings;
     let before = kind.entries(current);
     let after = kind.entries(target);
-    for id in before.keys().merge(after.keys()).dedup() {
+    for id in before.keys().merge(after.keys()).dedup().filter(|id| plan.skipped.binary_search(id).is_err()) {
         let own = |fields: &Fields| kind.without_implied(id, current, fields.clone());
         let (action, mut fields) = match (before.get(id), after.get(id)) {
             (Some(old), Some(new)) => (Action::Update, compare(old, new)),
@@ -141,7 +157,7 @@ fn add_changes(plan: &mut Plan, kind: &dyn Kind, file: &SettingsFile, cluster: &
             plan.changes.push(Change { action, id: id.clone(), fields, status: Status::NotApplied });
         } else if file.declares(id) {
             plan.unchanged += 1;
-        } else if is_covered && kind.is_prunable(id, current) {
+        } else if is_covered && !current.foreign.contains(id) && kind.is_prunable(id, current) {
             plan.unmanaged.push(id.clone());
         }
     }

@@ -2,23 +2,21 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use proto::admin::{
-    CheckSettingRequest, CheckSettingResponse, ListGatesRequest, ListRateLimitsRequest, ListRolesRequest,
-    ListScanExceptionsRequest, ListSignersRequest, SetRoleRequest, ShowAccessRequest, ShowMirrorsRequest,
-    ShowScanDatabaseRequest, ShowUpstreamsRequest, ShowWebhooksRequest,
-};
+use policy::TeamSettings;
+use proto::admin::{TeamPolicy, CheckSettingRequest, CheckSettingResponse, ForeignSetting, ListForeignSettingsRequest, ListForeignSettingsResponse,
+    ListGatesRequest, ListRateLimitsRequest, ListRolesRequest, ListScanExceptionsRequest, ListSignersRequest,
+    SetRoleRequest, ShowAccessRequest, ShowMirrorsRequest, ShowScanDatabaseRequest, ShowUpstreamsRequest,
+    ShowWebhooksRequest, ListNamespacesRequest};
 use tonic::Code;
 
-use super::kinds::{
-    Settings, Snapshot, gates, grants, groups, limits, mirrors, robots, roles, scan_database, scan_exceptions, signers,
-    upstreams, webhooks,
-};
+use super::kinds::{KINDS, Settings, Snapshot, gates, grants, groups, limits, mirrors, robots, roles, scan_database, scan_exceptions,
+    signers, upstreams, webhooks, namespaces};
 use super::resource::Section;
 use super::steps::Request;
 use crate::client::{CallOptions, failure_from_status};
 use crate::cluster::RegionState;
 use crate::commands::listing::fetch_pages;
-use crate::commands::policies::policy::rpc::{fetch_policies, set_policy_in_turn};
+use crate::commands::policies::policy::rpc::{acts_for_team, fetch_policies, set_policy_in_turn};
 use crate::commands::remote::CONNECT;
 use crate::output::errln;
 use crate::{Client, Endpoints, Exit, Failure, READ, WRITE};
@@ -29,6 +27,7 @@ const FORMAT_LEVEL_MIN: u32 = 11;
 const REMOTES_LEVEL: u32 = 13;
 const RATE_LIMITS_LEVEL: u32 = 14;
 const GATES_LEVEL: u32 = 14;
+const NAMESPACES_LEVEL: u32 = 16;
 /// A page of signers with the largest trusted roots still fits in one response.
 const PAGE_ITEMS: u32 = 200;
 /// A check can include a DNS lookup or a login at another registry. Listing upstreams waits for every node.
@@ -39,6 +38,9 @@ pub(crate) async fn read_cluster(
     endpoints: &Endpoints,
     is_needed: impl Fn(&Section) -> bool,
 ) -> Result<Snapshot, Failure> {
+    if acts_for_team(endpoints).await? {
+        return read_team(endpoints).await;
+    }
     let cluster = endpoints.cluster().await?;
     if cluster.format_level < FORMAT_LEVEL_MIN {
         let message = format!("the cluster is at format level {}, below {FORMAT_LEVEL_MIN}", cluster.format_level);
@@ -62,9 +64,7 @@ pub(crate) async fn read_cluster(
     for assignment in endpoints.call(READ, &ListRolesRequest {}, Client::list_roles).await?.roles {
         settings.roles.insert(roles::SECTION.id(&assignment.grantee), assignment.role);
     }
-    for hook in endpoints.call(READ, &ShowWebhooksRequest {}, Client::show_webhooks).await?.webhooks {
-        settings.webhooks.insert(webhooks::SECTION.id(&hook.name), webhooks::Webhook::stored(hook));
-    }
+    read_webhooks(endpoints, settings).await?;
     if cluster.format_level >= RATE_LIMITS_LEVEL {
         for rule in endpoints.call(READ, &ListRateLimitsRequest::default(), Client::list_rate_limits).await?.limits {
             settings.limits.insert(limits::SECTION.id(&rule.subject), policy::rate_limits::from_message(&rule));
@@ -98,25 +98,86 @@ pub(crate) async fn read_cluster(
     Ok(snapshot)
 }
 
+/// The team's policies, gates and groups take the place of the operators'.
+async fn read_team(endpoints: &Endpoints) -> Result<Snapshot, Failure> {
+    let mut identity = endpoints.get("/whoami").await?;
+    let administered = serde_json::from_value(identity["administers"].take()).unwrap_or_default();
+    let mut settings = Settings { is_team: true, administered, ..Settings::default() };
+    let listed = fetch_policies(endpoints, None).await?;
+    for team in listed.policies.into_iter().flat_map(|nearest| nearest.teams) {
+        let TeamPolicy { prefix, immutable_tags, trash_ms, retention, scan } = team;
+        let own = TeamSettings { immutable_tags, trash_ms, retention: retention.map(Into::into), scan };
+        settings.policies.own.insert(prefix, own.into());
+    }
+    read_access(endpoints, &mut settings).await?;
+    read_webhooks(endpoints, &mut settings).await?;
+    let request = |after, _| ListGatesRequest { prefix: String::new(), after, limit: PAGE_ITEMS, with_teams: true };
+    let stored = fetch_pages(endpoints, None, request, Client::list_gates).await?.items;
+    for gate in stored.into_iter().filter(|gate| gate.team) {
+        settings.gates.insert(gates::SECTION.id(&gate.prefix), gate.settings.unwrap_or_default());
+    }
+    Ok(Snapshot { settings, next_retention_ms: listed.next_run_ms, ..Snapshot::default() })
+}
+
+async fn read_webhooks(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
+    for hook in endpoints.call(READ, &ShowWebhooksRequest {}, Client::show_webhooks).await?.webhooks {
+        settings.webhooks.insert(webhooks::SECTION.id(&hook.name), webhooks::Webhook::stored(hook));
+    }
+    Ok(())
+}
+
+/// Call this after [`read_cluster`], so that it covers every change that the settings show.
+pub(crate) async fn read_owners(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
+    let list = async |client: &Client, request: ListForeignSettingsRequest| match client
+        .list_foreign_settings(request)
+        .await
+    {
+        // The node runs an earlier release.
+        Err(status) if status.code() == Code::Unimplemented => Ok(ListForeignSettingsResponse::default()),
+        listed => listed,
+    };
+    let listed = fetch_pages(endpoints, None, |after, limit| ListForeignSettingsRequest { after, limit }, list).await?;
+    settings.is_team = listed.acts_for_team;
+    for ForeignSetting { kind, prefix, name } in listed.items {
+        let id = KINDS.iter().find(|(section, _)| section.name == kind).map(|(section, _)| section.id(&name));
+        settings.foreign.extend(id.map(|id| if kind == grants::SECTION.name { id.with_prefix(&prefix) } else { id }));
+    }
+    Ok(())
+}
+
+async fn read_namespaces(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
+    let request = |after, limit| ListNamespacesRequest { after, limit };
+    for found in fetch_pages(endpoints, None, request, Client::list_namespaces).await?.items {
+        if found.state != "active" {
+            settings.removed_namespaces.insert(found.name);
+        } else if found.created {
+            settings.namespaces.insert(namespaces::SECTION.id(&found.name), namespaces::Namespace { name: found.name });
+        }
+    }
+    Ok(())
+}
+
 /// Also reads the signers.
 async fn read_gates(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
     let request = |after, _| ListSignersRequest { after, limit: PAGE_ITEMS, with_trust: true };
     for signer in fetch_pages(endpoints, None, request, Client::list_signers).await?.items {
         settings.signers.insert(signers::SECTION.id(&signer.name), signers::stored(signer.trust.unwrap_or_default()));
     }
-    let request = |after, _| ListGatesRequest { prefix: String::new(), after, limit: PAGE_ITEMS };
+    let request = |after, _| ListGatesRequest { prefix: String::new(), after, limit: PAGE_ITEMS, with_teams: false };
     for gate in fetch_pages(endpoints, None, request, Client::list_gates).await?.items {
         settings.gates.insert(gates::SECTION.id(&gate.prefix), gate.settings.unwrap_or_default());
     }
     Ok(())
 }
 
+
 async fn read_access(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
     let mut request = ShowAccessRequest { after: Some(String::new()), ..ShowAccessRequest::default() };
     while request.after.is_some() {
         let page = endpoints.call(READ, &request, Client::show_access).await?;
         for account in page.principals {
-            for group in &account.groups {
+            let names = if settings.is_team { &account.team_groups } else { &account.groups };
+            for group in names {
                 settings.groups.entry(groups::SECTION.id(group)).or_default().insert(account.name.clone());
             }
             if account.is_robot {
@@ -180,6 +241,8 @@ pub(crate) async fn send(endpoints: &Endpoints, request: &Request) -> Result<(u6
         Request::RemoveUpstream(request) => endpoints.call(WRITE, request, Client::remove_upstream).await?.revision,
         Request::Mirror(request) => endpoints.call(CONNECT, request, Client::add_mirror).await?.revision,
         Request::ChangeMirror(request) => endpoints.call(WRITE, request, Client::change_mirror).await?.revision,
+        Request::Namespace(request) => endpoints.call(WRITE, request, Client::create_namespace).await?.revision,
+        Request::RemoveNamespace(request) => endpoints.call(WRITE, request, Client::remove_namespace).await?.revision,
         Request::Signer(request) => endpoints.call(WRITE, request, Client::set_signer).await?.revision,
         Request::Gate(request) => endpoints.call(WRITE, request, Client::set_gate).await?.revision,
         Request::ScanDatabase(request) => endpoints.call(WRITE, request, Client::set_scan_database).await?.revision,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use domain::RepositoryName;
 use policy::{Policies, Setting};
 use proto::admin::{
-    ListTrashRequest, Policy as WirePolicy, PreviewChangeRequest, QuotaInForce, Retention, SetPolicyRequest,
-    ShowMirrorsRequest, ShowPoliciesRequest, ShowScanDatabaseRequest, TeamPolicy,
+    ListForeignSettingsRequest, ListTrashRequest, Policy as WirePolicy, PreviewChangeRequest, QuotaInForce, Retention,
+    SetPolicyRequest, ShowMirrorsRequest, ShowPoliciesRequest, ShowScanDatabaseRequest, TeamPolicy,
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -89,6 +89,12 @@ fn attach_teams(policies: &mut [Policy], teams: Vec<TeamPolicy>) {
 /// Applies a partial policy update and returns the revision.
 pub(crate) async fn set_policy(endpoints: &Endpoints, request: &SetPolicyRequest) -> Result<u64, Failure> {
     let send = async |client: &Client, request: SetPolicyRequest| {
+        if request.team {
+            probe_team(client).await?;
+        }
+        if endpoints.is_registry() {
+            return client.set_policy(request).await;
+        }
         if request.trash_ms.is_some() || !request.inherit.is_empty() {
             // An older node would ignore these fields and report success, but it rejects this call.
             client.list_trash(ListTrashRequest { limit: 1, ..Default::default() }).await?;
@@ -105,6 +111,18 @@ pub(crate) async fn set_policy(endpoints: &Endpoints, request: &SetPolicyRequest
         client.set_policy(request).await
     };
     Ok(endpoints.call(WRITE, request, send).await?.revision)
+}
+
+/// True for a namespace's admin without the role `operate`. Fails on an older node, which would ignore `team` in a
+/// request and change the operators' settings.
+pub(crate) async fn probe_team(client: &Client) -> Result<bool, tonic::Status> {
+    let request = ListForeignSettingsRequest { after: String::new(), limit: 1 };
+    Ok(client.list_foreign_settings(request).await?.acts_for_team)
+}
+
+pub(crate) async fn acts_for_team(endpoints: &Endpoints) -> Result<bool, Failure> {
+    let probe = async |client: &Client, ()| probe_team(client).await;
+    Ok(endpoints.is_registry() && endpoints.call(READ, &(), probe).await?)
 }
 
 pub(crate) struct PolicyList {

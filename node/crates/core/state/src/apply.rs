@@ -30,7 +30,9 @@ mod links;
 mod manifests;
 mod members;
 mod names;
+pub(crate) mod namespace_removal;
 mod namespaces;
+mod owners;
 mod placement;
 mod policies;
 mod pulls;
@@ -41,6 +43,7 @@ mod regions;
 pub(crate) mod remote;
 mod replicas;
 pub(crate) mod retention;
+mod robots;
 mod roles;
 pub(crate) mod scan;
 mod sites;
@@ -52,6 +55,7 @@ mod team;
 mod team_groups;
 pub(crate) mod team_policy;
 mod team_robots;
+pub(crate) mod team_trash;
 pub(crate) mod trash;
 mod validate_put;
 mod webhooks;
@@ -287,13 +291,14 @@ impl<'a> ApplyContext<'a> {
             return Err(Refusal::LevelNotActive { needed, active }.into());
         }
         self.authorize(command)?;
+        self.check_settings_not_removed(command)?;
         if let Some(condition) = &self.proposal.source.condition
             && resource_version(self.state, &condition.resource)? != condition.version
         {
             return Err(Refusal::Precondition { current: None }.into());
         }
         check_limit(LimitKind::GateFacts, self.proposal.source.evidence.len(), Evidence::ITEMS_MAX)?;
-        let outcome = self.dispatch_checked(command)?;
+        let outcome = self.dispatch_with_owner(command)?;
         self.store_evidence(command)?;
         Ok(outcome)
     }

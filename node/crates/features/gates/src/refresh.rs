@@ -15,6 +15,7 @@ use registry::read::blocking;
 use runtime::clock::{self, Instant};
 use state::access::covers;
 use state::command::{Command, Evidence, GateChange};
+use state::rows::Gate;
 use state::view::{self, View};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -227,12 +228,12 @@ impl Gates {
             let pass =
                 passes.entry(prefix.clone()).or_insert(Pass { seen, last: None, has_deferred: false, ended: None });
             if pass.ended.is_none() {
-                self.advance(&prefix, pass).await?;
+                self.advance(Gate::prefix_of(&prefix), pass).await?;
             }
             if pass.ended.is_none() {
                 is_running = true;
                 is_urgent |= !row.is_settled();
-            } else if row.is_settled() || !self.awaits_queue(&prefix, pass).await? {
+            } else if row.is_settled() || !self.awaits_queue(Gate::prefix_of(&prefix), pass).await? {
                 let is_settled = row.is_settled();
                 self.propose(GateChange::FinishPass { prefix: prefix.clone(), seen: pass.seen, is_settled }).await?;
                 passes.remove(&prefix);

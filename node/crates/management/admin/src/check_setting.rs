@@ -1,21 +1,34 @@
 //! Dry runs of changes to settings, so that `cluster-cli apply` can validate a whole file before it changes anything.
 
+use std::collections::BTreeMap;
+
 use boxed::boxed;
 use state::outcome::{GateError, InvalidCommand};
 use state::rows::RemoteKind;
 
 use crate::error::VERSION_HINT;
+use crate::paging::page_after;
 use crate::registries::remotes;
 use crate::runner::{Mutation as _, WarningCode};
 use crate::types::change_webhook_request::Change as WebhookChange;
 use crate::types::check_setting_request::Setting;
-use crate::types::{CheckSettingRequest, CheckSettingResponse, SetGateRequest, SetPrincipalRequest};
+use crate::types::{
+    CheckSettingRequest, CheckSettingResponse, ForeignSetting, ListForeignSettingsRequest, ListForeignSettingsResponse,
+    SetGateRequest, SetPrincipalRequest,
+};
 use crate::{Change, Context, Error, Operation, Services};
 
 /// The response confirms a guess of a resource's secrets, so the caller must have the right to replace them.
 #[boxed]
 pub async fn check(context: Context, request: CheckSettingRequest) -> Result<CheckSettingResponse, Error> {
-    context.authorize(Operation::CheckSetting)?;
+    match &request.setting {
+        Some(Setting::Principal(it)) => it.authorize(&context)?,
+        Some(Setting::Webhook(it)) => it.authorize(&context)?,
+        // These compare no secrets, and the runner authorizes them.
+        Some(Setting::RemovePrincipal(_) | Setting::Group(_) | Setting::Grant(_)) => {}
+        Some(Setting::Policy(_) | Setting::Gate(_)) | None => {}
+        Some(_) => context.authorize(Operation::CheckSetting)?,
+    }
     let context = context.with_dry_run(true);
     let services = context.services();
     let unsupported = || Error::invalid("the request contains no change that can be checked", VERSION_HINT);
@@ -41,6 +54,8 @@ pub async fn check(context: Context, request: CheckSettingRequest) -> Result<Che
         Setting::Policy(request) => context.run(request).await?,
         Setting::Group(request) => context.run(request).await?,
         Setting::Grant(request) => context.run(request).await?,
+        Setting::Namespace(request) => context.run(request).await?,
+        Setting::RemoveNamespace(request) => context.run(request).await?,
         Setting::RateLimit(request) => context.run(request).await?,
         Setting::Signer(request) => context.run(request).await?.map(drop),
         Setting::ScanDatabase(request) => context.run(request).await?,
@@ -59,6 +74,34 @@ pub async fn check(context: Context, request: CheckSettingRequest) -> Result<Che
     Ok(CheckSettingResponse { warnings, planned: Some(change.to_message()), ..response })
 }
 
+/// The settings that the other party owns: the operators' for a team, and the teams' for everyone else.
+#[boxed]
+pub async fn list_foreign(
+    context: &Context,
+    request: ListForeignSettingsRequest,
+) -> Result<ListForeignSettingsResponse, Error> {
+    let scan = move |context: &Context| {
+        let acts_for_team = context.acts_for_team();
+        let mut owners = BTreeMap::new();
+        if acts_for_team {
+            for prefix in context.administered_prefixes() {
+                owners.extend(context.view().setting_owners(prefix)?);
+            }
+        } else {
+            context.authorize(Operation::ListForeignSettings)?;
+            owners = context.view().setting_owners("")?;
+            // The operators' file cannot declare the other kinds for a team.
+            owners.retain(|[_, kind, _], _| matches!(kind.as_str(), "grant" | "robot"));
+        }
+        owners.retain(|[.., name], is_team| *is_team != acts_for_team && context.owner_of(name).is_none());
+        let (page, next) =
+            page_after(Vec::from_iter(owners.into_keys()), &request.after, request.limit, |key| key.join(" "))?;
+        let items = page.into_iter().map(|[prefix, kind, name]| ForeignSetting { kind, prefix, name }).collect();
+        Ok(ListForeignSettingsResponse { items, next, acts_for_team })
+    };
+    context.blocking(scan).await
+}
+
 /// A settings file may add the gate's signers first.
 async fn check_gate(context: &Context, request: &SetGateRequest) -> Result<Change, Error> {
     match context.run(request).await {
@@ -67,6 +110,7 @@ async fn check_gate(context: &Context, request: &SetGateRequest) -> Result<Chang
             change.warn(WarningCode::Gate, failing.map(|preview| preview.summary));
             Ok(change.map(drop))
         }
+        Err(error) if context.acts_for_team() => Err(error),
         // `apply` checks the signers after all other settings.
         Err(error)
             if matches!(error.invalid_command(), Some(InvalidCommand::Gate(GateError::MissingSigner { .. }))) =>

@@ -43,7 +43,7 @@ operations! {
     // Backups.
     Own: Backup, ConfirmRestore;
     // Policies and garbage collection.
-    View: ShowPolicies, SurveyPolicy, SurveyRetention, PreviewChange, ReportPulls, Removals;
+    View: ShowPolicies, ListForeignSettings, SurveyPolicy, SurveyRetention, PreviewChange, ReportPulls, Removals;
     Operate: SetPolicy, CheckSetting, RunGc;
     // Inventory.
     View: ListRepositories, ShowRepository, ListTags, ListImages, ShowImage, Search, ShowUsage, ListUnused;
@@ -65,6 +65,9 @@ operations! {
     // The advisory database and the scan queue.
     View: ShowScanDatabase, ScanStatus;
     Operate: SetScanDatabase, RetryScans;
+    // Namespaces.
+    View: ListNamespaces, ShowNamespace;
+    Operate: CreateNamespace, RemoveNamespace;
     // Edge sites.
     View: ListSites;
     Operate: RemoveSite;

@@ -25,7 +25,7 @@ pub mod values {
     pub use state::Resource;
     pub use state::access::{client_name, is_anonymous_grantee};
     pub use state::outcome::GateCause;
-    pub use state::rows::{Actions, GateRow, RemoteKind};
+    pub use state::rows::{Actions, Gate, GateRow, RemoteKind};
     pub use state::view::{GateExemption, GateResult, Verdict};
 }
 

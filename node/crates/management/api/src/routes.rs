@@ -149,10 +149,12 @@ routes! {
 
     get "/namespaces" for Account => namespaces::overview::list,
         listNamespaces: "List the namespaces that the caller may manage";
-    post "/namespaces" for Role(SetPolicy) => namespaces::overview::create,
-        createNamespace: "Give a new namespace its first admin and a quota";
+    post "/namespaces" for Role(CreateNamespace) => namespaces::changes::create,
+        createNamespace: "Create a namespace, with its first admin and a quota";
     get "/namespaces/{namespace}" for Account => namespaces::overview::get,
         getNamespace: "Show a namespace";
+    delete "/namespaces/{namespace}" for Role(RemoveNamespace) => namespaces::changes::remove,
+        deleteNamespace: "Start to remove a namespace with its images, accounts and settings";
 
     get "/namespaces/{namespace}/policy" for Account => namespaces::policy::get,
         getTeamPolicy: "Show the policy of a team";
@@ -160,6 +162,13 @@ routes! {
         putTeamPolicy: "Create or replace the policy of a team";
     delete "/namespaces/{namespace}/policy" for Account => namespaces::policy::delete,
         deleteTeamPolicy: "Remove the policy of a team";
+
+    get "/namespaces/{namespace}/gate" for Account => gates::get_of_team,
+        getTeamGate: "Show the gate of a team";
+    put "/namespaces/{namespace}/gate" for Account => gates::put_of_team,
+        putTeamGate: "Create or replace the gate of a team";
+    delete "/namespaces/{namespace}/gate" for Account => gates::delete_of_team,
+        deleteTeamGate: "Remove the gate of a team";
 
     get "/namespaces/{namespace}/webhooks" for Account => namespaces::webhooks::list,
         listNamespaceWebhooks: "List a namespace's webhooks";

@@ -228,6 +228,7 @@ impl PolicySettings {
             gc_grace_ms: self.gc_grace_ms,
             inherit: Vec::new(),
             remove: false,
+            team: false,
         }
     }
 

@@ -1,12 +1,13 @@
 //! The settings that a team adds to the operators' policy. The state machine combines the two.
 
+use proto::admin::SetPolicyRequest;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::rules::{GLOB_PATTERN, RetentionRules};
-use crate::settings::PolicySettings;
+use crate::settings::{PolicySettings, Setting};
 
-/// The settings that decide what may be deleted. Where several policies have them, the stronger protection applies.
+/// What a team can set. Where several policies have a setting, the stronger protection applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TeamSettings {
     /// Globs of tags that cannot be moved or deleted.
@@ -17,11 +18,29 @@ pub struct TeamSettings {
     pub trash_ms: Option<u64>,
     /// Tags that no rule keeps are deleted. Without rules, everything is kept. Null adds nothing.
     pub retention: Option<RetentionRules>,
+    /// Scan the images for vulnerabilities, even where operators do not.
+    #[serde(default)]
+    pub scan: bool,
+}
+
+impl TeamSettings {
+    pub const SETTINGS: [Setting; 4] = [Setting::ImmutableTags, Setting::Trash, Setting::Retention, Setting::Scan];
+
+    /// Changes the settings that the request names.
+    pub fn apply(&mut self, request: &SetPolicyRequest) {
+        let mut settings = PolicySettings::from_request(request);
+        let kept = Self::SETTINGS.into_iter().filter(|setting| !request.remove && !setting.is_inherited_by(request));
+        settings.fill(kept, &PolicySettings::from(self.clone()));
+        self.immutable_tags = settings.immutable_tags.unwrap_or_default();
+        self.trash_ms = settings.trash_ms;
+        self.retention = settings.retention;
+        self.scan = settings.scan.unwrap_or_default();
+    }
 }
 
 impl From<TeamSettings> for PolicySettings {
-    fn from(TeamSettings { immutable_tags, trash_ms, retention }: TeamSettings) -> Self {
+    fn from(TeamSettings { immutable_tags, trash_ms, retention, scan }: TeamSettings) -> Self {
         let immutable_tags = (!immutable_tags.is_empty()).then_some(immutable_tags);
-        PolicySettings { immutable_tags, trash_ms, retention, ..PolicySettings::default() }
+        PolicySettings { immutable_tags, trash_ms, retention, scan: scan.then_some(true), ..PolicySettings::default() }
     }
 }

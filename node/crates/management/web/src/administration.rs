@@ -15,7 +15,7 @@ mod rate_limits;
 mod remotes;
 pub(crate) mod robot_actions;
 pub(crate) mod robots;
-mod supply_chain;
+pub(crate) mod supply_chain;
 pub(crate) mod trash;
 mod users;
 pub(crate) mod webhook_actions;

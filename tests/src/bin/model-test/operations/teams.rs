@@ -1,4 +1,4 @@
-//! The immutable tags and trash periods of teams, which only the management API sets.
+//! The immutable tags and trash periods of teams, set through the management API.
 
 use http::{Method, StatusCode};
 use serde_json::{Value, json};

@@ -109,3 +109,74 @@ async fn shared_quota_shows_no_figures_to_a_tenant() {
     assert_eq!(lead.get(POLICY).await["storage"]["quotas"], shared);
     assert_eq!(operator.get(POLICY).await["storage"]["quotas"][0]["usage"]["tags"], 3);
 }
+
+#[tokio::test]
+async fn team_cannot_keep_more_than_the_operators_allow() {
+    let (fixture, lead) = start().await;
+    let cli = &fixture.cli;
+    let put = format!("PUT {POLICY}");
+    let year = json!({ "trash_ms": 365 * 86_400_000_u64 });
+    cli.run("policy set org/shop --trash off --retention size=1MB").await;
+    lead.call(409, &put, year.clone()).await;
+    lead.call(409, &put, json!({ "immutable_tags": ["*"] })).await;
+    cli.run("policy set org/shop --quota 15kB --inherit trash").await;
+    lead.create(POLICY, year).await;
+    let preview = cli.run("policy set org/shop --trash off --dry-run --json").await;
+    assert!(preview.contains("policy set org/shop --team"), "{preview}");
+
+    push(&lead, "org/shop/app", &[(1, "v1")]).await;
+    let usage = async || lead.get(POLICY).await["storage"]["quotas"][0]["usage"].take();
+    let before = usage().await;
+    lead.call(200, "DELETE /repositories/org%2Fshop%2Fapp", Null).await;
+    let after = usage().await;
+    assert_eq!([&after["bytes"], &after["trash_bytes"]], [&before["bytes"]; 2]);
+    assert!(lead.0.push_image("org/shop/app", "v2", &Image::new(2, &[10_000])).await.is_err());
+    cli.run("trash purge org/shop/app --yes").await;
+    push(&lead, "org/shop/app", &[(2, "v2")]).await;
+
+    cli.run("policy set org/shop --team --scan on").await;
+    cli.run("policy set org/shop --team --inherit trash").await;
+    let shown = lead.get(POLICY).await;
+    assert!(shown["trash_ms"].is_null() && shown["effective"]["scan"] == true, "{shown}");
+    assert_eq!(fixture.operator.get("/policies/org%2Fshop").await["scan"], Null);
+}
+
+#[tokio::test]
+async fn team_gate_applies_beside_the_operators_gate() {
+    let (fixture, lead) = start().await;
+    let Fixture { operator, cli, .. } = &fixture;
+    operator.create("/signers/ci", json!({ "issuer": "https://ci.test", "identity": "ci@example.com" })).await;
+    cli.run("gate set org/shop --tags prod --signed-by ci").await;
+    let file = cli.run("apply --export").await;
+    lead.create("/namespaces/org%2Fshop/gate", json!({ "tags": ["stage", "!prod"], "signed_by": ["ci"] })).await;
+    lead.call(403, "DELETE /gates/org%2Fshop", Null).await;
+    assert_eq!(report(cli, &file, "--prune", 0).await["changes"], json!([]));
+    let passes = async |tag: &str| lead.0.push_image("org/shop/app", tag, &Image::new(1, &[100])).await.is_ok();
+    assert_eq!([passes("dev").await, passes("stage").await, passes("prod").await], [true, false, false]);
+    assert!(cli.run("gate list").await.contains("org/shop (team)"));
+    cli.run("gate remove org/shop --team").await;
+    assert_eq!([passes("stage").await, passes("prod").await], [true, false]);
+}
+
+#[tokio::test]
+async fn unchanged_file_undoes_no_change_by_the_team() {
+    let (fixture, lead) = start().await;
+    let cli = &fixture.cli;
+    let mut file = cli.run("apply --export").await + "\n[[robot]]\nname = 'org/shop/ci'\n";
+    for name in ["left", "demoted", "org/shop/ci"] {
+        file += &format!("[[grant]]\ngrantee = '{name}'\nprefix = 'org/shop'\npermissions = 'push'\n");
+    }
+    report(cli, &file, "", 0).await;
+    lead.call(200, "DELETE /grants/org%2Fshop/left", Null).await;
+    lead.call(200, "PUT /grants/org%2Fshop/demoted", json!({ "permissions": ["pull"] })).await;
+    lead.create("/grants/org%2Fshop/hired", json!({ "permissions": ["pull"] })).await;
+    lead.call(200, "DELETE /robots/org%2Fshop%2Fci", Null).await;
+
+    let run = report(cli, &file, "--prune", 0).await;
+    assert!(run["changes"] == json!([]) && run["skipped"].as_array().unwrap().len() == 4, "{run}");
+    assert!(!cli.run("apply --export").await.contains("hired"));
+    report(cli, &file, "--prune --take-over", 0).await;
+    lead.get("/grants/org%2Fshop/left").await;
+    lead.get("/grants/org%2Fshop/hired").await;
+    assert_eq!(report(cli, &file, "--check", 0).await["skipped"], json!([]));
+}

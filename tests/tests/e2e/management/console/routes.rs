@@ -42,6 +42,7 @@ const ROUTES: &[(Needs, &str, &str)] = &[
     (Needs::ViewOrAdmin, "/namespace/vulnerabilities", "name=payments&advisory=CVE-2099-0001"),
     (Needs::Operate, "/exception/new /exception/import /exception/remove", "advisory=CVE-2099-0001&scope=payments"),
     (Needs::OperateOrAdmin, "/namespace/policy/edit /namespace/policy/remove", "name=payments"),
+    (Needs::OperateOrAdmin, "/namespace/gate/edit /namespace/gate/remove", "name=payments&deny=high"),
     (Needs::ViewOrAdmin, "/image/manifest", "repository=payments/api&reference=1"),
     (Needs::OperateOrAdmin, "/repository/describe", "repository=payments/api&description=API"),
     (Needs::Login, "/repositories /trash /account /account/robot/new", ""),

@@ -114,6 +114,7 @@ impl Fixture {
         for (path, body) in [
             (format!("/signers/{team}"), body_of("putSigner")),
             (format!("/gates/{team}"), json!({ "tags": ["gated-*"], "signed_by": [team] })),
+            (format!("/namespaces/{team}/gate"), json!({ "tags": ["gated-*"], "signed_by": [team] })),
             (format!("/gate-overrides/{team}%2Fapi/{OVERRIDDEN}"), body_of("putGateOverride")),
         ] {
             self.operator.create(&path, body).await;
@@ -226,7 +227,7 @@ fn body_of(operation: &str) -> Value {
         }
         "retagImage" => json!({ "tag": "copy" }),
         "putSigner" => json!({ "issuer": "https://ci.test", "identity": "ci@example.com" }),
-        "putGate" => json!({ "deny": "critical" }),
+        "putGate" | "putTeamGate" => json!({ "deny": "critical" }),
         "putGateOverride" => json!({ "reason": "urgent", "ttl_ms": 86_400_000 }),
         "deleteTags" => json!({ "tags": ["v1"] }),
         "claimScanJobs" => json!({ "worker": "w", "scanner": "s", "isolation": "none", "limit": 1 }),

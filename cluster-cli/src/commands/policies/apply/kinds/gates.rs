@@ -65,7 +65,7 @@ impl Kind for GateKind {
     fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
         let request = |id: &ResourceId, settings: Option<GateSettings>| {
             let remove = settings.is_none();
-            Request::Gate(SetGateRequest { prefix: id.name.clone(), settings, remove, dry_run: false })
+            Request::Gate(SetGateRequest { prefix: id.name.clone(), settings, remove, ..Default::default() })
         };
         let mut steps = Vec::new();
         for (id, _, new) in transition.writes(|all| &all.gates) {
@@ -80,7 +80,8 @@ impl Kind for GateKind {
     /// A stored gate may name a signer that was removed, and can stay as it is.
     fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
         let mut objections = Vec::new();
-        for (id, gate) in &transition.target.gates {
+        // A team cannot list signers, so the node checks them.
+        for (id, gate) in transition.target.gates.iter().filter(|_| !transition.target.is_team) {
             for name in gate.signed_by.iter().filter(|name| !has_signer(transition.target, name)) {
                 let reason = if has_signer(transition.current(), name) {
                     format!("--prune would delete the signer `{name}`; declare it as a [[signer]], or change the gate")
@@ -96,7 +97,7 @@ impl Kind for GateKind {
     }
 
     fn export_note(&self, id: &ResourceId, cluster: &Settings) -> Option<String> {
-        let name = cluster.gates.get(id)?.signed_by.iter().find(|name| !has_signer(cluster, name))?;
+        let name = cluster.gates.get(id)?.signed_by.iter().find(|name| !cluster.is_team && !has_signer(cluster, name))?;
         Some(format!("The signer {name} has been removed. Another cluster first needs it."))
     }
 }

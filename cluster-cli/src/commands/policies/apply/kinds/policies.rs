@@ -63,6 +63,14 @@ impl Kind for PolicyKind {
                 target.policies.replace(prefix, declared.clone());
             }
         }
+        if target.is_team {
+            // A team can only add to the operators' policy, so these values are stored as not set.
+            target.policies.own.retain(|_, own| {
+                own.scan.take_if(|is_on| !*is_on);
+                own.immutable_tags.take_if(|globs| globs.is_empty());
+                *own != PolicySettings::default()
+            });
+        }
     }
 
     fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
@@ -128,6 +136,12 @@ impl Kind for PolicyKind {
 }
 
 fn requests(transition: &Transition<'_>) -> Vec<SetPolicyRequest> {
+    if transition.target.is_team {
+        let own = |all: &Settings, prefix: &str| all.policies.own.get(prefix).cloned().unwrap_or_default();
+        let request = |prefix: &str| own(transition.current(), prefix).request_to(&own(transition.target, prefix), prefix);
+        let changed = transition.changed.iter().filter(|id| id.section == SECTION.name);
+        return changed.map(|id| SetPolicyRequest { team: true, ..request(&id.name) }).collect();
+    }
     let mut requests = policy::plan(&transition.current().policies, &transition.target.policies);
     // A stored quota without limits differs from none, but a file cannot tell them apart.
     requests.retain(|request| transition.changed.contains(&SECTION.id(&request.prefix)));

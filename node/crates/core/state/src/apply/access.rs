@@ -8,12 +8,15 @@ use domain::{Digest, RepositoryName, Tag};
 use super::namespaces::check_inside;
 use super::roles::is_content_change;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, names};
-use crate::access::{effective_permissions, grantee_network, grantees, is_grantee, union_of_grants};
-use crate::command::{AuthChange, Command, NO_EXPIRY, SetPrincipal, TeamChange};
+use crate::access::{effective_permissions, grantee_network, is_grantee, union_of_grants};
+use crate::command::{AuthChange, Command, GateChange, NO_EXPIRY, SetPrincipal, TeamChange};
+use crate::condition::Resource;
 use crate::glob;
-use crate::level::{IDENTITY_LEVEL, MANAGEMENT_LEVEL, REMOTE_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL, TEAMS_LEVEL};
+use crate::level::{
+    IDENTITY_LEVEL, MANAGEMENT_LEVEL, NAMESPACES_LEVEL, REMOTE_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL, TEAMS_LEVEL,
+};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal, RemoteRefusal};
-use crate::rows::{Actions, Grant, Permissions, Principal, TagFilter};
+use crate::rows::{Actions, Gate, Grant, Permissions, Principal, TagFilter};
 use crate::table::Error;
 use crate::table::access::{GrantAuthor, PrincipalRow};
 use crate::table::access_control::ReadAccess as _;
@@ -28,7 +31,7 @@ const DELETE: Actions = Actions::DELETE;
 
 impl ApplyContext<'_> {
     pub(super) fn set_principal(&mut self, set: &SetPrincipal) -> ApplyResult {
-        let SetPrincipal { name, credential, groups, ttl_ms } = set;
+        let SetPrincipal { name, credential, groups, ttl_ms, .. } = set;
         let key = space::principal(name);
         let before: Option<PrincipalRow> = self.state.row(&key)?;
         let owner = self.check_account_name(set, before.as_ref())?;
@@ -58,6 +61,7 @@ impl ApplyContext<'_> {
             (None, Some(before)) => (before.credential.clone(), before.generation),
             (None, None) => return Err(InvalidCommand::UnknownPrincipal.into()),
         };
+        self.update_robot_rows(set, before.as_ref())?;
         let now_ms = self.now_ms();
         let row = PrincipalRow {
             credential,
@@ -152,6 +156,7 @@ impl ApplyContext<'_> {
             self.state.delete(named(space, name))?;
         }
         self.leave_team_groups(name)?;
+        self.delete_robot_rows(name)?;
         // A team must not shed an operator's limit by creating its robot again.
         let keeps_limit = self.has_removed_team_robot && self.client().is_some();
         if is_account(name) && !keeps_limit {
@@ -162,6 +167,7 @@ impl ApplyContext<'_> {
         for robot in robots {
             self.state.delete(named(Space::EndedSessions, &robot))?;
             self.state.delete(space::principal(&robot))?;
+            self.delete_robot_rows(&robot)?;
             self.forget_refusals(&robot)?;
         }
         // Delete the grants, so that a future principal with the same name does not inherit them.
@@ -175,6 +181,7 @@ impl ApplyContext<'_> {
     /// Deletes the selected ones of the grants to `name` and to `name+ROBOT`.
     pub(super) fn delete_grants(&mut self, name: &str, is_selected: impl Fn(&str) -> bool) -> Result<(), ApplyError> {
         for (prefix, grantee) in self.state.access()?.grants_named_after(name).filter(|(_, to)| is_selected(to)) {
+            self.record_owner(&Resource::Grant { prefix: prefix.to_owned(), grantee: grantee.to_owned() }, true)?;
             let key = space::grant(prefix, grantee);
             self.set_author(&key, None)?;
             self.state.delete(key)?;
@@ -221,7 +228,9 @@ impl ApplyContext<'_> {
             self.state.delete(key)?;
             return Ok(Outcome::Done);
         };
-        namespace.map_or(Ok(()), |namespace| check_inside(namespace, prefix))?;
+        if self.meta.format_level < NAMESPACES_LEVEL {
+            namespace.map_or(Ok(()), |namespace| check_inside(namespace, prefix))?;
+        }
         if is_network && grant.actions != PULL {
             return Err(RemoteRefusal::NetworkGrant.into());
         }
@@ -416,6 +425,9 @@ impl ApplyContext<'_> {
             }
             Command::Trash(change) => self.authorize_trash(client, change),
             Command::Team(change) => self.authorize_team_change(client, change),
+            Command::Gate(GateChange::SetGate { prefix, .. }) if Gate::is_team(prefix) => {
+                self.require_admin(&self.acting_user(client)?, Gate::prefix_of(prefix))
+            }
             Command::Events(change) if self.meta.format_level >= TEAMS_LEVEL => {
                 self.authorize_team_webhook(&self.acting_user(client)?, change)
             }
@@ -425,13 +437,9 @@ impl ApplyContext<'_> {
     }
 
     fn check_pull_everywhere(&self, client: &str) -> Result<(), ApplyError> {
+        let find = |prefix: &str, grantee: &str| self.state.row::<Grant>(&space::grant(prefix, grantee));
         for name in std::iter::once(client).chain(self.owner_of(client)?) {
-            let mut is_allowed = false;
-            for grantee in grantees(self.active_principal(name)?.as_ref()) {
-                let grant: Option<Grant> = self.state.row(&space::grant("", &grantee))?;
-                is_allowed |= grant.is_some_and(|grant| grant.actions.pull);
-            }
-            if !is_allowed {
+            if !union_of_grants("", self.active_principal(name)?.as_ref(), find)?.actions.pull {
                 return Err(Refusal::Denied.into());
             }
         }

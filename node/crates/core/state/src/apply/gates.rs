@@ -16,16 +16,17 @@ use domain::{Digest, RepositoryName, Revision};
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, names};
 use crate::command::GateChange;
 use crate::outcome::{GateError, InvalidCommand, LimitKind, Outcome};
-use crate::rows::{Gate, GateOverride, GateRow, LastChange, Policy, Signer, SignerTrust};
+use crate::rows::{Gate, GateOverride, GateRow, LastChange, Signer, SignerTrust};
 use crate::table::Error;
 use crate::table::cluster::Marker;
-use crate::table::gates::{active_override, expiry_key, gate_key, image_key, signer_revision};
+use crate::table::gates::{active_override, expiry_key, gate_key, gates_of, image_key, signer_revision};
 use crate::table::identity::named;
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
 
 /// Part of the format level.
 const OVERRIDES_PER_TICK: usize = 250;
+const NAMESPACE_GATES_MAX: usize = 100;
 
 impl From<GateError> for ApplyError {
     fn from(error: GateError) -> Self {
@@ -47,7 +48,7 @@ impl ApplyContext<'_> {
                 let before: GateRow = self.state.row(&gate_key(prefix))?.ok_or(GateError::UnknownGate)?;
                 self.state.delete(gate_key(prefix))?;
                 if before.gate.deny.is_some() {
-                    self.start_scan_backfill(prefix)?;
+                    self.start_scan_backfill(Gate::prefix_of(prefix))?;
                 }
             }
             GateChange::SetOverride { repository, digest, reason, ttl_ms } => {
@@ -109,8 +110,16 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    fn check_gate(&self, prefix: &str, gate: &Gate) -> Result<(), ApplyError> {
-        if !prefix.is_empty() && !names::is_repository(prefix) {
+    /// Half of all gates are reserved for operators.
+    fn check_room_for_team_gate(&self, prefix: &str) -> Result<(), ApplyError> {
+        let ids: Vec<String> = self.state.keys(&space::root(Space::Gates), None, usize::MAX)?;
+        let existing = ids.iter().filter(|id| Gate::is_team(id)).map(|id| Gate::prefix_of(id));
+        self.check_namespace_limit(LimitKind::Gates, prefix, existing, NAMESPACE_GATES_MAX)?;
+        check_limit(LimitKind::Gates, ids.len() + 1, Gate::COUNT_MAX / 2)
+    }
+
+    fn check_gate(&self, id: &str, gate: &Gate) -> Result<(), ApplyError> {
+        if !id.is_empty() && !names::is_repository(Gate::prefix_of(id)) {
             return Err(InvalidCommand::Prefix.into());
         }
         self.check_policy_globs(&gate.tags)?;
@@ -130,12 +139,14 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    fn set_gate(&mut self, prefix: &str, gate: &Gate) -> Result<(), ApplyError> {
-        self.check_gate(prefix, gate)?;
-        let before: Option<GateRow> = self.state.row(&gate_key(prefix))?;
+    fn set_gate(&mut self, id: &str, gate: &Gate) -> Result<(), ApplyError> {
+        self.check_gate(id, gate)?;
+        let prefix = Gate::prefix_of(id);
+        let before: Option<GateRow> = self.state.row(&gate_key(id))?;
         match &before {
             Some(before) if before.gate == *gate => return Ok(()),
             Some(_) => {}
+            None if Gate::is_team(id) => self.check_room_for_team_gate(prefix)?,
             None => self.check_room_in(Space::Gates, LimitKind::Gates, Gate::COUNT_MAX)?,
         }
         let has_facts = before.as_ref().is_some_and(|row| row.is_ready() && gate.needs_only_facts_of(&row.gate))
@@ -149,7 +160,7 @@ impl ApplyContext<'_> {
             (before.and_then(|row| row.checked), Some(self.index))
         };
         let row = GateRow { gate: gate.clone(), changed: self.last_change()?, checked, pass_due, reverifying };
-        self.state.put(gate_key(prefix), &row)?;
+        self.state.put(gate_key(id), &row)?;
         // The backfill also ends the notices of the images that pass the new settings.
         let has_notices = !self.state.entries_with_prefix(&named(Space::PullNotices, prefix), None, 1)?.is_empty();
         if has_notices || did_scan != gate.deny.is_some() {
@@ -208,7 +219,7 @@ impl ApplyContext<'_> {
         let below = if name.is_empty() { String::new() } else { format!("{name}/") };
         let rests: Vec<String> = self.state.keys(&gate_key(&below), None, usize::MAX)?;
         let longer = rests.iter().map(|rest| format!("{below}{rest}"));
-        for prefix in Policy::prefixes(name).map(str::to_owned).chain(longer) {
+        for prefix in gates_of(self.state, name)?.into_iter().map(|(id, _)| id).chain(longer) {
             if let Some(row) = self.state.row::<GateRow>(&gate_key(&prefix))?.filter(|row| row.gate.deny.is_some()) {
                 self.request_gate_pass(&prefix, row)?;
             }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use domain::injected::{Bug, is_active};
 use domain::{Digest, RepositoryName};
 
-use super::{ApplyContext, ApplyError, ApplyResult};
+use super::{ApplyContext, ApplyError, ApplyResult, team_trash};
 use crate::level::{QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{Outcome, QuotaResource, Refusal};
 use crate::rows::{Link, Manifest, Policy, Quota, QuotaRow, Repository, Usage, UsageCursor};
@@ -18,6 +18,7 @@ use crate::table::Error;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, KeyBuilder, Space};
+use crate::table::team::TeamTrash;
 
 /// Refuses `added` if it would exceed any quota that covers the repository.
 pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: &Usage) -> Result<(), ApplyError> {
@@ -27,7 +28,7 @@ pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: 
     let is_new = state.repository(repository)?.is_none_or(|row| is_empty(&row));
     for (prefix, QuotaRow { allowed, used, cursor: _ }) in state.quotas_of(repository)? {
         let limits = [
-            (QuotaResource::Bytes, allowed.bytes, used.bytes, added.bytes),
+            (QuotaResource::Bytes, allowed.bytes, used.bytes + team_trash::bytes_under(state, &prefix)?, added.bytes),
             (QuotaResource::Manifests, allowed.manifests, used.manifests, added.manifests),
             (QuotaResource::Tags, allowed.tags, used.tags, added.tags),
             (QuotaResource::Repositories, allowed.repositories, used.repositories, u64::from(is_new)),
@@ -42,6 +43,12 @@ pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: 
         }
     }
     Ok(())
+}
+
+/// True if the repository's usage includes the blob, so that linking it adds nothing.
+pub(super) fn counts_blob(state: &impl ReadState, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+    Ok(state.link(repository, digest)?.is_some_and(|link| link.present)
+        || state.contains_key(&TeamTrash::Blobs.key(repository, digest))?)
 }
 
 /// An empty repository keeps its row, but does not count against a quota.
@@ -92,7 +99,8 @@ impl ApplyContext<'_> {
         {
             return Ok(());
         }
-        // An empty blob can still create a repository.
+        let size = if counts_blob(self.state, repository, digest)? { 0 } else { size };
+        // A blob that adds no bytes can still create a repository.
         check(self.state, repository, &Usage { bytes: size, repositories: u64::from(size == 0), ..Usage::default() })
     }
 

@@ -45,6 +45,9 @@ impl ApplyContext<'_> {
         let since_ms = policy.retention.as_ref().and_then(|rules| pulls_tracked_since(&tracked, rules, self.now_ms()));
         let row = TeamPolicyRow { policy: policy.clone(), pulls_tracked_since_ms: since_ms, authority };
         self.state.set(policy_key(prefix), (!is_removal).then_some(&row))?;
+        if policy.scan != before.policy.scan {
+            self.start_scan_backfill(prefix)?;
+        }
         self.events.push(EventData::for_name(Kind::PolicyChanged, prefix));
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A manifest, or a tag with a given target, is never both live and trashed.
 //! - The blobs of a trashed manifest have a *trash link*. It counts like a link for garbage collection, placement and
-//!   decommissioning, but not for pulls, mounts or quotas.
+//!   decommissioning, but not for pulls or mounts. For quotas, see [`super::team_trash`].
 
 mod entries;
 pub(crate) mod graph;
@@ -66,6 +66,7 @@ impl ApplyContext<'_> {
             },
             TrashChange::Repository { action, repository, since } => self.start_job(*action, repository, *since)?,
             TrashChange::Advance(repository) => return Ok(self.advance_job(repository).map(|()| Outcome::Done)?),
+            TrashChange::Clear(repository) => return self.clear_repository(repository),
             TrashChange::Expire { period_ms } => return self.expire_trash(*period_ms),
         };
         Ok(Outcome::Trash(Box::new(report)))
@@ -79,7 +80,7 @@ impl ApplyContext<'_> {
             }
             TrashChange::Image { action, repository, .. } => (action, repository, false),
             TrashChange::Repository { action, repository, .. } => (action, repository, true),
-            TrashChange::Advance(_) | TrashChange::Expire { .. } => return Err(Refusal::Denied.into()),
+            TrashChange::Advance(_) | TrashChange::Clear(_) | TrashChange::Expire { .. } => return Err(Refusal::Denied.into()),
         };
         let permissions = self.permissions(client, repository)?;
         let covers = |filter: &TagFilter| !needs_all_tags || *filter == TagFilter::default();

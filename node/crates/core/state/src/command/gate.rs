@@ -41,7 +41,7 @@ pub enum GateChange {
         name: String,
         trust: Option<SignerTrust>,
     },
-    /// Adds, replaces or removes the gate of a prefix. `""` covers all repositories.
+    /// Adds, replaces or removes a gate. `prefix` is its [`Gate::id`], and `""` covers all repositories.
     SetGate {
         prefix: String,
         gate: Option<Gate>,

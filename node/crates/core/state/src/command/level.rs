@@ -3,14 +3,15 @@
 use domain::event::Kind;
 
 use super::{
-    AuthChange, Command, EventsChange, GateChange, IdentityChange, NO_EXPIRY, ScanChange, SetPolicy, WebhookChange,
+    AuthChange, Command, EventsChange, GateChange, IdentityChange, NO_EXPIRY, ScanChange, SetPolicy, TeamChange,
+    TrashChange, WebhookChange,
 };
 use crate::level::{
     AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, GATES_LEVEL, IDENTITY_LEVEL, LEASE_LEVEL, MANAGEMENT_LEVEL,
-    MEMBERS_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, REMOTE_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL, SHARED_BUCKET_LEVEL,
-    TEAMS_LEVEL, VERDICTS_LEVEL, WEBHOOK_GAPS_LEVEL,
+    MEMBERS_LEVEL, NAMESPACES_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, REMOTE_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL,
+    SHARED_BUCKET_LEVEL, TEAMS_LEVEL, VERDICTS_LEVEL, WEBHOOK_GAPS_LEVEL,
 };
-use crate::rows::{Principal, TokenPurpose};
+use crate::rows::{Gate, Principal, TokenPurpose};
 
 /// Long lifetimes tolerate some lag, so that creating many accounts does not add a tick for each.
 const LONG_LIFETIME_MS: u64 = 86_400_000;
@@ -31,6 +32,11 @@ impl SetPolicy {
 }
 
 impl AuthChange {
+    fn needs_namespaces_level(&self) -> bool {
+        matches!(self, AuthChange::SetPrincipal(set) if set.overlap_ms > 0)
+            || matches!(self, AuthChange::Identity(change) if change.is_report())
+    }
+
     fn grants_reserved_actions(&self) -> bool {
         matches!(self, AuthChange::Grant { grant: Some(grant), .. } if !grant.actions.reserved().is_empty())
     }
@@ -89,6 +95,12 @@ impl Command {
         }
     }
 
+    fn changes_namespace(&self) -> bool {
+        use TeamChange::{AdvanceRemoval, CreateNamespace, RemoveNamespace};
+        matches!(self, Command::Team(CreateNamespace { .. } | RemoveNamespace { .. } | AdvanceRemoval(_)))
+            || matches!(self, Command::Trash(TrashChange::Clear(_)))
+    }
+
     fn selects_event(&self, kind: Kind) -> bool {
         let kinds = match self {
             Command::Events(EventsChange::SetRetention { kinds: Some(kinds), .. }) => *kinds,
@@ -104,7 +116,11 @@ impl Command {
         match self {
             Command::SetPolicy(change) if change.needs_safety_level() => SAFETY_LEVEL,
             Command::Remote(change) => change.level(),
+            Command::Auth(change) if change.needs_namespaces_level() => NAMESPACES_LEVEL,
+            Command::Team(TeamChange::SetPolicy { policy, .. }) if policy.scan => NAMESPACES_LEVEL,
+_ if self.changes_namespace() => NAMESPACES_LEVEL,
             Command::Team(_) => TEAMS_LEVEL,
+Command::Gate(GateChange::SetGate { prefix, .. }) if Gate::is_team(prefix) => NAMESPACES_LEVEL,
             Command::Gate(GateChange::SetGate { gate: Some(gate), .. }) if gate.allow_artifacts => VERDICTS_LEVEL,
             Command::Scan(ScanChange::SetDatabase(Some(source))) if source.accepted.is_some() => VERDICTS_LEVEL,
             Command::Gate(_) | Command::Scan(_) => GATES_LEVEL,
@@ -182,6 +198,7 @@ impl Command {
     /// much too early. `None` for other commands.
     pub fn clock_lag_ms_max(&self) -> Option<u64> {
         let ttl_ms = match self {
+            Command::Auth(AuthChange::SetPrincipal(set)) if set.overlap_ms > 0 => return Some(0),
             Command::Auth(AuthChange::SetPrincipal(set)) => set.ttl_ms.filter(|ttl_ms| *ttl_ms != NO_EXPIRY)?,
             Command::Auth(AuthChange::CreateToken { ttl_ms, .. } | AuthChange::LogIn { ttl_ms, .. }) => *ttl_ms,
             Command::Gate(GateChange::SetOverride { ttl_ms, .. }) => *ttl_ms,

@@ -22,13 +22,19 @@ pub enum TeamChange {
     ChangePassword { name: String, before: String, after: String },
     /// Records the pushes that a node has refused.
     RecordRefusals(Vec<RefusedPush>),
+    /// Records a namespace. With `keeps_trash`, it ends a removal that only waits for its trash to expire.
+    CreateNamespace { name: RepositoryName, keeps_trash: bool },
+    /// Starts to remove everything under a prefix. A `trash_ms` of 0 is permanent, also for an earlier removal.
+    RemoveNamespace { name: RepositoryName, trash_ms: u64 },
+    /// Removes the next settings of a removed namespace. The leader proposes it.
+    AdvanceRemoval(RepositoryName),
 }
 
 type Details = Vec<(&'static str, String)>;
 
 impl TeamChange {
     pub(crate) fn is_audited(&self) -> bool {
-        !matches!(self, Self::RecordRefusals(_))
+        !matches!(self, Self::RecordRefusals(_) | Self::AdvanceRemoval(_))
     }
 
     /// The action, target and details, without secrets. Audit records store them, so they must not change.
@@ -57,6 +63,13 @@ impl TeamChange {
             Self::SetDisabled { name, is_disabled: true } => ("user.disable", name, vec![]),
             Self::SetDisabled { name, is_disabled: false } => ("user.enable", name, vec![]),
             Self::ChangePassword { name, .. } => ("user.password", name, vec![]),
+            Self::CreateNamespace { name, keeps_trash } => {
+                ("namespace.create", name.as_str(), Vec::from_iter(keeps_trash.then(|| ("trash", "kept".to_owned()))))
+            }
+            Self::RemoveNamespace { name, trash_ms } => {
+                ("namespace.remove", name.as_str(), vec![("trash-ms", trash_ms.to_string())])
+            }
+            Self::AdvanceRemoval(name) => ("namespace.advance", name.as_str(), vec![]),
             Self::RecordRefusals(pushes) => ("refusals.record", "", vec![("pushes", pushes.len().to_string())]),
         }
     }
@@ -67,6 +80,7 @@ fn policy_details(policy: &TeamPolicy) -> Details {
     let number = |value: Option<u64>| value.map(|value| value.to_string());
     let list = |globs: &[String]| (!globs.is_empty()).then(|| globs.join(" "));
     let mut details = vec![("immutable-tags", list(&policy.immutable_tags)), ("trash-ms", number(policy.trash_ms))];
+    details.push(("scan", policy.scan.then(|| "true".to_owned())));
     if let Some(retention) = &policy.retention {
         details.extend([
             ("retention", Some("set".to_owned())),

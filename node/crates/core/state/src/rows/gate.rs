@@ -76,6 +76,30 @@ impl Gate {
     pub const SIGNERS_MAX: usize = 32;
     /// How long a pull gate keeps serving an image that has stopped passing, in cluster time.
     pub const GRACE_MS: u64 = 7 * 86_400_000;
+    const TEAM_SUFFIX: &str = "@team";
+
+    /// A prefix can have a gate of the operators and, from format level 16, one of its team. Keys, commands and
+    /// verdicts name a gate by this id, which for the operators is just the prefix.
+    pub fn id(prefix: &str, is_team: bool) -> String {
+        format!("{prefix}{}", if is_team { Self::TEAM_SUFFIX } else { "" })
+    }
+
+    pub fn prefix_of(id: &str) -> &str {
+        id.strip_suffix(Self::TEAM_SUFFIX).unwrap_or(id)
+    }
+
+    pub fn is_team(id: &str) -> bool {
+        id.ends_with(Self::TEAM_SUFFIX)
+    }
+
+    /// Names a gate in a sentence, without an article.
+    pub fn label(id: &str) -> String {
+        match Self::prefix_of(id) {
+            "" => "gate for all repositories".to_owned(),
+            prefix if Self::is_team(id) => format!("team gate for `{prefix}`"),
+            prefix => format!("gate for `{prefix}`"),
+        }
+    }
 
     /// True if the facts that `other` needs are enough for this gate.
     pub(crate) fn needs_only_facts_of(&self, other: &Gate) -> bool {

@@ -12,6 +12,8 @@ pub struct TeamPolicy {
     /// How long deleted content can be restored, in cluster time.
     pub trash_ms: Option<u64>,
     pub retention: Option<Retention>,
+    /// Scans the images, whatever the operators have set. Since format level 16.
+    pub scan: bool,
 }
 
 /// A stored team policy.

@@ -156,11 +156,11 @@ pub(crate) fn is_fetching_cache(state: &impl ReadState, repository: &RepositoryN
     Ok(state.active_cache_of(repository.as_str())?.is_some() && state.is_level_active(crate::level::VERDICTS_LEVEL)?)
 }
 
-/// The gates that cover a repository or prefix, longest prefix first.
+/// The gates that cover a repository or prefix, by [`Gate::id`], longest prefix first.
 pub(crate) fn gates_of(state: &impl ReadState, name: &str) -> Result<Vec<(String, GateRow)>, Error> {
     let mut gates = Vec::new();
-    for prefix in Policy::prefixes(name) {
-        gates.extend(state.row(&gate_key(prefix))?.map(|row: GateRow| (prefix.to_owned(), row)));
+    for id in Policy::prefixes(name).flat_map(|prefix| [false, true].map(|is_team| Gate::id(prefix, is_team))) {
+        gates.extend(state.row(&gate_key(&id))?.map(|row: GateRow| (id, row)));
     }
     Ok(gates)
 }

@@ -440,10 +440,16 @@ fn team_rows(lines: &mut GoldenLines) {
     lines.row("team-group", &team::group_key("a/g"), &TeamGroupRow(vec!["u".to_owned()]));
     lines.row("team-membership", &team::membership_key("u", "a/g"), &Marker);
     let retention = Some(Retention { last: Some(2), size_bytes: Some(7), ..Retention::default() });
-    let policy = TeamPolicy { immutable_tags: vec!["v*".to_owned()], trash_ms: Some(5), retention };
+    let policy = TeamPolicy { immutable_tags: vec!["v*".to_owned()], trash_ms: Some(5), retention, scan: false };
     let authority = Authority { trash: None, retention: Some("a".to_owned()) };
     let row = TeamPolicyRow { policy, pulls_tracked_since_ms: Some(9), authority };
     lines.row("team-policy", &team::policy_key("a"), &row);
+    let scanning = TeamPolicy { scan: true, ..TeamPolicy::default() };
+    lines.row("team-scan", &team::policy_key("a"), &TeamPolicyRow { policy: scanning, ..TeamPolicyRow::default() });
+    lines.row("team-trash", &team::TeamTrash::bytes_key("a"), &super::trash::CountRow(3));
+    lines.row("owner", &team::owner_key("a\0gate a"), &team::OwnerRow { is_team: true, changed: Revision(4) });
+    let tombstone = team::Tombstone { setting: "a".to_owned(), deleted: Revision(4) };
+    lines.row("tombstone", &team::owner_key("a\0~"), &tombstone);
     lines.row("approved-issuer", &team::issuer_key("i", "a"), &Marker);
     lines.row("disabled-user", &named(Space::DisabledUsers, "u"), &Marker);
     let name = RepositoryName::parse("a").unwrap();

@@ -13,7 +13,7 @@ use crate::rows::{
     ActiveDatabase, DatabaseArtifact, DatabaseCandidate, DatabaseReference, DatabaseSource, ExceptionKey,
     FindingCounts, ImageScan, NewAdvisory, PackageSet, Policy, RejectedDatabase, ScanCounts, ScanDatabase,
     ScanDocuments, ScanException, ScanFindings, ScanJob, ScanJobId, ScanJobKind, ScanLease, ScanOrigin, ScanPriority,
-    ScanStatus, ScanWorker, ScanWorkerReport,
+    ScanStatus, ScanWorker, ScanWorkerReport, TeamPolicyRow,
 };
 
 /// The second byte of the keys in [`Space::ScanIndexes`].
@@ -239,8 +239,13 @@ pub(crate) trait ReadScans: ReadState + Sized {
         Ok((prefix, is_on))
     }
 
-    /// True if the setting or a gate turns scanning on.
+    /// True if the operators' setting, a team policy or a gate turns scanning on.
     fn is_scanning(&self, name: &str) -> Result<bool, Error> {
+        for prefix in Policy::prefixes(name) {
+            if self.row::<TeamPolicyRow>(&named(Space::TeamPolicies, prefix))?.is_some_and(|row| row.policy.scan) {
+                return Ok(true);
+            }
+        }
         Ok(self.scan_setting(name)?.1 || requires_scan(self, name)?)
     }
 

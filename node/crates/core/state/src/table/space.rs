@@ -195,6 +195,12 @@ pub(crate) enum Space {
     EndedSessions = 0x83,
     /// `subject` → rate limit.
     RateLimits = 0x84,
+    /// `robot` → its secret before a renewal.
+    PreviousSecrets = 0x85,
+    /// `robot` → its last logins.
+    RobotUses = 0x86,
+    /// `issuer` → the claims of its recent logins.
+    SsoAttempts = 0x87,
     /// `name` → upstream.
     Upstreams = 0x90,
     /// `name` → import job.
@@ -253,6 +259,14 @@ pub(crate) enum Space {
     Refusals = 0xc7,
     /// `prefix ‖ 0 ‖ revision` → empty. Indexes the audit records by namespace.
     Activity = 0xc8,
+    /// The part of the trash that counts against quotas. See [`super::team::TeamTrash`].
+    TeamTrash = 0xc9,
+    /// `prefix ‖ 0 ‖ kind and name` → who changed the setting last. See [`super::team::owner_key`].
+    SettingOwners = 0xca,
+    /// `name` → whether the namespace exists, and when it was last removed.
+    Namespaces = 0xce,
+    /// `name` → the progress of a removal.
+    NamespaceRemovals = 0xcf,
     /// `name` → the signer's last change. Every verdict reads it, so it is apart from the large row below.
     Signers = 0xd0,
     /// `name` → key or identity.

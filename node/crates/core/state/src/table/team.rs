@@ -1,13 +1,13 @@
 //! Keys and row encodings for team groups and policies, approved issuers, descriptions and refused pushes.
 
-use domain::{RepositoryName, Revision};
+use domain::{Digest, RepositoryName, Revision};
 
 use super::Error;
 use super::identity::named;
 use super::read::ReadState;
 use super::space::{self, KeyBuilder, Space};
 use crate::codec::{DecodeError, Field, Reader, Row, Writer, impl_row};
-use crate::rows::{ApprovedIssuer, Authority, Description, RefusedPush, Retention, TeamPolicy, TeamPolicyRow};
+use crate::rows::{ApprovedIssuer, Authority, Description, RefusedPush, Retention, TeamPolicy, TeamPolicyRow, NamespaceRow, NamespaceRemoval};
 
 /// The members of a team group, sorted. Never empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,6 +22,44 @@ pub(crate) struct TrashedDescription {
     pub(crate) deleted: Revision,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OwnerRow {
+    pub(crate) is_team: bool,
+    pub(crate) changed: Revision,
+}
+
+/// Names the [`OwnerRow`] of a deleted setting, so that the oldest ones can be dropped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Tombstone {
+    pub(crate) setting: String,
+    pub(crate) deleted: Revision,
+}
+
+/// The second byte of the keys in `Space::TeamTrash`.
+#[derive(Clone, Copy)]
+pub(crate) enum TeamTrash {
+    /// `prefix` → the size of the manifests below, and of the blobs below that have no live link.
+    Bytes = 1,
+    /// `repository ‖ digest` → empty.
+    Manifests = 2,
+    /// `repository ‖ digest` → the number of those manifests that reference the blob.
+    Blobs = 3,
+}
+
+impl TeamTrash {
+    pub(crate) fn key(self, repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+        KeyBuilder::new(Space::TeamTrash).raw(&[self as u8]).repository(repository).digest(digest).build()
+    }
+
+    pub(crate) fn bytes_key(prefix: &str) -> Vec<u8> {
+        KeyBuilder::new(Space::TeamTrash).raw(&[Self::Bytes as u8]).raw(prefix.as_bytes()).build()
+    }
+}
+
+impl_row!(OwnerRow { is_team, changed });
+impl_row!(Tombstone { setting, deleted });
+impl_row!(NamespaceRow { exists, removed });
+impl_row!(NamespaceRemoval { actor, trash_ms, stage });
 impl_row!(TeamGroupRow(_));
 impl_row!(TeamPolicyRow { policy, pulls_tracked_since_ms, authority });
 impl_row!(Authority { trash, retention });
@@ -32,9 +70,12 @@ impl_row!(RefusedPush { repository, reference, account, address, region, status,
 /// The size limit follows the retention, whose own encoding omits it.
 impl Row for TeamPolicy {
     fn write(&self, writer: &mut Writer) {
-        let TeamPolicy { immutable_tags, trash_ms, retention } = self;
+        let TeamPolicy { immutable_tags, trash_ms, retention, scan } = self;
         immutable_tags.write_field(writer);
-        trash_ms.write_field(writer);
+        writer.flag_pair([trash_ms.is_some(), *scan]);
+        if let Some(period_ms) = trash_ms {
+            writer.u64(*period_ms);
+        }
         writer.option(retention.as_ref(), |writer, retention| {
             retention.write(writer);
             retention.size_bytes.write_field(writer);
@@ -43,12 +84,13 @@ impl Row for TeamPolicy {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let immutable_tags = Field::read_field(reader)?;
-        let trash_ms = Field::read_field(reader)?;
+        let [has_trash, scan] = reader.flag_pair()?;
+        let trash_ms = has_trash.then(|| reader.u64()).transpose()?;
         let retention = reader.option(|reader| {
             let retention = Retention::read(reader)?;
             Ok(Retention { size_bytes: Field::read_field(reader)?, ..retention })
         })?;
-        Ok(TeamPolicy { immutable_tags, trash_ms, retention })
+        Ok(TeamPolicy { immutable_tags, trash_ms, retention, scan })
     }
 }
 
@@ -62,6 +104,11 @@ pub(crate) fn membership_key(account: &str, group: &str) -> Vec<u8> {
 
 pub(crate) fn policy_key(prefix: &str) -> Vec<u8> {
     named(Space::TeamPolicies, prefix)
+}
+
+/// `setting` is `PREFIX\0KIND NAME` for an [`OwnerRow`], and `PREFIX\0~PARTY-NUMBER` for a [`Tombstone`].
+pub(crate) fn owner_key(setting: &str) -> Vec<u8> {
+    named(Space::SettingOwners, setting)
 }
 
 pub(crate) fn issuer_key(url: &str, prefix: &str) -> Vec<u8> {

@@ -36,14 +36,14 @@ impl View {
         Ok(trust.map(|trust| Signer { name: name.to_owned(), trust, changed }))
     }
 
-    /// Sorted by prefix.
+    /// Sorted by [`Gate::id`].
     pub fn gates(&self) -> Result<Vec<(String, GateRow)>, Error> {
         Ok(self.rows.all(Space::Gates)?)
     }
 
-    /// The gate of exactly this prefix.
-    pub fn gate(&self, prefix: &str) -> Result<Option<GateRow>, Error> {
-        Ok(self.rows.row(&gate_key(prefix))?)
+    /// See [`Gate::id`].
+    pub fn gate(&self, id: &str) -> Result<Option<GateRow>, Error> {
+        Ok(self.rows.row(&gate_key(id))?)
     }
 
     /// The gates that cover a repository, longest prefix first.

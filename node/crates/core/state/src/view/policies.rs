@@ -30,10 +30,14 @@ impl View {
     pub fn stored_policy(&self, prefix: &str) -> Result<Option<StoredPolicy>, Error> {
         let Some(policy) = self.rows.row(&space::policy(prefix))? else { return Ok(None) };
         let is_on = |FlagRow(is_on)| is_on;
+        let mut quota = self.rows.quota(prefix)?;
+        if let Some(row) = &mut quota {
+            row.used.bytes += self.team_trash_bytes(prefix)?;
+        }
         Ok(Some(StoredPolicy {
             policy,
             placement: self.rows.row(&space::placement(prefix))?,
-            quota: self.rows.quota(prefix)?,
+            quota,
             retention: self.rows.row(&space::retention(prefix))?,
             schema1: self.rows.row(&schema1_key(prefix))?.map(is_on),
             strict_residency: self.rows.row(&space::residency(prefix))?.map(is_on),

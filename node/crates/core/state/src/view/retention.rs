@@ -20,11 +20,17 @@ const BATCH_SIZE: usize = 64;
 impl View {
     /// Returns all quotas with their usage, sorted by prefix.
     pub fn quotas(&self) -> Result<Vec<(String, QuotaRow)>, Error> {
-        Ok(self.rows.all(Space::Quotas)?)
+        self.with_team_trash(self.rows.all(Space::Quotas)?)
     }
     /// Returns the quotas that cover a repository, longest prefix first.
     pub fn quotas_of(&self, repository: &RepositoryName) -> Result<Vec<(String, QuotaRow)>, Error> {
-        Ok(self.rows.quotas_of(repository)?)
+        self.with_team_trash(self.rows.quotas_of(repository)?)
+    }
+    fn with_team_trash(&self, mut quotas: Vec<(String, QuotaRow)>) -> Result<Vec<(String, QuotaRow)>, Error> {
+        for (prefix, row) in &mut quotas {
+            row.used.bytes += self.team_trash_bytes(prefix)?;
+        }
+        Ok(quotas)
     }
     /// True if the placement move in progress ends with its prefix inheriting the placement.
     pub fn is_inheriting_placement(&self) -> Result<bool, Error> {

@@ -15,9 +15,9 @@ pub(super) fn change(value: &TeamChange) -> log::TeamChange {
         TeamChange::SetGroup { name, members } => {
             Change::SetGroup(log::SetTeamGroup { name, members: members.into_iter().collect() })
         }
-        TeamChange::SetPolicy { prefix, policy: TeamPolicy { immutable_tags, trash_ms, retention: rules } } => {
+        TeamChange::SetPolicy { prefix, policy: TeamPolicy { immutable_tags, trash_ms, retention: rules, scan } } => {
             let retention = rules.as_ref().map(retention);
-            Change::SetPolicy(log::SetTeamPolicy { prefix, immutable_tags, trash_ms, retention })
+            Change::SetPolicy(log::SetTeamPolicy { prefix, immutable_tags, trash_ms, retention, scan })
         }
         TeamChange::SetDescription { repository, text } => {
             Change::SetDescription(log::SetDescription { repository: repository.to_string(), text })
@@ -29,6 +29,13 @@ pub(super) fn change(value: &TeamChange) -> log::TeamChange {
         TeamChange::ChangePassword { name, before, after } => {
             Change::ChangePassword(log::ChangePassword { name, before, after })
         }
+        TeamChange::CreateNamespace { name, keeps_trash } => {
+            Change::CreateNamespace(log::CreateNamespace { name: name.to_string(), keeps_trash })
+        }
+        TeamChange::RemoveNamespace { name, trash_ms } => {
+            Change::RemoveNamespace(log::RemoveNamespace { name: name.to_string(), trash_ms })
+        }
+        TeamChange::AdvanceRemoval(name) => Change::AdvanceRemoval(name.to_string()),
         TeamChange::RecordRefusals(pushes) => {
             Change::RecordRefusals(log::RefusedPushes { pushes: pushes.into_iter().map(push).collect() })
         }
@@ -41,8 +48,8 @@ pub(super) fn read_change(message: log::TeamChange) -> Result<TeamChange, Error>
         Change::SetGroup(log::SetTeamGroup { name, members }) => {
             TeamChange::SetGroup { name, members: members.into_iter().collect() }
         }
-        Change::SetPolicy(log::SetTeamPolicy { prefix, immutable_tags, trash_ms, retention }) => {
-            let policy = TeamPolicy { immutable_tags, trash_ms, retention: retention.map(read_retention) };
+        Change::SetPolicy(log::SetTeamPolicy { prefix, immutable_tags, trash_ms, retention, scan }) => {
+            let policy = TeamPolicy { immutable_tags, trash_ms, retention: retention.map(read_retention), scan };
             TeamChange::SetPolicy { prefix, policy }
         }
         Change::SetDescription(log::SetDescription { repository, text }) => {
@@ -55,6 +62,13 @@ pub(super) fn read_change(message: log::TeamChange) -> Result<TeamChange, Error>
         Change::ChangePassword(log::ChangePassword { name, before, after }) => {
             TeamChange::ChangePassword { name, before, after }
         }
+        Change::CreateNamespace(log::CreateNamespace { name, keeps_trash }) => {
+            TeamChange::CreateNamespace { name: read_repository(&name)?, keeps_trash }
+        }
+        Change::RemoveNamespace(log::RemoveNamespace { name, trash_ms }) => {
+            TeamChange::RemoveNamespace { name: read_repository(&name)?, trash_ms }
+        }
+        Change::AdvanceRemoval(name) => TeamChange::AdvanceRemoval(read_repository(&name)?),
         Change::RecordRefusals(log::RefusedPushes { pushes }) => {
             TeamChange::RecordRefusals(pushes.into_iter().map(read_push).collect::<Result<_, Error>>()?)
         }
@@ -86,6 +100,7 @@ pub(super) fn refusal(value: &TeamRefusal) -> log::TeamRefusal {
         TeamRefusal::NotUser => message(Reason::NotUser, ""),
         TeamRefusal::NoPassword => message(Reason::NoPassword, ""),
         TeamRefusal::PasswordConflict => message(Reason::PasswordConflict, ""),
+        TeamRefusal::Removed { namespace } => message(Reason::Removed, namespace),
     }
 }
 
@@ -101,6 +116,7 @@ pub(super) fn read_refusal(message: log::TeamRefusal) -> Result<TeamRefusal, Err
         Reason::NotUser => TeamRefusal::NotUser,
         Reason::NoPassword => TeamRefusal::NoPassword,
         Reason::PasswordConflict => TeamRefusal::PasswordConflict,
+        Reason::Removed => TeamRefusal::Removed { namespace: name },
         Reason::Unspecified => return Err(invalid_field("reason")),
     })
 }

@@ -1,4 +1,4 @@
-//! Gates and their verdicts. Operators change gates. Other callers see those that can apply to their repositories.
+//! Gates and their verdicts. A caller without a role sees the gates that can apply to their repositories.
 
 pub mod overrides;
 
@@ -6,12 +6,13 @@ use boxed::boxed;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
-use state::rows::GateRow;
+use state::rows::{self, GateRow};
 
+use super::namespaces::NamespaceName;
 use crate::supply_chain::gates::{check, settings};
-use crate::syntax::{NAME, POLICY_GLOB, PREFIX, describe_prefix};
-use crate::types::{CheckGateRequest, CheckGateResponse, GatePreview, GateSettings, SetGateRequest};
-use crate::{Change, Context, Error, Listing, Page};
+use crate::syntax::{NAME, POLICY_GLOB, PREFIX, REPOSITORY};
+use crate::types::{self, CheckGateRequest, CheckGateResponse, GatePreview, GateSettings, SetGateRequest};
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 /// A gate needs `signed_by`, `deny` or both.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -80,6 +81,8 @@ pub struct Gate {
     pub state: String,
     /// The signers in `signed_by` that have been removed.
     pub missing_signers: Vec<String>,
+    /// The gate is a team's, and is changed at `/namespaces/{namespace}/gate`.
+    pub team: bool,
     pub etag: Option<String>,
 }
 
@@ -95,6 +98,13 @@ pub struct PutGate {
     pub rules: GateRules,
 }
 
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+pub struct PutTeamGate {
+    pub namespace: String,
+    #[serde(flatten)]
+    pub rules: GateRules,
+}
+
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct GateEffect {
     /// Only in a dry run.
@@ -102,18 +112,17 @@ pub struct GateEffect {
 }
 
 /// A hidden gate gets the same answer as a missing one.
-fn find(context: &Context, prefix: &str) -> Result<GateRow, Error> {
-    PREFIX.check(prefix)?;
-    let message = format!("there is no gate for {}", describe_prefix(prefix));
-    let row = context.view().gate(prefix)?.filter(|_| settings::is_visible(context.visibility(), prefix));
-    row.ok_or_else(|| Error::not_found(message, "list the gates; one on a shorter prefix may apply"))
+fn find(context: &Context, id: &str) -> Result<Gate, Error> {
+    let message = format!("there is no {}", rows::Gate::label(id));
+    let row = context.view().gate(id)?.filter(|_| settings::is_visible(context.visibility(), id));
+    let row = row.ok_or_else(|| Error::not_found(message, "list the gates; one on a shorter prefix may apply"))?;
+    describe(context, id, row)
 }
 
-fn describe(context: &Context, prefix: String, row: GateRow) -> Result<Gate, Error> {
-    let etag = context.etag(&Resource::Gate(prefix.clone()))?;
-    let gate = settings::describe(context.view(), prefix, row)?;
-    let rules = gate.settings.unwrap_or_default().into();
-    Ok(Gate { prefix: gate.prefix, rules, state: gate.state, missing_signers: gate.missing_signers, etag })
+fn describe(context: &Context, id: &str, row: GateRow) -> Result<Gate, Error> {
+    let etag = context.etag(&Resource::Gate(id.to_owned()))?;
+    let types::Gate { prefix, settings, state, missing_signers, team } = settings::describe(context.view(), id, row)?;
+    Ok(Gate { prefix, rules: settings.unwrap_or_default().into(), state, missing_signers, team, etag })
 }
 
 #[boxed]
@@ -122,15 +131,15 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Gate>, Error
         let mut gates = context.view().gates()?;
         gates.retain(|(prefix, _)| settings::is_visible(context.visibility(), prefix));
         let page = input.page(gates, |(prefix, _)| settings::cursor(prefix));
-        page.try_map(|(prefix, row)| describe(context, prefix, row))
+        page.try_map(|(id, row)| describe(context, &id, row))
     };
     context.blocking(scan).await
 }
 
 #[boxed]
 pub async fn get(context: &Context, GateName { prefix }: GateName) -> Result<Gate, Error> {
-    let row = find(context, &prefix)?;
-    describe(context, prefix, row)
+    PREFIX.check(&prefix)?;
+    find(context, &prefix)
 }
 
 #[boxed]
@@ -144,6 +153,27 @@ pub async fn put(context: &Context, PutGate { prefix, rules }: PutGate) -> Resul
 pub async fn delete(context: &Context, GateName { prefix }: GateName) -> Result<Change, Error> {
     PREFIX.check(&prefix)?;
     Ok(context.run(&SetGateRequest { prefix, remove: true, ..Default::default() }).await?.map(drop))
+}
+
+#[boxed]
+pub async fn get_of_team(context: &Context, NamespaceName { namespace }: NamespaceName) -> Result<Gate, Error> {
+    context.authorize_namespace(&namespace, Operation::ListGates)?;
+    find(context, &rows::Gate::id(&namespace, true))
+}
+
+#[boxed]
+pub async fn put_of_team(context: &Context, input: PutTeamGate) -> Result<Change<GateEffect>, Error> {
+    REPOSITORY.check(&input.namespace)?;
+    let settings = Some(input.rules.into());
+    let request = SetGateRequest { prefix: input.namespace, settings, team: true, ..Default::default() };
+    Ok(context.run(&request).await?.map(|response| GateEffect { preview: response.preview }))
+}
+
+#[boxed]
+pub async fn delete_of_team(context: &Context, NamespaceName { namespace }: NamespaceName) -> Result<Change, Error> {
+    REPOSITORY.check(&namespace)?;
+    let request = SetGateRequest { prefix: namespace, remove: true, team: true, ..Default::default() };
+    Ok(context.run(&request).await?.map(drop))
 }
 
 #[boxed]

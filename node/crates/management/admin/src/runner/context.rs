@@ -201,6 +201,11 @@ impl Context {
         Policy::prefixes(prefix).any(|above| self.administered.contains(above))
     }
 
+    /// True for a namespace's admin whose changes do not rely on a role.
+    pub(crate) fn acts_for_team(&self) -> bool {
+        !self.has_role(Role::Operate) && !self.administered.is_empty()
+    }
+
     /// True for the namespace's admins, and for every role.
     pub fn may_read_namespace(&self, prefix: &str) -> bool {
         self.has_role(Role::View) || self.administers(prefix)

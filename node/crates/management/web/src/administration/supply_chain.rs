@@ -1,7 +1,7 @@
 //! The pages for gates, signers, overrides and scanning.
 
 mod frame;
-mod gates;
+pub(crate) mod gates;
 mod overrides;
 mod scanning;
 mod signers;

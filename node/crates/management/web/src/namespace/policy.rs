@@ -59,6 +59,7 @@ fn effective(TeamPolicy { effective, .. }: &TeamPolicy) -> Markup {
         ("Retention", retention(&effective.retention.clone().unwrap_or_default())),
         ("Immutable tags", parts::chips(&effective.immutable_tags)),
         ("Trash", trash(effective.trash_ms.unwrap_or(0))),
+        ("Scanning", html! { @if effective.scan { "On" } @else { "Off" } }),
     ])
 }
 
@@ -71,6 +72,7 @@ fn own(settings: &TeamSettings) -> Markup {
         ("Retention", settings.retention.as_ref().map_or_else(ui::none, retention)),
         ("Immutable tags", parts::chips(&settings.immutable_tags)),
         ("Trash", settings.trash_ms.map_or_else(ui::none, trash)),
+        ("Scanning", html! { @if settings.scan { "On" } @else { (ui::none()) } }),
     ])
 }
 
@@ -116,7 +118,8 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         .fields(retention_fields(settings.retention.as_ref(), Some(("", "As inherited"))))
         .field(Field::heading("Protection"))
         .field(immutable_tags_field(&settings.immutable_tags).placeholder("As inherited"))
-        .field(trash_field(settings.trash_ms).placeholder("As inherited")))
+        .field(trash_field(settings.trash_ms).placeholder("As inherited"))
+        .field(Field::checkbox("scan", "Scan images for vulnerabilities", settings.scan)))
 }
 
 /// Removing a team's rules can also delete images, because the inherited ones may keep fewer.
@@ -129,6 +132,7 @@ fn read_settings(request: &PageRequest) -> Result<TeamSettings, Error> {
         immutable_tags: input::words(request, "immutable_tags"),
         trash_ms: read_trash(request)?,
         retention: read_retention(request)?,
+        scan: request.is_checked("scan"),
     })
 }
 

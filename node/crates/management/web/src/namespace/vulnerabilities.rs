@@ -3,13 +3,14 @@
 mod exceptions;
 mod search;
 
-use admin::types::values::GateRow;
+use admin::types::values::{Gate, GateRow};
 use api::resources::scan::verdicts;
 use api::{Access, Error};
 use maud::{Markup, html};
 
 use super::frame;
 use crate::administration::parts;
+use crate::administration::supply_chain::gates::{TEAM_EDIT, team_buttons};
 use crate::{NamespaceTab, Page, PageRequest, Route, ui};
 
 const GATES_MAX: usize = 100;
@@ -26,17 +27,18 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let search = search::card(&request, &namespace).await?;
     let exceptions = exceptions::card(&request, &namespace).await?;
     let gates = verdicts::gates_in(&request.api, &namespace).await?;
-    let body = html! { (search) (exceptions) (gates_card(&gates)) };
+    let body = html! { (search) (exceptions) (gates_card(&request, &namespace, &gates)) };
     Ok(frame::page(&namespace, NamespaceTab::Vulnerabilities, body)
         .subtitle("Which images have a vulnerability, and where they are in use."))
 }
 
-fn gates_card(gates: &[(String, GateRow)]) -> Markup {
+fn gates_card(request: &PageRequest, namespace: &str, gates: &[(String, GateRow)]) -> Markup {
     let rows = html! {
-        @for (prefix, row) in gates.iter().take(GATES_MAX) {
+        @for (id, row) in gates.iter().take(GATES_MAX) {
             @let gate = &row.gate;
+            @let prefix = Gate::prefix_of(id);
             tr {
-                td { (parts::namespace(prefix)) }
+                td { (parts::namespace(prefix)) @if Gate::is_team(id) { span.sub { "Set by its team" } } }
                 td { (parts::chips(&gate.tags)) @if gate.pulls { span.sub { "And all pulls" } } }
                 td { (parts::chips(&gate.signed_by)) }
                 td {
@@ -50,14 +52,16 @@ fn gates_card(gates: &[(String, GateRow)]) -> Markup {
                     @else if gate.pulls && !row.is_ready() { "Preparing" }
                     @else { "Enforced" }
                 }
+                td { @if Gate::is_team(id) { (team_buttons(request, prefix)) } }
             }
         }
     };
     let body = html! {
         @if gates.is_empty() { p.muted { "None. Any image can get any tag, and can be pulled." } } @else {
-            (ui::table("Gates", &["Applies to", "Guards", "Signed by", "Denies", "Mode"], rows))
+            (ui::table("Gates", &["Applies to", "Guards", "Signed by", "Denies", "Mode", ""], rows))
         }
         @if gates.len() > GATES_MAX { p.sub { "The first " (GATES_MAX) " of " (gates.len()) " are shown." } }
     };
-    ui::card_with("Gates", "Every gate over a repository applies. Only an operator can change them.", html! {}, body)
+    let button = request.can_manage(namespace).then(|| ui::button("Team gate", &parts::named(TEAM_EDIT, namespace)));
+    ui::card_with("Gates", "Every gate over a repository applies.", button.unwrap_or_default(), body)
 }

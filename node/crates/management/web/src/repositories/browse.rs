@@ -72,6 +72,7 @@ fn figures(summary: &PrefixUsage) -> Markup {
             html! {
                 @for quota in &summary.quotas { (parts::quota_meter(quota)) }
                 @if summary.quotas.is_empty() { "A layer counts once per repository" }
+                @if summary.trash_bytes > 0 { span.sub { (ui::size(summary.trash_bytes)) " in the trash" } }
             },
         ),
     ];

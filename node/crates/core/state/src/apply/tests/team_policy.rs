@@ -2,9 +2,9 @@
 
 use super::access::{grant, password_user, run_as};
 use super::fixture::{Fixture, digest, policy, put, repo, tag};
-use crate::command::{AuthChange, Command, RemoteChange, SetPolicy, TeamChange};
+use crate::command::{AuthChange, Command, GateChange, RemoteChange, SetPolicy, TeamChange};
 use crate::outcome::{Outcome, Refusal};
-use crate::rows::{DeletionRules, Retention, TeamPolicy, Upstream};
+use crate::rows::{DeletionRules, Gate, Retention, TeamPolicy, Upstream};
 use crate::view::TagExpiry;
 
 const HOUR: u64 = 3_600_000;
@@ -19,7 +19,7 @@ fn keeping(retention: Retention) -> TeamPolicy {
 
 fn protecting(globs: &[&str], trash_ms: u64) -> TeamPolicy {
     let immutable_tags = globs.iter().map(ToString::to_string).collect();
-    TeamPolicy { immutable_tags, trash_ms: Some(trash_ms), retention: None }
+    TeamPolicy { immutable_tags, trash_ms: Some(trash_ms), ..TeamPolicy::default() }
 }
 
 fn last(count: u32) -> Retention {
@@ -157,4 +157,37 @@ fn outlook_agrees_with_what_retention_deletes() {
     assert_eq!(outlook(&fixture)[0], TagExpiry::NextRun);
     fixture.expire("team/app");
     assert_eq!(outlook(&fixture), others);
+}
+
+#[test]
+fn setting_belongs_to_whoever_changed_or_deleted_it_last() {
+    let mut fixture = Fixture::one_region();
+    fixture.run_ok(Command::Auth(AuthChange::RequireLogin(true)));
+    fixture.run_ok(password_user("lead"));
+    fixture.run_ok(grant("team", "lead", "admin", &[]));
+    let group = |members: &[&str]| {
+        let members = members.iter().map(ToString::to_string).collect();
+        Command::Team(TeamChange::SetGroup { name: "team/devs".to_owned(), members })
+    };
+    let team_policy = |policy| Command::Team(TeamChange::SetPolicy { prefix: "team".to_owned(), policy });
+    let gate = |gate| Command::Gate(GateChange::SetGate { prefix: Gate::id("team", true), gate });
+    let denying = Gate { deny: Some(domain::Severity::High), pulls: true, ..Gate::default() };
+    for (kind, name, create, delete) in [
+        ("grant", "@team/devs", grant("team", "@team/devs", "pull", &[]), group(&[])),
+        ("group", "team/devs", group(&["lead"]), group(&[])),
+        ("policy", "team", team_policy(keeping(last(1))), team_policy(TeamPolicy::default())),
+        ("gate", "team", gate(Some(denying.clone())), gate(None)),
+    ] {
+        let key = ["team", kind, name].map(str::to_owned);
+        let is_team = |fixture: &Fixture| fixture.view().setting_owners("team").unwrap()[&key];
+        fixture.run_ok(create.clone());
+        assert_eq!(run_as(&mut fixture, "lead", create), Outcome::Done);
+        assert!(!is_team(&fixture), "{kind} was not changed");
+        assert_eq!(run_as(&mut fixture, "lead", delete), Outcome::Done);
+        assert!(is_team(&fixture), "{kind}");
+    }
+    for prefix in ["team".to_owned(), Gate::id("other", true)] {
+        let change = GateChange::SetGate { prefix, gate: Some(denying.clone()) };
+        assert_eq!(run_as(&mut fixture, "lead", Command::Gate(change)), Outcome::Refused(Refusal::Denied));
+    }
 }

@@ -19,6 +19,7 @@ use crate::rows::{EventData, Manifest, TrashReport, Usage};
 use crate::table::gates::{gates_of, signature_facts, signature_tag};
 use crate::table::read::ReadState;
 use crate::table::retention::RenewalRow;
+use crate::table::team::TeamTrash;
 use crate::table::trash::{self, Item, TrashedManifest};
 use crate::table::{Error, space};
 
@@ -36,7 +37,7 @@ pub(crate) struct RestorePlan {
     tags_per_manifest_max: usize,
     /// Size of the manifests and their blobs.
     pub(crate) bytes: u64,
-    /// The part of `bytes` that the repository already has.
+    /// The part of `bytes` that quotas already count.
     linked_bytes: u64,
     pub(crate) cost: usize,
     /// Planning stops following references above this cost.
@@ -153,10 +154,13 @@ impl RestorePlan {
         let Some(blobs) = &node.trashed_blobs else { return Ok(Some(node)) };
         self.manifests.push(digest);
         self.bytes += node.row.size;
+        if graph.state.contains_key(&TeamTrash::Manifests.key(graph.repository, &digest))? {
+            self.linked_bytes += node.row.size;
+        }
         for blob in blobs.iter().filter(|blob| self.blobs.insert(**blob)) {
             let size = graph.state.blob(blob)?.map_or(0, |row| row.size);
             self.bytes += size;
-            if graph.state.link(graph.repository, blob)?.is_some_and(|link| link.present) {
+            if quota::counts_blob(graph.state, graph.repository, blob)? {
                 self.linked_bytes += size;
             }
         }

@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::{Digest, RepositoryName};
 
 use super::Rows;
-use crate::rows::TrashUsage;
+use crate::rows::{Policy, TrashUsage};
 use crate::table::read::ReadState;
 use crate::table::space::Space;
+use crate::table::team::TeamTrash;
 use crate::table::trash::{CountRow, EntryRow, Index, Item, TrashedManifest, blob_key};
 
 pub(super) fn check(rows: &Rows<'_>) {
     let mut manifests: BTreeMap<(RepositoryName, Digest), TrashedManifest> = rows.map(Space::TrashManifests);
+    check_team_trash(rows, &manifests);
     let exists = |(name, digest): &(RepositoryName, Digest)| {
         rows.0.manifest(name, digest).unwrap().is_some()
             || rows.0.contains_key(&Item::manifest(digest).key(name)).unwrap()
@@ -61,5 +63,31 @@ pub(super) fn check(rows: &Rows<'_>) {
     }
     for space in [Space::Tags, Space::Manifests, Space::Links] {
         assert!(rows.keys(space).iter().all(is_listed), "{space:?} rows outlive their repository");
+    }
+}
+
+fn check_team_trash(rows: &Rows<'_>, manifests: &BTreeMap<(RepositoryName, Digest), TrashedManifest>) {
+    let mut counts = BTreeMap::<Vec<u8>, u64>::new();
+    let mut markers = 0;
+    for ((name, digest), trashed) in manifests {
+        if !rows.0.contains_key(&TeamTrash::Manifests.key(name, digest)).unwrap() {
+            continue;
+        }
+        markers += 1;
+        let mut bytes = trashed.row.size;
+        for blob in &trashed.blobs {
+            let count = counts.entry(TeamTrash::Blobs.key(name, blob)).or_default();
+            *count += 1;
+            if *count == 1 && !rows.0.link(name, blob).unwrap().is_some_and(|link| link.present) {
+                bytes += rows.0.blob(blob).unwrap().expect("a trashed blob exists").size;
+            }
+        }
+        for prefix in Policy::prefixes(name.as_str()).filter(|_| bytes > 0) {
+            *counts.entry(TeamTrash::bytes_key(prefix)).or_default() += bytes;
+        }
+    }
+    assert_eq!(rows.in_space(Space::TeamTrash).len(), markers + counts.len(), "rows of the team trash");
+    for (key, count) in counts {
+        assert_eq!(rows.0.row(&key).unwrap(), Some(CountRow(count)), "team trash at {key:?}");
     }
 }

@@ -33,13 +33,23 @@ pub async fn usage(
             (SortKey(u64::MAX - bytes, branch, &[]), ())
         }));
         let quotas: HashMap<_, _> = view.quotas()?.into_iter().collect();
+        let mut trash = HashMap::<String, u64>::new();
+        for (name, usage) in view.trash_usage_under(&prefix)?.iter().filter(|(name, _)| visibility.includes(name)) {
+            for above in policy::ancestors(name.as_str()) {
+                *trash.entry(above.to_owned()).or_default() += usage.bytes;
+            }
+        }
         let mut describe = |prefix| PrefixUsage {
             quotas: quotas.get::<str>(prefix).map(|row| quota_usage(visibility, prefix, row)).unwrap_or_default(),
             public: access.is_public(prefix),
+            trash_bytes: trash.get::<str>(prefix).copied().unwrap_or(0),
             ..measure(&mut sizer, prefix, index.repositories(visibility, prefix))
         };
-        let items = items.into_iter().map(|(key, ())| describe(key.1)).collect();
-        let summary = Some(describe(&prefix));
+        let mut items: Vec<_> = items.into_iter().map(|(key, ())| describe(key.1)).collect();
+        let mut summary = Some(describe(&prefix));
+        for usage in items.iter_mut().chain(&mut summary).filter(|usage| visibility.covers(&usage.prefix)) {
+            usage.quota_bytes += view.team_trash_bytes(&usage.prefix)?;
+        }
         Ok(ShowUsageResponse { revision: view.revision().0, summary, items, total, next })
     })
     .await

@@ -8,17 +8,20 @@ use state::rows::{Authority, PolicyLayer, Retention, TeamPolicy, TeamPolicyRow};
 use state::view::{Error as StateError, View};
 
 use crate::error::Error;
+use crate::parse::parse_repository;
 use crate::policies::retention::{rule_from_api, rule_to_api};
+use crate::runner::{Context, Operation};
+use crate::types::SetPolicyRequest;
 
 /// The prefixes of operators, and of teams, that are listed below a namespace.
 const BELOW_MAX: usize = 100;
 
-pub fn to_settings(TeamPolicy { immutable_tags, trash_ms, retention }: TeamPolicy) -> TeamSettings {
-    TeamSettings { immutable_tags, trash_ms, retention: retention.map(|rules| rule_to_api(rules).into()) }
+pub fn to_settings(TeamPolicy { immutable_tags, trash_ms, retention, scan }: TeamPolicy) -> TeamSettings {
+    TeamSettings { immutable_tags, trash_ms, retention: retention.map(|rules| rule_to_api(rules).into()), scan }
 }
 
-fn to_row(TeamSettings { immutable_tags, trash_ms, retention }: TeamSettings) -> TeamPolicy {
-    TeamPolicy { immutable_tags, trash_ms, retention: retention.map(|rules| rule_from_api(rules.into())) }
+fn to_row(TeamSettings { immutable_tags, trash_ms, retention, scan }: TeamSettings) -> TeamPolicy {
+    TeamPolicy { immutable_tags, trash_ms, retention: retention.map(|rules| rule_from_api(rules.into())), scan }
 }
 
 /// What the team has set on exactly this namespace.
@@ -33,6 +36,7 @@ pub fn effective(view: &View, namespace: &str) -> Result<TeamSettings, StateErro
         immutable_tags: rules.immutable.to_vec(),
         trash_ms: Some(rules.trash_ms),
         retention: Some(rules.retention.retention),
+        scan: view.is_scanning(namespace)?,
     }))
 }
 
@@ -80,13 +84,20 @@ fn floors(view: &View, own: &PolicyLayer) -> Result<Vec<PolicyLayer>, StateError
     Ok(layers)
 }
 
-/// Refuses invalid settings, and new values that ask for less protection than an inherited policy gives. A value that
-/// is already stored passes, so that the team can still change its other settings.
-///
-/// `administered` is the shortest prefix of the namespace that the caller administers.
-pub fn check(view: &View, namespace: &str, wanted: &TeamSettings, administered: &str) -> Result<(), Error> {
+/// Refuses invalid settings, new values that exceed a ceiling, and those that ask for less protection than an inherited
+/// policy gives. A value that is already stored passes, so that the team can still change its other settings.
+pub(crate) fn check(context: &Context, namespace: &str, wanted: &TeamSettings) -> Result<(), Error> {
+    let view = context.view();
     let asked = PolicySettings::from(wanted.clone());
     asked.check()?;
+    if context.acts_for_team()
+        && let Some(reason) = exceeded_ceiling(view, namespace, &own(view, namespace)?, wanted)?
+    {
+        let hint = "leave the setting out, or ask an operator to change that";
+        return Err(Error::precondition(format!("a team cannot keep more than it is allowed: {reason}"), hint));
+    }
+    let is_administered = |prefix: &&str| context.may_in_namespace(prefix, Operation::SetPolicy);
+    let administered = policy::ancestors(namespace).take_while(is_administered).last().unwrap_or(namespace);
     let stored = PolicySettings::from(own(view, namespace)?);
     let is_new = |setting: Setting| stored.differs(&asked, &[setting]);
     let authority = Authority { trash: Some(administered.to_owned()), retention: Some(administered.to_owned()) };
@@ -97,6 +108,63 @@ pub fn check(view: &View, namespace: &str, wanted: &TeamSettings, administered: 
     let Some((_, reason)) = conflict else { return Ok(()) };
     let hint = "ask for at least as much, leave the setting out, or ask the owner of that policy to change it";
     Err(Error::precondition(format!("a team cannot weaken a protection: {reason}"), hint))
+}
+
+/// Says which of the operators' limits a change from `old` to `new` would let the team exceed.
+pub(crate) fn exceeded_ceiling(
+    view: &View,
+    namespace: &str,
+    old: &TeamSettings,
+    new: &TeamSettings,
+) -> Result<Option<String>, Error> {
+    let has_longer_trash = new.trash_ms.unwrap_or(0) > old.trash_ms.unwrap_or(0);
+    let matching = |settings: &TeamSettings| settings.retention.clone().unwrap_or_default().matching;
+    let pins_more =
+        selects_more(&old.immutable_tags, &new.immutable_tags) || selects_more(&matching(old), &matching(new));
+    for name in std::iter::once(namespace.to_owned()).chain(view.policy_prefixes(&format!("{namespace}/"))?) {
+        let (source, period_ms) = view.trash_period(&name)?;
+        // On the empty prefix, `off` is only the default.
+        if has_longer_trash && period_ms == Some(0) && !source.is_empty() {
+            return Ok(Some(format!("the operators have turned the trash off for `{source}`")));
+        }
+        let has_size_limit = |layer: &PolicyLayer| {
+            !layer.is_team && layer.settings.retention.as_ref().is_some_and(|rules| rules.size_bytes.is_some())
+        };
+        // Eviction skips protected tags and the trash, so only a quota bounds those.
+        if (pins_more || has_longer_trash && new.trash_ms > period_ms)
+            && let Some(layer) = view.policy_layers(&name)?.into_iter().find(has_size_limit)
+            && view.quotas_of(&parse_repository(&name)?)?.iter().all(|(_, quota)| quota.allowed.bytes.is_none())
+        {
+            let limit = format!("the operators' size limit for {}", describe_prefix(&layer.prefix));
+            return Ok(Some(format!("protected tags and the trash are exempt from {limit}, and there is no quota")));
+        }
+    }
+    Ok(None)
+}
+
+/// False if `new` selects no tag that `old` does not.
+fn selects_more(old: &[String], new: &[String]) -> bool {
+    let drops_exclusion = old.iter().any(|glob| glob.starts_with('!') && !new.contains(glob));
+    new.iter().any(|glob| !glob.starts_with('!') && (drops_exclusion || !old.contains(glob)))
+}
+
+/// Whether the request is for a team's policy. The API has separate routes for those.
+pub(crate) fn is_target(context: &Context, request: &SetPolicyRequest) -> bool {
+    request.team || context.is_rpc && context.acts_for_team()
+}
+
+pub(crate) fn authorize(context: &Context, request: &SetPolicyRequest, operation: Operation) -> Result<(), Error> {
+    if request.prefix.is_empty() {
+        context.authorize(operation)?;
+    }
+    context.authorize_namespace(&request.prefix, operation)?;
+    let named = PolicySettings::from_request(request);
+    let is_reserved = |setting: &Setting| {
+        !TeamSettings::SETTINGS.contains(setting) && (named.has(*setting) || setting.is_inherited_by(request))
+    };
+    let Some(setting) = Setting::ALL.into_iter().find(is_reserved) else { return Ok(()) };
+    let message = format!("`{}` belongs to the operators' policy, which needs the role `operate`", setting.name());
+    Err(context.denied(message, "a team's policy has only immutable tags, retention, a trash period and scanning"))
 }
 
 /// One sentence for each place where the namespace's team policy does not take effect.
@@ -227,7 +295,7 @@ mod tests {
         let settings = |globs: &[&str], trash_ms| TeamPolicy {
             immutable_tags: globs.iter().map(ToString::to_string).collect(),
             trash_ms: Some(trash_ms),
-            retention: None,
+            ..TeamPolicy::default()
         };
         let higher = PolicyLayer::of_operators("a", settings(&["v*"], 60_000));
         assert!(conflicts(&team(settings(&["*", "!latest"], 60_000)), &higher).is_empty());

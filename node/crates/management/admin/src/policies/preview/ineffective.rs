@@ -27,11 +27,8 @@ pub(super) fn warnings(
     if named.scan == Some(true) && view.scan_database()?.active.is_none() {
         found.push("scanning has no effect until an advisory database is active".to_owned());
     }
-    if named.scan == Some(false)
-        && let Ok(name) = RepositoryName::parse(prefix)
-        && view.gates_of(&name)?.iter().any(|(_, row)| row.gate.deny.is_some())
-    {
-        found.push("turning scanning off has no effect while a gate denies vulnerabilities".to_owned());
+    if named.scan == Some(false) && view.is_scanning(prefix)? {
+        found.push("turning scanning off has no effect while a gate or a team policy scans".to_owned());
     }
     Ok(found.iter().map(|text| format!("{}: {text}", describe_prefix(prefix))).collect())
 }

@@ -13,7 +13,6 @@ use crate::error::Error;
 use crate::policies::policy::team;
 use crate::resources::policies::{PolicyLayer, PolicyUsage};
 use crate::runner::{Change, Context, Operation};
-use crate::visibility::Visibility;
 pub use policy::TeamSettings;
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -86,18 +85,19 @@ fn storage(context: &Context, namespace: &str) -> Result<OperatorStorage, Error>
         durability: view.policy(&name)?.1.durability.to_string(),
         placement: regions.iter().map(|region| region.name.to_string()).collect(),
         strict_residency: view.resident_regions(namespace)?.is_some(),
-        quotas: quotas.map(|(prefix, row)| applied_quota(context.visibility(), prefix, &row)).collect(),
+        quotas: quotas.map(|(prefix, row)| applied_quota(context, prefix, &row)).collect::<Result<_, _>>()?,
     })
 }
 
-fn applied_quota(visibility: &Visibility, prefix: String, row: &QuotaRow) -> AppliedQuota {
+fn applied_quota(context: &Context, prefix: String, row: &QuotaRow) -> Result<AppliedQuota, Error> {
+    let visibility = context.visibility();
     // Security control: shared-quota-hidden
     if !visibility.covers(&prefix) {
-        return AppliedQuota { prefix, limits: None, usage: None };
+        return Ok(AppliedQuota { prefix, limits: None, usage: None });
     }
     let Quota { bytes, manifests, tags, repositories } = row.allowed;
     let limits = QuotaLimits { bytes, manifests, tags, repositories };
-    AppliedQuota { prefix, limits: Some(limits), usage: Some(PolicyUsage::from(row)) }
+    Ok(AppliedQuota { limits: Some(limits), usage: Some(PolicyUsage::read(context.view(), &prefix, row)?), prefix })
 }
 
 #[boxed]

@@ -41,12 +41,15 @@ pub struct PolicyUsage {
     pub repositories: u64,
     /// Content from before the quota was set is still being counted.
     pub counting: bool,
+    /// The size of the trash. `bytes` includes only the part that outlasts the operators' trash period.
+    pub trash_bytes: u64,
 }
 
-impl From<&rows::QuotaRow> for PolicyUsage {
-    fn from(row: &rows::QuotaRow) -> Self {
+impl PolicyUsage {
+    pub(crate) fn read(view: &View, prefix: &str, row: &rows::QuotaRow) -> Result<Self, Error> {
         let rows::Usage { bytes, manifests, tags, repositories } = row.used;
-        PolicyUsage { bytes, manifests, tags, repositories, counting: row.cursor.is_some() }
+        let trash_bytes = view.trash_usage_under(prefix)?.iter().map(|(_, usage)| usage.bytes).sum();
+        Ok(PolicyUsage { bytes, manifests, tags, repositories, counting: row.cursor.is_some(), trash_bytes })
     }
 }
 
@@ -141,8 +144,8 @@ impl PolicyRows {
                 .view()
                 .stored_policy(prefix)?
                 .and_then(|stored| stored.quota)
-                .as_ref()
-                .map(PolicyUsage::from),
+                .map(|row| PolicyUsage::read(context.view(), prefix, &row))
+                .transpose()?,
             moving: context.view().placement_move()?.is_some_and(|moving| moving.prefix == prefix),
             teams: self.teams.get(prefix).cloned().unwrap_or_default(),
             etag: context.etag(&Resource::Policy(prefix.to_owned()))?,

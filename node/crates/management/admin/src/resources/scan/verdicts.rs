@@ -5,7 +5,7 @@ use std::time::Duration;
 use boxed::boxed;
 use domain::{Digest, RepositoryName};
 use state::access::covers;
-use state::rows::GateRow;
+use state::rows::{Gate, GateRow};
 
 use crate::{Context, Error, Operation};
 pub use gates::Explanation;
@@ -25,11 +25,11 @@ pub async fn explain(
     Ok(Some(context.services().gates.explain(context.view(), repository, digest, None, None, wait).await?))
 }
 
-/// The gates on a namespace, on its parents and under it, sorted by prefix.
+/// The gates on a namespace, on its parents and under it, sorted by [`Gate::id`].
 #[boxed]
 pub async fn gates_in(context: &Context, namespace: &str) -> Result<Vec<(String, GateRow)>, Error> {
     context.authorize_namespace(namespace, Operation::ShowAccess)?;
     let mut gates = context.blocking(|context| Ok(context.view().gates()?)).await?;
-    gates.retain(|(prefix, _)| covers(prefix, namespace) || covers(namespace, prefix));
+    gates.retain(|(id, _)| covers(Gate::prefix_of(id), namespace) || covers(namespace, Gate::prefix_of(id)));
     Ok(gates)
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use boxed::boxed;
-use consensus::ReadConsistency;
 use domain::{Digest, Reference, RepositoryName};
 use gates::{Explanation, SignatureCheck};
 use state::View;
 use state::outcome::GateCause as Cause;
+use state::rows::Gate;
 use state::view::{GateExemption, GateResult, Verdict};
 
 use super::overrides;
@@ -19,12 +19,6 @@ use crate::{Error, ErrorKind, Services};
 const WAIT: Duration = Duration::from_secs(5);
 /// For each gate. An index can have a cause for each of its children.
 const CAUSES_MAX: usize = 50;
-
-#[boxed]
-pub async fn check_as_operator(services: &Services, request: CheckGateRequest) -> Result<CheckGateResponse, Error> {
-    let view = services.metadata.view(ReadConsistency::Pull, None).await?;
-    check(services, &view, request, true).await
-}
 
 /// The caller must have checked that the repository is visible. `may_fetch` requires the permission to pull.
 #[boxed]
@@ -131,7 +125,8 @@ impl Subject {
 
     fn describe_gate(&self, gate: &GateResult) -> GateDecision {
         GateDecision {
-            prefix: gate.prefix.clone(),
+            prefix: Gate::prefix_of(&gate.prefix).to_owned(),
+            team: Gate::is_team(&gate.prefix),
             observed: gate.is_observed,
             signer: gate.signer.clone().unwrap_or_default(),
             parent: gate.parent.map(|parent| parent.to_string()).unwrap_or_default(),

@@ -64,7 +64,9 @@ fn row(request: &PageRequest, gate: &Gate) -> Markup {
                 @if rules.allow_artifacts { span.sub { "Charts and other artifacts pass" } }
             }
             td { (state) }
-            td { @if gate.team { (team_buttons(request, &gate.prefix)) } @else if request.can_operate() { div.row.buttons {
+            td { @if gate.team {
+                (team_buttons(request, &gate.prefix))
+            } @else if request.can_operate() { div.row.buttons {
                 (parts::row_button("Remove", name, &ui::url(REMOVE, &[("prefix", name)])))
                 (parts::row_button("Edit", name, &ui::url(EDIT, &[("prefix", name)])))
             } } }

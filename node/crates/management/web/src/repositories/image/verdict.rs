@@ -1,7 +1,7 @@
 //! What the gates over an image say about it, and why.
 
 use admin::images::inventory::PAGE_WAIT;
-use admin::types::values::{GateCause, GateExemption, GateResult, Verdict};
+use admin::types::values::{Gate, GateCause, GateExemption, GateResult, Verdict};
 use api::resources::scan::verdicts::{self, Explanation};
 use domain::{Digest, RepositoryName};
 use maud::{Markup, html};
@@ -89,12 +89,12 @@ fn next_step(repository: &RepositoryName, digest: &Digest, cause: &GateCause) ->
 }
 
 fn reasons(repository: &RepositoryName, digest: &Digest, gate: &GateResult) -> Markup {
-    let name = if gate.prefix.is_empty() { "all repositories".to_owned() } else { format!("`{}`", gate.prefix) };
+    let name = Gate::label(&gate.prefix);
     let mode = if gate.is_observed { ", which does not refuse yet" } else { "" };
     html! {
         @for cause in gate.causes.iter().take(REASONS_MAX) {
             p {
-                (ui::prose(&format!("Gate for {name}{mode}: {cause}.")))
+                (ui::prose(&format!("The {name}{mode}: {cause}.")))
                 span.sub { (ui::prose(&ui::sentence(&next_step(repository, digest, cause)))) }
             }
         }

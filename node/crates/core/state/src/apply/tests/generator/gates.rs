@@ -14,7 +14,8 @@ const PREFIXES: [&str; 3] = ["", "team", "team/api"];
 
 impl CommandGenerator {
     pub(super) fn gates(&mut self, view: &View) -> Command {
-        let prefix = PREFIXES[self.rng.below(3)].to_owned();
+        let prefix = PREFIXES[self.rng.below(3)];
+        let prefix = Gate::id(prefix, !prefix.is_empty() && self.rng.one_in(4));
         let repository = repo(self.rng.name());
         let digest = digest(100 + self.rng.below(20) as u8);
         let seen = Revision(view.revision().0.saturating_sub(self.rng.below(50) as u64));

@@ -59,6 +59,7 @@ impl CommandGenerator {
             immutable_tags: Vec::from_iter(self.rng.one_in(3).then(|| "rc".to_owned())),
             trash_ms: self.rng.one_in(2).then_some(900_000),
             retention: self.rng.one_in(2).then_some(retention),
+            scan: self.rng.one_in(4),
         }
     }
 

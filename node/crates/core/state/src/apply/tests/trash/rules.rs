@@ -4,10 +4,10 @@ use domain::{Durability, MemberId, RegionId};
 
 use super::*;
 use crate::apply::tests::access::{grant, is_denied, run_as};
-use crate::command::{AuthChange, Inherit};
+use crate::command::{AuthChange, Inherit, TeamChange};
 use crate::outcome::Refusal;
 use crate::rows::TrashAction::{Delete, Purge, Restore};
-use crate::rows::{Placement, Quota};
+use crate::rows::{Placement, Quota, TeamPolicy};
 
 #[test]
 fn each_action_needs_its_permission_for_all_affected_tags() {
@@ -57,6 +57,40 @@ fn trash_counts_against_a_quota_only_when_it_is_restored() {
     assert!(matches!(fixture.run_refused(image(Restore, "v1")), Refusal::QuotaExceeded { .. }));
     fixture.set(limit(size));
     fixture.trash_report(image(Restore, "v1"));
+}
+
+fn extend_trash(fixture: &mut Fixture) {
+    let policy = TeamPolicy { trash_ms: Some(2 * PERIOD_MS), ..TeamPolicy::default() };
+    fixture.run_ok(Command::Team(TeamChange::SetPolicy { prefix: "r".to_owned(), policy }));
+}
+
+#[test]
+fn team_trash_counts_once_until_it_is_purged() {
+    let mut fixture = signed_image();
+    extend_trash(&mut fixture);
+    fixture.set(SetPolicy { quota: Some(Quota { bytes: Some(1), ..Quota::default() }), ..policy("") });
+    let used = |fixture: &Fixture| fixture.view().quotas().unwrap()[0].1.used.bytes;
+    let size = used(&fixture);
+    for command in [image(Delete, "v1"), image(Restore, "v1"), whole(Delete), whole(Restore), image(Delete, "v1")] {
+        fixture.trash_report(command);
+        assert_eq!(used(&fixture), size);
+    }
+    let upload = fixture.record_command("r", 9, 1, 9);
+    assert!(matches!(fixture.run_refused(upload), Refusal::QuotaExceeded { used, .. } if used == size));
+    fixture.record("r", 1, 1);
+    assert_eq!(used(&fixture), size);
+    fixture.assert_invariants();
+    fixture.trash_report(image(Purge, "v1"));
+    assert_eq!(fixture.view().team_trash_bytes("").unwrap(), 0);
+}
+
+#[test]
+fn team_trash_is_free_before_level_16() {
+    let mut fixture = Fixture::three_regions_at(crate::VERDICTS_LEVEL);
+    extend_trash(&mut fixture);
+    fixture.put_ok(put("r", 101, &[], &["v1"]));
+    assert_eq!(fixture.trash_report(image(Delete, "v1")).period_ms, 2 * PERIOD_MS);
+    assert_eq!(fixture.view().team_trash_bytes("r").unwrap(), 0);
 }
 
 fn placed_in(region: u32) -> SetPolicy {

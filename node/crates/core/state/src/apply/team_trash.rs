@@ -1,0 +1,58 @@
+//! Counts the *team trash* against byte quotas (format level 16 and later). That is every manifest that went to the
+//! trash for longer than the operators' period, with its blobs.
+//!
+//! A blob that also has a live link counts only through that link, so a deletion never raises the usage. Every prefix
+//! has its total, so a new quota needs no scan of the trash.
+
+use domain::{Digest, RepositoryName};
+
+use super::ApplyContext;
+use crate::level::NAMESPACES_LEVEL;
+use crate::rows::Policy;
+use crate::table::Error;
+use crate::table::cluster::Marker;
+use crate::table::read::ReadState;
+use crate::table::team::TeamTrash;
+use crate::table::trash::{CountRow, PeriodRow, TrashedManifest, period_key};
+
+pub(crate) fn bytes_under(state: &impl ReadState, prefix: &str) -> Result<u64, Error> {
+    Ok(state.row::<CountRow>(&TeamTrash::bytes_key(prefix))?.unwrap_or_default().0)
+}
+
+/// True if a deletion with this period goes to the team trash. Operators choose the period of a namespace's removal.
+pub(super) fn is_team_period(state: &impl ReadState, name: &str, period_ms: u64) -> Result<bool, Error> {
+    let (_, PeriodRow(free_ms)) = state.effective(name, period_key)?;
+    Ok(period_ms > free_ms && state.is_level_active(NAMESPACES_LEVEL)? && state.namespace_removal(name)?.is_none())
+}
+
+impl ApplyContext<'_> {
+    /// Adds a manifest to the team trash, or removes it if it is there.
+    pub(super) fn count_team_trash(
+        &mut self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        trashed: &TrashedManifest,
+        is_added: bool,
+    ) -> Result<(), Error> {
+        let key = TeamTrash::Manifests.key(repository, digest);
+        if self.state.contains_key(&key)? == is_added {
+            return Ok(());
+        }
+        self.state.set(key, is_added.then_some(&Marker))?;
+        let mut bytes = trashed.row.size;
+        for blob in &trashed.blobs {
+            let count = self.change_count(TeamTrash::Blobs.key(repository, blob), 1, is_added)?;
+            if count == u64::from(is_added) && !self.state.link(repository, blob)?.is_some_and(|link| link.present) {
+                bytes += self.state.blob(blob)?.map_or(0, |row| row.size);
+            }
+        }
+        self.change_team_trash(repository, bytes, is_added)
+    }
+
+    pub(super) fn change_team_trash(&mut self, name: &RepositoryName, bytes: u64, is_added: bool) -> Result<(), Error> {
+        for prefix in Policy::prefixes(name.as_str()) {
+            self.change_count(TeamTrash::bytes_key(prefix), bytes, is_added)?;
+        }
+        Ok(())
+    }
+}
