@@ -1,6 +1,5 @@
 //! Warns about settings that are valid, but have no effect where they are set.
 
-use domain::RepositoryName;
 use policy::{PolicySettings, ancestors, describe_prefix, is_within};
 use state::view::{Error, View};
 
