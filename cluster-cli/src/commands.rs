@@ -29,6 +29,7 @@ mod manual;
 mod members;
 mod merge_region;
 mod mirror;
+mod namespace;
 mod node;
 mod operator;
 mod pause;
@@ -74,8 +75,8 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Signatures and gates", &["signer", "gate"]),
     ("Other registries", &["upstream", "import", "mirror", "export", "site"]),
-    ("Registry access", &["user", "robot", "group", "grant", "revoke", "role", "limit", "sso", "access"]),
-    ("Operator access", &["login", "logout", "whoami", "operator", "rotate-keys"]),
+    ("Registry access", &["namespace", "user", "robot", "group", "grant", "revoke", "role", "limit", "sso", "access"]),
+    ("Logins and operators", &["login", "logout", "whoami", "operator", "rotate-keys"]),
     ("TLS and DNS", &["cert", "dns"]),
     ("Latency", &["lease", "timing", "leader"]),
     ("Maintenance", &["cordon", "uncordon", "pause", "resume", "transfer-leader", "node"]),
@@ -110,6 +111,9 @@ pub(crate) enum CliCommand {
     /// Manage groups of users and robots
     #[command(subcommand)]
     Group(group::GroupCommand),
+    /// Manage the namespaces of teams
+    #[command(subcommand)]
+    Namespace(namespace::NamespaceCommand),
     /// Give registry accounts a role in the web console and the management API
     #[command(subcommand)]
     Role(role::RoleCommand),
@@ -278,6 +282,7 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::Role(command) => role::run(command).await,
         CliCommand::Limit(command) => limit::run(command).await,
         CliCommand::Sso(command) => sso::run(command).await,
+        CliCommand::Namespace(command) => namespace::run(command).await,
         CliCommand::Group(command) => group::run(command).await,
         CliCommand::Explain(options) => access::explain(options).await,
         CliCommand::RecoverAdmin(options) => operator::recover_admin(options).await,

@@ -22,7 +22,8 @@ const OPENAPI_FILES: [&str; 7] = [
     "trash.proto",
 ];
 /// Further such messages. They stay in admin.proto, because generated clients import a message by its file.
-const OPENAPI_MESSAGES: [&str; 12] = [
+const OPENAPI_MESSAGES: [&str; 13] = [
+    "RemoveNamespaceRequest",
     "ScanStatusResponse",
     "ShowScanRequest",
     "ShowScanResponse",
@@ -36,9 +37,15 @@ const OPENAPI_MESSAGES: [&str; 12] = [
     "RollbackTagRequest",
     "RollbackTagResponse",
 ];
-/// Response messages that appear in the OpenAPI document under another name. Their schemas allow unknown fields.
-const OPENAPI_NAMES: [(&str, &str); 4] =
-    [("Link", "PeerLink"), ("Problem", "NodeProblem"), ("Scrub", "ScrubProgress"), ("WebhookAttempt", "Delivery")];
+/// Response messages that appear in the OpenAPI document, with their names there. Their schemas allow unknown fields.
+const OPENAPI_NAMES: [(&str, &str); 6] = [
+    ("Namespace", "Namespace"),
+    ("NamespaceSummary", "NamespaceSummary"),
+    ("Link", "PeerLink"),
+    ("Problem", "NodeProblem"),
+    ("Scrub", "ScrubProgress"),
+    ("WebhookAttempt", "Delivery"),
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let root = Path::new("proto");

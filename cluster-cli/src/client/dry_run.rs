@@ -24,6 +24,7 @@ const COMMANDS: &[(&str, &[&str])] = &[
     ("robot", &["create", "renew", "remove"]),
     ("issuer", &["approve", "revoke"]),
     ("group", &["add", "remove", "set"]),
+    ("namespace", &["create", "remove"]),
     ("role", &["set", "remove"]),
     ("limit", &["set", "remove"]),
     ("gate", &["override", "revoke"]),

@@ -17,7 +17,7 @@ use crate::{Client, Endpoints, Failure, Output, READ, WRITE, value_parsers};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to follow an operation that makes no progress.
-const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ChangeOptions {

@@ -136,6 +136,8 @@ impl FeedReader {
                 && client.can_read_events(&access, event.repository.as_ref())
         };
         page.notices.retain(|notice| notice.fact().is_none_or(is_visible));
+        let can_read = |prefix: &str| client.can_read_events(&access, RepositoryName::parse(prefix).ok().as_ref());
+        page.notices.retain(|notice| notice.restricted_to().is_none_or(can_read));
         for notice in &mut page.notices {
             // Hide the source repository of a mount if the client may not read it.
             if let Notice::Event(event) = notice

@@ -93,6 +93,7 @@ impl Poll<'_> {
             // After the read, so that the page shows nothing that was pushed after a revocation.
             scope = self.current_scope().await?;
             page.notices.retain(|notice| notice.fact().is_none_or(|event| scope.includes(event)));
+            page.notices.retain(|notice| notice.restricted_to().is_none_or(|parent| scope.covers(parent)));
             let epoch = sites.epoch(&scope).map_err(ApiError::unavailable)?;
             let is_over = clock::now() >= self.deadline || tasks.token().is_cancelled();
             if is_over || !page.notices.is_empty() || self.is_new_epoch(&epoch) {

@@ -105,6 +105,7 @@ const OPERATIONS: &[Operation] = operations! {
     Promotions 4 promotions::promote,
     Promotions 1 images::sign,
     Teams 4 teams::set_policy,
+    Teams 1 teams::remove_namespace,
     Teams 2 images::delete,
     Teams 2 images::restore,
     Teams 1 images::delete_and_undo,

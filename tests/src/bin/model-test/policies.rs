@@ -38,6 +38,11 @@ impl Policies {
         self.operators.remove(prefix);
     }
 
+    pub(crate) fn remove_under(&mut self, namespace: &str) {
+        self.operators.retain(|prefix, _| !is_under(prefix, namespace));
+        self.teams.retain(|prefix, _| !is_under(prefix, namespace));
+    }
+
     /// Every prefix, with each setting that it names.
     pub(crate) fn named(&self) -> Vec<(String, &'static str)> {
         let policies = self.operators.iter();

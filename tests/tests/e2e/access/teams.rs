@@ -6,5 +6,6 @@ mod declarative;
 mod front;
 mod hints;
 mod hooks;
+mod namespaces;
 mod policy;
 mod tags;

@@ -48,7 +48,7 @@ const EXPECTED: &[(&str, [u16; 6], &str)] = &[
     ("account", [401, 200, 200, 200, 200, 200], "listNamespaces"),
     ("account", [401, 403, 403, 200, 200, 200], "getNamespace getTeamPolicy getTeamGate"),
     ("account", [401, 403, 403, 200, 403, 200], "putTeamPolicy deleteTeamPolicy putTeamGate deleteTeamGate"),
-    ("operate", [401, 403, 403, 403, 403, 200], "createNamespace"),
+    ("operate", [401, 403, 403, 403, 403, 200], "createNamespace deleteNamespace"),
     // No role gives the permission `scan`.
     ("account", [401, 403, 403, 403, 403, 403], "claimScanJobs extendScanJob submitScanResults getScanDocument"),
     ("account", [401, 403, 403, 403, 403, 403], "checkScanDatabase"),

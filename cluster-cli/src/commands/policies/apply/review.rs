@@ -5,11 +5,11 @@ use proto::admin::{CheckSettingRequest, CheckSettingResponse, PreviewChangeRespo
 use super::document::Problem;
 use super::effects::{self, Effect};
 use super::file::SettingsFile;
-use super::kinds::{KINDS, Snapshot};
+use super::kinds::{KINDS, Snapshot, namespaces};
 use super::plan::{self, Plan};
 use super::resource::ResourceId;
 use super::rpc;
-use super::steps::Step;
+use super::steps::{Phase, Step};
 use crate::client::older_node;
 use crate::commands::policies::preview;
 use crate::{Endpoints, Exit, Failure, Progress};
@@ -47,6 +47,8 @@ impl<'a> Reviewer<'a> {
             let found = self.ask(&id, CheckSettingRequest { setting: Some(request), compare_only: true }).await?;
             cluster.comparisons.insert(id, found);
         }
+        let prunes_namespaces = prune && self.file.sections.contains(namespaces::SECTION.name);
+        namespaces::leave_rules_to_removals(&mut cluster.settings, &self.file.settings, prunes_namespaces);
         let mut plan = plan::plan(self.file, cluster, prune);
         self.problems.append(&mut plan.problems);
         let mut warnings = Vec::new();
@@ -57,7 +59,8 @@ impl<'a> Reviewer<'a> {
         if !self.problems.is_empty() {
             return Ok(Reviewed { plan: Plan { problems: self.problems, ..plan }, ..Reviewed::default() });
         }
-        let mut combined = PreviewChangeResponse { complete: true, ..Default::default() };
+        let destructive = plan.steps.iter().any(|step| step.phase == Phase::RemoveNamespaces);
+        let mut combined = PreviewChangeResponse { complete: true, destructive, ..Default::default() };
         let mut effects = Vec::new();
         for request in &plan.previews {
             let part = preview::fetch(self.endpoints, request).await?;

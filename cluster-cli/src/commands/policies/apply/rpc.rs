@@ -3,14 +3,18 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use policy::TeamSettings;
-use proto::admin::{TeamPolicy, CheckSettingRequest, CheckSettingResponse, ForeignSetting, ListForeignSettingsRequest, ListForeignSettingsResponse,
-    ListGatesRequest, ListRateLimitsRequest, ListRolesRequest, ListScanExceptionsRequest, ListSignersRequest,
-    SetRoleRequest, ShowAccessRequest, ShowMirrorsRequest, ShowScanDatabaseRequest, ShowUpstreamsRequest,
-    ShowWebhooksRequest, ListNamespacesRequest};
+use proto::admin::{
+    CheckSettingRequest, CheckSettingResponse, ForeignSetting, ListForeignSettingsRequest, ListForeignSettingsResponse,
+    ListGatesRequest, ListNamespacesRequest, ListRateLimitsRequest, ListRolesRequest, ListScanExceptionsRequest,
+    ListSignersRequest, SetRoleRequest, ShowAccessRequest, ShowMirrorsRequest, ShowScanDatabaseRequest,
+    ShowUpstreamsRequest, ShowWebhooksRequest, TeamPolicy,
+};
 use tonic::Code;
 
-use super::kinds::{KINDS, Settings, Snapshot, gates, grants, groups, limits, mirrors, robots, roles, scan_database, scan_exceptions,
-    signers, upstreams, webhooks, namespaces};
+use super::kinds::{
+    KINDS, Settings, Snapshot, gates, grants, groups, limits, mirrors, namespaces, robots, roles, scan_database,
+    scan_exceptions, signers, upstreams, webhooks,
+};
 use super::resource::Section;
 use super::steps::Request;
 use crate::client::{CallOptions, failure_from_status};
@@ -65,6 +69,9 @@ pub(crate) async fn read_cluster(
         settings.roles.insert(roles::SECTION.id(&assignment.grantee), assignment.role);
     }
     read_webhooks(endpoints, settings).await?;
+    if cluster.format_level >= NAMESPACES_LEVEL {
+        read_namespaces(endpoints, settings).await?;
+    }
     if cluster.format_level >= RATE_LIMITS_LEVEL {
         for rule in endpoints.call(READ, &ListRateLimitsRequest::default(), Client::list_rate_limits).await?.limits {
             settings.limits.insert(limits::SECTION.id(&rule.subject), policy::rate_limits::from_message(&rule));
@@ -169,7 +176,6 @@ async fn read_gates(endpoints: &Endpoints, settings: &mut Settings) -> Result<()
     }
     Ok(())
 }
-
 
 async fn read_access(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
     let mut request = ShowAccessRequest { after: Some(String::new()), ..ShowAccessRequest::default() };

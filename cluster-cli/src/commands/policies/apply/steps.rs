@@ -11,6 +11,7 @@ use super::resource::ResourceId;
 pub(crate) enum Phase {
     /// First, so that a mirror passes on no deletion that a later step causes.
     StopMirrors,
+    CreateNamespaces,
     /// Before a new grant can expose their images, and before another upstream takes their prefix.
     RemoveUpstreams,
     /// Signers, the advisory database and exceptions.
@@ -41,6 +42,8 @@ pub(crate) enum Phase {
     /// After policies and grants, so that no image is cached under the old ones.
     SetUpstreams,
     SetMirrors,
+    /// Last, because it also removes resources that other steps name.
+    RemoveNamespaces,
 }
 
 /// Can hold secrets, so it implements neither `Debug` nor `Serialize`.

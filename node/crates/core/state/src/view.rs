@@ -17,6 +17,7 @@ mod gates;
 #[allow(clippy::unwrap_used, reason = "the checker panics on the first violated invariant")]
 pub(crate) mod invariants;
 mod inventory;
+mod namespaces;
 mod outlook;
 pub mod ownership;
 mod policies;
@@ -53,6 +54,7 @@ pub use zones::{ReplicasOutside, Zone, Zones, job_regions};
 
 use crate::apply;
 pub use crate::apply::gates::query::{GateExemption, GatePurpose, GateQuery, GateResult, MissingFacts, Verdict};
+pub use crate::apply::namespace_removal::belongings::Belonging;
 use crate::command::{Proposal, PutManifest};
 use crate::condition::{Resource, Version};
 use crate::outcome::{Outcome, Refusal};
@@ -249,6 +251,21 @@ impl View {
     }
     /// Lists up to `limit` moves of a tag, newest first.
     pub fn tag_history(&self, repository: &RepositoryName, tag: &Tag, limit: usize) -> Result<Vec<TagMove>, Error> {
+        let mut moves = self.full_tag_history(repository, tag, limit)?;
+        while let Some(oldest) = moves.last()
+            && self.audience(repository.as_str(), oldest.revision)? != repository.as_str()
+        {
+            moves.pop();
+        }
+        Ok(moves)
+    }
+    /// Includes the moves from before the namespace was last removed, which a mirror of its parent may have sent.
+    pub fn full_tag_history(
+        &self,
+        repository: &RepositoryName,
+        tag: &Tag,
+        limit: usize,
+    ) -> Result<Vec<TagMove>, Error> {
         let prefix = space::history_prefix(repository, tag);
         let read =
             |(key, value): &Entry| Ok(decode::<TagMoveRow>(key, value)?.into_move(parse_key(key, prefix.len())?));

@@ -33,11 +33,13 @@ pub struct SharedEvent {
     event: Event,
     /// The serialized CloudEvent, cached by the first webhook that sends it.
     pub(crate) cloud_event: OnceLock<String>,
+    /// Set if the namespace has been removed since: see [`View::audience`].
+    audience: Option<String>,
 }
 
 impl From<Event> for Notice {
     fn from(event: Event) -> Self {
-        Notice::Event(Arc::new(SharedEvent { event, cloud_event: OnceLock::new() }))
+        Notice::Event(Arc::new(SharedEvent { event, cloud_event: OnceLock::new(), audience: None }))
     }
 }
 
@@ -63,7 +65,12 @@ impl Notice {
             notices.push(Notice::Gap { after, through: log.dropped, incarnation });
         }
         if after < log.newest {
-            notices.extend(view.events(after, limit - notices.len())?.into_iter().map(Notice::from));
+            for event in view.events(after, limit - notices.len())? {
+                let name = event.data.repository.as_ref().map_or("", domain::RepositoryName::as_str);
+                let audience = view.audience(name, event.position.revision)?;
+                let audience = (audience != name).then(|| audience.to_owned());
+                notices.push(Notice::Event(Arc::new(SharedEvent { event, cloud_event: OnceLock::new(), audience })));
+            }
         }
         Ok(notices)
     }
@@ -84,12 +91,21 @@ impl Notice {
         }
     }
 
+    /// For an event of a namespace that has been removed since, the parent that a reader must have access to.
+    pub fn restricted_to(&self) -> Option<&str> {
+        let Notice::Event(event) = self else { return None };
+        event.audience.as_deref()
+    }
+
     /// What a team's webhook may be told. `None` for an event of another namespace or of the cluster. Otherwise the
     /// event lacks the client's address, and the source of a mount from another namespace.
     pub(crate) fn confined_to(&self, namespace: &str) -> Option<Notice> {
         let Notice::Event(shared) = self else { return Some(self.clone()) };
         // Security control: team-webhook-events
         if !shared.data.is_under(namespace) {
+            return None;
+        }
+        if self.restricted_to().is_some_and(|parent| !covers(namespace, parent)) {
             return None;
         }
         let mut event = Event::clone(shared);

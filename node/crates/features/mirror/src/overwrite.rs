@@ -63,7 +63,7 @@ impl Destination<'_> {
     /// True if the local value of a tag replaces `theirs`. Fails on a conflict.
     pub(crate) fn may_replace(&self, view: &View, tag: &Tag, theirs: RemoteValue) -> Result<bool, Error> {
         let is_former_value =
-            view.tag_history(self.local, tag, HISTORY_MAX)?.iter().any(|entry| entry.digest == theirs.digest());
+            view.full_tag_history(self.local, tag, HISTORY_MAX)?.iter().any(|entry| entry.digest == theirs.digest());
         let Some(ours) = view.tag(self.local, tag)? else { return Ok(false) };
         // A removed cache is no longer refreshed, and the target may be its upstream.
         if theirs != RemoteValue::Absent && is_cache(&ours.actor) && view.upstream_of(self.local)?.is_none() {

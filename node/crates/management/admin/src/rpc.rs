@@ -15,7 +15,6 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use prost::Message;
 use tonic::Code;
 
-use crate::resources::namespaces::{overview, NamespaceName};
 use crate::accounts::{rate_limits, roles, sso};
 use crate::activity::events;
 use crate::images::{image, tags, trash};
@@ -23,6 +22,7 @@ use crate::phase::{Phase, PhaseCell};
 use crate::policies::{policy, preview, retention};
 use crate::registries::export::Options;
 use crate::registries::{remotes, sites};
+use crate::resources::namespaces::{NamespaceName, overview};
 use crate::resources::{self, inventory};
 use crate::runner::Access;
 use crate::supply_chain::{gates, scan, signers};

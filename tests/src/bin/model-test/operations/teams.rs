@@ -1,4 +1,4 @@
-//! The immutable tags and trash periods of teams, set through the management API.
+//! The immutable tags and trash periods of teams, and the removal of their namespaces.
 
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -6,8 +6,9 @@ use tests::client::{HttpRequest, HttpResponse, Payload, basic};
 use tests::cluster::WAIT_TIMEOUT;
 
 use crate::checks::check_tags;
-use crate::policies::{TeamPolicy, prefixes};
-use crate::world::{Rule, Step, Stop, World, poll};
+use crate::model::{IMPORTED, JobKind};
+use crate::policies::{TeamPolicy, is_under, prefixes};
+use crate::world::{Rule, Step, Stop, World, poll, require};
 
 const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 /// The answers after which it is known whether the policy is stored.
@@ -36,6 +37,41 @@ pub(super) async fn set_policy(world: &mut World) -> Step {
         world.violate(Rule::Inheritance, "a team's policy is refused exactly if it is weaker", response.text());
     }
     // Retention may delete the tags that are no longer immutable.
+    check_tags(world).await.map(drop)
+}
+
+/// Moves a namespace to the trash, and then purges it. The checks after the step show that other images are intact.
+pub(super) async fn remove_namespace(world: &mut World) -> Step {
+    require(world.testbed.has_flag(tests::binaries::cli(), "namespace remove", "--purge").await)?;
+    let (image, _) = super::images::pick_tag(world)?;
+    let namespace = world.pick(Vec::from_iter(prefixes(image.repository).filter(|prefix| !prefix.is_empty())))?;
+    // The model does not know the prefix of the mirror, and the import may add the repository again.
+    let has_job = |kind| world.model.metadata.jobs.contains_key(&kind);
+    require(!has_job(JobKind::Mirror) || namespace.contains('/'))?;
+    require(!has_job(JobKind::Import) || !is_under(IMPORTED, namespace))?;
+    let is_inside = |repository: &str| is_under(repository, namespace);
+    let doomed = Vec::from_iter(world.model.metadata.tags.keys().filter(|name| is_inside(name.repository)).cloned());
+    let command = format!("namespace remove {namespace} --yes");
+    let preview = world.command(&format!("{command} --dry-run")).await?;
+    if preview.is_ok() && doomed.iter().any(|name| world.model.is_protected(name)) {
+        world.violate(Rule::Inheritance, "an immutable tag keeps its namespace", preview.text);
+    }
+    if !world.command(&format!("{command} --force")).await?.is_ok() {
+        return Ok(());
+    }
+    let shown = world.query(&format!("namespace show {namespace} --json")).await.json();
+    if shown["trash_bytes"] == 0 {
+        world.violate(Rule::ExactUndo, "the images of a removed namespace go to the trash", shown.to_string());
+    }
+    if !world.command(&format!("{command} --purge")).await?.is_ok() {
+        return Err(Stop::Inconclusive(format!("{namespace} may still be reserved")));
+    }
+    let metadata = &mut world.model.metadata;
+    metadata.tags.retain(|name, _| !is_inside(name.repository));
+    metadata.trash.retain(|name, _| !is_inside(name.repository));
+    metadata.deleted.retain(|(name, _)| !is_inside(name.repository));
+    metadata.policies.remove_under(namespace);
+    world.model.confined.retain(|_, repository| !is_inside(repository));
     check_tags(world).await.map(drop)
 }
 

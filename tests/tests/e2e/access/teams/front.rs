@@ -69,7 +69,8 @@ async fn new_namespace_is_visible_only_to_its_admin() {
     fixture.operator.call(409, "POST /namespaces", body).await;
     push(&fixture, "shop/eu/api", "v1").await;
 
-    let listed = json!([{ "name": "shop/eu", "admins": ["lead"], "public": false }]);
+    let listed =
+        json!([{ "name": "shop/eu", "admins": ["lead"], "public": false, "state": "active", "created": true }]);
     assert_eq!(lead.get("/namespaces").await["items"], listed);
     let overview = lead.get("/namespaces/shop%2Feu").await;
     assert!(overview["repositories"] == 1 && overview["quotas"][0]["limit"] == 5, "{overview}");

@@ -37,6 +37,7 @@ const ROUTES: &[(Needs, &str, &str)] = &[
     (Needs::Nothing, "/open", "name=payments/api"),
     (Needs::Login, "/regions /namespaces /account/password", ""),
     (Needs::Operate, "/namespaces/new", "name=new"),
+    (Needs::Operate, "/namespace/remove", "name=payments&force=on"),
     (Needs::ViewOrAdmin, "/namespace /namespace/members /namespace/robots /namespace/policy", "name=payments"),
     (Needs::ViewOrAdmin, "/namespace/webhooks /namespace/activity /namespace/trash", "name=payments"),
     (Needs::ViewOrAdmin, "/namespace/vulnerabilities", "name=payments&advisory=CVE-2099-0001"),

@@ -1,5 +1,5 @@
-//! The leader's work on the trash: it advances the jobs that delete, restore or purge a repository, and removes expired
-//! entries. All progress is in the replicated state, so a new leader continues where the last one stopped.
+//! The leader's work on the trash: it advances the jobs that delete, restore or purge a repository, removes expired
+//! entries, and empties removed namespaces. All progress is in the replicated state, so a new leader continues.
 
 use std::time::Duration;
 
@@ -47,24 +47,25 @@ async fn run_round(metadata: &Metadata) -> Result<bool, BoxError> {
     let reads = metadata.reads.clone();
     let steps = blocking(move || next_steps(&reads.local_view()?)).await?;
     let has_steps = !steps.is_empty();
-    for (origin, change) in steps {
-        metadata.writes.propose(origin, Command::Trash(change)).await?;
+    for (origin, command) in steps {
+        metadata.writes.propose(origin, command).await?;
         tokio::time::sleep(STEP_PAUSE).await;
     }
     Ok(has_steps)
 }
 
-fn next_steps(view: &View) -> Result<Vec<(Origin, TrashChange)>, Error> {
+fn next_steps(view: &View) -> Result<Vec<(Origin, Command)>, Error> {
     // Events and tag histories name the actor who started the job.
     let jobs = view.trash_jobs()?.into_iter();
     let mut steps: Vec<_> =
-        jobs.map(|job| (Origin::new(job.start.actor), TrashChange::Advance(job.repository))).collect();
+        jobs.map(|job| (Origin::new(job.start.actor), Command::Trash(TrashChange::Advance(job.repository)))).collect();
     let mut last_ms = 0;
     while let Some(period_ms) = view.next_trash_period(last_ms)? {
         if view.has_expired_trash(period_ms)? {
-            steps.push((Origin::system(), TrashChange::Expire { period_ms }));
+            steps.push((Origin::system(), Command::Trash(TrashChange::Expire { period_ms })));
         }
         last_ms = period_ms;
     }
+    steps.extend(view.removal_steps()?.into_iter().map(|(actor, command)| (Origin::new(actor), command)));
     Ok(steps)
 }

@@ -50,6 +50,8 @@ fn is_allowed_to_operate(command: &Command) -> bool {
             TeamChange::SetGroup { .. }
             | TeamChange::SetPolicy { .. }
             | TeamChange::ApproveIssuer { .. }
+            | TeamChange::CreateNamespace { .. }
+            | TeamChange::RemoveNamespace { .. }
             | TeamChange::SetDisabled { .. },
         )
         | Command::SetPolicy(_)

@@ -20,6 +20,9 @@ impl ApplyContext<'_> {
             TeamChange::SetDisabled { name, is_disabled } => self.set_disabled(name, *is_disabled)?,
             TeamChange::ChangePassword { name, before, after } => self.change_password(name, before, after)?,
             TeamChange::RecordRefusals(pushes) => self.record_refusals(pushes)?,
+            TeamChange::CreateNamespace { name, keeps_trash } => self.create_namespace(name.as_str(), *keeps_trash)?,
+            TeamChange::RemoveNamespace { name, trash_ms } => self.remove_namespace(name.as_str(), *trash_ms)?,
+            TeamChange::AdvanceRemoval(name) => self.advance_removal(name.as_str())?,
         }
         Ok(Outcome::Done)
     }
@@ -36,6 +39,9 @@ impl ApplyContext<'_> {
             TeamChange::ApproveIssuer { .. }
             | TeamChange::SetDisabled { .. }
             | TeamChange::ChangePassword { .. }
+            | TeamChange::CreateNamespace { .. }
+            | TeamChange::RemoveNamespace { .. }
+            | TeamChange::AdvanceRemoval(_)
             | TeamChange::RecordRefusals(_) => return Err(Refusal::Denied.into()),
         };
         self.require_admin(&self.acting_user(client)?, namespace)

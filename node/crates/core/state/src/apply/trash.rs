@@ -80,7 +80,9 @@ impl ApplyContext<'_> {
             }
             TrashChange::Image { action, repository, .. } => (action, repository, false),
             TrashChange::Repository { action, repository, .. } => (action, repository, true),
-            TrashChange::Advance(_) | TrashChange::Clear(_) | TrashChange::Expire { .. } => return Err(Refusal::Denied.into()),
+            TrashChange::Advance(_) | TrashChange::Clear(_) | TrashChange::Expire { .. } => {
+                return Err(Refusal::Denied.into());
+            }
         };
         let permissions = self.permissions(client, repository)?;
         let covers = |filter: &TagFilter| !needs_all_tags || *filter == TagFilter::default();

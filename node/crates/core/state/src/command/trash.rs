@@ -20,6 +20,8 @@ pub enum TrashChange {
     },
     /// Performs the next step of the repository's job, if it has one.
     Advance(RepositoryName),
+    /// Starts to delete or purge a repository of a removed namespace.
+    Clear(RepositoryName),
     /// Removes the next page of expired entries among those with this trash period.
     Expire { period_ms: u64 },
 }
@@ -41,13 +43,14 @@ impl TrashChange {
                 (name(*action, "image"), format!("{repository}{separator}{reference}"))
             }
             TrashChange::Repository { action, repository, .. } => (name(*action, "repository"), repository.to_string()),
-            TrashChange::Advance(_) | TrashChange::Expire { .. } => return None,
+            TrashChange::Advance(_) | TrashChange::Clear(_) | TrashChange::Expire { .. } => return None,
         })
     }
 
     pub(super) fn summary(&self) -> (&'static str, Vec<(&'static str, String)>) {
         match self {
             TrashChange::Advance(repository) => ("advance_trash_job", vec![("repository", repository.to_string())]),
+            TrashChange::Clear(repository) => ("clear_repository", vec![("repository", repository.to_string())]),
             TrashChange::Expire { period_ms } => ("expire_trash", vec![("period_ms", period_ms.to_string())]),
             _ => {
                 let (action, target) = self.describe().unwrap_or_default();

@@ -9,11 +9,8 @@ use crate::rows::ApprovedIssuer;
 pub enum TeamRefusal {
     #[error("invalid name: use NAMESPACE/NAME, where NAME has {}", TEAM_NAME_RULE)]
     Name,
-    /// A grant to a team's robot or group, or the prefix of a team's webhook.
-    #[error(
-        "a robot, group or webhook of `{namespace}` cannot reach outside that namespace; choose `{namespace}` or a \
-         prefix under it"
-    )]
+    /// The prefix of a team's webhook. Below format level 16, also a grant to a team's robot or group.
+    #[error("this cannot reach outside the namespace `{namespace}`; choose `{namespace}` or a prefix under it")]
     OutsideNamespace { namespace: String },
     #[error("`{name}` is neither a user nor a robot of this namespace; check its spelling, or create it first")]
     Member { name: String },
@@ -33,4 +30,9 @@ pub enum TeamRefusal {
     /// The compare-and-set on the password hash failed.
     #[error("the password was changed at the same time; try again with the current password")]
     PasswordConflict,
+    #[error(
+        "the namespace `{namespace}` was removed, and its name is reserved until its trash is empty; use another \
+         name, or ask an operator"
+    )]
+    Removed { namespace: String },
 }

@@ -64,6 +64,7 @@ impl WriteScope {
             Command::Remote(change) => Self::of_remote(change),
             Command::Gate(change) => Self::of_gate(change),
             Command::Scan(change) => Self::of_scan(change),
+            Command::Auth(AuthChange::Identity(change)) if change.is_report() => Self::background(),
             Command::ReplicasDeleted { .. }
             | Command::AdvanceBackfill { .. }
             | Command::AdvancePlacementMove { .. }
@@ -143,6 +144,7 @@ impl WriteScope {
             TrashChange::DeleteTags { repository, .. } => Self::new([Key::Manifests(repository)]),
             TrashChange::Image { repository, .. }
             | TrashChange::Repository { repository, .. }
+            | TrashChange::Clear(repository)
             | TrashChange::Advance(repository) => {
                 Self::new([Key::Catalog, Key::Manifests(repository), Key::AnyLink(repository)])
             }

@@ -18,7 +18,7 @@ pub(crate) fn subject(record: &Record) -> Option<&str> {
             target.split([':', '@']).next()?
         }
         "scan" if !record.action.starts_with("scan.database") => target.split('@').next()?,
-        "grant" | "policy" | "team" | "description" | "issuer" => target,
+        "grant" | "policy" | "team" | "description" | "issuer" | "namespace" => target,
         // An operators' webhook can be named like a team's.
         "webhook" if record.details.iter().all(|(name, _)| name != "owner") => return None,
         "robot" | "group" | "webhook" => target.rsplit_once('/')?.0,

@@ -20,8 +20,8 @@ use crate::codec::{DecodeError, Reader, Row, UNKNOWN_VERSION};
 use crate::level::{FORMAT_LEVEL, SAFETY_LEVEL};
 use crate::rows::{
     BacklogEntry, Blob, Decommission, DeletionRules, FailureDomains, Holder, Link, Manifest, MemberDomain, MemberState,
-    Meta, OwnSettings, Placement, PlacementMove, Policy, PolicyLayer, QuotaRow, ReplicaAccess, Repository, Retention,
-    RetentionRow, TagRow, TeamPolicy, region_started_by,
+    Meta, NamespaceRemoval, OwnSettings, Placement, PlacementMove, Policy, PolicyLayer, QuotaRow, ReplicaAccess,
+    Repository, Retention, RetentionRow, TagRow, TeamPolicy, region_started_by,
 };
 
 /// The key order of a scan.
@@ -304,6 +304,16 @@ pub(crate) trait ReadState {
         Ok(self.cache_of(name)?.filter(|(_, row)| row.upstream.is_some()))
     }
 
+    /// The removed namespace that covers a name. Of several, this is the one with the shortest trash period.
+    fn namespace_removal(&self, name: &str) -> Result<Option<(String, NamespaceRemoval)>, Error> {
+        let mut found: Vec<(String, NamespaceRemoval)> = Vec::new();
+        for prefix in Policy::prefixes(name).filter(|prefix| !prefix.is_empty()) {
+            let row: Option<NamespaceRemoval> = self.row(&named(Space::NamespaceRemovals, prefix))?;
+            found.extend(row.map(|row| (prefix.to_owned(), row)));
+        }
+        Ok(found.into_iter().min_by_key(|(_, removal)| removal.trash_ms))
+    }
+
     fn is_level_active(&self, level: u32) -> Result<bool, Error> {
         Ok(self.meta()?.is_some_and(|meta| meta.format_level >= level))
     }
@@ -441,6 +451,12 @@ pub(crate) trait ReadState {
     }
 
     fn deletion_rules(&self, name: &str) -> Result<DeletionRules, Error> {
+        // Nothing may stop a removal halfway, and no rule may delete images that belong in the trash.
+        if let Some((_, removal)) = self.namespace_removal(name)? {
+            let is_cached = self.cache_of(name)?.is_some_and(|(_, row)| row.upstream.is_some() || row.is_purging);
+            let trash_ms = if is_cached { 0 } else { removal.trash_ms };
+            return Ok(DeletionRules { trash_ms, ..DeletionRules::default() });
+        }
         Ok(DeletionRules::combine(&self.policy_layers(name)?))
     }
 

@@ -7,7 +7,10 @@ use super::identity::named;
 use super::read::ReadState;
 use super::space::{self, KeyBuilder, Space};
 use crate::codec::{DecodeError, Field, Reader, Row, Writer, impl_row};
-use crate::rows::{ApprovedIssuer, Authority, Description, RefusedPush, Retention, TeamPolicy, TeamPolicyRow, NamespaceRow, NamespaceRemoval};
+use crate::rows::{
+    ApprovedIssuer, Authority, Description, NamespaceRemoval, NamespaceRow, RefusedPush, Retention, TeamPolicy,
+    TeamPolicyRow,
+};
 
 /// The members of a team group, sorted. Never empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -30,7 +30,11 @@ impl View {
             last = Some(revision);
             let row: Option<AuditRow> = self.rows.row(&space::audit(revision))?;
             let record = row.map(|row| row.into_entry(revision).record);
-            records.extend(record.filter(|record| subject(record).is_some_and(|name| covers(namespace, name))));
+            if let Some(name) = record.as_ref().and_then(subject)
+                && covers(namespace, self.audience(name, revision)?)
+            {
+                records.extend(record);
+            }
         }
         Ok((records, last.filter(|_| entries.len() == limit)))
     }

@@ -42,8 +42,10 @@ impl View {
                 break;
             }
             let order: RefusalOrderRow = decode(&key, &value)?;
-            if covers(namespace, order.repository.as_str()) || self.is_robot_of(namespace, &order.account)? {
-                let position: Position = parse_key(&key, prefix.len())?;
+            let position: Position = parse_key(&key, prefix.len())?;
+            let name = order.repository.as_str();
+            let is_inside = covers(namespace, name) && covers(namespace, self.audience(name, position.revision)?);
+            if is_inside || self.is_robot_of(namespace, &order.account)? {
                 let push: Option<RefusedPush> = self.rows.row(&refusal_key(&order.account, position))?;
                 found.extend(push.map(|push| (position, push)));
             }

@@ -199,6 +199,9 @@ impl View {
 
     /// The running or recently finished job that started at a revision.
     pub fn trash_job(&self, repository: &RepositoryName, started: Revision) -> Result<Option<TrashJob>, Error> {
+        if self.audience(repository.as_str(), started)? != repository.as_str() {
+            return Ok(None);
+        }
         let running = self.rows.row::<TrashJob>(&trash::job_key(repository))?;
         let finished = self.rows.list::<u64, TrashJob>(&Index::FinishedJobs.key().build(), None, usize::MAX)?;
         let mut jobs = running.into_iter().chain(finished.into_iter().map(|(_, job)| job));

@@ -28,6 +28,7 @@ pub(super) fn change(value: &TrashChange) -> log::Trash {
             since: since.map(|since| since.0),
         }),
         TrashChange::Advance(repository) => Change::Advance(repository.to_string()),
+        TrashChange::Clear(repository) => Change::Clear(repository.to_string()),
         TrashChange::Expire { period_ms } => Change::Expire(*period_ms),
     };
     log::Trash { change: Some(change) }
@@ -54,6 +55,7 @@ pub(super) fn read_change(message: log::Trash) -> Result<TrashChange, Error> {
             since: since.map(Revision),
         },
         Change::Advance(repository) => TrashChange::Advance(read_repository(&repository)?),
+        Change::Clear(repository) => TrashChange::Clear(read_repository(&repository)?),
         Change::Expire(period_ms) => TrashChange::Expire { period_ms },
     })
 }

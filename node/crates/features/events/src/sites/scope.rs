@@ -20,11 +20,15 @@ impl Scope {
         self.0.iter().map(String::as_str)
     }
 
+    pub fn covers(&self, name: &str) -> bool {
+        Policy::prefixes(name).any(|prefix| self.0.contains(prefix))
+    }
+
     pub fn includes(&self, event: &EventData) -> bool {
         match Audience::of(event) {
             Audience::NoSite => false,
             Audience::AllSites => true,
-            Audience::Readers(repository) => Policy::prefixes(repository).any(|prefix| self.0.contains(prefix)),
+            Audience::Readers(repository) => self.covers(repository),
         }
     }
 }

@@ -71,11 +71,12 @@ pub async fn list(context: &Context, input: ListEvents) -> Result<Page<Event>, E
     let mut start = input.after.clone().filter(|id| !id.is_empty()).map_or(first, FeedStart::After);
     let mut found = Vec::new();
     while found.len() <= page_size(input.limit) {
-        let page = feed.page(&start, ReadConsistency::Local).await.map_err(|error| match error {
+        let mut page = feed.page(&start, ReadConsistency::Local).await.map_err(|error| match error {
             FeedError::InvalidId(_) => Error::not_found("`after` is not an event of this cluster", "start without it"),
             FeedError::Read(error) => error.into(),
         })?;
         let has_more = page.has_more && page.notices.last().is_some_and(is_in_view);
+        page.notices.retain(|notice| notice.restricted_to().is_none_or(|parent| visibility.covers(parent)));
         found.extend(
             page.notices.into_iter().filter(|notice| is_in_view(notice) && notice.fact().is_none_or(is_wanted)),
         );

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod activity;
+pub mod changes;
 pub mod overview;
 pub mod policy;
 pub mod webhooks;

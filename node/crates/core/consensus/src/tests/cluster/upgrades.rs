@@ -1,9 +1,8 @@
 //! Tests of mixed-release clusters and of repeated joins.
 
 use domain::NodeId;
-use domain::event::{Kind, Kinds};
 use runtime::Tasks;
-use state::command::EventsChange;
+use state::command::TeamChange;
 use state::outcome::Refusal;
 use state::{Command, FORMAT_LEVEL};
 
@@ -13,8 +12,8 @@ use crate::{Config, Handle, ProposeError, bootstrap};
 
 /// A command that needs the newest level.
 fn newest_level_command() -> Command {
-    let kinds = Some(Kinds::from_slice(&[Kind::PullRefusalScheduled]));
-    Command::Events(EventsChange::SetRetention { events_max: None, age_ms_max: None, kinds })
+    let name = domain::RepositoryName::parse("team").unwrap();
+    Command::Team(TeamChange::CreateNamespace { name, keeps_trash: false })
 }
 
 fn active_level(node: &TestNode) -> u32 {

@@ -5,9 +5,9 @@
 
 use domain::{Digest, RepositoryName, Revision, Tag};
 
-use crate::apply::namespace_removal::check_not_removed;
 use super::imports::unfinished_job;
 use super::{check_fence, require};
+use crate::apply::namespace_removal::check_not_removed;
 use crate::apply::retention::last_push;
 use crate::apply::{ApplyContext, ApplyError, ApplyResult};
 use crate::command::{Command, Ingest, PutManifest, TrashChange};

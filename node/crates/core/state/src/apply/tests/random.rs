@@ -90,6 +90,7 @@ pub(super) fn recording() -> Vec<Proposal> {
         let mut fixture = Fixture::three_regions();
         fixture.set_grace(200_000);
         let done = count_by_kind(&write_log(&mut fixture, &mut CommandGenerator::new(seed, true), 4_000));
+        super::teams::removal::remove_completely(&mut fixture, "team");
         (done.len() == COMMAND_KINDS).then_some(fixture.log)
     };
     (2_030..2_060).find_map(record).expect("every command except Genesis must succeed at least once")
@@ -180,6 +181,13 @@ fn random_log_with_reopened_stores_keeps_invariants() {
     let seed = seed().wrapping_add(1);
     let (fixture, log) = run(seed, true);
     replay(seed, &log, &fixture);
+}
+
+#[test]
+fn random_namespace_is_removed_completely() {
+    let mut fixture = Fixture::three_regions();
+    write_log(&mut fixture, &mut CommandGenerator::new(seed(), false), 2_000);
+    super::teams::removal::remove_completely(&mut fixture, "team");
 }
 
 #[test]

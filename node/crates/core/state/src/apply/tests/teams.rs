@@ -3,6 +3,7 @@
 mod accounts;
 mod descriptions;
 mod groups;
+pub(super) mod removal;
 mod robots;
 
 use domain::token::OIDC_PREFIX;

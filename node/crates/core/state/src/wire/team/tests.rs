@@ -8,7 +8,7 @@ use crate::outcome::{Outcome, TeamRefusal};
 use crate::rows::{RefusedPush, Retention, TeamPolicy};
 use crate::wire::{decode_outcome, decode_proposal, encode_outcome, encode_proposal};
 
-fn changes() -> [(&'static str, TeamChange); 7] {
+fn changes() -> [(&'static str, TeamChange); 10] {
     let text = str::to_owned;
     let repository = RepositoryName::parse("a").unwrap();
     let retention = Some(Retention { last: Some(2), size_bytes: Some(7), ..Retention::default() });
@@ -26,6 +26,9 @@ fn changes() -> [(&'static str, TeamChange); 7] {
         count: 2,
     };
     [
+        ("create-namespace", TeamChange::CreateNamespace { name: repository.clone(), keeps_trash: true }),
+        ("remove-namespace", TeamChange::RemoveNamespace { name: repository.clone(), trash_ms: 5 }),
+        ("advance-removal", TeamChange::AdvanceRemoval(repository.clone())),
         ("set-group", TeamChange::SetGroup { name: text("a/g"), members: [text("u")].into() }),
         ("set-policy", TeamChange::SetPolicy { prefix: text("a"), policy }),
         ("set-description", TeamChange::SetDescription { repository, text: text("t") }),
@@ -36,12 +39,13 @@ fn changes() -> [(&'static str, TeamChange); 7] {
     ]
 }
 
-fn refusals() -> [(&'static str, TeamRefusal); 9] {
+fn refusals() -> [(&'static str, TeamRefusal); 10] {
     let name = || "x".to_owned();
     [
         ("name", TeamRefusal::Name),
         ("outside-namespace", TeamRefusal::OutsideNamespace { namespace: name() }),
         ("member", TeamRefusal::Member { name: name() }),
+        ("removed", TeamRefusal::Removed { namespace: name() }),
         ("operator-group", TeamRefusal::OperatorGroup),
         ("issuer-not-approved", TeamRefusal::IssuerNotApproved),
         ("issuer-url", TeamRefusal::IssuerUrl),

@@ -1,0 +1,92 @@
+//! Reads namespaces, and the work that is left of their removals.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domain::{RepositoryName, Revision};
+
+use super::{Error, View};
+use crate::apply::namespace_removal::belongings::{Belonging, belongings, entries_under};
+use crate::apply::namespace_removal::reachable_stage;
+use crate::command::{Command, TeamChange, TrashChange};
+use crate::rows::{NamespaceRemoval, NamespaceRow, Policy};
+use crate::table::access_control::ReadAccess as _;
+use crate::table::identity::named;
+use crate::table::read::{ReadState, parse_key};
+use crate::table::space::Space;
+use crate::table::trash::job_key;
+
+/// The repositories of one namespace that are deleted at a time.
+const REPOSITORIES_MAX: usize = 50;
+
+impl View {
+    /// All namespaces, and whether each was created as such. An admin makes a prefix a namespace too, and so does a
+    /// team's robot, group or webhook outside all others. This is slow, so use `spawn_blocking`.
+    pub fn namespaces(&self) -> Result<BTreeMap<String, bool>, Error> {
+        let access = self.rows.access()?;
+        let mut all = BTreeMap::new();
+        for (prefix, grantee, grant) in access.grants() {
+            if grant.actions.admin && !prefix.is_empty() && access.can_be_admin(grantee) {
+                all.insert(prefix.to_owned(), false);
+            }
+        }
+        let created = self.rows.all::<String, NamespaceRow>(Space::Namespaces)?;
+        all.extend(created.into_iter().filter(|(_, row)| row.exists).map(|(name, _)| (name, true)));
+        let removals = self.rows.all::<String, NamespaceRemoval>(Space::NamespaceRemovals)?;
+        all.extend(removals.into_iter().map(|(name, _)| (name, false)));
+        let webhooks = self.webhooks()?;
+        let hooks = webhooks.iter().filter(|(_, hook)| hook.subscription.belongs_to_team).map(|(name, _)| name);
+        let owned = hooks.chain(access.team_robots().map(|robot| &robot.name)).chain(access.team_groups.keys());
+        for home in BTreeSet::from_iter(owned.filter_map(|name| name.rsplit_once('/')).map(|(home, _)| home)) {
+            if !Policy::prefixes(home).any(|prefix| all.contains_key(prefix)) {
+                all.insert(home.to_owned(), false);
+            }
+        }
+        Ok(all)
+    }
+
+    /// The removed namespace that covers a name.
+    pub fn namespace_removal(&self, name: &str) -> Result<Option<(String, NamespaceRemoval)>, Error> {
+        Ok(self.rows.namespace_removal(name)?)
+    }
+
+    /// The settings that a removal would take. This is slow, so use `spawn_blocking`.
+    pub fn belongings(&self, namespace: &str) -> Result<Vec<Belonging>, Error> {
+        Ok(belongings(&self.rows, namespace)?)
+    }
+
+    /// The prefix whose readers may learn what happened to `name` at a revision. That is `name` itself, unless its
+    /// namespace has been removed since: the next team must not see the history of the last one.
+    pub fn audience<'a>(&self, name: &'a str, revision: Revision) -> Result<&'a str, Error> {
+        let mut audience = name;
+        for (prefix, parent) in Policy::prefixes(name).zip(Policy::prefixes(name).skip(1)) {
+            let row: NamespaceRow = self.rows.row(&named(Space::Namespaces, prefix))?.unwrap_or_default();
+            if row.removed >= Some(revision) {
+                audience = parent;
+            }
+        }
+        Ok(audience)
+    }
+
+    /// The next commands of all removals, each with the actor who started it.
+    pub fn removal_steps(&self) -> Result<Vec<(String, Command)>, Error> {
+        let mut steps = Vec::new();
+        for (name, removal) in self.rows.all::<String, NamespaceRemoval>(Space::NamespaceRemovals)? {
+            if removal.stage < reachable_stage(&self.rows, &name)? {
+                let change = RepositoryName::parse(&name).ok().map(TeamChange::AdvanceRemoval);
+                steps.extend(change.map(|change| (removal.actor, Command::Team(change))));
+                continue;
+            }
+            let mut entries = entries_under(&self.rows, Space::Repositories, &name, REPOSITORIES_MAX)?;
+            if entries.is_empty() && removal.trash_ms == 0 {
+                entries = entries_under(&self.rows, Space::TrashUsage, &name, REPOSITORIES_MAX)?;
+            }
+            for (key, _) in entries {
+                let repository: RepositoryName = parse_key(&key, 1)?;
+                if !self.rows.contains_key(&job_key(&repository))? {
+                    steps.push((removal.actor.clone(), Command::Trash(TrashChange::Clear(repository))));
+                }
+            }
+        }
+        Ok(steps)
+    }
+}

@@ -1,0 +1,75 @@
+//! A namespace from its creation to its removal, and what the next team finds.
+
+use serde_json::Value::Null;
+use serde_json::json;
+use tests::client::HttpRequest;
+use tests::image::Image;
+
+use crate::access::access_control::PASSWORD;
+use crate::management::management_api::fixture::{Api, Fixture};
+
+#[tokio::test]
+async fn next_team_inherits_nothing() {
+    let fixture = Fixture::start(1).await;
+    let lead = fixture.add_tenant("pay").await;
+    fixture.add_gate("pay").await;
+    let robot = lead.create("/robots/pay%2Fci", json!({ "permissions": ["push"] })).await;
+    let robot = fixture.login("pay/ci", robot["result"]["secret"].as_str().expect("a secret"));
+    lead.create("/webhooks/pay%2Fhook", json!({ "url": format!("{}/hook", fixture.receiver.url) })).await;
+    robot.0.push_image("pay/api", "release-1", &Image::new(9, &[10])).await.expect("a push");
+    let request = HttpRequest::new(http::Method::GET, "/token?scope=repository:pay/api:pull,push");
+    let token = robot.expect(200, request).await;
+    let bearer = format!("Bearer {}", token["token"].as_str().expect("a token"));
+    let holder = Api(fixture.anonymous().0.with_authorization(bearer));
+    holder.0.tags("pay/api").await.expect("the token works");
+
+    assert!(fixture.cli.refusal("namespace remove pay --yes").await.contains("pay/api:release-1"));
+    let preview = fixture.cli.run("namespace remove pay --force --dry-run").await;
+    for part in ["pay/api", "pay/ci", "pay/hook", "@pay on pay", "gates", "overrides", "exceptions", "team policies"] {
+        assert!(preview.contains(part), "{part}: {preview}");
+    }
+    fixture.cli.run("namespace remove pay --force --yes").await;
+    let left = fixture.operator.get("/namespaces/pay").await;
+    assert!(left["state"] == "removed" && left["settings"] == json!([]) && left["trash_bytes"] != 0, "{left}");
+    assert!(fixture.cli.refusal("namespace create pay").await.contains("namespace remove pay --purge"));
+    fixture.cli.run("namespace remove pay --purge --yes").await;
+    fixture.operator.call(404, "DELETE /namespaces/pay", Null).await;
+
+    fixture.operator.create("/users/next", json!({ "password": PASSWORD })).await;
+    fixture.cli.run("namespace create pay --admin next --quota 1GB").await;
+    let next = fixture.login("next", PASSWORD);
+    for path in ["/trash", "/events", "/namespaces/pay/webhooks", "/namespaces/pay/activity?action=manifest"] {
+        assert_eq!(next.get(path).await["items"], json!([]), "{path}");
+    }
+    assert_eq!(next.expect(200, HttpRequest::new(http::Method::GET, "/v2/_events")).await["events"], json!([]));
+    next.create("/robots/pay%2Fci", json!({ "permissions": ["push"] })).await;
+    next.0.push_image("pay/api", "v1", &Image::new(10, &[10])).await.expect("a push");
+    for former in [robot, holder, lead] {
+        assert!(former.0.tags("pay/api").await.is_err());
+    }
+}
+
+#[tokio::test]
+async fn pruned_namespace_can_be_restored_from_its_trash() {
+    let fixture = Fixture::start(1).await;
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("settings.toml");
+    let apply = async |text: &str| {
+        std::fs::write(&path, text).unwrap();
+        fixture.cli.try_run(&format!("apply -f {} --prune", path.display())).await
+    };
+    fixture.cli.run("grant lead admin web").await;
+    apply("namespace = [{ name = 'pay' }]").await.expect("a creation");
+    fixture.operator.0.push_image("pay/api", "v1", &Image::new(1, &[10])).await.expect("a push");
+    let refused = apply("namespace = []\npolicy = [{ prefix = 'pay/api', trash = '1d' }]").await.unwrap_err();
+    assert!(refused.contains("would remove the namespace"), "{refused}");
+    apply("namespace = []").await.expect("a removal");
+    assert_ne!(fixture.operator.get("/namespaces/pay").await["state"], "active");
+    assert!(fixture.cli.run("namespace show web").await.contains("active"));
+
+    // Repeating a removal waits for it.
+    for command in ["namespace remove pay --yes", "namespace create pay --keep-trash", "trash restore pay/api --yes"] {
+        fixture.cli.run(command).await;
+    }
+    assert_eq!(fixture.operator.0.tags("pay/api").await.expect("the tags"), ["v1"]);
+}
