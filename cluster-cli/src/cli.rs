@@ -13,13 +13,12 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatches as _, Parser};
 
 use crate::client::connect::accept_insecure;
-use crate::client::{Endpoints, dry_run};
+use crate::client::{Endpoints, dry_run, registry, required_role};
 use crate::commands::{CliCommand, GROUPS};
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
 use crate::options::Output;
 use crate::output::errln;
-use crate::value_parsers::host_port;
 
 /// The commands that `--help` leads with.
 const EVERYDAY: [(&str, &str); 12] = [
@@ -59,7 +58,7 @@ pub(crate) struct Arguments {
 /// Parses the command line, or exits. `--endpoint` defaults to the cluster of the last `login`, `init` or `dev`.
 pub(crate) async fn parse_arguments() -> Result<Arguments, Failure> {
     let mut saved = ConfigDirectory::find().map(|home| home.current_endpoints()).unwrap_or_default();
-    saved.retain(|endpoint| host_port(endpoint).is_ok());
+    saved.retain(|endpoint| registry::endpoint(endpoint).is_ok());
     let command = definition(saved.join(",").leak());
     let words = Vec::from_iter(std::env::args_os());
     let raw = references::with_raw_names(command.clone()).try_get_matches_from(&words).unwrap_or_else(exit);
@@ -82,6 +81,7 @@ fn try_parse(mut command: Command, words: impl Iterator<Item = OsString>) -> Res
     let matches = command.try_get_matches_from_mut(words)?;
     reject_unsupported(&mut command, &matches)?;
     dry_run::configure(&matches);
+    required_role::configure(&matches);
     Arguments::from_arg_matches(&matches)
 }
 

@@ -1,4 +1,4 @@
-//! Client for the gRPC admin API: failover between endpoints, deadlines and error conversion.
+//! Client for the admin API: failover between endpoints, deadlines and error conversion.
 
 pub(crate) mod connect;
 pub(crate) mod dry_run;
@@ -7,6 +7,10 @@ pub(crate) mod membership;
 pub(crate) mod older_node;
 pub(crate) mod operators;
 mod placement;
+mod plaintext;
+pub(crate) mod registry;
+pub(crate) mod required_role;
+pub(crate) mod secrets;
 pub(crate) mod wire;
 
 use std::cell::Cell;
@@ -15,6 +19,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::LocalBoxFuture;
 use proto::admin::{AdminClient, ClusterStatusRequest, NodeStatusRequest};
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use self::connect::connect;
@@ -22,10 +27,12 @@ use self::wire::{cluster_from_wire, node_from_wire};
 use crate::cluster::{Cluster, Node};
 use crate::failure::{Exit, Failure};
 use crate::output::{errln, warn};
-use crate::value_parsers::host_port;
 
 /// Peer addresses of the cluster that `cluster-cli dev` starts. Used when no endpoint is given.
 pub(crate) const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
+
+const NO_NODE_HINT: &str = "log in with `cluster-cli login https://REGISTRY`, start the nodes (`cluster-cli dev` for a \
+                            local cluster), or pass a running node with --endpoint host:port";
 
 pub(crate) type Client = AdminClient;
 
@@ -48,8 +55,8 @@ pub(crate) struct CallOptions {
 /// Admin client that tries a list of nodes in order. A command supports `--endpoint` by flattening this.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Endpoints {
-    /// Peer address of any node, or unix:PATH for its admin socket. Repeat the option or use commas to add fallback
-    /// nodes. Defaults to the cluster of the last `login`, `init` or `dev`
+    /// URL of the registry, the peer address of any node, or unix:PATH for its admin socket. Repeat the option or use
+    /// commas to add fallback nodes. Defaults to the cluster of the last `login`, `init` or `dev`
     #[arg(
         id = "endpoints",
         long = "endpoint",
@@ -58,7 +65,7 @@ pub(crate) struct Endpoints {
         env = "LONGSHORE_ENDPOINTS",
         value_delimiter = ',',
         default_value = DEFAULT_ENDPOINTS,
-        value_parser = host_port
+        value_parser = registry::endpoint
     )]
     pub(crate) list: Vec<String>,
     /// Report each failover, and the warnings of each change, on standard error.
@@ -110,12 +117,14 @@ impl Endpoints {
     ) -> Result<Option<connect::AuthenticatedNode>, Failure> {
         let mut failures = Vec::new();
         for (position, endpoint) in self.list.iter().enumerate() {
+            let least = if registry::is_url(endpoint) { registry::DEADLINE_MIN } else { Duration::ZERO };
+            let deadline = options.deadline.max(least);
             let status = match connect::connect_with_identity(endpoint).await {
                 Err(reason) => connect::unavailable_status(&reason),
                 Ok((client, authenticated)) => {
                     let is_dry_run = options.is_write && dry_run::is_requested();
                     let client = client.with_dry_run(is_dry_run);
-                    match tokio::time::timeout(options.deadline, attempt(client.clone())).await {
+                    match tokio::time::timeout(deadline, attempt(client.clone())).await {
                         Ok(Ok(())) => {
                             match client.change() {
                                 Some(change) if is_dry_run => dry_run::finish(change)?,
@@ -135,10 +144,9 @@ impl Endpoints {
                             Status::unavailable(CONNECTION_CLOSED)
                         }
                         Ok(Err(status)) => status,
-                        Err(_) => Status::deadline_exceeded(format!(
-                            "request timed out after {} s",
-                            options.deadline.as_secs()
-                        )),
+                        Err(_) => {
+                            Status::deadline_exceeded(format!("request timed out after {} s", deadline.as_secs()))
+                        }
                     }
                 }
             };
@@ -157,14 +165,23 @@ impl Endpoints {
             failures.push((endpoint, status));
         }
         // Prefer an error that carries a hint, because it is more useful than a connection failure.
-        let with_hint = failures.iter().find(|(_, status)| hint_from_status(status).is_some());
-        if let Some((endpoint, status)) = with_hint {
+        let explained = failures.iter().find(|(_, status)| hint_from_status(status).is_some());
+        if let Some((endpoint, status)) = explained {
             return Err(endpoint_failure(endpoint, status));
         }
         let lines = failures.iter().map(|(endpoint, status)| format!("{endpoint}   {}", status.message())).collect();
-        let next =
-            "start the nodes (`cluster-cli dev` for a local cluster), or pass a running node with --endpoint host:port";
-        Err(Failure::unavailable("no node is available", next).with_details(lines))
+
+        Err(Failure::unavailable("no node is available", NO_NODE_HINT).with_details(lines))
+    }
+
+    /// True if a first request failed because this machine has no login, or was given the wrong port.
+    pub(crate) fn is_misconfigured(&self, failure: &Failure) -> bool {
+        let is_wrong_port = |line: &String| line.ends_with(&connect::ConnectError::NotTls.to_string());
+        let is_default = self.list.join(",") == DEFAULT_ENDPOINTS;
+        let is_closed = |line: &String| line.ends_with(CONNECTION_CLOSED);
+        failure.hint == connect::LOGIN_HINT
+            || (failure.hint == NO_NODE_HINT
+                && (is_default || failure.details.iter().all(|line| is_wrong_port(line) || is_closed(line))))
     }
 }
 
@@ -244,6 +261,12 @@ async fn call_with_deadline<Q, T>(
             Err(Failure::unavailable(message, "run the same command again; it is safe to repeat"))
         }
     }
+}
+
+fn with_hint(code: Code, message: &str, hint: &str) -> Status {
+    let mut status = Status::new(code, message);
+    status.metadata_mut().insert_bin(HINT_METADATA_KEY, MetadataValue::from_bytes(hint.as_bytes()));
+    status
 }
 
 fn hint_from_status(status: &Status) -> Option<String> {

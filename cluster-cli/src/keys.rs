@@ -1,5 +1,5 @@
 //! The operator's private configuration directory. It holds one private key for all clusters, and each known cluster's
-//! CA certificate, node keys and endpoints.
+//! CA certificate, node keys and endpoints. It also holds the logins of registry accounts.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use domain::KeyId;
 use domain::token::OidcLoginToken;
 use itertools::Itertools as _;
+use serde::{Deserialize, Serialize};
 use tls::{Key, PeerClient, PeerCredentials, PeerTrust, TrustAnchor, VerifiedServer};
 
 use crate::failure::{Failure, describe_io_error};
@@ -28,6 +29,40 @@ const FORMER_NODES_EXTENSION: &str = "former";
 const FORMER_NODES_TTL: Duration = Duration::from_hours(30 * 24);
 /// The file with the id of the cluster that commands go to by default.
 const CURRENT_CLUSTER_FILE: &str = "current";
+/// The file with the URL of a registry. While it exists, commands go there instead.
+const CURRENT_REGISTRY_FILE: &str = "current-registry";
+const REGISTRIES_DIRECTORY: &str = "registries";
+
+/// How an account logs in to one registry. It can hold a secret, so it does not implement `Debug`.
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub(crate) struct AccountLogin {
+    pub(crate) ca_pem: String,
+    pub(crate) source: SecretSource,
+}
+
+#[derive(Clone, Default, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SecretSource {
+    Anonymous,
+    /// What `docker login` or `podman login` has saved, if anything.
+    #[default]
+    Docker,
+    /// The login of `docker-credential-longshore`.
+    SingleSignOn,
+    Saved {
+        username: String,
+        secret: String,
+    },
+    /// A shell command that prints the secret.
+    Command {
+        username: String,
+        command: String,
+    },
+}
+
+pub(crate) fn env_path(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
 
 /// The configuration directory, readable only by its owner.
 #[derive(Clone, Debug)]
@@ -36,7 +71,6 @@ pub(crate) struct ConfigDirectory(PathBuf);
 impl ConfigDirectory {
     /// Uses `$LONGSHORE_HOME`, `$XDG_CONFIG_HOME/longshore` or `~/.config/longshore`, in that order.
     pub(crate) fn find() -> Result<ConfigDirectory, Failure> {
-        let env_path = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let found = env_path("LONGSHORE_HOME")
             .or_else(|| env_path("XDG_CONFIG_HOME").map(|folder| folder.join("longshore")))
             .or_else(|| env_path("HOME").map(|folder| folder.join(".config/longshore")));
@@ -118,11 +152,40 @@ impl ConfigDirectory {
 
     /// Sets the default cluster for commands. `None` selects the default ports of `dev`.
     pub(crate) fn select_cluster(&self, cluster: Option<&str>) -> Result<(), Failure> {
+        remove_file(&self.0.join(CURRENT_REGISTRY_FILE))?;
         self.write_atomically(&self.0.join(CURRENT_CLUSTER_FILE), cluster.unwrap_or_default().as_bytes())
+    }
+
+    fn login_file(&self, url: &str) -> PathBuf {
+        self.0.join(REGISTRIES_DIRECTORY).join(format!("{}.json", url.replace('/', "")))
+    }
+
+    pub(crate) fn load_login(&self, url: &str) -> Option<AccountLogin> {
+        serde_json::from_slice(&fs::read(self.login_file(url)).ok()?).ok()
+    }
+
+    /// Also makes the registry the default of later commands.
+    pub(crate) fn save_login(&self, url: &str, login: &AccountLogin) -> Result<(), Failure> {
+        self.write_atomically(&self.login_file(url), serde_json::json!(login).to_string().as_bytes())?;
+        self.write_atomically(&self.0.join(CURRENT_REGISTRY_FILE), url.as_bytes())
+    }
+
+    pub(crate) fn remove_login(&self, url: &str) -> Result<(), Failure> {
+        if self.current_registry().as_deref() == Some(url) {
+            remove_file(&self.0.join(CURRENT_REGISTRY_FILE))?;
+        }
+        remove_file(&self.login_file(url))
+    }
+
+    pub(crate) fn current_registry(&self) -> Option<String> {
+        fs::read_to_string(self.0.join(CURRENT_REGISTRY_FILE)).ok()
     }
 
     /// The endpoints of the selected cluster; empty if there is none.
     pub(crate) fn current_endpoints(&self) -> Vec<String> {
+        if let Some(url) = self.current_registry() {
+            return vec![url];
+        }
         let cluster = fs::read_to_string(self.0.join(CURRENT_CLUSTER_FILE)).unwrap_or_default();
         if cluster.trim().is_empty() { Vec::new() } else { self.load_endpoints(cluster.trim()) }
     }
@@ -184,6 +247,13 @@ fn read_node_keys(file: &Path) -> Vec<KeyId> {
     };
     let text = if is_trusted { fs::read_to_string(file).unwrap_or_default() } else { String::new() };
     text.lines().filter_map(KeyId::from_hex).collect()
+}
+
+fn remove_file(file: &Path) -> Result<(), Failure> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(file, &error)),
+        _ => Ok(()),
+    }
 }
 
 fn file_error(file: &Path, error: &io::Error) -> Failure {

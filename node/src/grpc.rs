@@ -1,7 +1,6 @@
 //! The peer listener, which serves gRPC to other nodes and to `cluster-cli`.
 
 pub(crate) mod auth;
-mod changes;
 pub(crate) mod connections;
 mod errors;
 mod roles;

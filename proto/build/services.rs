@@ -50,11 +50,11 @@ fn admin_service(service: &Service, change_responses: &[String]) -> String {
                 rpc::decode_response(self.unary({path:?}, rpc::encode(&request)))
             }}"
         );
-        // A node serves changes from a table of its own. One query has the response of a change.
-        if change_responses.contains(output_type) && proto_name != "ShowTrashOperation" {
+        // A node serves changes from a table of its own.
+        if change_responses.contains(output_type) {
             continue;
         }
-        handlers += &format!("fn {name}(&self, request: {input_type}) -> rpc::Reply<'_, {output_type}>;");
+        handlers += &format!("fn {name}(&self, _: {input_type}) -> rpc::Reply<'_, {output_type}> {{ rpc::absent() }}");
         arms += &format!("{proto_name:?} => rpc::handle(service, request, Admin::{name}),");
     }
     format!(
@@ -64,13 +64,13 @@ fn admin_service(service: &Service, change_responses: &[String]) -> String {
 
         impl AdminClient {{ {calls} }}
 
-        /// The unary methods of the service, except for changes.
+        /// The unary methods of the service, except for changes. Those in `admin::rpc` need no implementation.
         pub trait Admin: Sync {{ {handlers} }}
 
         /// Calls a unary method by its name, with an encoded request.
         pub fn dispatch<'a>(service: &'a dyn Admin, method: &str, request: prost::bytes::Bytes)
             -> rpc::Reply<'a, prost::bytes::Bytes> {{
-            match method {{ {arms} _ => rpc::fail(tonic::Status::unimplemented("")) }}
+            match method {{ {arms} _ => rpc::absent() }}
         }}"#
     )
 }

@@ -22,10 +22,28 @@ pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 
 /// The response that a client waits for. The request is sent when this is first polled.
 pub type Call<T> = Reply<'static, T>;
 
+/// Carries encoded messages over something other than gRPC.
+pub trait Tunnel: std::fmt::Debug + Send + Sync {
+    fn unary(self: Arc<Self>, method: &'static str, request: Bytes) -> Call<Bytes>;
+
+    /// `request` is the concatenation of all messages. The response has the framing of gRPC.
+    fn streaming(self: Arc<Self>, method: &'static str, request: Bytes) -> Call<tonic::body::Body>;
+}
+
+#[derive(Clone, Debug)]
+enum Transport {
+    Grpc(Box<Grpc<Channel>>),
+    Tunnel(Arc<dyn Tunnel>),
+}
+
+fn method_of(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
+}
+
 /// A client of the admin service, with one generated method for each RPC. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct AdminClient {
-    grpc: Grpc<Channel>,
+    transport: Transport,
     is_forwarding: bool,
     timeout: Option<Duration>,
     is_dry_run: bool,
@@ -34,13 +52,15 @@ pub struct AdminClient {
 
 impl AdminClient {
     pub fn new(channel: Channel) -> Self {
-        AdminClient {
-            grpc: Grpc::new(channel),
-            is_forwarding: false,
-            timeout: None,
-            is_dry_run: false,
-            change: Arc::default(),
-        }
+        AdminClient::over(Transport::Grpc(Box::new(Grpc::new(channel))))
+    }
+
+    pub fn through(tunnel: Arc<dyn Tunnel>) -> Self {
+        AdminClient::over(Transport::Tunnel(tunnel))
+    }
+
+    fn over(transport: Transport) -> Self {
+        AdminClient { transport, is_forwarding: false, timeout: None, is_dry_run: false, change: Arc::default() }
     }
 
     /// Marks every request as forwarded, so that the receiver does not forward it again.
@@ -55,8 +75,11 @@ impl AdminClient {
     }
 
     #[must_use]
-    pub fn max_decoding_message_size(self, bytes: usize) -> Self {
-        AdminClient { grpc: self.grpc.max_decoding_message_size(bytes), ..self }
+    pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+        if let Transport::Grpc(grpc) = &mut self.transport {
+            **grpc = (**grpc).clone().max_decoding_message_size(bytes);
+        }
+        self
     }
 
     /// With `is_dry_run`, the node only plans each unary request, and the responses are empty. See [`Self::change`].
@@ -72,15 +95,19 @@ impl AdminClient {
 
     pub(crate) fn unary(&self, mut path: &'static str, mut message: Bytes) -> Call<Bytes> {
         if self.is_dry_run {
-            let method = path.rsplit('/').next().unwrap_or_default().to_owned();
+            let method = method_of(path).to_owned();
             message = encode(&DryRunRequest { method, request: message });
             path = "/longshore.admin.v1.Admin/DryRun";
         }
-        let mut client = self.clone();
+        let client = self.clone();
         Box::pin(async move {
-            let request = client.prepare(message).await?;
-            let response =
-                client.grpc.unary(request, PathAndQuery::from_static(path), BytesCodec::raw()).await?.into_inner();
+            let response = match client.transport.clone() {
+                Transport::Tunnel(tunnel) => tunnel.unary(method_of(path), message).await?,
+                Transport::Grpc(mut grpc) => {
+                    let request = client.prepare(&mut grpc, message).await?;
+                    grpc.unary(request, PathAndQuery::from_static(path), BytesCodec::raw()).await?.into_inner()
+                }
+            };
             if let Ok(ChangeReport { change: Some(change) }) = decode(response.clone()) {
                 client.change.get_or_init(|| change);
             }
@@ -92,15 +119,23 @@ impl AdminClient {
     where
         T: Message + Default + 'static,
     {
-        let mut client = self.clone();
+        let client = self.clone();
         Box::pin(async move {
-            let request = client.prepare(tonic::codegen::tokio_stream::iter(messages)).await?;
-            Ok(client.grpc.streaming(request, PathAndQuery::from_static(path), BytesCodec(decode)).await?.into_inner())
+            let mut grpc = match client.transport.clone() {
+                Transport::Grpc(grpc) => grpc,
+                Transport::Tunnel(tunnel) => {
+                    let body = tunnel.streaming(method_of(path), messages.concat().into()).await?;
+                    // Unlike a response, a request is decoded without trailers, which proxies drop.
+                    return Ok(Streaming::new_request(BytesCodec(decode::<T>), body, None, None));
+                }
+            };
+            let request = client.prepare(&mut grpc, tonic::codegen::tokio_stream::iter(messages)).await?;
+            Ok(grpc.streaming(request, PathAndQuery::from_static(path), BytesCodec(decode)).await?.into_inner())
         })
     }
 
-    async fn prepare<T>(&mut self, body: T) -> Result<Request<T>, Status> {
-        self.grpc.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
+    async fn prepare<T>(&self, grpc: &mut Grpc<Channel>, body: T) -> Result<Request<T>, Status> {
+        grpc.ready().await.map_err(|error| Status::unknown(format!("the connection is not ready: {error}")))?;
         let mut request = Request::new(body);
         if self.is_forwarding {
             request.metadata_mut().insert(FORWARDED_KEY, AsciiMetadataValue::from_static("1"));
@@ -147,7 +182,11 @@ pub(crate) fn handle<'a, Q: Message + Default, T: Message + 'a>(
     }))
 }
 
-pub(crate) fn fail(status: Status) -> Call<Bytes> {
+pub(crate) fn absent<T: Send + 'static>() -> Call<T> {
+    Box::pin(std::future::ready(Err(Status::unimplemented(""))))
+}
+
+fn fail(status: Status) -> Call<Bytes> {
     Box::pin(std::future::ready(Err(status)))
 }
 

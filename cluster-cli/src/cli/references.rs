@@ -120,7 +120,11 @@ async fn is_own_address(endpoints: &Endpoints, pasted: Pasted<'_>) -> Result<boo
         return Ok(true);
     }
     let cluster = match endpoints.cluster().await {
-        Err(failure) if endpoints.is_registry() && failure.exit != Exit::Unavailable => return Ok(false),
+        Err(failure) if endpoints.is_registry() && failure.exit != Exit::Unavailable => {
+            let status = endpoints.get("/status").await.unwrap_or_default();
+            let mut regions = status["regions"].as_array().into_iter().flatten();
+            return Ok(regions.any(|region| region["registry_url"].as_str().is_some_and(|url| pasted.is_at(url))));
+        }
         cluster => cluster?,
     };
     let joined = cluster.members().filter_map(|entry| entry.member.map(|member| member.registry_url.clone()));

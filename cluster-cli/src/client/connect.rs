@@ -2,7 +2,6 @@
 //! TLS, and only for a local address or with `--insecure`.
 
 use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _};
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use domain::KeyId;
@@ -12,6 +11,9 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint, Error};
 
+pub(crate) use super::plaintext::accept_insecure;
+use super::plaintext::{is_insecure, may_skip_tls};
+use super::registry::{self, Registry};
 use super::{Client, HINT_METADATA_KEY};
 use crate::failure::describe_io_error;
 use crate::keys::ConfigDirectory;
@@ -21,16 +23,7 @@ const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// During a call, a silent node is pinged after this time, and has as long to answer.
 const KEEPALIVE: Duration = Duration::from_mins(5);
 
-/// Whether `--insecure` was given.
-static INSECURE: OnceLock<bool> = OnceLock::new();
-
-/// Sets, for the rest of the process, whether plaintext connections to remote nodes are allowed.
-pub(crate) fn accept_insecure(accepted: bool) {
-    // Set once, before the first connection.
-    INSECURE.get_or_init(|| accepted);
-}
-
-/// Connects to `host:port` or `unix:PATH`.
+/// Connects to `host:port`, `unix:PATH` or the URL of a registry.
 pub(crate) async fn connect(endpoint: &str) -> Result<Client, ConnectError> {
     connect_with_identity(endpoint).await.map(|(client, _)| client)
 }
@@ -48,6 +41,10 @@ pub(crate) struct AuthenticatedNode {
 /// Connects to a node and also returns its identity, if the connection is authenticated.
 pub(crate) async fn connect_with_identity(endpoint: &str) -> Result<(Client, Option<AuthenticatedNode>), ConnectError> {
     let unauthenticated = |client| (client, None);
+    if registry::is_url(endpoint) {
+        let tunnel = Registry::open(endpoint).await.map_err(ConnectError::Login)?;
+        return Ok(unauthenticated(AdminClient::through(tunnel)));
+    }
     if endpoint.starts_with(UNIX_SOCKET_PREFIX) {
         return connect_plaintext(endpoint).await.map(unauthenticated);
     }
@@ -62,9 +59,7 @@ pub(crate) async fn connect_with_identity(endpoint: &str) -> Result<(Client, Opt
             });
             Ok((admin, identity))
         }
-        Err(ConnectError::NotTls) if is_loopback(endpoint) || INSECURE.get() == Some(&true) => {
-            connect_plaintext(endpoint).await.map(unauthenticated)
-        }
+        Err(ConnectError::NotTls) if may_skip_tls(endpoint) => connect_plaintext(endpoint).await.map(unauthenticated),
         Err(reason) => Err(reason),
     }
 }
@@ -97,12 +92,16 @@ pub(crate) fn tcp_endpoint(endpoint: &str) -> Result<Endpoint, String> {
 
 /// Marks a status that comes from [`ConnectError::Untrusted`].
 const UNTRUSTED_KEY: &str = "untrusted-node";
-const LOGIN_HINT: &str = "get a token from an owner (`cluster-cli operator invite NAME --role own`) \
+pub(super) const LOGIN_HINT: &str = "to use your registry account, run `cluster-cli login https://REGISTRY`. \
+    As an operator, get a token from an owner (`cluster-cli operator invite NAME --role own`) \
      or on a node's machine (`cluster-cli recover-admin NAME --socket DATA/admin.sock`), \
      then run `cluster-cli login NODE TOKEN`. A login can also end when the cluster returns to a backup";
 
 /// Converts a connection error into an `Unavailable` status. Adds the login hint if the node is untrusted.
 pub(crate) fn unavailable_status(error: &ConnectError) -> Status {
+    if let ConnectError::Login(status) = error {
+        return status.clone();
+    }
     let mut status = Status::unavailable(error.to_string());
     if matches!(error, ConnectError::Untrusted) {
         status.metadata_mut().insert(UNTRUSTED_KEY, MetadataValue::from_static("true"));
@@ -120,6 +119,9 @@ pub(crate) enum ConnectError {
          peer port with --endpoint (pass --insecure only if the cluster runs without mTLS)"
     )]
     NotTls,
+    /// The login of an account cannot be used, so a retry does not help.
+    #[error("{}", .0.message())]
+    Login(Status),
     #[error("{0}")]
     Other(String),
 }
@@ -160,8 +162,7 @@ fn classify_error(error: &(dyn std::error::Error + 'static)) -> ConnectError {
 
 /// True if traffic to the endpoint stays on this machine, or if `--insecure` was given.
 pub(crate) fn is_plaintext_allowed(endpoint: &str) -> bool {
-    INSECURE.get() == Some(&true)
-        || is_local(endpoint, |endpoint| Ok(endpoint.to_socket_addrs()?.collect()), can_listen_on)
+    is_insecure() || is_local(endpoint, |endpoint| Ok(endpoint.to_socket_addrs()?.collect()), can_listen_on)
 }
 
 /// True for a Unix socket, and for a host that resolves only to loopback addresses and to this machine's own.
@@ -176,16 +177,11 @@ fn can_listen_on(ip: IpAddr) -> bool {
     TcpListener::bind((ip, 0)).is_ok()
 }
 
-/// True for `localhost` and literal loopback addresses. Does not resolve hostnames.
-fn is_loopback(endpoint: &str) -> bool {
-    let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-}
-
 #[cfg(test)]
 mod tests {
 
     use super::*;
+    use crate::client::plaintext::is_loopback;
 
     #[test]
     fn plaintext_is_allowed_only_for_local_endpoints() {

@@ -54,7 +54,7 @@ pub(crate) struct CanI {
     /// Repository name
     #[arg(value_name = "REPOSITORY", value_parser = repository)]
     repository: RepositoryName,
-    /// User or robot to check. Default: an anonymous client
+    /// User or robot to check. Default: your registry account or, with an operator's key, an anonymous client
     #[arg(long = "as", value_name = "NAME", default_value = "", hide_default_value = true)]
     name: String,
     #[command(flatten)]
@@ -189,7 +189,7 @@ pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
         if output.json {
             return Err(Failure::usage("a check of one permission has no JSON output", "omit it, or omit --json"));
         }
-        return can_i(CanI { permission, repository, name: principal_name.to_owned(), endpoints }).await;
+        return can_i(CanI { permission, repository, name, endpoints }).await;
     }
     let access = fetch_access(&endpoints, Some((principal_name, &repository))).await?;
     let principal = access.principals.iter().find(|principal| principal.name == name);
@@ -221,7 +221,12 @@ pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
 }
 
 pub(crate) async fn can_i(options: CanI) -> Result<(), Failure> {
-    let CanI { permission, repository, name, endpoints } = options;
+    let CanI { permission, repository, mut name, endpoints } = options;
+    if name == "*" {
+        name.clear();
+    } else if name.is_empty() && endpoints.is_registry() {
+        name.push_str(endpoints.get("/whoami").await?["name"].as_str().unwrap_or_default());
+    }
     let access = fetch_access(&endpoints, Some((&name, &repository))).await?;
     if !name.is_empty() && access.principals.iter().all(|principal| principal.name != name) {
         let hint = "run `cluster-cli access show` to list users and robots";

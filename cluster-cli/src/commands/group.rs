@@ -76,8 +76,10 @@ async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(
     let GroupMember { group, name, endpoints } = options;
     let access = access_for(&endpoints, &name).await?;
     let hint = "run `cluster-cli access show` to list users, robots and their groups";
-    let Some(AccountInfo { groups, sso_groups, team_groups, .. }) =
-        access.principals.into_iter().find(|principal| principal.name == name)
+    // A team sees a user only while they are in one of its groups.
+    let lacks_role = endpoints.lacks_role().await?;
+    let found = access.principals.into_iter().find(|principal| principal.name == name);
+    let Some(AccountInfo { groups, sso_groups, team_groups, .. }) = found.or(lacks_role.then(AccountInfo::default))
     else {
         return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
     };
@@ -87,7 +89,7 @@ async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(
         let message = format!("{name} is a member of `{group}` through single sign-on");
         return Err(Failure::usage(message, "remove the user from the group at the issuer"));
     }
-    if !is_member && !groups.contains(&group) {
+    if !is_member && !groups.contains(&group) && !lacks_role {
         return Err(Failure::usage(format!("{name} is not a member of group `{group}`"), hint));
     }
     groups.retain(|other| *other != group);

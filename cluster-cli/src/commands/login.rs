@@ -1,5 +1,6 @@
-//! `login` enrolls this user's key with a cluster. `whoami` shows which operator it belongs to.
+//! `login` saves the login of a registry account, or enrolls an operator's key. `whoami` shows who is logged in.
 
+pub(crate) mod account;
 mod oidc_device_flow;
 
 use clap::Args;
@@ -10,32 +11,38 @@ use serde::Serialize;
 use tls::{PeerTrust, sign_token_proof};
 use tonic::Status;
 
+use self::account::AccountOptions;
 use self::oidc_device_flow::fetch_id_token;
 use crate::client::membership::{apply_report, save_and_select_cluster};
 use crate::client::operators::operator_overview;
+use crate::client::registry::{is_url, registry_url};
 use crate::client::{connect, endpoint_failure, failure_from_status};
 use crate::cluster::short_cluster_id;
 use crate::output::{outln, print_json, units};
 use crate::value_parsers::host_port;
 use crate::{Client, CommonArgs, ConfigDirectory, Failure, Output, WRITE};
 
-const TOKEN_REQUIRED_HINT: &str =
-    "run `cluster-cli login NODE TOKEN` with the token printed by `operator invite` or `operator bind`";
+const TOKEN_REQUIRED_HINT: &str = "run `cluster-cli login NODE TOKEN` with the token printed by `operator invite` or \
+    `operator bind`; for a registry account, put https:// before the address";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli login 10.1.0.4:7000 lso1-…             log in with an enrollment token
-  cluster-cli login 10.1.0.4:7000                    renew an OIDC login
+  cluster-cli login https://registry.example.com                   reuse `docker login`, or use single sign-on
+  cluster-cli login https://registry.example.com --username ada    ask for a password or a robot's secret
+  cluster-cli login 10.1.0.4:7000 lso1-…                           log in as an operator, with an enrollment token
+  cluster-cli login 10.1.0.4:7000                                  renew an operator's OIDC login
 
-Your private key stays in ~/.config/longshore (or LONGSHORE_HOME). The cluster receives only the public key.")]
+An operator's private key stays in ~/.config/longshore (or LONGSHORE_HOME). The cluster receives only the public key.")]
 pub(crate) struct Login {
-    /// Peer address of any cluster member
-    #[arg(value_name = "NODE", value_parser = host_port)]
-    member: String,
+    /// URL of the registry or, for an operator, the peer address of any cluster member
+    #[arg(value_name = "ADDRESS")]
+    address: String,
     /// Token printed by `operator invite` or `operator bind`. Omit to renew an OIDC login
     #[arg(value_name = "TOKEN", value_parser = login_token)]
     token: Option<LoginMethod>,
+    #[command(flatten)]
+    account: AccountOptions,
     #[command(flatten)]
     output: Output,
 }
@@ -63,6 +70,10 @@ struct WhoamiOutput {
 }
 
 pub(crate) async fn whoami(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
+    if endpoints.is_registry() {
+        let identity = endpoints.get("/whoami").await?;
+        return output.print(&identity, |_| account::describe(&identity) + "\n");
+    }
     let key = ConfigDirectory::find()?.load_or_create_key()?.id().to_string();
     let trust = operator_overview(&endpoints).await?;
     let operator = trust.operators.into_iter().find(|operator| operator.key == key);
@@ -75,8 +86,15 @@ pub(crate) async fn whoami(CommonArgs { endpoints, output }: CommonArgs) -> Resu
     output.print(&WhoamiOutput { name, role, key }, |_| text)
 }
 
-pub(crate) async fn login(Login { member, token, output }: Login) -> Result<(), Failure> {
+pub(crate) async fn login(Login { address, token, account, output }: Login) -> Result<(), Failure> {
     let home = ConfigDirectory::find()?;
+    let invalid = |reason: String| Failure::usage(format!("invalid address: {reason}"), "see `cluster-cli help login`");
+    let peer = host_port(&address);
+    let is_peer = peer.as_ref().is_ok_and(|peer| !is_url(&address) || home.current_endpoints().contains(peer));
+    if token.is_none() && (!is_peer || account != AccountOptions::default()) {
+        return account::login(&registry_url(&address).map_err(invalid)?, account, output).await;
+    }
+    let member = peer.map_err(invalid)?;
     let session = match token {
         Some(LoginMethod::EnrollmentToken(token)) => log_in(&home, &member, &token).await?,
         Some(LoginMethod::Oidc(login_token)) => log_in_with_oidc(&home, &member, &login_token).await?,
@@ -141,7 +159,11 @@ fn oidc_enroll_request(
 async fn renew_oidc_login(home: &ConfigDirectory, member: &str) -> Result<LoginResult, Failure> {
     let connect_failure = |reason: connect::ConnectError| {
         let is_untrusted = matches!(reason, connect::ConnectError::Untrusted);
-        let hint = if is_untrusted { TOKEN_REQUIRED_HINT } else { "try another node of the cluster" };
+        let hint = if is_untrusted {
+            TOKEN_REQUIRED_HINT
+        } else {
+            "try another node of the cluster, or for a registry account its URL"
+        };
         Failure::unavailable(format!("{member}: {reason}"), hint)
     };
     let (_, identity) = connect::connect_with_identity(member).await.map_err(connect_failure)?;

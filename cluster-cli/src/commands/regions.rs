@@ -4,6 +4,7 @@ use itertools::Itertools as _;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, Member, MemberEntry, Region, RegionState};
+use crate::commands::account;
 use crate::commands::status::regions::Row;
 use crate::output::units::DASH;
 use crate::output::{self, Cell, out, print_json, table};
@@ -22,6 +23,11 @@ struct RegionOutput<'a> {
 }
 
 pub(crate) async fn regions(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
+    if endpoints.lacks_role().await? {
+        let status = endpoints.get("/status").await?;
+        return output
+            .print_each(account::items(&status["regions"]), |colour| account::render_regions(&status, colour));
+    }
     let cluster = endpoints.cluster().await?;
     if output.json {
         let line = |region: &'_ Region| -> Result<(), Failure> {

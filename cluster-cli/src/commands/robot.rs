@@ -18,6 +18,7 @@ use crate::value_parsers::{claim, duration_ms};
 use crate::{CommonArgs, Failure};
 
 pub(crate) const DEFAULT_ROBOT_TTL_MS: u64 = 365 * 86_400_000;
+pub(crate) const NO_OVERLAP: &str = "an overlap needs format level 16, which this cluster has not reached";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RobotCommand {
@@ -26,8 +27,14 @@ pub(crate) enum RobotCommand {
     /// Create a robot account and print its secret
     Create(RobotSecret),
     /// Renew a robot's lifetime, and replace its secret if it has one
-    #[command(after_help = "Example:\n  cluster-cli robot renew ci-app --ttl 90d")]
-    Renew(RobotSecret),
+    #[command(after_help = "Example:\n  cluster-cli robot renew ci-app --ttl 90d --overlap 24h")]
+    Renew {
+        #[command(flatten)]
+        options: RobotSecret,
+        /// How long the current secret keeps working. Default: it stops immediately
+        #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+        overlap: Option<u64>,
+    },
     /// Delete a robot and its grants
     Remove(PrincipalRemove),
     /// Manage the OIDC issuers that teams may use for their robots
@@ -50,7 +57,7 @@ and --claim selects which jobs can log in:
       --claim repository=example/app --claim ref=refs/heads/main")]
 pub(crate) struct RobotSecret {
     /// Robot name (letters, digits and . _ - @). A robot named USER+NAME belongs to USER and never has more permissions
-    /// than that user. One named NAMESPACE/NAME belongs to that namespace and has no permissions outside it
+    /// than that user. One named NAMESPACE/NAME belongs to that namespace
     #[arg(value_name = "NAME")]
     name: String,
     /// Time until the robot expires. Default: 365d
@@ -75,8 +82,8 @@ pub(crate) struct RobotSecret {
 pub(crate) async fn run(command: RobotCommand) -> Result<(), Failure> {
     match command {
         RobotCommand::List(options) => list_principals(options, true).await,
-        RobotCommand::Create(options) => set_robot_credential(options, true).await,
-        RobotCommand::Renew(options) => set_robot_credential(options, false).await,
+        RobotCommand::Create(options) => set_robot_credential(options, true, 0).await,
+        RobotCommand::Renew { options, overlap } => set_robot_credential(options, false, overlap.unwrap_or(0)).await,
         RobotCommand::Remove(options) => remove_principal(options).await,
         RobotCommand::Issuer(command) => issuer::run(command).await,
     }
@@ -118,15 +125,19 @@ fn suggest_grant(robot: &str) {
     errln!("next: cluster-cli grant {robot} push {prefix}");
 }
 
-async fn set_robot_credential(options: RobotSecret, is_new: bool) -> Result<(), Failure> {
+async fn set_robot_credential(options: RobotSecret, is_new: bool, overlap_ms: u64) -> Result<(), Failure> {
     let RobotSecret { name, ttl, groups, issuer, claims, audience, common: CommonArgs { endpoints, output } } = options;
-    let groups = (is_new || !groups.is_empty()).then_some(Groups { names: groups });
+    let groups = ((is_new && !endpoints.is_registry()) || !groups.is_empty()).then_some(Groups { names: groups });
     let stored = if is_new { None } else { find_account(&endpoints, &name).await? };
+    if overlap_ms > 0 && stored.as_ref().is_some_and(|robot| robot.is_robot && !robot.supports_overlap) {
+        return Err(Failure::failed(NO_OVERLAP, "upgrade every node, or renew without --overlap"));
+    }
     if let Some(robot) = stored.as_ref().filter(|_| ttl.is_none() && !dry_run::is_requested()) {
         warn_if_ttl_extended(robot);
     }
     let ttl = ttl.unwrap_or(DEFAULT_ROBOT_TTL_MS);
-    let request = SetPrincipalRequest { name: name.clone(), is_new, kept: String::new(), groups, ttl_ms: Some(ttl) };
+    let request =
+        SetPrincipalRequest { name: name.clone(), is_new, kept: String::new(), groups, ttl_ms: Some(ttl), overlap_ms };
     let federation = if let Some(issuer) = issuer {
         let count = claims.len();
         let claims: BTreeMap<String, String> = claims.into_iter().collect();

@@ -65,6 +65,11 @@ impl<'a> StatusOutput<'a> {
 }
 
 pub(crate) async fn status(Status { watch, verbose, check, endpoints, output }: Status) -> Result<(), Failure> {
+    // Without a role, an account sees only the state of each region.
+    if !watch && !verbose && !check && endpoints.lacks_role().await? {
+        let status = endpoints.get("/status").await?;
+        return output.print(&status, |colour| super::account::render_status(&status, colour));
+    }
     if !watch {
         let cluster = if check { conclusive_status(&endpoints).await? } else { endpoints.cluster().await? };
         output.print(&StatusOutput::new(&cluster), |colour| render_page(&cluster, verbose, colour))?;
@@ -110,6 +115,7 @@ async fn watch_status(endpoints: &Endpoints, verbose: bool, json: bool) -> Resul
                 String::new()
             }
             Ok(cluster) => render_page(&cluster, verbose, colour),
+            Err(failure) if endpoints.is_registry() && failure.exit != crate::Exit::Unavailable => return Err(failure),
             // Keep watching during an outage, when the operator needs the status most.
             Err(failure) if is_terminal => format!("{failure}\n"),
             Err(failure) => {

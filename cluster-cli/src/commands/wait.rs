@@ -1,5 +1,7 @@
 //! `wait`: blocks until an image is replicated or scanned, a region or member is ready, or a backlog is empty.
 
+use std::cell::RefCell;
+use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use proto::admin::{ImageInRegion, ImageStatusResponse, ShowScanRequest, ShowScan
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, MemberEntry, RegionState};
+use crate::commands::account;
 use crate::commands::image::{Image, arrived_bytes, image, image_replication, image_state, progress_line};
 use crate::commands::listing::QUERY;
 use crate::commands::members::{Scope, find_member, find_region, unknown_region_error};
@@ -24,6 +27,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 const DEFAULT_TIMEOUT_MS: u64 = 10 * 60 * 1000;
 /// The time between progress lines without a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const FIRST_LOG_DELAY: Duration = Duration::from_secs(1);
 
 /// The value of `wait --for`.
 #[derive(Clone, Debug, PartialEq)]
@@ -126,35 +130,64 @@ impl Deadline {
 pub(crate) async fn wait(Wait { condition, member, timeout, endpoints }: Wait) -> Result<(), Failure> {
     let condition = with_member(condition, member)?;
     let endpoints = endpoints.quiet();
+    let reason = RefCell::new(format!("no answer from {} yet", endpoints.list.join(", ")));
+    let message = tokio::select! {
+        met = poll(&endpoints, &condition, timeout, &reason) => met?,
+        never = report(&reason) => match never {},
+    };
+    outln!("{message}");
+    Ok(())
+}
+
+/// Keeps showing the latest reason, also while a request hangs.
+async fn report(reason: &RefCell<String>) -> Infallible {
+    let progress = Progress::stderr();
+    tokio::time::sleep(FIRST_LOG_DELAY).await;
+    loop {
+        if progress.is_visible() {
+            progress.show(&reason.borrow());
+        } else {
+            errln!("waiting: {}", reason.borrow());
+        }
+        tokio::time::sleep(if progress.is_visible() { POLL_INTERVAL } else { LOG_INTERVAL }).await;
+    }
+}
+
+/// Returns the message of success.
+async fn poll(
+    endpoints: &Endpoints,
+    condition: &Condition,
+    timeout: Option<u64>,
+    latest: &RefCell<String>,
+) -> Result<String, Failure> {
     let started = Instant::now();
     let mut deadline = Deadline { timeout_ms: timeout, since: started, arrived_bytes: 0 };
-    let progress = Progress::stderr();
-    let mut logged = started;
+    // An image has been pushed, so its cluster exists. For the other conditions, it may still be starting.
+    let mut expects_answer = matches!(condition, Condition::Complete(..) | Condition::Scanned(_));
     loop {
-        let reason = match check_condition(&endpoints, &condition, &mut deadline).await {
-            Ok(ControlFlow::Break(message)) => {
-                drop(progress);
-                outln!("{message}");
-                return Ok(());
-            }
+        let reason = match check_condition(endpoints, condition, &mut deadline).await {
+            Ok(ControlFlow::Break(message)) => return Ok(message),
             Ok(ControlFlow::Continue(reason)) => reason,
+            Err(failure) if expects_answer && endpoints.is_misconfigured(&failure) => return Err(failure),
             // Keep waiting during an outage. Other errors are permanent.
-            Err(failure) if failure.exit == Exit::Unavailable => failure.message,
+            Err(failure) if failure.exit == Exit::Unavailable => {
+                [failure.message].into_iter().chain(failure.details).join("; ")
+            }
             Err(failure) => return Err(failure),
         };
         let delay = (started.elapsed() / 10).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX);
         if deadline.has_passed(Instant::now() + delay) {
             let stalled = if deadline.since > started { " without progress" } else { "" };
             let message = format!("timed out after {}{stalled}: {reason}", units::duration_ms(deadline.limit_ms()));
-            let status = if matches!(condition, Condition::Scanned(_)) { "scan status" } else { "status" };
+            let status = match condition {
+                Condition::Scanned(image) if endpoints.is_registry() => format!("scan show {image}"),
+                Condition::Scanned(_) => "scan status".to_owned(),
+                _ => "status".to_owned(),
+            };
             return Err(Failure::unavailable(message, format!("increase --timeout, or check `cluster-cli {status}`")));
         }
-        if progress.is_visible() {
-            progress.show(&reason);
-        } else if logged.elapsed() >= LOG_INTERVAL {
-            logged = Instant::now();
-            errln!("waiting: {reason}");
-        }
+        expects_answer = false;
+        latest.replace(reason);
         tokio::time::sleep(delay).await;
     }
 }
@@ -197,6 +230,11 @@ async fn check_condition(
                 limit: 1,
             };
             check_scanned(image, &endpoints.call(QUERY, &request, Client::show_scan).await?)?
+        }
+        Condition::Ready(scope) if scope.member.is_none() && endpoints.is_registry() => {
+            let region = endpoints.get(&format!("/regions/{}", scope.region)).await?;
+            let state = if region["reachable"].is_null() { "not checked yet" } else { account::state_of(&region) };
+            (state != "ready").then(|| format!("{scope} is {state}"))
         }
         Condition::Ready(scope) => check_ready(&endpoints.cluster().await?, scope)?,
         Condition::Synced(scope) => check_synced(&endpoints.cluster().await?, scope.as_ref())?,

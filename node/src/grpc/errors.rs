@@ -1,7 +1,7 @@
 //! Converts errors to gRPC statuses. The code determines the CLI's exit code, the message gives the cause, and metadata
 //! carries a hint.
 
-use admin::{Error, ErrorKind};
+use admin::Error;
 use proto::admin::HINT_KEY;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -16,20 +16,6 @@ pub(super) fn refuse(code: Code, message: impl Into<String>, hint: &str) -> Stat
 }
 
 pub(super) fn to_status(error: Error) -> Status {
-    let code = match error.kind {
-        ErrorKind::InvalidArgument | ErrorKind::UnknownTarget | ErrorKind::Rejected => Code::InvalidArgument,
-        ErrorKind::MethodNotAllowed | ErrorKind::UnsupportedMediaType => Code::InvalidArgument,
-        ErrorKind::NotFound => Code::NotFound,
-        ErrorKind::OutOfRange | ErrorKind::TooLarge => Code::OutOfRange,
-        ErrorKind::FailedPrecondition | ErrorKind::PreconditionFailed => Code::FailedPrecondition,
-        ErrorKind::Unauthenticated => Code::Unauthenticated,
-        ErrorKind::PermissionDenied | ErrorKind::CrossSiteRequest => Code::PermissionDenied,
-        ErrorKind::ResourceExhausted => Code::ResourceExhausted,
-        ErrorKind::Unavailable | ErrorKind::Blocked => Code::Unavailable,
-        ErrorKind::OutcomeUnknown => Code::DeadlineExceeded,
-        ErrorKind::Aborted => Code::Aborted,
-        ErrorKind::Internal => Code::Internal,
-    };
     let hint = error.hint().to_owned();
-    refuse(code, error.message, &hint)
+    refuse(admin::rpc::status_code(error.kind), error.message, &hint)
 }

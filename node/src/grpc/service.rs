@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 
-use admin::accounts::{access, rate_limits, roles, sso, trust};
+use admin::accounts::{sso, trust};
 use admin::activity::{audit, events};
 use admin::cluster::{backup, kept_files, latency, leader, merge, regions, status, sync};
-use admin::images::{image, inventory, tags, trash, uploads, verify};
-use admin::operation::Operation;
-use admin::policies::{policy, preview, residency, retention};
+use admin::images::{uploads, verify};
+use admin::policies::{preview, residency, retention};
 use admin::registries::export::{self, ExportPart, ExportRequest};
-use admin::registries::{remotes, sites};
 use admin::runner::Context;
-use admin::supply_chain::{gates, scan, signers};
 use admin::{Error, Services, types};
 use axum::extract::Request;
 use bytes::Bytes;
@@ -19,12 +16,10 @@ use consensus::{CallerIdentity, Origin};
 use domain::Role;
 use futures_util::TryStreamExt as _;
 use futures_util::stream::BoxStream;
-use prost::Message as _;
 use proto::admin::{Admin, FORWARDED_KEY};
 use proto::rpc::Reply;
 use tonic::{Status, Streaming};
 
-use super::changes;
 use super::connections::{ConnectionInfo, wait_for_admin_socket};
 use super::errors::to_status;
 use crate::node_admin::reload::reload;
@@ -84,12 +79,6 @@ async fn join(server: &Arc<Server>, request: types::JoinRequest) -> Result<types
     Ok(types::JoinResponse { node: Some(node_status(server)), socket })
 }
 
-async fn dry_run(context: Context, request: types::DryRunRequest) -> Result<types::ChangeReport, Error> {
-    let unknown = || Error::invalid(format!("the method `{:.100}` has no dry run", request.method), "");
-    let change = changes::find(&request.method).ok_or_else(unknown)?;
-    Ok(change(context.with_dry_run(true), request.request).await?.1)
-}
-
 type Parts<T> = BoxStream<'static, Result<T, Status>>;
 
 impl AdminService {
@@ -117,11 +106,10 @@ impl AdminService {
 
     /// Serves a method with one request and one response.
     pub(super) async fn unary(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
-        let Some(change) = changes::find(method) else { return proto::admin::dispatch(self, method, request).await };
-        let (response, report) =
-            change(self.caller.context(&self.server)?.for_rpc(), request).await.map_err(to_status)?;
-        // Concatenated protobuf messages decode as one.
-        Ok([response, report.encode_to_vec()].concat().into())
+        if !admin::rpc::has_method(method) {
+            return proto::admin::dispatch(self, method, request).await;
+        }
+        admin::rpc::call(self.caller.context(&self.server)?, method, request).await.map_err(to_status)
     }
 }
 
@@ -161,38 +149,9 @@ admin_methods! {
     call_off_leave(CancelLeaveRequest) -> CancelLeaveResponse =
         regions::cancel_leave(services?, caller.origin, request).await;
     merge_region(MergeRegionRequest) -> MergeRegionResponse = merge::merge(services?, caller.origin, request).await;
-    show_policies(ShowPoliciesRequest) -> ShowPoliciesResponse = policy::show(services?, request).await;
-    preview_change(PreviewChangeRequest) -> PreviewChangeResponse = preview::current(services?, request).await;
     report_pulls(ReportPullsRequest) -> ReportPullsResponse = Ok(preview::report_pulls(services?).await);
-    survey_policy(PreviewPolicyRequest) -> PreviewPolicyResponse = policy::dry_run(services?, request).await;
-    survey_retention(PreviewRetentionRequest) -> PreviewRetentionResponse =
-        retention::dry_run(services?, request).await;
-    removals(RemovalsRequest) -> RemovalsResponse = retention::removals(services?, request).await;
     run_gc(RunGcRequest) -> RunGcResponse = retention::run(services?, caller.origin).await;
     locate(LocateRequest) -> LocateResponse = residency::locate(services?, request).await;
-    image_status(ImageStatusRequest) -> ImageStatusResponse = image::status(services?, request).await;
-    list_repositories(ListRepositoriesRequest) -> ListRepositoriesResponse =
-        inventory::as_operator(services?, inventory::repositories, request).await;
-    show_repository(ShowRepositoryRequest) -> ShowRepositoryResponse =
-        inventory::as_operator(services?, inventory::repository, request).await;
-    list_tags(ListTagsRequest) -> ListTagsResponse = inventory::as_operator(services?, inventory::tags, request).await;
-    list_images(ListImagesRequest) -> ListImagesResponse =
-        inventory::as_operator(services?, inventory::images, request).await;
-    show_image(ShowImageRequest) -> ShowImageResponse =
-        inventory::image_as_operator(services?, caller.role >= Operation::Export.role(), request).await;
-    search(SearchRequest) -> SearchResponse = inventory::as_operator(services?, inventory::search, request).await;
-    show_usage(ShowUsageRequest) -> ShowUsageResponse =
-        inventory::as_operator(services?, inventory::usage, request).await;
-    list_unused(ListUnusedRequest) -> ListUnusedResponse =
-        inventory::as_operator(services?, inventory::unused, request).await;
-    show_scan(ShowScanRequest) -> ShowScanResponse = scan::report::show_as_operator(services?, request).await;
-    read_scan_sbom(ReadScanSbomRequest) -> ReadScanSbomResponse = scan::report::sbom_part(services?, request).await;
-    find_images(FindImagesRequest) -> FindImagesResponse = scan::find::find_as_operator(services?, request).await;
-    list_scan_exceptions(ListScanExceptionsRequest) -> ListScanExceptionsResponse =
-        scan::exceptions::list(services?, request).await;
-    tag_history(TagHistoryRequest) -> TagHistoryResponse = tags::history(services?, request).await;
-    show_trash_operation(ShowTrashOperationRequest) -> TrashOperation = trash::show_operation(services?, request).await;
-    list_trash(ListTrashRequest) -> ListTrashResponse = trash::list(services?, request).await;
     sync(SyncRequest) -> SyncResponse = Ok(sync::start(services?, caller.origin, request).await);
     confirm_restore(ConfirmRestoreRequest) -> ConfirmRestoreResponse =
         kept_files::confirm_restore(services?, caller.origin, request).await;
@@ -210,35 +169,11 @@ admin_methods! {
     show_trust(ShowTrustRequest) -> ShowTrustResponse = trust::show(services?);
     renew_secrets(RotateSecretsRequest) -> RotateSecretsResponse =
         trust::rotate_secrets(services?, caller.origin).await;
-    list_roles(ListRolesRequest) -> ListRolesResponse = roles::show(services?);
-    list_approved_issuers(ListApprovedIssuersRequest) -> ListApprovedIssuersResponse = access::issuers::show(services?);
-    list_rate_limits(ListRateLimitsRequest) -> ListRateLimitsResponse = rate_limits::list(services?, request);
-    list_signers(ListSignersRequest) -> ListSignersResponse = signers::list(services?, request).await;
-    list_gates(ListGatesRequest) -> ListGatesResponse = gates::settings::list(services?, request).await;
-    check_gate(CheckGateRequest) -> CheckGateResponse = gates::check::check_as_operator(services?, request).await;
-    list_gate_overrides(ListGateOverridesRequest) -> ListGateOverridesResponse =
-        gates::overrides::list(services?, request).await;
-    show_scan_database(ShowScanDatabaseRequest) -> ShowScanDatabaseResponse = scan::database::show(services?).await;
-    scan_status(ScanStatusRequest) -> ScanStatusResponse = scan::status::show(services?).await;
-    list_sites(ListSitesRequest) -> ListSitesResponse = sites::list(services?, request).await;
     change_sso(ChangeSsoRequest) -> ChangeSsoResponse =
         sso::change(services?, &server.oidc, caller.origin, request).await;
-    list_sso_issuers(ListSsoIssuersRequest) -> ListSsoIssuersResponse = sso::show(services?);
-    show_access(ShowAccessRequest) -> ShowAccessResponse = access::show(services?, request);
-    audit(AuditRequest) -> AuditResponse = audit::show(services?, request).await;
     keep_audit(SetAuditRetentionRequest) -> SetAuditRetentionResponse =
         audit::set_retention(services?, caller.origin, request).await;
-    events(EventsRequest) -> EventsResponse = events::page(services?, request).await;
     set_events(SetEventsRequest) -> SetEventsResponse = events::set(services?, caller.origin, request).await;
-    check_setting(CheckSettingRequest) -> CheckSettingResponse =
-        admin::check_setting::check(caller.context(server)?.for_rpc(), request).await;
-    dry_run(DryRunRequest) -> ChangeReport = dry_run(caller.context(server)?, request).await;
-    show_webhooks(ShowWebhooksRequest) -> ShowWebhooksResponse = events::show(services?).await;
-    show_upstreams(ShowUpstreamsRequest) -> ShowUpstreamsResponse = remotes::upstreams(services?, request).await;
-    plan_import(StartImportRequest) -> PlanImportResponse =
-        remotes::imports::survey(&caller.context(server)?, request).await;
-    show_imports(ShowImportsRequest) -> ShowImportsResponse = remotes::imports(services?, request).await;
-    show_mirrors(ShowMirrorsRequest) -> ShowMirrorsResponse = remotes::mirrors(services?, request).await;
     set_cert(SetCertRequest) -> SetCertResponse = cert::set(services?, caller.origin, request).await;
     show_cert(ShowCertRequest) -> ShowCertResponse = cert::show(services?, server.certificate.as_ref()).await;
     set_dns(SetDnsRequest) -> SetDnsResponse = dns::set(services?, caller.origin, request).await;

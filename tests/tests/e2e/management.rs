@@ -3,6 +3,7 @@
 pub(crate) mod apply_file;
 mod cli;
 mod cli_bench;
+mod cli_login;
 mod console;
 pub(crate) mod console_admin;
 mod front_ends;

@@ -84,7 +84,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("opentelemetry_sdk", &["node"]),
     ("percent-encoding", &["scans", "domain", "api"]),
     ("prometheus-client", &["node"]),
-    ("prost", &["proto", "state", "consensus", "replication", "node", "tests"]),
+    ("prost", &["proto", "admin", "state", "consensus", "replication", "node", "tests"]),
     ("protox", &["proto"]),
     ("prost-build", &["proto"]),
     ("quote", &["boxed"]),

@@ -1,6 +1,5 @@
 //! Calls the single sign-on routes of a registry. Redirects are never followed.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use domain::query::escape;
@@ -11,11 +10,10 @@ use http_body_util::{BodyExt as _, Limited};
 use itertools::Itertools as _;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use tls::{Client, HandshakeFailure, Protocol, WebClient, WebError};
+use tls::{Client, HandshakeFailure, WebClient, WebError};
 
 use crate::address::Origin;
 use crate::failure::{Failure, PROGRAM};
-use crate::files;
 use crate::store::{Credential, Login, now_ms};
 
 const RESPONSE_BYTES_MAX: usize = 256 * 1024;
@@ -93,7 +91,8 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) async fn connect(origin: &Origin, ca_pem: &str) -> Result<(Registry, Info), Error> {
-        let tls = (!origin.is_plain).then(|| tls_client(&origin.host, ca_pem)).transpose()?;
+        let tls = (!origin.is_plain).then(|| Client::for_registry(&origin.host, ca_pem)).transpose();
+        let tls = tls.map_err(|error| Error::Untrusted(error.to_string()))?;
         let registry = Registry { origin: origin.clone(), web: WebClient::new(tls) };
         let info = registry.call("info", &[]).await?;
         Ok((registry, info))
@@ -174,20 +173,4 @@ pub(crate) async fn revoke(login: &Login, credential: &Credential) {
     }
     let problem = format!("the login was deleted from this machine, but not revoked: {}", reason.unwrap_or_default());
     Failure::new(problem, "if it may have been copied, ask an operator to run `cluster-cli sso logout USER`").warn();
-}
-
-/// Trusts the system's CAs, `ca_pem`, and the CAs that docker and podman trust for this host.
-fn tls_client(host: &str, ca_pem: &str) -> Result<Client, Error> {
-    let system = ["/etc/docker", "/etc/containers"].map(PathBuf::from);
-    let user = [files::in_home(".docker"), files::in_config_home("docker"), files::in_config_home("containers")];
-    let directories = system.into_iter().chain(user.into_iter().flatten());
-    let entries = directories.filter_map(|directory| directory.join("certs.d").join(host).read_dir().ok());
-    let paths = entries.flatten().flatten().map(|entry| entry.path());
-    let certificates = paths.filter(|path| path.extension().is_some_and(|extension| extension == "crt"));
-    let pem = certificates.filter_map(|path| files::read(&path).ok()).chain([ca_pem.to_owned()]).join("\n");
-    let client = match pem.trim() {
-        "" => Client::system(Protocol::Http1),
-        _ => Client::trusting_and_system(pem.as_bytes(), Protocol::Http1),
-    };
-    client.map_err(|error| Error::Untrusted(error.to_string()))
 }

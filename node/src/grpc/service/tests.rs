@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use admin::policies::policy;
 use domain::{Blake3Root, Digest, ReplicaId, RepositoryName, Revision};
+use prost::Message as _;
 use state::command::{Command, SetPolicy};
 use tonic::Code;
 

@@ -1,5 +1,7 @@
 //! Who may use each route of the management API, and what one tenant can learn about another through it.
 
+mod rpc;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};

@@ -38,7 +38,8 @@ fn entries(settings: &Settings) -> Vec<Entry> {
 }
 
 pub(crate) fn to_toml(settings: &Settings) -> String {
-    let mut text = format!("# Longshore settings. Apply them with `cluster-cli apply -f FILE`.\n# {}\n", scope(settings));
+    let mut text =
+        format!("# Longshore settings. Apply them with `cluster-cli apply -f FILE`.\n# {}\n", scope(settings));
     for entry in entries(settings) {
         text += &format!("\n[[{}]]\n", entry.id.section);
         for (key, value) in &entry.fields {

@@ -1,6 +1,8 @@
 //! A TLS client for external servers, which verifies their certificate chain and host name.
 
+use std::fs::File;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -45,6 +47,25 @@ impl Client {
         let mut roots = parse_roots(pem)?;
         roots.extend(system_roots().roots);
         Client::from_roots(roots, protocol)
+    }
+
+    /// Trusts the system's CAs, `ca_pem`, and the CAs that docker and podman trust for `host[:port]`. Blocks.
+    pub fn for_registry(host: &str, ca_pem: &str) -> Result<Client, TrustError> {
+        let under =
+            |variable: &str, path: &str| Some(std::path::absolute(std::env::var_os(variable)?).ok()?.join(path));
+        let config = |path: &str| under("XDG_CONFIG_HOME", path).or_else(|| Some(under("HOME", ".config")?.join(path)));
+        let system = ["/etc/docker", "/etc/containers"].map(PathBuf::from);
+        let user = [under("HOME", ".docker"), config("docker"), config("containers")];
+        let directories = system.into_iter().chain(user.into_iter().flatten());
+        let entries = directories.filter_map(|directory| directory.join("certs.d").join(host).read_dir().ok());
+        let paths = entries.flatten().flatten().map(|entry| entry.path());
+        let certificates = paths.filter(|path| path.extension().is_some_and(|extension| extension == "crt"));
+        let read = |path: PathBuf| File::open(path).and_then(|file| domain::encoding::read_text(file, 4096)).ok();
+        let pem = Vec::from_iter(certificates.filter_map(read).chain([ca_pem.to_owned()])).join("\n");
+        match pem.trim() {
+            "" => Client::system(Protocol::Http1),
+            _ => Client::trusting_and_system(pem.as_bytes(), Protocol::Http1),
+        }
     }
 
     pub(crate) fn without_roots() -> Result<Client, TrustError> {

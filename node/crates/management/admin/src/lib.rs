@@ -10,6 +10,7 @@
 //! Each module depends only on modules listed below it:
 //!
 //! ```text
+//! rpc                            the protobuf methods that both listeners serve to `cluster-cli`
 //! resources, check_setting       the JSON resources of the API and the console; dry runs for `apply -f`
 //! cluster                        regions, members and their status
 //! supply_chain, registries       scans, signers and gates; upstreams, imports, mirrors, sites and exports
@@ -52,6 +53,7 @@ pub mod readiness;
 pub mod registries;
 mod replica_scan;
 pub mod resources;
+pub mod rpc;
 pub mod runner;
 pub mod secrets;
 pub mod supply_chain;

@@ -15,7 +15,7 @@ use crate::request::Request;
 use crate::response::{encode, encoded_response, error_response, json_response, next_link, set_header};
 use crate::route::{BoxedHandler, Responder, Route};
 use crate::router::{self, ROUTES};
-use crate::{ambiguity, input, openapi};
+use crate::{ambiguity, input, openapi, rpc};
 
 const ROUTES_HINT: &str = "see /api/v1/openapi.json for the operations";
 
@@ -60,6 +60,11 @@ async fn respond(backend: &Arc<Backend>, request: &Request) -> Result<Response<B
     match constant(path) {
         Some(text) if method == Method::GET => return Ok(encoded_response(StatusCode::OK, text.into())),
         Some(_) => return Ok(method_not_allowed("GET")),
+        None => {}
+    }
+    match path.strip_prefix(rpc::PATH) {
+        Some(name) if method == Method::POST => return rpc::respond(backend, request, name).await,
+        Some(_) => return Ok(method_not_allowed("POST")),
         None => {}
     }
     let found = router::find(ROUTES.iter().map(|route| route.path.as_str()), path);

@@ -7,6 +7,7 @@
 //!
 //! ```text
 //! dispatch                                  answers an HTTP request
+//! rpc                                       the protobuf methods of `cluster-cli`
 //! ambiguity                                 paths of changes that name several things
 //! router, openapi, input, response          path matching; the OpenAPI document; decoding; encoding
 //! routes                                    the route table
@@ -25,6 +26,7 @@ mod response;
 mod route;
 mod router;
 mod routes;
+mod rpc;
 mod schema;
 
 pub use admin::error::{Error, ErrorKind};

@@ -40,7 +40,11 @@ pub fn json_response(status: StatusCode, body: &Value) -> Response<Body> {
 }
 
 pub fn error_response(error: Error) -> Response<Body> {
-    json_response(status(&error), &json!(ErrorBody::from(error)))
+    // The CLI derives its exit code from this, as it does on the peer port.
+    let code = i32::from(admin::rpc::status_code(error.kind));
+    let mut response = json_response(status(&error), &json!(ErrorBody::from(error)));
+    set_header(&mut response, "longshore-rpc-status", &code.to_string());
+    response
 }
 
 pub(crate) fn set_header(response: &mut Response<Body>, name: &'static str, value: &str) {

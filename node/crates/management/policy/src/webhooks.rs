@@ -18,3 +18,17 @@ pub fn default_kinds(format: Format, has_region: bool) -> Vec<Kind> {
         Format::Acr => vec![Kind::ManifestPushed, Kind::ManifestDeleted, Kind::TagMoved],
     }
 }
+
+/// True for the kinds of events that have a repository. Only those can reach a team's webhook.
+pub fn is_repository_kind(kind: Kind) -> bool {
+    !matches!(
+        kind,
+        Kind::PolicyChanged
+            | Kind::RegionJoined
+            | Kind::RegionCordoned
+            | Kind::RegionUncordoned
+            | Kind::RegionLeft
+            | Kind::CopyDamaged
+            | Kind::ClusterRecovered
+    )
+}

@@ -97,7 +97,8 @@ impl Kind for GateKind {
     }
 
     fn export_note(&self, id: &ResourceId, cluster: &Settings) -> Option<String> {
-        let name = cluster.gates.get(id)?.signed_by.iter().find(|name| !cluster.is_team && !has_signer(cluster, name))?;
+        let name =
+            cluster.gates.get(id)?.signed_by.iter().find(|name| !cluster.is_team && !has_signer(cluster, name))?;
         Some(format!("The signer {name} has been removed. Another cluster first needs it."))
     }
 }

@@ -17,7 +17,7 @@ pub(crate) const SECTION: Section = Section { name: "grant", label: "grant to", 
 
 #[derive(Clone, Default)]
 pub(crate) struct Grant {
-    permissions: Actions,
+    pub(crate) permissions: Actions,
     tags: Names,
 }
 
@@ -110,7 +110,7 @@ impl Kind for GrantKind {
 
     fn is_self_service(&self, id: &ResourceId, cluster: &Settings) -> bool {
         let is_confined = cluster.namespace_of(&id.name).is_some_and(|namespace| is_within(prefix_of(id), namespace));
-        is_confined || cluster.is_user_robot(&id.name)
+        (is_confined && !cluster.is_team) || cluster.is_user_robot(&id.name)
     }
 }
 

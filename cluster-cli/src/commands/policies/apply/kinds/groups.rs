@@ -1,4 +1,4 @@
-//! `[[group]]`: the members of an operators' group.
+//! `[[group]]`: the members of an operators' group or, for a team, of a team group.
 
 use domain::role::team_name;
 use proto::admin::{SetGroupRequest, WarningCode};
@@ -49,6 +49,11 @@ impl Kind for GroupKind {
             // The node checks both steps as one, so that its warnings describe the result.
             let existing = added.iter().filter(|name| !transition.creates_robot(name)).cloned().collect();
             let mut check = Some(request(existing, removed.clone()));
+            if team_name(&id.name).is_some() && !new.is_empty() && old.is_disjoint(new) {
+                // A team group that is empty in between would lose its grants.
+                steps.push(Step { check, ..Step::new(id, Phase::AddMembers, request(added, removed)) });
+                continue;
+            }
             if !removed.is_empty() {
                 let mut step =
                     Step { check: check.take(), ..Step::new(id, Phase::RemoveMembers, request(Vec::new(), removed)) };
@@ -69,8 +74,17 @@ impl Kind for GroupKind {
     fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
         let mut objections = Vec::new();
         for (id, members) in &transition.file.groups {
+            if !transition.target.is_team && team_name(&id.name).is_some() {
+                let reason = format!("`{}` is a team group; its team manages it, also with a file of its own", id.name);
+                objections.push(Objection::new(id, "name", reason));
+                continue;
+            }
             for member in members {
-                if let Err(reason) = transition.check_account(member) {
+                if transition.target.is_team {
+                    // A team cannot list users, so the node checks them.
+                    objections
+                        .extend(transition.check_not_pruned(member).err().map(|it| Objection::new(id, "members", it)));
+                } else if let Err(reason) = transition.check_account(member) {
                     objections.push(Objection::new(id, "members", reason));
                 } else if transition.target.namespace_of(member).is_some() {
                     let reason = format!("the team robot `{member}` can only be in groups of its team; remove it here");
@@ -87,8 +101,5 @@ impl Kind for GroupKind {
 }
 
 fn parse_name(text: &str) -> Result<String, String> {
-    if team_name(text).is_some() {
-        return Err(format!("`{text}` is a team group; its team manages it on the namespace page of the console"));
-    }
-    values::name(text)
+    if team_name(text).is_some() { Ok(text.to_owned()) } else { values::name(text) }
 }

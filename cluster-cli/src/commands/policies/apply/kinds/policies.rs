@@ -68,7 +68,7 @@ impl Kind for PolicyKind {
             target.policies.own.retain(|_, own| {
                 own.scan.take_if(|is_on| !*is_on);
                 own.immutable_tags.take_if(|globs| globs.is_empty());
-                *own != PolicySettings::default()
+                Setting::ALL.into_iter().any(|setting| own.has(setting))
             });
         }
     }
@@ -138,7 +138,8 @@ impl Kind for PolicyKind {
 fn requests(transition: &Transition<'_>) -> Vec<SetPolicyRequest> {
     if transition.target.is_team {
         let own = |all: &Settings, prefix: &str| all.policies.own.get(prefix).cloned().unwrap_or_default();
-        let request = |prefix: &str| own(transition.current(), prefix).request_to(&own(transition.target, prefix), prefix);
+        let request =
+            |prefix: &str| own(transition.current(), prefix).request_to(&own(transition.target, prefix), prefix);
         let changed = transition.changed.iter().filter(|id| id.section == SECTION.name);
         return changed.map(|id| SetPolicyRequest { team: true, ..request(&id.name) }).collect();
     }

@@ -14,10 +14,10 @@ use crate::commands::policies::apply::values::{self, word};
 use crate::commands::policies::apply::{
     Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
 };
-use crate::commands::robot::DEFAULT_ROBOT_TTL_MS;
+use crate::commands::robot::{DEFAULT_ROBOT_TTL_MS, NO_OVERLAP};
 use crate::value_parsers::duration_ms;
 
-const KEYS: &[&str] = &["name", "ttl", "secret_env", "secret_file", "issuer", "audience", "claims"];
+const KEYS: &[&str] = &["name", "ttl", "overlap", "secret_env", "secret_file", "issuer", "audience", "claims"];
 pub(crate) const SECTION: Section = Section { name: "robot", label: "robot", identity: "name", keys: KEYS };
 
 /// The lifetime with which the admin API makes an account never expire.
@@ -40,14 +40,18 @@ pub(crate) struct Robot {
     ttl_ms: Option<u64>,
     /// In a target, true if the run replaces the secret or CI identity.
     has_new_credential: bool,
+    /// How long a secret that the run replaces keeps working.
+    overlap_ms: u64,
+    supports_overlap: bool,
 }
 
 impl Robot {
     pub(crate) fn stored(account: Principal) -> Robot {
-        let Principal { issuer, audience, claims, left_ms, .. } = account;
+        let Principal { issuer, audience, claims, left_ms, supports_overlap, .. } = account;
         Robot {
             identity: (!issuer.is_empty()).then_some(Federation { issuer, audience, claims }),
             left_ms: left_ms.unwrap_or(NEVER_MS),
+            supports_overlap,
             ..Robot::default()
         }
     }
@@ -98,6 +102,7 @@ impl Kind for RobotKind {
             identity: read_identity(table),
             secret_hash: environment.secret(table, "secret", hash_secret),
             ttl_ms: table.value("ttl", parse_ttl),
+            overlap_ms: table.value("overlap", duration_ms).unwrap_or_default(),
             ..Robot::default()
         };
         if robot.identity.is_some() && robot.secret_hash.is_some() {
@@ -127,6 +132,7 @@ impl Kind for RobotKind {
                 kept: declared.or(hash).filter(|_| new.has_new_credential).unwrap_or_default(),
                 groups: None,
                 ttl_ms: new.ttl_ms,
+                overlap_ms: if old.is_some() && new.has_new_credential { new.overlap_ms } else { 0 },
             };
             steps.push(Step { robot_secret, ..Step::new(id, Phase::SetRobots, Request::Principal(request)) });
         }
@@ -139,7 +145,10 @@ impl Kind for RobotKind {
 
     fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
         let mut objections = Vec::new();
-        for (id, _, new) in transition.writes(|all| &all.robots) {
+        for (id, old, new) in transition.writes(|all| &all.robots) {
+            if new.overlap_ms > 0 && old.is_some_and(|old| !old.supports_overlap) {
+                objections.push(Objection::new(id, "overlap", NO_OVERLAP));
+            }
             if transition.current().users.contains(&id.name) {
                 objections.push(Objection::new(id, "name", "a user has this name; choose another one"));
             }
@@ -170,7 +179,7 @@ impl Kind for RobotKind {
     }
 
     fn is_self_service(&self, id: &ResourceId, cluster: &Settings) -> bool {
-        cluster.is_user_robot(&id.name) || cluster.namespace_of(&id.name).is_some()
+        cluster.is_user_robot(&id.name) || (cluster.namespace_of(&id.name).is_some() && !cluster.is_team)
     }
 
     fn export_note(&self, id: &ResourceId, cluster: &Settings) -> Option<String> {

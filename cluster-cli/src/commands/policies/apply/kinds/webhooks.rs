@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use domain::event::{Format, Kind as EventKind};
 use policy::parse_count;
-use policy::webhooks::{BACKOFF_MS, THRESHOLD, TIMEOUT_MS, default_kinds};
+use policy::webhooks::{BACKOFF_MS, THRESHOLD, TIMEOUT_MS, default_kinds, is_repository_kind};
 use proto::admin::change_webhook_request::Change;
 use proto::admin::{AddWebhook, ChangeWebhookRequest, WebhookSettings};
 
@@ -52,8 +52,7 @@ impl Webhook {
     /// Leaves out the defaults. Only the diff shows `receiver`, which is not a key of the file.
     fn fields(&self) -> Fields {
         let settings = &self.settings;
-        let defaults = settings.format.parse().map(|format| default_kinds(format, !settings.region.is_empty()));
-        let defaults: Names = defaults.iter().flatten().map(|kind| kind.name().to_owned()).collect();
+        let defaults = default_names(settings);
         fields::present([
             ("receiver", fields::text(&self.receiver)),
             ("format", fields::text(&settings.format)),
@@ -74,6 +73,11 @@ impl Webhook {
         let add = AddWebhook { url, headers, authorities, settings, replace: true, for_team: false };
         Request::Webhook(ChangeWebhookRequest { name: id.name.clone(), change: Some(Change::Add(add)) })
     }
+}
+
+fn default_names(settings: &WebhookSettings) -> Names {
+    let defaults = settings.format.parse().map(|format| default_kinds(format, !settings.region.is_empty()));
+    defaults.iter().flatten().map(|kind| kind.name().to_owned()).collect()
 }
 
 pub(crate) struct WebhookKind;
@@ -121,6 +125,17 @@ impl Kind for WebhookKind {
                 _ => declared,
             },
         );
+        // A node completes a team's webhook in the same way, so the next run finds no difference.
+        for (id, Webhook { settings, .. }) in &mut target.webhooks {
+            let is_declared = target.is_team && merge.file.webhooks.contains_key(id) && !merge.skipped.contains(id);
+            let Some((namespace, _)) = domain::role::team_name(&id.name).filter(|_| is_declared) else { continue };
+            if settings.prefix.is_empty() {
+                namespace.clone_into(&mut settings.prefix);
+            }
+            if settings.kinds.iter().cloned().collect::<Names>() == default_names(settings) {
+                settings.kinds.retain(|name| name.parse().is_ok_and(is_repository_kind));
+            }
+        }
     }
 
     fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
@@ -142,8 +157,9 @@ impl Kind for WebhookKind {
         let mut objections: Vec<_> = incomplete.map(|(id, ..)| Objection::new(id, "url", reason)).collect();
         // The team could change or delete what the file declares.
         let taken = transition.file.webhooks.keys().filter(|id| self.is_self_service(id, transition.current()));
-        let reason = "a team's webhook has this name; choose another name";
-        objections.extend(taken.map(|id| Objection::new(id, "name", reason)));
+        let owner = if transition.current().is_team { "an operator" } else { "a team" };
+        let reason = format!("{owner}'s webhook has this name; choose another name");
+        objections.extend(taken.map(|id| Objection::new(id, "name", reason.as_str())));
         objections
     }
 
@@ -154,7 +170,7 @@ impl Kind for WebhookKind {
     }
 
     fn is_self_service(&self, id: &ResourceId, cluster: &Settings) -> bool {
-        cluster.webhooks.get(id).is_some_and(|hook| hook.belongs_to_team)
+        cluster.webhooks.get(id).is_some_and(|hook| hook.belongs_to_team != cluster.is_team)
     }
 
     fn export_note(&self, id: &ResourceId, cluster: &Settings) -> Option<String> {

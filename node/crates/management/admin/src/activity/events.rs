@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::members::nodes_of;
 use crate::phase::Services;
 use crate::problem::ProblemCode;
+use crate::runner::{Context, Operation};
 use crate::types::{
     EventsRequest, EventsResponse, Problem, SetEventsRequest, SetEventsResponse, ShowWebhooksResponse, Webhook,
     WebhookAttempt, WebhookEgress, WebhookSettings, events_request,
@@ -132,18 +133,17 @@ fn amend<T: Copy + Ord>(before: &[T], items: Vec<T>, remove: bool) -> Vec<T> {
     Vec::from_iter(all.copied().collect::<std::collections::BTreeSet<_>>())
 }
 
-#[boxed]
-pub async fn show(services: &Services) -> Result<ShowWebhooksResponse, Error> {
-    let view = services.metadata.view(ReadConsistency::Pull, None).await?;
-    let all = move || {
-        let mut all = Vec::new();
-        for (name, hook) in view.webhooks()? {
-            all.push(webhook_to_api(&view, WebhookStatus::read(&view, name, hook)?)?);
+/// The webhooks that the caller may see. This is a scan.
+pub(crate) fn show(context: &Context) -> Result<ShowWebhooksResponse, Error> {
+    let view = context.view();
+    let mut webhooks = Vec::new();
+    for (name, hook) in view.webhooks()? {
+        let is_own = hook.subscription.namespace(&name).is_some_and(|namespace| context.administers(namespace));
+        if is_own || context.may(Operation::ShowWebhooks) {
+            webhooks.push(webhook_to_api(view, WebhookStatus::read(view, name, hook)?)?);
         }
-        Ok::<_, view::Error>(all)
-    };
-    let webhooks = runtime::spawn_blocking(all).await?;
-    Ok(ShowWebhooksResponse { webhooks: webhooks? })
+    }
+    Ok(ShowWebhooksResponse { webhooks })
 }
 
 pub fn webhook(view: &View, name: &str) -> Result<Option<Webhook>, view::Error> {

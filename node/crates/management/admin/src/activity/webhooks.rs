@@ -3,11 +3,11 @@
 use boxed::boxed;
 use consensus::Origin;
 use domain::Revision;
-use domain::event::{Kind, Kinds, Position};
+use domain::event::{Kinds, Position};
 use domain::role::team_name;
 use domain::units::exact_duration;
 use events::{DeliveryOutcome, NewWebhook};
-use policy::webhooks::default_kinds;
+use policy::webhooks::{default_kinds, is_repository_kind};
 use state::Resource;
 use state::command::WebhookChange;
 use state::outcome::{InvalidCommand, Refusal};
@@ -37,20 +37,6 @@ fn require_teams(context: &Context) -> Result<(), Error> {
         return Err(Error::precondition(message, "ask an operator to finish the upgrade"));
     }
     Ok(())
-}
-
-/// True for the kinds of events that have a repository. Only those can reach a team's webhook.
-pub fn is_repository_kind(kind: Kind) -> bool {
-    !matches!(
-        kind,
-        Kind::PolicyChanged
-            | Kind::RegionJoined
-            | Kind::RegionCordoned
-            | Kind::RegionUncordoned
-            | Kind::RegionLeft
-            | Kind::CopyDamaged
-            | Kind::ClusterRecovered
-    )
 }
 
 #[boxed]

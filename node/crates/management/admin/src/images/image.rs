@@ -16,8 +16,7 @@ use crate::error::{Error, ErrorKind, Step};
 use crate::local::availability::conditions::Conditions;
 use crate::local::availability::content::Checker;
 use crate::members::nodes_of;
-use crate::parse::parse_repository;
-use crate::phase::Services;
+use crate::runner::{Context, Operation};
 use crate::types::{ImageInRegion, ImageStatusRequest, ImageStatusResponse};
 
 /// Bounds the traversal of one image. An index of 4,096 manifests can reference millions of blobs.
@@ -39,20 +38,31 @@ struct StoredStatus {
 }
 
 #[boxed]
-pub async fn status(services: &Services, request: ImageStatusRequest) -> Result<ImageStatusResponse, Error> {
+pub async fn status(context: &Context, request: ImageStatusRequest) -> Result<ImageStatusResponse, Error> {
     let ImageStatusRequest { repository, reference } = request;
-    let repository = parse_repository(&repository)?;
+    let services = context.services();
+    let repository = context.visible_repository(&repository)?;
     let reference = Reference::parse(&reference)
         .map_err(|error| Error::invalid(error, "use REPOSITORY:TAG or REPOSITORY@DIGEST"))?;
-    poll_peers(services).await?;
+    if context.may(Operation::ImageStatus) {
+        poll_peers(services).await?;
+    }
     let conditions = services.availability.conditions();
     let view = services.metadata.view(ReadConsistency::Pull, None).await?;
+    context.refreshed()?.visible_repository(repository.as_str())?;
+    let (_, placement) = view.placement(&repository)?;
     let nodes = view.nodes()?;
     let regions = view.regions()?;
     let reading = runtime::spawn_blocking(move || read_status(&view, &conditions, &repository, &reference));
     let StoredStatus { mut response, blobs, transfers } = reading.await??;
     let mut queries = Vec::new();
     for ((status, region), transfer) in response.regions.iter_mut().zip(&regions).zip(&transfers) {
+        if !context.visibility().is_all() && !placement.includes(region.id) {
+            // A replica outside the placement would reveal that another repository has the same blob.
+            let ImageInRegion { region, excluded, offline, .. } = std::mem::take(status);
+            *status = ImageInRegion { region, excluded, offline, ..ImageInRegion::default() };
+            continue;
+        }
         let caches = nodes_of(&nodes, region).filter(|_| !status.keeps);
         let counts: Vec<_> = caches.map(|node| services.replication.count_cached(node.id, &blobs)).collect();
         queries.push(async move {

@@ -37,7 +37,7 @@ pub use image::{image, image_as_operator};
 pub use images::{TAG_ORDERS, images, tags};
 pub use page::QUERY_CHARS_MAX;
 pub(crate) use page::parse_prefix;
-pub use query::{as_operator, maintain};
+pub use query::maintain;
 pub use repositories::{repositories, repository};
 pub use search::{SEARCH_KINDS, search};
 pub use unused::unused;

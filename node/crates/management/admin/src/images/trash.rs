@@ -23,7 +23,6 @@ use crate::parse::{parse_repository, parse_tag};
 use crate::phase::Services;
 use crate::policies::preview;
 use crate::runner::{Context, Mutation, Operation, Plan};
-use crate::visibility::Visibility;
 pub use proto::admin::{ListTrashRequest, ListTrashResponse, ShowTrashOperationRequest, TrashItem, TrashOperation};
 
 pub use self::listing::{find, page};
@@ -74,8 +73,8 @@ impl Mutation<TrashOperation> for TrashRequest {
             Scope::Restore { since, earlier, .. } => {
                 let restore =
                     |name: &String| Ok(parse_target(TrashAction::Restore, name, None)?.change(since.map(Revision)));
-                let earlier = earlier.iter().filter(|_| context.is_dry_run()).map(restore);
-                earlier.chain([Ok(change)]).collect::<Result<_, Error>>()?
+                let earlier = earlier.iter().filter(|name| context.is_dry_run() && context.visibility().covers(name));
+                earlier.map(restore).chain([Ok(change)]).collect::<Result<_, Error>>()?
             }
             Scope::Tag(_) | Scope::Tags(_) => vec![change],
             _ => Vec::new(),
@@ -142,12 +141,6 @@ async fn commit(services: &Services, origin: Origin, target: &Target, change: Tr
         }
         result => result,
     }
-}
-
-#[boxed]
-pub async fn list(services: &Services, request: ListTrashRequest) -> Result<ListTrashResponse, Error> {
-    let view = services.metadata.view(ReadConsistency::Pull, None).await?;
-    runtime::spawn_blocking(move || page(&view, &Visibility::all(), &request)).await?
 }
 
 #[boxed]

@@ -18,7 +18,7 @@ pub fn may_pull(context: &Context, repository: &str) -> bool {
     RepositoryName::parse(repository).is_ok_and(|name| context.viewer().permissions(&name).actions.pull)
 }
 
-pub(super) fn authorize_pull(context: &Context, repository: &str) -> Result<RepositoryName, Error> {
+pub(crate) fn authorize_pull(context: &Context, repository: &str) -> Result<RepositoryName, Error> {
     let name = context.visible_repository(repository)?;
     // Security control: download-needs-pull
     if !may_pull(context, repository) {

@@ -114,7 +114,9 @@ impl Scope<'_> {
     /// `None` if the grant is hidden from the caller.
     fn visible<'r>(&self, row: Row<'r>) -> Option<Row<'r>> {
         let applies_to_caller = row.grantee == self.name || self.groups.contains(row.grantee);
-        if self.context.may(Operation::ShowAccess) || applies_to_caller || self.context.owns(row.grantee) {
+        let is_managed = self.context.owns(row.grantee)
+            || self.context.namespace_of(row.grantee).is_some_and(|team| self.context.administers(team));
+        if self.context.may(Operation::ShowAccess) || applies_to_caller || is_managed {
             return Some(row);
         }
         if self.context.administers(row.prefix) { self.effective(row, row.prefix) } else { None }
@@ -176,6 +178,18 @@ pub async fn list(context: &Context, input: ListGrants) -> Result<Page<Grant>, E
     context.blocking(scan).await
 }
 
+/// Reduces a listing for `cluster-cli` to what [`list`] shows.
+pub(crate) fn retain_visible(context: &Context, grants: &mut Vec<crate::types::Grant>) -> Result<(), Error> {
+    let scope = Scope::of(context)?;
+    grants.retain_mut(|grant| {
+        let name = GrantName { prefix: grant.prefix.clone(), grantee: grant.grantee.clone() };
+        let row = name.find(context).and_then(|row| scope.visible(row));
+        grant.actions = row.map(|row| crate::accounts::access::actions_to_api(row.actions));
+        row.is_some()
+    });
+    Ok(())
+}
+
 /// One page of the grants that take effect in a namespace. The caller must be allowed to read the namespace.
 pub(super) fn members(context: &Context, namespace: &str, listing: &Listing) -> Result<Page<Grant>, Error> {
     let scope = Scope::of(context)?;
@@ -233,10 +247,10 @@ pub async fn delete(context: &Context, name: GrantName) -> Result<Change, Error>
     if change.changed { Ok(change) } else { Err(name.unknown()) }
 }
 
-/// True for an account that the caller may know of, and that a grant on `prefix` could apply to.
-pub fn could_be_grantee(context: &Context, name: &str, prefix: &str) -> bool {
+/// True for an account that the caller may know of.
+pub fn could_be_grantee(context: &Context, name: &str) -> bool {
     context.access().account(name).is_some_and(|account| match account.namespace() {
-        Some(namespace) => context.may_read_namespace(namespace) && covers(namespace, prefix),
+        Some(namespace) => context.may_read_namespace(namespace),
         None => context.viewer().role().is_some(),
     })
 }

@@ -12,11 +12,11 @@ use state::Resource;
 
 pub use self::model::{Delivery, Webhook, WebhookSettings};
 use crate::activity::webhooks::belongs_to_operators;
-pub use crate::activity::webhooks::is_repository_kind;
 use crate::syntax::{EVENT, REPOSITORY};
 use crate::types::change_webhook_request::Change as Action;
 use crate::types::{AddWebhook, ChangeWebhookRequest, ChangeWebhookResponse, RedeliverEvents};
 use crate::{Change, Context, Error, ErrorKind, Listing, Operation, Page, Secret};
+pub use policy::webhooks::is_repository_kind;
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub struct WebhookName {

@@ -43,7 +43,7 @@ pub async fn image_as_operator(
     may_read_blobs: bool,
     request: ShowImageRequest,
 ) -> Result<ShowImageResponse, Error> {
-    let mut response = query::as_operator(services, image, request).await?;
+    let mut response = image(services, &Visibility::all(), request).await?;
     // Security control: contents-operator-role
     if may_read_blobs {
         contents::add_contents(services, &mut response, REQUEST_WAIT).await?;

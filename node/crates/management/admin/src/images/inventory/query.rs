@@ -1,9 +1,8 @@
 //! Runs inventory queries, and holds the reads that several of them share.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use boxed::boxed;
-use consensus::ReadConsistency;
 use domain::RepositoryName;
 use proto::admin::{PullTotals, QuotaUsage};
 use state::View;
@@ -67,17 +66,6 @@ pub(super) async fn run_with_bundles<T: Send + 'static>(
 pub(super) fn select_repository(name: &str) -> Option<Select> {
     let loaded = Vec::from_iter(parse_repository(name).ok());
     Some(Box::new(move |_: &View| Ok(Selection { listed: Vec::new(), loaded })))
-}
-
-/// Runs a query over all repositories, once the local state is as current as a pull requires.
-pub async fn as_operator<'a, Q, T, F: Future<Output = Result<T, Error>>>(
-    services: &'a Services,
-    query: impl FnOnce(&'a Services, &'a Visibility, Q) -> F,
-    request: Q,
-) -> Result<T, Error> {
-    static ALL: LazyLock<Visibility> = LazyLock::new(Visibility::all);
-    services.metadata.view(ReadConsistency::Pull, None).await?;
-    query(services, &ALL, request).await
 }
 
 /// Keeps the index current between queries, and drops it when they stop.

@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed::boxed;
-use consensus::ReadConsistency;
 use domain::{Digest, RepositoryName};
 use itertools::Itertools as _;
 use state::View;
@@ -45,12 +44,6 @@ struct Pass {
     /// The local documents that the index lacks. `coverage.indexing` counts their images.
     missing: HashSet<Digest>,
     page_bytes: usize,
-}
-
-#[boxed]
-pub async fn find_as_operator(services: &Services, request: FindImagesRequest) -> Result<FindImagesResponse, Error> {
-    let view = services.metadata.view(ReadConsistency::Pull, None).await?;
-    find(services, Arc::new(view), &Visibility::all(), request, REQUEST_WAIT).await
 }
 
 /// Waits up to `wait` for documents that are not in the index yet.

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use boxed::boxed;
 use bytes::Bytes;
-use consensus::ReadConsistency;
 use domain::{Digest, Reference, RepositoryName, Severity};
 use futures_util::{StreamExt as _, stream};
 use itertools::Itertools as _;
@@ -87,12 +86,6 @@ async fn resolve(
     let view = Arc::clone(view);
     let repository = repository.clone();
     Ok((digest, runtime::spawn_blocking(move || status::platforms(&view, &repository, digest)).await??))
-}
-
-#[boxed]
-pub async fn show_as_operator(services: &Services, request: ShowScanRequest) -> Result<ShowScanResponse, Error> {
-    let view = services.metadata.view(ReadConsistency::Pull, None).await?;
-    show(services, Arc::new(view), request, REQUEST_WAIT).await
 }
 
 /// Waits up to `wait` for the findings. The caller must have checked that the repository is visible.
@@ -210,11 +203,14 @@ pub async fn sbom(
     Ok((image, json.map_err(|error| Error::precondition(format!("the stored SBOM is unreadable: {error}"), hint))?))
 }
 
-/// One part of a compressed SBOM, for an operator.
+/// One part of a compressed SBOM. The caller must have checked the permission to pull.
 #[boxed]
-pub async fn sbom_part(services: &Services, request: ReadScanSbomRequest) -> Result<ReadScanSbomResponse, Error> {
+pub async fn sbom_part(
+    services: &Services,
+    view: Arc<View>,
+    request: ReadScanSbomRequest,
+) -> Result<ReadScanSbomResponse, Error> {
     let repository = parse_repository(&request.repository)?;
-    let view = Arc::new(services.metadata.view(ReadConsistency::Pull, None).await?);
     let (_, document, stored) = read_sbom(services, &view, &repository, &request.reference).await?;
     let start = usize::try_from(request.offset).unwrap_or(usize::MAX).min(stored.len());
     let data = stored.slice(start..stored.len().min(start + SBOM_PART_BYTES));

@@ -1,0 +1,61 @@
+//! Limits a run by a namespace's admin to what the team manages. Performs no I/O.
+
+use std::collections::BTreeSet;
+
+use domain::role::team_name;
+use policy::{Setting, TeamSettings, ancestors, is_within};
+
+use super::document::Problem;
+use super::file::SettingsFile;
+use super::kinds::{KINDS, Settings, policies};
+use super::resource::ResourceId;
+
+const SECTIONS: [&str; 6] = ["policy", "gate", "grant", "robot", "group", "webhook"];
+
+fn ids(settings: &Settings) -> Vec<ResourceId> {
+    KINDS.iter().flat_map(|(_, kind)| kind.entries(settings).into_keys()).collect()
+}
+
+/// The outermost prefix of a resource that the caller administers, other than the empty one.
+fn namespace_of(id: &ResourceId, cluster: &Settings) -> Option<String> {
+    let prefix = match id.section {
+        "policy" | "gate" => id.name.as_str(),
+        "grant" => id.prefix.as_deref()?,
+        _ => team_name(&id.name)?.0,
+    };
+    let is_own = |above: &&str| !above.is_empty() && cluster.administered.iter().any(|own| is_within(above, own));
+    ancestors(prefix).take_while(is_own).last().map(str::to_owned)
+}
+
+/// The entries and keys that only operators can apply.
+pub(super) fn problems(file: &SettingsFile) -> Vec<Problem> {
+    let reason = "this needs the role `operate`; remove it, or ask an operator";
+    let reserved = ids(&file.settings).into_iter().filter(|id| !SECTIONS.contains(&id.section));
+    let mut problems = Vec::from_iter(reserved.map(|id| file.problem(&id, "", reason)));
+    for (prefix, own) in &file.settings.policies.own {
+        for setting in Setting::ALL.into_iter().filter(|it| own.has(*it) && !TeamSettings::SETTINGS.contains(it)) {
+            problems.push(file.problem(&policies::SECTION.id(prefix), &setting.name().replace('-', "_"), reason));
+        }
+    }
+    problems
+}
+
+/// Keeps what the caller sees outside their namespaces from being exported or pruned. A file also prunes nothing in
+/// namespaces that it does not name, and no admin, because the run could lock itself out.
+pub(super) fn confine(cluster: &mut Settings, file: Option<&SettingsFile>) {
+    let declared = file.map(|file| ids(&file.settings)).unwrap_or_default();
+    let mut named = BTreeSet::from_iter(declared.iter().filter_map(|id| namespace_of(id, cluster)));
+    named.extend(cluster.administered.first().filter(|_| cluster.administered.len() == 1).cloned());
+    let admins = Vec::from_iter(cluster.grants.iter().filter(|(_, grant)| grant.permissions.admin).map(|(id, _)| id));
+    let makes_admin = |id: &ResourceId| {
+        let is_group = |grantee: &str| id.section == "group" && grantee.strip_prefix('@') == Some(id.name.as_str());
+        admins.iter().any(|grant| *grant == id || is_group(&grant.name))
+    };
+    let mut kept = ids(cluster);
+    kept.retain(|id| match (file, namespace_of(id, cluster)) {
+        (Some(file), _) if file.declares(id) => false,
+        (Some(_), Some(namespace)) => !named.contains(&namespace) || makes_admin(id),
+        (_, namespace) => namespace.is_none(),
+    });
+    cluster.foreign.extend(kept);
+}

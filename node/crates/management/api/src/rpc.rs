@@ -1,0 +1,34 @@
+//! Serves the protobuf methods of `cluster-cli` as plain POST requests, which pass any HTTP/1.1 proxy.
+
+use std::sync::Arc;
+
+use admin::runner::Backend;
+use admin::{Error, ErrorKind};
+use axum::body::Body;
+use http::{Response, StatusCode, header};
+
+use crate::request::Request;
+use crate::response::{encoded_response, set_header};
+
+/// The name of a method follows.
+pub(crate) const PATH: &str = "/api/v1/rpc/";
+const MEDIA_TYPE: &str = "application/x-protobuf";
+
+pub(crate) async fn respond(backend: &Arc<Backend>, request: &Request, method: &str) -> Result<Response<Body>, Error> {
+    // An HTML form cannot send this type.
+    if request.parts.headers.get(header::CONTENT_TYPE).is_none_or(|declared| declared != MEDIA_TYPE) {
+        let message = format!("the body is not declared as {MEDIA_TYPE}");
+        return Err(Error::new(ErrorKind::UnsupportedMediaType, message, "use cluster-cli, or the JSON routes"));
+    }
+    // The previous command may have reached another region.
+    request.context(backend)?.try_catch_up().await;
+    let context = request.context(backend)?;
+    let body = match method {
+        "ClusterStatus" => Body::from(admin::rpc::cluster_status(context).await?),
+        "Export" => Body::from_stream(admin::rpc::export(context, request.body.clone()).await?),
+        _ => Body::from(admin::rpc::call(context, method, request.body.clone()).await?),
+    };
+    let mut response = encoded_response(StatusCode::OK, body);
+    set_header(&mut response, "content-type", MEDIA_TYPE);
+    Ok(response)
+}

@@ -1,0 +1,241 @@
+//! `cluster-cli` with the login of a registry account. The Keycloak suite covers single sign-on.
+
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt as _;
+
+use serde_json::{Value, json};
+use tests::balancer::{Balancer, TlsSettings};
+use tests::cluster::{Cluster, HttpTransport, Options};
+use tests::image::Image;
+use tests::issuer::Issuer;
+use tests::operator::Operator;
+use tests::registry::Registry;
+use tests::signing::{Form, SigningKey};
+use tests::{binaries, certificate};
+
+use crate::access::access_control::{PASSWORD, basic};
+use crate::management::management_api::fixture::{Fixture, without};
+
+/// A home directory without an operator's key. Commands run in it.
+struct Machine(tempfile::TempDir);
+
+impl Machine {
+    fn new() -> Machine {
+        let machine = Machine(tempfile::tempdir().expect("a directory"));
+        machine.write("stdin", "");
+        machine
+    }
+
+    async fn logged_in(fixture: &Fixture, name: &str, secret: &str) -> Machine {
+        let machine = Machine::new();
+        machine.write("stdin", secret);
+        machine.run(&format!("login {} --username {name} --password-stdin", url(&fixture.cluster))).await;
+        machine
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.path().join(name), text).expect("the file is written");
+    }
+
+    /// Returns the standard output and the standard error.
+    async fn exits_with(&self, code: i32, line: &str) -> (String, String) {
+        let home = self.0.path();
+        let mut cli = tokio::process::Command::from(binaries::cli());
+        cli.envs(
+            ["HOME", "LONGSHORE_HOME", "DOCKER_CONFIG", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR"].map(|it| (it, home)),
+        );
+        cli.env_remove("REGISTRY_AUTH_FILE").env_remove("LONGSHORE_ENDPOINTS").current_dir(home).kill_on_drop(true);
+        cli.args(line.split(' ')).stdin(File::open(home.join("stdin")).expect("the file exists"));
+        let output = cli.output().await.expect("cluster-cli runs");
+        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("UTF-8"));
+        assert_eq!(output.status.code(), Some(code), "{line}: {stdout}{stderr}");
+        (stdout, stderr)
+    }
+
+    async fn run(&self, line: &str) -> String {
+        self.exits_with(0, line).await.0
+    }
+
+    async fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.run(&format!("{line} --json")).await).expect("JSON")
+    }
+
+    async fn fails(&self, code: i32, line: &str, expected: &str) {
+        let (_, errors) = self.exits_with(code, line).await;
+        assert!(errors.contains(expected), "{line}: {errors}");
+    }
+}
+
+fn url(cluster: &Cluster) -> String {
+    format!("http://{}", cluster.regions[0].http)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn pipeline_with_only_a_team_robot_pushes_waits_checks_and_promotes() {
+    let options = Options { login: true, transport: HttpTransport::Https, ..Options::default() };
+    let cluster = Cluster::start(3, options).await;
+    let owner = Operator(cluster.regions[0].endpoint());
+    let runner = Machine::new();
+    let key = SigningKey::generate();
+    runner.write("release.pub", &key.public_pem());
+    owner.run(&format!("signer create release --key-file {}/release.pub", runner.0.path().display())).await;
+    owner.run("gate set pay --tags prod --signed-by release").await;
+    let secret = owner.run("robot create pay/ci").await;
+    owner.run("grant pay/ci push pay").await;
+
+    // The proxy speaks only HTTP/1.1, and sends each request to another region.
+    let pair = certificate::shared();
+    let regions = cluster.regions.iter().map(|region| region.http.to_string()).collect();
+    let tls = TlsSettings::from_pem(&pair.certificate, &pair.key);
+    let proxy = Balancer::listen_on(0, regions, Box::new(|_, _, _, _| {}), tls).await;
+    let url = format!("https://{}", proxy.address());
+    let login = format!("login {url} --username pay/ci --password-stdin");
+    runner.write("stdin", &secret);
+    runner.write("ca.pem", &pair.certificate);
+    runner.fails(1, &login, "--ca-file").await;
+    runner.run(&format!("{login} --ca-file ca.pem")).await;
+
+    let registry = Registry::at(url).with_authorization(basic("pay/ci", secret.trim()));
+    let image = Image::new(1, &[50_000]);
+    registry.push_image("pay/staging", "v1", &image).await.unwrap();
+    runner.run("wait --for complete=pay/staging:v1").await;
+    let status = runner.json("image status pay/staging:v1").await;
+    assert_eq!(status["regions"].as_array().unwrap().iter().filter(|it| it["complete_ms"].is_u64()).count(), 3);
+    runner.fails(4, "gate check pay/staging:v1 --tag prod", "a gate refuses").await;
+    runner.exits_with(4, "tags copy pay/staging:v1 pay/api:prod").await;
+    key.sign(&image.manifest, Form::Bundle).push(&registry, "pay/staging").await.unwrap();
+    runner.run("gate check pay/staging:v1 --tag prod").await;
+    runner.run("tags copy pay/staging:v1 pay/api:prod").await;
+    assert_eq!(runner.json("image status pay/api:prod").await["digest"], status["digest"]);
+    runner.fails(1, "wait --for complete=web/api:v1", "there is no repository").await;
+    assert!(!runner.0.path().join("key.pem").exists());
+}
+
+#[tokio::test]
+async fn account_gets_the_output_of_an_operator_or_the_role_that_it_lacks() {
+    let fixture = Fixture::start(1).await;
+    fixture.add_tenant("payments").await;
+    let lead = Machine::logged_in(&fixture, "payments-dev", PASSWORD).await;
+    for line in ["repo list", "tags list payments/api", "gate check payments/api:v1", "scan show payments/api:v1"] {
+        let expected = fixture.cli.json(line).await.unwrap().remove(0);
+        assert_eq!(without(lead.json(line).await, &["revision"]), without(expected, &["revision"]), "{line}");
+    }
+    for line in [
+        "status",
+        "regions",
+        "wait --for ready=paris",
+        "policy show payments/api",
+        "audit",
+        "events",
+        "refusals payments",
+        "trash restore payments/api:old",
+        "robot create payments/ci",
+        "group add payments/devs payments/ci",
+        "grant @payments/devs push payments",
+        "revoke @payments/devs payments",
+    ] {
+        lead.run(line).await;
+    }
+    for (line, role) in [
+        ("cordon paris", "`operate`"),
+        ("user create ada", "`operate`"),
+        ("revoke tests web", "`operate`"),
+        ("gc run", "key with the role `operate`"),
+        ("leave paris", "key with the role `own`"),
+        ("wait --for synced", "`view`"),
+    ] {
+        lead.fails(1, line, role).await;
+    }
+    fixture.cli.run("role set payments-dev operate").await;
+    lead.run("export payments --output layout").await;
+    assert!(lead.0.path().join("layout/index.json").exists());
+    assert!(lead.json("status").await["format_level"].is_u64());
+}
+
+const TEAM_FILE: &str = "
+    policy = [{ prefix = 'payments', trash = '2h', immutable_tags = ['release-*'], scan = 'off' }]
+    robot = [{ name = 'payments/ci' }]
+    group = [{ name = 'payments/devs', members = ['payments/ci'] }]
+    grant = [{ grantee = '@payments/devs', prefix = 'payments', permissions = ['push'] }]
+    gate = [{ prefix = 'payments', tags = ['prod'], deny = 'critical' }]
+    webhook = [{ name = 'payments/deploy', url = 'RECEIVER' }]
+";
+
+#[tokio::test]
+async fn file_of_a_team_converges_and_prunes_only_its_own_namespace() {
+    let fixture = Fixture::start(1).await;
+    let api = fixture.add_tenant("payments").await;
+    fixture.cli.run("grant payments-dev admin tools").await;
+    api.create("/robots/tools%2Fci", json!({})).await;
+    api.create("/robots/payments%2Fold", json!({})).await;
+    let lead = Machine::logged_in(&fixture, "payments-dev", PASSWORD).await;
+    let file = TEAM_FILE.replace("RECEIVER", &fixture.receiver.url);
+    // The second file replaces the only member of a group that has a grant.
+    for text in [file.clone(), file.replace("['payments/ci']", "['payments-dev']")] {
+        lead.write("team.toml", &text);
+        lead.run("apply -f team.toml --prune --take-over").await;
+        lead.run("apply -f team.toml --prune --check").await;
+    }
+    assert_eq!(api.get("/namespaces/payments/policy").await["trash_ms"], 7_200_000);
+    api.call(404, "GET /robots/payments%2Fold", Value::Null).await;
+    api.get("/robots/tools%2Fci").await;
+    api.get("/robots/payments-dev+ci").await;
+    lead.write("export.toml", &lead.run("apply --export").await);
+    lead.run("apply -f export.toml --prune --check").await;
+    for text in ["policy = [{ prefix = 'payments', durability = 'all' }]", "robot = [{ name = 'web/ci' }]"] {
+        lead.write("team.toml", text);
+        lead.fails(2, "apply -f team.toml", "`operate`").await;
+    }
+}
+
+#[tokio::test]
+async fn login_follows_docker_and_saves_a_secret_only_until_logout() {
+    let fixture = Fixture::start(1).await;
+    let secret = fixture.cli.run("robot create ci").await;
+    let machine = Machine::new();
+    let login = format!("login {}", url(&fixture.cluster));
+    let saved = || Vec::from_iter(fs::read_dir(machine.0.path().join("registries")).into_iter().flatten().flatten());
+    machine.fails(2, &login, "--username").await;
+    machine.write("stdin", "wrong");
+    machine.exits_with(1, &format!("{login} --username ci --password-stdin")).await;
+    assert!(saved().is_empty());
+
+    let host = fixture.cluster.regions[0].http.to_string();
+    let auth = basic("ci", secret.trim()).replace("Basic ", "");
+    machine.write("config.json", &json!({ "auths": { host: { "auth": auth } } }).to_string());
+    assert_eq!(machine.json(&login).await["name"], "ci");
+    machine.write("stdin", &fixture.cli.run("robot renew ci").await);
+    machine.fails(1, "wait --for complete=app:v1", &login).await;
+
+    machine.run(&format!("{login} --username ci --password-stdin")).await;
+    assert_eq!(saved()[0].metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    machine.run("logout").await;
+    assert!(saved().is_empty());
+}
+
+#[tokio::test]
+async fn ci_identity_replaces_a_refused_token() {
+    let machine = Machine::new();
+    let (issuer, ca) = Issuer::start(machine.0.path()).await;
+    let settings = vec![("http.issuer_authorities", format!("{:?}", ca.display().to_string()))];
+    let cluster = Cluster::start(1, Options { login: true, settings, ..Options::default() }).await;
+    let create = format!("robot create ci --issuer {} --claim repository=example/app --audience here", issuer.url);
+    Operator(cluster.regions[0].endpoint()).run(&create).await;
+    machine.write("token", &issuer.sign(&issuer.claims("elsewhere"), "one"));
+    machine.write("next", &issuer.sign(&issuer.claims("here"), "one"));
+    machine.write("fetch", "cat token && cp next token");
+    machine.run(&format!("login {} --username ci --password-command sh<fetch", url(&cluster))).await;
+    assert_eq!(machine.json("whoami").await["name"], "ci");
+}
+
+#[tokio::test]
+async fn wait_names_a_missing_login_and_reports_an_outage() {
+    let fixture = Fixture::start(1).await;
+    let machine = Machine::new();
+    let region = &fixture.cluster.regions[0];
+    let wait = "wait --for complete=app:v1 --endpoint";
+    machine.fails(3, &format!("{wait} {}", region.peer), "cluster-cli login https://").await;
+    let socket = machine.0.path().join("absent.sock");
+    machine.fails(3, &format!("{wait} unix:{} --timeout 3s", socket.display()), "waiting: ").await;
+}
