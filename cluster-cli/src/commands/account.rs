@@ -1,21 +1,19 @@
 //! What a registry account does through JSON routes: `refusals`, its own password, and the status without a role.
 
 use clap::Args;
-use domain::RepositoryName;
 use domain::query::escape;
 use serde_json::{Value, json};
 
 use crate::client::registry::Registry;
 use crate::client::{dry_run, endpoint_failure};
 use crate::output::{Cell, outln, table, units};
-use crate::value_parsers::repository;
 use crate::{CommonArgs, Endpoints, Exit, Failure};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Refusals {
     /// List the refusals of all accounts in this namespace, which needs `admin` on it
-    #[arg(value_name = "NAMESPACE", value_parser = repository)]
-    namespace: Option<RepositoryName>,
+    #[arg(value_name = "PREFIX", value_parser = super::listing::prefix)]
+    namespace: Option<String>,
     /// Maximum number of entries to show
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
@@ -32,6 +30,7 @@ fn text(value: &Value) -> &str {
 }
 
 pub(crate) async fn refusals(Refusals { namespace, limit, common }: Refusals) -> Result<(), Failure> {
+    let namespace = namespace.filter(|name| !name.is_empty());
     let scope = namespace.map(|name| format!("/namespaces/{}", escape(name.as_str()))).unwrap_or_default();
     let page = common.endpoints.get(&format!("{scope}/refusals?limit={limit}")).await?;
     let row = |push: &Value| {
