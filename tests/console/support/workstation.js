@@ -54,9 +54,9 @@ export class Workstation {
     return JSON.parse(await this.cluster.run(HELPER, ["get"], { env: this.env, input: host }));
   }
 
-  /** Runs the helper's login. `browse` gets the address that it prints, and returns the code to paste, if any. */
-  async logIn(args, browse) {
-    const running = promisify(execFile)(HELPER, ["login", ...args], { env: { ...this.env, BROWSER: "true" }, timeout: 60_000 });
+  /** Runs a browser login. `browse` gets the address that it prints, and returns the code to paste, if any. */
+  async logIn(args, browse, program = HELPER) {
+    const running = promisify(execFile)(program, ["login", ...args], { env: { ...this.env, BROWSER: "true" }, timeout: 60_000 });
     const { stdin, stderr } = running.child;
     const address = new Promise((resolve) => {
       let printed = "";

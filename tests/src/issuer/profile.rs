@@ -114,8 +114,8 @@ pub const KEYCLOAK: Profile = Profile {
     // It lists the scopes of the whole realm. Source: `OIDCWellKnownProvider`, and oauth2-proxy/oauth2-proxy#1448.
     scopes_supported: &["openid", "profile", "email", "roles", "groups", "offline_access"],
     unassigned_scopes: &["groups"],
-    // Its built-in mapper for realm roles, after the change that the manual asks for.
-    group_claims: &[&["realm_access", "roles"]],
+    // The mapper that the manual asks for.
+    group_claims: &[&["groups"]],
     ..STANDARD
 };
 

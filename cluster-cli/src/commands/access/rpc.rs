@@ -3,7 +3,7 @@
 use std::ops::Not;
 
 use domain::RepositoryName;
-use proto::admin::{Grant, Principal, SetPrincipalRequest, SetPrincipalResponse, ShowAccessRequest};
+use proto::admin::{Grant, PreviousSecret, Principal, SetPrincipalRequest, SetPrincipalResponse, ShowAccessRequest};
 use serde::Serialize;
 
 use super::permissions::permission_names;
@@ -41,6 +41,11 @@ pub(crate) struct AccountInfo {
     /// Why the account cannot log in: `expired`, `disabled`, `owner_inactive` or `issuer_not_approved`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) inactive: String,
+    /// When a robot last logged in, as Unix time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_used_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) previous_secret: Option<PreviousSecret>,
 }
 
 impl AccountInfo {
@@ -105,6 +110,8 @@ fn account_from_wire(account: Principal) -> AccountInfo {
         namespace: account.namespace,
         is_disabled: account.is_disabled,
         inactive: account.inactive,
+        last_used_ms: account.last_used_ms,
+        previous_secret: account.previous_secret,
     }
 }
 

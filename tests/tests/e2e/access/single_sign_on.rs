@@ -334,3 +334,27 @@ async fn client_secret_outlives_the_key_that_sealed_it() {
     assert_eq!(setup.log_in(&[]).await.status, 303);
     setup.cluster.finish().await;
 }
+
+#[tokio::test]
+async fn operators_see_the_claims_of_a_refused_login() {
+    let setup = Setup::new(1, "").await;
+    setup.approve(json!({ "groups": ["guests"], "phone_number": "private" }));
+    assert_refused(&setup.log_in(&[]).await, "does not allow you");
+    let listed = wait::until("the login is recorded", WAIT_TIMEOUT, || async {
+        let listed = owner(&setup.cluster).run("sso list").await;
+        if listed.contains(r#"groups: ["guests"]"#) { Ok(listed) } else { Err(listed) }
+    })
+    .await;
+    assert!(listed.contains("phone_number") && !listed.contains("private"), "{listed}");
+    setup.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn issuer_without_a_logout_can_be_asked_for_another_account() {
+    let setup = Setup::new(1, "").await;
+    let press = async |button: &str| send(&setup.cluster, 0, form("/console/sso/start", &[(button, "corp")])).await;
+    let page = press("logout").await.text();
+    assert!(page.contains("own site") && page.contains("Use another account"), "{page}");
+    assert!(forwarded_url(&press("switch").await).contains("prompt=login"));
+    setup.cluster.finish().await;
+}

@@ -180,6 +180,14 @@ impl Claims {
         find_claim(&self.0, name)?.as_str()
     }
 
+    pub fn json(&self, name: &str) -> Option<String> {
+        find_claim(&self.0, name).map(Value::to_string)
+    }
+
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
     pub fn contains(&self, name: &str) -> bool {
         find_claim(&self.0, name).is_some()
     }

@@ -168,7 +168,8 @@ impl AccountChange<'_> {
         }
         let (secret, secret_hash) = new_robot_secret();
         let ttl_ms = Some(ttl_s * 1000);
-        let set = SetPrincipal { name: name.clone(), credential: Some(secret_hash), groups: None, ttl_ms };
+        let set =
+            SetPrincipal { name: name.clone(), credential: Some(secret_hash), groups: None, ttl_ms, overlap_ms: 0 };
         self.propose(AuthChange::SetPrincipal(set)).await?;
         Ok(Robot { name, ttl_s: Some(ttl_s), secret: Some(secret) })
     }

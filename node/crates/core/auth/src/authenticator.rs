@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::denial::describe_inactivity;
 use crate::error::Error;
 use crate::oidc::{OidcVerifier, Verdict};
-use crate::passwords::{LoginOutcome, PasswordVerifier};
+use crate::passwords::{LoginOutcome, PasswordVerifier, previous_generation};
 use crate::refresh;
 use crate::rehash::Rehasher;
 use crate::session::{Sessions, is_helper_secret};
@@ -62,7 +62,7 @@ impl Authenticator {
         access: &AccessControl,
         caller: &Caller<'_>,
     ) -> Result<Option<Client>, Error> {
-        match &caller.credentials {
+        let client = match &caller.credentials {
             Credentials::Absent => Ok(Some(Client::Anonymous(None))),
             Credentials::Secret { name, secret } => {
                 self.verify_secret(access, name.clone(), secret, caller.address).await
@@ -75,7 +75,13 @@ impl Authenticator {
             }
             Credentials::Bearer(_) | Credentials::Unrecognized => Ok(None),
             Credentials::InvalidRequest(reason) => Err(Error::InvalidRequest((*reason).to_owned())),
+        }?;
+        if let Some(Client::Authenticated { name, generation, .. }) = &client
+            && access.account(name).is_some_and(|account| !account.is_user())
+        {
+            self.registry.record_robot_login(name, *generation);
         }
+        Ok(client)
     }
 
     /// Verifies a password, robot secret, ID token or refresh token. Returns `None` if it is wrong.
@@ -96,6 +102,9 @@ impl Authenticator {
         }
         if is_helper_secret(secret) {
             return self.sessions.verify_helper_secret(access, secret).map(Some);
+        }
+        if let Some(generation) = previous_generation(access, &name, secret) {
+            return Ok(Some(Client::Authenticated { name, generation, token: None }));
         }
         // The node must not contact an issuer whose approval was withdrawn.
         let federated = principal.filter(|_| !matches!(inactivity, Some(Inactivity::IssuerNotApproved)));

@@ -3,7 +3,7 @@
 use crate::authorizer::Authorizer;
 use crate::bearer::BearerToken;
 use crate::caller::{Caller, Credentials};
-use crate::passwords::LoginOutcome;
+use crate::passwords::{LoginOutcome, previous_generation};
 use crate::refresh;
 use crate::session::is_helper_secret;
 
@@ -30,6 +30,7 @@ impl Authorizer {
             Credentials::Secret { name, secret } => {
                 is_helper_secret(secret)
                     || (name.is_empty() && secret.starts_with(refresh::PREFIX))
+                    || previous_generation(&access, name, secret).is_some()
                     || self.alias_passwords.check(access.principal(name), name, secret, caller.address).await
                         == Ok(LoginOutcome::Correct)
             }

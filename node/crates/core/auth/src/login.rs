@@ -27,7 +27,9 @@ impl Authorizer {
             .ok_or(Error::PasswordRequired)?;
         let sessions = &self.authenticator.sessions;
         sessions.count_login(&account.name)?;
-        let session = Session::new(&account.name, account.generation, SESSION_TTL_MS);
+        // The session of a robot's previous secret ends with that secret.
+        let generation = viewer.client().generation().ok_or(Error::PasswordRequired)?;
+        let session = Session::new(&account.name, generation, SESSION_TTL_MS);
         let value = session.encode(SessionKind::Console, &sessions.signer().await?);
         Ok(CookieValue { value, lifetime: Duration::from_millis(SESSION_TTL_MS) })
     }
@@ -53,12 +55,13 @@ impl Authorizer {
         })
     }
 
-    /// Ends a session, so that a copy of the cookie is useless too.
+    /// Ends a session, so that a copy of the cookie is useless too. Returns the user's single sign-on issuer, if any.
     #[boxed]
-    pub async fn log_out(&self, cookie: &str) {
+    pub async fn log_out(&self, cookie: &str) -> Option<String> {
         let sessions = &self.authenticator.sessions;
-        if let Some(session) = sessions.decode(SessionKind::Console, cookie) {
-            sessions.end(&session).await;
-        }
+        let session = sessions.decode(SessionKind::Console, cookie)?;
+        sessions.end(&session).await;
+        let access = self.registry.access().ok()?;
+        Some(access.account(&session.name)?.sso.as_ref()?.issuer.clone())
     }
 }

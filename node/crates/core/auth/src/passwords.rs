@@ -11,10 +11,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use credentials::{Signer, StoredCredential, hash_password};
+use domain::Revision;
 use domain::fair_share::Client;
 use domain::role::is_user_name;
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
+use state::access::AccessControl;
 use state::rows::Principal;
 use tokio::sync::{Mutex as AsyncMutex, OnceCell, Semaphore};
 use tokio::time::timeout_at;
@@ -216,6 +218,12 @@ impl PasswordVerifier {
         let (is_correct, since) = cache.get(cache_key)?;
         (since.elapsed() < CACHE_TTL).then_some(*is_correct)
     }
+}
+
+/// The generation of `secret`, if it is a robot's previous one and still works.
+pub(crate) fn previous_generation(access: &AccessControl, name: &str, secret: &str) -> Option<Revision> {
+    let previous = access.previous_secret(name)?;
+    StoredCredential(&previous.credential).matches_secret(secret).then_some(previous.generation)
 }
 
 /// The hash that is checked for unknown accounts, to equalize timing. Blocks.

@@ -20,7 +20,7 @@ mod provider;
 mod scopes;
 mod settings;
 
-pub use browser::{Callback, Completion, Destination, PendingLogin};
+pub use browser::{Callback, Completion, Destination, Intent, PendingLogin};
 pub use error::SsoError;
 pub use helper::{HelperCredentials, HelperRequest, RenewalError};
 pub use provider::check_issuer;

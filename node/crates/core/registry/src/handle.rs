@@ -16,7 +16,7 @@ use crate::blob::Blobs;
 use crate::fault::ReadFault;
 use crate::gate::GateChecks;
 use crate::ingest::Ingester;
-use crate::logins::FailedLogins;
+use crate::logins::{FailedLogins, RobotLogins};
 use crate::manifest::Manifests;
 use crate::overtime::PushTracker;
 use crate::pull_counts::{PullCounter, PullKind};
@@ -71,6 +71,7 @@ struct Inner {
     uploads: Uploads,
     pushes: Arc<PushTracker>,
     logins: FailedLogins,
+    robot_logins: RobotLogins,
     pull_counts: Arc<PullCounter>,
 }
 
@@ -102,6 +103,7 @@ impl Handle {
             let (logins, metadata, tasks) = (logins.clone(), metadata.clone(), tasks.clone());
             move || logins.clone().run(metadata.clone(), tasks.clone())
         });
+        let robot_logins = RobotLogins::start(&metadata, &tasks);
         let pulls = PullTracker::default();
         tasks.supervise("pulls", {
             let (pulls, metadata, tasks) = (pulls.clone(), metadata.clone(), tasks.clone());
@@ -146,6 +148,7 @@ impl Handle {
                 uploads,
                 pushes,
                 logins,
+                robot_logins,
                 pull_counts,
             }),
         }
@@ -269,6 +272,15 @@ impl Handle {
     /// name.
     pub fn record_failed_login(&self, name: Option<&str>, address: &str) {
         self.inner.logins.record(name.unwrap_or_default(), address);
+    }
+
+    pub fn record_robot_login(&self, name: &str, generation: domain::Revision) {
+        self.inner.robot_logins.record(name, generation);
+    }
+
+    /// Adds the logins that this node has not reported yet.
+    pub fn add_robot_logins(&self, name: &str, uses: &mut state::rows::RobotUses) {
+        self.inner.robot_logins.add_to(name, uses);
     }
 
     /// The service name in bearer tokens, which is the same in every region.

@@ -59,7 +59,7 @@ fn check_grantee(context: &Context, reading: &Match<'_>) -> Result<(), Error> {
 
     for (at, _) in prefix.match_indices('/') {
         let name = format!("{}/{grantee}", &prefix[at + 1..]);
-        if admin::resources::grants::could_be_grantee(context, &name, &prefix[..at]) {
+        if admin::resources::grants::could_be_grantee(context, &name) {
             let message = format!("nothing was changed, because the grantee could be `{grantee}` or `{name}`");
             return Err(Error::precondition(message, "write the slashes in the prefix and the grantee as %2F"));
         }

@@ -25,8 +25,8 @@ use http::{Method, Response, StatusCode};
 use self::common::{caller, console_path, query, with_cookie};
 use self::page::LoginPage;
 use crate::params::Params;
-use crate::response;
 use crate::route::Route;
+use crate::{response, ui};
 
 const FIELD_BYTES_MAX: usize = 1024;
 
@@ -74,8 +74,11 @@ async fn log_in(backend: Arc<Backend>, request: Request) -> Response<Body> {
 }
 
 async fn log_out(backend: Arc<Backend>, request: Request) -> Response<Body> {
-    if let Some(cookie) = api::session_cookie(&request.parts.headers, &request.origin) {
-        backend.authorizer.log_out(&cookie).await;
+    let mut page = "/console/login".to_owned();
+    if let Some(cookie) = api::session_cookie(&request.parts.headers, &request.origin)
+        && let Some(issuer) = backend.authorizer.log_out(&cookie).await
+    {
+        page = ui::url(&page, &[("logged_out", issuer.as_str())]);
     }
-    with_cookie(response::redirect("/console/login"), &api::set_session_cookie(&request.origin, "", Duration::ZERO))
+    with_cookie(response::redirect(&page), &api::set_session_cookie(&request.origin, "", Duration::ZERO))
 }

@@ -2,13 +2,14 @@
 
 use serde_json::Value::Null;
 use serde_json::{Value, json};
-use tests::cluster::Options;
+use tests::cluster::{Options, WAIT_TIMEOUT};
 use tests::image::Image;
 use tests::issuer::Issuer;
+use tests::wait;
 
 use crate::access::access_control::PASSWORD;
 use crate::management::console_admin::visitor::{Visitor, code_after};
-use crate::management::management_api::fixture::{Api, Fixture};
+use crate::management::management_api::fixture::{Api, Fixture, json_of, request};
 
 async fn add_user(fixture: &Fixture, name: &str) -> Api {
     fixture.operator.create(&format!("/users/{name}"), json!({ "password": PASSWORD })).await;
@@ -74,7 +75,7 @@ async fn lead_manages_robots_and_groups_that_stay_in_the_namespace() {
         lead.call(status, line, body).await;
     }
     assert_eq!(column(&lead, "/robots", "name").await, json!(["payments/ci"]));
-    fixture.operator.call(409, "PUT /grants/web/payments%2Fci", pull()).await;
+    lead.call(403, "PUT /grants/web/payments%2Fci", pull()).await;
     dev.call(403, "DELETE /robots/payments%2Fci", Null).await;
 
     let renewed = lead.call(200, "POST /robots/payments%2Fci/renew", Null).await;
@@ -191,4 +192,62 @@ async fn lead_creates_a_group_and_a_robot_in_the_console() {
     assert_eq!(lead.get("/groups/payments%2Fdevs").await["members"], json!(["lead", "payments/ci"]));
     assert!(browser.open("namespace/members?name=payments").await.contains("@payments/devs"));
     assert!(browser.open("namespace/robots?name=payments").await.contains("Member of payments/devs"));
+}
+
+#[tokio::test]
+async fn team_robot_pulls_what_another_team_shares() {
+    let fixture = Fixture::start(1).await;
+    let lead = add_lead(&fixture).await;
+    let maintainer = add_user(&fixture, "maintainer").await;
+    fixture.cli.run("grant maintainer admin base").await;
+    maintainer.0.push_image("base/os", "v1", &Image::new(1, &[10])).await.unwrap();
+    let created = lead.create("/robots/payments%2Fci", json!({})).await;
+    let robot = fixture.login("payments/ci", created["result"]["secret"].as_str().unwrap());
+    let granted = maintainer.create("/grants/base/payments%2Fci", pull()).await;
+    assert!(warns(&granted, "admins of `payments`"), "{granted}");
+    robot.get("/repositories/base%2Fos/tags").await;
+    assert!(fixture.cli.run("access explain payments/ci base/os").await.contains("GRANTEE"));
+    assert_eq!(lead.get("/grants/base/payments%2Fci").await["editable"], false);
+    fixture.cli.run("revoke payments/ci base").await;
+    robot.call(404, "GET /repositories/base%2Fos/tags", Null).await;
+}
+
+#[tokio::test]
+async fn previous_secret_works_only_during_the_overlap() {
+    let fixture = Fixture::start(1).await;
+    let first = fixture.add_robot("ci").await;
+    let renew = async |flags: &str| {
+        let renewed = fixture.cli.json(&format!("robot renew ci {flags}")).await.unwrap();
+        fixture.login("ci", renewed[0]["secret"].as_str().unwrap())
+    };
+    let second = renew("--overlap 1h").await;
+    first.get("/whoami").await;
+    second.get("/whoami").await;
+    let robot = fixture.operator.get("/robots/ci").await;
+    assert!(robot["last_used_ms"].is_u64() && robot["previous_secret"]["last_used_ms"].is_u64(), "{robot}");
+    assert!(fixture.cli.run("robot list").await.contains("previous secret"));
+
+    let third = renew("--ttl 1d").await;
+    first.call(401, "GET /whoami", Null).await;
+    second.call(401, "GET /whoami", Null).await;
+    renew("--overlap 1s").await;
+    wait::until("the overlap ends", WAIT_TIMEOUT, || async {
+        let robot = fixture.operator.get("/robots/ci").await;
+        if robot["previous_secret"].is_null() { Ok(()) } else { Err(robot.to_string()) }
+    })
+    .await;
+    third.call(401, "GET /whoami", Null).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn last_use_reaches_the_other_regions() {
+    let fixture = Fixture::start(2).await;
+    fixture.add_robot("ci").await.get("/whoami").await;
+    let elsewhere = Api(fixture.cluster.at(1));
+    wait::until("the login is reported", WAIT_TIMEOUT + std::time::Duration::from_secs(30), || async {
+        let robot = json_of(&elsewhere.send(request("GET /robots/ci", &Null)).await);
+        if robot["last_used_ms"].is_u64() { Ok(()) } else { Err(robot.to_string()) }
+    })
+    .await;
 }

@@ -76,6 +76,7 @@ const ROUTES: &[(Needs, &str, &str)] = &[
     (Needs::Operate, "/admin/scanning/accept", "digest=DIGEST"),
     (Needs::View, "/admin/people", "tab=limits"),
     (Needs::View, "/admin/people", "tab=issuers"),
+    (Needs::View, "/admin/people", "tab=sso"),
     (Needs::Operate, "/admin/issuer/approve /admin/issuer/withdraw", "prefix=payments&url=https://ci.example.com"),
     (Needs::OperateOrAdmin, "/robot/new /admin/group/new /admin/webhook/new", "namespace=payments&name=new"),
     (Needs::ViewOrAdmin, "/robot /admin/webhook", "name=payments/own"),

@@ -12,6 +12,8 @@ pub struct DiscoveryDocument {
     pub token_endpoint: Option<String>,
     pub authorization_endpoint: Option<String>,
     pub userinfo_endpoint: Option<String>,
+    /// Source: OpenID Connect RP-Initiated Logout 1.0 §2.1.
+    pub end_session_endpoint: Option<String>,
     pub scopes_supported: Option<Vec<String>>,
     /// Need not be complete.
     pub claims_supported: Option<Vec<String>>,

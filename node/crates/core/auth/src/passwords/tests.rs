@@ -28,6 +28,7 @@ impl Fixture {
             sso: None,
             team_groups: Vec::new(),
             is_disabled: false,
+            previous_secret: None,
             name: "ben".to_owned(),
             credential: "right".to_owned(),
             groups: BTreeSet::new(),

@@ -10,6 +10,7 @@ use registry::{WriteFault, permissions};
 use state::access::{AccessControl, Inactivity};
 use state::command::{AuthChange, IdentityChange, SsoLink};
 use state::outcome::InvalidCommand;
+use state::rows::SsoAttempt;
 
 use super::error::{SsoError, quote};
 use super::settings::Issuer;
@@ -42,11 +43,36 @@ impl Authorizer {
         claims: &Claims,
         renews: Option<Revision>,
     ) -> Result<Session, SsoError> {
+        let subject = quote(claims.subject());
+        self.authenticator.sessions.count_login(&format!("{} {subject}", issuer.name))?;
+        let result = self.admit_user(caller, issuer, claims, renews).await;
+        let refusal = match &result {
+            Ok(_) if renews.is_none() => String::new(),
+            Err(SsoError::Refused(reason) | SsoError::ClaimWithheld(reason)) => reason.clone(),
+            Ok(_) | Err(SsoError::Unavailable(_)) => return result,
+        };
+        if self.registry.time_without_quorum().is_none() {
+            let claims = issuer.describe_claims(claims);
+            let attempt = SsoAttempt { at_ms: runtime::clock::wall_ms(), subject, refusal, claims };
+            let change = AuthChange::Identity(IdentityChange::RecordAttempt { issuer: issuer.name.clone(), attempt });
+            // The record only helps operators, so the login does not depend on it.
+            let recording = self.registry.metadata().change_permissions(Origin::system(), change);
+            tokio::time::timeout(RECORD_TIMEOUT, recording).await.ok();
+        }
+        result
+    }
+
+    async fn admit_user(
+        &self,
+        caller: &Caller<'_>,
+        issuer: &Issuer,
+        claims: &Claims,
+        renews: Option<Revision>,
+    ) -> Result<Session, SsoError> {
         let (access, subject) = (self.local_permissions().await?, claims.subject());
         if subject.len() > SUBJECT_BYTES_MAX || subject.contains(domain::text::is_unprintable) {
             return Err(SsoError::refused("the issuer's `sub` claim is not up to 255 printable characters"));
         }
-        self.authenticator.sessions.count_login(&format!("{} {subject}", issuer.name))?;
         let user = access.linked_user(&issuer.row.url, subject);
         if let Some(user) = user.filter(|user| user.is_disabled) {
             self.registry.record_failed_login(Some(&user.name), caller.address.as_str());
@@ -106,7 +132,8 @@ impl Authorizer {
 fn not_admitted(claim: &str, claims: &Claims) -> SsoError {
     let cause = if claims.contains(claim) { "" } else { ", because the issuer did not send it" };
     SsoError::Refused(format!(
-        "your `{claim}` claim does not allow you to use this registry{cause}; ask an operator for access"
+        "your `{claim}` claim does not allow you to use this registry{cause}; ask an operator, who can see what \
+         the issuer sent in the list of single sign-on issuers"
     ))
 }
 

@@ -73,7 +73,7 @@ async fn discover(
     let https = verifier.https_trusting(&settings.ca_pem).await?;
     let response = require_ok(https.get(&DiscoveryDocument::url(&row.url), LIMITS).await)?;
     let discovery = DiscoveryDocument::parse(&row.url, &response.body)?;
-    let is_https = |url: &str| url.starts_with("https://") && url.bytes().all(|byte| byte.is_ascii_graphic());
+
     let endpoints = [&discovery.authorization_endpoint, &discovery.token_endpoint, &discovery.jwks_uri];
     if !endpoints.iter().all(|url| url.as_deref().is_some_and(is_https)) {
         return Err(
@@ -99,6 +99,15 @@ fn unavailable(issuer: &Issuer, reason: impl ToString) -> SsoError {
     ))
 }
 
+fn is_https(url: &str) -> bool {
+    url.starts_with("https://") && url.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+fn with_query(endpoint: &str, query: &[(&str, &str)]) -> String {
+    let query: Vec<_> = query.iter().map(|(name, value)| format!("{name}={}", escape(value))).collect();
+    format!("{endpoint}{}{}", if endpoint.contains('?') { '&' } else { '?' }, query.join("&"))
+}
+
 fn lists(supported: Option<&Vec<String>>, name: &str) -> Option<bool> {
     supported.map(|all| all.iter().any(|item| item == name))
 }
@@ -117,23 +126,46 @@ impl<'a> Provider<'a> {
         scopes::for_login(self.issuer, self.discovery.scopes_supported.as_deref(), is_offline)
     }
 
-    pub(super) fn authorization_url(&self, parameters: &[(&str, &str)], is_offline: bool) -> String {
+    /// `is_switch` makes the issuer ask for an account, even if the browser is logged in there.
+    pub(super) fn authorization_url(&self, parameters: &[(&str, &str)], is_offline: bool, is_switch: bool) -> String {
         let Issuer { row, settings, .. } = self.issuer;
         let mut query = vec![("response_type", "code"), ("client_id", settings.client_id.as_str())];
+        let switch = if row.url == "https://accounts.google.com" { "select_account" } else { "login" };
+        let mut prompts = Vec::from_iter(is_switch.then_some(switch));
         if is_offline {
             if lists(self.discovery.scopes_supported.as_ref(), OFFLINE_ACCESS) == Some(false) {
                 // Google's replacement for the scope.
                 query.push(("access_type", "offline"));
             }
             // Required by OpenID Connect Core 1.0 §11. Entra ID would ask an administrator for consent every time.
-            query.extend((!row.url.starts_with("https://login.microsoftonline.")).then_some(("prompt", "consent")));
+            prompts.extend((!row.url.starts_with("https://login.microsoftonline.")).then_some("consent"));
         }
+        let prompt = prompts.join(" ");
+        query.extend((!prompt.is_empty()).then_some(("prompt", prompt.as_str())));
         let scope = self.scope(is_offline);
         query.push(("scope", &scope));
-        let query: Vec<_> =
-            query.iter().chain(parameters).map(|(name, value)| format!("{name}={}", escape(value))).collect();
-        let endpoint = self.discovery.authorization_endpoint.as_deref().unwrap_or_default();
-        format!("{endpoint}{}{}", if endpoint.contains('?') { '&' } else { '?' }, query.join("&"))
+        query.extend_from_slice(parameters);
+        with_query(self.discovery.authorization_endpoint.as_deref().unwrap_or_default(), &query)
+    }
+
+    /// True for Keycloak, which accepts a client's redirect URIs after a logout too. Other issuers refuse a logout with
+    /// a URI that is not registered for that purpose.
+    pub(super) fn has_logout_redirect(&self) -> bool {
+        self.discovery.end_session_endpoint.as_ref().is_some_and(|url| url.ends_with("/protocol/openid-connect/logout"))
+    }
+
+    pub(super) fn logout_url(&self, callback: &str, state: &str) -> Result<String, SsoError> {
+        let endpoint = self.discovery.end_session_endpoint.as_deref();
+        // Okta's endpoint requires the ID token, which a session does not keep.
+        let Some(endpoint) = endpoint.filter(|url| is_https(url) && !url.ends_with("/v1/logout")) else {
+            let message = "this issuer does not let the registry log you out; log out on the issuer's own site";
+            return Err(SsoError::refused(message));
+        };
+        let mut query = vec![("client_id", self.issuer.settings.client_id.as_str())];
+        if self.has_logout_redirect() {
+            query.extend([("post_logout_redirect_uri", callback), ("state", state)]);
+        }
+        Ok(with_query(endpoint, &query))
     }
 
     /// Checks a callback's `iss`, so that one issuer's code is not sent to another (RFC 9207).

@@ -51,7 +51,7 @@ pub(crate) struct Indexes {
     pub(super) members_by_group: Index,
     pub(super) robots_by_owner: Index,
     pub(super) users_by_subject: Index,
-    /// The cluster times at which an account or its robots become inactive.
+    /// The cluster times at which an account, its previous secret or its robots become inactive.
     pub(super) accounts_by_expiry: Index<u64>,
 }
 
@@ -70,6 +70,9 @@ impl Indexes {
         }
         if let Some(expires_ms) = account.expires_ms {
             self.accounts_by_expiry.set(expires_ms, name, is_present);
+        }
+        if let Some(previous) = &account.previous_secret {
+            self.accounts_by_expiry.set(previous.until_ms, name, is_present);
         }
         if let Some(sso) = &account.sso {
             self.users_by_subject.set(sso.subject.clone(), name, is_present);

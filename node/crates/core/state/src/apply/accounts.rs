@@ -32,8 +32,9 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// Ends all tokens and sessions of an account. Its secret stays valid.
+    /// Ends all tokens and sessions of an account. Only its current secret stays valid.
     pub(super) fn revoke_tokens(&mut self, name: &str) -> Result<(), Error> {
+        self.state.delete(named(Space::PreviousSecrets, name))?;
         let key = space::principal(name);
         let row = self.state.row::<PrincipalRow>(&key)?.map(|row| PrincipalRow { generation: self.index, ..row });
         self.state.set(key, row.as_ref())

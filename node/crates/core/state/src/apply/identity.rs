@@ -9,10 +9,10 @@ use super::{ApplyContext, ApplyError, check_limit};
 use crate::command::{IdentityChange, SsoLink};
 use crate::level::SAFETY_LEVEL;
 use crate::outcome::{InvalidCommand, LimitKind, Refusal};
-use crate::rows::{EndedSessions, Principal, SsoIssuer, SsoUser};
+use crate::rows::{EndedSessions, Principal, SsoAttempt, SsoIssuer, SsoUser};
 use crate::table::access::PrincipalRow;
 use crate::table::access_control::ReadAccess as _;
-use crate::table::identity::named;
+use crate::table::identity::{SsoAttempts, named};
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
 
@@ -20,6 +20,8 @@ use crate::table::space::{self, Space};
 const ISSUERS_MAX: usize = 16;
 /// The groups that an issuer may give one user. Part of format level 14.
 const MAPPED_GROUPS_MAX: usize = 1000;
+/// An issuer keeps this many accepted logins, and as many refused ones. Part of format level 16.
+const ATTEMPTS_MAX: usize = 10;
 
 impl ApplyContext<'_> {
     pub(super) fn change_identity(&mut self, change: &IdentityChange) -> Result<(), ApplyError> {
@@ -39,6 +41,7 @@ impl ApplyContext<'_> {
             IdentityChange::SetIssuer { name, issuer } => self.set_issuer(name, issuer),
             IdentityChange::RemoveIssuer { name } => {
                 self.update_users_of(name, &self.require_issuer(name, None)?, None)?;
+                self.state.delete(named(Space::SsoAttempts, name))?;
                 Ok(self.state.delete(named(Space::SsoIssuers, name))?)
             }
             IdentityChange::ResealIssuer { name, changed, sealed_secret } => {
@@ -56,7 +59,22 @@ impl ApplyContext<'_> {
             }
             IdentityChange::LogOut { name } => self.log_out_user(name),
             IdentityChange::SetRateLimit { subject, limit } => self.set_rate_limit(subject, limit.as_ref()),
+            IdentityChange::RecordRobotUses(uses) => self.record_robot_uses(uses),
+            IdentityChange::RecordAttempt { issuer, attempt } => self.record_attempt(issuer, attempt),
         }
+    }
+
+    fn record_attempt(&mut self, issuer: &str, attempt: &SsoAttempt) -> Result<(), ApplyError> {
+        self.require_issuer(issuer, None)?;
+        let key = named(Space::SsoAttempts, issuer);
+        let mut attempts = self.state.row::<SsoAttempts>(&key)?.unwrap_or_default().0;
+        attempts.retain(|earlier| earlier.subject != attempt.subject);
+        attempts.insert(0, attempt.clone());
+        let mut alike = (0..attempts.len()).filter(|at| attempts[*at].refusal.is_empty() == attempt.refusal.is_empty());
+        if let Some(oldest) = alike.nth(ATTEMPTS_MAX) {
+            attempts.remove(oldest);
+        }
+        Ok(self.state.put(key, &SsoAttempts(attempts))?)
     }
 
     pub(super) fn require_principal(&self, name: &str) -> Result<PrincipalRow, ApplyError> {

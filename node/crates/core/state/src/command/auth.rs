@@ -133,4 +133,6 @@ pub struct SetPrincipal {
     pub groups: Option<BTreeSet<String>>,
     /// Time from now until the principal expires, in cluster time.
     pub ttl_ms: Option<u64>,
+    /// How long a robot's secret still works after `credential` replaces it. Requires format level 16, unless 0.
+    pub overlap_ms: u64,
 }

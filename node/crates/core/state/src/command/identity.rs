@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use domain::rate_limit::RateLimit;
 use domain::{Revision, Role};
 
-use crate::rows::SsoIssuer;
+use crate::rows::{SsoAttempt, SsoIssuer};
 
 /// As the lifetime of an account, removes its expiry.
 pub const NO_EXPIRY: u64 = u64::MAX;
@@ -41,6 +41,10 @@ pub enum IdentityChange {
     LogOut { name: String },
     /// Replaces the rate limit of a subject. `None` removes it. Requires format level 14.
     SetRateLimit { subject: String, limit: Option<RateLimit> },
+    /// Records logins of robots, as (name, generation, Unix time). Requires format level 16.
+    RecordRobotUses(Vec<(String, Revision, u64)>),
+    /// Keeps the claims of a login for operators. Requires format level 16.
+    RecordAttempt { issuer: String, attempt: SsoAttempt },
 }
 
 /// A user's name, and their account at an issuer.
@@ -54,9 +58,15 @@ pub struct SsoLink {
 type Details = Vec<(&'static str, String)>;
 
 impl IdentityChange {
+    /// True for a node's observations, which change no permission.
+    pub(crate) fn is_report(&self) -> bool {
+        matches!(self, Self::RecordRobotUses(_) | Self::RecordAttempt { .. })
+    }
+
     /// Sessions and their renewals are too frequent for the audit log.
     pub(crate) fn is_audited(&self) -> bool {
         !matches!(self, Self::EndSession { .. } | Self::ResealIssuer { .. } | Self::LogIn { renews: Some(_), .. })
+            && !self.is_report()
     }
 
     /// The action, target and details, without secrets. Audit records store them, so they must not change.
@@ -86,6 +96,8 @@ impl IdentityChange {
             Self::LogOut { name } => ("sso.logout", name, vec![]),
             Self::SetRateLimit { subject, limit: Some(limit) } => ("limit.set", subject, rate_limit_details(limit)),
             Self::SetRateLimit { subject, limit: None } => ("limit.remove", subject, vec![]),
+            Self::RecordRobotUses(uses) => ("robot.uses", "", vec![("logins", uses.len().to_string())]),
+            Self::RecordAttempt { issuer, .. } => ("sso.attempt", issuer, vec![]),
         }
     }
 }

@@ -250,7 +250,7 @@ fn auth(change: &AuthChange) -> (&'static str, Fields) {
         AuthChange::RemoveOperator { name } => ("remove_operator", fields![name: name]),
         AuthChange::RequireLogin(required) => ("require_login", fields![required: required]),
         AuthChange::SetSigningKey(_) => ("set_signing", Fields::new()),
-        AuthChange::SetPrincipal(SetPrincipal { name, credential: _, groups, ttl_ms }) => {
+        AuthChange::SetPrincipal(SetPrincipal { name, groups, ttl_ms, .. }) => {
             ("set_principal", fields![name: name, groups: list(groups.iter().flatten()), ttl_ms: list(ttl_ms)])
         }
         AuthChange::RemovePrincipal { name } => ("remove_principal", fields![name: name]),

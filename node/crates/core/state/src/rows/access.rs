@@ -6,7 +6,7 @@ use domain::Revision;
 use domain::role::robot_owner;
 use domain::token::{BCRYPT_HASH_PREFIX, OIDC_PREFIX, PASSWORD_HASH_PREFIX, ROBOT_HASH_PREFIX};
 
-use super::identity::SsoUser;
+use super::identity::{PreviousSecret, SsoUser};
 use super::team::ApprovedIssuer;
 
 /// A registry user or robot.
@@ -25,10 +25,12 @@ pub struct Principal {
     pub actor: String,
     /// Set for a user who logs in through single sign-on.
     pub sso: Option<SsoUser>,
-    /// The groups that teams have assigned, as `NAMESPACE/NAME`, sorted. They count only in their namespace.
+    /// The groups that teams have assigned, as `NAMESPACE/NAME`, sorted.
     pub team_groups: Vec<String>,
     /// Set while an operator has disabled the user.
     pub is_disabled: bool,
+    /// May have expired. See `AccessControl::previous_secret`.
+    pub previous_secret: Option<Box<PreviousSecret>>,
 }
 
 impl Principal {

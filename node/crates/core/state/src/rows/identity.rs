@@ -1,6 +1,57 @@
-//! Single sign-on issuers, their users, and sessions that have ended.
+//! Single sign-on issuers, their users and logins, sessions that have ended, and the logins of robots.
 
 use domain::Revision;
+
+/// The secret that a renewal with an overlap has replaced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PreviousSecret {
+    /// The secret's hash.
+    pub credential: String,
+    pub generation: Revision,
+    /// In cluster time.
+    pub until_ms: u64,
+}
+
+/// When a robot last logged in.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RobotUses {
+    /// Earlier generations belong to a deleted robot of the same name.
+    pub(crate) created: Revision,
+    /// The two newest generations that were used, each with a Unix time.
+    pub(crate) times: Vec<(Revision, u64)>,
+}
+
+impl RobotUses {
+    /// Logins in one report. Part of format level 16.
+    pub const BATCH_MAX: usize = 500;
+
+    pub fn record(&mut self, generation: Revision, at_ms: u64) {
+        self.times.extend((generation >= self.created).then_some((generation, at_ms)));
+        self.times.sort_by_key(|time| std::cmp::Reverse(*time));
+        self.times.dedup_by_key(|(generation, _)| *generation);
+        self.times.truncate(2);
+    }
+
+    pub fn last_ms(&self) -> Option<u64> {
+        self.times.iter().map(|(_, at_ms)| *at_ms).max()
+    }
+
+    pub fn last_ms_of(&self, secret: &PreviousSecret) -> Option<u64> {
+        self.times.iter().find(|(generation, _)| *generation == secret.generation).map(|(_, at_ms)| *at_ms)
+    }
+}
+
+/// What an issuer sent about a user who tried to log in.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SsoAttempt {
+    /// Unix time.
+    pub at_ms: u64,
+    pub subject: String,
+    /// Empty if the login succeeded.
+    pub refusal: String,
+    /// Names and values, for display.
+    pub claims: Vec<(String, String)>,
+}
 
 /// An OpenID Connect provider through which registry users log in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -28,8 +28,8 @@ const ITEM_SPACES: [Space; 9] = [
     Space::GrantAuthors,
 ];
 /// The rows of these spaces add details to accounts.
-const DETAIL_SPACES: [Space; 4] =
-    [Space::DisabledUsers, Space::SsoUsers, Space::TeamMemberships, Space::ApprovedIssuers];
+const DETAIL_SPACES: [Space; 5] =
+    [Space::PreviousSecrets, Space::DisabledUsers, Space::SsoUsers, Space::TeamMemberships, Space::ApprovedIssuers];
 
 pub(crate) trait ReadAccess: ReadState {
     /// The snapshot's cluster time is zero, so do not ask it whether an account is active.
@@ -102,6 +102,7 @@ fn read_account(state: &impl ReadState, name: &str) -> Result<Option<Principal>,
         sso: state.row(&named(Space::SsoUsers, name))?,
         team_groups: groups_of(state, name)?,
         is_disabled: state.contains_key(&named(Space::DisabledUsers, name))?,
+        previous_secret: state.row(&named(Space::PreviousSecrets, name))?.map(Box::new),
         ..row.into_principal(name)
     }))
 }

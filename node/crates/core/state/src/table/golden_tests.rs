@@ -230,6 +230,18 @@ fn single_sign_on_rows(lines: &mut GoldenLines) {
 }
 
 /// Since format level 6.
+fn login_rows(lines: &mut GoldenLines) {
+    use super::identity::SsoAttempts;
+    use crate::rows::{PreviousSecret, RobotUses, SsoAttempt};
+    let previous = PreviousSecret { credential: "h".to_owned(), generation: Revision(2), until_ms: 3 };
+    lines.row("previous-secret", &named(Space::PreviousSecrets, "r"), &previous);
+    let uses = RobotUses { created: Revision(1), times: vec![(Revision(2), 3)] };
+    lines.row("robot-uses", &named(Space::RobotUses, "r"), &uses);
+    let claims = vec![("n".to_owned(), "v".to_owned())];
+    let attempt = SsoAttempt { at_ms: 3, subject: "s".to_owned(), refusal: "r".to_owned(), claims };
+    lines.row("sso-attempts", &named(Space::SsoAttempts, "i"), &SsoAttempts(vec![attempt]));
+}
+
 fn identity_rows(lines: &mut GoldenLines) {
     let (name, oidc_config, at_ms) = ("ada".to_owned(), "oidc:{}".to_owned(), 1_700_000_000_000);
     let binding = OidcBindingRow {
@@ -530,6 +542,7 @@ fn gate_rows(lines: &mut GoldenLines) {
 #[test]
 fn rows_match_golden_bytes() {
     let mut lines = GoldenLines(String::new());
+    login_rows(&mut lines);
     gate_rows(&mut lines);
     pull_rows(&mut lines);
     cluster_rows(&mut lines);

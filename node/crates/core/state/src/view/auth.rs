@@ -8,6 +8,7 @@ use crate::rows::{self, TokenPurpose};
 use crate::table::access::SealedSecret;
 use crate::table::access_control::ReadAccess as _;
 use crate::table::auth::{ExposureRow, OidcBindingRow, OperatorRow, SessionRow, TokenRow};
+use crate::table::identity::{SsoAttempts, named};
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
 
@@ -65,6 +66,15 @@ impl View {
 
     pub fn sso_issuers(&self) -> Result<Vec<(String, rows::SsoIssuer)>, Error> {
         Ok(self.rows.all(Space::SsoIssuers)?)
+    }
+
+    /// Newest first.
+    pub fn sso_attempts(&self, issuer: &str) -> Result<Vec<rows::SsoAttempt>, Error> {
+        Ok(self.rows.row::<SsoAttempts>(&named(Space::SsoAttempts, issuer))?.unwrap_or_default().0)
+    }
+
+    pub fn robot_uses(&self, name: &str) -> Result<rows::RobotUses, Error> {
+        Ok(self.rows.row(&named(Space::RobotUses, name))?.unwrap_or_default())
     }
 
     /// All principals, grants and rate limits. Only the first call on a database reads them.

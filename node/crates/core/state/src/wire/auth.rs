@@ -55,12 +55,13 @@ pub(super) fn auth_change(value: &AuthChange) -> log::Trust {
         AuthChange::RemoveOperator { name } => Kind::RemoveOperator(name.clone()),
         AuthChange::RequireLogin(required) => Kind::RequireLogin(*required),
         AuthChange::SetSigningKey(sealed) => Kind::SetSigning(sealed.clone()),
-        AuthChange::SetPrincipal(SetPrincipal { name, credential, groups, ttl_ms }) => {
+        AuthChange::SetPrincipal(SetPrincipal { name, credential, groups, ttl_ms, overlap_ms }) => {
             Kind::SetPrincipal(log::SetPrincipal {
                 name: name.clone(),
                 kept: credential.clone(),
                 groups: groups.as_ref().map(|groups| log::Names { names: groups.iter().cloned().collect() }),
                 ttl_ms: *ttl_ms,
+                overlap_ms: *overlap_ms,
             })
         }
         AuthChange::RemovePrincipal { name } => Kind::RemovePrincipal(name.clone()),
@@ -138,9 +139,9 @@ pub(super) fn read_auth_change(log::Trust { kind }: log::Trust) -> Result<AuthCh
         Kind::RemoveOperator(name) => AuthChange::RemoveOperator { name },
         Kind::SetSigning(sealed) => AuthChange::SetSigningKey(sealed),
         Kind::RequireLogin(required) => AuthChange::RequireLogin(required),
-        Kind::SetPrincipal(log::SetPrincipal { name, kept: credential, groups, ttl_ms }) => {
+        Kind::SetPrincipal(log::SetPrincipal { name, kept: credential, groups, ttl_ms, overlap_ms }) => {
             let groups = groups.map(|log::Names { names }| names.into_iter().collect());
-            AuthChange::SetPrincipal(SetPrincipal { name, credential, groups, ttl_ms })
+            AuthChange::SetPrincipal(SetPrincipal { name, credential, groups, ttl_ms, overlap_ms })
         }
         Kind::RemovePrincipal(name) => AuthChange::RemovePrincipal { name },
         Kind::Grant(log::SetGrant { prefix, grantee, pull, push, delete, tags, admin, scan, bypass }) => {

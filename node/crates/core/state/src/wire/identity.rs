@@ -9,7 +9,7 @@ use proto::log::{self, identity_change::Kind};
 use super::Error;
 use super::fields::required;
 use crate::command::{IdentityChange, SsoLink};
-use crate::rows::SsoIssuer;
+use crate::rows::{SsoAttempt, SsoIssuer};
 
 pub(super) fn identity_change(change: &IdentityChange) -> log::IdentityChange {
     let to_link = |SsoLink { name, issuer, subject }| log::SsoLink { name, issuer, subject };
@@ -56,6 +56,14 @@ pub(super) fn identity_change(change: &IdentityChange) -> log::IdentityChange {
             observe: limit.is_observed,
         }),
         IdentityChange::SetRateLimit { subject, limit: None } => Kind::RemoveRateLimit(subject),
+        IdentityChange::RecordRobotUses(uses) => {
+            let to_use = |(name, Revision(generation), at_ms)| log::RobotUse { name, generation, at_ms };
+            Kind::RobotUses(log::RobotUses { uses: uses.into_iter().map(to_use).collect() })
+        }
+        IdentityChange::RecordAttempt { issuer, attempt: SsoAttempt { at_ms, subject, refusal, claims } } => {
+            let (names, values) = claims.into_iter().unzip();
+            Kind::Attempt(log::SsoAttempt { issuer, at_ms, subject, refusal, names, values })
+        }
     };
     log::IdentityChange { kind: Some(kind) }
 }
@@ -103,6 +111,14 @@ pub(super) fn read_identity_change(message: log::IdentityChange) -> Result<Ident
             IdentityChange::SetRateLimit { subject: set.subject, limit: Some(limit) }
         }
         Kind::RemoveRateLimit(subject) => IdentityChange::SetRateLimit { subject, limit: None },
+        Kind::RobotUses(log::RobotUses { uses }) => {
+            let to_use = |log::RobotUse { name, generation, at_ms }| (name, Revision(generation), at_ms);
+            IdentityChange::RecordRobotUses(uses.into_iter().map(to_use).collect())
+        }
+        Kind::Attempt(log::SsoAttempt { issuer, at_ms, subject, refusal, names, values }) => {
+            let claims = names.into_iter().zip(values).collect();
+            IdentityChange::RecordAttempt { issuer, attempt: SsoAttempt { at_ms, subject, refusal, claims } }
+        }
     })
 }
 

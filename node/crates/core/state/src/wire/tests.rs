@@ -270,7 +270,13 @@ fn auth_change() -> impl Strategy<Value = AuthChange> {
             any::<Option<u64>>()
         )
             .prop_map(|(name, kept, groups, ttl_ms)| {
-                AuthChange::SetPrincipal(SetPrincipal { name, credential: kept, groups, ttl_ms })
+                AuthChange::SetPrincipal(SetPrincipal {
+                    name,
+                    credential: kept,
+                    groups,
+                    ttl_ms,
+                    overlap_ms: ttl_ms.unwrap_or(0) / 2,
+                })
             }),
         any::<String>().prop_map(|name| AuthChange::RemovePrincipal { name }),
         any::<(String, String, bool, bool, Vec<String>)>().prop_map(|(prefix, grantee, push, delete, tags)| {

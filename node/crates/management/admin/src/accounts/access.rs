@@ -11,11 +11,12 @@ use credentials::Federation;
 use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, Inactivity};
 use state::command::{AuthChange, Command};
 use state::rows::{Actions, Principal, TagFilter};
+use state::view::View;
 
 use crate::parse::parse_repository;
 use crate::types::{
-    Actions as ApiActions, Grant as ApiGrant, Principal as ApiPrincipal, RequireLoginRequest, RequireLoginResponse,
-    ShowAccessRequest, ShowAccessResponse, WarningCode,
+    Actions as ApiActions, Grant as ApiGrant, PreviousSecret, Principal as ApiPrincipal, RequireLoginRequest,
+    RequireLoginResponse, ShowAccessRequest, ShowAccessResponse, WarningCode,
 };
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services};
 
@@ -105,7 +106,33 @@ fn principal_to_api(access: &AccessControl, principal: &Principal) -> ApiPrincip
         namespace: principal.namespace().unwrap_or_default().to_owned(),
         team_groups: principal.team_groups.clone(),
         inactive: inactive.to_owned(),
+        ..ApiPrincipal::default()
     }
+}
+
+/// When a robot last logged in, and its previous secret if that still works.
+pub(crate) fn robot_use(
+    services: &Services,
+    view: &View,
+    access: &AccessControl,
+    name: &str,
+) -> Result<(Option<u64>, Option<PreviousSecret>), Error> {
+    let mut uses = view.robot_uses(name)?;
+    services.registry.add_robot_logins(name, &mut uses);
+    let previous = access.previous_secret(name).map(|secret| PreviousSecret {
+        expires_in_ms: secret.until_ms.saturating_sub(access.now_ms()),
+        last_used_ms: uses.last_ms_of(secret),
+    });
+    Ok((uses.last_ms(), previous))
+}
+
+fn add_robot_use(services: &Services, access: &AccessControl, accounts: &mut [ApiPrincipal]) -> Result<(), Error> {
+    let view = services.metadata.local_view()?;
+    for robot in accounts.iter_mut().filter(|account| account.is_robot) {
+        (robot.last_used_ms, robot.previous_secret) = robot_use(services, &view, access, &robot.name)?;
+        robot.supports_overlap = services.metadata.format_level() >= state::NAMESPACES_LEVEL;
+    }
+    Ok(())
 }
 
 /// The operators' groups, those from single sign-on, and the team groups.
@@ -164,5 +191,6 @@ pub fn show(services: &Services, request: ShowAccessRequest) -> Result<ShowAcces
             });
         }
     }
+    add_robot_use(services, &access, &mut page.principals)?;
     Ok(page)
 }

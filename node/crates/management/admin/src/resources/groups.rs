@@ -18,7 +18,7 @@ use crate::{Change, Context, Error, Listing, Operation, Page};
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct Group {
     pub name: String,
-    /// The namespace of a team group. The group has no permissions outside it.
+    /// The namespace of a team group.
     pub namespace: Option<String>,
     /// The users and robots that operators or the namespace's admins have assigned.
     pub members: Vec<String>,

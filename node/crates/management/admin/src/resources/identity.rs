@@ -17,7 +17,7 @@ pub async fn roles(context: &Context, input: Listing) -> Result<Page<RoleAssignm
 #[boxed]
 pub async fn issuers(context: &Context, input: Listing) -> Result<Page<SsoIssuer>, Error> {
     context.authorize(Operation::ListSsoIssuers)?;
-    let issuers = crate::accounts::sso::list(context.viewer().access()).issuers;
+    let issuers = crate::accounts::sso::show(context.services())?.issuers;
     Ok(input.page(issuers, |issuer| issuer.name.clone()))
 }
 

@@ -20,8 +20,9 @@ use state::rows::Principal;
 
 use self::first_grant::FirstGrant;
 pub use self::login::RobotLogin;
+use crate::accounts::access::robot_use;
 use crate::syntax::{GLOB, NAME, ROBOT, team_namespace};
-use crate::types::{Groups, RemovePrincipalRequest, SetPrincipalRequest, WarningCode};
+use crate::types::{Groups, PreviousSecret, RemovePrincipalRequest, SetPrincipalRequest, WarningCode};
 use crate::{Change, Context, Error, Listing, Operation, Page};
 
 /// The default lifetime of a robot that has no owner.
@@ -33,7 +34,7 @@ pub struct Robot {
     pub name: String,
     /// The user whose permissions limit those of the robot.
     pub owner: Option<String>,
-    /// The namespace of a team robot. The robot has no permissions outside it.
+    /// The namespace of a team robot.
     pub namespace: Option<String>,
     /// The groups that operators have assigned.
     pub groups: Vec<String>,
@@ -45,6 +46,10 @@ pub struct Robot {
     pub issuer_withdrawn: bool,
     /// 0 once the robot has expired. Null if it never expires.
     pub expires_in_ms: Option<u64>,
+    /// When the robot last logged in, to within about ten minutes. Null if no login is recorded.
+    pub last_used_ms: Option<u64>,
+    /// Set while the overlap of a renewal lasts.
+    pub previous_secret: Option<PreviousSecret>,
     pub changed_by: String,
     pub etag: Option<String>,
 }
@@ -122,11 +127,14 @@ pub struct RenewRobot {
     /// The lifetime from now on: by default 365 days, or 90 for a user's robot.
     #[schemars(range(min = TTL_MS_MIN))]
     pub ttl_ms: Option<u64>,
+    /// How long the current secret keeps working. By default, it stops immediately.
+    pub overlap_ms: Option<u64>,
 }
 
 fn describe(context: &Context, robot: &Principal) -> Result<Robot, Error> {
     let now_ms = context.view().cluster_time_ms()?;
     let inactivity = context.viewer().access().inactivity(&robot.name);
+    let (last_used_ms, previous_secret) = robot_use(context.services(), context.view(), context.access(), &robot.name)?;
     Ok(Robot {
         name: robot.name.clone(),
         owner: robot.owner().map(str::to_owned),
@@ -137,6 +145,8 @@ fn describe(context: &Context, robot: &Principal) -> Result<Robot, Error> {
         federation: Federation::of(robot),
         issuer_withdrawn: matches!(inactivity, Some(Inactivity::IssuerNotApproved)),
         expires_in_ms: robot.expires_ms.map(|end| end.saturating_sub(now_ms)),
+        last_used_ms,
+        previous_secret,
         changed_by: robot.actor.clone(),
         etag: context.etag(&Resource::Principal(robot.name.clone()))?,
     })
@@ -240,10 +250,15 @@ pub async fn put(context: &Context, input: PutRobot) -> Result<Change<RobotLogin
 
 /// A robot with a federation only gets a new lifetime.
 #[boxed]
-pub async fn renew(context: &Context, RenewRobot { robot, ttl_ms }: RenewRobot) -> Result<Change<RobotLogin>, Error> {
+pub async fn renew(context: &Context, input: RenewRobot) -> Result<Change<RobotLogin>, Error> {
+    let RenewRobot { robot, ttl_ms, overlap_ms } = input;
     check_name(&robot)?;
-    let request =
-        SetPrincipalRequest { name: robot.clone(), ttl_ms: Some(lifetime_ms(&robot, ttl_ms)?), ..Default::default() };
+    let request = SetPrincipalRequest {
+        name: robot.clone(),
+        ttl_ms: Some(lifetime_ms(&robot, ttl_ms)?),
+        overlap_ms: overlap_ms.unwrap_or_default(),
+        ..Default::default()
+    };
     let mut write = context.begin(&request).await?;
     let federation = Federation::of(find(&write, &robot)?);
     let (secret, hash) = federation.is_none().then(new_robot_secret).unzip();

@@ -1,18 +1,19 @@
-//! The tabs of users, robots, groups, grants, roles, CI issuers and rate limits.
+//! The tabs of users, robots, groups, grants, roles, single sign-on, CI issuers and rate limits.
 
 use api::resources::identity;
 use api::{Error, Operation};
 use maud::{Markup, html};
 
 use super::{grants, groups, input, issuers, parts, rate_limits, robot_actions, robots, users};
-use crate::{Nav, Page, PageRequest, ui};
+use crate::{Icon, Nav, Page, PageRequest, Tone, ui};
 
-const TABS: [(&str, &str); 7] = [
+const TABS: [(&str, &str); 8] = [
     ("users", "Users"),
     ("robots", "Robots"),
     ("groups", "Groups"),
     ("grants", "Grants"),
     ("roles", "Roles"),
+    ("sso", "Single sign-on"),
     ("issuers", "CI issuers"),
     ("limits", "Rate limits"),
 ];
@@ -29,6 +30,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
             (list, button("Grant access", &grants::new_url(&request, "", "")))
         }
         "roles" => (roles(&request).await?, html! {}),
+        "sso" => (single_sign_on(&request).await?, html! {}),
         "issuers" => (issuers::list(&request).await?, button("Approve issuer", &issuers::new_url(""))),
         "limits" => (rate_limits::list(&request).await?, button("New rate limit", rate_limits::NEW)),
         _ => (users::list(&request).await?, button("New user", users::NEW)),
@@ -37,7 +39,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         (parts::open_registry_notice(&request))
         div.list-controls {
             (ui::tabs("Lists", TABS.map(|(tab, label)| (label, parts::people_url(tab), tab == current))))
-            @if current != "roles" { (ui::search(&request, "q", &format!("Filter {current}"))) }
+            @if !matches!(current, "roles" | "sso") { (ui::search(&request, "q", &format!("Filter {current}"))) }
         }
         (ui::panel(list))
         @if current == "roles" {
@@ -62,4 +64,34 @@ async fn roles(request: &PageRequest) -> Result<Markup, Error> {
         }
     };
     Ok(parts::paged(request, &page, ui::table("Roles", &["Account or group", "Role", "May"], rows), html! {}))
+}
+
+/// The recent logins of each issuer, with the claims that it sent.
+async fn single_sign_on(request: &PageRequest) -> Result<Markup, Error> {
+    let page = identity::issuers(&request.api, input::listing(request)).await?;
+    let rows = html! {
+        @for issuer in &page.items {
+            @if issuer.recent_logins.is_empty() {
+                tr { td.strong { (ui::text(&issuer.name)) } td.muted colspan="2" { "No recent logins" } }
+            }
+            @for login in &issuer.recent_logins {
+                tr {
+                    td { span.strong { (ui::text(&issuer.name)) } span.sub { (ui::ago(login.at_ms)) } }
+                    td {
+                        div { "sub: " (ui::code(&login.subject)) }
+                        @for claim in &login.claims { div { (ui::text(&claim.name)) ": " (ui::code(&claim.value)) } }
+                        span.sub { "Also sent: " (ui::text(&login.other_claims.join(", "))) }
+                    }
+                    td {
+                        @if login.refusal.is_empty() { "Accepted" } @else {
+                            (ui::badge(Tone::Bad, "Refused")) span.sub { (ui::prose(&login.refusal)) }
+                        }
+                    }
+                }
+            }
+        }
+    };
+    let table = ui::table("Recent logins", &["Issuer", "Received claims", "Result"], rows);
+    let empty = ui::empty(Icon::Shield, "No issuers yet", "An owner of the cluster can add one.", html! {});
+    Ok(parts::paged(request, &page, table, empty))
 }

@@ -101,7 +101,7 @@ async fn team_form(request: PageRequest) -> Result<Form, Error> {
         .required()
         .help(&format!("`{namespace}`, or something under it."));
     Ok(Form::new(Nav::Namespaces, "New robot", "Create robot", NamespaceTab::Robots.url(namespace))
-        .intro(ui::prose(&format!("The robot belongs to `{namespace}`, and has no access outside it.")))
+        .intro(ui::prose(&format!("The robot belongs to `{namespace}`, and stays when you leave.")))
         .guard(Resource::Principal(new_name(&request)?))
         .fields([Field::text("name", "Name").required().help(&name_help).half(), lifetime_field().half()])
         .fields([Field::heading("Access"), prefix])
@@ -187,8 +187,9 @@ async fn change_form(request: PageRequest) -> Result<Form, Error> {
         }
         RENEW if federation.is_some() => form("Renew", "Renew robot").field(lifetime_field()),
         RENEW => form("Renew", "Renew robot")
-            .intro("Issues a new secret. Whatever uses the current one can no longer log in.")
+            .intro("Issues a new secret. Without an overlap, the current one stops working immediately.")
             .field(lifetime_field())
+            .field(Field::text("overlap", "Overlap").help("How long the current secret keeps working, such as `24h`."))
             .destructive(&name),
         _ => form("Delete robot", "Delete robot").intro("Also deletes its grants. Its images stay.").destructive(&name),
     })
@@ -201,7 +202,8 @@ async fn edit(request: PageRequest) -> Result<Outcome, Error> {
 
 async fn renew(request: PageRequest) -> Result<Outcome, Error> {
     let (name, ttl_ms) = (request.get("name"), input::duration_ms(&request, "ttl", "Expires after")?);
-    let change = robots::renew(&request.api, RenewRobot { robot: name.to_owned(), ttl_ms }).await?;
+    let overlap_ms = input::duration_ms(&request, "overlap", "Overlap")?;
+    let change = robots::renew(&request.api, RenewRobot { robot: name.to_owned(), ttl_ms, overlap_ms }).await?;
     Ok(parts::outcome_with(&change, credentials(&change.result)))
 }
 

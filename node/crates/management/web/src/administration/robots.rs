@@ -24,6 +24,18 @@ fn expiry(robot: &Robot) -> Markup {
     }
 }
 
+fn last_use(robot: &Robot) -> Markup {
+    html! {
+        @if let Some(at_ms) = robot.last_used_ms { (ui::ago(at_ms)) } @else { span.muted { "None recorded" } }
+        @if let Some(previous) = &robot.previous_secret {
+            span.sub {
+                "Previous secret: ends in " (ui::format_duration(previous.expires_in_ms))
+                @if let Some(at_ms) = previous.last_used_ms { ", used " (ui::ago(at_ms)) }
+            }
+        }
+    }
+}
+
 fn login_method(robot: &Robot) -> Markup {
     html! {
         @if let Some(login) = &robot.federation { "OIDC: " (ui::text(&login.issuer)) } @else { "Secret" }
@@ -81,7 +93,7 @@ pub(crate) async fn list_in(request: &PageRequest, namespace: &str) -> Result<Ma
     let page = access::robots(&request.api, query).await?;
     // The cursor of a grant is `PREFIX,GRANTEE`, so this selects the grants to the namespace's robots.
     let listing = api::Listing { q: Some(format!(",{namespace}/")), after: None, limit: Some(GRANTS_READ_MAX) };
-    let granted = access::members(&request.api, NamespaceListing { namespace: namespace.to_owned(), listing }).await?;
+    let granted = api::resources::grants::list(&request.api, ListGrants { listing, ..ListGrants::default() }).await?;
     Ok(parts::paged(request, &page, table(request, &page.items, &granted), empty()))
 }
 
@@ -98,6 +110,7 @@ fn table(request: &PageRequest, robots: &[Robot], granted: &api::Page<Grant>) ->
                 td { (access_summary(robot, granted)) }
                 td { (login_method(robot)) }
                 td { (expiry(robot)) }
+                td { (last_use(robot)) }
                 td { @if is_editable(request, robot) { div.row.buttons {
                     (parts::row_button("Delete", &robot.name, &parts::named(DELETE, &robot.name)))
                     (parts::row_button("Renew", &robot.name, &parts::named(RENEW, &robot.name)))
@@ -105,7 +118,7 @@ fn table(request: &PageRequest, robots: &[Robot], granted: &api::Page<Grant>) ->
             }
         }
     };
-    ui::table("Robots", &["Robot", "Access", "~Logs in with", "Expires", ""], rows)
+    ui::table("Robots", &["Robot", "Access", "~Logs in with", "Expires", "~Last use", ""], rows)
 }
 
 /// What a CI identity's tokens must contain.
@@ -123,7 +136,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let access = grants::access_card(&request, name, &groups, has_buttons).await?;
     let mut facts = vec![("Logs in with", login_method(&robot))];
     facts.extend(robot.federation.iter().flat_map(|login| token_facts(&request, login)));
-    facts.extend([("Expires", expiry(&robot)), ("Groups", parts::chips(&groups))]);
+    facts.extend([("Expires", expiry(&robot)), ("Last use", last_use(&robot)), ("Groups", parts::chips(&groups))]);
     facts.push(match &robot.namespace {
         Some(namespace) => ("Namespace", parts::namespace(namespace)),
         None => ("Role", parts::role(robot.role.as_deref())),

@@ -105,8 +105,11 @@ pub(super) fn helper_confirmation(request: &Request, helper: &HelperRequest, iss
         vec![Field::hidden("code_challenge", &helper.code_challenge), Field::hidden("state", &helper.state)];
     hidden.extend(helper.port.map(|port| Field::hidden("port", port)));
     let body = html! {
-        p { "Docker, podman and Helm will use " strong { (host(request)) } " with all of your permissions." }
-        p.muted { "Continue only if you just ran " code.nowrap { "docker-credential-longshore login" } " yourself." }
+        p { "Your command-line tools will use " strong { (host(request)) } " with all of your permissions." }
+        p.muted {
+            "Continue only if you just ran " code.nowrap { "cluster-cli login" } " or "
+            code.nowrap { "docker-credential-longshore login" } " yourself."
+        }
         (issuer_buttons(issuers, &hidden, |_| false))
     };
     layout::standalone("Log in from the command line", body)
@@ -124,7 +127,7 @@ pub(super) fn helper_code(code: &str) -> Markup {
 pub(super) fn helper_failure(status: StatusCode, message: &str) -> Response<Body> {
     let body = html! {
         (alert(message))
-        p.muted { "To start again, run " code.nowrap { "docker-credential-longshore login" } "." }
+        p.muted { "To start again, repeat the login command in your terminal." }
     };
     response::html(status, layout::standalone("Login failed", body))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{Backend, Request};
-use auth::sso::{Callback, Completion, Destination, HelperRequest, SsoError};
+use auth::sso::{Callback, Completion, Destination, HelperRequest, Intent, SsoError};
 use axum::body::Body;
 use cookie::{Cookie, SameSite};
 use http::{Response, StatusCode, header};
@@ -61,12 +61,27 @@ pub(super) async fn start(backend: Arc<Backend>, request: Request) -> Response<B
         }
         None => return page::helper_failure(StatusCode::BAD_REQUEST, INVALID_LINK),
     };
-    let (caller, issuer) = (caller(&request), form.get("issuer"));
-    match backend.authorizer.begin_sso_login(&caller, issuer, &request.origin, destination.clone()).await {
+    let (issuer, intent) = match (form.get("logout"), form.get("switch")) {
+        ("", "") => (form.get("issuer"), Intent::LogIn),
+        ("", issuer) => (issuer, Intent::SwitchAccount),
+        (issuer, _) => (issuer, Intent::LogOut),
+    };
+    forward_to_issuer(&backend, &request, issuer, &destination, intent).await
+}
+
+async fn forward_to_issuer(
+    backend: &Backend,
+    request: &Request,
+    issuer: &str,
+    to: &Destination,
+    intent: Intent,
+) -> Response<Body> {
+    let caller = caller(request);
+    match backend.authorizer.begin_sso_login(&caller, issuer, &request.origin, to.clone(), intent).await {
         Ok((url, cookie)) => {
-            with_cookie(forward(&url), &pending_cookie(&request, &cookie.value, cookie.lifetime).to_string())
+            with_cookie(forward(&url), &pending_cookie(request, &cookie.value, cookie.lifetime).to_string())
         }
-        Err(error) => failure(&backend, &request, &destination, &error),
+        Err(error) => failure(backend, request, to, &error),
     }
 }
 
@@ -80,6 +95,13 @@ pub(super) async fn callback(backend: Arc<Backend>, request: Request) -> Respons
         Err(error) => return failure(&backend, &request, &Destination::Console("/console".to_owned()), &error),
     };
     let destination = pending.destination.clone();
+    match pending.intent {
+        Intent::LogIn => {}
+        Intent::SwitchAccount => {
+            return forward_to_issuer(&backend, &request, &pending.issuer, &destination, Intent::LogIn).await;
+        }
+        Intent::LogOut => return with_cookie(response::redirect("/console/login"), &removal.to_string()),
+    }
     let response = match backend.authorizer.finish_sso_login(&caller(&request), pending, &callback).await {
         Ok(Completion::Console { session, path }) => with_cookie(
             response::redirect(&path),

@@ -66,5 +66,5 @@ async fn groups_card(request: &PageRequest, namespace: &str) -> Result<Markup, E
         (ui::pager(request, GROUPS_CURSOR, page.next.as_deref()))
     };
     let create = html! { @if has_buttons { (ui::button("New group", &groups::new_url(namespace))) } };
-    Ok(ui::card_with("Team groups", "They can get access only in their own namespace.", create, body))
+    Ok(ui::card_with("Team groups", "The admins of other namespaces can also grant them access.", create, body))
 }

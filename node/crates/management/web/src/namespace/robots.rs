@@ -15,7 +15,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let namespace = frame::namespace(&request)?;
     let list = robots::list_in(&request, &namespace).await?;
     let approved = issuers::urls_for(&request, &namespace).await?;
-    let description = "They belong to the namespace, stay when their creator leaves, and have no access outside it.";
+    let description = "They stay when their creator leaves. For access to another namespace, ask its admins.";
     let body = html! {
         (parts::open_registry_notice(&request))
         (ui::card_with("Team robots", description, ui::search(&request, "q", "Filter robots"), list))

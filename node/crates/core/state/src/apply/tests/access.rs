@@ -12,6 +12,7 @@ fn user(name: &str, groups: &[&str]) -> Command {
         credential: Some("sha256:00".to_owned()),
         groups: Some(groups.iter().map(|group| (*group).to_owned()).collect()),
         ttl_ms: None,
+        overlap_ms: 0,
     }))
 }
 

@@ -7,7 +7,7 @@ use super::fixture::{Fixture, put};
 use crate::access::{AccessControl, client_actor};
 use crate::command::{AuthChange, Command, IdentityChange, NO_EXPIRY, SetPrincipal, SsoLink};
 use crate::outcome::{InvalidCommand, Outcome, Refusal};
-use crate::rows::SsoIssuer;
+use crate::rows::{SsoAttempt, SsoIssuer};
 
 const PAUSE: Command = Command::SetPaused { member: MemberId(1), paused: true };
 
@@ -238,4 +238,16 @@ fn issuer_gives_more_than_64_groups_from_level_14() {
         let login = IdentityChange::LogIn { link: link("web-dev", "7"), issuer_revision, groups, renews: None };
         assert_eq!(fixture.run(identity(login)) == Outcome::Done, is_recorded, "{count} groups at level {level}");
     }
+}
+
+#[test]
+fn accepted_logins_do_not_evict_refused_ones() {
+    let mut fixture = setup();
+    for at_ms in 0..15_u64 {
+        let refusal = if at_ms == 0 { "refused" } else { "" }.to_owned();
+        let attempt = SsoAttempt { at_ms, subject: at_ms.to_string(), refusal, claims: Vec::new() };
+        fixture.run_ok(identity(IdentityChange::RecordAttempt { issuer: "corp".to_owned(), attempt }));
+    }
+    let kept = fixture.view().sso_attempts("corp").unwrap();
+    assert_eq!(Vec::from_iter(kept.iter().map(|attempt| attempt.at_ms)), [14, 13, 12, 11, 10, 9, 8, 7, 6, 5, 0]);
 }

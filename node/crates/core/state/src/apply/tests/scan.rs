@@ -110,7 +110,7 @@ impl Scans {
     /// Adds a user with one grant.
     fn add_account(&mut self, name: &str, prefix: &str, actions: &str) {
         let credential = Some(format!("{}x", domain::token::PASSWORD_HASH_PREFIX));
-        let account = SetPrincipal { name: name.to_owned(), credential, groups: None, ttl_ms: None };
+        let account = SetPrincipal { name: name.to_owned(), credential, groups: None, ttl_ms: None, overlap_ms: 0 };
         self.0.run_ok(Command::Auth(AuthChange::SetPrincipal(account)));
         self.0.run_ok(grant(prefix, name, actions, &[]));
     }

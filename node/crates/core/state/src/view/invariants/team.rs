@@ -24,6 +24,9 @@ pub(super) fn check(rows: &Rows<'_>) {
         assert!(robot.groups.is_empty(), "team robot {name} is in an operator's group");
         assert!(!rows.0.contains_key(&named(Space::Roles, name)).unwrap(), "team robot {name} has a role");
     }
+    for name in [Space::PreviousSecrets, Space::RobotUses].into_iter().flat_map(|space| rows.keys::<String>(space)) {
+        assert!(accounts.contains_key(&name), "a row of the deleted robot {name} remains");
+    }
     for name in rows.keys::<String>(Space::DisabledUsers) {
         assert!(accounts.contains_key(&name), "disabled user {name} does not exist");
     }

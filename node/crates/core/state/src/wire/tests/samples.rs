@@ -193,6 +193,7 @@ fn auth() -> Vec<(&'static str, Command)> {
                 credential: Some("sha256:00".to_owned()),
                 groups: Some(["dev".to_owned()].into()),
                 ttl_ms: Some(ttl_ms),
+                overlap_ms: 0,
             }),
         ),
         ("remove-principal", AuthChange::RemovePrincipal { name: name.clone() }),

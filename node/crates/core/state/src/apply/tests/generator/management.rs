@@ -14,7 +14,7 @@ use crate::command::{
     AuthChange, Command, EventsChange, IdentityChange, Inherit, ManifestChild, Proposal, PullReport, SetPolicy,
     SiteReport, SsoLink, TeamChange, TrashChange,
 };
-use crate::rows::{Pulls, SiteContact, SsoIssuer, TrashAction};
+use crate::rows::{Pulls, SiteContact, SsoAttempt, SsoIssuer, TrashAction};
 use crate::view::View;
 use crate::{Condition, Resource};
 
@@ -163,7 +163,7 @@ impl CommandGenerator {
         let (name, issuer, group) = (NAMES[self.rng.below(4)].to_owned(), "corp".to_owned(), "dev".to_owned());
         let changed = view.sso_issuers().unwrap().pop().map_or(Revision(0), |(_, row)| row.changed);
         let link = SsoLink { name: name.clone(), issuer: issuer.clone(), subject: name.to_uppercase() };
-        match self.rng.below(15) {
+        match self.rng.below(17) {
             0..=2 => {
                 let role = [None, Some(Role::View), Some(Role::Operate), Some(Role::Operate)][self.rng.below(4)];
                 IdentityChange::SetRole { grantee: if self.rng.one_in(2) { name } else { "@dev".to_owned() }, role }
@@ -186,6 +186,10 @@ impl CommandGenerator {
             8 | 9 => IdentityChange::Link(link),
             10 => IdentityChange::Unlink { name },
             11 => IdentityChange::LogOut { name },
+            12 => IdentityChange::RecordRobotUses(vec![(name, Revision(self.rng.below(900) as u64), 7)]),
+            13 => {
+                IdentityChange::RecordAttempt { issuer, attempt: SsoAttempt { subject: name, ..SsoAttempt::default() } }
+            }
             _ => IdentityChange::LogIn { link, issuer_revision: changed, groups: [group].into(), renews: None },
         }
     }

@@ -1,11 +1,12 @@
 //! Tests team robots and the approval of their issuers.
 
-use domain::Role;
 use domain::rate_limit::RateLimit;
+use domain::{Revision, Role};
 
 use super::{access, approve, as_lead, at_limit, ci_identity, group, last_audit, may_push, remove, setup};
 use crate::access::Inactivity;
 use crate::apply::tests::access::{grant, is_denied, password_user, robot, run_as};
+use crate::apply::tests::fixture::Fixture;
 use crate::command::{AuthChange, Command, IdentityChange, SetPrincipal, TeamChange};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, TeamRefusal};
 
@@ -27,9 +28,9 @@ fn team_robot_outlives_its_creator() {
 }
 
 #[test]
-fn grant_outside_the_namespace_is_refused() {
-    let mut fixture = setup();
-    as_lead(&mut fixture, robot("pay/eu/ci"));
+fn grant_outside_the_namespace_is_refused_below_level_16() {
+    let mut fixture = Fixture::three_regions_at(15);
+    fixture.run_ok(robot("pay/eu/ci"));
     let outside = TeamRefusal::OutsideNamespace { namespace: "pay/eu".to_owned() };
     for prefix in ["", "pay", "pay/europe", "shop"] {
         for grantee in ["pay/eu/ci", "pay/eu/unknown", "@pay/eu/devs"] {
@@ -150,4 +151,68 @@ fn nested_namespaces_share_a_limit_unless_an_operator_created_them() {
     assert_eq!(run_as(&mut fixture, "dev", robot("pay/other-team/ci")), Outcome::Done);
     as_lead(&mut fixture, robot("pay/n0/ci"));
     fixture.run_ok(robot("shop/ci"));
+}
+
+#[test]
+fn only_the_admin_of_a_prefix_shares_it_with_another_team() {
+    for grantee in ["pay/eu/ci", "@pay/all"] {
+        let mut fixture = setup();
+        fixture.run_ok(grant("base", "dev", "admin", &[]));
+        as_lead(&mut fixture, robot("pay/eu/ci"));
+        as_lead(&mut fixture, group("pay/all", &["pay/eu/ci"]));
+        let share = grant("base", grantee, "pull,push", &[]);
+        assert!(is_denied(&run_as(&mut fixture, "lead", share.clone())));
+        assert_eq!(run_as(&mut fixture, "dev", share), Outcome::Done);
+        assert!(may_push(&mut fixture, "pay/eu/ci", "base/app"));
+        assert_eq!(access(&fixture).readable_prefixes(Some("pay/eu/ci")), ["base".to_owned()].into());
+        as_lead(&mut fixture, remove("pay/eu/ci"));
+        as_lead(&mut fixture, robot("pay/eu/ci"));
+        assert!(!may_push(&mut fixture, "pay/eu/ci", "base/app"));
+    }
+}
+
+/// Gives `pay/ci` a secret for an hour, and returns its generation.
+fn renew(fixture: &mut Fixture, hash: u8, overlap_ms: u64) -> Revision {
+    let credential = Some(format!("sha256:{hash:02}"));
+    let set = SetPrincipal { name: "pay/ci".to_owned(), credential, groups: None, ttl_ms: Some(3_600_000), overlap_ms };
+    as_lead(fixture, Command::Auth(AuthChange::SetPrincipal(set)));
+    Revision(fixture.index)
+}
+
+#[test]
+fn previous_secret_survives_a_retry_and_ends_with_its_overlap() {
+    let mut fixture = setup();
+    let first = renew(&mut fixture, 1, 0);
+    renew(&mut fixture, 2, 60_000);
+    let second = renew(&mut fixture, 2, 60_000);
+    let during = access(&fixture);
+    assert!(during.is_current("pay/ci", first));
+    assert_eq!(during.next_expiry_ms(), Some(during.now_ms() + 60_000));
+    fixture.advance_time(60_000);
+    assert_eq!([first, second].map(|secret| access(&fixture).is_current("pay/ci", secret)), [false, true]);
+}
+
+#[test]
+fn overlap_revives_no_expired_secret() {
+    let mut fixture = setup();
+    let expired = renew(&mut fixture, 1, 0);
+    fixture.advance_time(3_600_000);
+    renew(&mut fixture, 2, 60_000);
+    assert!(!access(&fixture).is_current("pay/ci", expired));
+}
+
+#[test]
+fn recreated_robot_inherits_neither_a_secret_nor_a_use() {
+    let mut fixture = setup();
+    let first = renew(&mut fixture, 1, 0);
+    renew(&mut fixture, 2, 60_000);
+    let report = |fixture: &mut Fixture, at_ms| {
+        fixture.run_ok(identity(IdentityChange::RecordRobotUses(vec![("pay/ci".to_owned(), first, at_ms)])));
+        fixture.view().robot_uses("pay/ci").unwrap().last_ms()
+    };
+    assert_eq!([7, 5].map(|at_ms| report(&mut fixture, at_ms)), [Some(7); 2]);
+    as_lead(&mut fixture, remove("pay/ci"));
+    renew(&mut fixture, 3, 60_000);
+    assert_eq!(report(&mut fixture, 9), None);
+    assert!(!access(&fixture).is_current("pay/ci", first));
 }
