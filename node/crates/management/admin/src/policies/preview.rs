@@ -47,7 +47,7 @@ static TEAM_PREVIEWS: Semaphore = Semaphore::const_new(2);
 #[boxed]
 pub async fn current(context: &Context, request: PreviewChangeRequest) -> Result<PreviewChangeResponse, Error> {
     context.services().metadata.view(ReadConsistency::Pull, None).await?;
-    let context = &context.refreshed()?.for_rpc();
+    let context = &context.refreshed()?;
     if !request.policies.iter().any(|change| team_policy::is_target(context, change)) {
         context.authorize(Operation::PreviewChange)?;
         return local(context.services(), request).await;

@@ -81,6 +81,7 @@ pub async fn removes_data(context: &Context, prefix: &str, settings: PolicySetti
 #[boxed]
 pub async fn put(context: &Context, PutPolicy { prefix, settings, inherited }: PutPolicy) -> Result<Change, Error> {
     PREFIX.check(&prefix)?;
+    authorize(context, &prefix, Operation::SetPolicy)?;
     let mut write = context.begin(&SetPolicyRequest { prefix: prefix.clone(), ..Default::default() }).await?;
     let current = write.blocking(reader(prefix.clone())).await?;
     let mut wanted = replaced(&current, &prefix, inherited.unwrap_or_default().remove_from(settings));
@@ -95,6 +96,7 @@ pub async fn put(context: &Context, PutPolicy { prefix, settings, inherited }: P
 #[boxed]
 pub async fn delete(context: &Context, PolicyName { prefix }: PolicyName) -> Result<Change, Error> {
     PREFIX.check(&prefix)?;
+    authorize(context, &prefix, Operation::SetPolicy)?;
     let request = SetPolicyRequest { prefix, remove: true, ..Default::default() };
     context.begin(&request).await?.run(&request).await
 }

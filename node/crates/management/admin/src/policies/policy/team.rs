@@ -148,9 +148,9 @@ fn selects_more(old: &[String], new: &[String]) -> bool {
     new.iter().any(|glob| !glob.starts_with('!') && (drops_exclusion || !old.contains(glob)))
 }
 
-/// Whether the request is for a team's policy. The API has separate routes for those.
+/// Whether the request is for a team's policy. A team can only mean its own.
 pub(crate) fn is_target(context: &Context, request: &SetPolicyRequest) -> bool {
-    request.team || context.is_rpc && context.acts_for_team()
+    request.team || context.acts_for_team()
 }
 
 pub(crate) fn authorize(context: &Context, request: &SetPolicyRequest, operation: Operation) -> Result<(), Error> {
