@@ -35,6 +35,7 @@ struct StoredStatus {
     blobs: Vec<Digest>,
     /// One for each region.
     transfers: Vec<TransferQuery>,
+    pushed_at_ms: u64,
 }
 
 #[boxed]
@@ -54,11 +55,14 @@ pub async fn status(context: &Context, request: ImageStatusRequest) -> Result<Im
     let nodes = view.nodes()?;
     let regions = view.regions()?;
     let reading = runtime::spawn_blocking(move || read_status(&view, &conditions, &repository, &reference));
-    let StoredStatus { mut response, blobs, transfers } = reading.await??;
+    let StoredStatus { mut response, blobs, transfers, pushed_at_ms } = reading.await??;
+    let is_tenant = !context.visibility().is_all();
+    // A replica that is older than the image, or outside its placement, reveals that another repository has the blob.
+    let age_ms_max = if is_tenant { runtime::clock::wall_ms().saturating_sub(pushed_at_ms) } else { u64::MAX };
     let mut queries = Vec::new();
     for ((status, region), transfer) in response.regions.iter_mut().zip(&regions).zip(&transfers) {
-        if !context.visibility().is_all() && !placement.includes(region.id) {
-            // A replica outside the placement would reveal that another repository has the same blob.
+        status.complete_ms = status.complete_ms.map(|age_ms| age_ms.min(age_ms_max));
+        if is_tenant && (region.is_witness() || !placement.includes(region.id)) {
             let ImageInRegion { region, excluded, offline, .. } = std::mem::take(status);
             *status = ImageInRegion { region, excluded, offline, ..ImageInRegion::default() };
             continue;
@@ -204,5 +208,6 @@ fn count_replicas(
             transfer: None,
         });
     }
-    Ok(StoredStatus { response, blobs: Vec::from_iter(tree.blobs), transfers })
+    let pushed_at_ms = view.manifest(name, &digest)?.map_or(0, |row| row.pushed_at_ms);
+    Ok(StoredStatus { response, blobs: Vec::from_iter(tree.blobs), transfers, pushed_at_ms })
 }
