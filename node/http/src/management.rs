@@ -93,7 +93,9 @@ impl Management {
 
     async fn handle(&self, surface: Surface, parts: Parts, body: RequestBody) -> HttpResult {
         framing::check(&parts)?;
-        let (method, may_compress) = (parts.method.clone(), compression::is_wanted(&parts.method, &parts.headers));
+        // A query takes no permit from pushes, and is safe to repeat after a timeout.
+        let method = if api::is_rpc_query(parts.uri.path()) { Method::GET } else { parts.method.clone() };
+        let may_compress = compression::is_wanted(&parts.method, &parts.headers);
         let is_large = body.length().is_none_or(|length| length > BODY_BYTES_MAX as u64);
         let (request, _submission) = if is_large && is_submission(&method, parts.uri.path()) {
             self.receive_submission(parts, body).await?

@@ -126,8 +126,12 @@ queries! {
     ListSites(ListSitesRequest) for Role => sites::list(context.services(), request).await;
 }
 
+pub fn is_change(method: &str) -> bool {
+    changes::find(method).is_some()
+}
+
 pub fn has_method(method: &str) -> bool {
-    changes::find(method).is_some() || find_query(method).is_some()
+    is_change(method) || find_query(method).is_some()
 }
 
 /// Serves a method with one request and one response. For an operator's key, the listener has checked the role.

@@ -14,6 +14,11 @@ use crate::response::{encoded_response, set_header};
 pub(crate) const PATH: &str = "/api/v1/rpc/";
 const MEDIA_TYPE: &str = "application/x-protobuf";
 
+/// True for the path of a method that changes nothing, although it is sent as a POST.
+pub fn is_rpc_query(path: &str) -> bool {
+    path.strip_prefix(PATH).is_some_and(|method| !admin::rpc::is_change(method))
+}
+
 pub(crate) async fn respond(backend: &Arc<Backend>, request: &Request, method: &str) -> Result<Response<Body>, Error> {
     // An HTML form cannot send this type.
     if request.parts.headers.get(header::CONTENT_TYPE).is_none_or(|declared| declared != MEDIA_TYPE) {
