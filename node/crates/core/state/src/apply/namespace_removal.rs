@@ -108,7 +108,14 @@ impl ApplyContext<'_> {
                 // No blob is left to move, so this need not wait for the move of another prefix.
                 self.state.delete(space::placement(&policy.prefix))?;
             }
-            if let Err(ApplyError::Storage(error)) = self.dispatch(&item.removal) {
+            let removed = match &item.removal {
+                // Another team's unchanged settings file must not give its grant to the next robot of this name.
+                Command::Auth(AuthChange::Grant { prefix, .. }) if !covers(name, prefix) => {
+                    self.dispatch_with_owner(&item.removal)
+                }
+                removal => self.dispatch(removal),
+            };
+            if let Err(ApplyError::Storage(error)) = removed {
                 return Err(error);
             }
             // An upstream's purge writes to the removal log, which has one row for each revision.

@@ -122,6 +122,18 @@ fn removal_leaves_nothing_and_spares_the_neighbour() {
 }
 
 #[test]
+fn operators_own_the_deletion_of_a_grant_that_another_team_gave() {
+    let mut fixture = two_teams();
+    fixture.run_ok(grant("base", "dev", "admin", &[]));
+    assert!(!is_denied(&run_as(&mut fixture, "dev", grant("base", "pay/ci", "pull,push", &[]))));
+    let key = ["base", "grant", "pay/ci"].map(str::to_owned);
+    let is_of_team = |fixture: &Fixture| fixture.view().setting_owners("base").unwrap()[&key];
+    assert!(is_of_team(&fixture));
+    remove_completely(&mut fixture, "pay");
+    assert!(!is_of_team(&fixture));
+}
+
+#[test]
 fn user_named_like_a_robot_stays() {
     let mut fixture = setup();
     fixture.run_ok(password_user("pay/ada"));
