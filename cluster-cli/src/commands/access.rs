@@ -256,10 +256,7 @@ fn matching_grants<'a>(
     principal: Option<&AccountInfo>,
     repository: &str,
 ) -> Vec<&'a GrantInfo> {
-    let covers = |prefix: &str, name: &str| {
-        let rest = name.strip_prefix(prefix);
-        prefix.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
+    let covers = |prefix: &str, name: &str| policy::is_within(name, prefix);
     let applies = |grant: &&GrantInfo| {
         // A grant inside a team group's namespace does not take a robot out of a nested one.
         let team = grant.who.trim_start_matches('@').rsplit_once('/');

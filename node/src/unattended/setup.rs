@@ -74,13 +74,7 @@ async fn create_account(config: &Config, services: &Services) -> Result<(), Obst
     let name = &config.bootstrap.admin_user;
     let grant = Some(Grant { actions: Actions { admin: false, ..Actions::ALL }, tags: Vec::new() });
     for change in [
-        AuthChange::SetPrincipal(SetPrincipal {
-            name: name.clone(),
-            credential,
-            groups: None,
-            ttl_ms: None,
-            overlap_ms: 0,
-        }),
+        AuthChange::SetPrincipal(SetPrincipal { name: name.clone(), credential, ..SetPrincipal::default() }),
         AuthChange::Grant { prefix: String::new(), grantee: name.clone(), grant },
         AuthChange::Identity(IdentityChange::SetRole { grantee: name.clone(), role: Some(Role::Operate) }),
     ] {

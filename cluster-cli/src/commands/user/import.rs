@@ -126,14 +126,8 @@ impl Accounts {
                 Ok(Account { name, hash }) => {
                     let kept = hash.to_owned();
                     let groups = Some(Groups { names: groups.to_vec() });
-                    let request = SetPrincipalRequest {
-                        name: name.to_owned(),
-                        is_new: true,
-                        kept,
-                        groups,
-                        ttl_ms: None,
-                        overlap_ms: 0,
-                    };
+                    let request =
+                        SetPrincipalRequest { name: name.to_owned(), is_new: true, kept, groups, ..Default::default() };
                     match set_principal(endpoints, &request).await {
                         Ok(_) => report.created.push(name.to_owned()),
                         Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),

@@ -89,6 +89,7 @@ pub(crate) async fn read_cluster(
         }
     }
     if cluster.format_level >= GATES_LEVEL && (is_needed(&signers::SECTION) || is_needed(&gates::SECTION)) {
+        read_signers(endpoints, settings).await?;
         read_gates(endpoints, settings).await?;
     }
     if cluster.format_level >= GATES_LEVEL && is_needed(&scan_database::SECTION) {
@@ -118,11 +119,7 @@ async fn read_team(endpoints: &Endpoints) -> Result<Snapshot, Failure> {
     }
     read_access(endpoints, &mut settings).await?;
     read_webhooks(endpoints, &mut settings).await?;
-    let request = |after, _| ListGatesRequest { prefix: String::new(), after, limit: PAGE_ITEMS, with_teams: true };
-    let stored = fetch_pages(endpoints, None, request, Client::list_gates).await?.items;
-    for gate in stored.into_iter().filter(|gate| gate.team) {
-        settings.gates.insert(gates::SECTION.id(&gate.prefix), gate.settings.unwrap_or_default());
-    }
+    read_gates(endpoints, &mut settings).await?;
     Ok(Snapshot { settings, next_retention_ms: listed.next_run_ms, ..Snapshot::default() })
 }
 
@@ -164,14 +161,19 @@ async fn read_namespaces(endpoints: &Endpoints, settings: &mut Settings) -> Resu
     Ok(())
 }
 
-/// Also reads the signers.
-async fn read_gates(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
+async fn read_signers(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
     let request = |after, _| ListSignersRequest { after, limit: PAGE_ITEMS, with_trust: true };
     for signer in fetch_pages(endpoints, None, request, Client::list_signers).await?.items {
         settings.signers.insert(signers::SECTION.id(&signer.name), signers::stored(signer.trust.unwrap_or_default()));
     }
-    let request = |after, _| ListGatesRequest { prefix: String::new(), after, limit: PAGE_ITEMS, with_teams: false };
-    for gate in fetch_pages(endpoints, None, request, Client::list_gates).await?.items {
+    Ok(())
+}
+
+async fn read_gates(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
+    let with_teams = settings.is_team;
+    let request = |after, _| ListGatesRequest { prefix: String::new(), after, limit: PAGE_ITEMS, with_teams };
+    let stored = fetch_pages(endpoints, None, request, Client::list_gates).await?.items;
+    for gate in stored.into_iter().filter(|gate| gate.team == with_teams) {
         settings.gates.insert(gates::SECTION.id(&gate.prefix), gate.settings.unwrap_or_default());
     }
     Ok(())

@@ -66,6 +66,10 @@ impl View {
         Ok(self.graph(repository).usage()?)
     }
 
+    pub fn trash_bytes_under(&self, prefix: &str) -> Result<u64, Error> {
+        Ok(self.trash_usage_under(prefix)?.iter().map(|(_, usage)| usage.bytes).sum())
+    }
+
     /// The repositories at or under `prefix` that have trash, sorted by name.
     pub fn trash_usage_under(&self, prefix: &str) -> Result<Vec<(RepositoryName, TrashUsage)>, Error> {
         let start = KeyBuilder::new(Space::TrashUsage).raw(prefix.as_bytes()).build();

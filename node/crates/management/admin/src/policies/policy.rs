@@ -120,8 +120,7 @@ pub fn policies(
     let next = keep_common_page(&mut prefixes, &mut teams, from);
     let placements: BTreeMap<String, Placement> = view.placements()?.into_iter().collect();
     let with_trash = |quota: &(String, state::rows::QuotaRow)| {
-        let trash_bytes = view.trash_usage_under(&quota.0)?.iter().map(|(_, usage)| usage.bytes).sum();
-        Ok(retention::quota_to_api(quota.clone(), trash_bytes))
+        Ok(retention::quota_to_api(quota.clone(), view.trash_bytes_under(&quota.0)?))
     };
     let regions = view.regions()?;
     let quotas = name.map_or_else(|| view.quotas(), |name| view.quotas_of(name))?;

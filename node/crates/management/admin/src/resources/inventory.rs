@@ -20,7 +20,7 @@ pub fn local_name<'a>(context: &Context, text: &'a str) -> Result<&'a str, Error
     let is_in_use = match pasted.literal_name().filter(|name| context.visibility().includes(name)) {
         Some(name) => {
             context.view().next_repository_under(name.as_str(), None)?.is_some()
-                || !context.view().trash_usage_under(name.as_str())?.is_empty()
+                || context.view().next_trash_under(name.as_str(), None)?.is_some()
         }
         None => false,
     };

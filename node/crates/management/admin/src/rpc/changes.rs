@@ -22,7 +22,7 @@ macro_rules! changes {
         pub(super) fn find(method: &str) -> Option<Method> {
             match method {
                 $(stringify!($method) => Some(|context, bytes| Box::pin(async move {
-                    let $request = types::$input::decode(bytes).map_err(|error| Error::invalid(error, ""))?;
+                    let $request: types::$input = super::decode(bytes)?;
                     $(let context = if $dry_run { context.with_dry_run(true) } else { context };)?
                     $(let $request = $converted;)?
                     let ($revision, $warnings, $result, report) = split(context.run(&$request).await?);

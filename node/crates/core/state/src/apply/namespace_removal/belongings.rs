@@ -98,7 +98,7 @@ fn add_access(state: &impl ReadAccess, namespace: &str, add: Add<'_>) -> Result<
     let is_own = |grantee: &str| access.namespace_of(grantee).is_some_and(|home| covers(namespace, home));
     for (prefix, to, _) in access.grants().into_iter().filter(|(on, to, _)| covers(namespace, on) || is_own(to)) {
         let change = AuthChange::Grant { prefix: prefix.to_owned(), grantee: to.to_owned(), grant: None };
-        add("grants", format!("{to} on {}", if prefix.is_empty() { "/" } else { prefix }), Command::Auth(change));
+        add("grants", format!("{to} on {}", domain::repository::prefix_argument(prefix)), Command::Auth(change));
     }
     for robot in access.team_robots().filter(|robot| is_own(&robot.name)) {
         add("robots", robot.name.clone(), Command::Auth(AuthChange::RemovePrincipal { name: robot.name.clone() }));

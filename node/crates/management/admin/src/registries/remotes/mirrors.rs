@@ -39,7 +39,7 @@ impl Mutation for AddMirrorRequest {
         check_address(context, &self.connection)?;
         let before = find(context, &self.name)?.and_then(|status| status.settings).filter(|_| self.replace);
         let settings = self.settings.clone().unwrap_or_default();
-        let command = CliCommand::new("mirror create").arg(non_empty(&settings.prefix).unwrap_or("/"));
+        let command = CliCommand::new("mirror create").prefix(&settings.prefix);
         let command = url(&self.connection).into_iter().fold(command, CliCommand::arg).option("--name", &self.name);
         let subject = format!("the mirror {}", self.name);
         Ok(put(&subject, command, &self.connection, &options(&settings), before.as_ref().map(options)))

@@ -87,7 +87,7 @@ pub async fn get(context: &Context, NamespaceName { namespace }: NamespaceName) 
             tags: usage.tags,
             manifests: usage.manifests,
             size_bytes: usage.size.map_or(0, |size| size.bytes),
-            trash_bytes: view.trash_usage_under(&namespace)?.iter().map(|(_, trash)| trash.bytes).sum(),
+            trash_bytes: usage.trash_bytes,
             pushed_at_ms: usage.pushed_at_ms,
             quotas: usage.quotas,
             has_parent_quota: policy::ancestors(&namespace).skip(1).any(has_quota),

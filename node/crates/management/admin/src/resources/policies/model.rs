@@ -48,7 +48,7 @@ pub struct PolicyUsage {
 impl PolicyUsage {
     pub(crate) fn read(view: &View, prefix: &str, row: &rows::QuotaRow) -> Result<Self, Error> {
         let rows::Usage { bytes, manifests, tags, repositories } = row.used;
-        let trash_bytes = view.trash_usage_under(prefix)?.iter().map(|(_, usage)| usage.bytes).sum();
+        let trash_bytes = view.trash_bytes_under(prefix)?;
         Ok(PolicyUsage { bytes, manifests, tags, repositories, counting: row.cursor.is_some(), trash_bytes })
     }
 }
