@@ -16,12 +16,16 @@ pub mod htpasswd;
 pub mod json;
 pub mod layout;
 pub mod manifest;
+pub mod package_query;
 pub mod path;
+pub mod purl;
 pub mod query;
 pub mod range;
 pub mod reference;
 pub mod schema1;
 pub mod signature;
+pub mod trivy_analysis;
+pub mod trivy_report;
 pub mod upload_id;
 pub mod upstream_response;
 
@@ -38,12 +42,16 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("htpasswd", htpasswd::check),
     ("layout", layout::check),
     ("manifest", manifest::check),
+    ("package_query", package_query::check),
     ("path", path::check),
+    ("purl", purl::check),
     ("query", query::check),
     ("range", range::check),
     ("reference", reference::check),
     ("schema1", schema1::check),
     ("signature", signature::check),
+    ("trivy_analysis", trivy_analysis::check),
+    ("trivy_report", trivy_report::check),
     ("upload_id", upload_id::check),
     ("upstream_response", upstream_response::check),
 ];

@@ -162,6 +162,15 @@ proptest! {
     }
 
     #[test]
+    fn scan_parsers_survive_mutations(mutations in mutations()) {
+        let changed = |text: &str| mutate(text, &mutations).into_bytes();
+        fuzz::purl::check(&changed(include_str!("../fuzz/corpus/purl/qualifiers")));
+        fuzz::package_query::check(&changed(include_str!("../fuzz/corpus/package_query/debian")));
+        fuzz::trivy_report::check(&changed(include_str!("../fuzz/corpus/trivy_report/findings")));
+        fuzz::trivy_analysis::check(&changed(include_str!("../fuzz/corpus/trivy_analysis/packages")));
+    }
+
+    #[test]
     fn upload_id_parser_matches_oracle(
         session in any::<[u8; 16]>(), node in numbers(), mac in any::<[u8; 32]>(), mutations in mutations()
     ) {
