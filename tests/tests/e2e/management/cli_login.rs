@@ -2,16 +2,20 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tests::balancer::{Balancer, TlsSettings};
-use tests::cluster::{Cluster, HttpTransport, Options};
+use tests::cluster::{Cluster, HttpTransport, Options, WAIT_TIMEOUT};
 use tests::image::Image;
 use tests::issuer::Issuer;
+use tests::layout::Member;
 use tests::operator::Operator;
 use tests::registry::Registry;
 use tests::signing::{Form, SigningKey};
-use tests::{binaries, certificate};
+use tests::{binaries, certificate, wait};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::access::access_control::{PASSWORD, basic};
 use crate::management::management_api::fixture::{Fixture, without};
@@ -31,6 +35,17 @@ impl Machine {
         machine.write("stdin", secret);
         machine.run(&format!("login {} --username {name} --password-stdin", url(&fixture.cluster))).await;
         machine
+    }
+
+    /// Logs in as a new robot that may push under `pay`. Also returns its `Authorization` header.
+    async fn of_robot(cluster: &Cluster) -> (Machine, String) {
+        let owner = Operator(cluster.regions[0].endpoint());
+        let secret = owner.run("robot create ci").await;
+        owner.run("grant ci push pay").await;
+        let machine = Machine::new();
+        machine.write("stdin", &secret);
+        machine.run(&format!("login {} --username ci --password-stdin", url(cluster))).await;
+        (machine, basic("ci", secret.trim()))
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -126,6 +141,7 @@ async fn account_gets_the_output_of_an_operator_or_the_role_that_it_lacks() {
         "regions",
         "wait --for ready=paris",
         "policy show payments/api",
+        "policy set payments --trash 2h --dry-run",
         "audit",
         "events",
         "refusals payments",
@@ -238,4 +254,50 @@ async fn wait_names_a_missing_login_and_reports_an_outage() {
     machine.fails(3, &format!("{wait} {}", region.peer), "cluster-cli login https://").await;
     let socket = machine.0.path().join("absent.sock");
     machine.fails(3, &format!("{wait} unix:{} --timeout 3s", socket.display()), "waiting: ").await;
+}
+
+#[tokio::test]
+async fn query_needs_no_push_permit() {
+    let settings = vec![("http.pushes_max", "1".to_owned())];
+    let cluster = Cluster::start(1, Options { login: true, settings, ..Options::default() }).await;
+    let (runner, authorization) = Machine::of_robot(&cluster).await;
+    let head = format!(
+        "POST /v2/pay/api/blobs/uploads/?digest={} HTTP/1.1\r\nhost: a\r\nauthorization: {authorization}\r\n\
+         content-length: 1\r\nexpect: 100-continue\r\n\r\n",
+        tests::content::sha256(b"x")
+    );
+    let mut upload = TcpStream::connect(cluster.regions[0].http).await.unwrap();
+    upload.write_all(head.as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    tokio::time::timeout(WAIT_TIMEOUT, upload.read_exact(&mut status)).await.unwrap().unwrap();
+    assert_eq!(&status, b"HTTP/1.1 100", "the upload holds the only permit");
+    runner.run("repo list").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn image_status_does_not_reveal_that_another_tenant_has_the_layers() {
+    let layout = vec![Member::plain("paris"), Member::plain("virginia"), Member::witness("oslo")];
+    let cluster = Cluster::start(3, Options { login: true, layout, ..Options::default() }).await;
+    let owner = Operator(cluster.regions[0].endpoint());
+    let (runner, _) = Machine::of_robot(&cluster).await;
+    let image = Image::new(1, &[100]);
+    cluster.at(0).push_image("secret/api", "v1", &image).await.unwrap();
+    let region = |status: &Value, name: &str| {
+        status["regions"].as_array().unwrap().iter().find(|it| it["region"] == name).unwrap().clone()
+    };
+    // Ages are in cluster time, which advances more often while there are writes.
+    wait::until("the layers to age", Duration::from_secs(150), || async {
+        cluster.at(0).put_manifest("secret/api", "v1", &image.manifest).await.unwrap();
+        let status = owner.json("image status secret/api:v1").await?.remove(0);
+        if region(&status, "virginia")["complete_ms"].as_u64() > Some(3_000) { Ok(()) } else { Err(status.to_string()) }
+    })
+    .await;
+
+    let started = Instant::now();
+    cluster.at(0).push_image("pay/api", "v1", &image).await.unwrap();
+    let status = runner.json("image status pay/api:v1").await;
+    let age = Duration::from_millis(region(&status, "virginia")["complete_ms"].as_u64().unwrap());
+    assert!(age <= started.elapsed(), "{status}");
+    assert!(region(&status, "oslo")["cached_blobs"].is_null(), "{status}");
 }

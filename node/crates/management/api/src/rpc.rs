@@ -37,3 +37,18 @@ pub(crate) async fn respond(backend: &Arc<Backend>, request: &Request, method: &
     set_header(&mut response, "content-type", MEDIA_TYPE);
     Ok(response)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_methods_without_an_effect_are_queries() {
+        for method in ["ImageStatus", "ClusterStatus", "Export", "DryRun", "CheckSetting"] {
+            assert!(is_rpc_query(&format!("{PATH}{method}")), "{method}");
+        }
+        for path in ["/api/v1/rpc/SetPolicy", "/api/v1/rpc/DeleteImage", "/api/v1/namespaces"] {
+            assert!(!is_rpc_query(path), "{path}");
+        }
+    }
+}
