@@ -96,6 +96,10 @@ async fn resolve<'a>(endpoints: &Endpoints, pasted: Pasted<'a>, is_query: bool) 
         return Ok(pasted.whole);
     }
     let is_own = is_own_address(endpoints, pasted).await?;
+    if is_own && is_in_use && !pasted.is_address {
+        let Pasted { whole, path, .. } = pasted;
+        warn([&format!("`{whole}` is taken as it is, because that repository exists; otherwise write `{path}`")]);
+    }
     if !is_own
         && !is_in_use
         && (literal.is_none() || !has_content(endpoints, pasted.host).await?)

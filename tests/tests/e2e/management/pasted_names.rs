@@ -1,5 +1,7 @@
 //! Image names with a host or a scheme, and `/` for all repositories. No host in a name is ever dialled.
 
+use http::Method;
+use tests::client::HttpRequest;
 use tests::cluster::{Cluster, Options};
 use tests::image::Manifest;
 use tests::operator::Operator;
@@ -56,7 +58,6 @@ async fn deletion_hits_only_the_image_that_is_meant() {
         "tags delete app:v1 hub.test/app:v1",
         "tags delete app",
         "repo delete app:v1",
-        "trash purge registry.test/app:v1",
         "trash purge oci://registry.test/ --recursive",
     ] {
         assert!(operator.try_run(&format!("{command} --yes")).await.is_err(), "{command}");
@@ -64,6 +65,9 @@ async fn deletion_hits_only_the_image_that_is_meant() {
     assert_eq!(trashed(&operator).await, ["hub.test/app", "registry.test/app"]);
     operator.run("trash restore / --recursive --since 0").await;
     assert!(trashed(&operator).await.is_empty());
+    let (code, errors) = operator.exit_code_and_errors("image delete registry.test/app:v1 --yes").await;
+    assert!(code == Some(0) && errors.contains("that repository exists"), "{errors}");
+    assert_eq!(trashed(&operator).await, ["registry.test/app"]);
     cluster.finish().await;
 }
 
@@ -81,5 +85,7 @@ async fn console_accepts_pasted_names() {
     visitor.confirm(&visitor.preview(retag, &format!("target={host}/prod/api:v2")).await, "").await;
     operator.run("image show prod/api:v2").await;
     assert!(visitor.preview("admin/policies/new", "prefix=/").await.contains("already exists"));
+    let export = cluster.at(0).send(HttpRequest::new(Method::GET, "/api/v1/export?prefix=%2F")).await;
+    assert_eq!(export.unwrap().status, 200);
     cluster.finish().await;
 }

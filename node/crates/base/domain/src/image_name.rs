@@ -71,10 +71,8 @@ impl<'a> Pasted<'a> {
     pub fn resolve(&self, is_own: bool, is_in_use: bool) -> Result<&'a str, String> {
         let Pasted { host, path, whole, is_address } = *self;
         match (is_own, is_in_use, is_address) {
-            (true, true, false) => Err(format!(
-                "`{host}` is both this registry's address and the start of a repository name, so the name could mean \
-                 `oci://{whole}` or `oci://{host}/{whole}`"
-            )),
+            // The name of an existing repository keeps its meaning.
+            (true, true, false) => Ok(whole),
             (true, ..) => Ok(path),
             (false, false, true) => Err(format!("`{host:.100}` is not a known address of this registry")),
             (false, ..) => Ok(whole),
@@ -116,8 +114,8 @@ mod tests {
     }
 
     #[test]
-    fn name_with_two_meanings_needs_a_scheme() {
-        assert_eq!(resolve("r.example.com/app:v1", true), None);
+    fn existing_repository_wins_unless_there_is_a_scheme() {
+        assert_eq!(resolve("r.example.com/app:v1", true), Some("r.example.com/app:v1"));
         assert_eq!(resolve("oci://r.example.com/app:v1", true), Some("app:v1"));
     }
 

@@ -73,3 +73,16 @@ async fn pruned_namespace_can_be_restored_from_its_trash() {
     }
     assert_eq!(fixture.operator.0.tags("pay/api").await.expect("the tags"), ["v1"]);
 }
+
+#[tokio::test]
+async fn namespace_without_an_admin_can_be_created_with_a_warning() {
+    let fixture = Fixture::start(1).await;
+    fixture.cli.run("robot create pay/ci").await;
+    for admin in ["lead", "next"] {
+        let body = json!({ "namespace": "pay", "admin": admin });
+        let change = fixture.operator.call(200, "POST /namespaces", body.clone()).await;
+        assert!(change["warnings"].to_string().contains("keeps what `pay` already has"), "{change}");
+        fixture.operator.call(409, "POST /namespaces", body).await;
+        fixture.cli.run(&format!("revoke {admin} pay")).await;
+    }
+}

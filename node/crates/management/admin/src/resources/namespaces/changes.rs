@@ -86,7 +86,10 @@ fn check_unused(context: &Context, request: &CreateNamespaceRequest) -> Result<O
         None if request.may_exist => return Ok(None),
         None => {}
     }
-    if view.namespaces()?.contains_key(name) {
+    // A namespace without an admin can be given one this way.
+    let access = context.access();
+    let has_admin = access.admin_grantees(name).into_iter().any(|grantee| access.can_be_admin(grantee));
+    if has_admin || (request.admins.is_empty() && view.namespaces()?.contains_key(name)) {
         let hint = "choose another name, or grant `admin` on it; to give the name to another team, remove it first";
         return Err(Error::precondition(format!("the namespace `{name}` already exists"), hint));
     }
