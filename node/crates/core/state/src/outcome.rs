@@ -432,8 +432,9 @@ impl QuotaResource {
         match self {
             Self::Bytes => {
                 "delete whole images in the console or with `cluster-cli image delete`, or ask an operator for a \
-                 larger quota. If your team has extended the trash period, also purge them. Unfinished uploads count, \
-                 and so do the layers of failed pushes, until they expire or you delete their repository"
+                 larger quota, as you must if this image alone exceeds it. If your team has extended the trash \
+                 period, also purge the deleted images. Unfinished uploads count, and so do the layers of failed \
+                 pushes, until they expire or you delete their repository"
             }
             Self::Manifests => "delete images and not only their tags, or ask an operator for a larger quota",
             Self::Tags => "delete tags, or ask an operator for a larger quota",
@@ -443,7 +444,7 @@ impl QuotaResource {
         }
     }
 
-    /// Like [`QuotaResource::advice`], for a write that was refused.
+    /// Like [`QuotaResource::advice`], for a refused client that may see the limit.
     pub fn advice_for(self, requested: u64, allowed: u64) -> &'static str {
         if requested > allowed {
             "ask an operator for a larger quota, because no deletion would free enough"

@@ -286,7 +286,8 @@ pub struct Link {
 
 impl Link {
     /// The blob's last manifest was deleted under a quota (format level 16 and later). The link counts for no quota and
-    /// serves no pull. Until it is collected, a push that has already seen the blob can still reference it.
+    /// serves no pull. Until it is collected, a push that has already seen the blob can still reference it,
+    /// provided that all hidden links fit in the unused quota.
     pub fn is_hidden(&self) -> bool {
         !self.present && self.references == 0
     }

@@ -488,8 +488,7 @@ impl From<WriteFault> for Error {
             WriteFault::Internal { .. } => (ErrorKind::Internal, LOG_HINT),
             // The figures of a quota may include other tenants' repositories.
             WriteFault::Quota(exceeded) => {
-                let advice = exceeded.resource.advice_for(exceeded.requested, exceeded.allowed);
-                return Error::precondition("the change would exceed a quota", advice);
+                return Error::precondition("the change would exceed a quota", exceeded.resource.advice());
             }
         };
         Error::new(code, fault, hint)

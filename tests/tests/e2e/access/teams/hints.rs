@@ -107,7 +107,7 @@ async fn advice_covers_a_teams_trash_and_failed_pushes() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "q").await;
     fixture.cli.run("policy set q --quota 100KB").await;
-    assert!(advice(&lead, "q/huge", &Image::new(4, &[200_000])).await.contains("no deletion"));
+    assert!(advice(&lead, "q/huge", &Image::new(4, &[200_000])).await.contains("alone exceeds"));
     assert!(advice(&lead, "q/failed", &Image::new(5, &[60_000, 60_000])).await.contains("delete their repository"));
     lead.call(200, "DELETE /repositories/q%2Ffailed", Null).await;
     push_index(&lead, "q/app", "v1").await;

@@ -108,6 +108,10 @@ async fn shared_quota_shows_no_figures_to_a_tenant() {
     let shared = json!([{ "prefix": "org", "limits": null, "usage": null }]);
     assert_eq!(lead.get(POLICY).await["storage"]["quotas"], shared);
     assert_eq!(operator.get(POLICY).await["storage"]["quotas"][0]["usage"]["tags"], 3);
+
+    cli.run("policy set org --quota tags=0").await;
+    assert_eq!(refusal(&lead).await, hidden, "the advice reveals the limit");
+    assert!(refusal(operator).await.to_string().contains("no deletion"));
 }
 
 #[tokio::test]
@@ -139,6 +143,37 @@ async fn team_cannot_keep_more_than_the_operators_allow() {
     let shown = lead.get(POLICY).await;
     assert!(shown["trash_ms"].is_null() && shown["effective"]["scan"] == true, "{shown}");
     assert_eq!(fixture.operator.get("/policies/org%2Fshop").await["scan"], Null);
+}
+
+#[tokio::test]
+async fn deleted_images_free_the_quota_but_cannot_be_cycled() {
+    let (fixture, lead) = start().await;
+    fixture.cli.run("policy set org/shop --quota 15kB --trash off").await;
+    let delete = async || lead.call(200, "DELETE /repositories/org%2Fshop%2Fapp/images/v1", Null).await;
+    let images = [1, 2].map(|seed| Image::new(seed, &[10_000]));
+    lead.0.push_image("org/shop/app", "v1", &images[0]).await.unwrap();
+    delete().await;
+    lead.0.put_manifest("org/shop/app", "v1", &images[0].manifest).await.expect("a running push finishes");
+    delete().await;
+    lead.0.push_image("org/shop/app", "v1", &images[1]).await.expect("the deletion has freed the quota");
+    delete().await;
+
+    for image in &images {
+        let error = lead.0.put_manifest("org/shop/app", "v1", &image.manifest).await.err();
+        assert!(format!("{error:?}").contains("MANIFEST_BLOB_UNKNOWN"), "{error:?}");
+        let layer = image.blobs[1].digest();
+        for (method, path, status) in [
+            (Method::HEAD, format!("app/blobs/{layer}"), 404),
+            (Method::GET, format!("app/blobs/{layer}"), 404),
+            (Method::POST, format!("copy/blobs/uploads/?mount={layer}&from=org/shop/app"), 202),
+            (Method::POST, format!("copy/blobs/uploads/?mount={layer}"), 202),
+        ] {
+            let response = lead.send(HttpRequest::new(method, format!("/v2/org/shop/{path}"))).await;
+            assert_eq!(response.status.as_u16(), status, "{path}");
+        }
+    }
+    lead.0.push_image("org/shop/app", "v1", &images[0]).await.expect("a repeated push uploads the layer");
+    lead.0.pull_image("org/shop/app", "v1", &images[0]).await.unwrap();
 }
 
 #[tokio::test]

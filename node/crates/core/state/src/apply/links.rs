@@ -7,7 +7,7 @@ use domain::{Digest, RepositoryName};
 use super::{ApplyContext, ApplyResult};
 use crate::level::NAMESPACES_LEVEL;
 use crate::outcome::{Outcome, Refusal};
-use crate::rows::{EventData, Link, Repository};
+use crate::rows::{EventData, Link, Policy, Repository};
 use crate::table::cluster::Marker;
 use crate::table::content::BodyRow;
 use crate::table::read::ReadState;
@@ -89,7 +89,24 @@ impl ApplyContext<'_> {
                 used.bytes = if present(after) { used.bytes + size } else { used.bytes.saturating_sub(size) };
             })?;
         }
+        let is_hidden = after.is_some_and(Link::is_hidden);
+        if before.is_some_and(Link::is_hidden) != is_hidden {
+            self.count_hidden_link(repository, digest, is_hidden)?;
+        }
         self.state.set(space::link(repository, digest), after)
+    }
+
+    fn count_hidden_link(&mut self, repository: &RepositoryName, digest: &Digest, is_added: bool) -> Result<(), Error> {
+        let key = TeamTrash::HiddenLinks.key(repository, digest);
+        let size = match self.state.row::<CountRow>(&key)? {
+            Some(CountRow(size)) => size,
+            None => self.state.blob(digest)?.map_or(0, |blob| blob.size),
+        };
+        self.state.set(key, is_added.then_some(&CountRow(size)))?;
+        for prefix in Policy::prefixes(repository.as_str()) {
+            self.change_count(TeamTrash::hidden_bytes_key(prefix), size, is_added)?;
+        }
+        Ok(())
     }
 
     /// Updates a blob's references and placement for an added or removed link of any kind. Returns the blob's size.

@@ -19,6 +19,7 @@ use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, KeyBuilder, Space};
 use crate::table::team::TeamTrash;
+use crate::table::trash::CountRow;
 
 /// Refuses `added` if it would exceed any quota that covers the repository.
 pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: &Usage) -> Result<(), ApplyError> {
@@ -43,6 +44,18 @@ pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: 
         }
     }
     Ok(())
+}
+
+/// True if every quota of the repository can fit all its hidden links together.
+pub(super) fn can_fit_hidden_links(state: &impl ReadState, repository: &RepositoryName) -> Result<bool, Error> {
+    for (prefix, quota) in state.quotas_of(repository)? {
+        let hidden = state.row::<CountRow>(&TeamTrash::hidden_bytes_key(&prefix))?.unwrap_or_default().0;
+        let total = quota.used.bytes + team_trash::bytes_under(state, &prefix)? + hidden;
+        if quota.allowed.bytes.is_some_and(|allowed| total > allowed) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// True if the repository's usage includes the blob, so that linking it adds nothing.

@@ -64,6 +64,9 @@ pub(super) fn validate_put(
     let is_replay = state.is_replay(ingest)?;
     policy.sparse |= is_on_demand || is_replay;
     let children = resolve_children(state, put, &policy, rules)?;
+    if ingest.is_none() {
+        check_hidden_links(state, put, &children)?;
+    }
     let mut tags = CurrentTags::new();
     for tag in &put.tags {
         tags.insert(tag.clone(), state.tag(&put.repository, tag)?);
@@ -184,6 +187,21 @@ fn resolve_children(
         SizeCheck(Some(refusal)) if !policy.sparse && rules.should_check_sizes => Err(refusal.into()),
         SizeCheck(_) => Ok(children),
     }
+}
+
+/// Refuses deleted layers whose quota has gone to other content. A client could otherwise keep any amount, by
+/// referencing and deleting its images in turn. This includes sparse manifests, whose client may rely on the layer too.
+fn check_hidden_links(state: &impl ReadState, put: &PutManifest, children: &[ResolvedChild]) -> Result<(), ApplyError> {
+    let mut hidden = Vec::new();
+    for child in children.iter().filter(|child| child.is_trashed) {
+        if !state.contains_key(&trash::link_key(&put.repository, &child.digest))? {
+            hidden.push(child.digest);
+        }
+    }
+    if hidden.is_empty() || quota::can_fit_hidden_links(state, &put.repository)? {
+        return Ok(());
+    }
+    Err(Refusal::UnknownDigests { digests: hidden }.into())
 }
 
 /// `None` for schema 1, where the size depends on signatures that the digest does not cover.

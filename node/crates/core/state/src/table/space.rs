@@ -259,7 +259,7 @@ pub(crate) enum Space {
     Refusals = 0xc7,
     /// `prefix ‖ 0 ‖ revision` → empty. Indexes the audit records by namespace.
     Activity = 0xc8,
-    /// The part of the trash that counts against quotas. See [`super::team::TeamTrash`].
+    /// The deleted content that quotas limit. See [`super::team::TeamTrash`].
     TeamTrash = 0xc9,
     /// `prefix ‖ 0 ‖ kind and name` → who changed the setting last. See [`super::team::owner_key`].
     SettingOwners = 0xca,

@@ -47,11 +47,19 @@ pub(crate) enum TeamTrash {
     Manifests = 2,
     /// `repository ‖ digest` → the number of those manifests that reference the blob.
     Blobs = 3,
+    /// `prefix` → the size of the hidden links below.
+    HiddenBytes = 4,
+    /// `repository ‖ digest` → the size of a hidden link, which can outlive its blob.
+    HiddenLinks = 5,
 }
 
 impl TeamTrash {
     pub(crate) fn key(self, repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
         KeyBuilder::new(Space::TeamTrash).raw(&[self as u8]).repository(repository).digest(digest).build()
+    }
+
+    pub(crate) fn hidden_bytes_key(prefix: &str) -> Vec<u8> {
+        KeyBuilder::new(Space::TeamTrash).raw(&[Self::HiddenBytes as u8]).raw(prefix.as_bytes()).build()
     }
 
     pub(crate) fn bytes_key(prefix: &str) -> Vec<u8> {

@@ -191,10 +191,9 @@ fn explain_refusal(request: &Request, refusal: &Refusal, tag: Option<&Tag>) -> E
         }
         (Refusal::Immutable { .. }, _) => Error::precondition(refusal, "choose another tag"),
         // The quota's usage may include repositories that the caller cannot see.
-        (Refusal::QuotaExceeded { prefix, resource, requested, allowed, .. }, _) => Error::precondition(
-            format!("it would exceed the quota for {resource} of `{prefix}`"),
-            resource.advice_for(*requested, *allowed),
-        ),
+        (Refusal::QuotaExceeded { prefix, resource, .. }, _) => {
+            Error::precondition(format!("it would exceed the quota for {resource} of `{prefix}`"), resource.advice())
+        }
         (Refusal::UnknownDigests { digests }, _) => Error::precondition(
             format!("it is incomplete, and lacks {}", count(digests.len() as u64, "part")),
             "push or restore the missing parts; in a cache, first pull every platform",

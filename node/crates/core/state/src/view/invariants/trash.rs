@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::{Digest, RepositoryName};
 
 use super::Rows;
-use crate::rows::{Policy, TrashUsage};
+use crate::rows::{Link, Policy, TrashUsage};
 use crate::table::read::ReadState;
 use crate::table::space::Space;
 use crate::table::team::TeamTrash;
@@ -84,6 +84,15 @@ fn check_team_trash(rows: &Rows<'_>, manifests: &BTreeMap<(RepositoryName, Diges
         }
         for prefix in Policy::prefixes(name.as_str()).filter(|_| bytes > 0) {
             *counts.entry(TeamTrash::bytes_key(prefix)).or_default() += bytes;
+        }
+    }
+    let links: BTreeMap<(RepositoryName, Digest), Link> = rows.map(Space::Links);
+    for ((name, digest), _) in links.iter().filter(|(_, link)| link.is_hidden()) {
+        markers += 1;
+        let row = rows.0.row::<CountRow>(&TeamTrash::HiddenLinks.key(name, digest)).unwrap();
+        let CountRow(size) = row.expect("a hidden link has a size");
+        for prefix in Policy::prefixes(name.as_str()).filter(|_| size > 0) {
+            *counts.entry(TeamTrash::hidden_bytes_key(prefix)).or_default() += size;
         }
     }
     assert_eq!(rows.in_space(Space::TeamTrash).len(), markers + counts.len(), "rows of the team trash");

@@ -129,9 +129,9 @@ impl Target {
                 )),
             ),
             // The quota's usage may include repositories that the caller cannot see.
-            Refusal::QuotaExceeded { prefix, resource, requested, allowed, .. } => conflict(
+            Refusal::QuotaExceeded { prefix, resource, requested, .. } => conflict(
                 format!("{requested} more {resource} would exceed the quota of `{prefix}`"),
-                resource.advice_for(*requested, *allowed).into(),
+                resource.advice().into(),
             ),
             Refusal::Referenced => conflict("it is part of an index".to_owned(), "delete the index instead".into()),
             Refusal::Invalid(InvalidCommand::RepositoryBusy) => conflict(

@@ -63,3 +63,47 @@ fn freed_layer_that_a_client_deletes_cannot_return() {
     fixture.run_ok(Command::UnlinkBlob { repository: repo("r"), digest: digest(2) });
     assert!(matches!(fixture.put_refused(put("r", 103, &[2], &[])), Refusal::UnknownDigests { .. }));
 }
+
+/// The quota fits two layers. Blob 3 has taken the quota of blob 2 in another repository, and was deleted too.
+fn after_reuse() -> Fixture {
+    let mut fixture = after_deletion(NAMESPACES_LEVEL);
+    fixture.set(limit(2_500));
+    fixture.record("r/other", 3, 1);
+    fixture.put_ok(put("r/other", 103, &[3], &[]));
+    fixture.run_ok(Command::DeleteManifest { repository: repo("r/other"), digest: digest(103) });
+    fixture.assert_invariants();
+    fixture
+}
+
+#[test]
+fn freed_layer_must_be_uploaded_again_once_its_quota_was_reused() {
+    for sparse in [false, true] {
+        let mut fixture = after_reuse();
+        fixture.set(SetPolicy { sparse: Some(sparse), ..policy("r") });
+        let before = used(&fixture);
+        let push = put("r", 102, &[1, 2], &["v2"]);
+        assert_eq!(fixture.put_refused(push.clone()), Refusal::UnknownDigests { digests: vec![digest(2)] });
+        fixture.record("r", 2, 1);
+        fixture.put_ok(push);
+        assert_eq!(used(&fixture) - before, size(&digest(2)) + size(&digest(102)));
+    }
+}
+
+#[test]
+fn nested_quota_does_not_bring_a_freed_layer_back() {
+    let mut fixture = after_reuse();
+    fixture.set(SetPolicy { quota: limit(1_000_000).quota, ..policy("r/other") });
+    assert!(matches!(fixture.put_refused(put("r/other", 103, &[3], &[])), Refusal::UnknownDigests { .. }));
+}
+
+#[test]
+fn running_pushes_are_protected_again_after_garbage_collection() {
+    let mut fixture = after_reuse();
+    fixture.advance_time(2 * GRACE_MS);
+    // A blob can be collected before its hidden link.
+    fixture.run_ok(Command::CollectGarbage { links: Vec::new(), blobs: vec![digest(2), digest(3)] });
+    assert_eq!(fixture.stored_blobs(), [1]);
+    fixture.age(GRACE_MS);
+    fixture.run_ok(delete_manifest(101));
+    fixture.put_ok(put("r", 104, &[1], &[]));
+}
