@@ -3,6 +3,7 @@
 use domain::{Digest, Revision};
 
 use super::records::job_id;
+use super::reuse::RECATALOGS_MAX;
 use super::{check_size, require};
 use crate::apply::{ApplyContext, ApplyError, into_refusal};
 use crate::command::{JobOutcome, JobResult, ScanChange};
@@ -13,14 +14,12 @@ use crate::rows::{
 };
 use crate::table::Error;
 use crate::table::read::ReadState;
-use crate::table::scan::{self, Outdated, ReadScans as _};
+use crate::table::scan::{self, ReadScans as _};
 
 /// Rows store this reason, so it must not change.
 const WORKER_STOPPED: &str = "the worker stopped or hung while it scanned the image";
 /// After this many row changes, a command offers its results to no more repositories. Part of format level 14.
 const SHARING_CHANGES_MAX: u64 = 10_000;
-/// If a package set with this many images cannot be matched, its repository is catalogued. Part of format level 15.
-const RECATALOGS_MAX: usize = 500;
 
 /// Checks that a result fits its job and its limits. Returns the documents that it names.
 fn check_result(JobResult { job, outcome, .. }: &JobResult) -> Result<Vec<Digest>, ApplyError> {
@@ -212,12 +211,8 @@ impl ApplyContext<'_> {
         if *kind == ScanJobKind::Match {
             // The package set may be lost or outdated. Cataloguing stores a current one, which can differ by image.
             let limit = if self.meta.format_level >= VERDICTS_LEVEL { RECATALOGS_MAX } else { 1 };
-            let images = self.state.set_images(repository, digest, limit)?;
-            for image in &images {
+            for image in &self.state.set_images(repository, digest, limit)? {
                 self.queue_scan_job(&job_id(ScanJobKind::Catalog, repository, image), queued.priority, self.index)?;
-            }
-            if images.len() == RECATALOGS_MAX {
-                self.restart_scan_backfill(repository.as_str(), Outdated { all: self.index, ..Outdated::default() })?;
             }
             return Ok(());
         }

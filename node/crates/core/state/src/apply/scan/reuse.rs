@@ -4,6 +4,7 @@ use domain::{Digest, RepositoryName, Revision};
 
 use super::records::job_id;
 use crate::apply::{ApplyContext, ApplyError};
+use crate::level::VERDICTS_LEVEL;
 use crate::rows::{
     ImageScan, PackageSet, Placement, ScanFindings, ScanJob, ScanJobId, ScanJobKind, ScanOrigin, ScanPriority,
     ScanStatus,
@@ -17,6 +18,8 @@ use crate::table::{Error, space};
 const SOURCES_MAX: usize = 64;
 /// The jobs that a new result is offered to. The others get it when one of them is claimed.
 const SIBLINGS_MAX: usize = 500;
+/// The images that are queued each time their package set cannot be matched. Part of format level 15.
+pub(super) const RECATALOGS_MAX: usize = 500;
 
 impl ApplyContext<'_> {
     /// Ends a `Catalog` job with the image's new row.
@@ -24,7 +27,15 @@ impl ApplyContext<'_> {
         let row = self.with_coverage(&job.repository, row)?;
         let priority = self.state.scan_job(job)?.map_or(ScanPriority::Background, |queued| queued.priority);
         self.remove_scan_job(job)?;
+        let former = self.state.image_findings(&job.repository, &job.digest)?;
         self.write_image_scan(&job.repository, &job.digest, Some(&row))?;
+        // The further images of a large set need another `Match` job. Only a result queues it, so failures cannot loop.
+        if let Some((ImageScan { documents: Some(documents), .. }, Some(set))) = former
+            && self.meta.format_level >= VERDICTS_LEVEL
+            && set.images > RECATALOGS_MAX as u64
+        {
+            self.refresh_package_set(&job.repository, &documents.packages, priority)?;
+        }
         let Some(documents) = row.documents else { return Ok(()) };
         self.refresh_package_set(&job.repository, &documents.packages, priority)
     }

@@ -12,7 +12,7 @@ use crate::apply::tests::fixture::{digest, policy, put, repo};
 use crate::apply::tests::placement::regions;
 use crate::command::{Command, JobOutcome, JobResult, PutManifest, ScanChange, SetPolicy};
 use crate::outcome::{Outcome, Refusal, ScanRefusal};
-use crate::rows::{ScanFindings, ScanStatus, ScanWorkerReport};
+use crate::rows::{ScanFindings, ScanJobId, ScanStatus, ScanWorkerReport};
 
 #[test]
 fn queue_has_promotions_then_pushes_then_used_images_then_the_rest() {
@@ -225,6 +225,32 @@ fn all_images_of_an_outdated_set_are_catalogued_and_their_new_findings_announced
     }
     assert!(scans.queue().is_empty());
     assert_eq!(scans.announced(), ["team/a CVE-71"]);
+}
+
+#[test]
+fn large_outdated_set_is_matched_again_only_after_progress() {
+    let mut scans = Scans::new();
+    scans.push("team/a", 101);
+    scans.catalog(WORKER, "team/a", 101);
+    // The helpers would check the invariants after each command.
+    for digest in (1_000..1_500).map(numbered_digest) {
+        scans.0.put_ok(PutManifest { digest, tags: Vec::new(), ..image("team/a", 102, &[1]) });
+        let job = ScanJobId { digest, ..catalog_job("team/a", 102) };
+        scans.0.run_ok(Command::Scan(ScanChange::Claim { jobs: vec![job.clone()], lease_ms: LEASE_MS }));
+        let outcome = scanned(PACKAGES, findings(FINDINGS, None));
+        let results = vec![JobResult { job, fence: Revision(scans.0.index), outcome }];
+        scans.0.run_ok(Command::Scan(ScanChange::Submit { scanner: "trivy".to_owned(), generation: 1, results }));
+    }
+    scans.activate(2);
+    (0..3).for_each(|_| scans.run(Command::Scan(ScanChange::AdvanceBackfill)));
+    let rescan = match_job("team/a", PACKAGES);
+    (0..3).for_each(|_| scans.finish(WORKER, &rescan, failure()));
+    scans.run(Command::Scan(ScanChange::AdvanceBackfill));
+    let queue = scans.queue();
+    assert!(queue.len() == 500 && !queue.contains(&rescan));
+    scans.store_documents("team/a", &[PACKAGES + 1]);
+    scans.finish(WORKER, &queue[0], scanned(PACKAGES + 1, findings(FINDINGS, None)));
+    assert_eq!(scans.queue().last(), Some(&rescan));
 }
 
 #[test]
