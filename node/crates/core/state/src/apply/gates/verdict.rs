@@ -150,7 +150,9 @@ impl<S: ReadState> Examiner<'_, S> {
             if lacks_only_signature && result.causes.is_empty()
                 || active_override(self.images.state, self.images.repository, &parent)?.is_some()
             {
-                return Ok(GateResult { parent: Some(parent), causes: Vec::new(), ..result });
+                // The result of a cached index leaves out the scans.
+                let grace_ends_ms = result.grace_ends_ms.or(own.grace_ends_ms);
+                return Ok(GateResult { parent: Some(parent), causes: Vec::new(), grace_ends_ms, ..result });
             }
         }
         Ok(own)
