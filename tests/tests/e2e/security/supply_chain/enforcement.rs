@@ -5,7 +5,7 @@ mod caches;
 use bytes::Bytes;
 use domain::Severity;
 use http::{Method, StatusCode};
-use scans::protocol::Outcome;
+use scans::protocol::{CatalogJob, Outcome};
 use serde_json::{Value, json};
 use tests::client::{HttpRequest, HttpResponse, Payload, basic};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
@@ -303,6 +303,17 @@ async fn partial_rescan_stops_no_pull_before_the_upgrade_is_complete() {
     test.cli.run("gate set team --deny critical --pulls").await;
     let digest = test.image(API, 1).await.digest;
     worker.report(&digest, &[]).await;
+
+    // A new image has the same packages.
+    let sibling = test.image(API, 2).await.digest;
+    let job = CatalogJob { digest: digest.clone(), ..worker.claim_image(&sibling).await };
+    let mut submission = worker.submission(&job, &[]);
+    submission.catalogs[0].digest.clone_from(&sibling);
+    submission.catalogs[0].uncovered.push_str("npm packages");
+    assert_success(&worker.submit(&submission).await);
+    assert_refused(&test.get(&sibling).await, "not_scanned");
+    assert_success(&test.get(&digest).await);
+
     test.cli.run(&format!("scan retry {API}@{digest}")).await;
     worker.report_problem(&digest, Outcome::Incomplete, "end of life").await;
     assert_success(&test.get(&digest).await);

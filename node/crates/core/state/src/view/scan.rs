@@ -52,6 +52,15 @@ impl View {
         Ok(self.rows.package_set(repository, packages)?)
     }
 
+    /// The repositories that have a scan of this image, or this package set.
+    pub fn scan_repositories(&self, digest: &Digest) -> Result<Vec<RepositoryName>, Error> {
+        let mut names = Vec::new();
+        for index in [scan::Index::ImageRepositories, scan::Index::SetRepositories] {
+            names.extend(self.rows.keys::<RepositoryName>(&index.key().digest(digest).build(), None, usize::MAX)?);
+        }
+        Ok(names)
+    }
+
     /// [`View::image_scan`] with the image's package set.
     pub fn image_findings(
         &self,

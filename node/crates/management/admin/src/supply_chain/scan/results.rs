@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use boxed::boxed;
 use bytes::Bytes;
-use domain::{Digest, Revision};
+use domain::{Digest, RepositoryName, Revision};
 use futures_util::future::try_join_all;
 use runtime::clock::{self, Instant};
 use scans::protocol::{CatalogResult, Outcome, RescanResult, Submission};
@@ -110,7 +110,7 @@ fn validate(worker: &Worker, body: &[u8], format_level: u32) -> Result<Batch, Er
     let mut results = Vec::new();
     for mut result in catalogs {
         // Below this level, one image is catalogued for its whole package set, so the set's digest must stay.
-        if format_level < state::VERDICTS_LEVEL {
+        if format_level < VERDICTS_LEVEL {
             result.analysis.clear();
         }
         let job = job(ScanJobKind::Catalog, &result.repository, &result.digest)?;
@@ -133,14 +133,48 @@ fn validate(worker: &Worker, body: &[u8], format_level: u32) -> Result<Batch, Er
 fn stops_pulls_without_notice(view: &View, Validated { job, payload, .. }: &Validated) -> Result<bool, Error> {
     let Payload::Catalogued { status, content, .. } = payload else { return Ok(false) };
     let is_covered = content.as_ref().is_some_and(|content| content.findings.uncovered.is_empty());
-    let gives_notice = view.meta()?.is_some_and(|meta| meta.format_level >= VERDICTS_LEVEL);
-    if gives_notice || *status == ScanStatus::Scanned && is_covered {
+    let has_findings = view.image_scan(&job.repository, &job.digest)?.is_some_and(|scan| scan.documents.is_some());
+    if !has_findings || *status == ScanStatus::Scanned && is_covered {
         return Ok(false);
     }
+    // Other repositories reuse the result.
+    for repository in view.scan_repositories(&job.digest)? {
+        let earlier = view.image_scan(&repository, &job.digest)?;
+        if earlier.is_some_and(|scan| scan.documents.is_some() && scan.status != ScanStatus::Incomplete)
+            && refuses_partial_scans(view, &repository)?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn refuses_partial_scans(view: &View, repository: &RepositoryName) -> Result<bool, Error> {
     let refuses = |gate: &Gate| gate.pulls && gate.deny.is_some() && !gate.allow_unscanned && !gate.observe;
-    let earlier = view.image_scan(&job.repository, &job.digest)?;
-    Ok(earlier.is_some_and(|scan| scan.documents.is_some() && scan.status != ScanStatus::Incomplete)
-        && view.gates_of(&job.repository)?.iter().any(|(_, row)| refuses(&row.gate)))
+    Ok(view.gates_of(repository)?.iter().any(|(_, row)| refuses(&row.gate)))
+}
+
+/// Below [`VERDICTS_LEVEL`], a gap in the coverage must not reach the served images that share the package set.
+fn limit_gap_to_image(view: &View, payload: &mut Payload) -> Result<(), Error> {
+    let Payload::Catalogued { status, reason, content: Some(content) } = payload else { return Ok(()) };
+    if content.findings.uncovered.is_empty() {
+        return Ok(());
+    }
+    let mut is_gated = false;
+    for repository in view.scan_repositories(&content.packages.digest)? {
+        if view
+            .package_set(&repository, &content.packages.digest)?
+            .is_some_and(|set| !set.findings.uncovered.is_empty())
+        {
+            return Ok(());
+        }
+        is_gated = is_gated || refuses_partial_scans(view, &repository)?;
+    }
+    if is_gated {
+        *status = ScanStatus::Incomplete;
+        *reason = format!("there are no current advisories for {}", std::mem::take(&mut content.findings.uncovered));
+    }
+    Ok(())
 }
 
 /// Leaves out the results whose jobs have ended, and fails if no other is left.
@@ -148,15 +182,19 @@ fn keep_running(services: &Services, generation: u64, results: Vec<Validated>) -
     let view = services.metadata.local_view()?;
     let mut error = Error::invalid("the submission has no results", "send at least one");
     let mut running = Vec::new();
-    for result in results {
+    for mut result in results {
         check_residency(services, &result.job.repository)?;
         match obstacle(&view, &result.job, result.fence)? {
             Some(obstacle) => error = obstacle,
+            None if services.metadata.format_level() >= VERDICTS_LEVEL => running.push(result),
             None if stops_pulls_without_notice(&view, &result)? => {
                 let reason = "the image is not fully covered; the result is withheld until format level 15".to_owned();
                 running.push(Validated { payload: Payload::Failed { reason }, ..result });
             }
-            None => running.push(result),
+            None => {
+                limit_gap_to_image(&view, &mut result.payload)?;
+                running.push(result);
+            }
         }
     }
     if running.is_empty() {
