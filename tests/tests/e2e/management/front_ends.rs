@@ -19,6 +19,8 @@ const WITHOUT_CASE: &[&str] = &[
     "extendScanJob",
     "submitScanResults",
     "checkScanDatabase",
+    // It needs a database that a worker has rejected. See `supply_chain::jobs`.
+    "acceptScanDatabase",
     // A query with a body.
     "planImport",
     // It needs a user's own login, and the drivers are robots. See `teams::front`.
