@@ -502,6 +502,8 @@ fn gate_rows(lines: &mut GoldenLines) {
     let reverifying = vec![(text("s"), Revision(1))];
     let row = GateRow { gate, changed: changed.clone(), checked: None, pass_due: Some(Revision(4)), reverifying };
     lines.row("gate", &gate_key("a"), &row);
+    let gate = Gate { allow_artifacts: true, ..row.gate.clone() };
+    lines.row("gate-with-artifacts", &gate_key("a"), &GateRow { gate, ..row });
     lines.row("gate-override", &key(Space::GateOverrides), &GateOverride { reason: text("r"), expires_ms: 5, changed });
     let fact = SignatureFact { signer_revision: Revision(2), manifest: DIGEST };
     lines.row("signature-fact", &signature_key(&repository, &DIGEST, "s"), &fact);

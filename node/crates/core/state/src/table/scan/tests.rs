@@ -7,8 +7,9 @@ use super::{AnnouncedRow, BackfillRow, Outdated, TotalsRow};
 use crate::codec::Row;
 use crate::rows::scan_samples::{CANDIDATE, DOCUMENTS, digest, exception_key, findings, report, repository, source};
 use crate::rows::{
-    ActiveDatabase, DatabaseArtifact, ImageScan, PackageSet, RejectedDatabase, ScanCounts, ScanDatabase, ScanException,
-    ScanJob, ScanJobId, ScanJobKind, ScanLease, ScanOrigin, ScanPriority, ScanStatus, ScanWorker,
+    ActiveDatabase, DatabaseArtifact, DatabaseSource, ImageScan, PackageSet, RejectedDatabase, ScanCounts,
+    ScanDatabase, ScanException, ScanJob, ScanJobId, ScanJobKind, ScanLease, ScanOrigin, ScanPriority, ScanStatus,
+    ScanWorker,
 };
 
 fn line<R: Row + PartialEq + std::fmt::Debug>(name: &str, row: R) -> String {
@@ -90,6 +91,7 @@ fn rows() -> String {
         line("lease", lease),
         line("worker", ScanWorker { report: report(), account: Some("w".into()), region: RegionId(2), seen_ms: 8 }),
         line("database", database()),
+        line("accepted-source", DatabaseSource { accepted: Some(CANDIDATE), ..source() }),
         line("exception", exception),
         line("backfill", BackfillRow { cursor: Some((repository(), Some(digest(1)))), outdated }),
         line("totals", TotalsRow { jobs: [1, 2], exceptions: 3 }),

@@ -10,7 +10,7 @@ use crate::apply::tests::fixture::{Fixture, digest, repo};
 use crate::apply::tests::gates::{delete, index, promote, pull, set_gate, sign};
 use crate::command::{Command, JobOutcome, ScanChange};
 use crate::level::{GATES_LEVEL, VERDICTS_LEVEL};
-use crate::rows::{Gate, ScanFindings, ScanJob, ScanJobId, ScanJobKind, ScanStatus};
+use crate::rows::{Gate, ScanFindings, ScanJob, ScanJobId, ScanJobKind, ScanStatus, ScanWorkerReport};
 use crate::view::invariants;
 
 const VULNERABLE: &str = "CVE-2099-0001 (critical)";
@@ -152,6 +152,37 @@ fn upgrade_announces_what_the_previous_level_tolerated() {
     fixture.run_ok(Command::RaiseFormat { level: VERDICTS_LEVEL });
     assert_eq!(announced(&fixture, 101), [FAILED]);
     assert_grace_period(&fixture, VULNERABLE);
+}
+
+#[test]
+fn upgrade_rescans_old_results_with_notice_in_either_order() {
+    let worker = |scanner: &str| {
+        let report = ScanWorkerReport { scanner: scanner.to_owned(), ..ScanWorkerReport::default() };
+        Command::Scan(ScanChange::ReportWorker { report, prefixes: vec![String::new()] })
+    };
+    let upgrade = || worker("trivy 0.70.0 (analysis 2)");
+    let raise = || Command::RaiseFormat { level: VERDICTS_LEVEL };
+    for steps in [[upgrade(), raise()], [raise(), upgrade()]] {
+        let mut fixture = with_database(denying());
+        change_meta(&fixture, |meta| meta.format_level = GATES_LEVEL);
+        fixture.run_ok(worker("trivy 0.70.0"));
+        for image in [100, 101] {
+            scan(&mut fixture, image, ScanStatus::Scanned, CLEAN);
+            record_assessment(&mut fixture, image);
+        }
+        for (command, jobs) in steps.into_iter().zip([0, 2]) {
+            fixture.run_ok(command);
+            fixture.run_ok(Command::Scan(ScanChange::AdvanceBackfill));
+            assert_eq!(fixture.view().scan_queue().unwrap().catalogs, jobs);
+        }
+        scan(&mut fixture, 100, ScanStatus::Scanned, CRITICAL);
+        scan(&mut fixture, 101, ScanStatus::Incomplete, CLEAN);
+        assert!(pull(&fixture, 100).is_allowed() && pull(&fixture, 101).is_allowed());
+        record_assessment(&mut fixture, 100);
+        assert_eq!(promote(&mut fixture, 100, "prod"), ["vulnerable"]);
+        assert_eq!(announced(&fixture, 101), ["not fully scanned (incomplete)"]);
+        assert_grace_period(&fixture, VULNERABLE);
+    }
 }
 
 fn step(fixture: &mut Fixture, [action, image, document, dice, ..]: [u8; 32]) {
