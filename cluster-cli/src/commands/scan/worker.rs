@@ -5,11 +5,10 @@
 //! ```text
 //! job                    runs one job under its lease, and submits the result
 //! database               downloads, unpacks and checks databases
-//! canary, image          a package set that a database must find vulnerable; downloads an image
-//! inventory              finds software in an image that Trivy did not list
-//! coverage, sources      which packages a database covers; its advisories by source
-//! trivy, registry        the scanner's command lines; requests to the registry
-//! layer_cache            gives a stored analysis back to Trivy
+//! canary, inventory      packages that a database must find vulnerable; software that Trivy did not list
+//! trivy, coverage        the scanner's command lines; which packages a database covers
+//! image, layer_cache     downloads an image; gives a stored analysis back to Trivy
+//! registry, sources      requests to the registry; a database's advisories by source
 //! sandbox, bolt          runs a program under limits; reads Trivy's database file
 //! args, error, scratch   options; errors; the temporary directory
 //! ```

@@ -6,7 +6,8 @@
 //!
 //! ```text
 //! checks                              implements the trait that `registry` calls
-//! promotion, pull, explain, refresh   tag moves; pulls; verdicts for users; background checks
+//! explain                             verdicts for users
+//! promotion, pull, refresh            tag moves; pulls; background checks
 //! evidence                            verifies signatures and assesses findings
 //! layers                              lists the layers that may hold a signature
 //! image, decisions, scan_documents    the examined image; counters; reads the documents of scans

@@ -6,9 +6,9 @@
 //!
 //! ```text
 //! protocol, trivy, vex          the worker's messages; Trivy's report and database metadata; OpenVEX statements
+//! search                        names and versions as users write them
 //! findings, package_set         the stored documents
-//! purl, search                  package URLs; names and versions as users write them
-//! analysis                      the input of matching
+//! analysis, purl                the input of matching; package URLs
 //! document, time                compression and limits; timestamps
 //! ```
 
