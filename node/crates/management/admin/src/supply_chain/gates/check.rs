@@ -50,7 +50,7 @@ pub async fn check(
         resolve(&view, &repository, &reference)?
     };
     let pulled_tag = if let Reference::Tag(tag) = &reference { Some(tag) } else { None };
-    let Explanation { promotion, is_undecided, pull, signatures, mut problems } =
+    let Explanation { promotion, is_undecided, pull, signatures, mut problems, now_ms } =
         services.gates.explain(&view, &repository, digest, pulled_tag, tag.as_ref(), WAIT).await?;
     let is_vulnerable = |gate: &GateResult| gate.causes.iter().any(|cause| matches!(cause, Cause::Vulnerable { .. }));
     let is_pull_decided = if pull.is_allowed() {
@@ -67,7 +67,7 @@ pub async fn check(
         let message = format!("the gates cannot decide on the promotion yet: {}", problems.join("; "));
         return Err(Error::unavailable(message, "retry, or use another region"));
     }
-    let subject = Subject { repository, digest, now_ms: view.cluster_time_ms()? };
+    let subject = Subject { repository, digest, now_ms };
     Ok(CheckGateResponse {
         repository: subject.repository.to_string(),
         digest: digest.to_string(),
