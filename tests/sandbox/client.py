@@ -32,5 +32,5 @@ def push(registry: str, credentials: str, name: str = "app:1") -> str:
 def pull(registry: str, credentials: str, name: str = "app:1") -> str:
     """Returns the manifest, after skopeo has verified every blob."""
     directory = new_directory()
-    run(*COPY, "--src-tls-verify=false", "--src-creds", credentials, f"docker://{registry}/app:1", f"dir:{directory}")
+    run(*COPY, "--src-tls-verify=false", "--src-creds", credentials, f"docker://{registry}/{name}", f"dir:{directory}")
     return (directory / "manifest.json").read_text()

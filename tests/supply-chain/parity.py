@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -21,7 +22,7 @@ from artifacts import (
     trivy_image,
 )
 from image_kinds import BARE_JAR, UNAFFECTED, VULNERABLE, entries, layered
-from local_cluster import Check, add_region, cli, main, start, stop, until
+from local_cluster import DEADLINE_S, Check, add_region, cli, main, start, stop, until
 
 JAVA_DATABASE = "tools/trivy-java-db:1"
 # The last two share a package set.
@@ -61,12 +62,16 @@ def images_read() -> set[str]:
 
 
 def await_scans(generation: int) -> None:
-    def is_done() -> bool:
+    """The deadline applies to each run of Trivy, because a database causes dozens."""
+    calls = Path("trivy.calls")
+    for _ in range(1000):
         status = report("scan status")
         is_busy = status["queued_images"] or status["queued_rescans"] or status["backfilling"]
-        return status["database"]["generation"] >= generation and not is_busy
-
-    until("the scans", is_done)
+        if status["database"]["generation"] >= generation and not is_busy:
+            return
+        assert time.time() - calls.stat().st_mtime < DEADLINE_S, f"the scans have stalled: {status}"
+        time.sleep(1)
+    raise AssertionError("the scans do not end")
 
 
 def update(name: str, content: Artifact) -> None:

@@ -87,6 +87,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("prost", &["proto", "state", "consensus", "replication", "node", "tests"]),
     ("protox", &["proto"]),
     ("prost-build", &["proto"]),
+    ("proxy-header", &["node-http"]),
     ("quote", &["boxed"]),
     ("pulldown-cmark", &["web"]),
     ("quick-xml", &["blobs"]),

@@ -105,7 +105,7 @@ async fn empty_ca_file_is_reported() {
         format!("import start old --from {url} {flag}"),
         format!("mirror push team {url} {flag}"),
         format!("webhook add ci {url} {flag}"),
-        format!("sso add corp --issuer {url} --client-id longshore {flag}"),
+        format!("sso add corp --issuer {url} --client-id longshore --require-claim groups=staff {flag}"),
         format!("apply -f {}", settings.display()),
     ] {
         let error = operator.try_run(&command).await.unwrap_err();

@@ -17,7 +17,8 @@ const REMOTE: &str = "api";
 
 async fn start(regions: usize) -> (Gated, SourceRegistry) {
     let settings = vec![("writes.response_max", quoted("6s"))];
-    let test = Gated::start(regions, Options { settings, ..Options::default() }).await;
+    let test =
+        Gated::start(regions, Options { settings, allowed: vec!["upstream_failed"], ..Options::default() }).await;
     let upstream = SourceRegistry::in_memory().await;
     let connection = format!("--url {} {}", upstream.url(), upstream.allow_flags());
     test.cli.run(&format!("upstream add team --ttl 0s --negative-ttl 0s {connection}")).await;
