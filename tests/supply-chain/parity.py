@@ -140,12 +140,13 @@ def other_build_without_a_version_scans_again() -> None:
 
 def large_analysis_is_rescanned_and_descriptions_count_for_no_limit() -> None:
     # The analysis exceeds the shared cache template, and Trivy's report has 80 MB.
-    packages = [{"name": "team/large", "version": f"1.0.{number}"} for number in range(5000)]
+    packages = [{"name": f"team/large-{number}", "version": "1.0.0"} for number in range(5000)]
     push("team/large:v1", layered({"vendor/composer/installed.json": json.dumps({"packages": packages})}))
     cli("wait --for scanned=team/large:v1")
-    advisory = ["composer::test", "team/large", "CVE-2097-1", json.dumps({"VulnerableVersions": ["<2.0.0"]})]
+    versions = json.dumps({"VulnerableVersions": ["<2.0.0"]})
+    advisories = [["composer::test", package["name"], "CVE-2097-1", versions] for package in packages]
     details = ["vulnerability", "CVE-2097-1", json.dumps({"Severity": "LOW", "Description": "a" * 16_000})]
-    update(DATABASE, database(bolt_file([*entries("CVE-2099"), advisory, details])))
+    update(DATABASE, database(bolt_file([*entries("CVE-2099"), *advisories, details])))
     assert report("scan show team/large:v1")["total"] == len(packages)
 
 
