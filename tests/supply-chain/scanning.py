@@ -408,7 +408,8 @@ def scans_are_repeated_after_a_total_loss() -> None:
     start_worker(1)
     cli("scan retry '' --all")
     until("the findings", lambda: "CVE-2099-0003" in advisories(report("scan show team/api:v1")))
-    assert "libdemo" in cli("scan show team/api:v1 --sbom").stdout
+    # The findings have their old digest, so they are readable before the new scan is committed.
+    until("the SBOM", lambda: "libdemo" in cli("scan show team/api:v1 --sbom").stdout)
     until("a healthy cluster", lambda: cli("status --check"))
 
 
