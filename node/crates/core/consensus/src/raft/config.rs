@@ -24,7 +24,9 @@ pub(crate) fn raft_config(timing: &Timing, cluster: String) -> Result<Arc<openra
         election_timeout_min,
         election_timeout_max: ms(timing.raft_lease()),
         enable_heartbeat: !timing.is_adjustable,
-        enable_elect: !timing.is_adjustable,
+        // `step_down` turns elections on. A sole voter would campaign immediately, and on a full disk its vote would
+        // block the start.
+        enable_elect: false,
         enable_pre_vote: Some(true),
         // A leader replicates entries before it has persisted them. If it resumed its term after a crash, it could
         // reuse log ids that a follower already holds, and the logs would diverge.
