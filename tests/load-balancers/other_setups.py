@@ -127,7 +127,7 @@ def proxy_header_decides_the_network_grant() -> None:
 
 def check_default_nginx(login: dict[str, str]) -> Iterator[Check]:
     def download_of_unknown_length_needs_http_1_1() -> None:
-        cli("role set ci own")
+        cli("role set ci operate")
         response = get(CACHE, INSIDE, "/api/v1/export?prefix=team/app/tags", login)
         assert response.status == 400 and b"proxy_http_version" in response.read(), response.status
 
