@@ -259,6 +259,14 @@ async fn object_store_faults_lose_no_data() {
             (try_push(&cluster, &server, small, fault, reason), try_push(&cluster, &server, large, fault, reason));
         let ((), small, large) = tokio::join!(pulling, small, large);
         println!("{fault:?} for {:?}; small blob accepted: {small}, large blob accepted: {large}", started.elapsed());
+        if fault == Fault::CorruptDownload {
+            // The node deletes the replica that looked corrupt, and its pointer last.
+            proxy.heal();
+            wait::until("the deletion to end", WAIT_TIMEOUT, || async {
+                server.dangling_markers().pop().map_or(Ok(()), |pointer| Err(pointer.display().to_string()))
+            })
+            .await;
+        }
         assert!(server.dangling_markers().is_empty(), "{fault:?}: {:?}", server.dangling_markers());
         proxy.heal();
         cluster.await_pushable(&cluster.regions[0]).await;

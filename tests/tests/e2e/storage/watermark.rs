@@ -92,7 +92,9 @@ async fn reverted_metadata_is_accepted_without_a_backup() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reverted_blob_volume_is_refilled_without_a_confirmation() {
-    let mut cluster = Cluster::start(2, Options { allowed: vec!["copies_missing"], ..Options::default() }).await;
+    // A read can miss a replica before the listing does.
+    let allowed = vec!["copies_missing", "copy_lost"];
+    let mut cluster = Cluster::start(2, Options { allowed, ..Options::default() }).await;
     let watermark = cluster.regions[1].data().join("store-watermark");
     wait::until("a watermark", WAIT_TIMEOUT, || async { fs::metadata(&watermark).map_err(|error| error.to_string()) })
         .await;

@@ -34,6 +34,8 @@ const THROTTLED_WRITE_PAUSE: Duration = Duration::from_millis(1100);
 const SLOWEST_MIB: Duration = Duration::from_secs(2);
 /// How long a failure is retried that probably comes from a wrong endpoint or a missing capability.
 const DOUBTFUL_WINDOW: Duration = Duration::from_secs(2);
+/// A refused retry does not end an unanswered completion. A probe's upload is small, and `join` waits for it.
+const PROBE_COMPLETION_MAX: Duration = Duration::from_secs(15);
 
 /// What earlier requests have shown about the server.
 #[derive(Default)]
@@ -91,12 +93,10 @@ impl Connector {
     }
 
     fn deadline(&self, request: &HttpRequest) -> Duration {
-        // Capability probes keep the short deadline: their uploads are small, and an operator is waiting.
-        let is_long = self.interceptor.is_none() && retries::is_completion(request);
-        if is_long {
-            COMPLETION_MAX
-        } else {
-            REQUEST_MAX.max(SLOWEST_MIB * (request.body().content_length() >> 20) as u32)
+        match (retries::is_completion(request), &self.interceptor) {
+            (true, None) => COMPLETION_MAX,
+            (true, Some(_)) => PROBE_COMPLETION_MAX,
+            (false, _) => REQUEST_MAX.max(SLOWEST_MIB * (request.body().content_length() >> 20) as u32),
         }
     }
 
