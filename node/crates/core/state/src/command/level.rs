@@ -98,25 +98,35 @@ impl Command {
         kinds.contains(kind)
     }
 
-    /// Returns the format level that introduced this command. Below that level, `apply` refuses it and no node proposes
-    /// it, because older releases cannot decode it.
-    pub fn level(&self) -> u32 {
-        match self {
+    /// The level of the newest field or value that was added to the command later, if it uses one.
+    fn level_of_options(&self) -> Option<u32> {
+        Some(match self {
             Command::SetPolicy(change) if change.needs_safety_level() => SAFETY_LEVEL,
-            Command::Remote(change) => change.level(),
-            Command::Team(_) => TEAMS_LEVEL,
             Command::Gate(GateChange::SetGate { gate: Some(gate), .. }) if gate.allow_artifacts => VERDICTS_LEVEL,
             Command::Scan(ScanChange::SetDatabase(Some(source))) if source.accepted.is_some() => VERDICTS_LEVEL,
-            Command::Gate(_) | Command::Scan(_) => GATES_LEVEL,
             _ if self.selects_event(Kind::PullRefusalScheduled) => VERDICTS_LEVEL,
             _ if self.selects_event(Kind::VulnerabilityFound) => GATES_LEVEL,
             Command::Events(change) if change.sets_team_webhook() => TEAMS_LEVEL,
-            Command::SetRegionFlag { .. } | Command::MergeRegion { .. } => MEMBERS_LEVEL,
             _ if self.needs_members_level() => MEMBERS_LEVEL,
             _ if self.needs_remote_level() => REMOTE_LEVEL,
             _ if self.needs_trash() => MANAGEMENT_LEVEL,
-            Command::RecordBlob { is_repair: true, .. } => SAFEGUARDS_LEVEL,
             Command::SetPolicy(change) if change.needs_safeguards() => SAFEGUARDS_LEVEL,
+            _ => return None,
+        })
+    }
+
+    /// Returns the format level that introduced this command. Below that level, `apply` refuses it and no node proposes
+    /// it, because older releases cannot decode it.
+    pub fn level(&self) -> u32 {
+        if let Some(level) = self.level_of_options() {
+            return level;
+        }
+        match self {
+            Command::Remote(change) => change.level(),
+            Command::Team(_) => TEAMS_LEVEL,
+            Command::Gate(_) | Command::Scan(_) => GATES_LEVEL,
+            Command::SetRegionFlag { .. } | Command::MergeRegion { .. } => MEMBERS_LEVEL,
+            Command::RecordBlob { is_repair: true, .. } => SAFEGUARDS_LEVEL,
             Command::Auth(
                 AuthChange::SetAuditRetention(_)
                 | AuthChange::FailedLogins(_)
