@@ -133,7 +133,8 @@ test("an image's page explains its refusal, and markup in a finding stays text",
   await card("Vulnerabilities").getByText("2 platforms").click();
   await rows("Scanned platforms", /linux\/arm64.*scanned/).waitFor();
   await checkPage();
-  await open(vulnerabilities("shop", { package: MARKUP }));
+  // In a package search, `<` would be refused as a version range.
+  await open(vulnerabilities("shop", { advisory: MARKUP }));
   await rows("Matching images", MARKUP).first().waitFor();
   await checkMarkupIsText();
 });
