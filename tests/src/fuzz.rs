@@ -7,53 +7,71 @@
 //!
 //! The fuzz targets compile this module as a separate crate, so it may only use the dependencies of `tests/fuzz`.
 
+pub mod artifact;
 pub mod content_range;
 pub mod countries;
+pub mod deletion_budget;
 pub mod digest;
 pub mod dns_query;
 pub mod entity_tag;
+pub mod event_feed;
+pub mod hash_state;
 pub mod htpasswd;
+pub mod image_name;
 pub mod json;
+pub mod layer_stream;
 pub mod layout;
 pub mod manifest;
 pub mod package_query;
 pub mod path;
+pub mod proxy_protocol;
 pub mod purl;
 pub mod query;
 pub mod range;
 pub mod reference;
 pub mod schema1;
 pub mod signature;
+pub mod text_file;
 pub mod trivy_analysis;
 pub mod trivy_report;
 pub mod upload_id;
 pub mod upstream_response;
+pub mod vex;
 
 /// A check of one input. It panics when the parser and its oracle disagree.
 pub type Check = fn(&[u8]);
 
 /// Each fuzz target's name and check. The corpus and the binary have the same name.
 pub const TARGETS: &[(&str, Check)] = &[
+    ("artifact", artifact::check),
     ("content_range", content_range::check),
     ("countries", countries::check),
+    ("deletion_budget", deletion_budget::check),
     ("digest", digest::check),
     ("dns_query", dns_query::check),
     ("entity_tag", entity_tag::check),
+    ("event_feed", event_feed::check),
+    ("hash_state", hash_state::check),
     ("htpasswd", htpasswd::check),
+    ("image_name", image_name::check),
+    ("layer_stream", layer_stream::check),
     ("layout", layout::check),
     ("manifest", manifest::check),
     ("package_query", package_query::check),
     ("path", path::check),
+    ("proxy_protocol", proxy_protocol::check),
     ("purl", purl::check),
     ("query", query::check),
     ("range", range::check),
     ("reference", reference::check),
     ("schema1", schema1::check),
     ("signature", signature::check),
+    ("text_file", text_file::check),
     ("trivy_analysis", trivy_analysis::check),
     ("trivy_report", trivy_report::check),
     ("upload_id", upload_id::check),
     ("upstream_response", upstream_response::check),
+    ("vex", vex::check),
 ];
 
 /// An error message must not echo unbounded input.

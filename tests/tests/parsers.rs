@@ -168,6 +168,15 @@ proptest! {
         fuzz::package_query::check(&changed(include_str!("../fuzz/corpus/package_query/debian")));
         fuzz::trivy_report::check(&changed(include_str!("../fuzz/corpus/trivy_report/findings")));
         fuzz::trivy_analysis::check(&changed(include_str!("../fuzz/corpus/trivy_analysis/packages")));
+        fuzz::vex::check(&changed(include_str!("../fuzz/corpus/vex/image")));
+        fuzz::artifact::check(&changed(include_str!("../fuzz/corpus/artifact/file")));
+    }
+
+    #[test]
+    fn image_name_parser_matches_oracle(mutations in mutations()) {
+        for seed in [include_str!("../fuzz/corpus/image_name/tag-and-digest"), include_str!("../fuzz/corpus/image_name/url")] {
+            fuzz::image_name::check(mutate(seed, &mutations).as_bytes());
+        }
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! Checks the parsers for repository names, tags and references. A reference is a tag or a digest.
 
-use domain::image_name::{self, Pasted};
 use domain::{Digest, Reference, RepositoryName, Tag};
 
 use super::{assert_short_message, digest};
@@ -8,7 +7,6 @@ use super::{assert_short_message, digest};
 /// Parses the input as a repository name, a tag and a reference.
 pub fn check(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    check_image_name(text);
     let name = RepositoryName::parse(text);
     assert_eq!(name, RepositoryName::parse(text), "parsing must be deterministic");
     assert_eq!(name.is_ok(), is_name(text), "{text:?} as a name was read as {name:?}");
@@ -32,16 +30,6 @@ pub fn check(bytes: &[u8]) {
     }
     if let Ok(reference) = reference {
         assert_eq!(reference.to_string(), text, "the text form must be canonical");
-    }
-}
-
-fn check_image_name(text: &str) {
-    if let Ok((name, reference)) = image_name::parse(text) {
-        assert_eq!(text.split([':', '@']).next(), Some(name.as_str()));
-        assert!(reference.map_or_else(|| is_name(text), |reference| text.ends_with(&reference.to_string())));
-    }
-    if let Some(name) = Pasted::parse(text).and_then(|pasted| pasted.resolve(false, false).ok()) {
-        assert_eq!(name, text, "another registry's host must stay");
     }
 }
 

@@ -87,7 +87,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("prost", &["proto", "admin", "state", "consensus", "replication", "node", "tests"]),
     ("protox", &["proto"]),
     ("prost-build", &["proto"]),
-    ("proxy-header", &["node-http"]),
+    ("proxy-header", &["node-http", "tests"]),
     ("quote", &["boxed"]),
     ("pulldown-cmark", &["web"]),
     ("quick-xml", &["blobs"]),

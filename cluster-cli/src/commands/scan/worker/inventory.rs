@@ -211,6 +211,21 @@ mod tests {
         describe_gap(&markers.expect("valid layers"), &report(family, "1"))
     }
 
+    proptest::proptest! {
+        #[test]
+        fn marker_is_an_ancestor_of_its_file_and_goes_with_a_whiteout(
+            path in "top(/(é|a|bin/sh|nix/store|conda-meta|var/lib/rpm|var/lib/dpkg/status|[.]wh[.]a?)){1,12}",
+            length in 0..2048_usize,
+        ) {
+            let bytes = layer(&path);
+            let markers = list(Markers::new(), &bytes).expect("a valid layer");
+            let file = Path::new("/").join(&path);
+            assert!(markers.keys().all(|marker| file.starts_with(marker)));
+            assert!(list(markers, &layer(".wh.top")).expect("a valid layer").is_empty());
+            assert!(list(Markers::new(), &bytes[..length]).unwrap_or_default().len() <= 1);
+        }
+    }
+
     #[test]
     fn scratch_and_distroless_images_have_no_gap() {
         assert_eq!(gap_of("", &["app etc/passwd etc/ssl/certs/ca-certificates.crt usr/share/zoneinfo/UTC"]), None);

@@ -129,7 +129,12 @@ fn parse_event(event: &Value, namespace: &str) -> Option<FeedEvent> {
     })
 }
 
-fn parse_page(body: &[u8], namespace: &str, revision: Option<u64>, seen: Option<&HistoryMark>) -> Option<FeedPage> {
+pub fn parse_feed_page(
+    body: &[u8],
+    namespace: &str,
+    revision: Option<u64>,
+    seen: Option<&HistoryMark>,
+) -> Option<FeedPage> {
     let page: Value = serde_json::from_slice(body).ok()?;
     let events = page["events"].as_array()?;
     let site = &page["site"];
@@ -186,7 +191,7 @@ impl Client {
         let mut response = sent.map_err(|_| timed_out(&registry.root, timeout))??;
         response.timeout *= PAGE_TIMEOUTS;
         let body = response.read("a page of events", PAGE_BYTES_MAX).await?;
-        let page = parse_page(&body, &registry.namespace, response.revision(), seen);
+        let page = parse_feed_page(&body, &registry.namespace, response.revision(), seen);
         page.ok_or_else(|| response.malformed(&body, "something other than a page of events"))
     }
 

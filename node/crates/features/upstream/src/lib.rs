@@ -49,7 +49,7 @@ pub use client::Client;
 pub use egress::Egress;
 pub use endpoint::{Endpoint, NodeSettings, Secrets};
 pub use error::{Error, ErrorKind};
-pub use feed::{FeedCursor, FeedEvent, FeedPage, FeedPoll, HistoryCheck, HistoryMark};
+pub use feed::{FeedCursor, FeedEvent, FeedPage, FeedPoll, HistoryCheck, HistoryMark, parse_feed_page};
 pub use listing::{Catalog, Pages};
 pub use manifest::{Manifest, ManifestHead};
 pub use parse::Descriptor;
