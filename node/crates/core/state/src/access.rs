@@ -281,6 +281,7 @@ impl AccessControl {
 
     /// The secret that an active robot had before its renewal, while the overlap lasts.
     pub fn previous_secret(&self, name: &str) -> Option<&PreviousSecret> {
+        // Security control: robot-overlap-ends
         self.principal(name)?.previous_secret.as_deref().filter(|previous| self.now_ms() < previous.until_ms)
     }
 

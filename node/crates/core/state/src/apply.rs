@@ -291,6 +291,7 @@ impl<'a> ApplyContext<'a> {
             return Err(Refusal::LevelNotActive { needed, active }.into());
         }
         self.authorize(command)?;
+        // Security control: removed-namespace-closed
         self.check_settings_not_removed(command)?;
         if let Some(condition) = &self.proposal.source.condition
             && resource_version(self.state, &condition.resource)? != condition.version

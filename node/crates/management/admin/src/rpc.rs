@@ -149,6 +149,7 @@ pub async fn call(context: Context, method: &str, request: Bytes) -> Result<Byte
         return Err(context.denied(format!("this needs an operator's key with the role `{role}`"), &hint));
     };
     if !context.viewer().is_operator() {
+        // Security control: rpc-query-access
         access.check(&context)?;
     }
     Ok(query(context, request).await?.into())
@@ -157,6 +158,7 @@ pub async fn call(context: Context, method: &str, request: Bytes) -> Result<Byte
 /// Serves `ClusterStatus` to an account, which has no use for the keys of the nodes.
 #[boxed]
 pub async fn cluster_status(context: Context) -> Result<Bytes, Error> {
+    // Security control: rpc-status-role
     context.authorize(Operation::ClusterStatus)?;
     let report = context.backend().monitor.local_status.lock().clone();
     let local = report.ok_or_else(|| Error::unavailable("this node is starting or stopping", "retry"))?();

@@ -21,6 +21,7 @@ pub fn is_rpc_query(path: &str) -> bool {
 
 pub(crate) async fn respond(backend: &Arc<Backend>, request: &Request, method: &str) -> Result<Response<Body>, Error> {
     // An HTML form cannot send this type.
+    // Security control: rpc-media-type
     if request.parts.headers.get(header::CONTENT_TYPE).is_none_or(|declared| declared != MEDIA_TYPE) {
         let message = format!("the body is not declared as {MEDIA_TYPE}");
         return Err(Error::new(ErrorKind::UnsupportedMediaType, message, "use cluster-cli, or the JSON routes"));

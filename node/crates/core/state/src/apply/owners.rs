@@ -73,6 +73,7 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let Some([prefix, kind, name]) = self.shared_setting(resource)? else { return Ok(()) };
+        // Security control: setting-owner-recorded
         let is_team = self.client().is_some();
         let setting = format!("{prefix}\0{kind} {name}");
         self.state.put(owner_key(&setting), &OwnerRow { is_team, changed: self.index })?;

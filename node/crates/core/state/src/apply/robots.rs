@@ -27,6 +27,7 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         let now_ms = self.now_ms();
+        // Security control: robot-overlap-unexpired
         let has_secret =
             Principal::is_robot_credential(&before.credential) && before.expires_ms.is_none_or(|end| now_ms < end);
         let previous = (is_robot && has_secret && set.overlap_ms > 0).then(|| PreviousSecret {

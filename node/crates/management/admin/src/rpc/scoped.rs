@@ -39,6 +39,7 @@ pub(super) async fn image(context: &Context, request: ShowImageRequest) -> Resul
 
 pub(super) async fn sbom_part(context: &Context, request: ReadScanSbomRequest) -> Result<ReadScanSbomResponse, Error> {
     if !context.viewer().is_operator() {
+        // Security control: rpc-sbom-needs-pull
         contents::authorize_pull(context, &request.repository)?;
     }
     report::sbom_part(context.services(), context.shared_view(), request).await
@@ -86,6 +87,7 @@ pub(super) fn accounts(context: &Context, request: ShowAccessRequest) -> Result<
     let only = request.only.clone().filter(|name| is_visible(name));
     let mut page = access::show(context.services(), ShowAccessRequest { after: None, only, ..request })?;
     page.principals.retain_mut(|account| {
+        // Security control: rpc-accounts-filtered
         if is_visible(&account.name) {
             return true;
         }
@@ -101,6 +103,7 @@ pub(super) fn accounts(context: &Context, request: ShowAccessRequest) -> Result<
 /// A team reads the activity of one namespace, which has no hash chain and is indexed only backwards.
 pub(super) async fn audit_page(context: &Context, request: AuditRequest) -> Result<AuditResponse, Error> {
     if context.may(Operation::Audit) || request.after.is_some() {
+        // Security control: rpc-audit-role
         context.authorize(Operation::Audit)?;
         return audit::show(context.services(), request).await;
     }

@@ -73,6 +73,7 @@ type Add<'a> = &'a mut dyn FnMut(&'static str, String, Command);
 fn prefixes_in(state: &impl ReadState, space: Space, namespace: &str) -> Result<Vec<String>, Error> {
     let rests: Vec<String> = state.keys(&named(space, namespace), None, usize::MAX)?;
     let keys = rests.iter().map(|rest| format!("{namespace}{rest}"));
+    // Security control: removal-spares-neighbour
     Ok(keys.filter(|key| covers(namespace, Gate::prefix_of(key))).collect())
 }
 
@@ -95,6 +96,7 @@ fn add_connections(state: &impl ReadState, namespace: &str, add: Add<'_>) -> Res
 
 fn add_access(state: &impl ReadAccess, namespace: &str, add: Add<'_>) -> Result<(), Error> {
     let access = state.access()?;
+    // Security control: removal-ends-accounts
     let is_own = |grantee: &str| access.namespace_of(grantee).is_some_and(|home| covers(namespace, home));
     for (prefix, to, _) in access.grants().into_iter().filter(|(on, to, _)| covers(namespace, on) || is_own(to)) {
         let change = AuthChange::Grant { prefix: prefix.to_owned(), grantee: to.to_owned(), grant: None };

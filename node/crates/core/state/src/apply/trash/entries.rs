@@ -109,6 +109,7 @@ impl ApplyContext<'_> {
                 self.write_link(repository, blob, Some(&link), None)?;
             }
         }
+        // Security control: team-trash-counts
         if is_team_period(self.state, repository.as_str(), deletion.period_ms)? {
             self.count_team_trash(repository, digest, &trashed, true)?;
         }
