@@ -141,7 +141,7 @@ fn open_keys(options: &BackupKeys, sealed: Option<&[u8]>) -> Result<Vec<ClusterK
 pub(crate) fn reset(config: &Config) -> CommandResult<String> {
     let hint = "stop the node first, and pass its configuration with --config";
     let reset = bootstrap::reset(&consensus_config(config, SealKeys::default())).map_err(|error| fail(error, hint))?;
-    let FormerNode { region, options, node, peer } = FormerNode::new(reset.former);
+    let FormerNode { region, options, node } = FormerNode::new(reset.former);
     let mut text = format!(
         "the node was reset. Its blobs are kept. Its metadata was moved to {}. Keep that until you have \
          checked your images.\n",
@@ -153,13 +153,13 @@ pub(crate) fn reset(config: &Config) -> CommandResult<String> {
         text += &step(&format!("longshore-node restore BACKUP {options}"), "with this configuration");
     }
     text += if reset.was_alone { "If it does run elsewhere:" } else { "next:" };
-    text += &format!(" start the node, then rejoin. {peer} is the peer address of a running member.\n");
+    text += " start the node, then rejoin. ADDRESS is the peer address of a running member.\n";
     let has_certificates = !config.peer.insecure;
     if has_certificates {
-        let command = format!("cluster-cli token create --join --region {region} --endpoint {peer}");
+        let command = format!("cluster-cli token create --join --region {region} --endpoint ADDRESS");
         text += &step(&command, "as an owner; prints TOKEN");
     }
-    text += &step(&join_command(peer, &config.peer_address(), &options, has_certificates), "on this machine");
+    text += &step(&join_command("ADDRESS", &config.peer_address(), &options, has_certificates), "on this machine");
     Ok(text + &format!("If the cluster was not recovered and still lists this node, add --replace {node}.\n"))
 }
 

@@ -18,21 +18,18 @@ pub(crate) struct FormerNode {
     pub(crate) region: String,
     pub(crate) options: String,
     pub(crate) node: String,
-    /// The placeholder for a peer address. It must not suggest the value of `--member`.
-    pub(crate) peer: &'static str,
 }
 
 impl FormerNode {
     pub(crate) fn new(local: Option<LocalNode>) -> FormerNode {
         let Some(LocalNode { node, region, member }) = local else {
             let options = "--region REGION".to_owned();
-            return FormerNode { region: "REGION".to_owned(), options, node: "NODE".to_owned(), peer: "MEMBER" };
+            return FormerNode { region: "REGION".to_owned(), options, node: "NODE".to_owned() };
         };
         FormerNode {
             region: region.to_string(),
             options: member_options(&region, &member, None),
             node: node.to_string(),
-            peer: if member == region.default_member() { "MEMBER" } else { "ADDRESS" },
         }
     }
 }

@@ -39,9 +39,9 @@ test("a lead sets up a team", async (context) => {
   await follow(lead, "shop");
 
   await context.test("a group and its access", async () => {
-    await openTab("Members");
+    await openTab("Access");
     await follow(lead, "New group");
-    await submit(lead, { Name: "devs", Members: "developer" }, "Create group");
+    await submit(lead, { Name: "devs", Accounts: "developer" }, "Create group");
     await follow(lead, "Continue");
     await follow(lead, "Grant access shop/devs");
     await submit(lead, { Push: true, Delete: true }, "Grant access");
@@ -51,8 +51,8 @@ test("a lead sets up a team", async (context) => {
     await pusher.image("shop/cart", "v1");
   });
 
-  await context.test("a mistyped member is marked", async () => {
-    await follow(lead, "Add member");
+  await context.test("a mistyped grantee is marked", async () => {
+    await follow(lead, "Add grant");
     await submit(lead, { "Grant to": "develloper" }, "Grant access");
     await follow(lead, "Continue");
     await lead.getByRole("row", { name: /develloper.*Unclaimed/ }).waitFor();

@@ -230,6 +230,7 @@ fn former_names_are_hidden_aliases() {
         ("cert self-signed", "--days", "--ttl", "30 localhost"),
         ("verify", "--repo", "--prefix", "team"),
         ("audit", "--from", "--after", "7"),
+        ("dns set", "--issuer", "--caa", "ca.example.com registry.example.com"),
         ("dns", "why", "explain", "192.0.2.7"),
     ] {
         let parsed = |name| parse(&format!("{command} {name} {rest}")).unwrap();

@@ -175,7 +175,7 @@ fn grants_table<'a>(grants: impl Iterator<Item = &'a GrantInfo>, colour: bool) -
         let prefix = if grant.prefix.is_empty() { "(all)" } else { &grant.prefix };
         let tags = if grant.tags.is_empty() { "(all)".to_owned() } else { grant.tags.join(" ") };
         let unclaimed = if grant.unclaimed { " (unclaimed)" } else { "" };
-        let limited = if grant.limited_by_owner { " (limited by owner)" } else { "" };
+        let limited = if grant.limited_by_owner { " (limited by its user)" } else { "" };
         let permissions = format!("{}{limited}", grant.rights.join(","));
         vec![format!("{}{unclaimed}", grant.who).into(), permissions.into(), prefix.into(), tags.into()]
     };

@@ -222,7 +222,7 @@ fn render_status(status: &DnsStatus, colour: bool) -> String {
         page += &format!("DNSSEC key {} {state}\n", key.tag);
     }
     if !issuers.is_empty() {
-        page += &format!("allowed certificate issuers (CAA): {}\n", escape(&issuers.join(", ")));
+        page += &format!("allowed CAs (CAA): {}\n", escape(&issuers.join(", ")));
     }
     if listen.is_empty() {
         page += &format!("the queried node in {answered_by} does not serve DNS: dns.listen is not set\n");

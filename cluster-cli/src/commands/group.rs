@@ -15,13 +15,13 @@ use crate::{Client, CommonArgs, Endpoints, Failure, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
-    /// List groups and their members
+    /// List groups and their users and robots
     List(CommonArgs),
-    /// Add a user or robot to a group. A group exists as long as it has members
+    /// Add a user or robot to a group. A group exists as long as it has accounts
     Add(GroupMember),
     /// Remove a user or robot from a group
     Remove(GroupMember),
-    /// Replace all members of a group, except those from single sign-on
+    /// Replace all accounts in a group, except those from single sign-on
     Set {
         /// Group name, without the @ prefix used in grants. A team's group is named NAMESPACE/NAME
         group: String,
@@ -56,7 +56,7 @@ pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
             let response = endpoints.call(WRITE, &request, Client::set_group).await?;
             warn(&response.warnings);
             let revision = units::thousands(response.revision);
-            outln!("members of {} as of revision {revision}: {members}", request.group);
+            outln!("accounts in {} as of revision {revision}: {members}", request.group);
             Ok(())
         }
     }
@@ -69,7 +69,7 @@ async fn list_groups(CommonArgs { endpoints, output }: CommonArgs) -> Result<(),
         principal.all_groups().for_each(|group| groups.entry(group).or_default().push(&principal.name));
     }
     let rows = groups.iter().map(|(&group, names)| vec![group.into(), names.join(" ").into()]);
-    output.print(&groups, |colour| table::render_or("no groups found", &["GROUP", "MEMBERS"], rows, colour))
+    output.print(&groups, |colour| table::render_or("no groups found", &["GROUP", "ACCOUNTS"], rows, colour))
 }
 
 async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(), Failure> {
@@ -86,11 +86,11 @@ async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(
     let is_team_group = team_name(&group).is_some();
     let mut groups = if is_team_group { team_groups } else { groups };
     if !is_member && sso_groups.contains(&group) && !groups.contains(&group) {
-        let message = format!("{name} is a member of `{group}` through single sign-on");
-        return Err(Failure::usage(message, "remove the user from the group at the issuer"));
+        let message = format!("{name} is in the group `{group}` through single sign-on");
+        return Err(Failure::usage(message, "remove the user from the group at the identity provider"));
     }
     if !is_member && !groups.contains(&group) && !lacks_role {
-        return Err(Failure::usage(format!("{name} is not a member of group `{group}`"), hint));
+        return Err(Failure::usage(format!("{name} is not in the group `{group}`"), hint));
     }
     groups.retain(|other| *other != group);
     groups.extend(is_member.then(|| group.clone()));

@@ -48,7 +48,7 @@ pub(crate) struct Leave {
     /// Cancel a decommission in progress
     #[arg(long, conflicts_with_all = ["force", "dry_run"])]
     cancel: bool,
-    /// Skip the confirmation prompt
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

@@ -17,7 +17,7 @@ Examples:
   cluster-cli merge-region paris-b --into paris --dry-run     check whether anything prevents the merge
   cluster-cli merge-region paris-b --into paris               make the members of paris-b members of paris
 
-Use this for zones of one site that were declared as regions. The members keep their names, nodes and stores, and the
+Use this for availability zones that were declared as regions. The members keep their names, nodes and stores, and the
 source region ceases to exist. The merge cannot be undone.
 
 It is refused (exit code 4) while a setting names the source, such as a placement, a DNS mapping, a webhook, --via or a
@@ -33,7 +33,7 @@ pub(crate) struct MergeRegion {
     /// Check the merge without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Skip the confirmation prompt
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

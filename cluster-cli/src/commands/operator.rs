@@ -67,7 +67,7 @@ Examples:
   cluster-cli login 10.1.0.4:7000 lsp1-…             ada logs in with the printed token
   cluster-cli login 10.1.0.4:7000                    later logins need no token
 
-Register cluster-cli with your OpenID Connect provider as a public client, and enable the device flow (RFC 8628).
+Register cluster-cli with your identity provider as a public client, and enable the device flow (RFC 8628).
 Choose claims that uniquely identify the operator. Each login is valid for 12 hours.")]
 pub(crate) struct OperatorBind {
     /// Operator name (letters, digits and . _ - @)
@@ -76,7 +76,7 @@ pub(crate) struct OperatorBind {
     /// Operator role: view, operate or own
     #[arg(long, value_name = "ROLE", default_value = "view", value_parser = role)]
     role: Role,
-    /// Issuer URL of the OIDC provider
+    /// Issuer URL of the identity provider
     #[arg(long, value_name = "URL")]
     issuer: String,
     /// OIDC client id of cluster-cli. ID tokens must have this audience
@@ -165,8 +165,8 @@ async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Failure> {
         OidcLoginToken { ca_key_id: KeyId::default(), secret, name, client, issuer: login.issuer.clone() };
     // Check that the printed token can be parsed back before changing anything in the cluster.
     if OidcLoginToken::parse(&login_token.reveal()).is_none() {
-        let message = "the name, client id or issuer contains invalid characters";
-        return Err(Failure::usage(message, "the issuer must be a URL such as https://id.example.com/realms/staff"));
+        let message = "the name, client id or issuer URL contains invalid characters";
+        return Err(Failure::usage(message, "use an issuer URL such as https://id.example.com/realms/staff"));
     }
     // At login, the operator needs `secret` as well as the OIDC identity.
     let pass = token_id_from_secret(&secret).as_bytes().to_vec().into();
@@ -218,7 +218,7 @@ fn operators_table(trust: &OperatorOverview, colour: bool) -> String {
         };
         text.push('\n');
         text.push_str(&table::render(
-            &["NAME", "ROLE", "OIDC ISSUER", "SINCE", "ADDED BY"],
+            &["NAME", "ROLE", "ISSUER URL", "SINCE", "ADDED BY"],
             trust.appointed.iter().map(row),
             colour,
         ));

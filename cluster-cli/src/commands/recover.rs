@@ -36,7 +36,7 @@ pub(crate) struct Recover {
     /// Show what --confirm would delete without changing anything
     #[arg(long, requires = "confirm")]
     dry_run: bool,
-    /// Skip the confirmation prompt
+    /// Do not ask for confirmation
     #[arg(long, requires = "confirm")]
     yes: bool,
     #[command(flatten)]

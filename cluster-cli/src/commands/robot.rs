@@ -37,7 +37,7 @@ pub(crate) enum RobotCommand {
     },
     /// Delete a robot and its grants
     Remove(PrincipalRemove),
-    /// Manage the OIDC issuers that teams may use for their robots
+    /// Manage the identity providers that teams may use for their robots
     #[command(subcommand)]
     Issuer(issuer::IssuerCommand),
 }
@@ -66,7 +66,7 @@ pub(crate) struct RobotSecret {
     /// Add the robot to this group (repeatable)
     #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
-    /// Authenticate with OIDC tokens from this issuer instead of a secret
+    /// Authenticate with ID tokens from the identity provider at this issuer URL instead of a secret
     #[arg(long, value_name = "URL", requires = "claims")]
     issuer: Option<String>,
     /// Claim that the OIDC token must match exactly (repeatable)

@@ -37,7 +37,7 @@ pub(crate) async fn run(command: RoleCommand) -> Result<(), Failure> {
             let revision = units::thousands(set_role(&endpoints, &grantee, &role).await?);
             outln!("{grantee} has the role {role} as of revision {revision}");
             if grantee.starts_with('@') {
-                errln!("note: anyone with the role operate can add members to this group");
+                errln!("note: anyone with the role operate can add accounts to this group");
             }
         }
         RoleCommand::Remove { grantee, endpoints } => {

@@ -43,10 +43,10 @@ pub(crate) struct SignerAdd {
     #[arg(long = "key-file", value_name = "FILE", allow_hyphen_values = true)]
     #[arg(conflicts_with_all = ["identity", "trusted_root"])]
     key: Option<PathBuf>,
-    /// Exact URL of the OIDC issuer that the signing certificate names
+    /// Exact issuer URL that the signing certificate names
     #[arg(long, value_name = "URL", requires = "identity")]
     issuer: Option<String>,
-    /// URL or email address in that certificate. * matches any text, but not the host, owner or domain
+    /// URL or email address in that certificate. * matches any text, but not the host, organization or domain
     #[arg(long, value_name = "GLOB")]
     identity: Option<String>,
     /// Sigstore trusted root, as JSON. Default: the built-in root of the public Sigstore instance

@@ -16,29 +16,29 @@ use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SsoCommand {
-    /// List the issuers, and the claims that they sent at recent logins
+    /// List the identity providers, and the claims that they sent at recent logins
     List(CommonArgs),
-    /// Let users log in through an OpenID Connect issuer
+    /// Let users log in through an OpenID Connect identity provider
     Create(Box<SsoAdd>),
-    /// Remove an issuer and log out its users. Their accounts and grants remain
+    /// Remove an identity provider and log out its users. Their accounts and grants remain
     Remove {
-        /// Name of the issuer
+        /// Name of the identity provider
         name: String,
         #[command(flatten)]
         endpoints: Endpoints,
     },
-    /// Replace a user's password with an account at an issuer, or create the user
+    /// Replace a user's password with an account at an identity provider, or create the user
     Link {
         #[command(flatten)]
         user: SsoUser,
-        /// Name of the issuer
+        /// Name of the identity provider
         #[arg(long, value_name = "NAME")]
         issuer: String,
         /// The account's `sub` claim. A refused login shows it
         #[arg(long, allow_hyphen_values = true)]
         subject: String,
     },
-    /// Detach a user from their issuer, so that they can be given a password
+    /// Detach a user from their identity provider, so that they can be given a password
     Unlink(SsoUser),
     /// End all of a user's logins, and suspend their robots until the next login
     Logout(SsoUser),
@@ -58,24 +58,24 @@ pub(crate) struct SsoUser {
 Example:
   cluster-cli sso create corp --issuer https://id.example.com --client-id longshore --claim groups=staff")]
 pub(crate) struct SsoAdd {
-    /// Short name for the issuer, such as corp
+    /// Short name for the identity provider, such as corp
     name: String,
     /// Issuer URL, exactly as in its ID tokens
     #[arg(long, value_name = "URL")]
     issuer: String,
-    /// Client id registered at the issuer
+    /// Client id registered at the identity provider
     #[arg(long, value_name = "ID")]
     client_id: String,
     /// File with the client secret. Omit for a public client
     #[arg(long, value_name = "FILE")]
     client_secret_file: Option<PathBuf>,
-    /// PEM file with the issuer's private CA
+    /// PEM file with the identity provider's private CA
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// Who may log in. Repeatable: a user needs one value of each claim
     #[arg(long = "claim", value_name = "NAME=VALUE", value_parser = claim, required_unless_present = "allow_anyone")]
     require_claim: Vec<(String, String)>,
-    /// Let anyone with an account at the issuer log in
+    /// Let anyone with an account at the identity provider log in
     #[arg(long, conflicts_with = "require_claim")]
     allow_anyone: bool,
     /// Put users whose groups claim has VALUE into GROUP. Repeatable
@@ -90,19 +90,19 @@ pub(crate) struct SsoAdd {
     /// Additional scope to request. Repeatable
     #[arg(long)]
     scope: Vec<String>,
-    /// Request only openid and each --scope, and no other scope that the issuer offers
+    /// Request only openid and each --scope, and no other scope that the identity provider offers
     #[arg(long)]
     exact_scopes: bool,
     /// Name on the login page. Default: NAME
     #[arg(long, value_name = "TEXT")]
     label: Option<String>,
-    /// How long a login lasts before the issuer is asked again
+    /// How long a login lasts before the identity provider is asked again
     #[arg(long, value_name = "DURATION", value_parser = duration_ms, default_value = "12h")]
     login_ttl: u64,
     /// How long a user's robots work after the user's last login
     #[arg(long, value_name = "DURATION", value_parser = duration_ms, default_value = "30d")]
     robot_grace: u64,
-    /// Replace all settings of an existing issuer
+    /// Replace all settings of an existing identity provider
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -118,11 +118,13 @@ fn group_mapping(text: &str) -> Result<SsoGroupMapping, String> {
 pub(crate) async fn run(command: SsoCommand) -> Result<(), Failure> {
     let (result, endpoints, change) = match command {
         SsoCommand::List(options) => return list(options).await,
-        SsoCommand::Create(options) => {
-            (format!("issuer {} saved", options.name), options.endpoints.clone(), Change::Add(add_request(*options)?))
-        }
+        SsoCommand::Create(options) => (
+            format!("identity provider {} saved", options.name),
+            options.endpoints.clone(),
+            Change::Add(add_request(*options)?),
+        ),
         SsoCommand::Remove { name, endpoints } => {
-            (format!("issuer {name} removed and its users logged out"), endpoints, Change::Remove(name))
+            (format!("identity provider {name} removed and its users logged out"), endpoints, Change::Remove(name))
         }
         SsoCommand::Link { user: SsoUser { name, endpoints }, issuer, subject } => (
             format!("{name} linked to {issuer}"),
@@ -139,7 +141,7 @@ pub(crate) async fn run(command: SsoCommand) -> Result<(), Failure> {
     let response = endpoints.call(WRITE, &ChangeSsoRequest { change: Some(change) }, Client::change_sso).await?;
     outln!("{result} at revision {}", units::thousands(response.revision));
     if !response.redirect_uris.is_empty() {
-        outln!("register these redirect URIs at the issuer, and one for any other name that browsers use:");
+        outln!("register these redirect URIs at the identity provider, and one for any other name that browsers use:");
     }
     for uri in response.redirect_uris {
         outln!("  {uri}");
@@ -210,9 +212,9 @@ async fn list(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failur
     };
     output.print_each(&issuers, |colour| {
         if issuers.is_empty() {
-            return "no issuers found; see `cluster-cli sso create --help`\n".to_owned();
+            return "no identity providers found; see `cluster-cli sso create --help`\n".to_owned();
         }
-        table::render(&["NAME", "ISSUER", "CLIENT", "USERS", "ADMITS", "GROUPS"], issuers.iter().map(row), colour)
+        table::render(&["NAME", "ISSUER URL", "CLIENT", "USERS", "ADMITS", "GROUPS"], issuers.iter().map(row), colour)
             + &issuers.iter().map(render_logins).collect::<String>()
     })
 }

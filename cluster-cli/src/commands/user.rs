@@ -26,7 +26,7 @@ pub(crate) enum UserCommand {
     Import(import::UserImport),
     /// Change a user's password and invalidate tokens issued for the old one
     Passwd(UserPasswd),
-    /// Replace the group memberships of a user or robot
+    /// Replace the groups of a user or robot
     Groups(UserGroups),
     /// End all access of a user and their robots at once, and keep their grants
     Disable(UserName),

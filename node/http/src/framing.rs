@@ -9,7 +9,8 @@ use http::{HeaderMap, HeaderValue, StatusCode, Version, header};
 use super::error::{ApiError, Code};
 
 pub(super) const HEADERS_TOO_LARGE: &str = "the request headers exceed 64 KiB or 100 lines, Content-Length is too \
-    large, or Authorization exceeds 384 KiB; an ID token may have 256 KiB, so have its issuer send fewer groups";
+    large, or Authorization exceeds 384 KiB; an ID token may have 256 KiB, so have the identity provider send fewer \
+    groups";
 
 /// Rejects an ambiguous or oversized request and closes its connection.
 pub(super) fn check(parts: &Parts) -> Result<(), ApiError> {

@@ -149,7 +149,7 @@ sections! {
         /// How long a node without quorum keeps authorizing clients from its last known permissions. After that,
         /// requests get 503. Unset: no limit.
         stale_permissions_max: Option<Span> = Unset("\"1h\""), alias "http.stale_rights_ms_max";
-        /// CA certificates (PEM) to trust for connections to OpenID Connect issuers, in addition to the system's.
+        /// CA certificates (PEM) to trust for connections to OIDC identity providers, in addition to the system's.
         issuer_ca_file: Option<PathBuf> = Unset("\"/etc/longshore/issuers.pem\""), alias "http.issuer_authorities";
     }
 
@@ -440,7 +440,7 @@ sections! {
         /// Maximum number of concurrent background fetches. The same number again is allowed for fetches that a client
         /// is waiting for.
         fetches_max: Count = Set("4");
-        /// Bandwidth limit for this node's background fetches from other regions. Fetches from a sibling, and those
+        /// Bandwidth limit for this node's background fetches from other regions. Fetches within a region, and those
         /// that a client is waiting for, are not throttled. Separately, it limits the node's imports from registries
         /// that have no `--bandwidth`. Unset: no limit.
         bandwidth: Option<Bandwidth> = Unset("\"100MiB/s\"");
@@ -487,7 +487,7 @@ sections! {
         service_name: String = Set("\"longshore\"");
     }
 
-    /// Connections to other registries, for the pull-through cache, imports and push replication.
+    /// Connections to other registries, for the pull-through cache, imports and mirrors.
     Upstream in upstream {
         /// Docker credential helpers that `--credential-helper` may name. "ecr-login" runs
         /// `docker-credential-ecr-login` from PATH; an absolute path runs that file.

@@ -123,9 +123,10 @@ fn issuer_parameter(origin: &Origin, issuers: &[String], chosen: Option<String>)
         )),
         None => Ok(String::new()),
         Some(name) if issuers.contains(&name) => Ok(format!("&issuer={}", query::escape(&name))),
-        Some(name) => {
-            Err(Failure::new(format!("{host} has no issuer `{name}`"), format!("use {}", issuers.join(" or "))))
-        }
+        Some(name) => Err(Failure::new(
+            format!("{host} has no identity provider `{name}`"),
+            format!("use {}", issuers.join(" or ")),
+        )),
     }
 }
 
@@ -174,7 +175,7 @@ pub(crate) async fn renew(address: Option<&str>, if_due: bool) -> Result<()> {
     renewal::renew(&login, Trigger::Requested).await?;
     let reason = match select(&Store::load()?, address)?.credential.clone() {
         Some(Credential { renewal_error: Some(error), .. }) => error,
-        Some(Credential { refresh_token: None, .. }) => "the issuer gave no refresh token".to_owned(),
+        Some(Credential { refresh_token: None, .. }) => "the identity provider gave no refresh token".to_owned(),
         _ => return status(address, false).await,
     };
     Err(Failure::new(format!("cannot renew the login: {reason}"), login.origin.advise("login")))
@@ -216,7 +217,7 @@ fn describe(store: &Store, login: &Login, credential: &Credential) -> Vec<String
     let state = if now_ms() < credential.expires_at_ms { "Logged in" } else { "Expired login" };
     let renewal = match (&credential.renewal_error, &credential.refresh_token) {
         (None, Some(_)) => "automatic".to_owned(),
-        (None, None) => "by logging in again, because the issuer gave no refresh token".to_owned(),
+        (None, None) => "by logging in again, because the identity provider gave no refresh token".to_owned(),
         (Some(error), Some(_)) => format!("failed, and will be retried: {error}"),
         (Some(error), None) => format!("refused: {error}"),
     };

@@ -1,9 +1,14 @@
 //! Generates docs/reference/cli.md from the command-line definition.
 
+use std::collections::BTreeMap;
+
 use clap::{Arg, Command};
 
 use crate::cli::definition;
 use crate::commands::GROUPS;
+
+/// An option that this many commands describe in the same words is described once, under "Shared options".
+const SHARED_USES_MIN: usize = 3;
 
 const INTRODUCTION: &str = "\
 # CLI reference
@@ -11,11 +16,12 @@ const INTRODUCTION: &str = "\
 <!-- Generated. To update: LONGSHORE_TEST_BLESS=1 cargo test --workspace --bin cluster-cli reference -->
 
 `cluster-cli` administers a Longshore cluster through the peer port of any node, which does not have to be the leader.
+Users and robots [log in](#login) at the registry's address instead.
 ";
 
 const CONVENTIONS: &str = "
 Global options go before or after the command. If `--endpoint` is in both places, the one after the command applies.
-A command that does not use `--endpoint` or `--json` rejects it with exit code 2.
+If a command has no use for `--endpoint` or `--json`, its section says so, and it rejects the option with exit code 2.
 
 Without `--endpoint`, the CLI uses `LONGSHORE_ENDPOINTS`, then the cluster of the last `login`, `init` or `dev`, then
 127.0.0.1:7001 to 7003.
@@ -44,7 +50,7 @@ and options still work, but are not listed.
 | `LONGSHORE_TOKEN` | Default of `join --token` |
 | `LONGSHORE_HOME` | Directory for your operator key and known clusters. Default: `$XDG_CONFIG_HOME/longshore` |
 | `XDG_CONFIG_HOME` | Default: `~/.config` |
-| `LONGSHORE_OIDC_CLIENT_SECRET` | Client secret for `login`, if the OIDC provider requires one |
+| `LONGSHORE_OIDC_CLIENT_SECRET` | Client secret for `login`, if the identity provider requires one |
 | `USER` | Default of `init --operator` |
 | `NO_COLOR` | Any non-empty value turns colour off. Output to a pipe never has colour or progress bars |
 
@@ -107,51 +113,103 @@ fn render_page() -> String {
         let links: Vec<_> = names.iter().map(|name| format!("[`{name}`](#{name})")).collect();
         page += &format!("| {title} | {} |\n", links.join(", "));
     }
-    page += &format!("\n## Global options\n{}{CONVENTIONS}", render_arguments(root.get_arguments()));
+    let globals: String = root.get_arguments().map(render_argument).collect();
+    page += &format!("\n## Global options\n\n{globals}{CONVENTIONS}");
     for (code, meaning) in health::problems::CODES {
         page += &format!("| `{code}` | {meaning} |\n");
     }
+    let shared = shared_options(&root);
+    page += "\n## Shared options\n\nThe section of each command names the shared options that it accepts.\n\n";
+    page += &shared.concat();
+    let mut renderer = Renderer { root: &root, shared, first_with_notes: BTreeMap::new() };
     for (title, names) in GROUPS {
         page += &format!("\n## {title}\n");
-        page.extend(names.iter().map(|name| render_command(&root, root.find_subcommand(name).unwrap(), "###")));
+        page.extend(names.iter().map(|name| renderer.render(root.find_subcommand(name).unwrap(), "###")));
     }
     page
 }
 
-fn render_command(root: &Command, command: &Command, level: &str) -> String {
-    let name = command.get_bin_name().unwrap().trim_start_matches("cluster-cli ");
-    let mut text = format!("\n{level} {name}\n\n{}.\n", command.get_about().unwrap());
-    if command.has_subcommands() {
-        text.extend(command.get_subcommands().map(|subcommand| render_command(root, subcommand, "####")));
-        return text;
-    }
-    let notes = command.get_after_help().map(|notes| format!("\n\n{notes}")).unwrap_or_default();
-    text += &format!("\n```text\n{}{notes}\n```\n", command.clone().render_usage());
-    let visible = command.get_arguments().filter(|arg| !arg.is_hide_set());
-    let (globals, own): (Vec<_>, Vec<_>) =
-        visible.partition(|arg| root.get_arguments().any(|global| global.get_id() == arg.get_id()));
-    text += &render_arguments(own.into_iter());
-    let globals: Vec<_> = globals.iter().filter_map(|arg| arg.get_long()).filter(|name| *name != "insecure").collect();
-    if !globals.is_empty() {
-        text += &format!("\nSupports `--{}`.\n", globals.join("` and `--"));
-    }
-    text
+/// The visible arguments that are not global.
+fn own_arguments<'a>(root: &Command, command: &'a Command) -> Vec<&'a Arg> {
+    let is_global = |arg: &Arg| root.get_arguments().any(|global| global.get_id() == arg.get_id());
+    command.get_arguments().filter(|arg| !arg.is_hide_set() && !is_global(arg)).collect()
 }
 
-fn render_arguments<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
-    let row = |arg: &Arg| {
-        let mut help = arg.get_help().unwrap().to_string().replace('*', "\\*");
-        if arg.get_action().takes_values() {
-            let values: Vec<_> = arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
-            if !values.is_empty() {
-                help += &format!(". Values: `{}`", values.join("`, `"));
+/// The rendered shared options. Only the most frequent text of an option is shared, so that its name is unambiguous.
+fn shared_options(root: &Command) -> Vec<String> {
+    let mut uses: BTreeMap<&str, BTreeMap<String, usize>> = BTreeMap::new();
+    let mut pending = vec![root];
+    while let Some(command) = pending.pop() {
+        pending.extend(command.get_subcommands().filter(|child| !child.is_hide_set()));
+        for arg in own_arguments(root, command) {
+            if let Some(long) = arg.get_long() {
+                *uses.entry(long).or_default().entry(render_argument(arg)).or_default() += 1;
             }
-            let defaults = arg.get_default_values().iter().filter(|value| !value.is_empty());
-            help.extend(defaults.map(|value| format!(". Default: `{}`", value.display())));
         }
-        let short = arg.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
-        format!("| {short}`{arg}` | {help} |\n")
-    };
-    let rows: String = arguments.map(row).collect();
-    if rows.is_empty() { rows } else { format!("\n| Argument | Description |\n| --- | --- |\n{rows}") }
+    }
+    let most_frequent = uses.into_values().filter_map(|texts| texts.into_iter().max_by_key(|(_, count)| *count));
+    most_frequent.filter(|(_, count)| *count >= SHARED_USES_MIN).map(|(text, _)| text).collect()
+}
+
+struct Renderer<'a> {
+    root: &'a Command,
+    shared: Vec<String>,
+    /// For each text of examples and notes, the command under which the page prints it.
+    first_with_notes: BTreeMap<String, String>,
+}
+
+impl Renderer<'_> {
+    fn render(&mut self, command: &Command, level: &str) -> String {
+        let name = command.get_bin_name().unwrap().trim_start_matches("cluster-cli ");
+        let mut text = format!("\n{level} {name}\n\n{}.\n", command.get_about().unwrap());
+        if command.has_subcommands() {
+            text.extend(command.get_subcommands().map(|subcommand| self.render(subcommand, "####")));
+            return text;
+        }
+        let mut usage = command.clone().render_usage().to_string();
+        let mut remarks: Vec<String> = Vec::new();
+        if let Some(notes) = command.get_after_help() {
+            let first = self.first_with_notes.entry(notes.to_string()).or_insert_with(|| name.to_owned());
+            if first.as_str() == name {
+                usage += &format!("\n\n{notes}");
+            } else {
+                remarks.push(format!("The notes on [`{first}`](#{}) apply.", first.replace(' ', "-")));
+            }
+        }
+        text += &format!("\n```text\n{usage}\n```\n");
+
+        let (shared, own): (Vec<&Arg>, Vec<&Arg>) =
+            own_arguments(self.root, command).into_iter().partition(|arg| self.shared.contains(&render_argument(arg)));
+        if !own.is_empty() {
+            text.push('\n');
+            text.extend(own.into_iter().map(render_argument));
+        }
+        if !shared.is_empty() {
+            let names: Vec<&str> = shared.into_iter().filter_map(Arg::get_long).collect();
+            remarks.push(format!("[Shared options](#shared-options): `--{}`.", names.join("`, `--")));
+        }
+        let rejected = command.get_arguments().filter(|arg| arg.is_global_set() && arg.is_hide_set());
+        let rejected: Vec<&str> = rejected.filter_map(Arg::get_long).collect();
+        if !rejected.is_empty() {
+            remarks.push(format!("Rejects `--{}`.", rejected.join("` and `--")));
+        }
+        if !remarks.is_empty() {
+            text += &format!("\n{}\n", remarks.join("\n"));
+        }
+        text
+    }
+}
+
+fn render_argument(arg: &Arg) -> String {
+    let mut help = arg.get_help().unwrap().to_string().replace('*', "\\*");
+    if arg.get_action().takes_values() {
+        let values: Vec<_> = arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
+        if !values.is_empty() {
+            help += &format!(". Values: `{}`", values.join("`, `"));
+        }
+        let defaults = arg.get_default_values().iter().filter(|value| !value.is_empty());
+        help.extend(defaults.map(|value| format!(". Default: `{}`", value.display())));
+    }
+    let short = arg.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
+    format!("- {short}`{arg}`: {help}\n")
 }

@@ -56,7 +56,12 @@ impl AccountInfo {
 
     /// Why the account cannot log in, in words.
     pub(crate) fn inactivity(&self) -> Option<String> {
-        (!self.inactive.is_empty()).then(|| self.inactive.replace('_', " "))
+        match self.inactive.as_str() {
+            "" => None,
+            "owner_inactive" => Some("its user is inactive".to_owned()),
+            "issuer_not_approved" => Some("identity provider not approved".to_owned()),
+            other => Some(other.replace('_', " ")),
+        }
     }
 }
 

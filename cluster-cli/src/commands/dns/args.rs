@@ -50,7 +50,7 @@ pub(crate) enum DnsCommand {
 #[command(after_help = "\
 Examples:
   cluster-cli dns set registry.example.com
-  cluster-cli dns set registry.example.com --ttl 5s --issuer letsencrypt.org
+  cluster-cli dns set registry.example.com --ttl 5s --caa letsencrypt.org
 
 Only nodes with dns.listen configured serve DNS. `cluster-cli dns delegation` prints the records for the parent zone.")]
 pub(crate) struct DnsSet {
@@ -64,7 +64,7 @@ pub(crate) struct DnsSet {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
     pub(crate) regions_per_answer: u32,
     /// CA allowed to issue certificates for the hostname, published as a CAA record (repeatable). Default: any CA
-    #[arg(long = "issuer", value_name = "NAME")]
+    #[arg(long = "caa", alias = "issuer", value_name = "DOMAIN")]
     pub(crate) issuers: Vec<String>,
     #[command(flatten)]
     pub(crate) endpoints: Endpoints,

@@ -150,7 +150,7 @@ pub(crate) struct ImportStart {
     /// GitLab project or group to list. Default: all projects of the account
     #[arg(long, value_name = "PATH", requires = "gitlab_api")]
     gitlab_path: Option<String>,
-    /// Repeat at this interval, as a scheduled mirror
+    /// Repeat at this interval, as a scheduled import
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     every: Option<u64>,
     /// Copy changes as soon as the source, another Longshore cluster, reports them. A full pass runs daily

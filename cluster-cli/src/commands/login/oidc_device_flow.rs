@@ -76,7 +76,8 @@ fn oversized_token(issuer: &str) -> Failure {
 }
 
 fn parse_response<T: DeserializeOwned>(issuer: &str, body: &[u8]) -> Result<T, Failure> {
-    serde_json::from_slice(body).map_err(|_| temporary_failure(issuer, "the issuer sent an invalid response"))
+    serde_json::from_slice(body)
+        .map_err(|_| temporary_failure(issuer, "the identity provider sent an invalid response"))
 }
 
 /// Converts an OAuth error response into a failure.
@@ -88,7 +89,8 @@ fn rejection_failure(issuer: &str, body: &[u8]) -> Failure {
         },
     );
     let hint = format!(
-        "allow the device flow for this client at the issuer; if the client has a secret, set {SECRET_VARIABLE}"
+        "allow the device flow for this client at the identity provider; if the client has a secret, set \
+         {SECRET_VARIABLE}"
     );
     Failure::refused(format!("{issuer}: {}", sanitize(&reason)), hint)
 }
@@ -157,8 +159,8 @@ async fn poll_for_token(
         };
         if response.status == 200 {
             let TokenResponse { id_token } = parse_response(issuer, &response.body)?;
-            let token =
-                id_token.ok_or_else(|| temporary_failure(issuer, "the issuer's response contains no ID token"))?;
+            let token = id_token
+                .ok_or_else(|| temporary_failure(issuer, "the identity provider's response contains no ID token"))?;
             oidc::check_size(&token).map_err(|_| oversized_token(issuer))?;
             return Ok(token);
         }

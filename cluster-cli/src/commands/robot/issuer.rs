@@ -9,15 +9,15 @@ use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum IssuerCommand {
-    /// List the approved issuers
+    /// List the approved identity providers
     List(CommonArgs),
-    /// Let the teams under a prefix create robots that log in with an issuer's ID tokens
+    /// Let the teams under a prefix create robots that log in with an identity provider's ID tokens
     #[command(after_help = "\
 Examples:
   cluster-cli robot issuer approve https://token.actions.githubusercontent.com /      for all namespaces
   cluster-cli robot issuer approve https://gitlab.example.com payments
 
-Every node fetches the issuer's keys from that address.")]
+Every node fetches the identity provider's keys from that address.")]
     Approve(Approval),
     /// Revoke an approval. The team robots that rely on it can no longer log in
     #[command(alias = "withdraw")]
@@ -26,7 +26,7 @@ Every node fetches the issuer's keys from that address.")]
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Approval {
-    /// The issuer's https:// URL, exactly as in the `iss` claim of its tokens
+    /// The https:// issuer URL, exactly as in the `iss` claim of the ID tokens
     #[arg(value_name = "URL")]
     url: String,
     /// Namespace, including those under it, or / for all namespaces
@@ -51,12 +51,12 @@ async fn fetch(endpoints: &Endpoints) -> Result<Vec<ApprovedIssuer>, Failure> {
 async fn list(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let issuers = fetch(&endpoints).await?;
     output.print_each(&issuers, |colour| {
-        let empty = "no issuers found; approve one with `cluster-cli robot issuer approve URL PREFIX`";
+        let empty = "no identity providers found; approve one with `cluster-cli robot issuer approve URL PREFIX`";
         let row = |issuer: &ApprovedIssuer| {
             let prefix = if issuer.prefix.is_empty() { "(all)" } else { &issuer.prefix };
             vec![(&issuer.url).into(), prefix.into()]
         };
-        table::render_or(empty, &["ISSUER", "PREFIX"], issuers.iter().map(row), colour)
+        table::render_or(empty, &["ISSUER URL", "PREFIX"], issuers.iter().map(row), colour)
     })
 }
 

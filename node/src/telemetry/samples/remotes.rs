@@ -1,4 +1,4 @@
-//! Metrics of upstreams, imports and push mirrors. Upstream activity is this node's, and the rest is replicated.
+//! Metrics of upstreams, imports and mirrors. Upstream activity is this node's, and the rest is replicated.
 
 use admin::Services;
 use admin::registries::remotes::report::upstream_warning;

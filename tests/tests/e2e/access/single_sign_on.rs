@@ -134,7 +134,10 @@ async fn callback_counts_only_for_the_login_that_this_browser_started() {
     let setup = Setup::new(1, "").await;
     let ((callback, browser), (_, other_browser)) = (setup.begin(&[]).await, setup.begin(&[]).await);
     assert_refused(&setup.get(&callback, &other_browser).await, "another browser");
-    assert_refused(&setup.get(&format!("{callback}&iss=https://id.example.com"), &browser).await, "another issuer");
+    assert_refused(
+        &setup.get(&format!("{callback}&iss=https://id.example.com"), &browser).await,
+        "another identity provider",
+    );
     assert_eq!(setup.get(&callback, &browser).await.status, 303);
     assert_refused(&setup.get(&callback, &browser).await, "no longer accepts");
     setup.cluster.finish().await;
@@ -354,7 +357,7 @@ async fn issuer_without_a_logout_can_be_asked_for_another_account() {
     let setup = Setup::new(1, "").await;
     let press = async |button: &str| send(&setup.cluster, 0, form("/console/sso/start", &[(button, "corp")])).await;
     let page = press("logout").await.text();
-    assert!(page.contains("own site") && page.contains("Use another account"), "{page}");
+    assert!(page.contains("own website") && page.contains("Use another account"), "{page}");
     assert!(forwarded_url(&press("switch").await).contains("prompt=login"));
     setup.cluster.finish().await;
 }

@@ -169,7 +169,7 @@ async fn restore_with_keys_keeps_logins_webhooks_and_dnssec() {
     assert!(refused.contains("longshore-node reset --yes"), "{refused}");
     let printed = drill.run("virginia", "longshore-node reset --yes --config node.toml").await;
     drill.start(1).await;
-    drill.follow_printed(&printed.replace("MEMBER", "10.1.0.4:7000"), "tokyo").await;
+    drill.follow_printed(&printed.replace("ADDRESS", "10.1.0.4:7000"), "tokyo").await;
     drill.await_status("cluster-cli status --check", "virginia").await;
     drill.await_status("cluster-cli dns show --json --endpoint 10.2.0.4:7000", r#""signs":true"#).await;
     let image = Image { blobs: Vec::new(), manifest: Manifest::padded_index(1, 100) };

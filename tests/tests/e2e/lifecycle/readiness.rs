@@ -66,7 +66,7 @@ async fn cut_off_member_is_unready_only_while_a_sibling_has_a_quorum() {
     let mut cluster = Cluster::start(3, siblings()).await;
     let image = push(&cluster, 2, 1).await;
     cluster.partition(2);
-    await_readyz(&cluster, 2, UNREADY, "cut off from its siblings").await;
+    await_readyz(&cluster, 2, UNREADY, "cut off from its region's other members").await;
     cluster.kill(0);
     for index in [1, 2] {
         await_readyz(&cluster, index, READY, "no_quorum").await;
@@ -89,7 +89,7 @@ async fn member_that_is_cut_off_in_one_direction_is_unready() {
 
     let leader = cluster.leader().await;
     cluster.links().block_inbound(leader);
-    await_readyz(&cluster, leader, UNREADY, "cut off from its siblings").await;
+    await_readyz(&cluster, leader, UNREADY, "cut off from its region's other members").await;
     push(&cluster, (leader + 1) % 3, 1).await;
     cluster.heal(leader);
     cluster.finish().await;

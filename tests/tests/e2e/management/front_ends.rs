@@ -111,7 +111,8 @@ fn every_command_with_the_shared_dry_run_flag_has_a_case() {
     let cases = Vec::from_iter(table().into_values().flatten());
     let reference = read("../docs/reference/cli.md");
     let sections = reference.split("Usage: cluster-cli ").skip(1);
-    let flagged = sections.filter(|text| text.contains("Show what would change, and change nothing"));
+    let lists_flag = |line: &str| line.starts_with("[Shared options]") && line.contains("`--dry-run`");
+    let flagged = sections.filter(|text| text.lines().any(lists_flag));
     let mut commands = Vec::from_iter(flagged.filter_map(|text| text.split(" [OPTIONS]").next()));
     assert!(commands.contains(&"cordon"), "regenerate the CLI reference");
     commands.retain(|name| *name != "apply" && !cases.iter().any(|it| it.prints == *name || it.cli.starts_with(*name)));

@@ -35,8 +35,8 @@ fn field_lines(FieldChange { key, before, after }: &FieldChange) -> Vec<(Style, 
         // Groups can be large, so only the members that differ are listed.
         (Some(Value::Array(old)), Some(Value::Array(new))) if key == "members" => {
             let [old, new] = [old, new].map(|members| BTreeSet::from_iter(members.iter().map(inline)));
-            let removed = old.difference(&new).map(|name| format!("- member {name}"));
-            let added = new.difference(&old).map(|name| format!("+ member {name}"));
+            let removed = old.difference(&new).map(|name| format!("- account {name}"));
+            let added = new.difference(&old).map(|name| format!("+ account {name}"));
             removed.map(|line| (Style::Bad, line)).chain(added.map(|line| (Style::Good, line))).collect()
         }
         _ => {

@@ -209,8 +209,8 @@ fn diff_shows_only_what_differs() {
     + trash = "2d"
 
 ~ update group "g"
-    - member "old"
-    + member "new"
+    - account "old"
+    + account "new"
 
 "#;
     assert_eq!(diff::render_changes(&plan_between(before, after, false), false), expected);

@@ -41,7 +41,7 @@ Examples:
   cluster-cli policy set team/api --durability all
   cluster-cli policy set / --durability majority                  set the registry-wide default
   cluster-cli policy set team --immutable-tags 'v*' --immutable-tags '?.?.?'
-  cluster-cli policy set mirror --sparse accept
+  cluster-cli policy set vendor --sparse accept
   cluster-cli policy set eu --placement paris,oslo --dry-run      preview replicas to add and delete
   cluster-cli policy set eu --placement paris,oslo --residency strict
   cluster-cli policy set team/api --inherit durability,immutable-tags

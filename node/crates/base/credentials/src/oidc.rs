@@ -49,7 +49,7 @@ pub struct Validation<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdTokenError {
     #[error(
-        "the ID token is larger than {} KiB; have the issuer put fewer groups or other claims in it",
+        "the ID token is larger than {} KiB; have the identity provider put fewer groups or other claims in it",
         ID_TOKEN_BYTES_MAX / 1024
     )]
     TooLarge,
@@ -58,10 +58,10 @@ pub enum IdTokenError {
     Malformed,
     #[error("the token requires an unsupported extension (`crit` header)")]
     UnsupportedExtension,
-    #[error("the issuer's JWKS has no usable key that matches the token's `kid`")]
+    #[error("the identity provider's JWKS has no usable key that matches the token's `kid`")]
     UnknownKey,
     /// The token is unsigned, or uses an algorithm that the key does not allow.
-    #[error("the token's signature algorithm is not allowed for the issuer's key")]
+    #[error("the token's signature algorithm is not allowed for the identity provider's key")]
     AlgorithmMismatch,
     #[error("the token's signature is invalid")]
     InvalidSignature,

@@ -151,7 +151,8 @@ impl Authenticator {
 
     async fn verify_id_token(&self, name: &str, federation: &Federation, token: &str) -> Result<Verdict, Error> {
         // The cause is only logged. It would reveal the issuer's response to an unauthenticated client.
-        let unavailable = |_| Error::Unavailable("cannot fetch the signing keys of the token's issuer; retry later");
+        let unavailable =
+            |_| Error::Unavailable("cannot fetch the signing keys of the token's identity provider; retry later");
         self.issuers.verify(name, federation, &self.registry.service(), token).await.map_err(unavailable)
     }
 }

@@ -20,7 +20,7 @@ pub fn describe_denial(
     let granted = access.permissions(account, repository);
     let problem = describe_shortfall(&granted, needed);
     let remedy = match account.and_then(|name| access.owner_of(name)) {
-        Some(owner) => format!("the robot and its owner `{owner}` both need the grant"),
+        Some(owner) => format!("the robot and its user `{owner}` both need the grant"),
         None => "ask an admin of the namespace or an operator".to_owned(),
     };
     let check = if granted.actions.push || !needed.push { "" } else { "check its name; if that is right, " };
@@ -63,12 +63,12 @@ pub(crate) fn describe_inactivity(account: &Principal, inactivity: Inactivity) -
         }
         Inactivity::Expired => format!("the robot `{name}` has expired; {}", describe_renewal(name)),
         Inactivity::OwnerInactive => format!(
-            "the robot `{name}` is inactive, because its owner `{}` is disabled, has expired or has not logged in for \
-             too long; the owner must log in to the console again, or ask an operator",
+            "the robot `{name}` is inactive, because its user `{}` is disabled, has expired or has not logged in for \
+             too long; the user must log in to the console again, or ask an operator",
             account.owner().unwrap_or_default()
         ),
         Inactivity::IssuerNotApproved => {
-            format!("the issuer of the robot `{name}` is no longer approved; ask an operator to approve it")
+            format!("the identity provider of the robot `{name}` is no longer approved; ask an operator to approve it")
         }
     }
 }
@@ -78,7 +78,7 @@ fn describe_renewal(robot: &str) -> String {
         (Some((namespace, _)), _) => format!(
             "an admin of `{namespace}` can renew it in the console, at /console/namespace/robots?name={namespace}"
         ),
-        (None, Some(owner)) => format!("its owner `{owner}` can renew it in the console, at /console/account"),
+        (None, Some(owner)) => format!("its user `{owner}` can renew it in the console, at /console/account"),
         (None, None) => "an operator can renew it in the console, at /console/admin/people?tab=robots".to_owned(),
     }
 }

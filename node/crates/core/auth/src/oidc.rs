@@ -268,8 +268,8 @@ pub(crate) fn require_ok(reply: Result<HttpsResponse, HttpsError>) -> Result<Htt
     match reply.status {
         200 => Ok(reply),
         status @ (401 | 403) => Err(format!(
-            "HTTP status {status}; allow anonymous reads of the issuer's discovery document and keys (in Kubernetes, \
-             bind the role system:service-account-issuer-discovery)"
+            "HTTP status {status}; allow anonymous reads of the identity provider's discovery document and keys (in \
+             Kubernetes, bind the role system:service-account-issuer-discovery)"
         )),
         status => Err(format!("HTTP status {status}")),
     }

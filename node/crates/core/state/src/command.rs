@@ -406,7 +406,7 @@ pub enum Command {
     Gate(GateChange),
     /// Changes the scan database or the exceptions, or claims or ends scan jobs.
     Scan(ScanChange),
-    /// Changes an upstream, an import or a push mirror, or evicts images.
+    /// Changes an upstream, an import or a mirror, or evicts images.
     Remote(RemoteChange),
     /// Replaces the TLS certificate that all nodes serve. Compare-and-set on its `changed` field.
     SetCertificate(Box<Certificate>),

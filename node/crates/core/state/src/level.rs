@@ -43,7 +43,7 @@ pub const MANAGEMENT_LEVEL: u32 = 11;
 /// Adds read leases, cluster-wide timing and leader placement.
 pub const LEASE_LEVEL: u32 = 12;
 
-/// Adds upstreams, imports, push mirrors, eviction, schema 1 manifests, bcrypt passwords and network grants.
+/// Adds upstreams, imports, mirrors, eviction, schema 1 manifests, bcrypt passwords and network grants.
 pub const REMOTE_LEVEL: u32 = 13;
 
 /// Adds inherited protections, residency, exact restores from the trash, safeguards for replicas and mirrors, rate

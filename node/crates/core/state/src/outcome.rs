@@ -218,7 +218,7 @@ pub enum InvalidCommand {
     Grantee,
     #[error("user or robot not found")]
     UnknownPrincipal,
-    #[error("the issuer does not exist, or was changed at the same time")]
+    #[error("the identity provider does not exist, or was changed at the same time")]
     UnknownIssuer,
     #[error("the name or the subject already belongs to another account")]
     AccountConflict,
@@ -395,7 +395,7 @@ pub enum LimitKind {
     TeamWebhooks,
     #[display("team policies in the registry")]
     TeamPolicies,
-    #[display("members in one group")]
+    #[display("accounts in one group")]
     GroupMembers,
     #[display("bytes in the description")]
     DescriptionBytes,

@@ -80,10 +80,10 @@ pub(crate) fn scan_into(mut reader: impl Read + Seek, members: &mut BTreeMap<Str
             None if remaining.get() == 0 => invalid("a header in the tar file is larger than 1 MiB"),
             // The library's message quotes the file, which may be anything that the node can read.
             None if count == 0 => invalid("it is not a tar file"),
-            None => invalid(format!("the tar file is damaged or truncated after member {count}; copy it again")),
+            None => invalid(format!("the tar file is damaged or truncated after entry {count}; copy it again")),
         })?;
         if count == MEMBERS_MAX {
-            return Err(invalid(format!("the tar file has more than {MEMBERS_MAX} members; extract it first")));
+            return Err(invalid(format!("the tar file has more than {MEMBERS_MAX} entries; extract it first")));
         }
         remaining.set(HEADER_BYTES_MAX);
         let kind = entry.header().entry_type();

@@ -53,7 +53,7 @@ pub(crate) async fn run(context: Context, row: PushMirror) {
 }
 
 fn warn_of_stall(row: &PushMirror, error: &Error) {
-    tracing::warn!(code = "mirror_stalled", mirror = row.name, %error, "push replication stalled; will retry");
+    tracing::warn!(code = "mirror_stalled", mirror = row.name, %error, "mirror stalled; will retry");
 }
 
 impl Worker {

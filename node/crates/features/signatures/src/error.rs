@@ -50,7 +50,7 @@ impl SignerError {
                 "use ECDSA P-256 or P-384, RSA with 2048 to 8192 bits, or Ed25519",
             ),
             Self::InvalidIssuer => Rejection::new(
-                "the issuer must be an exact URL without wildcards, such as \
+                "the issuer URL must be exact, without wildcards, such as \
                  https://token.actions.githubusercontent.com",
                 "",
             ),
@@ -60,7 +60,7 @@ impl SignerError {
             ),
             Self::BroadIdentity => Rejection::new(
                 "the identity would match signers outside your organization",
-                "spell out the host and the owner, as in https://github.com/example/*, or the domain, \
+                "spell out the host and the organization, as in https://github.com/example/*, or the domain, \
                  as in *@example.com",
             ),
             Self::InvalidTrustedRoot(problem) => Rejection::new(
@@ -86,7 +86,7 @@ pub enum Refusal {
     OtherKey,
     #[error("it was made with a key, and the signer is keyless")]
     NoCertificate,
-    #[error("its certificate names another issuer, {issuer}")]
+    #[error("its certificate names another issuer URL, {issuer}")]
     OtherIssuer { issuer: String },
     #[error("its certificate names another identity, {identity}")]
     OtherIdentity { identity: String },

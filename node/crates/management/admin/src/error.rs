@@ -270,7 +270,7 @@ fn invalid_command_hint(reason: &InvalidCommand) -> Remedy {
         InvalidCommand::Lifetime { .. } => "choose a lifetime within that range".into(),
         InvalidCommand::OperatorName => "use letters, digits and . _ - @".into(),
         InvalidCommand::UnknownOperator => Remedy::command("run `cluster-cli operator list` to list the operators"),
-        InvalidCommand::UnknownIssuer => Remedy::command("run `cluster-cli sso list` to list the issuers"),
+        InvalidCommand::UnknownIssuer => Remedy::command("run `cluster-cli sso list` to list the identity providers"),
         InvalidCommand::UnknownPrincipal | InvalidCommand::AccountConflict => {
             Step::Accounts.by("run `cluster-cli access show` to list users and robots")
         }

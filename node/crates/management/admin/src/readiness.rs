@@ -320,7 +320,7 @@ impl HealthSnapshot {
 
     fn no_quorum_cause(&self) -> &'static str {
         if self.best_alternative > ServiceLevel::StalePulls {
-            "this node is cut off from its siblings, which have a quorum; check its peer port"
+            "this node is cut off from its region's other members, which have a quorum; check its peer port"
         } else if self.has_named_members {
             "a majority of the voting nodes is unreachable"
         } else {

@@ -60,7 +60,7 @@ pub fn sealed(view: &View) -> Result<Vec<SealedSecret>, Error> {
     }
     for (name, row) in view.sso_issuers()? {
         let repair = repeat(&format!("sso create {name} --issuer URL --client-id ID --client-secret-file FILE"));
-        add(format!("SSO issuer {name}"), repair, auth::sso::sealing_context(&name), row.sealed_secret);
+        add(format!("identity provider {name}"), repair, auth::sso::sealing_context(&name), row.sealed_secret);
     }
     secrets.retain(|secret| !secret.sealed.is_empty());
     Ok(secrets)

@@ -36,11 +36,11 @@ routes! {
         listAuditRecords: "List audit records, newest first";
 
     get "/ci-issuers" for Role(ListApprovedIssuers) => ci_issuers::list,
-        listCiIssuers: "List the issuers that teams may use";
+        listCiIssuers: "List the identity providers that teams may use";
     post "/ci-issuers/approve" for Role(ApproveIssuer) => ci_issuers::approve,
-        approveCiIssuer: "Let teams use an issuer for CI identities";
+        approveCiIssuer: "Let teams use an identity provider for CI identities";
     post "/ci-issuers/withdraw" for Role(ApproveIssuer) => ci_issuers::withdraw,
-        withdrawCiIssuer: "Withdraw the approval of an issuer";
+        withdrawCiIssuer: "Withdraw the approval of an identity provider";
 
     get "/repositories/{repository}/images/{reference}" for Anyone => contents::get_image,
         getImage: "Describe an image";
@@ -103,14 +103,14 @@ routes! {
     get "/groups/{group}" for RoleOrTeam(ShowAccess) => groups::get,
         getGroup: "Show a group. For a team group, `admin` on its namespace is enough";
     put "/groups/{group}" for RoleOrTeam(SetGroup) => groups::put,
-        putGroup: "Set a group's members. For a team group, `admin` on its namespace is enough";
+        putGroup: "Set a group's accounts. For a team group, `admin` on its namespace is enough";
     delete "/groups/{group}" for RoleOrTeam(SetGroup) => groups::delete,
         deleteGroup: "Empty a group. For a team group, `admin` on its namespace is enough";
 
     get "/roles" for Role(ListRoles) => identity::roles,
         listRoles: "List role assignments";
     get "/issuers" for Role(ListSsoIssuers) => identity::issuers,
-        listIssuers: "List single sign-on issuers";
+        listIssuers: "List the identity providers for single sign-on";
 
     get "/repositories" for Anyone => inventory::repositories,
         listRepositories: "List repositories";
@@ -142,7 +142,7 @@ routes! {
     get "/namespaces/{namespace}/robots" for Account => namespaces::access::robots,
         listNamespaceRobots: "List a namespace's team robots";
     get "/namespaces/{namespace}/issuers" for Account => namespaces::access::issuers,
-        listNamespaceIssuers: "List the issuers that a namespace may use";
+        listNamespaceIssuers: "List the identity providers that a namespace may use";
 
     get "/namespaces/{namespace}/activity" for Account => namespaces::activity::list,
         listNamespaceActivity: "List a namespace's activity, newest first";
@@ -238,11 +238,11 @@ routes! {
         resumeImport: "Resume an import";
 
     get "/mirrors" for Role(ShowMirrors) => remotes::mirrors::list,
-        listMirrors: "List push mirrors";
+        listMirrors: "List mirrors";
     get "/mirrors/{mirror}" for Role(ShowMirrors) => remotes::mirrors::get,
         getMirror: "Show a mirror's lag and failed images";
     put "/mirrors/{mirror}" for Role(AddMirror) => remotes::mirrors::put,
-        putMirror: "Create or replace a push mirror";
+        putMirror: "Create or replace a mirror";
     delete "/mirrors/{mirror}" for Role(ChangeMirror) => remotes::mirrors::delete,
         deleteMirror: "Remove a mirror";
     post "/mirrors/{mirror}/sync" for Role(ChangeMirror) => remotes::mirrors::sync,

@@ -69,7 +69,7 @@ pub struct Cluster {
     pub timing: Option<TimingSetting>,
     pub leader_placement: Option<LeaderPlacement>,
     pub regions: Vec<Region>,
-    /// Upstreams, unfinished imports, push mirrors and running exports.
+    /// Upstreams, unfinished imports, mirrors and running exports.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remotes: Vec<proto::admin::RemoteOverview>,
     /// What cannot be pulled or pushed. Older nodes do not send it.

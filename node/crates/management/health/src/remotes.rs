@@ -1,4 +1,4 @@
-//! Describes upstreams, imports and push mirrors in the same words for the CLI and the console.
+//! Describes upstreams, imports and mirrors in the same words for the CLI and the console.
 
 use domain::units::{exact_duration, exact_size};
 use proto::admin::{

@@ -48,9 +48,12 @@ pub fn normalize_trust(trust: &SignerTrust) -> Result<SignerTrust, Rejection> {
             trusted_root: trusted_root.replace('\r', ""),
         }),
         ["", ..] => {
-            Err(Rejection::new("the signer is incomplete", "give it a public key, or an issuer and an identity"))
+            Err(Rejection::new("the signer is incomplete", "give it a public key, or an issuer URL and an identity"))
         }
-        _ => Err(Rejection::new("a signer with a key has no issuer, identity or trusted root", "add a second signer")),
+        _ => Err(Rejection::new(
+            "a signer with a key has no issuer URL, identity or trusted root",
+            "add a second signer",
+        )),
     }
 }
 

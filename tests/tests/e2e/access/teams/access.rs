@@ -119,7 +119,7 @@ async fn team_ci_identity_needs_an_approved_issuer() {
     job.call(401, "GET /whoami", Null).await;
     assert_eq!(lead.get("/robots/payments%2Fci").await["issuer_withdrawn"], true);
     let (code, errors) = fixture.cli.exit_code_and_errors("can-i push payments/api --as payments/ci").await;
-    assert!(code == Some(1) && errors.contains("issuer not approved"), "{errors}");
+    assert!(code == Some(1) && errors.contains("identity provider not approved"), "{errors}");
 }
 
 #[tokio::test]
@@ -191,7 +191,7 @@ async fn lead_creates_a_group_and_a_robot_in_the_console() {
     browser.confirm(&preview, "").await;
     assert_eq!(lead.get("/groups/payments%2Fdevs").await["members"], json!(["lead", "payments/ci"]));
     assert!(browser.open("namespace/members?name=payments").await.contains("@payments/devs"));
-    assert!(browser.open("namespace/robots?name=payments").await.contains("Member of payments/devs"));
+    assert!(browser.open("namespace/robots?name=payments").await.contains("Groups: payments/devs"));
 }
 
 #[tokio::test]

@@ -68,7 +68,7 @@ async fn restore_of_a_level_13_backup_pauses_jobs_and_names_their_lost_secrets()
     drill.follow("Log in again").await;
     drill.await_status("cluster-cli status --json", "secret_lost").await;
     let status = drill.run("owner", "cluster-cli status --json").await;
-    for owner in ["mirror team", "import vendor", "upstream hub", "SSO issuer corp"] {
+    for owner in ["mirror team", "import vendor", "upstream hub", "identity provider corp"] {
         let loss = format!("{owner} does not work");
         assert!(
             backup.contains(owner) && restore.contains(&loss) && status.contains(&loss),

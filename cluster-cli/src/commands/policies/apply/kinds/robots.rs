@@ -106,7 +106,7 @@ impl Kind for RobotKind {
             ..Robot::default()
         };
         if robot.identity.is_some() && robot.secret_hash.is_some() {
-            table.reject("issuer", "a CI identity has no secret; remove either the issuer or the secret");
+            table.reject("issuer", "a CI identity has no secret; remove either `issuer` or the secret");
         }
         let id = SECTION.id(&table.value("name", parse_name)?);
         file.robots.insert(id.clone(), robot);

@@ -35,9 +35,9 @@ impl DiscoveryDocument {
         if document.issuer == issuer {
             Ok(document)
         } else if document.issuer.strip_suffix('/') == Some(issuer) {
-            Err("the issuer's URL ends with a slash; add one to the configured issuer URL")
+            Err("the provider's issuer URL ends with a slash; add one to the configured issuer URL")
         } else if issuer.strip_suffix('/') == Some(document.issuer.as_str()) {
-            Err("the issuer's URL does not end with a slash; remove it from the configured issuer URL")
+            Err("the provider's issuer URL does not end with a slash; remove it from the configured issuer URL")
         } else {
             Err("the `issuer` in the discovery document does not exactly match the configured issuer URL")
         }
@@ -58,7 +58,7 @@ mod tests {
         assert_eq!(document.token_endpoint, None);
         assert!(
             DiscoveryDocument::parse("https://id.example.com/a", body).is_err_and(|error| error.contains("add one")),
-            "the issuer must match byte for byte"
+            "the issuer URL must match byte for byte"
         );
         assert!(DiscoveryDocument::parse(issuer, b"<html>").is_err());
     }

@@ -71,7 +71,7 @@ impl Authorizer {
     ) -> Result<Session, SsoError> {
         let (access, subject) = (self.local_permissions().await?, claims.subject());
         if subject.len() > SUBJECT_BYTES_MAX || subject.contains(domain::text::is_unprintable) {
-            return Err(SsoError::refused("the issuer's `sub` claim is not up to 255 printable characters"));
+            return Err(SsoError::refused("the identity provider's `sub` claim is not up to 255 printable characters"));
         }
         let user = access.linked_user(&issuer.row.url, subject);
         if let Some(user) = user.filter(|user| user.is_disabled) {
@@ -130,10 +130,10 @@ impl Authorizer {
 }
 
 fn not_admitted(claim: &str, claims: &Claims) -> SsoError {
-    let cause = if claims.contains(claim) { "" } else { ", because the issuer did not send it" };
+    let cause = if claims.contains(claim) { "" } else { ", because the identity provider did not send it" };
     SsoError::Refused(format!(
-        "your `{claim}` claim does not allow you to use this registry{cause}; ask an operator, who can see what \
-         the issuer sent in the list of single sign-on issuers"
+        "your `{claim}` claim does not allow you to use this registry{cause}; ask an operator, who can see the \
+         received claims in `cluster-cli sso list`"
     ))
 }
 
@@ -143,11 +143,12 @@ fn claim_withheld(issuer: &Issuer, claim: &str, subject: &str) -> SsoError {
         issuer = issuer.name,
         claim,
         subject,
-        "single sign-on issuer left a claim out of the ID token; have it send fewer groups, or use app roles"
+        "identity provider left a claim out of the ID token; have it send fewer groups, or use app roles"
     );
     SsoError::ClaimWithheld(format!(
-        "the issuer left your `{claim}` claim out of the ID token (an overage), usually because you are in too many \
-         groups; ask an operator to have it send only the groups that are assigned to this application, or app roles"
+        "the identity provider left your `{claim}` claim out of the ID token (an overage), usually because you are in \
+         too many groups; ask an operator to have it send only the groups that are assigned to this application, or \
+         app roles"
     ))
 }
 

@@ -20,8 +20,8 @@ use crate::session::{CookieValue, SessionKind};
 /// How long a user may take at the issuer.
 const LOGIN_MS_MAX: u64 = 15 * 60_000;
 const COOKIE_PREFIX: &str = "lsb1-";
-const SCOPE_ADVICE: &str = "; ask an owner of the cluster to allow the client these scopes at the issuer, or to list \
-    the allowed ones with `--exact-scopes` and `--scope` of `cluster-cli sso create`";
+const SCOPE_ADVICE: &str = "; ask an owner of the cluster to allow the client these scopes at the identity provider, \
+    or to list the allowed ones with `--exact-scopes` and `--scope` of `cluster-cli sso create`";
 
 /// Where a login leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -130,12 +130,14 @@ impl Authorizer {
         if let Some(error) = &callback.error {
             let reason = quote(callback.error_description.as_ref().unwrap_or(error));
             let advice = if error == "invalid_scope" { SCOPE_ADVICE } else { "" };
-            return Err(SsoError::Refused(format!("the issuer refused the login: {reason}{advice}")));
+            return Err(SsoError::Refused(format!("the identity provider refused the login: {reason}{advice}")));
         }
         let issuer = Issuer::find(&*self.admit_sso_step(caller).await?, &pending.issuer, Some(&pending.url))?;
         let provider = Provider::connect(&self.authenticator.issuers, &issuer).await?;
         if !provider.is_sender(callback.iss.as_deref()) {
-            return Err(SsoError::refused("the answer came from another issuer than the one you chose; log in again"));
+            return Err(SsoError::refused(
+                "the answer came from another identity provider than the one you chose; log in again",
+            ));
         }
         let grant = [
             ("grant_type", "authorization_code"),

@@ -61,7 +61,7 @@ pub(super) struct Provider<'a> {
 pub async fn check_issuer(verifier: &OidcVerifier, row: &SsoIssuer, settings: &Settings) -> Option<String> {
     match discover(verifier, row, settings).await {
         Ok((_, discovery)) => settings.username_warning(&discovery.claims_supported.unwrap_or_default()),
-        Err(reason) => Some(format!("logins will fail until the nodes can use the issuer: {reason}")),
+        Err(reason) => Some(format!("logins will fail until the nodes can use the identity provider: {reason}")),
     }
 }
 
@@ -86,15 +86,10 @@ async fn discover(
 /// The cause is only logged, because anyone can start a login.
 fn unavailable(issuer: &Issuer, reason: impl ToString) -> SsoError {
     let reason = reason.to_string();
-    tracing::warn!(
-        code = "sso_issuer_failed",
-        issuer = issuer.name,
-        reason,
-        "request to a single sign-on issuer failed"
-    );
+    tracing::warn!(code = "sso_issuer_failed", issuer = issuer.name, reason, "request to an identity provider failed");
     SsoError::Unavailable(format!(
-        "the issuer `{}` is unreachable or misconfigured; retry later, or ask an operator to search the node's log for \
-         `sso_issuer_failed`",
+        "the identity provider `{}` is unreachable or misconfigured; retry later, or ask an operator to search the \
+         node's log for `sso_issuer_failed`",
         issuer.name
     ))
 }
@@ -158,7 +153,7 @@ impl<'a> Provider<'a> {
         let endpoint = self.discovery.end_session_endpoint.as_deref();
         // Okta's endpoint requires the ID token, which a session does not keep.
         let Some(endpoint) = endpoint.filter(|url| is_https(url) && !url.ends_with("/v1/logout")) else {
-            let message = "this issuer does not let the registry log you out; log out on the issuer's own site";
+            let message = "this identity provider does not let the registry log you out; log out on its own website";
             return Err(SsoError::refused(message));
         };
         let mut query = vec![("client_id", self.issuer.settings.client_id.as_str())];
@@ -231,7 +226,9 @@ impl<'a> Provider<'a> {
         }
         if needs_new_login(status, &error) {
             let reason = if description.is_empty() { &error } else { &description };
-            return Err(SsoError::Refused(format!("the issuer no longer accepts this login ({reason}); log in again")));
+            return Err(SsoError::Refused(format!(
+                "the identity provider no longer accepts this login ({reason}); log in again"
+            )));
         }
         Err(unavailable(self.issuer, format!("token endpoint: HTTP {status} {error} {description}")))
     }
@@ -261,13 +258,13 @@ impl<'a> Provider<'a> {
         let audience = &self.issuer.settings.client_id;
         let validation = Validation { issuer: &self.issuer.row.url, audience, now_s: clock::wall_ms() / 1000 };
         let claims = oidc::verify(token, &keys, &validation)
-            .map_err(|reason| SsoError::Refused(format!("the issuer's ID token was rejected: {reason}")))?;
+            .map_err(|reason| SsoError::Refused(format!("the identity provider's ID token was rejected: {reason}")))?;
         let is_expected = match expected {
             Expected::Nonce(nonce) => claims.text("nonce") == Some(nonce),
             Expected::Subject(subject) => claims.subject() == subject,
         };
         if !is_expected || claims.text("azp").is_some_and(|party| party != audience) {
-            return Err(SsoError::refused("the issuer's ID token belongs to another login; log in again"));
+            return Err(SsoError::refused("the identity provider's ID token belongs to another login; log in again"));
         }
         Ok(claims)
     }

@@ -54,8 +54,8 @@ impl Settings {
         }
         let has_email = supported.iter().any(|name| name == "email");
         Some(format!(
-            "the issuer does not list the claim `{claim}`, without which new users cannot log in; unless it sends that \
-             claim anyway, repeat this command with `--replace --username-claim {}`",
+            "the identity provider does not list the claim `{claim}`, without which new users cannot log in; unless it \
+             sends that claim anyway, repeat this command with `--replace --username-claim {}`",
             if has_email { "email" } else { "CLAIM" }
         ))
     }
@@ -72,7 +72,7 @@ impl Issuer {
     pub(super) fn find(access: &AccessControl, name: &str, url: Option<&str>) -> Result<Issuer, SsoError> {
         let row = access.issuers.get(name).filter(|row| url.is_none_or(|url| row.url == url));
         row.and_then(|row| Some(Issuer { name: name.to_owned(), settings: Settings::decode(row)?, row: row.clone() }))
-            .ok_or_else(|| SsoError::refused("this issuer is not configured; choose another way to log in"))
+            .ok_or_else(|| SsoError::refused("this identity provider is not configured; choose another way to log in"))
     }
 
     /// The claims that decide who may log in, and with which groups.
@@ -133,11 +133,13 @@ impl Issuer {
         let claim = &self.settings.username_claim;
         match claims.text(claim) {
             None => Err(format!(
-                "the issuer sent no `{claim}` claim to name your account; an owner of the cluster can fix that for all \
-                 users by repeating `cluster-cli sso create` with `--replace --username-claim {}`",
+                "the identity provider sent no `{claim}` claim to name your account; an owner of the cluster can fix \
+                 that for all users by repeating `cluster-cli sso create` with `--replace --username-claim {}`",
                 if claims.text("email").is_some() { "email" } else { "CLAIM" }
             )),
-            Some(_) if is_unverified(claims, claim) => Err("the issuer has not verified your email address".to_owned()),
+            Some(_) if is_unverified(claims, claim) => {
+                Err("the identity provider has not verified your email address".to_owned())
+            }
             Some(name) if is_operator_name(name) => Ok(name),
             Some(name) => {
                 Err(format!("\"{}\" is not a valid user name (up to 64 letters, digits and . _ - @)", quote(name)))

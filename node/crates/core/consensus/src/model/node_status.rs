@@ -58,7 +58,7 @@ pub(crate) fn format_nodes<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> S
 pub(crate) fn rejoin_command(node: impl fmt::Display, member: Option<&MemberName>) -> String {
     let target = match member {
         Some(member) => format!("ADDRESS --region NAME --member {member}"),
-        None => "MEMBER --region NAME".to_owned(),
+        None => "ADDRESS --region NAME".to_owned(),
     };
     format!("`cluster-cli join --replace {node} {target} --token TOKEN`")
 }

@@ -431,7 +431,7 @@ async fn assert_out_of_service(node: &TestNode, majority: &[&TestNode]) {
     for consistency in [ReadConsistency::Local, ReadConsistency::Pull, ReadConsistency::Linearizable] {
         let refused = handle.view(consistency, None).await.err().expect("reads are refused").to_string();
         let remedy =
-            format!("`cluster-cli join --replace {} MEMBER --region NAME --token TOKEN`", handle.identity().node);
+            format!("`cluster-cli join --replace {} ADDRESS --region NAME --token TOKEN`", handle.identity().node);
         assert!(refused.contains(&remedy), "{refused}");
     }
     assert!(!handle.quorum().has_quorum, "a diverged node must not report quorum");

@@ -1,4 +1,4 @@
-//! Manages upstreams, import jobs and push mirrors. All limits here are part of format level 13.
+//! Manages upstreams, import jobs and mirrors. All limits here are part of format level 13.
 
 pub(crate) mod eviction;
 mod imports;

@@ -21,7 +21,7 @@ use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, Space};
 
-/// The events that push mirrors follow.
+/// The events that mirrors follow.
 const MIRRORED_KINDS: &[Kind] =
     &[Kind::ManifestPushed, Kind::ManifestDeleted, Kind::TagMoved, Kind::TagDeleted, Kind::RepositoryDeleted];
 

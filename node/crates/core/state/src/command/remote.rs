@@ -1,4 +1,4 @@
-//! Commands for upstreams, imports, push mirrors and eviction (format level 13 and later).
+//! Commands for upstreams, imports, mirrors and eviction (format level 13 and later).
 
 use domain::event::Position;
 use domain::{Digest, NodeId, Reference, RepositoryName, Revision, Tag};

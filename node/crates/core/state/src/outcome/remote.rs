@@ -1,4 +1,4 @@
-//! Refusals that concern upstreams, imports, push mirrors, schema 1 manifests and network grants.
+//! Refusals that concern upstreams, imports, mirrors, schema 1 manifests and network grants.
 
 use crate::rows::RemoteKind;
 

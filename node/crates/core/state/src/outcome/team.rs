@@ -16,10 +16,13 @@ pub enum TeamRefusal {
     Member { name: String },
     #[error("a team robot cannot be in a group that operators manage; add it to a group of its namespace")]
     OperatorGroup,
-    #[error("the issuer is not approved for this namespace; choose an approved one, or ask an operator to approve it")]
+    #[error(
+        "the identity provider is not approved for this namespace; choose an approved one, or ask an operator to \
+         approve it"
+    )]
     IssuerNotApproved,
     #[error(
-        "invalid issuer: use an https:// URL of at most {} bytes, without a user name, query or fragment",
+        "invalid issuer URL: use an https:// URL of at most {} bytes, without a user name, query or fragment",
         ApprovedIssuer::URL_BYTES_MAX
     )]
     IssuerUrl,

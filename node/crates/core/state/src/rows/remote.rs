@@ -1,4 +1,4 @@
-//! Other registries: upstreams of the pull-through cache, import jobs and push mirrors (format level 13 and later).
+//! Other registries: upstreams of the pull-through cache, import jobs and mirrors (format level 13 and later).
 //!
 //! `settings`, `progress` and problems are opaque to `apply`. Their encodings belong to the crates that use
 //! them.

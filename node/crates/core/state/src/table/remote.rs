@@ -13,7 +13,7 @@ use crate::codec::impl_row;
 use crate::command::{EvictionRule, Ingest, SentItem};
 use crate::rows::{ImportJob, ImportPhase, PushMirror, RestorePoint, Upstream};
 
-/// A push mirror reads the history of deleted tags to find the deletions that it missed.
+/// A mirror reads the history of deleted tags to find the deletions that it missed.
 const MIRRORED_HISTORY_MS: u64 = 30 * 86_400_000;
 
 /// What every write and pull needs to know about an unfinished job, whose own row can be large.

@@ -205,7 +205,7 @@ pub(crate) enum Space {
     Upstreams = 0x90,
     /// `name` → import job.
     Imports = 0x91,
-    /// `name` → push mirror.
+    /// `name` → mirror.
     Mirrors = 0x92,
     /// `prefix` → its upstream and eviction totals.
     Caches = 0x93,

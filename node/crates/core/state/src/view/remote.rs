@@ -1,4 +1,4 @@
-//! Reads upstreams, import jobs, push mirrors and the schema 1 policy.
+//! Reads upstreams, import jobs, mirrors and the schema 1 policy.
 
 mod restore;
 mod sent;

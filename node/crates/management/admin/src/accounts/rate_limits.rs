@@ -35,8 +35,7 @@ impl Mutation for SetRateLimitRequest {
                 return Err(unknown_account(access, &subject));
             }
             let empty = subject.strip_prefix(GROUP_PREFIX).filter(|group| !access.has_group(group));
-            let unclaimed =
-                |group| format!("the group `{group}` has no members; anyone who is added to it gets this rule");
+            let unclaimed = |group| format!("the group `{group}` is empty; anyone who is added to it gets this rule");
             let command = settings(limit).append_to(CliCommand::new("limit set").arg(&subject));
             Plan::put(old.is_some(), &name, settings(limit).diff(old.as_ref()), command)
                 .warn(WarningCode::Unclaimed, empty.map(unclaimed))

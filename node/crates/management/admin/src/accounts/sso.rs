@@ -70,7 +70,10 @@ async fn add(
     let access = services.registry.access_linearizable().await.map_or_else(|| services.metadata.access(), Ok)?;
     let before = access.issuers.get(&name);
     if before.is_some() && !request.replace {
-        return Err(Error::precondition(format!("the issuer `{name}` already exists"), "add --replace to replace it"));
+        return Err(Error::precondition(
+            format!("the identity provider `{name}` already exists"),
+            "add --replace to replace it",
+        ));
     }
     row.changed = before.map(|before| before.changed).unwrap_or_default();
     if !settings.ca_pem.is_empty() {
@@ -123,12 +126,15 @@ fn parse_issuer(request: &AddSsoIssuerRequest) -> Result<(String, rows::SsoIssue
     texts.chain(&scopes).try_for_each(|text| check_text("each claim, value and scope", text))?;
     let is_address = |rest: &str| !rest.is_empty() && !rest.starts_with('/') && !rest.contains(['@', '?', '#', ' ']);
     let checks = [
-        (url.strip_prefix("https://").is_some_and(is_address), "the issuer must be an https:// URL without a query"),
+        (url.strip_prefix("https://").is_some_and(is_address), "the issuer URL must use https:// and have no query"),
         (claims.is_empty() == request.allow_anyone, "pass either --claim or --allow-anyone"),
         ((1000..=30 * DAY_MS).contains(&login_ttl_ms), "--login-ttl must be between 1s and 30d"),
         ((1000..=366 * DAY_MS).contains(&robot_grace_ms), "--robot-grace must be between 1s and 366d"),
-        (group_mappings.len() <= MAPPINGS_MAX, "an issuer has at most 1,000 group mappings"),
-        (claims.len().max(scopes.len()) <= LIST_ITEMS_MAX, "an issuer has at most 64 required claims and 64 scopes"),
+        (group_mappings.len() <= MAPPINGS_MAX, "an identity provider has at most 1,000 group mappings"),
+        (
+            claims.len().max(scopes.len()) <= LIST_ITEMS_MAX,
+            "an identity provider has at most 64 required claims and 64 scopes",
+        ),
         (request.client_secret.len() <= SECRET_BYTES_MAX, "the client secret is longer than 1024 bytes"),
         (request.ca_pem.len() <= CA_BYTES_MAX, "the CA file is larger than 32 KiB"),
         (!request.ca_pem.contains("PRIVATE KEY"), "the CA file contains a private key"),

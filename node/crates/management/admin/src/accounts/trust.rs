@@ -195,7 +195,7 @@ pub async fn bind_oidc(
     let keys = services.metadata.keys().ok_or_else(mtls_required)?;
     if Federation::decode(&credential).is_none_or(|login| login.audience.is_empty()) {
         let hint = "pass --issuer https://…, --client-id, and --claim values that uniquely identify the operator";
-        return Err(Error::invalid("OIDC issuer, client id and claims are required", hint));
+        return Err(Error::invalid("issuer URL, client id and claims are required", hint));
     }
     let malformed = || Error::invalid("the login token id must be 32 bytes long", VERSION_HINT);
     let secret_hash = InvitationId::from_slice(&secret_hash).ok_or_else(malformed)?;

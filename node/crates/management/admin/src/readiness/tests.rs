@@ -200,7 +200,7 @@ fn diverged_node_reports_only_its_remedy() {
     assert!(!health.ready);
     assert_eq!(health.degraded.len(), 1, "{:?}", health.degraded);
     assert!(
-        health.degraded[0].message.contains("`cluster-cli join --replace 1 MEMBER --region NAME --token TOKEN`"),
+        health.degraded[0].message.contains("`cluster-cli join --replace 1 ADDRESS --region NAME --token TOKEN`"),
         "{:?}",
         health.degraded
     );

@@ -1,4 +1,4 @@
-//! Lists and changes upstreams, imports and push mirrors. Their crates validate the requests and do the work.
+//! Lists and changes upstreams, imports and mirrors. Their crates validate the requests and do the work.
 
 mod allowlist;
 mod changes;

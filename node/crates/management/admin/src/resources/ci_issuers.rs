@@ -12,7 +12,7 @@ const URL_BYTES_MAX: usize = state::rows::ApprovedIssuer::URL_BYTES_MAX;
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 pub struct Approval {
-    /// An https:// URL, exactly as in the `iss` claim of the issuer's ID tokens.
+    /// An https:// URL, exactly as in the `iss` claim of the identity provider's ID tokens.
     #[schemars(length(max = URL_BYTES_MAX))]
     pub url: String,
     /// The approval covers this namespace and those under it. Empty covers all.

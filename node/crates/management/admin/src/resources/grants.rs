@@ -34,7 +34,7 @@ pub struct Grant {
     pub public: bool,
     /// True if the grantee is a user's robot, and that user lacks some of the permissions on the prefix.
     pub limited_by_owner: bool,
-    /// True in the list of a namespace's members, for a grant on a parent of the namespace.
+    /// True in the list of a namespace's grants, for a grant on a parent of the namespace.
     pub inherited: bool,
     pub etag: Option<String>,
 }

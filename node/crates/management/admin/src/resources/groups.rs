@@ -22,9 +22,9 @@ pub struct Group {
     pub namespace: Option<String>,
     /// The users and robots that operators or the namespace's admins have assigned.
     pub members: Vec<String>,
-    /// The users whom a single sign-on issuer has put in the group.
+    /// The users whom an identity provider has put in the group.
     pub sso_members: Vec<String>,
-    /// The role that all members hold.
+    /// The role that all accounts in the group hold.
     pub role: Option<String>,
     /// Null in listings, and if `members` is empty.
     pub etag: Option<String>,
@@ -40,7 +40,7 @@ pub struct GroupName {
 pub struct PutGroup {
     #[schemars(pattern(GROUP.pattern), length(max = REPOSITORY_NAME_BYTES_MAX))]
     pub group: String,
-    /// All members, which must exist. This does not affect the members that come from single sign-on. A team
+    /// All accounts, which must exist. This does not affect the users that come from single sign-on. A team
     /// group can have users, and the team robots of its namespace.
     #[schemars(inner(pattern(ACCOUNT.pattern), length(max = REPOSITORY_NAME_BYTES_MAX)))]
     pub members: Vec<String>,
@@ -97,7 +97,7 @@ pub async fn get(context: &Context, GroupName { group }: GroupName) -> Result<Gr
 
 #[boxed]
 pub async fn put(context: &Context, PutGroup { group, members }: PutGroup) -> Result<Change, Error> {
-    let missing = Error::precondition("a group exists only while it has members", "name at least one member");
+    let missing = Error::precondition("a group exists only while it has accounts", "name at least one account");
     replace(context, group, members, missing).await
 }
 

@@ -23,7 +23,7 @@ pub async fn issuers(context: &Context, input: Listing) -> Result<Page<SsoIssuer
 
 /// What the login page may show to anyone.
 pub struct LoginOptions {
-    /// The name and label of each single sign-on issuer.
+    /// The name and label of each identity provider for single sign-on.
     pub issuers: Vec<(String, String)>,
     pub can_browse: bool,
     pub has_users: bool,

@@ -1,4 +1,4 @@
-//! Upstreams, imports, push mirrors and the progress of exports.
+//! Upstreams, imports, mirrors and the progress of exports.
 
 mod common;
 pub mod exports;

@@ -42,7 +42,7 @@ pub struct Robot {
     /// `view` or `operate`, held directly or through a group.
     pub role: Option<String>,
     pub federation: Option<Federation>,
-    /// True if a team robot cannot log in, because an operator has withdrawn the approval of its issuer.
+    /// True if a team robot cannot log in, because an operator has withdrawn the approval of its identity provider.
     pub issuer_withdrawn: bool,
     /// 0 once the robot has expired. Null if it never expires.
     pub expires_in_ms: Option<u64>,
@@ -75,7 +75,7 @@ impl Federation {
     fn encode(self) -> Result<String, Error> {
         let Federation { issuer, audience, claims } = self;
         let encoded = credentials::Federation { issuer, audience, claims }.encode();
-        let hint = "use an https:// issuer and 1 to 32 claims that are not empty, in at most 8 KiB";
+        let hint = "use an https:// issuer URL and 1 to 32 claims that are not empty, in at most 8 KiB";
         credentials::Federation::decode(&encoded)
             .ok_or_else(|| Error::precondition("this federation is not allowed", hint))?;
         Ok(encoded)

@@ -44,7 +44,7 @@ pub struct PutSigner {
     pub signer: String,
     /// A public key in PEM format.
     pub key: Option<String>,
-    /// The exact URL of the OIDC issuer that the signing certificate names.
+    /// The exact issuer URL that the signing certificate names.
     pub issuer: Option<String>,
     /// The URL or email address in that certificate. `*` matches any text.
     pub identity: Option<String>,

@@ -21,9 +21,9 @@ pub struct User {
     pub groups: Vec<String>,
     /// `view` or `operate`, held directly or through a group.
     pub role: Option<String>,
-    /// The single sign-on issuer through which the user logs in.
+    /// The identity provider through which the user logs in.
     pub sso_issuer: Option<String>,
-    /// The groups that the issuer gave the user at their last login.
+    /// The groups that the identity provider gave the user at their last login.
     pub sso_groups: Vec<String>,
     /// A disabled user and their robots cannot log in. Their grants and groups stay.
     pub disabled: bool,

@@ -41,7 +41,7 @@ fn grantee_notes(grant: &Grant) -> Markup {
             " " (ui::badge(Tone::Warning, "Unclaimed"))
             span.sub { "No account or group has this name" }
         }
-        @if grant.limited_by_owner { span.sub { "Counts only where the robot's owner has the same permissions" } }
+        @if grant.limited_by_owner { span.sub { "Counts only where the robot's user has the same permissions" } }
     }
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn members_table(request: &PageRequest, grants: &[Grant], has_buttons
             }
         }
     };
-    ui::table("Members", &["Member", "Access to", "Permissions", "Tags", ""], rows)
+    ui::table("Grants", &["Granted to", "Access to", "Permissions", "Tags", ""], rows)
 }
 
 /// One page of the grants on `prefix` and under it.

@@ -46,7 +46,7 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
             }
         }
     };
-    let table = ui::table("Groups", &["Group", "Members", "From single sign-on", "Role", ""], rows);
+    let table = ui::table("Groups", &["Group", "Accounts", "From single sign-on", "Role", ""], rows);
     let explanation = "Put a team in a group, and grant access to `@GROUP` once instead of to each person.";
     Ok(parts::paged(request, &page, table, ui::empty(Icon::People, "No groups yet", explanation, html! {})))
 }
@@ -77,7 +77,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         }
     };
     let form = |title: &str, submit: &str| Form::new(nav, title, submit, &back_url);
-    let members = Field::textarea("members", "Members").required().help(members_help);
+    let members = Field::textarea("members", "Accounts").required().help(members_help);
     let resource = groups::resource(&group);
     Ok(match request.path.as_str() {
         NEW => {
@@ -89,7 +89,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         }
         EDIT => {
             let current = groups::get(&request.api, name(&request)).await?.members.join(" ");
-            form(&format!("Members of {group}"), "Save group").edits(resource).field(members.value(current))
+            form(&format!("Accounts in {group}"), "Save group").edits(resource).field(members.value(current))
         }
         _ => form(&format!("Delete group {group}"), "Delete group").guard(resource).destructive(group),
     })
@@ -101,7 +101,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
         input::require_unused(&group, groups::get(&request.api, name(&request)).await)?;
     }
     if members.is_empty() {
-        return Err(Error::invalid("the group has no members", "enter at least one, or delete the group"));
+        return Err(Error::invalid("the group is empty", "enter a user or robot, or delete the group"));
     }
     Ok(parts::outcome(&groups::put(&request.api, PutGroup { group, members }).await?))
 }

@@ -49,9 +49,15 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
             }
         }
     };
-    let table = ui::table("CI issuers", &["Issuer", "Approved for", ""], rows);
-    let explanation = "Approve the issuer of a CI system, and teams can create robots that log in without a secret.";
-    Ok(parts::paged(request, &page, table, ui::empty(Icon::Shield, "No approved issuers yet", explanation, html! {})))
+    let table = ui::table("CI identity providers", &["Issuer URL", "Approved for", ""], rows);
+    let explanation =
+        "Approve the identity provider of a CI system, and teams can create robots that log in without a secret.";
+    Ok(parts::paged(
+        request,
+        &page,
+        table,
+        ui::empty(Icon::Shield, "No approved identity providers yet", explanation, html! {}),
+    ))
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
@@ -60,13 +66,13 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         let intro = "The team robots that rely on this approval can no longer log in. They keep their grants.";
         return Ok(form("Withdraw approval").intro(intro).destructive(request.get("prefix")));
     }
-    let url = Field::text("url", "Issuer")
-        .placeholder("https://ci.example.com")
-        .help("Exactly as in the `iss` claim of its ID tokens. Every node fetches the issuer's keys from there.");
+    let url = Field::text("url", "Issuer URL").placeholder("https://ci.example.com").help(
+        "Exactly as in the `iss` claim of its ID tokens. Every node fetches the identity provider's keys from there.",
+    );
     let prefix = Field::text("prefix", "Namespace")
         .value(request.get("prefix"))
         .help("Also covers the namespaces under it. Enter `/` for all namespaces.");
-    Ok(form("Approve issuer")
+    Ok(form("Approve identity provider")
         .intro("Lets teams create robots that log in with the ID tokens of a CI system.")
         .fields([url.required(), prefix.required()]))
 }

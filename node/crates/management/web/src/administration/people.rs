@@ -14,7 +14,7 @@ const TABS: [(&str, &str); 8] = [
     ("grants", "Grants"),
     ("roles", "Roles"),
     ("sso", "Single sign-on"),
-    ("issuers", "CI issuers"),
+    ("issuers", "CI identity providers"),
     ("limits", "Rate limits"),
 ];
 
@@ -31,7 +31,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         }
         "roles" => (roles(&request).await?, html! {}),
         "sso" => (single_sign_on(&request).await?, html! {}),
-        "issuers" => (issuers::list(&request).await?, button("Approve issuer", &issuers::new_url(""))),
+        "issuers" => (issuers::list(&request).await?, button("Approve identity provider", &issuers::new_url(""))),
         "limits" => (rate_limits::list(&request).await?, button("New rate limit", rate_limits::NEW)),
         _ => (users::list(&request).await?, button("New user", users::NEW)),
     };
@@ -91,7 +91,7 @@ async fn single_sign_on(request: &PageRequest) -> Result<Markup, Error> {
             }
         }
     };
-    let table = ui::table("Recent logins", &["Issuer", "Received claims", "Result"], rows);
-    let empty = ui::empty(Icon::Shield, "No issuers yet", "An owner of the cluster can add one.", html! {});
+    let table = ui::table("Recent logins", &["Identity provider", "Received claims", "Result"], rows);
+    let empty = ui::empty(Icon::Shield, "No identity providers yet", "An owner of the cluster can add one.", html! {});
     Ok(parts::paged(request, &page, table, empty))
 }

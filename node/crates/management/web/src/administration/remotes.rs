@@ -1,4 +1,4 @@
-//! The pages for other registries: the pull-through cache, imports, push mirrors, exports and edge sites.
+//! The pages for other registries: the pull-through cache, imports, mirrors, exports and edge sites.
 
 mod common;
 mod exports;

@@ -72,7 +72,7 @@ async fn new_form(request: PageRequest) -> Result<Form, Error> {
         let form = Form::new(Nav::People, "New robot", "Create robot", parts::people_url("robots"));
         (form.intro("A login for a pipeline or a cluster."), "Letters, digits and `. _ - @`".to_owned())
     };
-    let login = login_fields(Field::text("issuer", "Issuer").placeholder("https://ci.example.com"));
+    let login = login_fields(Field::text("issuer", "Issuer URL").placeholder("https://ci.example.com"));
     Ok(form
         .guard(Resource::Principal(new_name(&request)?))
         .fields([Field::text("name", "Name").required().help(&name_help).half(), lifetime_field().half()])
@@ -87,7 +87,7 @@ async fn team_form(request: PageRequest) -> Result<Form, Error> {
     let approved = issuers::urls_for(&request, namespace).await?;
     let login = match approved.first() {
         Some(first) => {
-            let issuer = Field::select("issuer", "Issuer", approved.iter().map(|url| (url, url)));
+            let issuer = Field::select("issuer", "Issuer URL", approved.iter().map(|url| (url, url)));
             Vec::from(login_fields(issuer.value(first)))
         }
         None => {

@@ -59,7 +59,7 @@ fn access_summary(robot: &Robot, granted: &api::Page<Grant>) -> Markup {
         } @else if own.is_empty() && groups.is_empty() {
             span.muted { "No grants" }
         }
-        @if !groups.is_empty() { span.sub { "Member of " (groups.join(", ")) } }
+        @if !groups.is_empty() { span.sub { "Groups: " (groups.join(", ")) } }
         @if let Some(role) = &robot.role { span.sub { "Role " (role) } }
     }
 }
@@ -147,8 +147,8 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
             (ui::notice(Tone::Bad, "This robot cannot log in", "It has expired.", "Renew it. It keeps its grants."))
         }
         @if robot.issuer_withdrawn {
-            @let cause = "An operator has withdrawn the approval of its issuer.";
-            (ui::notice(Tone::Bad, "This robot cannot log in", cause, "Ask an operator to approve the issuer again."))
+            @let cause = "An operator has withdrawn the approval of its identity provider.";
+            (ui::notice(Tone::Bad, "This robot cannot log in", cause, "Ask an operator to approve it again."))
         }
         (ui::panel(ui::facts(facts)))
         (access)

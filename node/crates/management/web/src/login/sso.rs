@@ -46,7 +46,7 @@ pub(super) async fn confirm_helper(backend: Arc<Backend>, request: Request) -> R
     let (params, mut issuers) = (Params::parse(query(&request)), page::issuers(&backend));
     issuers.retain(|(name, _)| ["", name].contains(&params.get("issuer")));
     if issuers.is_empty() {
-        let message = "this registry has no such single sign-on issuer; use `docker login` with a password";
+        let message = "this registry has no such identity provider; use `docker login` with a password";
         return page::helper_failure(StatusCode::NOT_FOUND, message);
     }
     response::html(StatusCode::OK, page::helper_confirmation(&request, &helper, &issuers))

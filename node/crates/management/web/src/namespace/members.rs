@@ -1,4 +1,4 @@
-//! The Members tab: the grants that reach a namespace, and its team groups.
+//! The Access tab: the grants that reach a namespace, and its team groups.
 
 use api::resources::namespaces::{NamespaceListing, access};
 use api::{Access, Error, Listing};
@@ -22,7 +22,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let body = html! { (parts::open_registry_notice(&request)) (members) (groups) };
     let add = html! {
         @if request.can_manage(&namespace) {
-            (ui::primary_button(Icon::Plus, "Add member", &grants::new_url(&request, "", &namespace)))
+            (ui::primary_button(Icon::Plus, "Add grant", &grants::new_url(&request, "", &namespace)))
         }
     };
     Ok(frame::page(&namespace, NamespaceTab::Members, body).subtitle("Who may pull, push and delete.").actions(add))
@@ -32,10 +32,10 @@ async fn members_card(request: &PageRequest, namespace: &str) -> Result<Markup, 
     let query = NamespaceListing { namespace: namespace.to_owned(), listing: input::listing(request) };
     let page = access::members(&request.api, query).await?;
     let table = grants::members_table(request, &page.items, request.can_manage(namespace));
-    let empty = ui::empty(Icon::People, "No members yet", "Add a user, a robot or a group.", html! {});
+    let empty = ui::empty(Icon::People, "No grants yet", "Grant access to a user, a robot or a group.", html! {});
     let description = "Permissions add up. Only an operator or an admin of the parent can change an inherited grant.";
-    let search = ui::search(request, "q", "Filter members");
-    Ok(ui::card_with("Members", description, search, parts::paged(request, &page, table, empty)))
+    let search = ui::search(request, "q", "Filter grants");
+    Ok(ui::card_with("Grants", description, search, parts::paged(request, &page, table, empty)))
 }
 
 async fn groups_card(request: &PageRequest, namespace: &str) -> Result<Markup, Error> {
@@ -61,7 +61,7 @@ async fn groups_card(request: &PageRequest, namespace: &str) -> Result<Markup, E
             @let explanation = "Put people in a group, and grant access to the group once instead of to each person.";
             (ui::empty(Icon::People, "No groups yet", explanation, html! {}))
         } @else {
-            (ui::table("Team groups", &["Group", "Members", ""], rows))
+            (ui::table("Team groups", &["Group", "Accounts", ""], rows))
         }
         (ui::pager(request, GROUPS_CURSOR, page.next.as_deref()))
     };

@@ -41,7 +41,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
         }
     };
     let explanation = if request.can_view() {
-        "A namespace is a repository prefix with an admin, who manages its members, robots, policy and webhooks."
+        "A namespace is a repository prefix with an admin, who manages its grants, robots, policy and webhooks."
     } else {
         "You are not an admin of any namespace. An operator can create one for your team."
     };
@@ -92,7 +92,7 @@ fn team_card(request: &PageRequest, namespace: &Namespace) -> Markup {
         ("Admins", parts::chips(&namespace.admins)),
         ("Push an image", ui::command(&ui::shell(["docker", "push", image.as_str()]))),
     ]);
-    let members = ui::button("Show members", &NamespaceTab::Members.url(name));
+    let members = ui::button("Show access", &NamespaceTab::Members.url(name));
     ui::card_with("Team", "The admins of a parent namespace can manage it too.", members, facts)
 }
 
@@ -123,7 +123,7 @@ fn quota_gauge(usage: &QuotaUsage) -> Markup {
 
 async fn new_form(_: PageRequest) -> Result<Form, Error> {
     Ok(Form::new(Nav::Namespaces, "New namespace", "Create namespace", NAMESPACES)
-        .intro("Its admin then manages the members, robots, policy and webhooks without an operator.")
+        .intro("Its admin then manages the grants, robots, policy and webhooks without an operator.")
         .field(Field::text("name", "Name").required().help("A repository prefix, such as `payments`."))
         .field(Field::text("admin", "First admin").help("A user, or a group as `@GROUP`."))
         .field(Field::text("quota", "Quota").placeholder("No limit").help("Optional. A size, such as `100GB`."))

@@ -35,8 +35,11 @@ fn issuers_card(request: &PageRequest, namespace: &str, urls: &[String]) -> Mark
     let description = "A robot can log in with the ID tokens of these CI systems, so that no secret has to be stored.";
     let body = html! {
         @for url in urls { p { (ui::code(url)) } }
-        @if urls.is_empty() { p.muted { "None yet. Ask an operator to approve the issuer of your CI system." } }
+        @if urls.is_empty() {
+            p.muted { "None yet. Ask an operator to approve the identity provider of your CI system." }
+        }
     };
-    let approve = html! { @if request.can_operate() { (ui::button("Approve issuer", &issuers::new_url(namespace))) } };
-    ui::card_with("Approved issuers", description, approve, body)
+    let approve =
+        html! { @if request.can_operate() { (ui::button("Approve identity provider", &issuers::new_url(namespace))) } };
+    ui::card_with("Approved identity providers", description, approve, body)
 }

@@ -45,7 +45,7 @@ impl NamespaceTab {
     pub(crate) fn label(self) -> &'static str {
         match self {
             NamespaceTab::Overview => "Overview",
-            NamespaceTab::Members => "Members",
+            NamespaceTab::Members => "Access",
             NamespaceTab::Robots => "Robots",
             NamespaceTab::Policy => "Policy",
             NamespaceTab::Vulnerabilities => "Vulnerabilities",

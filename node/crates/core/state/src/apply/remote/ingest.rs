@@ -222,7 +222,7 @@ impl<'a> ApplyContext<'a> {
         if !matches!(write, Write::Delete) {
             check_not_cached(self.state, repository)?;
         }
-        // Operators may delete from a scheduled mirror, and undo that.
+        // Operators may delete from a scheduled import, and undo that.
         if matches!(write, Write::Add(_)) || self.client().is_some() {
             check_not_copying(self.state, repository)?;
         }

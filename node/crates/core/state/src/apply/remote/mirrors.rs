@@ -1,4 +1,4 @@
-//! Manages push mirrors. Only the node that holds a mirror's fence may advance its cursor.
+//! Manages mirrors. Only the node that holds a mirror's fence may advance its cursor.
 
 use super::{PROGRESS_BYTES_MAX, check_fence, check_prefix, check_unchanged};
 use crate::apply::{ApplyContext, ApplyError, check_limit};

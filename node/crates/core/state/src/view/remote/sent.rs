@@ -1,4 +1,4 @@
-//! Reads the records of what push mirrors have sent.
+//! Reads the records of what mirrors have sent.
 
 use domain::{Digest, Reference, RepositoryName};
 

@@ -170,7 +170,7 @@ pub async fn warnings(
 
 fn describe_unclaimed(access: &AccessControl, grantee: &str) -> String {
     let reason = match grantee.strip_prefix(GROUP_PREFIX) {
-        Some(group) => format!("the group `{group}` has no members; anyone who is added to it gets this grant"),
+        Some(group) => format!("the group `{group}` is empty; anyone who is added to it gets this grant"),
         None if access.has_group(grantee) => {
             format!("there is no user or robot `{grantee}`; for the group, write `@{grantee}`")
         }

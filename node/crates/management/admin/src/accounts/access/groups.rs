@@ -31,7 +31,7 @@ fn validate(context: &Context, request: &SetGroupRequest) -> Result<(), Error> {
         return Err(Error::invalid("invalid group name", hint));
     }
     if request.add.len() + request.remove.len() > GROUP_MEMBERS_MAX {
-        return Err(Error::invalid(format!("a group has at most {GROUP_MEMBERS_MAX} members"), "name fewer accounts"));
+        return Err(Error::invalid(format!("a group has at most {GROUP_MEMBERS_MAX} accounts"), "name fewer accounts"));
     }
     // For a team group, `apply` gives one answer for a missing robot and for one of another namespace.
     match request.add.iter().chain(&request.remove).find(|name| context.access().account(name).is_none()) {
@@ -87,12 +87,12 @@ impl Mutation for SetGroupRequest {
                 .effects((grants > 0).then(|| format!("Grants to revoke: {grants}")))
         } else {
             let warning = (grants > 0).then_some("grants to the group remain, and apply to anyone who is added later");
-            Plan::new(Action::Remove, format!("all members from {subject}"), command)
+            Plan::new(Action::Remove, format!("all accounts from {subject}"), command)
                 .details(details)
                 .warn(WarningCode::Unclaimed, warning)
         };
         let gains_user = add.iter().any(|name| access.principal(name).is_some_and(Principal::is_user));
-        let staying = (!through_sso.is_empty()).then_some("members from single sign-on stay in the group");
+        let staying = (!through_sso.is_empty()).then_some("users from single sign-on stay in the group");
         let plan = warnings::of_group(plan, access, &group, |user| !gains_user && !new.contains(user));
         let plan = plan.warn(WarningCode::NoEffect, staying).rate_limited();
         Ok(if is_team_group {

@@ -19,7 +19,8 @@ impl Mutation for ApproveIssuerRequest {
 
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         let ApproveIssuerRequest { url, prefix, is_approved } = self.clone();
-        let subject = format!("the issuer {url:.200} for {}", non_empty(&prefix).unwrap_or("all namespaces"));
+        let subject =
+            format!("the identity provider {url:.200} for {}", non_empty(&prefix).unwrap_or("all namespaces"));
         let command = |action| CliCommand::new("robot issuer").flag(action).arg(&url).prefix(&prefix);
         let plan = if is_approved {
             Plan::new(Action::Approve, &subject, command("approve"))
@@ -40,7 +41,7 @@ fn withdrawal_warnings(access: &AccessControl, url: &str, prefix: &str) -> Vec<S
     let others: Vec<&str> = approved.map(|issuer| issuer.prefix.as_str()).filter(|other| *other != prefix).collect();
     if let Some(wider) = others.iter().find(|other| covers(other, prefix)) {
         let scope = if wider.is_empty() { "all namespaces".to_owned() } else { format!("`{wider}`") };
-        return vec![format!("the issuer stays approved for {scope}")];
+        return vec![format!("the identity provider stays approved for {scope}")];
     }
     let is_affected = |namespace: &str| covers(prefix, namespace) && !others.iter().any(|it| covers(it, namespace));
     let mut robots = access.principals();

@@ -29,7 +29,7 @@ fn authorize(caller: &Context, name: &str, operation: Operation) -> Result<(), E
     } else if caller.may(operation) || caller.owns(name) {
         Ok(())
     } else {
-        let message = "only its owner or an account with the role `operate` may change a robot";
+        let message = "only its user or an account with the role `operate` may change a robot";
         Err(caller.denied(message, "name your own robots USER+NAME, and those of your team NAMESPACE/NAME"))
     }
 }
@@ -80,7 +80,7 @@ fn validate(context: &Context, request: SetPrincipalRequest) -> Result<SetPrinci
     let credential = (!credential.is_empty()).then_some(credential);
     if credential.as_ref().is_some_and(|credential| !StoredCredential(credential).is_valid()) {
         let message =
-            "invalid credential: expected an argon2id hash, a robot secret, or an https:// OIDC issuer with claims";
+            "invalid credential: expected an argon2id hash, a robot secret, or an https:// issuer URL with claims";
         return Err(Error::invalid(message, VERSION_HINT));
     }
     if credential.as_ref().is_some_and(|credential| credential.starts_with(OIDC_PREFIX)) {

@@ -54,7 +54,7 @@ pub(super) fn of_group(plan: Plan, access: &AccessControl, group: &str, is_leavi
     let administered = access.grants_of(&grantee).filter(|(_, grant)| grant.actions.admin).map(|(prefix, _)| prefix);
     let orphaned =
         last_admin(access, administered, |_, to, user| to == grantee && is_leaving(user) && !stays_through_sso(user));
-    let role = access.roles.get(&grantee).map(|role| format!("members of the group `{group}` hold the role `{role}`"));
+    let role = access.roles.get(&grantee).map(|role| format!("accounts in the group `{group}` hold the role `{role}`"));
     plan.warn(WarningCode::Role, role).warn(WarningCode::LastAdmin, orphaned)
 }
 

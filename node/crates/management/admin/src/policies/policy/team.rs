@@ -106,7 +106,7 @@ pub(crate) fn check(context: &Context, namespace: &str, wanted: &TeamSettings) -
     let layers = floors(view, &team)?;
     let conflict = layers.iter().flat_map(|layer| conflicts(&team, layer)).find(|(setting, _)| is_new(*setting));
     let Some((_, reason)) = conflict else { return Ok(()) };
-    let hint = "ask for at least as much, leave the setting out, or ask the owner of that policy to change it";
+    let hint = "ask for at least as much, leave the setting out, or ask whoever manages that policy to change it";
     Err(Error::precondition(format!("a team cannot weaken a protection: {reason}"), hint))
 }
 

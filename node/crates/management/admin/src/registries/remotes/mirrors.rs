@@ -1,4 +1,4 @@
-//! Adds and changes push mirrors.
+//! Adds and changes mirrors.
 
 use boxed::boxed;
 use consensus::Origin;

@@ -1,4 +1,4 @@
-//! Upstreams, imports and push mirrors in the status of a node and of the cluster.
+//! Upstreams, imports and mirrors in the status of a node and of the cluster.
 
 use health::remotes::{add_activity, import_summary, mirror_summary, seconds, upstream_summary, url};
 use health::units::{bytes, count};

@@ -1,4 +1,4 @@
-//! Lists, shows and changes push mirrors.
+//! Lists, shows and changes mirrors.
 
 use admin::types::change_mirror_request::Change as Action;
 use admin::types::values::{RemoteKind, Resource};
@@ -57,7 +57,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
     let table = ui::table("Mirrors", &["Mirror", "State", "Namespace", "Progress", "~>Pushed"], rows);
     let explanation = "A mirror can keep your old registry up to date, so that you can switch back to it.";
     let empty = ui::empty(Icon::Arrow, "No mirrors yet", explanation, html! {});
-    Ok(common::list_page(&request, "Push mirrors", ui::panel(parts::paged(&request, &page, table, empty)))
+    Ok(common::list_page(&request, "Mirrors", ui::panel(parts::paged(&request, &page, table, empty)))
         .subtitle("Other registries that receive every push to a namespace.")
         .actions(parts::create_button(&request, "New mirror", NEW)))
 }
@@ -87,7 +87,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     };
     let toggle = if mirror.state == "paused" { ("Resume", RESUME) } else { ("Pause", PAUSE) };
     Ok(Page::new(Nav::Registries, &mirror.name, body)
-        .crumb("Push mirrors", MIRRORS)
+        .crumb("Mirrors", MIRRORS)
         .subtitle(common::subtitle(&mirror.state, &mirror.remote))
         .actions(buttons(&request, &[("Full sync", SYNC), toggle, ("Remove", REMOVE)])))
 }

@@ -64,7 +64,7 @@ fn fields(current: Option<&Signer>) -> [Field; 5] {
     [
         Field::textarea("key", "Public key").help("The content of `cosign.pub`. Leave it empty for keyless signing."),
         Field::heading("Keyless signing"),
-        Field::text("issuer", "Issuer")
+        Field::text("issuer", "Issuer URL")
             .values(current.and_then(|signer| signer.issuer.as_ref()))
             .placeholder("https://token.actions.githubusercontent.com"),
         Field::text("identity", "Identity")

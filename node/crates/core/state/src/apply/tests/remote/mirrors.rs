@@ -1,4 +1,4 @@
-//! Tests of push mirrors.
+//! Tests of mirrors.
 
 use domain::event::{Kind, Kinds, Position};
 use domain::{NodeId, Reference, Revision};
