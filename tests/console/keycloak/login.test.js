@@ -52,7 +52,7 @@ before(async () => {
   await keycloak.addUser("visitor", ["guests"]);
   fs.writeFileSync(`${cluster.directory}/client-secret.txt`, await keycloak.addClient(JSON.parse(example("json"))));
   await runExample();
-  for (const name of ["team/app", "other/app"]) await new Registry(paris).image(name, "v1");
+  for (const name of ["payments/app", "other/app"]) await new Registry(paris).image(name, "v1");
   browser = await Browser.launch();
 });
 
@@ -68,7 +68,7 @@ after(async () => {
 
 test("the example admits staff, and maps their groups", async () => {
   const text = await signIn("web-dev");
-  assert.match(text, /team\//);
+  assert.match(text, /payments\//);
   assert.doesNotMatch(text, /other\//);
 });
 
@@ -87,7 +87,7 @@ test("a refused user switches accounts, and reaches the page that they asked for
   assert.match(await signIn("visitor"), /does not allow you/);
   await press("Use another account at Example staff");
   await page.locator("#kc-logout").click();
-  assert.match(await enterPassword("web-dev"), /team\//);
+  assert.match(await enterPassword("web-dev"), /payments\//);
 });
 
 test("operators see the values of a refused login", async () => {
@@ -105,7 +105,7 @@ test("the credential helper logs in and renews", async () => {
   await laptop.logIn([paris.host], async (url) => assert.match(await signIn("web-dev", url), /Login approved/));
   await laptop.helper("renew");
   const { Username, Secret } = await laptop.credential(paris.host);
-  await new Registry(paris, Username, Secret).image("team/pushed", "v1");
+  await new Registry(paris, Username, Secret).image("payments/pushed", "v1");
 });
 
 test("cluster-cli logs in, and sees only the user's repositories", async () => {
@@ -114,7 +114,7 @@ test("cluster-cli logs in, and sees only the user's repositories", async () => {
   const browse = async (url) => assert.match(await signIn("web-dev", url), /Login approved/);
   await laptop.logIn([paris.url, "--sso"], browse, "cluster-cli");
   const listed = await cli("repo", "list", "--json");
-  assert.match(listed, /team\/app/);
+  assert.match(listed, /payments\/app/);
   assert.doesNotMatch(listed, /other\/app/);
   await assert.rejects(cli("sso", "list"), /view/);
 });

@@ -235,7 +235,7 @@ pub fn workloads(project: &str) -> [(&'static str, Value); 3] {
     ]
 }
 
-/// The flags in the third column of a provider's row, on a page of the manual such as `oidc.md`.
+/// The flags in the third column of a provider's row, on a page of the manual such as `single-sign-on.md`.
 pub fn documented_flags(page: &str, provider: &str) -> String {
     let path = crate::binaries::repository().join("docs/operating").join(page);
     let text = std::fs::read_to_string(path).expect("a page of the manual");

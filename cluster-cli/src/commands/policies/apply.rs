@@ -56,7 +56,7 @@ Examples:
   cluster-cli apply -f settings.toml --prune
   cluster-cli apply -f settings.toml --prune --check      detect drift
 
-The whole file is validated before anything changes. See docs/operating/declarative-configuration.md for its format.")]
+The whole file is validated before anything changes. See docs/reference/settings-file.md for its format.")]
 pub(crate) struct Apply {
     /// TOML or JSON file with the settings, or - for standard input
     #[arg(short, long, value_name = "FILE", required_unless_present = "export")]
@@ -189,7 +189,7 @@ fn invalid_file(path: &Path, mut problems: Vec<Problem>) -> Failure {
         _ => format!("{name}:{line}: {}", escape(message)),
     };
     let message = format!("{name} has {}; nothing was changed", units::count(problems.len() as u64, "problem"));
-    Failure::usage(message, "correct the file; see docs/operating/declarative-configuration.md")
+    Failure::usage(message, "correct the file; see docs/reference/settings-file.md")
         .with_details(problems.iter().take(PROBLEMS_LISTED_MAX).map(describe).collect())
 }
 

@@ -305,7 +305,7 @@ async fn jobs_log_in_with_the_claims_in_the_manual_and_with_many_groups() {
     operator.run("access require-login").await;
     for ((system, job), (_, fork)) in workloads("app").into_iter().zip(workloads("fork")) {
         let name = system.replace(' ', "-");
-        let claims = documented_flags("oidc.md", system);
+        let claims = documented_flags("single-sign-on.md", system);
         operator
             .run(&format!("robot create {name} --issuer {} --audience registry.example.com {claims}", issuer.url))
             .await;

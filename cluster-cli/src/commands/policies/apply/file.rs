@@ -1,4 +1,4 @@
-//! Reads the settings that a file declares. See docs/operating/declarative-configuration.md.
+//! Reads the settings that a file declares. See docs/reference/settings-file.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 

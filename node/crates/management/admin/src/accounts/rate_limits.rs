@@ -12,7 +12,7 @@ use crate::types::set_rate_limit_request::Change;
 use crate::types::{ListRateLimitsRequest, ListRateLimitsResponse, SetRateLimitRequest, WarningCode};
 use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Services, Settings};
 
-const RULE_HINT: &str = "correct the rule; see docs/operating/rate-limits.md";
+const RULE_HINT: &str = "correct the rule; see docs/operating/access-control.md#rate-limits";
 
 #[boxed]
 impl Mutation for SetRateLimitRequest {
