@@ -1,4 +1,4 @@
-"""The image on a Docker engine, with the commands of docs/operating/install.md."""
+"""The image on a Docker engine, with the commands of docs/operating/deployment.md."""
 
 import re
 import secrets
@@ -12,7 +12,7 @@ from engine import docker
 from local_cluster import run, until
 from sandbox import http_get
 
-MANUAL = Path("docs/operating/install.md").read_text().replace("\\\n", "")
+MANUAL = Path("docs/operating/deployment.md").read_text().replace("\\\n", "")
 REGISTRY = "127.0.0.1:5000"
 
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Follows docs/operating/install.md under a real systemd. Only checks/systemd.sh runs this, in its virtual machine.
+# Follows docs/operating/deployment.md under a real systemd. Only checks/systemd.sh runs this, in its virtual machine.
 grep -q systemd.unit=check.service /proc/cmdline || exit 1
 . tests/packaging/lib.sh
 trap 'journalctl --unit longshore --lines 15 --output cat' EXIT

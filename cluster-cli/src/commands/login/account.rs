@@ -132,7 +132,7 @@ impl AccountOptions {
             Ok(_) => Err(Failure::failed("single sign-on failed", format!("try again, or {USERNAME_HINT}"))),
             Err(error) => {
                 let message = format!("single sign-on needs docker-credential-longshore, which did not start: {error}");
-                Err(Failure::failed(message, "install it beside cluster-cli; see docs/operating/install.md"))
+                Err(Failure::failed(message, "install it beside cluster-cli; see docs/operating/deployment.md"))
             }
         }
     }

@@ -8,7 +8,17 @@ use tests::environment::isolate;
 use tests::wait;
 
 const DEPLOYMENT: &str = include_str!("../../../../docs/operating/deployment.md");
+const MEMBERS: &str = include_str!("../../../../docs/operating/members.md");
 const TROUBLESHOOTING: &str = include_str!("../../../../docs/operating/troubleshooting.md");
+
+/// The deployment page for nodes that the test starts itself, without systemd or `sudo`.
+fn deployment() -> String {
+    DEPLOYMENT
+        .replace("systemctl enable --now longshore", "longshore-node --config node.toml")
+        .replace("/etc/longshore/node.toml", "node.toml")
+        .replace("sudo -u longshore ", "")
+        .replace("sudo ", "")
+}
 
 /// A cluster and its operators. Each machine name has its own `LONGSHORE_HOME`.
 pub(crate) struct Drill {
@@ -64,7 +74,8 @@ impl Drill {
     pub(crate) async fn follow_section(&mut self, page: &str, heading: &str) -> String {
         let section = page.split("\n## ").find(|section| section.starts_with(heading)).expect(heading);
         let mut printed = String::new();
-        for line in section.split("```").skip(1).step_by(2).flat_map(|block| block.lines().skip(1)) {
+        let blocks = section.split("```").skip(1).step_by(2).filter(|block| !block.starts_with("text"));
+        for line in blocks.flat_map(|block| block.lines().skip(1)) {
             let (_, machine) = line.rsplit_once("# ").expect("a comment names the machine");
             let node = self.cluster.regions.iter().position(|region| region.name == machine);
             let node = node.filter(|_| line.starts_with("longshore-node"));
@@ -84,15 +95,15 @@ impl Drill {
 async fn runbooks_deploy_replace_and_decommission_regions() {
     let options = Options { allowed: vec![tests::logs::ANY_CODE], ..Options::default() };
     let mut drill = Drill { cluster: Cluster::uninitialized(3, options).await, last_output: String::new() };
-    drill.follow_section(DEPLOYMENT, "Bootstrap three regions").await;
-    drill.follow_section(DEPLOYMENT, "Add a region").await;
-    let for_tokyo = DEPLOYMENT.replace("virginia", "tokyo").replace("10.2.0.4", "10.3.0.4");
-    drill.follow_section(&for_tokyo, "Add a region").await;
+    drill.follow_section(&deployment(), "Bootstrap three regions").await;
+    drill.follow_section(&deployment(), "Join the other regions").await;
+    let for_tokyo = deployment().replace("virginia", "tokyo").replace("10.2.0.4", "10.3.0.4");
+    drill.follow_section(&for_tokyo, "Join the other regions").await;
     for (page, heading) in [
         (DEPLOYMENT, "Maintenance"),
         (TROUBLESHOOTING, "Replace a node"),
         (TROUBLESHOOTING, "Missing or corrupt blobs"),
-        (DEPLOYMENT, "Decommission a region"),
+        (MEMBERS, "Decommission a region"),
     ] {
         drill.cluster.await_ready().await;
         drill.follow_section(page, heading).await;
@@ -111,7 +122,7 @@ async fn runbooks_deploy_replace_and_decommission_regions() {
 #[ignore = "long"]
 async fn join_succeeds_without_the_admin_socket() {
     let mut drill = Drill { cluster: Cluster::uninitialized(3, Options::default()).await, last_output: String::new() };
-    drill.follow_section(DEPLOYMENT, "Bootstrap three regions").await;
+    drill.follow_section(&deployment(), "Bootstrap three regions").await;
     // Only the user in paris has an operator key.
     for (index, machine, expected) in [(1, "virginia", "the join continues"), (2, "paris", "tokyo is ready")] {
         drill.start(index).await;
