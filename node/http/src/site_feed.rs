@@ -1,4 +1,4 @@
-//! `GET /v2/_events?site=NAME`: the long poll of an edge site (docs/operating/webhooks.md#following-sites).
+//! `GET /v2/_events?site=NAME`: the long poll of an edge site (docs/reference/observability.md#edge-site-polls).
 
 use auth::{Client, Credentials};
 use consensus::ReadConsistency;

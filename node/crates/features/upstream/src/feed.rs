@@ -1,4 +1,4 @@
-//! Polls the event feed of another Longshore cluster as an edge site (docs/operating/webhooks.md#following-sites).
+//! Polls the event feed of another Longshore cluster as an edge site (docs/reference/observability.md#edge-site-polls).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -87,7 +87,7 @@ async fn restore_of_a_level_13_backup_pauses_jobs_and_names_their_lost_secrets()
     }
     assert_eq!(other.digest("team/app", "prod").await, Some(new.manifest.digest));
     assert_eq!(drill.cluster.at(0).tags("vendor/app").await.expect("a list"), ["v1", "v2"]);
-    drill.follow("Finish a restore or recovery").await;
+    drill.follow_section(&RUNBOOK.replace("resume payments", "resume team"), "Finish a restore or recovery").await;
     drill.run("owner", "cluster-cli mirror status team --wait").await;
     for tag in ["prod", "stable"] {
         assert_eq!(other.digest("team/app", tag).await.as_ref(), Some(&old.manifest.digest));
