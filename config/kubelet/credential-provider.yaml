@@ -1,4 +1,4 @@
-# For the kubelet's --image-credential-provider-config. See docs/operating/kubernetes-pulls.md.
+# For the kubelet's --image-credential-provider-config. See docs/using/kubernetes.md.
 apiVersion: kubelet.config.k8s.io/v1
 kind: CredentialProviderConfig
 providers:

@@ -1,4 +1,4 @@
-# Lets kubelets request service account tokens for the registry. See docs/operating/kubernetes-pulls.md.
+# Lets kubelets request service account tokens for the registry. See docs/using/kubernetes.md.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -27,7 +27,7 @@ Without `--endpoint`, the CLI uses `LONGSHORE_ENDPOINTS`, then the cluster of th
 127.0.0.1:7001 to 7003.
 
 An image is `REPOSITORY:TAG` or `REPOSITORY@DIGEST`, and can be [pasted with the registry's
-address](../operating/inventory.md#name-an-image). The prefix `/` means all repositories. Former spellings of commands
+address](images.md#name-an-image). The prefix `/` means all repositories. Former spellings of commands
 and options still work, but are not listed.
 
 ## Exit codes
