@@ -158,7 +158,7 @@ pub(crate) fn adopt(config: &Config, yes: bool) -> CommandResult {
     let is_other =
         bootstrap::adopt_store(&consensus_config(config, SealKeys::default()), relabel, format_store(config))
             .map_err(|error| fail(error, "nothing was deleted; fix the cause and retry"))?;
-    print(if is_other { "the node has another blob store\n" } else { "the node keeps its blob store\n" });
+    print(if is_other { "adopted the configured blob store\n" } else { "the node keeps its blob store\n" });
     print("next: start the node. It fetches what other members have, and `cluster-cli status` names any lost image\n");
     Ok(())
 }

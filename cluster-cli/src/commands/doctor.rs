@@ -124,7 +124,9 @@ pub(super) async fn before_join(node: &str, request: CheckJoinRequest) -> Result
         errln!("warning: {}\n         next: {}", row.describe(), row.advice());
     }
     let Some((first, others)) = blockers.split_first() else {
-        errln!("doctor: {}", Report::new(rows).summary());
+        let has_failure = rows.iter().any(|row| matches!(row.result, Outcome::Failed));
+        let note = if has_failure { "; no failed check blocks the join" } else { "" };
+        errln!("doctor: {}{note}", Report::new(rows).summary());
         return Ok(());
     };
     let mut details: Vec<_> = others.iter().map(|row| format!("also {}; {}", row.describe(), row.advice())).collect();

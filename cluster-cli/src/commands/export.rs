@@ -165,6 +165,6 @@ fn print_counts(summary: &ExportSummary) {
     }
     if summary.omitted_blobs > 0 {
         let (blobs, bytes) = (units::count(summary.omitted_blobs, "blob"), units::bytes(summary.omitted_bytes));
-        outln!("omitted {blobs} ({bytes}), which the other site must have before it imports this export");
+        outln!("omitted {blobs} ({bytes}), which the importing cluster must already have; keep any earlier export");
     }
 }

@@ -71,7 +71,8 @@ pub(crate) async fn init(options: Init) -> Result<(), Failure> {
     } else {
         // Behind NAT, this machine may not reach its own advertised address.
         let node = shell_word(&if node == *advertised { node } else { format!("{node},{advertised}") });
-        outln!("your key is enrolled as owner {operator}; next: cluster-cli token create --join --endpoint {node}");
+        outln!("your key is enrolled as the operator `{operator}` (role: own)");
+        outln!("next: cluster-cli token create --join --endpoint {node}");
         if !open {
             outln!(
                 "login is required for registry clients; add a user: cluster-cli user create NAME --endpoint {node}"

@@ -103,7 +103,7 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
             endpoints = Endpoints::new(vec![format!("unix:{socket}")]).quiet();
         }
         let status = endpoints.cluster().await.ok();
-        print_join_started(&joined, status.as_ref());
+        print_join_started(&joined);
         warn_if_keys_unencrypted(&joined);
         new_node = Some(joined.node);
         if no_wait {
@@ -154,14 +154,8 @@ fn warn_of_hidden_progress(address: &str, new_member: &NewMemberArgs) {
     errln!("         the join continues; an operator can watch it with: {}", attach_command(address, new_member));
 }
 
-fn print_join_started(new_node: &Node, status: Option<&Cluster>) {
-    // The new node's own status has no regions until it has metadata.
-    let details = status.filter(|cluster| !cluster.regions.is_empty()).map_or_else(String::new, |cluster| {
-        let region_count = units::count(cluster.regions.len() as u64, "region");
-        format!(" ({region_count}, revision {})", units::thousands(cluster.revision))
-    });
-    let Node { member, cluster, node, .. } = new_node;
-    outln!("joining {member} to cluster {}{details} as node {node}", short_cluster_id(cluster));
+fn print_join_started(Node { member, cluster, node, .. }: &Node) {
+    outln!("joining {member} to cluster {} as node {node}", short_cluster_id(cluster));
 }
 
 /// Warns if the store that is being replaced has blobs that no other member confirms. Says nothing if the scan takes

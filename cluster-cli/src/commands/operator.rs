@@ -8,7 +8,7 @@ use credentials::Federation;
 use domain::token::OidcLoginToken;
 use domain::{KeyId, Role};
 use itertools::Itertools as _;
-use proto::admin::{AppointRequest, Appointment, Operator, RemoveOperatorRequest};
+use proto::admin::{AppointRequest, Appointment, Operator, RemoveOperatorRequest, UninviteRequest};
 use serde::Serialize;
 use tls::token_id_from_secret;
 
@@ -17,7 +17,7 @@ use crate::commands::token::{TokenOutput, issue_token, new_secret, parse_ca_key_
 use crate::failure::describe_io_error;
 use crate::output::{self, errln, out, outln, print_json, table, units};
 use crate::value_parsers::{claim, duration_ms};
-use crate::{Client, CommonArgs, Endpoints, Failure, Output, WRITE};
+use crate::{Client, CommonArgs, Endpoints, Exit, Failure, Output, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum OperatorCommand {
@@ -228,7 +228,10 @@ fn operators_table(trust: &OperatorOverview, colour: bool) -> String {
 
 async fn remove_operator(OperatorRemove { name, endpoints }: OperatorRemove) -> Result<(), Failure> {
     let request = RemoveOperatorRequest { name: name.clone() };
-    let revision = endpoints.call(WRITE, &request, Client::remove_operator).await?.revision;
+    let revision = match endpoints.call(WRITE, &request, Client::remove_operator).await {
+        Err(refusal) if refusal.exit == Exit::Refused => return revoke_invitations(&endpoints, &name, refusal).await,
+        result => result?.revision,
+    };
     outln!("operator {name} removed at revision {}", units::thousands(revision));
     let remaining =
         operator_overview(&endpoints).await.map(|trust| operators_added_by(&trust, &name)).unwrap_or_default();
@@ -237,6 +240,21 @@ async fn remove_operator(OperatorRemove { name, endpoints }: OperatorRemove) -> 
             "operators added by {name} still have access: {}; to remove them: cluster-cli operator remove NAME",
             remaining.join(", ")
         );
+    }
+    Ok(())
+}
+
+/// Revokes the tokens of an operator who was invited but has not enrolled. Fails with `refusal` for any other name.
+async fn revoke_invitations(endpoints: &Endpoints, name: &str, refusal: Failure) -> Result<(), Failure> {
+    let OperatorOverview { operators, appointed, mut invitations, .. } = operator_overview(endpoints).await?;
+    invitations.retain(|token| token.role.is_some() && token.name.as_deref() == Some(name));
+    let is_operator = operators.iter().any(|key| key.name == name) || appointed.iter().any(|oidc| oidc.name == name);
+    if is_operator || invitations.is_empty() {
+        return Err(refusal);
+    }
+    for token in invitations {
+        let revision = endpoints.call(WRITE, &UninviteRequest { id: token.id }, Client::uninvite).await?.revision;
+        outln!("enrollment token for {name} revoked at revision {}", units::thousands(revision));
     }
     Ok(())
 }

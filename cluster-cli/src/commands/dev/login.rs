@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use credentials::new_robot_secret;
 use domain::Role;
-use proto::admin::{RequireLoginRequest, SetPrincipalRequest};
+use proto::admin::{RequireLoginRequest, SetGrantRequest, SetPrincipalRequest};
 
 use super::DATA_HINT;
 use crate::commands::access::permissions::Permissions;
 use crate::commands::access::rpc::{fetch_access, set_principal};
-use crate::commands::grant::set_grant;
 use crate::commands::role::set_role;
 use crate::output::errln;
 use crate::{Client, Endpoints, Exit, Failure, WRITE};
@@ -36,7 +35,9 @@ pub(crate) async fn configure(endpoints: &Endpoints, data: &Path, open: bool) ->
         let request = SetPrincipalRequest { name, is_new: !account_exists, kept: secret_hash, ..Default::default() };
         set_principal(endpoints, &request).await?;
         let permissions = Permissions { pull: true, push: true, delete: true, ..Permissions::default() };
-        set_grant(endpoints, USERNAME, "", permissions, Vec::new()).await?;
+        let grant = SetGrantRequest { grantee: USERNAME.to_owned(), actions: Some(permissions), ..Default::default() };
+        // The response warns that no login is required yet, which the next step decides.
+        endpoints.call(WRITE, &grant, Client::set_grant).await?;
     }
     if access.login_required == open {
         endpoints.call(WRITE, &RequireLoginRequest { required: !open }, Client::require_login).await?;

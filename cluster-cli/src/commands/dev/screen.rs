@@ -106,7 +106,9 @@ pub(crate) fn render_hints(hints: &Hints) -> String {
     ));
     let user = password_file.map(|file| format!(" -u \"{USERNAME}:$(cat {file})\"")).unwrap_or_default();
     text.push_str(&format!("  curl --cacert {certificate}{user} https://{last}/v2/_catalog\n"));
-    text.push_str(&format!("Console:    http://{first}/console{}\n", console_login.unwrap_or_default()));
+    // Each port serves both schemes. Plain HTTP avoids the browser's warning about a self-signed certificate.
+    let scheme = if first.ends_with(":443") { "https" } else { "http" };
+    text.push_str(&format!("Console:    {scheme}://{first}/console{}\n", console_login.unwrap_or_default()));
     text.push_str(&format!("Status:     {status_command}\nLogs:       {logs}\n"));
     text
 }
@@ -242,6 +244,12 @@ Status:     cluster-cli status --watch
 Logs:       longshore-dev/*/node.log
 ";
         assert_eq!(render_dashboard(&lines(), Some(&cluster), false) + &render_hints(&hints()), expected);
+    }
+
+    #[test]
+    fn console_url_uses_https_on_port_443() {
+        let text = render_hints(&Hints { first_registry: "127.0.0.1:443".to_owned(), ..hints() });
+        assert!(text.contains("https://127.0.0.1:443/console"), "{text}");
     }
 
     #[test]

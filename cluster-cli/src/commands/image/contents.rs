@@ -40,7 +40,8 @@ pub(super) fn facts(response: &ShowImageResponse) -> String {
     listing::facts(&[
         ("Source", if build.source_url.is_empty() { build.source } else { build.source_url }),
         ("Commit", if build.commit_url.is_empty() { build.commit } else { build.commit_url }),
-        ("Built", build.created),
+        // Tools that are written in Go store its zero time when the time is unknown.
+        ("Built", if build.created.starts_with("0001-01-01") { String::new() } else { build.created }),
         ("Contents", state),
         ("Entrypoint", words(&config.entrypoint)),
         ("Command", words(&config.command)),

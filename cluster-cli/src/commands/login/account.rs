@@ -15,7 +15,8 @@ use crate::options::{read_ca, read_text};
 use crate::output::{errln, outln};
 use crate::{ConfigDirectory, Failure, Output};
 
-const USERNAME_HINT: &str = "pass --username NAME and --password-stdin, or first run `docker login`";
+const USERNAME_HINT: &str = "pass --username NAME and --password-stdin, or first run `docker login`; \
+    for a CI ID token, pass --password-command";
 
 #[derive(Args, Clone, Debug, Default, PartialEq)]
 #[group(multiple = true, conflicts_with = "token")]

@@ -181,6 +181,7 @@ async fn demo_pushes_to_each_region_and_pulls_from_the_others() {
         }
     }
     assert!(output.contains(&format!("http://127.0.0.1:{}/console", dev.http)), "{output}");
+    assert!(!output.contains("has no effect"), "{output}");
     assert_eq!(output.contains("trial build"), cfg!(debug_assertions), "{output}");
 }
 

@@ -144,6 +144,21 @@ async fn check_operator_roles(cluster: &Cluster) {
     assert!(status != 0 && output.contains("expired or revoked"), "{output}");
 }
 
+fn check_removal_before_enrollment(cluster: &Cluster) {
+    let (endpoint, peer) = (cluster.regions[0].endpoint(), cluster.regions[0].peer.to_string());
+    let operator = |action: &str| cli("bob", &["operator", action, "bob", "--endpoint", &endpoint]);
+    let tokens = [operator("invite"), operator("invite")];
+    let (status, output) = code_and_output(&operator("remove"));
+    assert!(status == 0 && output.contains("enrollment token for bob revoked"), "{output}");
+    for invited in tokens {
+        let token = String::from_utf8(invited.stdout).expect("text");
+        let (status, output) = code_and_output(&cli("bob", &["login", &peer, token.trim()]));
+        assert_eq!(status, 4, "{output}");
+    }
+    let (status, output) = code_and_output(&operator("remove"));
+    assert!(status == 4 && output.contains("operator not found"), "{output}");
+}
+
 fn home_of(name: &str) -> std::path::PathBuf {
     let command = binaries::cli();
     let homes = command.get_envs().find_map(|(variable, value)| (variable == "LONGSHORE_HOME").then_some(value?));
@@ -187,6 +202,7 @@ async fn peer_listener_requires_known_key() {
     check_unknown_peers_are_rejected(&cluster).await;
     check_idle_connections_close(&cluster).await;
     check_operator_roles(&cluster).await;
+    check_removal_before_enrollment(&cluster);
     check_no_secrets_in_files(&cluster);
     cluster.finish().await;
 }
