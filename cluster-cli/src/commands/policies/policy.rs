@@ -126,9 +126,10 @@ async fn print_surveys(
 }
 
 async fn explain(PolicyExplain { repository, endpoints, output }: PolicyExplain) -> Result<(), Failure> {
-    let PolicyList { policies, .. } = fetch_policies(&endpoints, Some(&repository)).await?;
+    // The survey needs more permissions than the policy, so its denial comes first.
     let request = SurveyPolicyRequest { prefix: repository.to_string(), ..Default::default() };
     let scan = placement_report(&endpoints, request).await?;
+    let PolicyList { policies, .. } = fetch_policies(&endpoints, Some(&repository)).await?;
     let title = policies.first().map(|policy| {
         let regions = if policy.placement.is_empty() { "every region".to_owned() } else { policy.placement.join(", ") };
         let policy_scope = describe_prefix(policy.sources.get("durability").unwrap_or(&policy.prefix));

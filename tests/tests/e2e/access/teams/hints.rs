@@ -166,6 +166,21 @@ async fn promotion_is_one_entry_with_its_source() {
 }
 
 #[tokio::test]
+async fn webhook_that_matches_no_event_causes_a_warning() {
+    let fixture = Fixture::start(1).await;
+    for (options, is_ineffective) in [
+        ("--kind manifest-pushed --tags v*", true),
+        ("--kind policy-changed --prefix org", true),
+        ("--kind manifest-pushed --prefix org", false),
+        ("--prefix org --tags v*", false),
+    ] {
+        let line = format!("webhook create deploy {} {options} --dry-run --json", fixture.receiver.url);
+        let output = fixture.cli.run(&line).await;
+        assert_eq!(output.contains("has no effect"), is_ineffective, "{options}: {output}");
+    }
+}
+
+#[tokio::test]
 async fn setting_without_an_effect_causes_a_warning() {
     let fixture = Fixture::start(1).await;
     let _source = fixture.add_remotes("x").await;
@@ -181,7 +196,7 @@ async fn setting_without_an_effect_causes_a_warning() {
         ("org/a --scan on", true),
         ("org/a --quota 1GB --retention size=900MB --trash 7d", false),
     ] {
-        let output = fixture.cli.run(&format!("policy set {options} --dry-run")).await;
+        let output = fixture.cli.run(&format!("policy set {options} --dry-run --json")).await;
         assert_eq!(output.contains("has no effect"), is_ineffective, "{options}: {output}");
     }
     for (path, body) in

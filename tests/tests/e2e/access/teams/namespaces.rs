@@ -28,6 +28,8 @@ async fn next_team_inherits_nothing() {
     for part in ["pay/api", "pay/ci", "pay/hook", "@pay on pay", "gates", "overrides", "exceptions", "team policies"] {
         assert!(preview.contains(part), "{part}: {preview}");
     }
+    let (_, warnings) = fixture.cli.exit_code_and_errors("namespace remove pay --force --dry-run").await;
+    assert!(warnings.contains("from your settings files"), "{warnings}");
     fixture.cli.run("namespace remove pay --force --yes").await;
     let left = fixture.operator.get("/namespaces/pay").await;
     assert!(left["state"] == "removed" && left["settings"] == json!([]) && left["trash_bytes"] != 0, "{left}");

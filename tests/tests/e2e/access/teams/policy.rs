@@ -115,6 +115,16 @@ async fn shared_quota_shows_no_figures_to_a_tenant() {
 }
 
 #[tokio::test]
+async fn each_new_ceiling_names_the_command_that_enforces_it() {
+    let (fixture, lead) = start().await;
+    lead.create(POLICY, json!({ "trash_ms": 365 * 86_400_000_u64, "immutable_tags": ["*"] })).await;
+    for (ceiling, advice) in [("--retention size=1MB", "--quota SIZE"), ("--trash off", "--team --inherit trash")] {
+        let output = fixture.cli.run(&format!("policy set org/shop {ceiling} --json")).await;
+        assert!(output.contains(&format!("`cluster-cli policy set org/shop {advice}`")), "{output}");
+    }
+}
+
+#[tokio::test]
 async fn team_cannot_keep_more_than_the_operators_allow() {
     let (fixture, lead) = start().await;
     let cli = &fixture.cli;

@@ -3,7 +3,7 @@
 use boxed::boxed;
 use consensus::Origin;
 use domain::Revision;
-use domain::event::{Kinds, Position};
+use domain::event::{Kind, Kinds, Position};
 use domain::role::team_name;
 use domain::units::exact_duration;
 use events::{DeliveryOutcome, NewWebhook};
@@ -17,7 +17,7 @@ use crate::activity::events::{from_events, invalid_argument, parse_all};
 use crate::error::{Error, ErrorKind, Step};
 use crate::parse::resolve_region;
 use crate::phase::Services;
-use crate::runner::{Action, CliCommand, Context, Detail, Mutation, Operation, Plan, Settings, non_empty};
+use crate::runner::{Action, CliCommand, Context, Detail, Mutation, Operation, Plan, Settings, WarningCode, non_empty};
 use crate::types::change_webhook_request::Change;
 use crate::types::{AddWebhook, ChangeWebhookRequest, ChangeWebhookResponse, RedeliverEvents, WebhookSettings};
 
@@ -151,10 +151,32 @@ fn options(settings: &WebhookSettings) -> Settings {
         .with_flag("skip-backfill", settings.skip_backfill)
 }
 
+/// A warning if a filter needs a field that none of the chosen kinds of events has.
+fn describe_empty_filter(settings: &WebhookSettings) -> Option<&'static str> {
+    let kinds = || settings.kinds.iter().filter_map(|name| name.parse::<Kind>().ok());
+    let tagless = [
+        Kind::ManifestPushed,
+        Kind::ManifestDeleted,
+        Kind::BlobMounted,
+        Kind::BlobDeleted,
+        Kind::RepositoryCreated,
+        Kind::RepositoryDeleted,
+    ];
+    if !settings.prefix.is_empty() && !kinds().any(is_repository_kind) {
+        return Some("the webhook has no effect, because these kinds of events have no repository; remove the prefix");
+    }
+    let has_tags = kinds().any(|kind| is_repository_kind(kind) && !tagless.contains(&kind));
+    (!settings.tags.is_empty() && !has_tags).then_some(
+        "the webhook has no effect, because these kinds of events have no tag; remove the tag filter, or add a kind \
+         such as `tag-moved`",
+    )
+}
+
 fn describe_settings(context: &Context, name: &str, given: &AddWebhook) -> Result<Plan, Error> {
     let (AddWebhook { url, headers, authorities, settings, replace, for_team }, before) =
         complete(context, name, given.clone())?;
     let mut settings = settings.unwrap_or_default();
+    let warning = describe_empty_filter(&settings);
     let mut details = options(&settings).diff(before.as_ref().map(options).as_ref());
     let encrypted = context.services().events.compare_destination(name, &url, &headers, &authorities)?;
     details.extend(encrypted.into_iter().map(|part| Detail::Value(part, "changed".to_owned())));
@@ -172,7 +194,8 @@ fn describe_settings(context: &Context, name: &str, given: &AddWebhook) -> Resul
     }
     // For a team's new webhook, the command would create one of the operators.
     let command = if for_team && before.is_none() { CliCommand::default() } else { command };
-    Ok(Plan::put(replace && before.is_some(), &format!("the webhook {name}"), details, command))
+    let plan = Plan::put(replace && before.is_some(), &format!("the webhook {name}"), details, command);
+    Ok(plan.warn(WarningCode::NoEffect, warning))
 }
 
 fn describe_action(context: &Context, name: &str, change: &Change) -> Result<Plan, Error> {

@@ -52,9 +52,11 @@ pub async fn current(context: &Context, request: PreviewChangeRequest) -> Result
         context.authorize(Operation::PreviewChange)?;
         return local(context.services(), request).await;
     }
+    // The CLI previews every change, so a denial names the role that the change itself needs.
+    let operation = if context.may(Operation::PreviewChange) { Operation::PreviewChange } else { Operation::SetPolicy };
     let mut changes = BTreeMap::<String, TeamSettings>::new();
     for change in request.policies.iter().take(POLICY_CHANGES_MAX) {
-        team_policy::authorize(context, change, Operation::PreviewChange)?;
+        team_policy::authorize(context, change, operation)?;
         changes.entry(change.prefix.clone()).or_insert(team_policy::own(context.view(), &change.prefix)?).apply(change);
     }
     // Of several changes, one may depend on another.

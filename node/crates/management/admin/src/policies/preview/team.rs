@@ -51,9 +51,15 @@ pub(super) fn above_new_ceilings(before: &View, after: &View, prefixes: &[&str])
         if warnings.len() < WARNINGS_MAX
             && prefixes.iter().any(|prefix| is_within(name, prefix) || is_within(prefix, name))
             && let Some(reason) = ceiling(after)?
-            && ceiling(before)?.is_none()
+            && ceiling(before)?.as_ref() != Some(&reason)
         {
-            let advice = format!("change it with `cluster-cli policy set {name} --team`");
+            let without_trash = TeamSettings { trash_ms: None, ..settings.clone() };
+            let remaining = team::exceeded_ceiling(after, name, &TeamSettings::default(), &without_trash)?;
+            let advice = if remaining.as_ref() == Some(&reason) {
+                format!("limit it with `cluster-cli policy set {name} --quota SIZE`")
+            } else {
+                format!("end its trash period with `cluster-cli policy set {name} --team --inherit trash`")
+            };
             warnings.push(format!("the team policy for `{name}` still applies, although {reason}; {advice}"));
         }
     }

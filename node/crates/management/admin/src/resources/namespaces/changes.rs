@@ -258,6 +258,9 @@ fn plan_removal(context: &Context, request: &RemoveNamespaceRequest) -> Result<P
     }
     let kinds = settings.iter().map(|found| &found.kind).join(", ");
     losses.extend((!kinds.is_empty()).then(|| format!("these cannot be restored: {kinds}")));
+    if settings.iter().any(|found| found.kind == "grants") {
+        losses.push("delete these grants from your settings files too, or `apply` creates them again".to_owned());
+    }
     let command = CliCommand::new("namespace remove").arg(name).flag_if(request.purge, "--purge");
     let mut plan =
         Plan::new(Action::Remove, format!("the namespace {name}"), command.flag_if(request.force, "--force"))
