@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tests::balancer::{Balancer, TlsSettings};
@@ -294,7 +294,7 @@ async fn image_status_does_not_reveal_that_another_tenant_has_the_layers() {
     })
     .await;
 
-    let started = Instant::now();
+    let started = runtime::clock::now();
     cluster.at(0).push_image("pay/api", "v1", &image).await.unwrap();
     let status = runner.json("image status pay/api:v1").await;
     let age = Duration::from_millis(region(&status, "virginia")["complete_ms"].as_u64().unwrap());
