@@ -294,7 +294,7 @@ async fn image_status_does_not_reveal_that_another_tenant_has_the_layers() {
     })
     .await;
 
-    let started = runtime::clock::now();
+    let started = tokio::time::Instant::now();
     cluster.at(0).push_image("pay/api", "v1", &image).await.unwrap();
     let status = runner.json("image status pay/api:v1").await;
     let age = Duration::from_millis(region(&status, "virginia")["complete_ms"].as_u64().unwrap());
