@@ -16,8 +16,11 @@ pub(crate) const OWN_HELPER: &str = "longshore";
 const PROGRAM_TIMEOUT: Duration = Duration::from_mins(2);
 /// What a credential helper prints if it has no login for a host.
 const NOT_FOUND: &str = "credentials not found";
+/// The name under which a credential helper stores an identity token.
+const TOKEN_USERNAME: &str = "<token>";
 
-/// A name and its secret. `None` is an anonymous client.
+/// A name and its secret. `None` is an anonymous client. Docker's identity token is one of the registry's refresh
+/// tokens, which it accepts as a secret with an empty name.
 pub(super) type Credentials = Option<(String, String)>;
 
 pub(super) async fn obtain(source: &SecretSource, host: &str) -> Result<Credentials, String> {
@@ -59,7 +62,20 @@ pub(crate) async fn run(command: &mut Command, input: &str) -> Result<String, St
 async fn from_helper(name: &str, host: &str) -> Result<Credentials, String> {
     let printed = run(helper(name).arg("get"), host).await;
     let printed = printed.map_err(|reason| format!("docker-credential-{name} failed: {reason}"))?;
-    Ok(pair(&serde_json::from_str::<Value>(&printed).unwrap_or_default(), "Username", "Secret"))
+    Ok(parse_helper_output(&printed))
+}
+
+fn parse_helper_output(printed: &str) -> Credentials {
+    let (name, secret) = pair(&serde_json::from_str::<Value>(printed).ok()?, "Username", "Secret")?;
+    Some((if name == TOKEN_USERNAME { String::new() } else { name }, secret))
+}
+
+/// Reads an entry of `auths`. Beside an identity token, `auth` has no password.
+fn from_entry(entry: &Value) -> Credentials {
+    if let Some(token) = entry["identitytoken"].as_str().filter(|token| !token.is_empty()) {
+        return Some((String::new(), token.to_owned()));
+    }
+    entry["auth"].as_str().and_then(credentials::decode_basic_auth).or_else(|| pair(entry, "username", "password"))
 }
 
 fn pair(entry: &Value, name: &str, secret: &str) -> Credentials {
@@ -87,8 +103,7 @@ async fn from_docker(host: &str) -> Result<Credentials, String> {
         {
             found = from_helper(name, key).await?;
         }
-        let found = found.or_else(|| credentials::decode_basic_auth(saved?.1["auth"].as_str()?));
-        if let Some(found) = found.or_else(|| pair(saved?.1, "username", "password")) {
+        if let Some(found) = found.or_else(|| from_entry(saved?.1)) {
             return Ok(Some(found));
         }
     }
@@ -112,5 +127,11 @@ mod tests {
         let matches = |key: &str| entry_for(&serde_json::json!({ key: {} }), "r.example.com").is_some();
         assert!(["r.example.com", "R.example.com:443", "https://r.example.com/v2/"].into_iter().all(matches));
         assert!(!["r.example.com:5000", "r.example.com.test", "a.test/r.example.com"].into_iter().any(matches));
+    }
+
+    #[test]
+    fn identity_token_of_a_helper_has_no_name() {
+        let found = parse_helper_output(r#"{"Username":"<token>","Secret":"lsf1-x"}"#);
+        assert_eq!(found, Some((String::new(), "lsf1-x".to_owned())));
     }
 }

@@ -2,16 +2,19 @@
 
 use clap::Args;
 use domain::query::escape;
+use itertools::Itertools as _;
 use serde_json::{Value, json};
 
 use crate::client::registry::Registry;
 use crate::client::{dry_run, endpoint_failure};
-use crate::output::{Cell, outln, table, units};
+use crate::output::{Cell, errln, outln, table, units};
 use crate::{CommonArgs, Endpoints, Exit, Failure};
+
+const LINE_COLUMNS_MAX: usize = 100;
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Refusals {
-    /// List the refusals of all accounts in this namespace, which needs `admin` on it
+    /// List the refusals under this prefix. With `admin` on it, that includes those of all accounts
     #[arg(value_name = "PREFIX", value_parser = super::listing::prefix)]
     namespace: Option<String>,
     /// Maximum number of entries to show
@@ -30,18 +33,47 @@ fn text(value: &Value) -> &str {
 }
 
 pub(crate) async fn refusals(Refusals { namespace, limit, common }: Refusals) -> Result<(), Failure> {
-    let namespace = namespace.filter(|name| !name.is_empty());
-    let scope = namespace.map(|name| format!("/namespaces/{}", escape(name.as_str()))).unwrap_or_default();
-    let page = common.endpoints.get(&format!("{scope}/refusals?limit={limit}")).await?;
-    let row = |push: &Value| {
-        let time = units::timestamp(push["at_ms"].as_u64().unwrap_or_default());
-        let fields = ["account", "repository", "reference", "reason"].map(|name| text(&push[name]));
-        let hint = Some(text(&push["hint"])).filter(|hint| !text(&push["reason"]).ends_with(*hint));
-        Vec::from_iter([time.as_str()].into_iter().chain(fields).chain([hint.unwrap_or_default()]).map(Cell::from))
+    let CommonArgs { endpoints, output } = common;
+    let prefix = escape(namespace.as_deref().unwrap_or_default());
+    let scope = if prefix.is_empty() { String::new() } else { format!("/namespaces/{prefix}") };
+    let page = match endpoints.get(&format!("{scope}/refusals?limit={limit}")).await {
+        // A missing permission has no exit code of its own.
+        Err(failure) if failure.exit == Exit::Failed && !prefix.is_empty() => {
+            let own = endpoints.get(&format!("/refusals?limit={limit}&prefix={prefix}")).await?;
+            errln!("showing your own pushes and those of your teams' robots; an admin of the namespace sees all");
+            own
+        }
+        result => result?,
     };
-    let heading = ["TIME", "ACCOUNT", "REPOSITORY", "REFERENCE", "REASON", "NEXT"];
-    let rows = items(&page["items"]).iter().map(row);
-    common.output.print(&page, |colour| table::render_or("no refused pushes found", &heading, rows, colour))
+    output.print(&page, |_| match items(&page["items"]) {
+        [] => "no refused pushes found\n".to_owned(),
+        pushes => pushes.iter().map(render_refusal).join("\n"),
+    })
+}
+
+/// A reason can end with general advice, which the hint replaces.
+fn render_refusal(push: &Value) -> String {
+    let time = units::timestamp(push["at_ms"].as_u64().unwrap_or_default());
+    let subject = ["account", "repository", "reference"].map(|name| text(&push[name])).join("  ");
+    let reason = text(&push["reason"]);
+    let (cause, advice) = reason.split_once("; ").unwrap_or((reason, ""));
+    let advice = push["hint"].as_str().unwrap_or(advice);
+    let next = if advice.is_empty() { String::new() } else { wrap(&format!("next: {advice}")) };
+    format!("{time}  {}\n{}{next}", domain::text::escape(subject.trim_end()), wrap(cause))
+}
+
+/// Escapes, indents and wraps a paragraph. A command in backticks stays on one line, so that it can be pasted.
+fn wrap(paragraph: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in domain::text::escape(paragraph).split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < LINE_COLUMNS_MAX || line.matches('`').count() % 2 == 1 => {
+                line.extend([" ", word]);
+            }
+            _ => lines.push(format!("  {word}")),
+        }
+    }
+    lines.join("\n") + "\n"
 }
 
 /// The state of a region or a member in `/status`.
@@ -79,4 +111,19 @@ pub(super) async fn change_password(endpoints: &Endpoints, password: &str) -> Re
     }
     outln!("password changed; existing sessions are revoked\nnext: cluster-cli login {url}");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_is_wrapped_and_gives_its_advice_once() {
+        let reason = format!("{}; ask an admin", ["denied"; 30].join(" "));
+        for (hint, expected) in [(Value::Null, "ask an admin"), (json!("ask bob"), "ask bob")] {
+            let shown = render_refusal(&json!({ "reason": reason, "hint": hint }));
+            assert!(shown.ends_with(&format!("denied\n  next: {expected}\n")), "{shown}");
+            assert!(shown.lines().all(|line| line.len() <= LINE_COLUMNS_MAX), "{shown}");
+        }
+    }
 }

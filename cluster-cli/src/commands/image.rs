@@ -162,7 +162,14 @@ pub(super) fn arrived_bytes(region: &ImageInRegion) -> u64 {
 pub(super) fn progress_line(image: &ImageStatusResponse, region: &ImageInRegion) -> String {
     let arrived = units::bytes(arrived_bytes(region));
     let outlook = if region.offline { ", and is offline".to_owned() } else { transfer_estimate(region.transfer) };
-    format!("{} has {arrived} of {}{outlook}", region.region, units::bytes(image.bytes))
+    let total = units::bytes(image.bytes);
+    let name = &region.region;
+    match image.bytes.saturating_sub(arrived_bytes(region)) {
+        0 => format!("{name} has received {total} but has not confirmed it yet{outlook}"),
+        // Rounding hides a small rest, such as the config.
+        rest if arrived == total => format!("{name} still needs {} of {total}{outlook}", units::bytes(rest)),
+        _ => format!("{name} has {arrived} of {total}{outlook}"),
+    }
 }
 
 /// Whether the image can be pulled. An older node sends no `availability`.
@@ -222,5 +229,18 @@ team/api:v1 · sha256:3f0011223344… · 4 blobs · 4.00 MB
   oslo    on demand    0/4         –
 ";
         assert_eq!(render_status("team/api:v1", &image, false), expected);
+    }
+
+    #[test]
+    fn progress_of_an_incomplete_image_never_reads_as_complete() {
+        let image = ImageStatusResponse { bytes: 502_300, ..Default::default() };
+        for (held_bytes, expected) in [
+            (400_000, "tokyo has 400 kB of 502 kB"),
+            (502_100, "tokyo still needs 200 B of 502 kB"),
+            (502_300, "tokyo has received 502 kB but has not confirmed it yet"),
+        ] {
+            let region = ImageInRegion { region: "tokyo".to_owned(), held_bytes, ..Default::default() };
+            assert_eq!(progress_line(&image, &region), expected);
+        }
     }
 }

@@ -292,7 +292,7 @@ fn teams_table(policies: &[Policy], colour: bool) -> String {
 }
 
 async fn show(PolicyShow { repository, endpoints, output }: PolicyShow) -> Result<(), Failure> {
-    let PolicyList { policies, moving_prefix, next_run_ms, .. } =
+    let PolicyList { policies, moving_prefix, next_run_ms, effective, .. } =
         fetch_policies(&endpoints, repository.as_ref()).await?;
     if output.json {
         return policies.iter().try_for_each(print_json);
@@ -304,6 +304,12 @@ async fn show(PolicyShow { repository, endpoints, output }: PolicyShow) -> Resul
     out!("{}", switch_table(&policies, "SCANNING", |policy| policy.scan, describe_scanning, colour));
     out!("{}", trash_table(&policies, colour));
     out!("{}", teams_table(&policies, colour));
+    if let Some(TeamPolicy { immutable_tags, trash_ms, .. }) = effective {
+        let immutable = if immutable_tags.is_empty() { "–".to_owned() } else { immutable_tags.join(" ") };
+        let rows = [("immutable tags", immutable), ("trash", describe_trash(trash_ms.unwrap_or(0)))];
+        let rows = rows.map(|(setting, value)| vec![Cell::from(setting), Cell::from(value)]);
+        out!("\n{}", table::render(&["IN EFFECT", ""], rows, colour));
+    }
     if repository.is_some() {
         out!("{}", sources_table(&policies, colour));
     }

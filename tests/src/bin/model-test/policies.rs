@@ -74,7 +74,9 @@ impl Policies {
 
     pub(crate) fn has_trash(&self, repository: &str) -> bool {
         let team_trash_ms = self.teams_above(repository).iter().find_map(|team| team.trash_ms);
-        self.has_operators_trash(repository) || team_trash_ms > Some(0)
+        // `off` binds the teams, except on the root.
+        let is_default = self.above(repository, "trash").all(|(prefix, _)| prefix.is_empty());
+        self.has_operators_trash(repository) || (is_default && team_trash_ms > Some(0))
     }
 
     pub(crate) fn is_immutable(&self, repository: &str, tag: &str) -> bool {

@@ -4,8 +4,10 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
+use http::Method;
 use serde_json::{Value, json};
 use tests::balancer::{Balancer, TlsSettings};
+use tests::client::HttpRequest;
 use tests::cluster::{Cluster, HttpTransport, Options, WAIT_TIMEOUT};
 use tests::image::Image;
 use tests::issuer::Issuer;
@@ -18,7 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::access::access_control::{PASSWORD, basic};
-use crate::management::management_api::fixture::{Fixture, without};
+use crate::management::management_api::fixture::{Fixture, json_of, without};
 
 /// A home directory without an operator's key. Commands run in it.
 struct Machine(tempfile::TempDir);
@@ -233,14 +235,55 @@ async fn login_follows_docker_and_saves_a_secret_only_until_logout() {
     assert!(saved().is_empty());
 }
 
-#[tokio::test]
-async fn ci_identity_replaces_a_refused_token() {
-    let machine = Machine::new();
+async fn start_with_ci_robot(machine: &Machine) -> (Cluster, Issuer) {
     let (issuer, ca) = Issuer::start(machine.0.path()).await;
     let settings = vec![("http.issuer_authorities", format!("{:?}", ca.display().to_string()))];
     let cluster = Cluster::start(1, Options { login: true, settings, ..Options::default() }).await;
     let create = format!("robot create ci --issuer {} --claim repository=example/app --audience here", issuer.url);
     Operator(cluster.regions[0].endpoint()).run(&create).await;
+    (cluster, issuer)
+}
+
+#[tokio::test]
+async fn identity_token_of_docker_is_reused() {
+    let machine = Machine::new();
+    let (cluster, issuer) = start_with_ci_robot(&machine).await;
+    let login = HttpRequest::new(Method::GET, "/token?client_id=docker&offline_token=true")
+        .header("authorization", basic("ci", &issuer.sign(&issuer.claims("here"), "one")));
+    let issued = json_of(&cluster.at(0).send(login).await.unwrap());
+    let url = url(&cluster);
+    let entry = json!({ "auth": "Y2k6", "identitytoken": issued["refresh_token"] });
+    machine.write("config.json", &json!({ "auths": { url.as_str(): entry } }).to_string());
+    machine.run(&format!("login {url}")).await;
+    assert_eq!(machine.json("whoami").await["name"], "ci");
+}
+
+#[tokio::test]
+async fn developer_lists_their_own_refusals_under_a_prefix() {
+    let fixture = Fixture::start(1).await;
+    for name in ["other", "dev"] {
+        fixture.operator.create(&format!("/users/{name}"), json!({ "password": PASSWORD })).await;
+        fixture.cli.run(&format!("grant {name} pull pay")).await;
+        for repository in ["pay/api", "payroll/api"] {
+            let upload = HttpRequest::new(Method::POST, format!("/v2/{repository}/blobs/uploads/"));
+            fixture.login(name, PASSWORD).expect(403, upload).await;
+        }
+    }
+    let dev = Machine::logged_in(&fixture, "dev", PASSWORD).await;
+    wait::until("both refusals", WAIT_TIMEOUT, || async {
+        let page = dev.json("refusals").await;
+        if page["items"][1].is_object() { Ok(()) } else { Err(page.to_string()) }
+    })
+    .await;
+    let page = dev.json("refusals pay").await;
+    let [push] = &page["items"].as_array().unwrap()[..] else { panic!("{page}") };
+    assert_eq!([&push["account"], &push["repository"]], ["dev", "pay/api"]);
+}
+
+#[tokio::test]
+async fn ci_identity_replaces_a_refused_token() {
+    let machine = Machine::new();
+    let (cluster, issuer) = start_with_ci_robot(&machine).await;
     machine.write("token", &issuer.sign(&issuer.claims("elsewhere"), "one"));
     machine.write("next", &issuer.sign(&issuer.claims("here"), "one"));
     machine.write("fetch", "cat token && cp next token");

@@ -132,6 +132,8 @@ pub(crate) struct PolicyList {
     /// The prefix whose placement change is still in progress, if any.
     pub(crate) moving_prefix: Option<String>,
     pub(crate) next_run_ms: Option<u64>,
+    /// The resulting immutable tags and trash period, if the named repository has team policies.
+    pub(crate) effective: Option<TeamPolicy>,
 }
 
 /// Returns all policies, or the effective policy of a repository.
@@ -152,7 +154,13 @@ pub(crate) async fn fetch_policies(
     let model = Policies::from_listing(&all);
     let mut policies: Vec<Policy> = all.policies.into_iter().map(policy_from_wire).collect();
     attach_teams(&mut policies, all.teams);
-    Ok(PolicyList { policies, model, moving_prefix: all.moving, next_run_ms: all.next_retention_ms })
+    Ok(PolicyList {
+        policies,
+        model,
+        moving_prefix: all.moving,
+        next_run_ms: all.next_retention_ms,
+        effective: all.effective,
+    })
 }
 
 /// Like [`set_policy`], for one of several requests.

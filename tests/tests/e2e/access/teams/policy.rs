@@ -115,13 +115,32 @@ async fn shared_quota_shows_no_figures_to_a_tenant() {
 }
 
 #[tokio::test]
-async fn each_new_ceiling_names_the_command_that_enforces_it() {
+async fn new_size_limit_names_the_command_that_enforces_it() {
     let (fixture, lead) = start().await;
     lead.create(POLICY, json!({ "trash_ms": 365 * 86_400_000_u64, "immutable_tags": ["*"] })).await;
-    for (ceiling, advice) in [("--retention size=1MB", "--quota SIZE"), ("--trash off", "--team --inherit trash")] {
-        let output = fixture.cli.run(&format!("policy set org/shop {ceiling} --json")).await;
-        assert!(output.contains(&format!("`cluster-cli policy set org/shop {advice}`")), "{output}");
-    }
+    let output = fixture.cli.run("policy set org/shop --retention size=1MB --json").await;
+    assert!(output.contains("`cluster-cli policy set org/shop --quota SIZE`"), "{output}");
+}
+
+#[tokio::test]
+async fn later_trash_off_ends_the_trash_of_a_team_and_keeps_its_contents() {
+    let (fixture, lead) = start().await;
+    let cli = &fixture.cli;
+    let in_effect = async || {
+        let shown = cli.run("policy show org/shop/app").await;
+        shown.split_once("IN EFFECT").expect("the effective settings").1.to_owned()
+    };
+    lead.create(POLICY, json!({ "trash_ms": 30 * 86_400_000_u64 })).await;
+    assert!(in_effect().await.contains("kept for 30 d"));
+    push(&lead, "org/shop/app", &[(1, "before"), (2, "after")]).await;
+    lead.call(200, "DELETE /repositories/org%2Fshop%2Fapp/images/before", Null).await;
+
+    let output = cli.run("policy set org/shop/app --trash off --yes --json").await;
+    assert!(output.contains("stops applying") && !output.contains("still applies"), "{output}");
+    assert!(in_effect().await.contains("trash off"));
+    lead.call(200, "DELETE /repositories/org%2Fshop%2Fapp/images/after", Null).await;
+    assert!(cli.try_run("trash restore org/shop/app:after").await.is_err());
+    cli.run("trash restore org/shop/app:before").await;
 }
 
 #[tokio::test]
@@ -136,7 +155,7 @@ async fn team_cannot_keep_more_than_the_operators_allow() {
     cli.run("policy set org/shop --quota 15kB --inherit trash").await;
     lead.create(POLICY, year).await;
     let preview = cli.run("policy set org/shop --trash off --dry-run --json").await;
-    assert!(preview.contains("policy set org/shop --team"), "{preview}");
+    assert!(preview.contains("stops applying"), "{preview}");
 
     push(&lead, "org/shop/app", &[(1, "v1")]).await;
     let usage = async || lead.get(POLICY).await["storage"]["quotas"][0]["usage"].take();

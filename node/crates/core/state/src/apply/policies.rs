@@ -7,7 +7,7 @@ use super::trash::PERIOD_MS_MAX;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, names};
 use crate::command::SetPolicy;
 use crate::glob;
-use crate::level::{MANAGEMENT_LEVEL, PLACEMENT_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
+use crate::level::{MANAGEMENT_LEVEL, NAMESPACES_LEVEL, PLACEMENT_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{EventData, OwnSettings, Placement, Policy};
 use crate::table::Error;
@@ -15,7 +15,7 @@ use crate::table::cluster::Marker;
 use crate::table::read::ReadState;
 use crate::table::remote::{FlagRow, schema1_key};
 use crate::table::space::{self, Space};
-use crate::table::trash::{PeriodRow, period_key};
+use crate::table::trash::{PeriodRow, ceiling_key, period_key};
 
 impl ApplyContext<'_> {
     /// `placement` is the new placement, whether requested or inherited.
@@ -82,10 +82,8 @@ impl ApplyContext<'_> {
                 self.drop_removed_placement(prefix)?;
             }
         }
-        if inherit.trash {
-            self.state.delete(period_key(prefix))?;
-        } else if let Some(period_ms) = change.trash_ms {
-            self.state.put(period_key(prefix), &PeriodRow(period_ms))?;
+        if inherit.trash || change.trash_ms.is_some() {
+            self.set_trash_period(prefix, change.trash_ms.filter(|_| !inherit.trash))?;
         }
         if inherit.schema1 {
             self.state.delete(schema1_key(prefix))?;
@@ -113,6 +111,16 @@ impl ApplyContext<'_> {
         self.keep_attainable_durability(placed)?;
         self.events.push(EventData::for_name(Kind::PolicyChanged, prefix));
         Ok(Outcome::Done)
+    }
+
+    /// The ceiling has its own row, so that an `off` from an earlier level ends no team's trash at the upgrade.
+    fn set_trash_period(&mut self, prefix: &str, period_ms: Option<u64>) -> Result<(), Error> {
+        if self.meta.format_level >= NAMESPACES_LEVEL {
+            // On the empty prefix, `off` is only the default.
+            let is_ceiling = period_ms == Some(0) && !prefix.is_empty();
+            self.state.set(ceiling_key(prefix), is_ceiling.then_some(&Marker))?;
+        }
+        self.state.set(period_key(prefix), period_ms.map(PeriodRow).as_ref())
     }
 
     /// Stores the durability, `sparse` and the immutable tags, and which of them the prefix inherits.
@@ -180,13 +188,13 @@ impl ApplyContext<'_> {
             space::policy(prefix),
             space::quota(prefix),
             space::retention(prefix),
-            period_key(prefix),
             schema1_key(prefix),
             space::own_settings(prefix),
             space::residency(prefix),
         ] {
             self.state.delete(key)?;
         }
+        self.set_trash_period(prefix, None)?;
         self.set_scanning(prefix, None)?;
         self.keep_attainable_durability(placed)?;
         if let Some(inherited) = inherited {

@@ -28,12 +28,12 @@ impl ApplyContext<'_> {
         }
         let now_ms = self.now_ms();
         // Security control: robot-overlap-unexpired
-        let has_secret =
-            Principal::is_robot_credential(&before.credential) && before.expires_ms.is_none_or(|end| now_ms < end);
+        let expires_ms = before.expires_ms.unwrap_or(u64::MAX);
+        let has_secret = Principal::is_robot_credential(&before.credential) && now_ms < expires_ms;
         let previous = (is_robot && has_secret && set.overlap_ms > 0).then(|| PreviousSecret {
             credential: before.credential.clone(),
             generation: before.generation,
-            until_ms: now_ms.saturating_add(set.overlap_ms),
+            until_ms: now_ms.saturating_add(set.overlap_ms).min(expires_ms),
         });
         self.state.set(named(Space::PreviousSecrets, &set.name), previous.as_ref())
     }

@@ -45,6 +45,7 @@ pub(super) const CLUSTER_SPACES: &[Space] = &[
     Space::Placements,
     Space::Retentions,
     Space::TrashPeriods,
+    Space::TrashCeilings,
     Space::Ca,
     Space::Operators,
     Space::Principals,

@@ -336,6 +336,7 @@ fn trash_rows(lines: &mut GoldenLines) {
     let (name, item) = (RepositoryName::parse("team/api").unwrap(), Item::tag(&DIGEST, &Tag::parse("v1").unwrap()));
     let start = Deletion { revision: Revision(9), at_ms: 2, actor: "ci".to_owned(), period_ms: 3 };
     lines.row("trash-period", &trash::period_key("team"), &PeriodRow(3));
+    lines.row("trash-ceiling", &trash::ceiling_key("team"), &Marker);
     lines.row("trash-entry", &item.key(&name), &EntryRow { deletion: start.clone(), pushed: Revision(4) });
     item.index_keys(&name, &start).iter().for_each(|key| lines.row("trash-index", key, &Marker));
     lines.row("trash-link", &trash::link_key(&name, &DIGEST), &CountRow(2));

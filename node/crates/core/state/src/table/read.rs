@@ -14,7 +14,7 @@ use super::placement::BlobPlacementRow;
 use super::retention::AgeRow;
 use super::shared_bucket::{Buckets, SharedBucketRow};
 use super::space::{self, KeyBuilder, KeyPart, Space};
-use super::trash::{PeriodRow, period_key};
+use super::trash::{PeriodRow, ceiling_key, period_key};
 use super::{Error, TABLE};
 use crate::codec::{DecodeError, Reader, Row, UNKNOWN_VERSION};
 use crate::level::{FORMAT_LEVEL, SAFETY_LEVEL};
@@ -457,7 +457,16 @@ pub(crate) trait ReadState {
             let trash_ms = if is_cached { 0 } else { removal.trash_ms };
             return Ok(DeletionRules { trash_ms, ..DeletionRules::default() });
         }
-        Ok(DeletionRules::combine(&self.policy_layers(name)?))
+        let mut rules = DeletionRules::combine(&self.policy_layers(name)?);
+        if rules.trash_ms > 0 && self.is_trash_forbidden(name)? {
+            rules.trash_ms = 0;
+        }
+        Ok(rules)
+    }
+
+    fn is_trash_forbidden(&self, name: &str) -> Result<bool, Error> {
+        let (prefix, PeriodRow(period_ms)) = self.effective(name, period_key)?;
+        Ok(period_ms == 0 && self.contains_key(&ceiling_key(&prefix))?)
     }
 
     /// Returns the layers of a repository or prefix in order. Each setting of the operators is a layer, because each

@@ -263,6 +263,8 @@ pub(crate) enum Space {
     TeamTrash = 0xc9,
     /// `prefix ‖ 0 ‖ kind and name` → who changed the setting last. See [`super::team::owner_key`].
     SettingOwners = 0xca,
+    /// `prefix` → empty, if its trash was turned off at level 16 or later. That also binds the teams.
+    TrashCeilings = 0xcb,
     /// `name` → whether the namespace exists, and when it was last removed.
     Namespaces = 0xce,
     /// `name` → the progress of a removal.

@@ -78,6 +78,10 @@ impl KeyPart for Item {
     }
 }
 
+pub(crate) fn ceiling_key(prefix: &str) -> Vec<u8> {
+    KeyBuilder::new(Space::TrashCeilings).raw(prefix.as_bytes()).build()
+}
+
 pub(crate) fn period_key(prefix: &str) -> Vec<u8> {
     KeyBuilder::new(Space::TrashPeriods).raw(prefix.as_bytes()).build()
 }

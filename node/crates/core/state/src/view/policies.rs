@@ -60,6 +60,11 @@ impl View {
         Ok(self.rows.policy_layers(name)?)
     }
 
+    /// True if the operators have turned the trash off, and that overrules the periods of teams.
+    pub fn is_trash_forbidden(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.rows.is_trash_forbidden(name)?)
+    }
+
     /// The team policy of exactly this prefix.
     pub fn team_policy(&self, prefix: &str) -> Result<Option<PolicyLayer>, Error> {
         Ok(self.rows.row(&policy_key(prefix))?.map(|row| PolicyLayer::of_team(prefix, row)))

@@ -165,6 +165,7 @@ pub fn policies(
         next_retention_ms: None,
         caches: all.caches.iter().cloned().collect(),
         inherits_all: !all.stores_copies,
+        effective: name.filter(|_| !teams.is_empty()).map(|name| effective_to_api(view, name)).transpose()?,
         teams: teams.into_iter().map(team_to_api).collect(),
     })
 }
@@ -177,6 +178,12 @@ fn keep_common_page(prefixes: &mut Vec<String>, teams: &mut Vec<PolicyLayer>, fr
     prefixes.retain(|prefix| page.binary_search(prefix).is_ok());
     teams.retain(|layer| page.binary_search(&layer.prefix).is_ok());
     next
+}
+
+fn effective_to_api(view: &View, name: &RepositoryName) -> Result<TeamPolicy, StateError> {
+    let rules = view.deletion_rules(name.as_str())?;
+    let immutable_tags = rules.immutable.to_vec();
+    Ok(TeamPolicy { prefix: name.to_string(), immutable_tags, trash_ms: Some(rules.trash_ms), ..TeamPolicy::default() })
 }
 
 fn team_to_api(PolicyLayer { prefix, settings, .. }: PolicyLayer) -> TeamPolicy {

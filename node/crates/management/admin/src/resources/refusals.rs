@@ -32,6 +32,8 @@ const PREFIXES_NAMED_MAX: usize = 5;
 pub struct ListOwnRefusals {
     /// Only pushes to this repository.
     pub repository: Option<String>,
+    /// Only pushes to this repository and those under it.
+    pub prefix: Option<String>,
     #[schemars(pattern(EVENT.pattern))]
     pub after: Option<String>,
     pub limit: Option<u32>,
@@ -237,7 +239,7 @@ pub fn quota_advice(resource: &str) -> &'static str {
 
 fn hint(context: &Context, push: &RefusedPush, admins: &[String]) -> String {
     let contacts = match admins {
-        [] => format!("ask an admin of `{}` or an operator", push.repository),
+        [] => "ask an admin of the namespace or an operator".to_owned(),
         _ => format!("ask an admin of `{}`: {}", push.repository, admins.join(", ")),
     };
     match push.reason.split_once("; ") {
@@ -275,11 +277,12 @@ fn describe_own(context: &Context, position: Position, push: RefusedPush) -> Own
 /// A user also sees the refused pushes of their own robots, and of their teams' robots.
 #[boxed]
 pub async fn list_own(context: &Context, input: ListOwnRefusals) -> Result<Page<OwnRefusal>, Error> {
-    let ListOwnRefusals { repository, after, limit } = input;
+    let ListOwnRefusals { repository, prefix, after, limit } = input;
     let account = context.require_account()?.to_owned();
     let before = parse_cursor(after.as_deref())?;
     let scan = move |context: &Context| {
         let mut all = own(context, &account, repository.as_deref())?;
+        all.retain(|(_, push)| prefix.as_deref().is_none_or(|prefix| covers(prefix, push.repository.as_str())));
         all.retain(|(position, _)| before.is_none_or(|before| *position < before));
         let page = page_of(all, page_size(limit));
         page.try_map(|(position, push)| Ok::<_, Error>(describe_own(context, position, push)))

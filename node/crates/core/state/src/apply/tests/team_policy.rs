@@ -3,6 +3,7 @@
 use super::access::{grant, password_user, run_as};
 use super::fixture::{Fixture, digest, policy, put, repo, tag};
 use crate::command::{AuthChange, Command, GateChange, RemoteChange, SetPolicy, TeamChange};
+use crate::level::NAMESPACES_LEVEL;
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{DeletionRules, Gate, Retention, TeamPolicy, Upstream};
 use crate::view::TagExpiry;
@@ -189,5 +190,23 @@ fn setting_belongs_to_whoever_changed_or_deleted_it_last() {
     for prefix in ["team".to_owned(), Gate::id("other", true)] {
         let change = GateChange::SetGate { prefix, gate: Some(denying.clone()) };
         assert_eq!(run_as(&mut fixture, "lead", Command::Gate(change)), Outcome::Refused(Refusal::Denied));
+    }
+}
+
+#[test]
+fn trash_off_overrules_a_team_once_it_is_set_after_the_upgrade() {
+    let mut fixture = Fixture::three_regions_at(NAMESPACES_LEVEL - 1);
+    set(&mut fixture, "team", protecting(&[], HOUR));
+    let off = |prefix: &str| Command::SetPolicy(SetPolicy { trash_ms: Some(0), ..policy(prefix) });
+    for (command, expected_ms) in [
+        (off("team/ci"), HOUR),
+        (Command::RaiseFormat { level: NAMESPACES_LEVEL }, HOUR),
+        (off(""), HOUR),
+        (off("team/ci"), 0),
+        (Command::SetPolicy(SetPolicy { remove: true, ..policy("team/ci") }), HOUR),
+    ] {
+        fixture.run_ok(command);
+        let periods = ["team/ci/app", "team/app"].map(|name| fixture.view().deletion_rules(name).unwrap().trash_ms);
+        assert_eq!(periods, [expected_ms, HOUR]);
     }
 }

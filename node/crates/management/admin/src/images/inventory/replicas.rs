@@ -107,12 +107,27 @@ fn held_layers(row: &ImageRegion) -> String {
 }
 
 fn progress_summary(row: &ImageRegion) -> String {
-    let remaining = format_size(row.transfer.map_or(row.remaining_bytes, |transfer| transfer.remaining_bytes));
-    format!("{}, {remaining} to go{}", held_layers(row), transfer_estimate(row.transfer))
+    match row.transfer.map_or(row.remaining_bytes, |transfer| transfer.remaining_bytes) {
+        0 => "received, but not confirmed yet".to_owned(),
+        rest => format!("{}, {} to go{}", held_layers(row), format_size(rest), transfer_estimate(row.transfer)),
+    }
 }
 
 /// The member that has most of the image, among those that serve if any does. `holders` has an entry for each blob.
 fn best_member(conditions: &Conditions, nodes: &[Node], region: &Region, holders: &[Vec<Holder>]) -> Option<MemberId> {
     let held = |id: MemberId| holders.iter().filter(|blob| blob.iter().any(|holder| holder.member == id)).count();
     region.current_members().map(|member| member.id).max_by_key(|id| (conditions.is_serving(nodes, *id), held(*id)))
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::admin::ImageTransfer;
+
+    use super::*;
+
+    #[test]
+    fn fully_received_image_awaits_its_confirmation() {
+        let row = ImageRegion { remaining_bytes: 9, transfer: Some(ImageTransfer::default()), ..Default::default() };
+        assert_eq!(progress_summary(&row), "received, but not confirmed yet");
+    }
 }

@@ -91,7 +91,7 @@ pub(crate) fn check(context: &Context, namespace: &str, wanted: &TeamSettings) -
     let asked = PolicySettings::from(wanted.clone());
     asked.check()?;
     if context.acts_for_team()
-        && let Some(reason) = exceeded_ceiling(view, namespace, &own(view, namespace)?, wanted)?
+        && let Some(reason) = exceeded_ceiling(view, namespace, Some(&own(view, namespace)?), wanted)?
     {
         let hint = "leave the setting out, or ask an operator to change that";
         return Err(Error::precondition(format!("a team cannot keep more than it is allowed: {reason}"), hint));
@@ -110,19 +110,24 @@ pub(crate) fn check(context: &Context, namespace: &str, wanted: &TeamSettings) -
     Err(Error::precondition(format!("a team cannot weaken a protection: {reason}"), hint))
 }
 
-/// Says which of the operators' limits a change from `old` to `new` would let the team exceed.
+/// Says which of the operators' limits a change from `old` to `new` would let the team exceed. Without `old`, says
+/// which of them the stored policy `new` exceeds.
 pub(crate) fn exceeded_ceiling(
     view: &View,
     namespace: &str,
-    old: &TeamSettings,
+    old: Option<&TeamSettings>,
     new: &TeamSettings,
 ) -> Result<Option<String>, Error> {
-    let has_longer_trash = new.trash_ms.unwrap_or(0) > old.trash_ms.unwrap_or(0);
+    let is_stored = old.is_none();
+    let old = &old.cloned().unwrap_or_default();
+    let asks_longer_trash = new.trash_ms.unwrap_or(0) > old.trash_ms.unwrap_or(0);
     let matching = |settings: &TeamSettings| settings.retention.clone().unwrap_or_default().matching;
     let pins_more =
         selects_more(&old.immutable_tags, &new.immutable_tags) || selects_more(&matching(old), &matching(new));
     for name in std::iter::once(namespace.to_owned()).chain(view.policy_prefixes(&format!("{namespace}/"))?) {
         let (source, period_ms) = view.trash_period(&name)?;
+        let is_overruled = is_stored && view.is_trash_forbidden(&name)?;
+        let has_longer_trash = asks_longer_trash && !is_overruled;
         // On the empty prefix, `off` is only the default.
         if has_longer_trash && period_ms == Some(0) && !source.is_empty() {
             return Ok(Some(format!("the operators have turned the trash off for `{source}`")));
@@ -176,6 +181,14 @@ pub fn overruled(view: &View, namespace: &str) -> Result<Vec<String>, StateError
     layers.extend(operators_below);
     let reasons = layers.iter().flat_map(|layer| conflicts(&team, layer));
     let mut warnings = Vec::from_iter(reasons.map(|(_, reason)| format!("{reason}, which takes precedence")));
+    if team.settings.trash_ms > Some(0) {
+        for name in std::iter::once(namespace.to_owned()).chain(view.policy_prefixes(&format!("{namespace}/"))?) {
+            if view.is_trash_forbidden(&name)? {
+                warnings.push(format!("the operators have turned the trash off for `{name}`, which takes precedence"));
+                break;
+            }
+        }
+    }
     for layer in teams_below.iter().filter(|layer| is_weakened_by(&team, layer)) {
         warnings.push(format!("the team policy for `{}` keeps less, and takes precedence there", layer.prefix));
     }

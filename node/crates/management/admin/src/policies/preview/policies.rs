@@ -40,6 +40,7 @@ pub(super) fn preview(view: &View, requests: &[SetPolicyRequest]) -> Result<Resu
         (Err(refusal), _) => return Ok(Err((refusal, Box::default()))),
     };
     findings.warnings = policy::lost_protections(&old, &new, storage_regions(view)?);
+    findings.warnings.extend(team::ended_trash(view, &after, &prefixes)?);
     findings.ends_protection = !findings.warnings.is_empty();
     findings.warnings.extend(policy::overrides(&old, &new));
     findings.warnings.extend(team::above_new_ceilings(view, &after, &prefixes)?);

@@ -41,20 +41,41 @@ pub(super) fn preview(
     Ok(findings)
 }
 
+/// Names the places where a change by the operators turns off the trash of a team.
+pub(super) fn ended_trash(before: &View, after: &View, prefixes: &[&str]) -> Result<Vec<String>, Error> {
+    let mut warnings = Vec::new();
+    for layer in after.team_policies("")?.iter().filter(|layer| layer.settings.trash_ms > Some(0)) {
+        let team = layer.prefix.as_str();
+        let below = prefixes.iter().copied().filter(|prefix| *prefix != team && is_within(prefix, team));
+        for name in std::iter::once(team).chain(below) {
+            if warnings.len() < WARNINGS_MAX
+                && after.is_trash_forbidden(name)?
+                && before.deletion_rules(name)?.trash_ms > after.deletion_rules(name)?.trash_ms
+            {
+                warnings.push(format!(
+                    "`{name}`: the trash period of the team `{team}` stops applying, so later deletions cannot be \
+                     undone; images in the trash stay until they expire"
+                ));
+            }
+        }
+    }
+    Ok(warnings)
+}
+
 /// Names the team policies that keep more than a change by the operators allows. They stay, so that no image is lost.
 pub(super) fn above_new_ceilings(before: &View, after: &View, prefixes: &[&str]) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
     for layer in after.team_policies("")? {
         let name = &layer.prefix;
         let settings = team::to_settings(layer.settings);
-        let ceiling = |view: &View| team::exceeded_ceiling(view, name, &TeamSettings::default(), &settings);
+        let ceiling = |view: &View| team::exceeded_ceiling(view, name, None, &settings);
         if warnings.len() < WARNINGS_MAX
             && prefixes.iter().any(|prefix| is_within(name, prefix) || is_within(prefix, name))
             && let Some(reason) = ceiling(after)?
             && ceiling(before)?.as_ref() != Some(&reason)
         {
             let without_trash = TeamSettings { trash_ms: None, ..settings.clone() };
-            let remaining = team::exceeded_ceiling(after, name, &TeamSettings::default(), &without_trash)?;
+            let remaining = team::exceeded_ceiling(after, name, None, &without_trash)?;
             let advice = if remaining.as_ref() == Some(&reason) {
                 format!("limit it with `cluster-cli policy set {name} --quota SIZE`")
             } else {

@@ -193,6 +193,17 @@ fn previous_secret_survives_a_retry_and_ends_with_its_overlap() {
 }
 
 #[test]
+fn overlap_ends_when_the_previous_secret_expires() {
+    let mut fixture = setup();
+    let first = renew(&mut fixture, 1, 0);
+    fixture.advance_time(3_540_000);
+    let second = renew(&mut fixture, 2, 600_000);
+    assert!(access(&fixture).is_current("pay/ci", first));
+    fixture.advance_time(60_000);
+    assert_eq!([first, second].map(|secret| access(&fixture).is_current("pay/ci", secret)), [false, true]);
+}
+
+#[test]
 fn overlap_revives_no_expired_secret() {
     let mut fixture = setup();
     let expired = renew(&mut fixture, 1, 0);
