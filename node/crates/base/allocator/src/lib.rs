@@ -1,4 +1,4 @@
-//! Layer 1: mimalloc, tuned to keep resident memory low. This is the only crate with unsafe code.
+//! Layer 1: mimalloc, tuned to keep resident memory low.
 
 use std::ffi::c_long;
 

@@ -33,6 +33,7 @@ pub const ALL: [Syntax; 20] = [
     WINDOW,
     REPOSITORY,
     PREFIX,
+    PREFIX_FIELD,
     PATH_PREFIX,
     TAG,
     DIGEST,
@@ -60,6 +61,11 @@ pub const PREFIX: Syntax = Syntax {
     pattern: "^([a-z0-9]+(([._/]|__|-+)[a-z0-9]+)*)?$",
     expected: "complete lowercase path components such as team/api, or nothing for all repositories",
     is_valid: |text| text.is_empty() || (REPOSITORY.is_valid)(text),
+};
+pub const PREFIX_FIELD: Syntax = Syntax {
+    pattern: "^(/|[a-z0-9]+(([._/]|__|-+)[a-z0-9]+)*)?$",
+    expected: "complete lowercase path components such as team/api, or / for all repositories",
+    is_valid: |text| text == "/" || (PREFIX.is_valid)(text),
 };
 pub const PATH_PREFIX: Syntax = Syntax {
     pattern: "^(_|[a-z0-9]+(([._/]|__|-+)[a-z0-9]+)*)$",

@@ -45,7 +45,7 @@ pub(crate) fn parse(route: &Route, path: Vec<(&str, String)>, parts: &Parts, bod
     fields.extend(path.into_iter().map(|(name, text)| (name.into(), typed(&route.input["properties"][name], &text))));
     let mut fields = Value::Object(fields);
     validate(&route.input, &fields, "")?;
-    if fields["prefix"] == ROOT_PREFIX {
+    if fields["prefix"] == ROOT_PREFIX || fields["prefix"] == "/" {
         fields["prefix"] = "".into();
     }
     Ok(Input { fields, is_dry_run })

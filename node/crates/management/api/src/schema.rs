@@ -70,7 +70,7 @@ fn common_field(name: &str, is_in_path: bool) -> Value {
         "after" => return json!({ "description": "The `next` of the previous page." }),
         "repository" | "webhook" | "namespace" => syntax::REPOSITORY,
         "prefix" if is_in_path => syntax::PATH_PREFIX,
-        "prefix" => syntax::PREFIX,
+        "prefix" => syntax::PREFIX_FIELD,
         "upstream" | "import" | "mirror" => syntax::REMOTE,
         "tag" => syntax::TAG,
         "digest" => syntax::DIGEST,

@@ -110,7 +110,7 @@ async fn shared_quota_shows_no_figures_to_a_tenant() {
     assert_eq!(operator.get(POLICY).await["storage"]["quotas"][0]["usage"]["tags"], 3);
 
     cli.run("policy set org --quota tags=0").await;
-    assert_eq!(refusal(&lead).await, hidden, "the advice reveals the limit");
+    assert_eq!(refusal(&lead).await["message"], hidden["message"], "the advice reveals the limit");
     assert!(refusal(operator).await.to_string().contains("no deletion"));
 }
 

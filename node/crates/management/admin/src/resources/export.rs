@@ -33,7 +33,7 @@ pub(crate) async fn start(context: &Context, options: Options) -> Result<ExportS
 #[boxed]
 pub async fn download(context: &Context, input: ExportImages) -> Result<Download, Error> {
     let options = Options {
-        prefix: input.prefix.filter(|prefix| prefix != "/").unwrap_or_default(),
+        prefix: input.prefix.unwrap_or_default(),
         allow_incomplete: input.allow_incomplete.unwrap_or_default(),
         allow_incomplete_syntax: "allow_incomplete=true",
         dry_run: context.is_dry_run(),
