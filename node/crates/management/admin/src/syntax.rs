@@ -28,7 +28,7 @@ impl Syntax {
     }
 }
 
-pub const ALL: [Syntax; 20] = [
+pub const ALL: [Syntax; 21] = [
     REMOTE,
     WINDOW,
     REPOSITORY,
@@ -63,7 +63,7 @@ pub const PREFIX: Syntax = Syntax {
     is_valid: |text| text.is_empty() || (REPOSITORY.is_valid)(text),
 };
 pub const PREFIX_FIELD: Syntax = Syntax {
-    pattern: "^(/|[a-z0-9]+(([._/]|__|-+)[a-z0-9]+)*)?$",
+    pattern: "^([a-z0-9]+(([._/]|__|-+)[a-z0-9]+)*)?$|^/$",
     expected: "complete lowercase path components such as team/api, or / for all repositories",
     is_valid: |text| text == "/" || (PREFIX.is_valid)(text),
 };
