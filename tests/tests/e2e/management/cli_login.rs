@@ -250,7 +250,7 @@ async fn identity_token_of_docker_is_reused() {
     let (cluster, issuer) = start_with_ci_robot(&machine).await;
     let login = HttpRequest::new(Method::GET, "/token?client_id=docker&offline_token=true")
         .header("authorization", basic("ci", &issuer.sign(&issuer.claims("here"), "one")));
-    let issued = json_of(&cluster.at(0).send(login).await.unwrap());
+    let issued = json_of(&Registry::at(cluster.regions[0].http.to_string()).send(login).await.unwrap());
     let url = url(&cluster);
     let entry = json!({ "auth": "Y2k6", "identitytoken": issued["refresh_token"] });
     machine.write("config.json", &json!({ "auths": { url.as_str(): entry } }).to_string());
