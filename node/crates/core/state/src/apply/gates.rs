@@ -111,7 +111,7 @@ impl ApplyContext<'_> {
     }
 
     /// Half of all gates are reserved for operators.
-    fn check_room_for_team_gate(&self, prefix: &str) -> Result<(), ApplyError> {
+    fn check_team_gate_limit(&self, prefix: &str) -> Result<(), ApplyError> {
         let ids: Vec<String> = self.state.keys(&space::root(Space::Gates), None, usize::MAX)?;
         let existing = ids.iter().filter(|id| Gate::is_team(id)).map(|id| Gate::prefix_of(id));
         self.check_namespace_limit(LimitKind::Gates, prefix, existing, NAMESPACE_GATES_MAX)?;
@@ -146,7 +146,7 @@ impl ApplyContext<'_> {
         match &before {
             Some(before) if before.gate == *gate => return Ok(()),
             Some(_) => {}
-            None if Gate::is_team(id) => self.check_room_for_team_gate(prefix)?,
+            None if Gate::is_team(id) => self.check_team_gate_limit(prefix)?,
             None => self.check_room_in(Space::Gates, LimitKind::Gates, Gate::COUNT_MAX)?,
         }
         let has_facts = before.as_ref().is_some_and(|row| row.is_ready() && gate.needs_only_facts_of(&row.gate))

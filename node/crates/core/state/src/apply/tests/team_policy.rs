@@ -161,7 +161,7 @@ fn outlook_agrees_with_what_retention_deletes() {
 }
 
 #[test]
-fn setting_belongs_to_whoever_changed_or_deleted_it_last() {
+fn last_change_or_deletion_decides_who_manages_a_setting() {
     let mut fixture = Fixture::one_region();
     fixture.run_ok(Command::Auth(AuthChange::RequireLogin(true)));
     fixture.run_ok(password_user("lead"));
