@@ -67,7 +67,7 @@ pub(crate) fn recover(config: &Config) -> CommandResult<String> {
         findings.prepare(config, view, batch)
     });
     let recovered = recovered.map_err(|error| fail(error, hint))?;
-    Ok(summary(&recovered, &findings) + &next_steps(&recovered, &findings, config))
+    Ok(summary("recovered", &recovered, &findings) + &next_steps(&recovered, &findings, config))
 }
 
 pub(crate) fn restore(
@@ -97,9 +97,9 @@ pub(crate) fn restore(
     );
     let restored = restored.map_err(|error| fail(&error, restore_hint(&error, is_drill)))?;
     if is_drill {
-        return Ok(summary(&restored, &findings) + &drill_steps(config));
+        return Ok(summary("restored", &restored, &findings) + &drill_steps(config));
     }
-    let mut text = summary(&restored, &findings)
+    let mut text = summary("restored", &restored, &findings)
         + "warning: revocations since the backup are undone. Removed users, robots, operators and grants \
            are back, and so are old passwords and deleted tags. Review `cluster-cli access show` and \
            `cluster-cli operator list`.\n"
@@ -163,12 +163,12 @@ pub(crate) fn reset(config: &Config) -> CommandResult<String> {
     Ok(text + &format!("If the cluster was not recovered and still lists this node, add --replace {node}.\n"))
 }
 
-fn summary(recovered: &RecoveryReport, findings: &Findings) -> String {
+fn summary(outcome: &str, recovered: &RecoveryReport, findings: &Findings) -> String {
     let RecoveryReport { cluster, incarnation, node, member, revision, uncommitted_entries, .. } = recovered;
     let has_siblings = recovered.others.iter().any(|(row, _)| row.region_name == recovered.region);
     let others = if has_siblings { "members" } else { "regions" };
     let mut text = format!(
-        "cluster {cluster} recovered with {member} (node {node}) as its only member, incarnation {incarnation}\n\
+        "cluster {cluster} {outcome} with {member} (node {node}) as its only member, incarnation {incarnation}\n\
          kept: everything up to revision {revision}"
     );
     if *uncommitted_entries > 0 {

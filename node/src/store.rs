@@ -31,7 +31,8 @@ pub(crate) fn check(config: &Config) -> CommandResult {
             Err(reason) if capability.is_conclusive => ("no", reason),
             Err(reason) => ("?", reason),
         };
-        print(&format!("{:21} {mark:4} {message}\n", capability.name));
+        let note = if capability.outcome.is_err() && !capability.is_required() { "(optional) " } else { "" };
+        print(&format!("{:21} {mark:4} {note}{message}\n", capability.name));
     }
     changes.iter().for_each(|change| print(&format!("changed since the node's last probe: {change}\n")));
     if is_usable {

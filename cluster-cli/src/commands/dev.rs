@@ -278,11 +278,12 @@ impl Session {
         let (sender, mut enter) = mpsc::channel(1);
         watch_enter(sender.clone());
         loop {
+            let cluster = self.fetch_status().await;
+            // Poll afterwards, or a node that exited during the query would be shown as starting.
             for member in &mut self.members {
                 // Only record the exit. The dashboard shows it.
                 let _exit_reason = member.poll_exit();
             }
-            let cluster = self.fetch_status().await;
             let (hints, lines) = (self.hints(), self.member_rows());
             self.screen.draw(&hints, &lines, cluster.as_ref());
             tokio::select! {

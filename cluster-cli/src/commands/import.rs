@@ -175,7 +175,11 @@ async fn compare(import: &Named) -> Result<(), Failure> {
     let result = status.verification.as_ref().ok_or_else(incomplete)?;
     let prefix = status.settings.as_ref().map(|settings| &settings.prefix);
     let integrity = verify::scan_prefix(or_empty(prefix), import.common.clone()).await?;
-    let text = |_| render::verification(&status, &[]) + &verify::render(&integrity);
+    let heading = match prefix.filter(|prefix| !prefix.is_empty()) {
+        Some(prefix) => format!("integrity of all repositories under {prefix}:\n"),
+        None => "integrity of the whole registry:\n".to_owned(),
+    };
+    let text = |_| render::verification(&status, &[]) + &heading + &verify::render(&integrity);
     import.common.output.print(&Verified { status: &status, integrity: &integrity }, text)?;
     if result.difference_count > 0 {
         let message = format!("verification found {}", count(result.difference_count, "difference"));

@@ -108,7 +108,8 @@ struct OidcRobotOutput {
 
 /// Warns when renewing without `--ttl` extends a robot's lifetime, because the robot may be meant to be short-lived.
 fn warn_if_ttl_extended(Principal { name, left_ms, .. }: &Principal) {
-    if let Some(left_ms) = left_ms.filter(|left_ms| *left_ms < DEFAULT_ROBOT_TTL_MS) {
+    const TOLERANCE_MS: u64 = 86_400_000;
+    if let Some(left_ms) = left_ms.filter(|left_ms| *left_ms < DEFAULT_ROBOT_TTL_MS - TOLERANCE_MS) {
         let (remaining, default) = (units::duration_ms(left_ms), units::duration_ms(DEFAULT_ROBOT_TTL_MS));
         errln!(
             "warning: {name} had {remaining} left and is extended to the default of {default}; use --ttl to override"
@@ -135,6 +136,7 @@ async fn set_robot_credential(options: RobotSecret, is_new: bool, overlap_ms: u6
     if let Some(robot) = stored.as_ref().filter(|_| ttl.is_none() && !dry_run::is_requested()) {
         warn_if_ttl_extended(robot);
     }
+    let previous_left_ms = stored.as_ref().and_then(|robot| robot.left_ms).unwrap_or(u64::MAX).min(overlap_ms);
     let ttl = ttl.unwrap_or(DEFAULT_ROBOT_TTL_MS);
     let request =
         SetPrincipalRequest { name: name.clone(), is_new, kept: String::new(), groups, ttl_ms: Some(ttl), overlap_ms };
@@ -171,6 +173,9 @@ async fn set_robot_credential(options: RobotSecret, is_new: bool, overlap_ms: u6
     }
     outln!("{secret}");
     errln!("this secret for {name} expires in {}; save it now, because it is not shown again", units::duration_ms(ttl));
+    if previous_left_ms > 0 {
+        errln!("the previous secret expires in {}", units::duration_ms(previous_left_ms));
+    }
     if is_new {
         suggest_grant(&name);
     }

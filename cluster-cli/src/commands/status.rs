@@ -3,6 +3,7 @@
 pub(crate) mod page;
 pub(crate) mod regions;
 
+use std::io::{IsTerminal as _, stderr, stdout};
 use std::time::Duration;
 
 use clap::Args;
@@ -13,7 +14,7 @@ use serde::Serialize;
 use self::page::render_page;
 use crate::cluster::Cluster;
 use crate::output::{self, errln, out, print_json};
-use crate::{Endpoints, Failure, Output, Progress};
+use crate::{Endpoints, Exit, Failure, Output, Progress};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often `--check` asks again while the node is still checking images.
@@ -71,9 +72,18 @@ pub(crate) async fn status(Status { watch, verbose, check, endpoints, output }: 
         return output.print(&status, |colour| super::account::render_status(&status, colour));
     }
     if !watch {
-        let cluster = if check { conclusive_status(&endpoints).await? } else { endpoints.cluster().await? };
+        let result = if check { conclusive_status(&endpoints).await } else { endpoints.cluster().await };
+        let cluster = match result {
+            Err(failure) if failure.exit == Exit::Failed && endpoints.lacks_role().await == Ok(true) => {
+                return Err(Failure::failed(failure.message, "run `cluster-cli status`, which needs no role"));
+            }
+            result => result?,
+        };
         output.print(&StatusOutput::new(&cluster), |colour| render_page(&cluster, verbose, colour))?;
-        return if check { check_health(&cluster) } else { Ok(()) };
+        let result = if check { check_health(&cluster) } else { Ok(()) };
+        // The page lists the problems, but a script may keep only standard error.
+        let is_page_visible = !output.json && stdout().is_terminal() && stderr().is_terminal();
+        return result.map_err(|failure| if is_page_visible { failure.with_details(Vec::new()) } else { failure });
     }
     let endpoints = endpoints.quiet();
     tokio::select! {
@@ -115,7 +125,7 @@ async fn watch_status(endpoints: &Endpoints, verbose: bool, json: bool) -> Resul
                 String::new()
             }
             Ok(cluster) => render_page(&cluster, verbose, colour),
-            Err(failure) if endpoints.is_registry() && failure.exit != crate::Exit::Unavailable => return Err(failure),
+            Err(failure) if endpoints.is_registry() && failure.exit != Exit::Unavailable => return Err(failure),
             // Keep watching during an outage, when the operator needs the status most.
             Err(failure) if is_terminal => format!("{failure}\n"),
             Err(failure) => {

@@ -10,7 +10,7 @@ use domain::encoding::read_text;
 use domain::text::first_line;
 use proto::admin::{Groups, SetPrincipalRequest, SetUserDisabledRequest};
 
-use crate::commands::access::rpc::set_principal;
+use crate::commands::access::rpc::{find_account, set_principal};
 use crate::commands::access::{PrincipalRemove, list_principals, remove_principal};
 use crate::options::warn_about_secret;
 use crate::output::{errln, outln, shell_word, units};
@@ -138,6 +138,11 @@ fn read_password(name: &str, from_stdin: bool) -> Result<String, Failure> {
 }
 
 async fn add_user(UserAdd { name, groups, password_stdin, endpoints }: UserAdd) -> Result<(), Failure> {
+    // The node refuses a duplicate too, but only after the password has been typed.
+    if !password_stdin && io::stdin().is_terminal() && find_account(&endpoints, &name).await?.is_some() {
+        let hint = "choose another name, or change a user's password with `cluster-cli user passwd`";
+        return Err(Failure::refused(format!("`{name}` already exists"), hint));
+    }
     let kept = hash_password(&read_password(&name, password_stdin)?);
     let groups = Some(Groups { names: groups });
     let request = SetPrincipalRequest { name: name.clone(), is_new: true, kept, groups, ttl_ms: None, overlap_ms: 0 };

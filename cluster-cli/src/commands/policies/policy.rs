@@ -75,7 +75,7 @@ async fn remove(PolicyRemove { prefix, team, review, common }: PolicyRemove) -> 
 async fn change(common: &CommonArgs, review: Review, requests: &[SetPolicyRequest]) -> Result<(), Failure> {
     let CommonArgs { endpoints, output } = common;
     for request in requests.iter().filter(|_| review.dry_run && !output.json) {
-        outln!("{} would change to: {}", describe_prefix(&request.prefix), describe_change(request));
+        outln!("{} would change to: {}", describe_target(request), describe_change(request));
     }
     let preview =
         review.run(common, PreviewChangeRequest { policies: requests.to_vec(), ..Default::default() }).await?;
@@ -88,8 +88,7 @@ async fn change(common: &CommonArgs, review: Review, requests: &[SetPolicyReques
             _ => set_policy_in_turn(endpoints, request).await?,
         };
         let summary = if request.remove { "policy removed".to_owned() } else { describe_change(request) + "," };
-        let text =
-            format!("{}: {summary} as of revision {}\n", describe_prefix(&request.prefix), units::thousands(revision));
+        let text = format!("{}: {summary} as of revision {}\n", describe_target(request), units::thousands(revision));
         output
             .print(&json!({ "prefix": request.prefix, "revision": revision, "warnings": preview.warnings }), |_| {
                 text
@@ -140,6 +139,10 @@ async fn explain(PolicyExplain { repository, endpoints, output }: PolicyExplain)
         )
     });
     output.print(&scan, |colour| render_scan(&title.unwrap_or_else(|| repository.to_string()), &scan, colour))
+}
+
+fn describe_target(change: &SetPolicyRequest) -> String {
+    format!("{}{}", describe_prefix(&change.prefix), if change.team { " (team policy)" } else { "" })
 }
 
 fn describe_change(change: &SetPolicyRequest) -> String {

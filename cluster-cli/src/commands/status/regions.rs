@@ -50,6 +50,9 @@ impl<'a> Row<'a> {
             return Cell::styled(format!("down{flags}"), Style::Bad);
         }
         let flags = if self.paused { format!("{flags}, paused") } else { flags.to_owned() };
+        if self.node.is_some_and(|node| node.problems.iter().any(|problem| problem.code == "state_outdated")) {
+            return Cell::styled(format!("outdated{flags}"), Style::Bad);
+        }
         let is_in_service = self.state == RegionState::Ready && !self.cordoned && !self.paused;
         Cell::styled(format!("{}{flags}", self.state.as_str()), if is_in_service { Style::Good } else { Style::Warn })
     }

@@ -40,6 +40,14 @@ fn under_replication_is_reported_only_with_lag() {
 }
 
 #[test]
+fn outdated_node_is_not_shown_as_ready() {
+    let mut cluster = cluster();
+    let tokyo = cluster.regions[2].nodes[0].status.as_mut().unwrap();
+    tokyo.problems.push(NodeProblem { code: "state_outdated".into(), message: "rolled back".into() });
+    assert!(render_page(&cluster, false, false).contains("tokyo     outdated"));
+}
+
+#[test]
 fn links_show_receiver_measurements() {
     let expected = "
   REGION    FETCHES FROM  ROUND TRIP  THROUGHPUT  FETCHED

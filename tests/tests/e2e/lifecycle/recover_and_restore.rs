@@ -193,7 +193,7 @@ async fn check_restore(mut cluster: Cluster, seed: u64, destroy: impl Fn(&Region
         restore.extend(["--member", member.name]);
     }
     let printed = successful_stdout(&run_offline(&cluster.regions[2], &restore));
-    assert!(printed.contains("recovered with"), "{printed}");
+    assert!(printed.contains("restored with"), "{printed}");
     cluster.restart(2);
     cluster.await_pushable(&cluster.regions[2]).await;
     for index in [0, 1] {

@@ -120,7 +120,7 @@ async fn pipeline_with_only_a_team_robot_pushes_waits_checks_and_promotes() {
     let status = runner.json("image status pay/staging:v1").await;
     assert_eq!(status["regions"].as_array().unwrap().iter().filter(|it| it["complete_ms"].is_u64()).count(), 3);
     runner.fails(4, "gate check pay/staging:v1 --tag prod", "a gate refuses").await;
-    runner.exits_with(4, "tags copy pay/staging:v1 pay/api:prod").await;
+    runner.fails(4, "tags copy pay/staging:v1 pay/api:prod", "next: sign the image").await;
     key.sign(&image.manifest, Form::Bundle).push(&registry, "pay/staging").await.unwrap();
     runner.run("gate check pay/staging:v1 --tag prod").await;
     runner.run("tags copy pay/staging:v1 pay/api:prod").await;
@@ -165,6 +165,7 @@ async fn account_gets_the_output_of_an_operator_or_the_role_that_it_lacks() {
         ("gc run", "key with the role `operate`"),
         ("leave paris", "key with the role `own`"),
         ("wait --for synced", "`view`"),
+        ("status --check", "which needs no role"),
     ] {
         lead.fails(1, line, role).await;
     }

@@ -118,6 +118,7 @@ async fn every_front_end_gives_the_same_preview() {
         let cli = preview(&fixture, &command).await;
         let warnings = lines(&cli["warnings"]);
         assert_eq!(warnings.len(), expected.len(), "{cli}");
+        assert!(cli["deletions"][0].is_object() || !cli["details"].to_string().contains("would be deleted"), "{cli}");
         assert!(warnings.iter().zip(expected).all(|(warning, part)| warning.contains(part)), "{cli}");
         let file = report(
             &fixture.cli,

@@ -226,6 +226,9 @@ async fn previous_secret_works_only_during_the_overlap() {
     let robot = fixture.operator.get("/robots/ci").await;
     assert!(robot["last_used_ms"].is_u64() && robot["previous_secret"]["last_used_ms"].is_u64(), "{robot}");
     assert!(fixture.cli.run("robot list").await.contains("previous secret"));
+    fixture.add_robot("deploy").await;
+    let (_, notes) = fixture.cli.exit_code_and_errors("robot renew deploy --overlap 1h").await;
+    assert!(notes.contains("the previous secret expires in") && !notes.contains("is extended"), "{notes}");
 
     let third = renew("--ttl 1d").await;
     first.call(401, "GET /whoami", Null).await;

@@ -167,7 +167,7 @@ async fn team_cannot_keep_more_than_the_operators_allow() {
     cli.run("trash purge org/shop/app --yes").await;
     push(&lead, "org/shop/app", &[(2, "v2")]).await;
 
-    cli.run("policy set org/shop --team --scan on").await;
+    assert!(cli.run("policy set org/shop --team --scan on").await.contains("(team policy)"));
     cli.run("policy set org/shop --team --inherit trash").await;
     let shown = lead.get(POLICY).await;
     assert!(shown["trash_ms"].is_null() && shown["effective"]["scan"] == true, "{shown}");

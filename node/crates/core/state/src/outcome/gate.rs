@@ -166,9 +166,15 @@ impl GateDenial {
             GateCause::NotScanned { .. } => "see the reason in the console, or ask an operator for an override",
             GateCause::ScanningOff => "ask an operator to set it up",
         };
+        Some(format!("{}; {remedy}", self.causes()))
+    }
+
+    /// The message without its remedy.
+    pub fn causes(&self) -> String {
         let mut causes = String::new();
-        self.write_causes(&mut causes).ok()?;
-        Some(format!("{causes}; {remedy}"))
+        // Writing to a string cannot fail.
+        _ = self.write_causes(&mut causes);
+        causes
     }
 
     fn write_causes(&self, f: &mut impl fmt::Write) -> fmt::Result {

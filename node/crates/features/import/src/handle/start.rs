@@ -76,8 +76,9 @@ impl Handle {
         let mut job = Box::pin(self.build_job(origin.clone(), request)).await?;
         let tally: Arc<Mutex<Tally>> = Arc::default();
         let pass = self.open_plan(&mut job, tally.clone()).await?;
-        let notices = restore_notices(&job, &pass)?;
+        let mut notices = Vec::new();
         if let Some(replay) = pass.replay().map_err(unusable)? {
+            notices = restore_notices(&job, &pass)?;
             job.settings.record_replay(replay);
         }
         let mut samples = Vec::new();

@@ -9,7 +9,7 @@ use registry::WriteFault;
 use registry::manifest::PutError;
 use registry::retag::{self, Report, Request};
 use state::Resource;
-use state::outcome::{InvalidCommand, LimitKind, Refusal, RemoteRefusal};
+use state::outcome::{GateCause, InvalidCommand, LimitKind, Refusal, RemoteRefusal};
 use state::rows::Actions;
 
 use crate::error::{Error, ErrorKind};
@@ -190,6 +190,9 @@ fn explain_refusal(request: &Request, refusal: &Refusal, tag: Option<&Tag>) -> E
             Error::new(ErrorKind::PreconditionFailed, "a tag of the target was changed concurrently", hint)
         }
         (Refusal::Immutable { .. }, _) => Error::precondition(refusal, "choose another tag"),
+        (Refusal::Gated(denial), _) if matches!(denial.reasons.first(), Some((_, GateCause::Unsigned { .. }))) => {
+            Error::precondition(denial.causes(), format!("sign the image in `{source}`, then retry"))
+        }
         // The quota's usage may include repositories that the caller cannot see.
         (Refusal::QuotaExceeded { prefix, resource, .. }, _) => {
             Error::precondition(format!("it would exceed the quota for {resource} of `{prefix}`"), resource.advice())

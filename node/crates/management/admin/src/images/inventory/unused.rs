@@ -88,7 +88,7 @@ fn warning(start_ms: u64, since_ms: Option<u64>, not_counting: &str, has_quorum:
         }
         Some(_) => return None,
     };
-    Some(format!("{cause}, so a listed image may be in use; {next_step}"))
+    Some(format!("{cause}, so an image that is in use can appear unused; {next_step}"))
 }
 
 fn scan(

@@ -5,12 +5,12 @@ use std::fmt;
 
 use domain::repository::prefix_argument;
 use domain::{Reference, RepositoryName, Revision, Tag};
-use health::units::{count, duration_ms};
+use health::units::{bytes, count, duration_ms};
 use itertools::Itertools as _;
 use proto::admin::TrashOperation;
 use state::View;
 use state::command::TrashChange;
-use state::outcome::{InvalidCommand, LimitKind, Refusal};
+use state::outcome::{InvalidCommand, LimitKind, QuotaResource, Refusal};
 use state::rows::{TrashAction, TrashReport};
 use state::view::TrashJob;
 
@@ -129,6 +129,10 @@ impl Target {
                 )),
             ),
             // The quota's usage may include repositories that the caller cannot see.
+            Refusal::QuotaExceeded { prefix, resource: QuotaResource::Bytes, requested, .. } => conflict(
+                format!("{} more would exceed the quota of `{prefix}`", bytes(*requested)),
+                QuotaResource::Bytes.advice().into(),
+            ),
             Refusal::QuotaExceeded { prefix, resource, requested, .. } => conflict(
                 format!("{requested} more {resource} would exceed the quota of `{prefix}`"),
                 resource.advice().into(),

@@ -166,6 +166,10 @@ fn resupply_or_delete(view: &View, group: &Group) -> Result<String, Error> {
 
 /// A member's files count only after it has rejoined. Until then, they may well include the blobs.
 fn advise_on_loss(view: &View, regions: &[Region], group: &Group) -> Result<String, Error> {
+    if tls::drill::is_active() {
+        let command = "cluster-cli import start restore --restore --from DIRECTORY --endpoint unix:SOCKET";
+        return Ok(format!("A backup holds no blobs. To import an export into this drill, run `{command}`"));
+    }
     let nodes = view.nodes()?;
     let (joined, vacant): (Vec<_>, Vec<_>) = regions
         .iter()

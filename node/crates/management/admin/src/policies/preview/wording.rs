@@ -17,6 +17,7 @@ const INCOMPLETE: &str = "the preview stopped at its limit, so more images than 
 pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
     let summary = summary_lines(&findings);
     let totals = [summary.clone(), replica_lines(&findings)].concat();
+    let summary = if findings.is_complete && findings.deletions.is_empty() { Vec::new() } else { summary };
     let details = [summary, deletion_lines(&findings), replica_lines(&findings)].concat();
     let [freed_bytes, freed_later_bytes] = [true, false].map(|is_due| findings.freed_bytes(is_due));
     let Findings { revision, mut warnings, deletions, unprotected, effects, is_complete, ends_protection, .. } =
@@ -121,9 +122,9 @@ fn deletion_lines(findings: &Findings) -> Vec<String> {
 fn replica_lines(findings: &Findings) -> Vec<String> {
     let mut moves = BTreeMap::<_, u64>::new();
     for region in findings.effects.iter().flat_map(|effect| &effect.replicas).flat_map(|survey| &survey.regions) {
-        *moves.entry(("Copy", "to", &region.region)).or_default() += region.copy_bytes;
-        *moves.entry(("Remove", "from", &region.region)).or_default() += region.drop_bytes;
+        *moves.entry((&region.region, "fetches")).or_default() += region.copy_bytes;
+        *moves.entry((&region.region, "drops")).or_default() += region.drop_bytes;
     }
     let moves = moves.into_iter().filter(|(_, size)| *size > 0);
-    moves.map(|((verb, direction, region), size)| format!("{verb} {} {direction} {region}", bytes(size))).collect()
+    moves.map(|((region, action), size)| format!("{region} {action} {}", bytes(size))).collect()
 }
