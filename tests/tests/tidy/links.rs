@@ -41,7 +41,8 @@ fn anchors(markdown: &str) -> BTreeSet<String> {
 
 /// The paths of manual pages that a text mentions, with their anchors.
 fn manual_paths(text: &str) -> Vec<&str> {
-    let words = text.split(|char: char| !char.is_alphanumeric() && !"/.-_#".contains(char));
+    let lines = text.lines().filter(|line| line.contains("docs/"));
+    let words = lines.flat_map(|line| line.split(|char: char| !char.is_alphanumeric() && !"/.-_#".contains(char)));
     let paths = words.map(|word| word.trim_start_matches("/../").trim_start_matches("../").trim_end_matches('.'));
     paths.filter(|path| path.starts_with("docs/") && path.contains(".md")).collect()
 }

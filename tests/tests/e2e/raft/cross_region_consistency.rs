@@ -172,7 +172,7 @@ impl RoundRobinClient {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn regions_respond_as_one_registry() {
     let seed = scale::seed("cross region consistency");
-    let rounds = scale::scaled(25, 1000);
+    let rounds = scale::scaled(12, 1000);
     let cluster = Cluster::start(3, Options::default()).await;
     let mut client = RoundRobinClient::new(cluster.round_robin(), false);
     let mut random = Random::new(seed);

@@ -36,6 +36,14 @@ fn pebble_command() -> Command {
     command
 }
 
+async fn has_pebble() -> bool {
+    let is_installed = pebble_command().arg("-help").output().await.is_ok();
+    if !is_installed {
+        skip(Requirement::Pebble, "orders by ACME need `pebble`");
+    }
+    is_installed
+}
+
 /// A Pebble ACME server, killed on drop.
 struct Pebble {
     /// The `cluster-cli` command that points a cluster at this server.
@@ -191,10 +199,14 @@ async fn order_with_faults(cluster: &mut Cluster, kills_leader: bool) {
     cluster.await_ready().await;
 }
 
+async fn start_without_certificate() -> Cluster {
+    let options = Options { allowed: vec!["certificate_issuance_failed"], ..Options::meshed() };
+    start(options, |_, _| vec![("http.cluster_certificate", "true".to_owned())]).await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_regions_serve_uploaded_and_acme_certificates() {
-    let options = Options { allowed: vec!["certificate_issuance_failed"], ..Options::meshed() };
-    let mut cluster = start(options, |_, _| vec![("http.cluster_certificate", "true".to_owned())]).await;
+    let cluster = start_without_certificate().await;
     let (operator, uploaded, mut seen) =
         (Operator(cluster.regions[0].endpoint()), certificate::shared(), BTreeSet::new());
     assert!(operator.run("status").await.contains("has no TLS certificate yet"));
@@ -216,8 +228,7 @@ async fn all_regions_serve_uploaded_and_acme_certificates() {
         !String::from_utf8_lossy(&log).contains("PRIVATE KEY"),
         "the Raft log contains the private key in plaintext"
     );
-    if pebble_command().arg("-help").output().await.is_err() {
-        skip(Requirement::Pebble, "orders by ACME need `pebble`");
+    if !has_pebble().await {
         return cluster.finish().await;
     }
 
@@ -229,6 +240,22 @@ async fn all_regions_serve_uploaded_and_acme_certificates() {
     operator.run(&format!("dns set {NAME}")).await;
     println!("{}", operator.run("cert renew").await);
     await_new_certificate(&cluster, &format!("tokyo.{NAME}"), &pebble.root, &mut seen).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn certificate_is_renewed_under_faults_and_load() {
+    if !has_pebble().await {
+        return;
+    }
+    let mut cluster = start_without_certificate().await;
+    let pebble = Pebble::start(&cluster, 86_400).await;
+    let operator = Operator(cluster.regions[0].endpoint());
+    operator.run(&format!("dns set {NAME}")).await;
+    operator.run(&pebble.set_command).await;
+    let mut seen = BTreeSet::new();
+    await_new_certificate(&cluster, NAME, &pebble.root, &mut seen).await;
     for order in 0..scale::scaled(2, 100) {
         order_with_faults(&mut cluster, order % 2 == 0).await;
         await_new_certificate(&cluster, NAME, &pebble.root, &mut seen).await;

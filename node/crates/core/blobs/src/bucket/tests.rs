@@ -23,7 +23,8 @@ const MEMBER: MemberId = MemberId(1);
 
 /// Generates a blob's data, metadata and chunk hashes.
 fn content(size: usize, seed: u8) -> (Vec<u8>, CommittedBlob, Bytes) {
-    let bytes: Vec<u8> = (0..size).map(|offset| (offset / 7) as u8 ^ seed).collect();
+    let mut bytes = vec![0; size];
+    blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
     let mut hasher = ChunkHasher::default();
     hasher.update(&bytes);
     let (root, chunk_hashes) = hasher.finish();

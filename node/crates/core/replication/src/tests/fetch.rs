@@ -21,13 +21,15 @@ pub(crate) const MIB: usize = 1024 * 1024;
 
 pub(crate) fn content(size: usize, seed: u8) -> Bytes {
     let mut state = u64::from(seed) << 32 | 0x9e37_79b9;
-    let mut next = || {
+    let mut bytes = Vec::with_capacity(size + 8);
+    while bytes.len() < size {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        state as u8
-    };
-    (0..size).map(|_| next()).collect()
+        bytes.extend_from_slice(&state.to_le_bytes());
+    }
+    bytes.truncate(size);
+    bytes.into()
 }
 
 pub(crate) async fn collect(mut stream: ByteStream<FetchError>) -> Result<Vec<u8>, FetchError> {

@@ -48,8 +48,7 @@ const RECORDINGS: [Recording; 15] = [
     recording!(16..=FORMAT_LEVEL, "level-16"),
 ];
 
-/// The highest level of any release.
-const RELEASED_LEVEL_MAX: u32 = 14;
+const RELEASED_LEVELS: [u32; 4] = [1, 9, 13, 14];
 
 /// Decodes a sequence of length-prefixed proposals.
 fn read_log(mut raw: Bytes) -> Vec<Proposal> {
@@ -110,21 +109,36 @@ fn hashes(log: &[Proposal], levels: RangeInclusive<u32>) -> String {
 fn recorded_logs_produce_golden_state_hashes() {
     if test_support::golden::should_rewrite("LONGSHORE_RECORD") {
         let level = FORMAT_LEVEL;
-        assert!(level > RELEASED_LEVEL_MAX, "level {level} is released and its log is final: add a format level");
+        assert!(
+            !RELEASED_LEVELS.contains(&level),
+            "level {level} is released and its log is final: add a format level"
+        );
         let log = super::random::recording();
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("testdata/level-{level}"));
         std::fs::write(file.with_extension("bin"), write_log(&log)).unwrap();
         std::fs::write(file.with_extension("hashes"), hashes(&log, level..=level)).unwrap();
         return;
     }
-    for (levels, log, expected) in RECORDINGS {
-        let actual = hashes(&read_log(Bytes::from_static(log)), levels);
-        assert_eq!(
-            actual, expected,
-            "the behaviour of apply or an encoding changed; this needs a new format level \
-             (docs/internals/storage-format.md)"
-        );
-    }
+    RECORDINGS.into_iter().filter(is_released_or_current).for_each(assert_golden_hashes);
+}
+
+#[test]
+#[ignore = "long"]
+fn logs_between_releases_produce_golden_state_hashes() {
+    RECORDINGS.into_iter().filter(|recording| !is_released_or_current(recording)).for_each(assert_golden_hashes);
+}
+
+fn is_released_or_current((levels, ..): &Recording) -> bool {
+    levels.contains(&FORMAT_LEVEL) || RELEASED_LEVELS.iter().any(|level| levels.contains(level))
+}
+
+fn assert_golden_hashes((levels, log, expected): Recording) {
+    let actual = hashes(&read_log(Bytes::from_static(log)), levels);
+    assert_eq!(
+        actual, expected,
+        "the behaviour of apply or an encoding changed; this needs a new format level \
+         (docs/internals/storage-format.md)"
+    );
 }
 
 #[test]

@@ -184,6 +184,7 @@ fn random_log_with_reopened_stores_keeps_invariants() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_namespace_is_removed_completely() {
     let mut fixture = Fixture::three_regions();
     write_log(&mut fixture, &mut CommandGenerator::new(seed(), false), 2_000);

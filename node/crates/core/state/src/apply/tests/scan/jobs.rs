@@ -228,6 +228,7 @@ fn all_images_of_an_outdated_set_are_catalogued_and_their_new_findings_announced
 }
 
 #[test]
+#[ignore = "long"]
 fn large_outdated_set_is_matched_again_only_after_progress() {
     let mut scans = Scans::new();
     scans.push("team/a", 101);
