@@ -243,14 +243,12 @@ pub(super) async fn delay_deletions(context: &FaultContext<'_>) -> InjectionResu
             let description = "the member acknowledged a large blob that the store had not confirmed".to_owned();
             context.testbed.recorder.record_violation(Invariant::Durability, member.name, description);
         }
-        if let Err(error) = upload.finish_with_retries().await {
+        let retried = upload.finish_with_retries().await;
+        let delivered = tokio::time::timeout(WAIT_TIMEOUT, proxy.deliver_deletions()).await;
+        delivered.map_err(|_| "the store did not answer the delayed deletions".to_owned())?;
+        if let Err(error) = retried {
             return Ok(Injection::Unknown(format!("{error:?}")));
         }
-        let arrived = tool::until(WAIT_TIMEOUT, async || match proxy.pending_deletions() {
-            0 => Ok(()),
-            left => Err(format!("{left} deletions are pending")),
-        });
-        arrived.await?;
         let dangling = store.server().dangling_markers();
         if !dangling.is_empty() {
             let description = format!("an acknowledged blob is missing from its bucket: {dangling:?}");

@@ -28,8 +28,6 @@ use crate::content::Random;
 /// Longer than a node's read timeout of 10 s, so that the two do not race.
 const STALL_DURATION: Duration = Duration::from_secs(11);
 const RESPONSE_DELAY: Duration = Duration::from_millis(1200);
-/// How long a delayed deletion takes to reach the store.
-const DELETION_DELAY: Duration = Duration::from_secs(5);
 /// Limit on delayed deletions in flight. Further ones are dropped, as a network might drop them.
 const DELAYED_DELETIONS_MAX: usize = 64;
 /// Largest request body of a delayed deletion.
@@ -72,7 +70,7 @@ pub enum Fault {
     NoHeads,
     /// List requests get a 503.
     NoLists,
-    /// A deletion reaches the store five seconds after its connection closed.
+    /// A deletion loses its connection, and reaches the store at [`Proxy::deliver_deletions`].
     LateDeletions,
     /// A range response claims to be the entire object.
     NoRanges,
@@ -180,7 +178,7 @@ struct Shared {
     /// Parts of the keys of archived objects.
     archived: Mutex<Vec<String>>,
     upstreams: Upstreams,
-    delayed_deletions: Mutex<JoinSet<()>>,
+    delayed_deletions: Mutex<Vec<Request<Full<Bytes>>>>,
     requests: AtomicU64,
     lists: AtomicU64,
     faulted: AtomicU64,
@@ -244,11 +242,15 @@ impl Proxy {
         self.shared.hold.send_replace(None);
     }
 
-    /// Number of delayed deletions that have not reached the store yet.
-    pub fn pending_deletions(&self) -> usize {
-        let mut delayed_deletions = lock(&self.shared.delayed_deletions);
-        while delayed_deletions.try_join_next().is_some() {}
-        delayed_deletions.len()
+    /// Sends the deletions that [`Fault::LateDeletions`] has held back to the store, and waits for its responses.
+    pub async fn deliver_deletions(&self) {
+        let deletions = std::mem::take(&mut *lock(&self.shared.delayed_deletions));
+        let upstreams = Upstreams::default();
+        for deletion in deletions {
+            if let Ok(response) = upstreams.forward(&self.shared.store, deletion).await {
+                drain(response.into_body()).await;
+            }
+        }
     }
 
     pub fn stats(&self) -> ProxyStats {
@@ -439,18 +441,9 @@ impl Shared {
     async fn delete_late(&self, request: Request<Incoming>) {
         let (head, body) = request.into_parts();
         let Ok(body) = Limited::new(body, DELETION_BYTES_MAX).collect().await else { return };
-        let body = body.to_bytes();
-        let store = self.store.clone();
         let mut delayed_deletions = lock(&self.delayed_deletions);
-        while delayed_deletions.try_join_next().is_some() {}
         if delayed_deletions.len() < DELAYED_DELETIONS_MAX {
-            delayed_deletions.spawn(async move {
-                tokio::time::sleep(DELETION_DELAY).await;
-                let upstreams = Upstreams::default();
-                if let Ok(response) = upstreams.forward(&store, Request::from_parts(head, Full::new(body))).await {
-                    drain(response.into_body()).await;
-                }
-            });
+            delayed_deletions.push(Request::from_parts(head, Full::new(body.to_bytes())));
         }
     }
 }

@@ -335,13 +335,7 @@ async fn check_delayed_delete_is_harmless(cluster: &Cluster, proxy: &Proxy, serv
     let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
     let finish = || owner.finish_upload(&location, large.digest(), Payload::Empty);
     retry_until(deadline, finish).await.expect("the retried upload finishes");
-    wait::until("deletions to arrive", WAIT_TIMEOUT, || async {
-        match proxy.pending_deletions() {
-            0 => Ok(()),
-            left => Err(format!("{left} are in flight")),
-        }
-    })
-    .await;
+    tokio::time::timeout(WAIT_TIMEOUT, proxy.deliver_deletions()).await.expect("the store answers the deletions");
     assert!(
         server.dangling_markers().is_empty(),
         "acknowledged blobs lost their data: {:?}",
