@@ -58,6 +58,38 @@ async fn upload_without_bytes_continues_after_its_node_is_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn reopened_upload_never_falls_back_to_its_abandoned_session() {
+    let mut cluster = Cluster::start(3, Options::default()).await;
+    let first = cluster.follower().await;
+    let second = (first + 1) % 3;
+    let bystander = cluster.at((first + 2) % 3);
+    let content = Content::new(5, 50_000);
+    let status = async |location: &str| {
+        let response = bystander.expect(HttpRequest::new(Method::GET, location), StatusCode::NO_CONTENT).await?;
+        Ok::<_, RegistryError>(response.header("range").to_owned())
+    };
+    let opened = cluster.at(first).start_upload("app").await.expect("an upload opens");
+    // The client acts as if this response were lost, and starts again at the second node.
+    cluster.at(first).patch(&opened, 0, content.slice(0..100)).await.expect("a chunk");
+    cluster.kill(first);
+    let reopened = cluster.at(second).patch(&opened, 0, content.slice(0..1_000)).await.expect("the upload reopens");
+    assert_eq!(status(&opened).await.expect("the first Location leads to the new session"), "0-999");
+    cluster.restart(first);
+    cluster.await_ready().await;
+
+    cluster.kill(second);
+    let refused = status(&reopened).await;
+    assert!(matches!(refused, Err(RegistryError::Unavailable(_))), "the bytes are on the dead node: {refused:?}");
+
+    cluster.restart(second);
+    cluster.await_ready().await;
+    let rest = Payload::Literal(content.slice(1_000..50_000));
+    cluster.at(second).finish_upload(&reopened, content.digest(), rest).await.expect("the upload resumes");
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopping_node_hands_over_uploads_with_their_bytes() {
     const CHUNK: u64 = 700_000;
     let mut cluster = Cluster::start(3, Options::default()).await;

@@ -56,12 +56,12 @@ impl Uploads {
     /// A session's durable offset.
     #[boxed]
     pub async fn status(&self, repository: &RepositoryName, id: &str) -> Result<Session, Error> {
-        let (id, _) = self.verify(id, repository)?;
+        let (id, content) = self.verify(id, repository)?;
         let (id, offset) = match self.status_at(id, repository).await {
             // Never assume offset 0 for an unreachable owner: the client may be using a `Location` from before its
             // first chunk.
             Err(error) if may_be_elsewhere(&error) => {
-                let id = self.locate(id, repository, error).await?;
+                let id = self.locate(id, content, repository, error).await?;
                 (id, self.status_at(id, repository).await?)
             }
             offset => (id, offset?),
@@ -89,9 +89,9 @@ impl Uploads {
         let Some(body) = unread.take() else { return Err(error) };
         let is_first_chunk =
             chunk.map_or(self.is_known_empty(content), |chunk| chunk.offset == 0 && content == SessionContent::Empty);
-        let id = match self.locate(id, repository, error).await {
+        let id = match self.locate(id, content, repository, error).await {
             Err(error @ Error::OwnerUnreachable { .. }) if is_first_chunk => {
-                let local_id = SessionId { node: self.node(), ..id };
+                let local_id = id.reopened_at(self.node());
                 self.check_accepts_uploads().await.map_err(|_| error)?;
                 self.local.reopen(local_id, repository, uploader).await?;
                 local_id
@@ -142,7 +142,7 @@ impl Uploads {
         let may_be_complete = content == SessionContent::Empty
             && chunk.is_none_or(|chunk| chunk.offset == 0)
             && (body.is_some() || is_empty_blob_digest(&digest));
-        match self.locate(id, repository, error).await {
+        match self.locate(id, content, repository, error).await {
             Ok(id) => self.close_at(id, repository, with_body(body)).await,
             Err(error @ Error::OwnerUnreachable { .. })
                 if may_be_complete && !self.is_linked_locally(repository, &digest) =>
@@ -159,10 +159,10 @@ impl Uploads {
     /// Cancels a session and deletes its staged data.
     #[boxed]
     pub async fn cancel(&self, repository: &RepositoryName, id: &str) -> Result<(), Error> {
-        let (id, _) = self.verify(id, repository)?;
+        let (id, content) = self.verify(id, repository)?;
         let existed = match self.cancel_at(id, repository).await {
             Err(error) if may_be_elsewhere(&error) => {
-                self.cancel_at(self.locate(id, repository, error).await?, repository).await?
+                self.cancel_at(self.locate(id, content, repository, error).await?, repository).await?
             }
             existed => existed?,
         };
@@ -197,11 +197,17 @@ impl Uploads {
     }
 
     /// Searches the other nodes for a session after its original owner returned `error`.
-    async fn locate(&self, id: SessionId, repository: &RepositoryName, error: Error) -> Result<SessionId, Error> {
+    async fn locate(
+        &self,
+        id: SessionId,
+        content: SessionContent,
+        repository: &RepositoryName,
+        error: Error,
+    ) -> Result<SessionId, Error> {
         let stores = self.metadata.reads.local_view().and_then(|view| view.stores()).map_err(ReadFault::from)?;
         let others = stores.iter().filter(|store| store.open && store.node != id.node);
         let mut responses: FuturesUnordered<_> = others
-            .map(|store| SessionId { node: store.node, ..id })
+            .flat_map(|store| id.continuations_at(store.node, content))
             .map(async |id| (id, self.status_at(id, repository).await))
             .collect();
         let mut all_responded = true;

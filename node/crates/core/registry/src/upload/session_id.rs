@@ -68,6 +68,21 @@ impl SessionId {
     pub(super) fn uuid(&self) -> String {
         uuid(&self.key.0)
     }
+
+    /// The session that `node` opens in place of this one, whose owner is unreachable.
+    ///
+    /// The owner keeps its session, so the new one needs another key. Otherwise a search for it could find the
+    /// abandoned session, which lacks acknowledged bytes. The first half of the key stays, to relate the two in logs.
+    pub(super) fn reopened_at(self, node: NodeId) -> SessionId {
+        let key = u128::from_be_bytes(self.key.0) ^ u128::from(node.0);
+        SessionId { key: SessionKey(key.to_be_bytes()), node }
+    }
+
+    /// The ids under which `node` may have continued this session: after a handover, or by reopening it.
+    pub(super) fn continuations_at(self, node: NodeId, content: SessionContent) -> impl Iterator<Item = SessionId> {
+        let reopened = (content == SessionContent::Empty).then(|| self.reopened_at(node));
+        std::iter::once(SessionId { node, ..self }).chain(reopened)
+    }
 }
 
 fn message(id: SessionId, repository: &RepositoryName, content: SessionContent) -> Vec<u8> {

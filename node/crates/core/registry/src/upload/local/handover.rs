@@ -134,8 +134,7 @@ impl LocalSessions {
         appended
     }
 
-    /// Opens an empty session with the key of a session whose owner is unreachable. Does nothing if it is already open
-    /// on this node.
+    /// Opens an empty session in place of one whose owner is unreachable. Does nothing if it is already open.
     pub(in crate::upload) async fn reopen(
         &self,
         id: SessionId,
