@@ -22,19 +22,20 @@ pub(super) async fn get(
 ) -> HttpResult {
     let options = request.read_options;
     let needs_quorum = options.consistency == Some(Consistency::Strict) || options.min_revision.is_some();
-    let as_of = match miss {
+    let missed = match miss {
         ReadError::Unknown { revision, .. } => AsOf::at(revision),
         _ if needs_quorum => return Err(miss.into()),
         _ => AsOf { revision: request.registry().revisions().applied, stale: true },
     };
     let Some(source) = request.cache().sources().resolve(name)? else { return Err(miss.into()) };
     let failed = |error: Error| if error == Error::NotFound { ApiError::from(miss.clone()) } else { error.into() };
-    let (blobs, response) = (request.cache().blobs(), blob_headers(request, digest, as_of));
+    let blobs = request.cache().blobs();
     let is_not_modified = headers::if_none_match(&request.headers, &headers::etag(&digest));
     let condition = headers::if_match(&request.headers, &digest);
     if request.is_head() || is_not_modified || condition.is_err() {
         let size = blobs.head(&source, digest).await.map_err(failed)?;
         condition?;
+        let response = blob_headers(request, digest, blobs.as_of_fetch(missed)?);
         if is_not_modified {
             return headers::not_modified(response);
         }
@@ -42,6 +43,8 @@ pub(super) async fn get(
         return headers::finish(response.header(header::CONTENT_LENGTH, size), Body::empty());
     }
     let blob = blobs.open(&source, digest).await.map_err(failed)?;
+    let as_of = blobs.as_of_fetch(missed)?;
+    let response = blob_headers(request, digest, as_of);
     let size = blob.size();
     let selection = requested_ranges(request, &digest, size);
     // A blob that is being fetched is read once, so only ascending ranges can be served.

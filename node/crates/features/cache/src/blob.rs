@@ -32,6 +32,7 @@ use boxed::boxed;
 use domain::{ByteRange, Digest, ReplicaId, RepositoryName};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use proto::cache::flights_server::FlightsServer;
+use registry::AsOf;
 use registry::blob::ReadError;
 use registry::ingest::FetchError;
 use runtime::Tasks;
@@ -109,6 +110,12 @@ impl Blobs {
             return head_fallback(source, digest).await.ok_or(Error::NotFound);
         }
         timeout(cold::RESPONSE_WAIT, peers::head(&self.0, source, digest)).await.map_err(|_| cold::no_answer(source))?
+    }
+
+    /// The revision of a response that follows a local miss at `missed`. The fetch may have found a blob that a client
+    /// pushed after the miss, so the response must not claim that earlier revision.
+    pub fn as_of_fetch(&self, missed: AsOf) -> Result<AsOf, Error> {
+        Ok(AsOf { revision: self.0.reads.local_view()?.revision().max(missed.revision), ..missed })
     }
 
     fn linked_size(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, Error> {

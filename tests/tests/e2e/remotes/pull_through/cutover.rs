@@ -39,6 +39,27 @@ async fn pushes_to_the_source_are_visible_until_a_local_push_wins() {
 }
 
 #[tokio::test]
+async fn fetched_blob_has_the_revision_of_a_push_that_overtook_it() {
+    let fixture = cut_over().await;
+    let blob = &image(2).blobs[0];
+    let path = format!("app/blobs/{}", blob.digest());
+    fixture.source.push_blob("app", blob).await;
+    let gate = fixture.source.hold(Match::blobs().get(), 0);
+    let push = async {
+        gate.reached().await;
+        fixture.cluster.at(0).push_blob("app", blob).await.unwrap();
+        let pushed = fixture.send(0, Method::HEAD, &path).await;
+        gate.release();
+        pushed
+    };
+    let (fetched, pushed) = tokio::join!(fixture.get(&path), push);
+    assert_eq!(fetched.status, 200);
+    let [fetched, pushed] =
+        [fetched, pushed].map(|response| response.header("longshore-revision").parse::<u64>().unwrap());
+    assert!(fetched >= pushed, "revision {fetched} is before the push at {pushed}");
+}
+
+#[tokio::test]
 async fn lists_merge_both_registries() {
     let (fixture, subject) = (cut_over().await, image(1).manifest);
     let (local, remote) = (referrer(&subject, 2), fixture.source.push_referrer("app", &subject, 3).await);
