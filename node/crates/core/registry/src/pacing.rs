@@ -28,7 +28,7 @@ const FREE_BYTES: u64 = 128 * 1024;
 const STEP_BYTES: u32 = 64 * 1024;
 const NORMAL: Pace =
     Pace { interval: Duration::from_secs(3), streamed_interval: Duration::from_secs(2), tail_bytes: 768 * 1024 };
-/// For a long queue in a cluster. At the normal pace, its bodies would end long before they can be replicated.
+/// For a long queue. At the normal pace, its bodies would end long before a bucket or other members can take them.
 const SLOW: Pace =
     Pace { interval: Duration::from_secs(10), streamed_interval: Duration::from_millis(3500), tail_bytes: 384 * 1024 };
 const LONG_QUEUE_MIN: usize = 1500;
@@ -67,7 +67,8 @@ pub(crate) struct BodyTraits {
     pub(crate) is_patient: bool,
     /// The session has bytes from an earlier request.
     pub(crate) is_continuation: bool,
-    pub(crate) has_peers: bool,
+    /// The node must send the bytes to a bucket or to other members, which may be slower than receiving them.
+    pub(crate) is_stored_remotely: bool,
 }
 
 impl Pacer {
@@ -162,7 +163,7 @@ struct Reader {
 impl Reader {
     async fn wait_to_read(&mut self) {
         let PacedRequest { pacer, id, admitted, may_replicate } = &*self.request;
-        let BodyTraits { tenant, length, is_patient, is_continuation, has_peers } = self.traits;
+        let BodyTraits { tenant, length, is_patient, is_continuation, is_stored_remotely } = self.traits;
         if admitted.is_cancelled() {
             if self.pauses <= 2 || self.bytes > LATE_REPLICATION_BYTES {
                 may_replicate.store(true, Ordering::Relaxed);
@@ -179,7 +180,7 @@ impl Reader {
         if (steps == 0 || self.bytes < FREE_BYTES) && !is_continuation {
             return;
         }
-        if has_peers && pacer.window.lock().waiter_count() >= LONG_QUEUE_MIN {
+        if is_stored_remotely && pacer.window.lock().waiter_count() >= LONG_QUEUE_MIN {
             self.pace = SLOW;
         }
         let is_tail = length.is_some_and(|length| length.saturating_sub(self.bytes) <= self.pace.tail_bytes);
@@ -187,7 +188,7 @@ impl Reader {
         if self.paced_bytes == 0 {
             let priority = if is_continuation || is_tail {
                 Priority::Exempt
-            } else if may_have_ended && has_peers {
+            } else if may_have_ended && is_stored_remotely {
                 Priority::Urgent
             } else {
                 Priority::Normal
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn long_queue_is_read_more_slowly_only_in_a_cluster() {
+    async fn long_queue_is_read_more_slowly_only_for_remote_storage() {
         let pacer = Pacer::default();
         let _backlog = fill(&pacer);
         for _ in 0..LONG_QUEUE_MIN {
@@ -260,6 +261,9 @@ mod tests {
         }
         let alone = BodyTraits { length: Some(u64::from(STEPS * STEP_BYTES)), ..BodyTraits::default() };
         assert_eq!(time_to_read(&pacer, alone).await, NORMAL.interval * (STEPS - 14));
-        assert_eq!(time_to_read(&pacer, BodyTraits { has_peers: true, ..alone }).await, SLOW.interval * (STEPS - 8));
+        assert_eq!(
+            time_to_read(&pacer, BodyTraits { is_stored_remotely: true, ..alone }).await,
+            SLOW.interval * (STEPS - 8)
+        );
     }
 }

@@ -94,6 +94,10 @@ impl LocalSessions {
         self.metadata.reads.member_count().is_ok_and(|count| count > 1)
     }
 
+    fn stores_remotely(&self) -> bool {
+        self.has_peers() || !self.blobs.is_on_disk()
+    }
+
     /// Releases expired pins until shutdown.
     pub(super) async fn run_pin_cleanup(self, stop: CancellationToken) {
         pins::run(&self.pins, &self.metadata, &self.blobs, stop).await;
@@ -282,7 +286,13 @@ impl LocalSessions {
         let paced = self.pacer.begin();
         let tenant = self.blobs.upload_tenant(id.key);
         let body = paced.pace(
-            BodyTraits { tenant, length, is_patient, is_continuation: status.offset > 0, has_peers: self.has_peers() },
+            BodyTraits {
+                tenant,
+                length,
+                is_patient,
+                is_continuation: status.offset > 0,
+                is_stored_remotely: self.stores_remotely(),
+            },
             body,
         );
         let body = self.eager.begin(request).await.throttle(body, paced.admission());
@@ -324,7 +334,7 @@ impl LocalSessions {
                     length,
                     is_patient: false,
                     is_continuation: status.offset > 0,
-                    has_peers: self.has_peers(),
+                    is_stored_remotely: self.stores_remotely(),
                 };
                 let body = replication.throttle(paced.pace(traits, body), paced.admission());
                 let (offset, length) = (chunk.map(|chunk| chunk.offset), chunk.map(|chunk| chunk.length));
