@@ -221,7 +221,6 @@ impl Server {
             // The listeners are already up, so `init` or `join` can get here first.
             return Ok(());
         }
-        self.phase.set(Phase::Starting);
         // Load the keys first, because peers connect as soon as Raft contacts them. Unreadable keys fail the start
         // below.
         self.keys.set(Keys::read(&self.consensus_config().secrets()).unwrap_or_default());
@@ -296,9 +295,10 @@ impl Server {
                 let identity = services.metadata.identity();
                 return Err(bootstrap::Error::AlreadyMember { cluster: identity.cluster, node: identity.node });
             }
+            let previous = server.phase.get();
             server.phase.set(Phase::Starting);
             let starting = async { server.start_services(start_consensus(Arc::clone(&server)).await?).await };
-            starting.await.inspect_err(|error| server.abort_bootstrap(error))
+            starting.await.inspect_err(|error| server.abort_bootstrap(error, previous))
         });
         let stopped = || bootstrap::Error::Unavailable { detail: "the node is shutting down".to_owned() };
         result.await.unwrap_or_else(|| Err(stopped()))
@@ -369,8 +369,8 @@ impl Server {
         }
     }
 
-    fn abort_bootstrap(&self, error: &bootstrap::Error) {
-        self.phase.set(Phase::Unjoined);
+    fn abort_bootstrap(&self, error: &bootstrap::Error, previous: Phase) {
+        self.phase.set(previous);
         if !matches!(error, bootstrap::Error::AlreadyMember { .. })
             && matches!(bootstrap::read_member_id(&self.config().storage.data), Ok(Some(_)))
         {

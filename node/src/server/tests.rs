@@ -40,6 +40,22 @@ async fn init_before_open_succeeds() {
     server.close(Duration::from_secs(10)).await;
 }
 
+/// The listeners answer before `open` runs. A client that saw `unjoined` would try to initialize a restarted member.
+#[tokio::test]
+async fn node_is_unjoined_only_after_looking_for_its_identity() {
+    let directory = tempfile::tempdir().expect("create temp dir");
+    let (server, _) = new_server(directory.path());
+    let fail_bootstrap = || server.bootstrap(|_| async { Err(storage_error("the disk is full")) });
+    assert!(matches!(server.phase.get(), Phase::Starting));
+    fail_bootstrap().await.expect_err("a storage error");
+    assert!(matches!(server.phase.get(), Phase::Starting));
+
+    server.open().await.expect("open an empty directory");
+    assert!(matches!(server.phase.get(), Phase::Unjoined));
+    fail_bootstrap().await.expect_err("a storage error");
+    assert!(matches!(server.phase.get(), Phase::Unjoined));
+}
+
 /// Otherwise the node would be a member without running services until its next restart.
 #[tokio::test]
 async fn bootstrap_completes_after_caller_is_cancelled() {

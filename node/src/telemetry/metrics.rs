@@ -113,7 +113,7 @@ mod tests {
     use node_http::Settings;
 
     #[test]
-    fn unjoined_node_reports_not_ready() {
+    fn starting_node_reports_not_ready() {
         let rendered = Metrics::new(PhaseCell::default(), Limits::new(Settings::default()), None).render().unwrap();
         assert!(rendered.contains("\nlongshore_ready 0\n"), "{rendered}");
         assert!(rendered.contains("# HELP longshore_ready 1 when this node serves pulls"), "{rendered}");

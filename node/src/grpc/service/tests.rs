@@ -22,7 +22,9 @@ async fn new_member(directory: &tempfile::TempDir) -> AdminService {
 #[tokio::test]
 async fn unjoined_node_reports_code_and_hint() {
     let directory = tempfile::tempdir().unwrap();
-    let service = AdminService::new(new_server(directory.path()).0, &Request::default());
+    let (server, _) = new_server(directory.path());
+    server.open().await.unwrap();
+    let service = AdminService::new(server, &Request::default());
     let status = node_status(&service.server);
     assert_eq!(status.problems, [types::Problem { code: "node_unjoined".into(), message: status.impaired[0].clone() }]);
     let error = service.run_gc(types::RunGcRequest {}).await.unwrap_err();

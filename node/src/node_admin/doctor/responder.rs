@@ -24,7 +24,7 @@ static DIAL_BACKS: Semaphore = Semaphore::const_new(8);
 pub(crate) fn hello(server: &Server, request: &HelloRequest) -> HelloResponse {
     let is_member = match server.phase.get() {
         phase if phase.services().is_some() => Some(true),
-        // A member is in this phase too, between opening its listeners and reading its identity.
+        // A failed bootstrap can leave an identity behind.
         Phase::Unjoined => bootstrap::read_member_id(&server.config().storage.data).ok().map(|id| id.is_some()),
         _ => None,
     };

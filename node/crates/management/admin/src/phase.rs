@@ -72,9 +72,9 @@ impl Services {
 #[derive(Clone, Default)]
 pub enum Phase {
     /// The node has no identity and waits for `init` or `join`.
-    #[default]
     Unjoined,
-    /// Bootstrapping, joining or starting the services.
+    /// Reading the identity, bootstrapping, joining or starting the services.
+    #[default]
     Starting,
     /// All services are running.
     Member(Arc<Services>),
