@@ -147,7 +147,7 @@ impl LinkDegradation {
     pub(crate) fn link(self) -> Link {
         match self {
             LinkDegradation::Slow => Link { delay_us: 100_000, jitter_us: 100_000, ..Link::default() },
-            LinkDegradation::Lossy => Link { lost_permille: 100, ..Link::default() },
+            LinkDegradation::Lossy => Link { loss_ppm: 100_000, ..Link::default() },
             LinkDegradation::LowBandwidth => Link { rate: 250_000, ..Link::default() },
         }
     }

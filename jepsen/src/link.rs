@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ::tests::content::Random;
 
-/// Maximum queueing delay on a rate-limited link. Further packets are dropped.
+/// The default of [`Link::queue_ms`], and the queue of an uplink.
 const QUEUE_NS_MAX: u64 = 300_000_000;
 
 /// An ordered pair of members: from, to.
@@ -19,10 +19,12 @@ pub(crate) struct Link {
     pub(crate) delay_us: u64,
     /// Maximum random extra latency. Packets are never reordered.
     pub(crate) jitter_us: u64,
-    /// Packet loss, in thousandths.
-    pub(crate) lost_permille: u64,
+    /// Packet loss, in millionths.
+    pub(crate) loss_ppm: u64,
     /// Bytes per second, or 0 for no limit.
     pub(crate) rate: u64,
+    /// Maximum queueing delay at that rate. Further packets are dropped.
+    pub(crate) queue_ms: Option<u64>,
 }
 
 impl Link {
@@ -36,17 +38,19 @@ impl Link {
             is_partitioned: self.is_partitioned || other.is_partitioned,
             delay_us: self.delay_us + other.delay_us,
             jitter_us: self.jitter_us + other.jitter_us,
-            lost_permille: (self.lost_permille + other.lost_permille).min(1000),
+            loss_ppm: (self.loss_ppm + other.loss_ppm).min(1_000_000),
             rate,
+            queue_ms: other.queue_ms.or(self.queue_ms),
         }
     }
 }
 
-/// The queue state of a link, as times in nanoseconds.
+/// The queue state of a link. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug, Default)]
 struct LinkQueue {
     free_at: u64,
     last_arrival: u64,
+    sent_bytes: u64,
 }
 
 /// All links between members, with their active impairments.
@@ -84,6 +88,15 @@ impl Links {
         }
     }
 
+    pub(crate) fn set_baseline(&mut self, link: impl Fn(Pair) -> Link) {
+        self.baseline = (0..self.baseline.len()).map(|at| link((at / self.members, at % self.members))).collect();
+        self.recompute();
+    }
+
+    pub(crate) fn sent_bytes(&self, (from, to): Pair) -> u64 {
+        self.queues[from * self.members + to].sent_bytes
+    }
+
     /// Impairs the links of `pairs`. Returns a handle for [`Links::restore`].
     pub(crate) fn impair(&mut self, pairs: Vec<Pair>, impairment: Link) -> u64 {
         self.last_handle += 1;
@@ -117,7 +130,8 @@ impl Links {
     pub(crate) fn arrival(&mut self, (from, to): Pair, bytes: usize, now: u64) -> Option<u64> {
         let at = from * self.members + to;
         let (link, queue) = (self.effective[at], &mut self.queues[at]);
-        if link.is_partitioned || self.random.below(1000) < link.lost_permille {
+        queue.sent_bytes += bytes as u64;
+        if link.is_partitioned || self.random.below(1_000_000) < link.loss_ppm {
             return None;
         }
         let mut sent = now;
@@ -130,8 +144,9 @@ impl Links {
             self.uplinks[from] = sent;
         }
         if let Some(transmit_ns) = (bytes as u64 * 1_000_000_000).checked_div(link.rate) {
+            let queued_at = sent;
             sent = queue.free_at.max(sent);
-            if sent - now > QUEUE_NS_MAX {
+            if sent - queued_at > link.queue_ms.map_or(QUEUE_NS_MAX, |ms| ms * 1_000_000) {
                 return None;
             }
             sent += transmit_ns;
@@ -190,7 +205,7 @@ mod tests {
     #[test]
     fn jitter_preserves_order_and_loss_matches_rate() {
         let mut links = links();
-        links.impair(vec![(0, 1)], Link { jitter_us: 5000, lost_permille: 300, ..Link::default() });
+        links.impair(vec![(0, 1)], Link { jitter_us: 5000, loss_ppm: 300_000, ..Link::default() });
         let arrivals: Vec<u64> = (0..1000).filter_map(|number| links.arrival((0, 1), 100, number * 1000)).collect();
         assert!(arrivals.is_sorted());
         assert!((600..800).contains(&arrivals.len()), "{} of 1000 arrived", arrivals.len());

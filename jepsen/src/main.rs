@@ -189,6 +189,7 @@ fn run_one(run: &RunOptions) -> Result<ExitCode, String> {
 }
 
 fn measure(options: &wan_benchmark::Options) -> Result<ExitCode, String> {
+    options.programs.as_deref().inspect(|directory| tests::binaries::use_programs_in(directory));
     let Some(Runner { host, runtime }) = Runner::prepare("links")? else { return Ok(Outcome::NotRun.into()) };
     runtime.block_on(wan_benchmark::measure(&host, options))?;
     Ok(ExitCode::SUCCESS)

@@ -69,8 +69,8 @@ pub(crate) const DEFAULT_SECONDS: u64 = 600;
 
 impl Scenario {
     /// A wide-area cluster without faults, for benchmarks.
-    pub(crate) const fn wide_area(regions: usize, round_trips_ms: &'static [u64]) -> Scenario {
-        Scenario { name: "links", regions, profile: "wan", round_trips_ms, ..DEFAULTS }
+    pub(crate) const fn wide_area(regions: usize) -> Scenario {
+        Scenario { name: "links", regions, profile: "auto", ..DEFAULTS }
     }
 
     pub(crate) fn layout(&self) -> Layout {

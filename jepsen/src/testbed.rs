@@ -14,6 +14,7 @@ mod cleanup;
 mod clock;
 mod member;
 mod namespace;
+mod packet;
 mod raft_logs;
 mod store;
 mod volume;
@@ -168,10 +169,17 @@ impl Testbed {
 
     /// Starts all nodes, forms a cluster and waits until every member is ready.
     pub(crate) async fn bootstrap(&self) -> Result<(), String> {
+        self.form_cluster(self.members.len()).await?;
+        // A member neither votes nor counts towards durability until it is ready.
+        self.await_full_replication().await
+    }
+
+    /// Starts all nodes, and forms a cluster of the first `count`.
+    pub(crate) async fn form_cluster(&self, count: usize) -> Result<(), String> {
         for member in &self.members {
             member.start(&mut *member.node.lock().await)?;
         }
-        let (first, others) = self.members.split_first().ok_or("there are no members")?;
+        let (first, others) = self.members[..count].split_first().ok_or("there are no members")?;
         let initialized = tool::until(WAIT_TIMEOUT, || async {
             let mut admin = first.admin().await?;
             let status = admin.node_status().await?;
@@ -182,8 +190,7 @@ impl Testbed {
         for member in others {
             self.join(member, &mut *member.node.lock().await).await?;
         }
-        // A member neither votes nor counts towards durability until it is ready.
-        self.await_full_replication().await
+        Ok(())
     }
 
     /// Joins a running node, replacing the member's previous node if it had one.

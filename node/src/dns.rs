@@ -12,8 +12,6 @@ mod network;
 mod probe;
 mod round_trips;
 mod status;
-#[cfg(target_os = "linux")]
-mod tcp_info;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

@@ -92,6 +92,7 @@ async fn serve(
     #[cfg(feature = "planted")]
     crate::injected_bug::log_active();
     fd_limit::raise();
+    tls::congestion::enable_bbr(config.peer.bbr);
     file_modes::restrict_existing(&config.storage.data, &config.blobs_directory());
     install_panic_hook(&config);
     let certificate =
@@ -280,6 +281,7 @@ fn serve_peers(server: &Arc<Server>, groups: &TaskGroups, peers: TcpListener) {
         let serving = tonic::transport::Server::builder()
             .initial_stream_window_size(stream_window)
             .initial_connection_window_size(connection_window)
+            .max_frame_size(domain::limits::BULK_MESSAGE_BYTES as u32)
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
             .http2_keepalive_timeout(Some(Duration::from_secs(10)))
             .add_routes(tonic::service::Routes::from(routes.clone()))

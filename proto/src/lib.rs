@@ -45,6 +45,11 @@ pub mod blobs {
 pub mod cache {
     tonic::include_proto!("longshore.cache.v1");
 }
+/// Segments of blob transfers, spread over several connections.
+#[cfg(feature = "services")]
+pub mod link {
+    tonic::include_proto!("longshore.link.v1");
+}
 /// Encoding of log entries, on disk and on the wire.
 pub mod log {
     include!(concat!(env!("OUT_DIR"), "/longshore.log.v1.rs"));

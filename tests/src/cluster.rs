@@ -29,7 +29,10 @@ use crate::registry::Registry;
 use crate::wait;
 
 /// Names of the regions of a cluster without a layout, in the order they join.
-pub const NAMES: &[&str] = &["paris", "virginia", "tokyo", "sydney", "oslo", "santiago", "nairobi", "mumbai"];
+pub const NAMES: &[&str] = &[
+    "paris", "virginia", "tokyo", "sydney", "oslo", "santiago", "nairobi", "mumbai", "lagos", "seoul", "toronto",
+    "dubai",
+];
 
 /// Codes of the warnings that every cluster may log, because the machine causes them and not the test.
 const ALWAYS_ALLOWED: &[&str] = &[

@@ -62,6 +62,12 @@ fn failing_and_leaving_regions_lose_no_other_replicas() {
 
 #[test]
 #[ignore = "long"]
+fn distant_regions_replicate_within_their_placements() {
+    run(8, 12, "distance,residency,faults,caches,trash");
+}
+
+#[test]
+#[ignore = "long"]
 fn siblings_are_killed_replaced_cordoned_and_removed_without_loss() {
     run(111_198, 6, "siblings,trash");
 }

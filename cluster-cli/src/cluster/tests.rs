@@ -53,6 +53,7 @@ pub(crate) fn node(id: u64, region: &str) -> Node {
             round_trip_us: Some(80_400),
             bytes_per_second: 96e6,
             bytes: 2_000_000,
+            ..Default::default()
         }],
         remarks: Vec::new(),
         problems: Vec::new(),

@@ -8,12 +8,12 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use domain::injected::Bug;
-use tappers::Tun;
 use tests::admin::{Admin, NodeStatus};
 use tests::binaries::{binaries, node_with_injected_bugs};
 use tests::config;
 use tests::process::Process;
 use tokio::sync::Mutex;
+use tun_rs::SyncDevice;
 
 use super::cgroup::Cgroup;
 use super::cleanup::CleanupLog;
@@ -42,7 +42,7 @@ pub(crate) struct Member {
     pub(crate) node: Mutex<Node>,
     /// Set once a fault has corrupted a metadata file.
     pub(crate) has_corrupt_metadata: AtomicBool,
-    _namespace: Namespace,
+    namespace: Namespace,
     clock: FakeClock,
     program: PathBuf,
     config: PathBuf,
@@ -100,7 +100,7 @@ impl Member {
         identity: Identity,
         number: u8,
         common: &NodeSettings<'_>,
-    ) -> Result<(Member, Tun), String> {
+    ) -> Result<(Member, SyncDevice), String> {
         let name = identity.name;
         let images = common.images.join(name);
         fs::create_dir_all(&images).map_err(|error| format!("{}: {error}", images.display()))?;
@@ -127,7 +127,7 @@ impl Member {
             peer: SocketAddr::new(IpAddr::V4(wan_address(number)), PEER_PORT),
             node: Mutex::new(Node { process: None, id: 0, log, blobs, cpu_cgroup, io_cgroup }),
             has_corrupt_metadata: AtomicBool::new(false),
-            _namespace: namespace,
+            namespace,
             config: common.folder.join(format!("{name}.toml")),
             log: common.folder.join(format!("{name}.log")),
         };
@@ -178,6 +178,16 @@ impl Member {
             node.process = Some(process);
         }
         Ok(())
+    }
+
+    /// See [`Namespace::set_tcp_defaults`].
+    pub(crate) fn set_tcp_defaults(&self, congestion_control: &str) -> Result<(), String> {
+        self.namespace.set_tcp_defaults(congestion_control)
+    }
+
+    /// The command prefix that runs a program on this member's host.
+    pub(crate) fn command_prefix(&self) -> String {
+        self.namespace.prefix()
     }
 
     /// Skews the node's wall clock. Fails if libfaketime is unavailable.

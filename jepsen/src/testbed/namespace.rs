@@ -8,13 +8,11 @@ use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use tappers::{Interface, Tun};
+use tun_rs::{DeviceBuilder, SyncDevice};
 
 use super::cleanup::{CleanupGuard, CleanupLog, Resource};
 use crate::tool;
 
-/// The MTU between members. Jumbo frames reduce the harness's forwarding overhead.
-pub(super) const PACKET_BYTES_MAX: usize = 9000;
 /// The address at which every node reaches the harness, over its client link.
 pub(crate) const HARNESS_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
 /// Set once the harness runs in its own network namespace.
@@ -70,21 +68,31 @@ impl Namespace {
         tool::run_with_input("ip", ["-n", &self.name, "-batch", "-"], commands).map(drop)
     }
 
+    /// Gives the namespace the socket buffers of Debian and Ubuntu, whatever this machine has. `congestion_control` is
+    /// the argument of `ip route`: `cubic`, or `lock cubic` for a host on which programs can select nothing else.
+    pub(super) fn set_tcp_defaults(&self, congestion_control: &str) -> Result<(), String> {
+        let settings = ["tcp_rmem=4096 131072 6291456", "tcp_wmem=4096 16384 4194304", "tcp_no_metrics_save=1"];
+        for setting in settings {
+            tool::run("ip", ["netns", "exec", &self.name, "sysctl", &format!("net.ipv4.{setting}")])?;
+        }
+        self.ip(&format!("route replace {}/24 dev wan congctl {congestion_control}\n", wan_address(0)))
+    }
+
     /// The command prefix that runs a program in this namespace.
     pub(super) fn prefix(&self) -> String {
         format!("nsenter --net=/run/netns/{}", self.name)
     }
 
     /// Creates the node's `wan` interface and returns the harness's end of it.
-    pub(super) fn attach_wan(&self, number: u8) -> Result<Tun, String> {
+    pub(super) fn attach_wan(&self, number: u8) -> Result<SyncDevice, String> {
         let failed = |error: std::io::Error| format!("TUN device: {error}");
         let name = format!("wan{number}");
-        let device = Tun::new_named(Interface::new(&name).map_err(failed)?).map_err(failed)?;
+        let device = DeviceBuilder::new().name(&name).offload(true).build_sync().map_err(failed)?;
         // The file descriptor stays valid after the device moves to another namespace.
         tool::run("ip", ["link", "set", &name, "netns", &self.name])?;
         let address = wan_address(number);
         self.ip(&format!(
-            "link set {name} name wan mtu {PACKET_BYTES_MAX} txqueuelen 5000\n\
+            "link set {name} name wan mtu 1500 txqueuelen 5000\n\
              addr add {address}/24 dev wan\nlink set wan up\n"
         ))?;
         Ok(device)

@@ -1,20 +1,29 @@
-//! Admits an authorized registry request: first under its client's rate limit, and then to a pool.
+//! Admits an authorized registry request: first under its client's rate limit, and then to a pool. In between, a new
+//! upload waits for its turn.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use domain::fair_share;
 use domain::path::Resource;
-use http::Method;
 use http::request::Parts;
+use http::{Method, StatusCode};
+use registry::overtime::ClientTimeout;
+use runtime::Tasks;
 use runtime::clock::Instant;
 use state::access::AccessControl;
 
-use super::error::ApiError;
+use super::deadline::{ResponseTimer, client_timeout};
+use super::error::{ApiError, HttpResult, Overload};
 use super::fair_share::Holder;
 use super::limits::Limits;
-use super::pools::{Priority, RequestPermit};
+use super::pools::{Pool, Priority, PushPermit, RequestPermit, overloaded};
 use super::rate_limit::TenantLimiter;
+use super::repeat;
 use super::scheduler::Flow;
+
+/// The longest wait of a new upload whose client can neither be redirected nor is known to time out.
+const UPLOAD_WAIT_MAX: Duration = Duration::from_mins(15);
 
 /// Who made a request, and when.
 pub(super) struct Applicant<'a> {
@@ -22,15 +31,25 @@ pub(super) struct Applicant<'a> {
     pub(super) address: fair_share::Client,
     pub(super) permissions: &'a AccessControl,
     pub(super) start: Instant,
+    pub(super) response_max: Duration,
 }
 
-/// Waits for a permit. Also returns the client's token buckets, if it has a rate limit.
+pub(super) struct Admission {
+    pub(super) permit: Arc<RequestPermit>,
+    /// The client's token buckets, if it has a rate limit.
+    pub(super) rate_limit: Option<Arc<TenantLimiter>>,
+    pub(super) push: Option<PushPermit>,
+}
+
+/// Waits for the request's permits. Returns `None` if a new upload must wait longer than one request can.
 pub(super) async fn admit(
     limits: &Limits,
-    Applicant { client, address, permissions, start }: Applicant<'_>,
+    tasks: &Tasks,
+    Applicant { client, address, permissions, start, response_max }: Applicant<'_>,
     parts: &Parts,
+    timer: &ResponseTimer,
     resource: &Resource,
-) -> Result<(Arc<RequestPermit>, Option<Arc<TenantLimiter>>), ApiError> {
+) -> Result<Option<Admission>, ApiError> {
     let holder = Holder::new(client, permissions, address);
     if let (Resource::Blob(_) | Resource::Uploads | Resource::Upload(_), Some(flow)) =
         (resource, parts.extensions.get::<Arc<Flow>>())
@@ -45,9 +64,45 @@ pub(super) async fn admit(
             limits.pools().delay(&holder, delay).await?;
         }
     }
+    let uploads = &limits.pools().uploads;
+    let enter = |is_reserved| Some(uploads.enter(holder.tenant(), timer.budget.clone(), is_reserved));
+    let push = match (resource, &parts.method) {
+        (Resource::Uploads, _) => {
+            let _queued = limits.pools().try_acquire(Pool::Queue, holder.clone()).ok_or_else(overloaded)?;
+            let can_repeat = !timer.has_body() && repeat::is_possible(parts);
+            let has_deadline = can_repeat || client_timeout(&parts.headers) == ClientTimeout::Short;
+            let deadline = start + if has_deadline { response_max } else { UPLOAD_WAIT_MAX };
+            let priority = if repeat::count(parts) > 0 { Priority::Continued } else { Priority::New };
+            match tokio::time::timeout_at(deadline, uploads.admit(holder.tenant(), priority, tasks)).await {
+                Ok(Some(permit)) if !timer.has_body() => Some(permit),
+                Ok(Some(_permit)) => enter(false),
+                Err(_) if can_repeat => return Ok(None),
+                Ok(None) | Err(_) => return Err(overloaded()),
+            }
+        }
+        (Resource::Upload(_), &Method::PATCH | &Method::PUT | &Method::DELETE) => enter(true),
+        (Resource::Manifest(_), &Method::PUT) => enter(false),
+        _ => None,
+    };
     let permit =
         limits.pools().acquire(&parts.method, holder, priority(&parts.method, resource), start.elapsed()).await?;
-    Ok((permit, limiter))
+    Ok(Some(Admission { permit, rate_limit: limiter, push }))
+}
+
+/// Keeps the place of an upload that continues. Redirects a manifest whose layers are still replicating, if its client
+/// would soon run out of retries.
+pub(super) fn finish_push(push: Option<PushPermit>, parts: &Parts, result: HttpResult) -> HttpResult {
+    let Some(push) = push else { return result };
+    match &result {
+        Ok(response) if response.status() == StatusCode::ACCEPTED => push.reserve_next(),
+        Err(ApiError { overload: Some(Overload::Replication), .. })
+            if client_timeout(&parts.headers) == ClientTimeout::Short =>
+        {
+            return repeat::redirect(parts).map_or(result, Ok);
+        }
+        _ => {}
+    }
+    result
 }
 
 /// A pull begins with a tag, and a push with a new upload.

@@ -167,14 +167,14 @@ impl Stream for RequestBody {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         this.is_untouched = false;
-        this.timer.record_poll();
         let Some(body) = this.body.as_mut() else { return Poll::Ready(None) };
+        this.timer.budget.record_poll();
         let item = loop {
             match Pin::new(&mut *body).poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => {
                     this.idle = None;
                     if let Ok(data) = frame.into_data() {
-                        this.timer.record_read(data.len() as u64);
+                        this.timer.budget.record_read(data.len() as u64);
                         return Poll::Ready(Some(Ok(data)));
                     }
                 }

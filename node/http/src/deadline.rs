@@ -4,11 +4,9 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use domain::limits::SOCKET_BUFFER_BYTES;
 use http::{HeaderMap, header};
-use parking_lot::Mutex;
-use registry::overtime::{ActivePush, ClientTimeout, PushKind, PushTracker};
-use runtime::clock::{self, Instant};
+use registry::overtime::{ActivePush, ClientTimeout, PushKind, PushTracker, TimeBudget};
+use runtime::clock;
 use tokio_util::sync::CancellationToken;
 
 /// Time that a request gets after its body has been read, however long that took.
@@ -16,53 +14,47 @@ const AFTER_BODY_MIN: Duration = Duration::from_secs(3);
 /// How often a push that has passed its deadline checks whether it may still wait.
 const OVERTIME_POLL: Duration = Duration::from_secs(1);
 
+pub(super) fn user_agent(headers: &HeaderMap) -> &str {
+    headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
 /// Recognises a client by its `User-Agent`.
 ///
 /// dockerd's classic image store has no response timeout, and sends a manifest once. With the containerd image store,
 /// dockerd adds `containerd-client/VERSION`, and has containerd's timeout. Source: `distribution/registry.go`,
-/// `distribution/push_v2.go` and `daemon/containerd/resolver.go` in Moby 20.10 to 29. Ollama has no timeout either.
-fn client_timeout(user_agent: &str) -> ClientTimeout {
+/// `distribution/push_v2.go` and `daemon/containerd/resolver.go` in Moby 20.10 to 29.
+///
+/// Ollama has no timeout either. Nor have the transports of go-containerregistry (crane, ko, kaniko) and of
+/// containers/image (skopeo, Podman, Buildah).
+pub(super) fn client_timeout(headers: &HeaderMap) -> ClientTimeout {
+    const PATIENT: [&str; 7] = ["docker/", "ollama/", "crane/", "skopeo/", "containers/", "libpod/", "Buildah/"];
+    let user_agent = user_agent(headers);
     if user_agent.contains("containerd") || user_agent.starts_with("buildkit/") {
         ClientTimeout::Short
-    } else if user_agent.starts_with("docker/") || user_agent.starts_with("ollama/") {
+    } else if PATIENT.iter().any(|name| user_agent.starts_with(name)) || user_agent.contains("go-containerregistry") {
         ClientTimeout::Never
     } else {
         ClientTimeout::Unknown
     }
 }
 
-/// Estimates how long a client has been waiting for its response. Cheap to clone.
-///
-/// The end of a body can wait in socket buffers, so time in which this node does not read it counts as waiting too.
+/// A request's time budget, and the deadline that follows from it. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct ResponseTimer {
+    pub(super) budget: TimeBudget,
     /// None if the request has no body.
-    body: Option<Arc<BodyProgress>>,
+    body_ended: Option<CancellationToken>,
     push: Arc<OnceLock<Arc<ActivePush>>>,
-}
-
-#[derive(Debug)]
-struct BodyProgress {
-    ended: CancellationToken,
-    reading: Mutex<ReadProgress>,
-}
-
-#[derive(Debug)]
-struct ReadProgress {
-    /// Bytes still to read, if a length was announced.
-    remaining: Option<u64>,
-    /// When this node last stopped reading.
-    idle_since: Option<Instant>,
-    waited: Duration,
 }
 
 impl ResponseTimer {
     pub(super) fn new(has_body: bool, length: Option<u64>) -> Self {
-        let progress = || {
-            let reading = ReadProgress { remaining: length, idle_since: Some(clock::now()), waited: Duration::ZERO };
-            Arc::new(BodyProgress { ended: CancellationToken::new(), reading: Mutex::new(reading) })
-        };
-        ResponseTimer { body: has_body.then(progress), push: Arc::default() }
+        let budget = TimeBudget::new(if has_body { length } else { Some(0) });
+        ResponseTimer { budget, body_ended: has_body.then(CancellationToken::new), push: Arc::default() }
+    }
+
+    pub(super) fn has_body(&self) -> bool {
+        self.body_ended.is_some()
     }
 
     /// Counts the request as a push, whose deadline may be extended.
@@ -72,52 +64,25 @@ impl ResponseTimer {
         kind: PushKind,
         headers: &HeaderMap,
     ) -> Arc<ActivePush> {
-        let user_agent = headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        self.push.get_or_init(|| tracker.begin(kind, client_timeout(user_agent))).clone()
-    }
-
-    fn with_reading<T: Default>(&self, change: impl FnOnce(&mut ReadProgress) -> T) -> T {
-        let lock = |body: &Arc<BodyProgress>| change(&mut body.reading.lock());
-        self.body.as_ref().map(lock).unwrap_or_default()
-    }
-
-    /// Records that this node is ready for more of the body.
-    pub(super) fn record_poll(&self) {
-        self.with_reading(|reading| {
-            let is_buffered = reading.remaining.is_some_and(|remaining| remaining <= SOCKET_BUFFER_BYTES);
-            if let Some(since) = reading.idle_since.take().filter(|_| is_buffered) {
-                reading.waited += since.elapsed();
-            }
-        });
-    }
-
-    pub(super) fn record_read(&self, bytes: u64) {
-        self.with_reading(|reading| {
-            reading.remaining = reading.remaining.map(|remaining| remaining.saturating_sub(bytes));
-            reading.idle_since = Some(clock::now());
-        });
+        let push = self.push.get_or_init(|| tracker.begin(kind, client_timeout(headers)));
+        push.limit(&self.budget);
+        push.clone()
     }
 
     /// The body has ended, or will not be read further.
     pub(super) fn record_end(&self) {
-        if let Some(body) = &self.body {
-            body.ended.cancel();
-        }
-    }
-
-    /// How long the client has waited for this node to read its body, such as in a queue.
-    pub(super) fn waited(&self) -> Duration {
-        self.with_reading(|reading| reading.waited)
+        self.budget.record_read(0);
+        self.body_ended.iter().for_each(CancellationToken::cancel);
     }
 
     /// Completes once the client has waited for `limit`, and may not wait longer.
     pub(super) async fn expired(&self, limit: Duration) {
-        if let Some(body) = &self.body {
-            body.ended.cancelled().await;
+        if let Some(ended) = &self.body_ended {
+            ended.cancelled().await;
         }
-        // In a burst, the socket buffers are small, so the client was still sending during most of `waited`.
+        // With small socket buffers, the client was still sending during most of the time that was charged.
         let due = clock::now() + limit;
-        tokio::time::sleep(limit.saturating_sub(self.waited()).max(AFTER_BODY_MIN)).await;
+        tokio::time::sleep(limit.saturating_sub(self.budget.waited()).max(AFTER_BODY_MIN)).await;
         let Some(push) = self.push.get() else { return };
         tokio::time::sleep(push.grace()).await;
         while push.may_wait_longer() && clock::now() < due + push.overtime_max() {
@@ -128,6 +93,7 @@ impl ResponseTimer {
 
 #[cfg(test)]
 mod tests {
+    use domain::limits::SOCKET_BUFFER_BYTES;
     use tokio::time::sleep;
 
     use super::*;
@@ -139,9 +105,9 @@ mod tests {
         let timer = ResponseTimer::new(!chunks.is_empty(), Some(chunks.iter().sum()));
         for bytes in chunks {
             sleep(Duration::from_secs(4)).await;
-            timer.record_poll();
+            timer.budget.record_poll();
             assert!(tokio::time::timeout(Duration::from_mins(1), timer.expired(LIMIT)).await.is_err());
-            timer.record_read(*bytes);
+            timer.budget.record_read(*bytes);
         }
         timer.record_end();
         let ended = clock::now();
@@ -159,11 +125,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn deadline_of_a_manifest_depends_on_its_client() {
-        let tracker = PushTracker::new(Some(Duration::from_secs(100)));
+        let tracker = PushTracker::new(LIMIT, Some(Duration::from_secs(100)));
         for (user_agent, seconds) in [
             ("docker/20.10.24 go/go1.19.8 os/linux arch/amd64 UpstreamClient(Docker-Client/20.10.24)", 119),
             ("docker/29.0.0 go/go1.25.4 os/linux arch/amd64 containerd-client/2.1.5 storage-driver/overlayfs", 19),
             ("ollama/0.24.0 (amd64 linux)", 119),
+            ("crane/v0.22.1 go-containerregistry/v0.22.1", 119),
+            ("skopeo/1.9.3", 119),
             ("containerd/v2.3.0", 19),
             ("buildkit/v0.25", 19),
             ("curl/8.14.1", 19),

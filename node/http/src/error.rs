@@ -89,7 +89,7 @@ pub(super) struct ApiError {
     pub(super) cause: Option<Cause>,
     /// The message for a reader without a role, if the usual one names `cluster-cli`.
     pub(super) message_without_cli: Option<Box<str>>,
-    overload: Option<Overload>,
+    pub(super) overload: Option<Overload>,
     status: StatusCode,
     code: Code,
     entries: Vec<Entry>,

@@ -16,7 +16,7 @@
 //! account, token, feed                              logins; the event feed
 //! admission, refusals, site_feed                    waits for a permit; records refused pushes; polls of edge sites
 //! limits, names                                     the limits of a listener; names of mirrored repositories
-//! ollama                                            responses for Ollama
+//! ollama, repeat                                    responses for Ollama; redirects that extend a wait
 //! access, body                                      authorization; request bodies
 //! pools, rate_limit, scheduler, unauthenticated     queues and limits
 //! endpoint, framing, headers, paging                parts of a request
@@ -62,6 +62,7 @@ mod pools;
 mod rate_limit;
 mod referrers;
 mod refusals;
+mod repeat;
 mod request_source;
 mod routes;
 mod scheduler;
@@ -102,6 +103,7 @@ pub use routes::Routes;
 pub use settings::Settings;
 pub use surface::Surface;
 
+use admission::Admission;
 use body::RequestBody;
 pub use body::{BodyObserver, ObservedBody};
 use endpoint::Endpoint;
@@ -348,8 +350,12 @@ async fn handle_request(
         Resource::BaseWithoutSlash => return Ok(base::redirect(parts.uri.query())),
         _ => {}
     }
-    let applicant = admission::Applicant { client: &client, address, permissions: &permissions, start };
-    let (permit, rate_limit) = Box::pin(admission::admit(&shared.limits, applicant, parts, &resource)).await?;
+    let response_max = shared.registry.response_max();
+    let applicant = admission::Applicant { client: &client, address, permissions: &permissions, start, response_max };
+    let admitting = admission::admit(&shared.limits, &shared.tasks, applicant, parts, &body.timer, &resource);
+    let Some(Admission { permit, rate_limit, push }) = Box::pin(admitting).await? else {
+        return repeat::redirect(parts).ok_or_else(pools::overloaded);
+    };
     if let Some(min_revision) = read_options.min_revision
         && headers::is_ahead(min_revision, &shared.registry.revisions())?
     {
@@ -380,6 +386,7 @@ async fn handle_request(
     {
         return Err(ApiError::unavailable("permissions changed during the request; retry"));
     }
+    let result = admission::finish_push(push, parts, result);
     let response = result.map_err(|error| error.with_quota_usage(&request.client, &permissions))?;
     Ok(hold_permit(request.permit, response))
 }

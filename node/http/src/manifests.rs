@@ -126,7 +126,8 @@ async fn put(request: &RequestContext, name: RepositoryName, reference: Referenc
     let (origin, permit) = (request.origin(), request.permit.clone());
     let (budget, held) = (request.shared.limits.manifest_bytes(), body.len());
     let budget_max = request.shared.limits.settings().manifest_bytes_max;
-    let wait_policy = WaitPolicy::new(push, timer.waited(), move || may_wait(&budget, budget_max, held, &permit));
+    let wait_policy =
+        WaitPolicy::new(push, timer.budget.waited(), move || may_wait(&budget, budget_max, held, &permit));
     let put = PutRequest { repository: name, reference, tags, body, content_type, condition, origin, wait_policy };
     let stored = request.permit.run_write(request.cache().manifest_put(put)).await?;
     drop(permits);

@@ -4,6 +4,7 @@
 //! A request without a permit is queued, because Docker and containerd ignore `Retry-After` and would fail on a 429.
 
 mod queue;
+mod upload_queue;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,8 @@ use super::fair_share::{Holder, Shares};
 use super::settings::Settings;
 pub(super) use queue::Priority;
 use queue::{FairQueue, Ticket};
+pub(super) use upload_queue::PushPermit;
+use upload_queue::UploadQueue;
 
 /// The descriptors that an upload can need beside its socket: its data, its record, and a directory being synced.
 const FILES_PER_PUSH: u64 = 3;
@@ -52,6 +55,7 @@ impl Pool {
 pub(super) struct Pools {
     state: Mutex<State>,
     connections: ConnectionLimiter,
+    pub(super) uploads: UploadQueue,
 }
 
 #[derive(Debug, Default)]
@@ -111,7 +115,7 @@ pub(super) struct RequestPermit {
 
 impl Pools {
     pub(super) fn new(settings: &Settings, connections: ConnectionLimiter) -> Arc<Self> {
-        let pools = Arc::new(Pools { state: Mutex::default(), connections });
+        let pools = Arc::new(Pools { state: Mutex::default(), connections, uploads: UploadQueue::default() });
         pools.resize(settings);
         pools
     }
@@ -176,6 +180,7 @@ impl Pools {
 
     /// Refuses up to `count` queued requests of the tenant that has the most, which frees their connections.
     pub(super) fn shed(&self, count: usize) {
+        self.uploads.shed(count);
         if let Some(queue) = self.state.lock().queues.iter_mut().max_by_key(|queue| queue.longest_len()) {
             queue.shed(count);
         }
@@ -222,7 +227,7 @@ impl Pools {
 }
 
 /// The connection is closed, because other clients may be waiting for one.
-fn overloaded() -> ApiError {
+pub(super) fn overloaded() -> ApiError {
     ApiError::too_many(Overload::Requests, "too many requests are in flight in this region")
         .with_header(header::CONNECTION, "close")
 }

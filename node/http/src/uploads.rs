@@ -39,8 +39,9 @@ pub(super) async fn begin(request: &RequestContext, name: RepositoryName, body: 
         return Err(ApiError::bad_request(Code::BlobUploadInvalid, "a monolithic upload must start at byte 0"));
     }
     let length = body.length();
+    let budget = body.timer.budget.clone();
     let body = non_empty_body(request, &name, body);
-    let closing = CloseRequest { digest, chunk, length, body, actor: request.origin().actor };
+    let closing = CloseRequest { digest, chunk, length, budget, body, actor: request.origin().actor };
     let uploader = uploader(request);
     let recorded = request.registry().uploads().upload_monolithic(&name, &uploader, closing).await?;
     push.record_upload();
@@ -74,8 +75,9 @@ pub(super) async fn serve(
             let chunk = parse_chunk(request, &body)?;
             let push = begin_push(request, &body);
             let length = body.length();
+            let budget = body.timer.budget.clone();
             let body = revocable_upload(request, &name, body);
-            let mut patch = Patch { chunk, length, is_patient: push.is_patient(), body };
+            let mut patch = Patch { chunk, length, budget, body };
             if ollama::is_client(&request.headers)
                 && let Ok(session) = request.registry().uploads().status(&name, id).await
             {
@@ -121,8 +123,9 @@ async fn close(request: &RequestContext, name: &RepositoryName, id: &str, body: 
     let chunk = parse_chunk(request, &body)?;
     let push = begin_push(request, &body);
     let length = body.length();
+    let budget = body.timer.budget.clone();
     let (body, body_done) = notify_on_drop(non_empty_body(request, name, body));
-    let closing = CloseRequest { digest, chunk, length, body, actor: request.origin().actor };
+    let closing = CloseRequest { digest, chunk, length, budget, body, actor: request.origin().actor };
     let uploader = uploader(request);
     let mut closing = std::pin::pin!(request.registry().uploads().close(name, id, &uploader, closing));
     // The request counts as an active push while its body arrives. After that it may become a waiter.

@@ -180,6 +180,9 @@ sections! {
         /// Create or join a cluster without mTLS. Peer traffic is then unencrypted, and anyone who can reach a peer
         /// port controls the cluster. Use this only on a trusted network, such as a VPN.
         insecure: bool = Set("false");
+        /// Use BBR congestion control towards distant peers, edge sites and clients, if the kernel has `tcp_bbr`. It
+        /// keeps its speed when packets are lost. With `false`, connections keep the system's default.
+        bbr: bool = Set("true");
     }
 
     /// The built-in GeoDNS server, which directs each client to the nearest healthy region (docs/operating/dns.md).

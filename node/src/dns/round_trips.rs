@@ -10,11 +10,10 @@ use dns::{RttByNetwork, RttTracker};
 use domain::MemberId;
 use parking_lot::Mutex;
 use runtime::{clock, random};
+use tls::tcp_info::clients;
 
 use super::DnsServer;
 use super::status::RegionStatus;
-#[cfg(target_os = "linux")]
-use super::tcp_info::clients;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 const SAMPLES_PER_REPORT: u64 = 5;
@@ -55,11 +54,6 @@ impl Reports {
             None => all.remove(&member),
         };
     }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn clients(_listener: SocketAddr) -> std::io::Result<Vec<(IpAddr, u32)>> {
-    Err(std::io::ErrorKind::Unsupported.into())
 }
 
 /// Samples the open connections until shutdown, and publishes a report when the times change.

@@ -282,6 +282,7 @@ pub(crate) fn incoming<K: Fn() -> Option<PeerServer> + Clone + Send + Sync + 'st
 
 async fn handshake<K: Fn() -> Option<PeerServer>>(acceptor: &Acceptor<K>, stream: TcpStream) -> io::Result<Connection> {
     listener::set_socket_options(&stream)?;
+    tls::congestion::select(&stream);
     let remote = Some(stream.peer_addr()?.ip().to_canonical());
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 {

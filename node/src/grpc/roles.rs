@@ -24,6 +24,7 @@ pub(super) enum RequiredAccess {
 const METADATA: &str = "/longshore.raft.v1.Metadata/";
 const BOOTSTRAP: &str = "/longshore.raft.v1.Birth/";
 const BLOBS: &str = "/longshore.blobs.v1.Blobs/";
+const LINK: &str = "/longshore.link.v1.Link/";
 const SESSIONS: &str = "/longshore.sessions.v1.Sessions/";
 const FLIGHTS: &str = "/longshore.cache.v1.Flights/";
 const LOOKUPS: &str = "/longshore.cache.v1.Lookups/";
@@ -50,6 +51,9 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
             | "Presign" | "Progress" => Some(RequiredAccess::Node),
             _ => None,
         };
+    }
+    if let Some(method) = method_of(LINK) {
+        return matches!(method, "Carry" | "Probe").then_some(RequiredAccess::Node);
     }
     if let Some(method) = method_of(SESSIONS) {
         return matches!(method, "Status" | "Cancel" | "Append" | "Close" | "Adopt").then_some(RequiredAccess::Node);

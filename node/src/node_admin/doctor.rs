@@ -7,6 +7,7 @@ mod names;
 pub(crate) mod responder;
 pub(crate) mod store;
 
+use admin::cluster::links;
 use admin::types::{DiagnoseRequest, DiagnoseResponse, Finding, NodeStatusRequest};
 use admin::{Error, Services};
 use domain::KeyId;
@@ -72,7 +73,12 @@ async fn check_peer(config: &Config, services: &Services, peer: &rows::Node, mem
         .await
     };
     let found = match measured.await {
-        Ok(sample) => findings::measured(address, &sample, services.metadata.timing().profile),
+        Ok(sample) => {
+            let mut found = findings::measured(address, &sample, services.metadata.timing().profile);
+            let link = services.replication.progress().sources.into_iter().find(|(node, _)| *node == peer.id);
+            found.extend(link.map(|(node, link)| findings::throughput(&links::report(services, node, link))));
+            found
+        }
         Err(error) => vec![findings::unreachable(address, &error)],
     };
     let label =

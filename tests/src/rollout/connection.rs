@@ -8,7 +8,7 @@ use socket2::SockRef;
 use tls::Protocol;
 use tokio::net::{TcpSocket, TcpStream};
 
-use super::fleet::Fleet;
+use super::fleet::{Fleet, Pace};
 use super::http1::Http1;
 use super::http2::Http2;
 use super::message::{Head, Request};
@@ -89,10 +89,12 @@ impl Connection {
 
 async fn dial(fleet: &Fleet) -> io::Result<TcpStream> {
     let socket = if fleet.address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
-    socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
     socket.set_nodelay(true)?;
-    SockRef::from(&socket).set_tcp_mss(SEGMENT_BYTES)?;
+    if fleet.pace != Pace::Burst {
+        socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
+        socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
+        SockRef::from(&socket).set_tcp_mss(SEGMENT_BYTES)?;
+    }
     // Otherwise each closed connection would keep its port for a minute, in TIME_WAIT.
     socket.set_zero_linger()?;
     if let Some(source) = fleet.source {

@@ -23,6 +23,8 @@ pub enum Pace {
     /// speed. Only a few clients connect at a time, and only a few transfers continue at a time.
     Held,
     Unlimited,
+    /// Like `Unlimited`, with the kernel's default socket buffers, which can take a whole layer.
+    Burst,
 }
 
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::Method;
 
 use super::fleet::LAYERS;
-use super::message::{Body, OCTET_STREAM, Request};
+use super::message::{Body, Head, OCTET_STREAM, Request};
 use super::outcome::Failure;
 use super::progress::{PIECE_BYTES, Progress};
 use super::session::Session;
@@ -15,7 +15,9 @@ use crate::image::{MANIFEST, config_and_manifest};
 use crate::registry::with_digest;
 
 /// containerd repeats a request immediately after a 429.
-const MANIFEST_ATTEMPTS: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
+/// What Go's HTTP client follows in each attempt.
+const REDIRECTS_MAX: usize = 9;
 /// A layer ends with its number.
 const SUFFIX_BYTES: u64 = size_of::<u64>() as u64;
 
@@ -67,16 +69,45 @@ pub(super) async fn run(progress: Arc<Progress>, builds: Arc<Builds>, job: usize
     let location = start_upload(&mut session, repository, &digest).await?;
     send_put(&mut session, "config PUT", with_digest(&location, &digest), OCTET_STREAM, config).await?;
     session.response(&[201]).await?;
-    for attempt in 1..=MANIFEST_ATTEMPTS {
-        let step = if attempt == 1 { "manifest PUT" } else { "repeated manifest PUT" };
-        let target = format!("/v2/{repository}/manifests/job-{job}");
-        send_put(&mut session, step, target, MANIFEST, manifest.body.clone()).await?;
-        let statuses: &[u16] = if attempt < MANIFEST_ATTEMPTS { &[201, 429] } else { &[201] };
-        if session.response(statuses).await?.0.status == 201 {
-            break;
+    let mut attempts = Attempts::new(format!("/v2/{repository}/manifests/job-{job}"));
+    loop {
+        let step = if attempts.refusals == 0 { "manifest PUT" } else { "repeated manifest PUT" };
+        send_put(&mut session, step, attempts.target.clone(), MANIFEST, manifest.body.clone()).await?;
+        if attempts.read_response(&mut session, 201).await?.is_some() {
+            return Ok(());
         }
     }
-    Ok(())
+}
+
+/// The repetitions of one request.
+struct Attempts {
+    first_target: String,
+    target: String,
+    refusals: usize,
+    redirects: usize,
+}
+
+impl Attempts {
+    fn new(target: String) -> Attempts {
+        Attempts { first_target: target.clone(), target, refusals: 0, redirects: 0 }
+    }
+
+    /// Returns `None` if the request must be sent again.
+    async fn read_response(&mut self, session: &mut Session, success: u16) -> Result<Option<Head>, Failure> {
+        let mut statuses = vec![success];
+        statuses.extend((self.refusals + 1 < ATTEMPTS_MAX).then_some(429));
+        statuses.extend((self.redirects < REDIRECTS_MAX).then_some(307));
+        let (head, _) = session.response(&statuses).await?;
+        match head.status {
+            307 => {
+                self.redirects += 1;
+                self.target = head.location;
+            }
+            429 => *self = Attempts { refusals: self.refusals + 1, ..Attempts::new(self.first_target.clone()) },
+            _ => return Ok(Some(head)),
+        }
+        Ok(None)
+    }
 }
 
 async fn push_layer(
@@ -115,9 +146,14 @@ async fn push_layer(
 async fn start_upload(session: &mut Session, repository: &str, digest: &str) -> Result<String, Failure> {
     let head = Request::new("blob HEAD", Method::HEAD, format!("/v2/{repository}/blobs/{digest}"));
     session.request(head, &[404]).await?;
-    let post = Request::new("upload POST", Method::POST, format!("/v2/{repository}/blobs/uploads/"));
-    let (started, _) = session.request(post, &[202]).await?;
-    Ok(started.location)
+    let mut attempts = Attempts::new(format!("/v2/{repository}/blobs/uploads/"));
+    loop {
+        let step = if attempts.refusals == 0 { "upload POST" } else { "repeated upload POST" };
+        session.send(Request::new(step, Method::POST, attempts.target.clone())).await?;
+        if let Some(started) = attempts.read_response(session, 202).await? {
+            return Ok(started.location);
+        }
+    }
 }
 
 async fn send_put(

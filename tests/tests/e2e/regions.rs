@@ -2,6 +2,7 @@
 
 pub(crate) mod availability;
 pub(crate) mod deletion_guard;
+mod distant_links;
 pub(crate) mod geo_dns;
 mod push_round_trips;
 mod replication;

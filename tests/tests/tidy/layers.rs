@@ -32,6 +32,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("state", 2),
     ("identity", 3),
     ("consensus", 4),
+    ("link", 4),
     ("replication", 5),
     ("events", 5),
     ("remotes", 5),

@@ -111,6 +111,11 @@ impl Report {
             let Cell { text: word, style, .. } = label(row);
             text += &format!("\n{} {}\n  next: {}\n", style.paint(&word, colour), row.describe(), row.advice());
         }
+        let tips = self.with(Outcome::Ok).filter(|row| row.next.is_some()).into_group_map_by(|row| row.advice());
+        for (advice, rows) in tips.into_iter().sorted_by(|a, b| a.0.cmp(&b.0)) {
+            let links = rows.iter().map(|row| row.subject()).join(", ");
+            text += &format!("\ncould be faster: {}\n  next: {advice}\n", escape(&links));
+        }
         format!("{text}\n{}\n", self.summary())
     }
 

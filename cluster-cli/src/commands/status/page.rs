@@ -90,7 +90,7 @@ fn render_versions(cluster: &Cluster) -> String {
 
 /// Renders round-trip time and throughput between members, as measured by the receiver.
 pub(crate) fn render_links(cluster: &Cluster, colour: bool) -> String {
-    let row = |&PeerLink { node, round_trip_us, bytes_per_second, bytes }: &PeerLink| {
+    let row = |&PeerLink { node, round_trip_us, bytes_per_second, bytes, .. }: &PeerLink| {
         vec![
             Cell::from(cluster.member_of(node).map_or_else(|| format!("node {node}"), |member| member.name.clone())),
             Cell::number(round_trip_us.map_or(DASH.to_owned(), units::round_trip)),

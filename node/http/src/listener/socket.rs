@@ -30,6 +30,7 @@ pub(super) struct ClientSocket {
     stall: Option<Pin<Box<Sleep>>>,
     /// Bytes written since the socket was last known to be writable.
     unchecked_bytes: usize,
+    has_selected_congestion_control: bool,
     receive_buffer: ReceiveBuffer,
     backpressure: Arc<Backpressure>,
     flow: Arc<Flow>,
@@ -44,7 +45,16 @@ impl ClientSocket {
         backpressure: Arc<Backpressure>,
         flow: Arc<Flow>,
     ) -> Self {
-        ClientSocket { stream, stall_max, stall: None, unchecked_bytes: 0, receive_buffer, backpressure, flow }
+        ClientSocket {
+            stream,
+            stall_max,
+            stall: None,
+            unchecked_bytes: 0,
+            has_selected_congestion_control: false,
+            receive_buffer,
+            backpressure,
+            flow,
+        }
     }
 
     pub(super) fn limit_unsent_bytes(&self, is_crowded: bool) {
@@ -134,6 +144,10 @@ impl AsyncWrite for ClientSocket {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.unchecked_bytes >= CHECK_AFTER_BYTES {
+            // Connections with only small responses skip these system calls.
+            if !std::mem::replace(&mut self.has_selected_congestion_control, true) {
+                tls::congestion::select(&self.stream);
+            }
             let writable = self.poll_writable(cx);
             ready!(self.check_stall(cx, writable))?;
             self.unchecked_bytes = 0;

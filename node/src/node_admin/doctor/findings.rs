@@ -1,6 +1,7 @@
 //! Turns measurements and errors into findings. Does no I/O.
 
-use admin::types::{CheckResult, Finding};
+use admin::cluster::links;
+use admin::types::{CheckResult, Finding, Link};
 use consensus::Profile;
 
 use super::link::Sample;
@@ -19,6 +20,7 @@ const OFFSET_FAILURE_MS: u64 = 30_000;
 pub(super) enum Check {
     Reachability,
     RoundTrip,
+    Throughput,
     Clock,
     Certificate,
     Store,
@@ -49,6 +51,7 @@ impl Check {
         let check = match self {
             Check::Reachability => "reachability",
             Check::RoundTrip => "round_trip",
+            Check::Throughput => "throughput",
             Check::Clock => "clock",
             Check::Certificate => "certificate",
             Check::Store => "store",
@@ -97,6 +100,11 @@ pub(super) fn unreachable(address: &str, error: &ProbeError) -> Finding {
 
 pub(super) fn measured(address: &str, sample: &Sample, profile: Profile) -> Vec<Finding> {
     vec![reachable(address), round_trip(sample, profile), clock(sample)]
+}
+
+/// A link that could be faster still works, so this is never a warning.
+pub(super) fn throughput(link: &Link) -> Finding {
+    Check::Throughput.finding(CheckResult::Ok, links::describe(link), &links::advice(link).unwrap_or_default())
 }
 
 fn round_trip(sample: &Sample, profile: Profile) -> Finding {

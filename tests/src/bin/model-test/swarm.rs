@@ -30,7 +30,7 @@ const PAIRS: [Member; 5] = [
     Member::new("virginia", "virginia-2").in_zone("b"),
 ];
 
-/// A group of operations, or a kind of store.
+/// A group of operations, or a kind of store or network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Feature {
     /// Part of every seed.
@@ -58,6 +58,8 @@ pub(crate) enum Feature {
     Scans,
     LargeLayers,
     Accidents,
+    /// The nodes are so far apart that blobs travel as segments.
+    Distance,
 }
 
 pub(crate) struct Swarm {
@@ -80,7 +82,7 @@ impl Swarm {
         let mut random = Random::new(seed);
         let mut weights = BTreeMap::new();
         let rarity = 2 + random.below(2);
-        // These six do not use up random numbers, so that a seed makes its other choices with or without them.
+        // These seven do not use up random numbers, so that a seed makes its other choices with or without them.
         if chosen.contains(&Feature::Limits) || chosen.is_empty() && seed.is_multiple_of(3) {
             weights.insert(Feature::Limits, 1);
         }
@@ -99,6 +101,7 @@ impl Swarm {
         if is_on(Feature::LargeLayers, seed % 17 < 2) {
             weights.insert(Feature::LargeLayers, 2);
         }
+        weights.extend(is_on(Feature::Distance, seed % 19 < 6).then_some((Feature::Distance, 0)));
         let has_siblings = is_on(Feature::Siblings, seed % 5 < 2);
         if has_siblings {
             weights.insert(Feature::Siblings, 2);
@@ -111,6 +114,7 @@ impl Swarm {
             Feature::Scans,
             Feature::LargeLayers,
             Feature::Accidents,
+            Feature::Distance,
         ];
         for feature in Feature::value_variants().iter().filter(|feature| !decided.contains(feature)) {
             let is_drawn = random.below(if *feature == Feature::Buckets { 6 } else { rarity }) == 0;
@@ -151,6 +155,8 @@ impl Swarm {
         let Some(&first) = accidents.first() else { return self };
         self.accidents = accidents;
         self.weights.insert(Feature::Accidents, 2);
+        // Accidents change the addresses of nodes, and bring their own proxies.
+        self.weights.remove(&Feature::Distance);
         match first.topology() {
             Topology::OneNode => self.initial_members = 1,
             Topology::Quorum => self.initial_members = 3,

@@ -13,6 +13,7 @@ use test_support::ports::Ports;
 use tests::bucket::MinioServer;
 use tests::cluster::{Cluster, Options};
 use tests::layout::Member;
+use tests::proxy::Proxy;
 use tests::source_registry::{Auth, SourceRegistry};
 use tests::volume::{Snapshot, Volume};
 use tests::{binaries, environment, faketime};
@@ -58,6 +59,7 @@ pub(crate) struct Testbed {
     settings: Vec<Vec<(&'static str, String)>>,
     /// Reserves the addresses that nodes have moved to.
     ports: Vec<Ports>,
+    _delays: Vec<Proxy>,
     transcript: RefCell<Vec<String>>,
     is_verbose: bool,
 }
@@ -75,6 +77,7 @@ impl Testbed {
         let clock = swarm.has(Feature::Hours).then(|| Clock::create_or_skip(directory)).flatten();
         let minio = swarm.has(Feature::Buckets).then(|| MinioServer::start_or_skip(directory, &[BUCKET])).flatten();
         let mut stores = Vec::new();
+        let mut delays = Vec::new();
         let mut all_settings = Vec::new();
         for (index, node) in cluster.regions.iter().enumerate() {
             let mut settings = vec![
@@ -93,6 +96,13 @@ impl Testbed {
             } else {
                 stores.push(node.data().join("blobs/data"));
             }
+            if swarm.has(Feature::Distance) && node.member != SPARE {
+                let proxy = Proxy::listen().await.expect("a port is free");
+                proxy.set_target(node.peer.to_string());
+                proxy.delay(Duration::from_millis(5));
+                settings.push(("peer.address", tests::config::quoted(proxy.address())));
+                delays.push(proxy);
+            }
             cluster.configure(index, &settings);
             all_settings.push(settings);
         }
@@ -107,6 +117,7 @@ impl Testbed {
             stores,
             settings: all_settings,
             ports: Vec::new(),
+            _delays: delays,
             transcript: RefCell::default(),
             is_verbose,
         }

@@ -119,6 +119,13 @@ async fn manifest_whose_blobs_are_still_behind_gets_429_while_replication_contin
     let response = put(&cluster, "app", &image.manifest).await;
     assert_eq!((response.status, response.code().as_str()), (StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS"));
     assert!(!response.header("retry-after").is_empty() && registry.manifest("app", "v1").await.is_err());
+    let from_containerd = HttpRequest::new(Method::PUT, "/v2/app/manifests/v1")
+        .header("user-agent", "containerd/v2.3.0")
+        .header("content-type", image.manifest.media_type)
+        .payload(Payload::Literal(image.manifest.body.clone()));
+    let redirect =
+        registry.expect(from_containerd, StatusCode::TEMPORARY_REDIRECT).await.expect("it keeps its retries");
+    assert_eq!(redirect.header("location"), "/v2/app/manifests/v1?longshore-wait=1");
     cluster.mesh.as_mut().expect("a mesh").throttle(1, 1024 * MIB);
     cluster.await_empty_backlog(WAIT_TIMEOUT).await;
     wait::until("the retry to succeed", WAIT_TIMEOUT, || async {

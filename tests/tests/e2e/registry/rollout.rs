@@ -3,7 +3,10 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use http::{Method, StatusCode};
 use test_support::skip::{Requirement, skip};
+use tests::client::HttpRequest;
 use tests::cluster::{Cluster, HttpTransport, Options, WAIT_TIMEOUT};
 use tests::image::Image;
 use tests::metrics::metric;
@@ -212,4 +215,22 @@ async fn blobs_are_replicated_by_other_threads_than_those_of_raft() {
         }
         cluster.finish().await;
     }
+}
+
+/// Uploads that are opened but never sent keep their places for a while, so the later ones wait.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn queued_upload_is_redirected_before_its_client_times_out() {
+    let settings = vec![("writes.response_max", tests::config::quoted("5s"))];
+    let cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;
+    let registry = cluster.at(0);
+    let post = async |target: &str| {
+        let request = HttpRequest::new(Method::POST, target).header("user-agent", "containerd/v2.3.0");
+        registry.send(request).await.expect("a response")
+    };
+    let responses = join_all((0..700).map(|_| post("/v2/app/blobs/uploads/"))).await;
+    let redirected = responses.iter().find(|response| response.status == StatusCode::TEMPORARY_REDIRECT);
+    let location = redirected.expect("some uploads wait").header("location");
+    assert_eq!(post(location).await.status, StatusCode::ACCEPTED);
+    cluster.finish().await;
 }

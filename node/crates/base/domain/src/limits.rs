@@ -69,6 +69,8 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum entries per append or apply batch.
 pub const BATCH_ENTRIES_MAX: usize = 64;
+/// From this round trip on, loss and socket buffers limit what one TCP connection can carry.
+pub const DISTANT_ROUND_TRIP: std::time::Duration = std::time::Duration::from_millis(5);
 /// Message size of bulk transfers.
 pub const BULK_MESSAGE_BYTES: usize = 256 * 1024;
 /// The free space at which a node resumes writing its log and state after the disk was full. Blobs on the same disk

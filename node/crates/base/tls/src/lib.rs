@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! dial                      the gRPC connector for nodes
+//! congestion                selects BBR for distant connections
+//! tcp_info                  the kernel's statistics of connections
 //! peer                      mTLS between nodes, and from operators
 //! https                     small requests to identity providers
 //! web                       the HTTP client for all outbound requests
@@ -20,6 +22,7 @@
 mod ca;
 mod certificate;
 mod client;
+pub mod congestion;
 mod dial;
 pub mod drill;
 pub mod egress;
@@ -33,6 +36,7 @@ mod proxy;
 mod seal;
 mod self_signed;
 mod server;
+pub mod tcp_info;
 mod token_proof;
 mod web;
 

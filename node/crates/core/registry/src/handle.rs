@@ -97,7 +97,7 @@ impl Handle {
             serve_stale_head,
             pull_count_interval,
         } = config;
-        let pushes = PushTracker::new(allows_overtime.then_some(durability_wait_max));
+        let pushes = PushTracker::new(metadata.wait_max(), allows_overtime.then_some(durability_wait_max));
         let logins = FailedLogins::default();
         tasks.supervise("failed logins", {
             let (logins, metadata, tasks) = (logins.clone(), metadata.clone(), tasks.clone());
@@ -118,15 +118,8 @@ impl Handle {
             requests,
             owner_wait_max,
         );
-        let manifests = Manifests::new(
-            metadata.clone(),
-            replication.clone(),
-            durability_wait_max,
-            serve_stale_head,
-            pulls,
-            gates,
-            uploads.pacer(),
-        );
+        let manifests =
+            Manifests::new(metadata.clone(), replication.clone(), durability_wait_max, serve_stale_head, pulls, gates);
         let manifests = Arc::new(manifests);
         let ingester = Ingester {
             metadata: metadata.clone(),

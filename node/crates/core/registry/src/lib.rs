@@ -21,7 +21,6 @@
 //! residency                       the regions that serve a placed repository
 //! condition, fault, bounded_map   conditional requests, shared errors, a size-limited map
 //! overtime                        which pushes may wait beyond the response deadline
-//! pacing                          which uploads an overloaded node reads at full speed
 //! schema1                         signs schema 1 manifests
 //! ```
 
@@ -39,7 +38,6 @@ mod logins;
 mod lookup_cache;
 pub mod manifest;
 pub mod overtime;
-mod pacing;
 pub mod permissions;
 mod pull_counts;
 mod pulls;

@@ -20,7 +20,6 @@ use crate::deletion::Deletions;
 use crate::fault::{AsOf, ReadFault, Unavailable, WriteFault};
 use crate::gate::GateChecks;
 use crate::overtime::ActivePush;
-use crate::pacing::Pacer;
 use crate::pulls::PullTracker;
 use crate::read::{MetadataClient, ReadOptions, blocking};
 
@@ -197,7 +196,6 @@ pub struct PutOutcome {
 pub struct Manifests {
     pub(crate) metadata: MetadataClient,
     deletions: Deletions,
-    pacer: Pacer,
     pub(crate) replication: replication::Handle,
     durability_wait_max: Duration,
     serve_stale_head: bool,
@@ -220,10 +218,8 @@ impl Manifests {
         serve_stale_head: bool,
         pulls: PullTracker,
         gates: Arc<dyn GateChecks>,
-        pacer: Pacer,
     ) -> Self {
         Manifests {
-            pacer,
             deletions: Deletions::new(metadata.clone()),
             metadata,
             replication,

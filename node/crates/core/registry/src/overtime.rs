@@ -8,10 +8,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+pub use replication::handle::TimeBudget;
 use runtime::clock::{self, Instant};
 
 /// Concurrent push requests that count as a burst.
-const BURST_REQUESTS_MIN: usize = 64;
+const BURST_REQUESTS_MIN: usize = 32;
 /// A request that begins this soon after a burst may still queue behind its data.
 const BURST_AFTERMATH: Duration = Duration::from_mins(1);
 /// The uploads of a burst are progressing if one has succeeded within this time.
@@ -22,7 +23,7 @@ const SHORT_OVERTIME_MAX: Duration = Duration::from_secs(8);
 /// How long a client waits for a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientTimeout {
-    /// It waits for ever, and does not retry a manifest.
+    /// It waits for ever, and retries a manifest a few times at most.
     Never,
     /// It gives up after 30 s, and retries a 429.
     Short,
@@ -39,6 +40,8 @@ pub enum PushKind {
 /// Counts the push requests on this node.
 #[derive(Debug)]
 pub struct PushTracker {
+    /// How long a request may wait for other nodes.
+    wait_max: Duration,
     /// `None` if the operator has set the deadline, which then holds for every request.
     overtime_max: Option<Duration>,
     load: Mutex<Load>,
@@ -63,8 +66,8 @@ pub struct ActivePush {
 }
 
 impl PushTracker {
-    pub fn new(overtime_max: Option<Duration>) -> Arc<Self> {
-        Arc::new(PushTracker { overtime_max, load: Mutex::default() })
+    pub fn new(wait_max: Duration, overtime_max: Option<Duration>) -> Arc<Self> {
+        Arc::new(PushTracker { wait_max, overtime_max, load: Mutex::default() })
     }
 
     pub fn begin(self: &Arc<Self>, kind: PushKind, client: ClientTimeout) -> Arc<ActivePush> {
@@ -74,8 +77,13 @@ impl PushTracker {
 }
 
 impl ActivePush {
+    /// Sets the request's budget to what its client allows.
+    pub fn limit(&self, budget: &TimeBudget) {
+        budget.set_limit(self.tracker.wait_max, self.is_patient());
+    }
+
     /// True if the client may be slowed for as long as replication needs.
-    pub fn is_patient(&self) -> bool {
+    fn is_patient(&self) -> bool {
         self.client == ClientTimeout::Never && self.tracker.overtime_max.is_some()
     }
 
@@ -156,7 +164,7 @@ mod tests {
 
     #[test]
     fn outside_a_burst_only_the_manifest_of_a_patient_client_waits_longer() {
-        let tracker = PushTracker::new(Some(OVERTIME_MAX));
+        let tracker = PushTracker::new(Duration::ZERO, Some(OVERTIME_MAX));
         tracker.begin(PushKind::Blob, ClientTimeout::Unknown).record_upload();
         assert_eq!(may_wait_longer(&tracker, PushKind::Manifest), [true, false, false]);
         assert_eq!(may_wait_longer(&tracker, PushKind::Blob), [false; 3]);
@@ -164,7 +172,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn unknown_client_gets_a_short_grace_for_replication() {
-        let tracker = PushTracker::new(Some(OVERTIME_MAX));
+        let tracker = PushTracker::new(Duration::ZERO, Some(OVERTIME_MAX));
         let pushes = CLIENTS.map(|client| tracker.begin(PushKind::Manifest, client));
         let due = clock::now();
         assert_eq!(pushes.each_ref().map(|push| push.claim_grace(due)), [false, false, true]);
@@ -175,7 +183,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn uploads_of_a_burst_wait_longer_only_while_some_succeed() {
-        let tracker = PushTracker::new(Some(OVERTIME_MAX));
+        let tracker = PushTracker::new(Duration::ZERO, Some(OVERTIME_MAX));
         let others = burst(&tracker);
         assert_eq!(may_wait_longer(&tracker, PushKind::Blob), [false; 3]);
         others[0].record_upload();
@@ -186,7 +194,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn last_manifests_of_a_burst_still_wait_longer() {
-        let tracker = PushTracker::new(Some(OVERTIME_MAX));
+        let tracker = PushTracker::new(Duration::ZERO, Some(OVERTIME_MAX));
         drop(burst(&tracker));
         let last = tracker.begin(PushKind::Manifest, ClientTimeout::Unknown);
         assert_eq!(may_wait_longer(&tracker, PushKind::Manifest), [true, false, true]);
@@ -197,7 +205,7 @@ mod tests {
 
     #[test]
     fn configured_deadline_holds_for_every_request() {
-        let tracker = PushTracker::new(None);
+        let tracker = PushTracker::new(Duration::ZERO, None);
         let others = burst(&tracker);
         others[0].record_upload();
         assert_eq!([PushKind::Blob, PushKind::Manifest].map(|kind| may_wait_longer(&tracker, kind)), [[false; 3]; 2]);
@@ -206,7 +214,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn client_with_a_short_timeout_gets_the_grace_in_a_burst() {
-        let tracker = PushTracker::new(Some(OVERTIME_MAX));
+        let tracker = PushTracker::new(Duration::ZERO, Some(OVERTIME_MAX));
         let _others = burst(&tracker);
         assert!(tracker.begin(PushKind::Manifest, ClientTimeout::Short).claim_grace(clock::now()));
     }

@@ -34,7 +34,6 @@ use state::outcome::Refusal;
 use state::scope::ReadTarget;
 
 use crate::fault::{self, ReadFault, WriteFault};
-use crate::pacing::Pacer;
 use crate::read::{MetadataClient, ReadOptions};
 use crate::{blob, listing};
 pub use model::{BlobCommit, Body, BodyError, CloseRequest, DigestMismatch, Error, MountOutcome, Patch, Session};
@@ -70,8 +69,6 @@ impl Uploads {
     ) -> Self {
         let local = LocalSessions::new(metadata.clone(), blobs.clone(), replication.clone(), tasks.clone());
         tasks.spawn(TaskKind::Worker, "pins", local.clone().run_pin_cleanup(tasks.token()));
-        let pacing = tasks.token().run_until_cancelled_owned(local.pacer.clone().run());
-        tasks.spawn(TaskKind::Worker, "pacing", async { pacing.await.unwrap_or_default() });
 
         let store = blobs.clone();
         let measuring = tasks.token().run_until_cancelled_owned(async move { store.measure_uploads().await });
@@ -87,10 +84,6 @@ impl Uploads {
 
     pub(crate) fn pins(&self) -> pins::Pins {
         self.local.pins.clone()
-    }
-
-    pub(crate) fn pacer(&self) -> Pacer {
-        self.local.pacer.clone()
     }
 
     fn node(&self) -> NodeId {

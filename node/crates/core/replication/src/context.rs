@@ -3,20 +3,22 @@
 use std::sync::Arc;
 
 use domain::NodeId;
+use link::Links;
 use runtime::Tasks;
 use runtime::clock::{self, Instant};
-use tokio::sync::watch;
 
 use crate::model::config::Config;
 use crate::model::metadata::Peer;
 
 pub(crate) mod cluster;
+mod link_network;
 mod nodes;
 pub(crate) mod residency;
 mod traces;
 mod unrecorded;
 
 use cluster::Cluster;
+use link_network::LinkNetwork;
 use nodes::NodeCache;
 use traces::BlobTraces;
 use unrecorded::UnrecordedFiles;
@@ -30,23 +32,25 @@ pub(crate) struct Context {
     pub(crate) tasks: Tasks,
     pub(crate) traces: Arc<BlobTraces>,
     pub(crate) unrecorded: Arc<UnrecordedFiles>,
-    /// Counts the streams that send uploads from this node: each holds one subscription.
-    pub(crate) upload_streams: watch::Sender<()>,
+    pub(crate) links: Links,
     nodes: Arc<NodeCache>,
     started: Instant,
 }
 
 impl Context {
     pub(crate) fn new(config: Config, cluster: Arc<dyn Cluster>, blobs: blobs::Handle, tasks: Tasks) -> Self {
+        let nodes = Arc::new(NodeCache::new(cluster.as_ref()));
+        let links = Links::start(Box::new(LinkNetwork { cluster: cluster.clone(), nodes: nodes.clone() }), &tasks);
+        links.announce_bandwidth_limit(config.bandwidth);
         Context {
             config: Arc::new(config),
-            nodes: Arc::new(NodeCache::new(cluster.as_ref())),
+            nodes,
             cluster,
             blobs,
             tasks,
             traces: Arc::default(),
             unrecorded: Arc::default(),
-            upload_streams: watch::Sender::new(()),
+            links,
             started: clock::now(),
         }
     }
@@ -71,6 +75,11 @@ impl Context {
 
     pub(crate) fn is_sibling(&self, node: NodeId) -> bool {
         self.nodes().iter().any(|peer| peer.node == node && peer.is_sibling)
+    }
+
+    /// True if sending to `node` counts against a bandwidth limit there.
+    pub(crate) fn is_limited(&self, node: NodeId) -> bool {
+        self.links.status(node).bandwidth_limit.is_some() && !self.is_sibling(node)
     }
 
     /// Monotonic milliseconds since the context was created.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use blobs::handle::TenantId;
 use consensus::WatchTopic;
-use domain::{Digest, limits};
+use domain::{Digest, NodeId, limits};
 use futures_util::future::join_all;
 use itertools::Itertools as _;
 use parking_lot::Mutex;
@@ -38,8 +38,10 @@ const BACKGROUND_WAITS_MAX: usize = 256;
 /// Blobs per tenant in a priority request, while several tenants wait. A member fetches the oldest requests first, so
 /// a new push waits behind this many blobs of each other tenant.
 const SHARED_PRIORITIES_MAX: usize = 32;
+/// A wait that has made no progress for this long also turns to the regions that have a bandwidth limit.
+const SPARE_LIMITED_FOR: Duration = Duration::from_secs(5);
 /// An extended wait tolerates this many times longer without progress, while a member that lacks its blobs responds.
-/// Progress is counted in whole chunks, which take long when several fetches share a slow link.
+/// Older releases count progress in whole chunks, which take long when several fetches share a slow link.
 const EXTENDED_TOLERANCE: u32 = 4;
 
 /// When a waiting client needs its response.
@@ -92,6 +94,8 @@ struct Wait {
     respond_by: ResponseDeadline,
     deadline: Instant,
     stall: StallDetector,
+    /// The other regions have failed to make progress.
+    needs_limited_regions: bool,
     /// `None` once the client has been sent a retryable error. The wait then only maintains the blobs' priority.
     done: Option<oneshot::Sender<DurabilityStatus>>,
     span: Option<SpanContext>,
@@ -119,6 +123,7 @@ impl Wait {
         let Shortfall { need, awaits_backfill, is_unsatisfiable, .. } = *shortfall;
         let (bytes, blobs) = progress.counters(&self.pending, awaits_backfill);
         let mut idle = self.stall.idle_time((self.pending.len(), bytes, blobs), now);
+        self.needs_limited_regions |= idle >= SPARE_LIMITED_FOR.min(self.stall.limit / 2);
         let is_extended = (self.respond_by.is_extended)();
         if is_extended && progress.has_receiver(&self.pending, awaits_backfill) {
             idle /= EXTENDED_TOLERANCE;
@@ -182,6 +187,8 @@ impl MemberProgress {
 struct ClusterProgress {
     requested: BTreeSet<Digest>,
     members: Vec<MemberProgress>,
+    /// The nodes that did not respond.
+    silent: Vec<NodeId>,
 }
 
 /// The durability waits on this node, one per waiting request.
@@ -249,7 +256,17 @@ impl DurabilityWaiter {
                 traces.insert(*digest, span);
             }
         }
-        let wait = Wait { tenant, requirement, pending, respond_by, deadline, stall, done: Some(done), span };
+        let wait = Wait {
+            tenant,
+            requirement,
+            pending,
+            respond_by,
+            deadline,
+            stall,
+            needs_limited_regions: false,
+            done: Some(done),
+            span,
+        };
         self.incoming.lock().push(wait);
         self.wake.notify_one();
         outcome.await.unwrap_or(DurabilityStatus::Stalled)
@@ -265,6 +282,9 @@ impl DurabilityWaiter {
         let (mut last_sent, mut pause) = (clock::now(), Duration::ZERO);
         loop {
             let before = waits.len();
+            if before == 0 {
+                progress.lock().silent.clear();
+            }
             waits.append(&mut self.incoming.lock());
             if waits.len() > before {
                 pause = Duration::from_millis(PRIORITIZE_NEW_MS);
@@ -327,12 +347,29 @@ impl DurabilityWaiter {
     fn prioritize(&self, waits: &[Wait], progress: &Arc<Mutex<ClusterProgress>>) {
         let pending = waits.iter().flat_map(|wait| wait.pending.iter().map(move |digest| (wait.tenant, *digest)));
         let requested = select_priorities(pending);
+        let for_limited = self.digests_for_limited(waits, &requested, &progress.lock().silent);
         let (fetcher, progress) = (self.fetcher.clone(), progress.clone());
         let span = waits.iter().filter(|wait| wait.done.is_some()).find_map(|wait| wait.span);
         self.fetcher.context.tasks.spawn(TaskKind::Request, "urge", async move {
-            let latest = trace::scope(span, prioritize_everywhere(&fetcher, requested)).await;
+            let latest = trace::scope(span, prioritize_everywhere(&fetcher, requested, &for_limited)).await;
             *progress.lock() = latest;
         });
+    }
+
+    /// The requested blobs that cannot become durable unless a region exceeds its bandwidth limit.
+    fn digests_for_limited(&self, waits: &[Wait], requested: &BTreeSet<Digest>, silent: &[NodeId]) -> Vec<Digest> {
+        let context = &self.fetcher.context;
+        let (limited, mut others): (Vec<NodeId>, Vec<NodeId>) =
+            context.nodes().iter().map(|peer| peer.node).partition(|node| context.is_limited(*node));
+        if limited.is_empty() {
+            return Vec::new();
+        }
+        others.retain(|node| !silent.contains(node));
+        let needs_limited = |wait: &&Wait| {
+            wait.needs_limited_regions || !context.cluster.would_meet(&wait.requirement, &others).unwrap_or(false)
+        };
+        let needed = waits.iter().filter(needs_limited).flat_map(|wait| &wait.pending);
+        needed.filter(|digest| requested.contains(digest)).copied().unique().collect()
     }
 
     /// Returns `None` if the state is unreadable.
@@ -342,22 +379,27 @@ impl DurabilityWaiter {
     }
 }
 
-/// Prioritizes the blobs in every member, including this one, and collects the members' progress.
-async fn prioritize_everywhere(fetcher: &Arc<Fetcher>, requested: BTreeSet<Digest>) -> ClusterProgress {
+/// Prioritizes the blobs in every member, including this one, and collects the members' progress. Members with a
+/// bandwidth limit get only `for_limited`, because a priority lifts that limit.
+async fn prioritize_everywhere(
+    fetcher: &Arc<Fetcher>,
+    requested: BTreeSet<Digest>,
+    for_limited: &[Digest],
+) -> ClusterProgress {
     let digests: Vec<Digest> = requested.iter().copied().collect();
     let local = fetcher.progress(digests.clone()).await.unwrap_or_default();
     fetcher.prioritize(&local.missing);
     let peers = fetcher.context.cluster.peers().unwrap_or_default();
-    let requests = peers.into_iter().map(|peer| {
-        let digests = &digests;
-        async move {
+    let requests = peers.into_iter().filter_map(|peer| {
+        let digests = if fetcher.context.is_limited(peer.node) { for_limited } else { &digests };
+        (!digests.is_empty()).then_some(async move {
             let response = network::prioritize(&fetcher.context, peer.node, digests).await;
-            response.ok().map(|progress| MemberProgress::new(peer.is_ready, progress))
-        }
+            response.map(|progress| MemberProgress::new(peer.is_ready, progress)).map_err(|_| peer.node)
+        })
     });
-    let mut members: Vec<MemberProgress> = join_all(requests).await.into_iter().flatten().collect();
+    let (mut members, silent): (Vec<_>, _) = join_all(requests).await.into_iter().partition_result();
     members.push(MemberProgress::new(true, local));
-    ClusterProgress { requested, members }
+    ClusterProgress { requested, members, silent }
 }
 
 impl ClusterProgress {
@@ -399,7 +441,7 @@ mod tests {
 
     /// The progress counters that `node` collects for one blob.
     async fn progress_for(node: &Node, digest: Digest) -> (u64, u64) {
-        prioritize_everywhere(&node.fetcher, BTreeSet::from([digest])).await.counters(&[digest], false)
+        prioritize_everywhere(&node.fetcher, BTreeSet::from([digest]), &[]).await.counters(&[digest], false)
     }
 
     /// An earlier backlog entry may take longer than the stall timeout, so its bytes must count as progress.
@@ -503,13 +545,14 @@ mod tests {
             respond_by: ResponseDeadline::extended_while(at(15), move || is_extended),
             deadline: at(900),
             stall: StallDetector { limit: Duration::from_secs(15), seen: (usize::MAX, 0, 0), since: start },
+            needs_limited_regions: false,
             done: Some(done),
             span: None,
         };
         (0..=900).find_map(|second| {
             let member = |bytes| MemberProgress { is_ready: true, bytes, missing: BTreeSet::from([digest]) };
             let members = received(second).map(member).into_iter().collect();
-            let progress = ClusterProgress { requested: BTreeSet::from([digest]), members };
+            let progress = ClusterProgress { requested: BTreeSet::from([digest]), members, silent: Vec::new() };
             wait.evaluate(&Shortfall::default(), &progress, at(second));
             Some((second, outcome.try_recv().ok()?))
         })

@@ -5,8 +5,8 @@
 //! the wait for a slow link is moved to where it cannot time out. This only saves time: a receiver verifies the staged
 //! bytes against the blob's record, and fetches whatever is missing or wrong. `push` starts that step early.
 
-mod pause;
 mod push;
+mod ranking;
 mod receivers;
 mod relay;
 mod sender;
@@ -22,19 +22,19 @@ use domain::{Algorithm, Digest, NodeId, RepositoryName};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use runtime::TaskKind;
-use runtime::clock::{self, Instant};
+use runtime::clock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::pause::PauseBudget;
 use self::push::Pusher;
 pub use self::push::RunningPush;
-use self::receivers::{Receivers, RecentRates};
+use self::receivers::Receivers;
 pub(crate) use self::relay::UploadRelay;
 use self::sender::{Input, Origin, Sender};
 use crate::context::Context;
 use crate::model::config::CHUNK_BYTES;
 use crate::model::metadata::Peer;
+use crate::model::time_budget::TimeBudget;
 
 /// Pauses are reported in steps of this length, so that a slow receiver is noticed during a long one.
 const PAUSE_STEP: Duration = Duration::from_millis(250);
@@ -79,8 +79,6 @@ pub struct EagerUploads {
     context: Context,
     running: Arc<Mutex<HashMap<SessionKey, SenderTask>>>,
     pub(crate) slots: SlotPool,
-
-    rates: Arc<Mutex<RecentRates>>,
     pusher: Pusher,
 }
 
@@ -96,8 +94,7 @@ pub struct UploadRequest {
     pub length: Option<u64>,
     /// The digest that a closing request claims.
     pub digest: Option<Digest>,
-    /// How long the client may wait for other members after its last byte. `None` if it has no response timeout.
-    pub wait_max: Option<Duration>,
+    pub budget: TimeBudget,
 }
 
 impl EagerUploads {
@@ -107,7 +104,6 @@ impl EagerUploads {
             context,
             running: Arc::default(),
             slots: Arc::new(Mutex::new(FairSharePool::new(STREAMED_UPLOADS_MAX))),
-            rates: Arc::default(),
         }
     }
 
@@ -116,9 +112,7 @@ impl EagerUploads {
     pub async fn begin(&self, request: UploadRequest) -> EagerUpload {
         let mut throttle = Throttle {
             uploads: self.clone(),
-            budget: PauseBudget::new(request.length, request.digest.is_some(), request.wait_max),
             length: request.offset,
-            last_read: clock::now(),
             request,
             running: None,
             is_disabled: false,
@@ -139,7 +133,6 @@ impl EagerUploads {
     pub fn end(&self, session: SessionKey) {
         if let Some(running) = self.running.lock().remove(&session) {
             running.stop.cancel();
-            self.rates.lock().extend(running.sender.receivers.borrow().measured_rates());
         }
     }
 
@@ -172,23 +165,17 @@ impl EagerUploads {
 pub struct EagerUpload(Arc<tokio::sync::Mutex<Throttle>>);
 
 impl EagerUpload {
-    /// Returns the same body, paused while the receivers are behind. No stream starts until `is_admitted`, because a
-    /// body that an overloaded node reads slowly would keep its slot for minutes.
-    pub fn throttle<E: Send + 'static>(
-        &self,
-        body: ByteStream<E>,
-        is_admitted: impl Fn() -> bool + Send + 'static,
-    ) -> ByteStream<E> {
-        let state = (body, self.0.clone(), is_admitted, 0);
-        let paused = stream::unfold(state, |(mut body, throttle, is_admitted, mut delivered)| async move {
+    /// Returns the same body, paused while the receivers are behind.
+    pub fn throttle<E: Send + 'static>(&self, body: ByteStream<E>) -> ByteStream<E> {
+        let paused = stream::unfold((body, self.0.clone(), 0), |(mut body, throttle, delivered)| async move {
             // The pause comes after a chunk is delivered: holding one would make the connection allocate another
             // buffer.
-            if delivered > 0 && is_admitted() {
-                throttle.lock().await.admit(std::mem::take(&mut delivered)).await;
+            if delivered > 0 {
+                throttle.lock().await.admit(delivered).await;
             }
             let chunk = body.next().await?;
             let length = chunk.as_ref().map_or(0, |bytes| bytes.len() as u64);
-            Some((chunk, (body, throttle, is_admitted, delivered + length)))
+            Some((chunk, (body, throttle, length)))
         });
         Box::pin(paused.fuse())
     }
@@ -198,8 +185,7 @@ impl EagerUpload {
     pub async fn catch_up(&self) {
         let mut throttle = self.0.lock().await;
         let length = throttle.length;
-        // The client has also waited for the local commit.
-        let limit = throttle.budget.final_wait().saturating_sub(throttle.last_read.elapsed());
+        let limit = throttle.request.budget.final_wait();
         let started = clock::now();
         throttle.wait_until(limit, |receivers| receivers.have(length)).await;
         throttle.await_digest_acks(limit.saturating_sub(started.elapsed())).await;
@@ -215,11 +201,8 @@ fn is_in_larger_region(nodes: &[Peer], node: NodeId) -> bool {
 struct Throttle {
     uploads: EagerUploads,
     request: UploadRequest,
-    budget: PauseBudget,
     /// The session's length, including the bytes read from this request.
     length: u64,
-    /// When the last read and its pause ended.
-    last_read: Instant,
     running: Option<SenderTask>,
     /// The placement has no other member.
     is_disabled: bool,
@@ -230,15 +213,13 @@ struct Throttle {
 impl Throttle {
     async fn admit(&mut self, bytes: u64) {
         self.length += bytes;
-        self.budget.record_read(bytes);
         self.publish().await;
         let length = self.length;
         let lead_max = self.uploads.context.blobs.window_bytes() / 2;
         let is_ready = |receivers: &Receivers| {
-            receivers.keep_up_with(length, clock::now()) && receivers.is_within(lead_max, length, clock::now())
+            receivers.keep_up_with(length) && receivers.is_within(lead_max, length, clock::now())
         };
-        self.wait_until(self.budget.next_pause(), is_ready).await;
-        self.last_read = clock::now();
+        self.wait_until(self.request.budget.next_pause(), is_ready).await;
     }
 
     /// Reports the client's progress to the sender, starting one if needed. A single-chunk blob is not worth a stream.
@@ -273,7 +254,8 @@ impl Throttle {
         // Without a digest, the session's key spreads uploads over the members of a region, the same way each time.
         let digest = self.request.digest.filter(|_| self.request.offset <= CHECKPOINT_BYTES);
         let digest = digest.unwrap_or_else(|| Algorithm::Sha256.digest(&session.0));
-        let targets = context.cluster.replica_targets(&self.request.repository, &digest).unwrap_or_default();
+        let mut targets = context.cluster.replica_targets(&self.request.repository, &digest).unwrap_or_default();
+        ranking::sort_groups(&mut targets.groups, &ranking::candidates(&context));
         self.is_disabled = targets.groups.is_empty();
         self.is_background = targets.needed == 0;
         if self.is_disabled || self.is_background && !input.is_worth_relaying() {
@@ -281,10 +263,8 @@ impl Throttle {
         }
         let file = context.blobs.read_upload(self.request.session).await.ok()??;
         let origin = Some(Origin { repository: self.request.repository.clone(), nodes: targets.groups.concat() });
-        let mut receivers =
+        let receivers =
             if self.is_background { Receivers::background() } else { Receivers::new(targets, clock::now()) };
-        let uploads = self.uploads.running.lock().len() as u64 + 1;
-        receivers.assume_rates(&self.uploads.rates.lock(), uploads, clock::now());
         let receivers = watch::Sender::new(receivers);
         let sender = Sender {
             context,
@@ -325,6 +305,5 @@ impl Throttle {
                 false
             });
         }
-        self.budget.record_pause(started.elapsed());
     }
 }

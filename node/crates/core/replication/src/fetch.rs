@@ -19,5 +19,4 @@ pub(crate) mod siblings;
 mod slots;
 mod small_batch;
 pub(crate) mod staged_replicas;
-mod throughput;
 pub(crate) mod transfer;

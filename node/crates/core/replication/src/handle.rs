@@ -39,6 +39,7 @@ pub use crate::model::findings::{
     CheckOptions, FileCount, KeptFiles, PeerComparison, ReconcileReport, ReplicaCondition, ScrubProgress,
 };
 pub use crate::model::metadata::{DurabilityRequirement, DurabilityStatus};
+pub use crate::model::time_budget::TimeBudget;
 use crate::peers::sources::PeerStats;
 use crate::peers::{Peers, network};
 use crate::reconcile::Reconciler;
@@ -56,8 +57,7 @@ use crate::{backfill, deletion_guard, reconcile};
 pub struct PeerThroughput {
     /// Bytes received from the peer since process start.
     pub bytes: u64,
-    /// Throughput in bytes per second. `None` until a transfer was large enough to measure.
-    pub rate: Option<f64>,
+    pub link: link::LinkStatus,
 }
 
 /// Replication statistics for status output and metrics. Counters are since process start.
@@ -238,7 +238,11 @@ impl Handle {
 
     /// Registers the blob gRPC service for the node's peer listener.
     pub fn add_services(&self, routes: &mut tonic::service::RoutesBuilder) {
-        routes.add_service(server::service(self.services.serve_state.clone()));
+        server::add_services(self.services.serve_state.clone(), routes);
+    }
+
+    pub fn links(&self) -> &link::Links {
+        &self.services.context.links
     }
 
     /// Streams a verified range from the local replica, or by fetch-through from the best holder. If the local replica
@@ -425,6 +429,7 @@ impl Handle {
     /// Sets the total bandwidth for background fetches from other regions, in bytes per second. `None` means unlimited.
     pub fn set_bandwidth(&self, rate: Option<u64>) {
         self.services.fetcher.rate_limiter.set_rate(rate);
+        self.links().announce_bandwidth_limit(rate);
     }
 
     /// A member's backlog statistics from the latest scan. The longer the backlog, the older the result can be.
@@ -447,7 +452,7 @@ impl Handle {
         let counters = &fetcher.counters;
         let others: Vec<NodeId> = context.cluster.peers().unwrap_or_default().iter().map(|peer| peer.node).collect();
         peers.refresh(&others);
-        let link = |source: PeerStats| PeerThroughput { bytes: source.bytes, rate: source.bytes_per_s };
+        let link = |node, source: PeerStats| PeerThroughput { bytes: source.bytes, link: context.links.status(node) };
         Progress {
             fetches: counters.running.load(Ordering::Relaxed),
             fetched_bytes: peers.fetched_bytes(),
@@ -457,7 +462,7 @@ impl Handle {
             failures: counters.failures.load(Ordering::Relaxed),
             corrupt: health.corrupt_count(),
             rate: f64::from_bits(counters.rate_bits.load(Ordering::Relaxed)),
-            sources: peers.sources().into_iter().map(|(node, source)| (node, link(source))).collect(),
+            sources: peers.sources().into_iter().map(|(node, source)| (node, link(node, source))).collect(),
             confirm_loss: health.needs_confirmation(),
             restarts: context.tasks.restarts(),
             suspects: context.blobs.suspects().into_iter().map(|(digest, _)| digest).collect(),

@@ -5,3 +5,4 @@ pub(crate) mod error;
 pub(crate) mod findings;
 pub(crate) mod metadata;
 pub(crate) mod order;
+pub(crate) mod time_budget;

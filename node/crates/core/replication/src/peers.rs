@@ -7,24 +7,20 @@ use std::time::Duration;
 
 use domain::{Digest, NodeId};
 use parking_lot::Mutex;
-use runtime::clock::{self, Instant};
-use tokio::sync::Semaphore;
+use runtime::clock;
 
 use crate::context::Context;
 use crate::model::order::chain_position;
 
 pub(crate) mod failover;
 pub(crate) mod network;
-pub(crate) mod range_reader;
 pub(crate) mod relays;
 pub(crate) mod sources;
 pub(crate) mod wire;
 
 use network::SourceError;
-use range_reader::{RangeReader, ReadHints};
 use relays::RelayNode;
 use sources::PeerStats;
-use wire::ReadRequest;
 
 /// In-memory statistics for all peers. Losing them is harmless.
 pub(crate) struct Peers {
@@ -34,15 +30,12 @@ pub(crate) struct Peers {
     fetched_bytes: AtomicU64,
     /// The monotonic time at which bytes were last received.
     received_at_ms: AtomicU64,
-    /// The node-wide read-ahead budget.
-    read_ahead: Arc<Semaphore>,
 }
 
 impl Peers {
     pub(crate) fn new(context: Context) -> Arc<Self> {
-        let read_ahead = Arc::new(Semaphore::new(range_reader::READ_AHEAD_MAX));
         let (sources, fetched_bytes, received_at_ms) = Default::default();
-        Arc::new(Peers { context, sources, fetched_bytes, received_at_ms, read_ahead })
+        Arc::new(Peers { context, sources, fetched_bytes, received_at_ms })
     }
 
     /// A snapshot of the statistics.
@@ -130,13 +123,14 @@ impl Peers {
         nodes
     }
 
-    /// Updates the round-trip times of `nodes`.
+    /// Updates the round-trip times and the speeds of `nodes`.
     pub(crate) fn refresh<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeId>) {
         let mut stats = self.sources.lock();
         for node in nodes {
             let rtt = self.context.cluster.round_trip(*node);
             let source = stats.entry(*node).or_default();
             source.rtt_ms = rtt.map(|rtt| u64::try_from(rtt.as_millis()).unwrap_or(u64::MAX)).or(source.rtt_ms);
+            source.bytes_per_s = self.context.links.status(*node).receive_speed.sustained(clock::now());
         }
     }
 
@@ -167,30 +161,26 @@ impl Peers {
             reachable.collect()
         };
         let holders = reachable(holders);
-        let other_fetchers = relays::first_of_each_region(digest, &nodes, reachable(other_fetchers), &holders);
+        let mut other_fetchers = reachable(other_fetchers);
+        // A region with a bandwidth limit would slow all that follow it.
+        other_fetchers.retain(|fetcher| !self.context.is_limited(fetcher.node));
+        let other_fetchers = relays::first_of_each_region(digest, &nodes, other_fetchers, &holders);
         relays::predecessor(digest, self.context.cluster.node(), &other_fetchers, &holders)
     }
 
-    /// Starts reading a range from `node`. `size` is the size of the entire blob.
-    pub(crate) async fn read(
-        &self,
-        node: NodeId,
-        request: ReadRequest,
-        size: u64,
-        is_urgent: bool,
-    ) -> Result<RangeReader, SourceError> {
-        let rate =
-            self.sources.lock().get(&node).and_then(|source| source.bytes_per_s).unwrap_or(range_reader::RATE_UNKNOWN);
-        range_reader::read(&self.context, &self.read_ahead, node, request, size, ReadHints { rate, is_urgent }).await
+    /// A holder that would deliver the `remaining` bytes of a transfer much sooner than its `source`.
+    pub(crate) fn faster_holder(&self, source: NodeId, remaining: u64, holders: &[NodeId]) -> Option<NodeId> {
+        self.refresh(holders.iter().chain([&source]));
+        sources::faster_holder(source, remaining, holders, &self.sources.lock(), self.context.now_ms())
     }
 
     /// Counts a transfer towards the node's load until the guard is dropped.
     pub(crate) fn track_transfer(self: &Arc<Self>, node: NodeId) -> TransferGuard {
         self.sources.lock().entry(node).or_default().running += 1;
-        TransferGuard { peers: self.clone(), node, started: clock::now(), bytes: 0 }
+        TransferGuard { peers: self.clone(), node, bytes: 0 }
     }
 
-    /// Counts bytes that `node` pushed. They may have waited in buffers, so they are no measure of its throughput.
+    /// Counts bytes that `node` pushed.
     pub(crate) fn record_pushed_bytes(&self, node: NodeId, bytes: u64) {
         self.sources.lock().entry(node).or_default().bytes += bytes;
         self.count_received(bytes);
@@ -209,11 +199,10 @@ impl Peers {
     }
 }
 
-/// Records a transfer's throughput when dropped.
+/// Records a transfer's bytes when dropped.
 pub(crate) struct TransferGuard {
     peers: Arc<Peers>,
-    node: NodeId,
-    started: Instant,
+    pub(crate) node: NodeId,
     bytes: u64,
 }
 
@@ -227,12 +216,11 @@ impl TransferGuard {
 
 impl Drop for TransferGuard {
     fn drop(&mut self) {
-        let elapsed_ms = clock::elapsed_ms(self.started);
         let mut sources = self.peers.sources.lock();
         let source = sources.entry(self.node).or_default();
         source.running = source.running.saturating_sub(1);
         if self.bytes > 0 {
-            source.record_success(self.bytes, elapsed_ms);
+            source.record_success(self.bytes);
         }
     }
 }

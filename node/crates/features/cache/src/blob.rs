@@ -74,7 +74,8 @@ impl Blobs {
 
     pub fn add_services(&self, routes: &mut tonic::service::RoutesBuilder) {
         let server = FlightsServer::new(service::Service(self.0.clone()));
-        routes.add_service(server.max_decoding_message_size(service::REQUEST_BYTES_MAX));
+        let links = self.0.registry.replication().links();
+        routes.add_service(links.wrap(server.max_decoding_message_size(service::REQUEST_BYTES_MAX)));
     }
 
     /// Joins or starts the fetch of a blob that the repository lacks. The fetch outlives its clients.

@@ -1,5 +1,6 @@
 //! Downloads blobs as streams that resume after a lost connection.
 
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -126,7 +127,7 @@ impl Client {
     ) -> Result<Blob, Error> {
         self.count(|counters| counters.blob_gets += 1);
         let size = size.filter(|size| *size != domain::manifest::UNKNOWN_SIZE);
-        let mut source = Source { client: self.clone(), name: name.clone(), digest: *digest, size };
+        let mut source = Source { client: self.clone(), name: name.clone(), digest: *digest, size, end: None };
         let (response, position) = source.open(offset).await?;
         if source.size.is_none() {
             // A wrong size would fail the download, and the answer to a GET is the more reliable one.
@@ -136,10 +137,22 @@ impl Client {
             };
             source.size = size.filter(|size| (1..=BLOB_BYTES_MAX).contains(size));
         }
-        let size = source.size;
-        let download = Download { source, response, position, offset, restarts: 0, progress: Progress::default() };
-        let body = stream::try_unfold(download, |mut it| async { Ok(it.next().await?.map(|chunk| (chunk, it))) });
-        Ok(Blob { size, body: body.boxed() })
+        Ok(source.into_blob(response, position, offset))
+    }
+
+    /// Streams the part of `range` that the blob has. Returns `None` if the server does not send exactly that part.
+    pub(crate) async fn get_blob_range(
+        &self,
+        name: &RepositoryName,
+        digest: &Digest,
+        range: Range<u64>,
+    ) -> Result<Option<Blob>, Error> {
+        let mut source =
+            Source { client: self.clone(), name: name.clone(), digest: *digest, size: None, end: Some(range.end) };
+        let (response, position) = source.open(range.start).await?;
+        let length = source.size.and_then(|size| size.min(range.end).checked_sub(range.start));
+        let is_exact = position == range.start && length.is_some() && response.content_length() == length;
+        Ok(is_exact.then(|| source.into_blob(response, position, range.start)))
     }
 
     async fn request_blob(
@@ -186,21 +199,33 @@ struct Source {
     name: RepositoryName,
     digest: Digest,
     size: Option<u64>,
+    /// Where a partial download ends.
+    end: Option<u64>,
 }
 
 impl Source {
+    fn into_blob(self, response: Response, position: u64, offset: u64) -> Blob {
+        let size = self.size;
+        let download =
+            Download { source: self, response, position, offset, restarts: 0, progress: Progress::default() };
+        let body = stream::try_unfold(download, |mut it| async { Ok(it.next().await?.map(|chunk| (chunk, it))) });
+        Blob { size, body: body.boxed() }
+    }
+
     /// Returns a response that starts at or before `offset`, and its position. It always asks the registry, because
     /// the signed URL of an earlier redirect may have expired.
     async fn open(&mut self, offset: u64) -> Result<(Response, u64), Error> {
-        let Source { client, name, digest, size } = self;
-        let range = (offset > 0).then(|| format!("bytes={offset}-"));
+        let Source { client, name, digest, size, end } = self;
+        let last = end.map(|end| (end - 1).to_string()).unwrap_or_default();
+        let is_partial = offset > 0 || end.is_some();
+        let range = is_partial.then(|| format!("bytes={offset}-{last}"));
         let mut result = client.request_blob(Method::GET, name, digest, range).await;
         let usable_extent = |response: &Response| extent(response).filter(|(first, _)| *first <= offset);
         let is_range_broken = match &result {
             Ok(response) => usable_extent(response).is_none(),
             Err(error) => may_refuse_ranges(error),
         };
-        if offset > 0 && is_range_broken {
+        if is_partial && is_range_broken {
             result = client.request_blob(Method::GET, name, digest, None).await;
         }
         let response = result?;
@@ -243,7 +268,7 @@ struct Download {
 
 impl Download {
     async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        while self.source.size.is_none_or(|size| self.offset < size) {
+        while [self.source.size, self.source.end].into_iter().flatten().all(|end| self.offset < end) {
             match self.read().await {
                 Ok(Some(chunk)) if chunk.is_empty() => {}
                 Ok(chunk) => return Ok(chunk),
@@ -277,6 +302,10 @@ impl Download {
             && matches!(tokio::time::timeout(timeout / 30, self.response.chunk()).await, Ok(Ok(Some(_))));
         if self.position > limit || has_excess {
             return Err(self.response.invalid(format!("more than the limit of {limit} bytes for blob {digest}")));
+        }
+        if let Some(end) = self.source.end.filter(|end| self.position >= *end) {
+            chunk.truncate((end - self.offset) as usize);
+            drop(tokio::time::timeout(timeout / 30, self.response.chunk()).await);
         }
         self.offset += chunk.len() as u64;
         self.progress.bytes += length;

@@ -24,6 +24,8 @@ use crate::well_known;
 
 /// Longer than the interval at which a limited request is repeated.
 const THROTTLED_FOR: Duration = Duration::from_secs(2);
+/// The ranges that all parallel downloads from one registry request or hold in memory, beyond one each.
+pub(crate) const RANGES_MAX: usize = 32;
 
 /// Cheap to clone; all clones share connections, tokens and counters.
 ///
@@ -51,6 +53,8 @@ pub(crate) struct Shared {
     pub(crate) refuses_blob_heads: AtomicBool,
     /// A response has shown that the registry is a Longshore cluster.
     pub(crate) is_longshore: AtomicBool,
+    pub(crate) fastest_response: Mutex<Duration>,
+    pub(crate) range_permits: Arc<tokio::sync::Semaphore>,
     /// The repositories whose referrers API has answered.
     pub(crate) with_referrers_api: Mutex<HashSet<RepositoryName>>,
 }
@@ -90,6 +94,8 @@ impl Client {
             throttle: Mutex::default(),
             refuses_blob_heads: AtomicBool::new(false),
             is_longshore: AtomicBool::new(false),
+            fastest_response: Mutex::new(Duration::MAX),
+            range_permits: Arc::new(tokio::sync::Semaphore::new(RANGES_MAX)),
             with_referrers_api: Mutex::default(),
         };
         Ok(Client(Arc::new(shared), StaleReads::Accepted))

@@ -106,6 +106,7 @@ impl Client {
             request = request.linearizable();
         }
         let probe_failure = self.learn_challenge().await?;
+        let started = clock::now();
         let mut result = match self.send_authorized(&mut request, scope).await {
             Err(refusal) if refusal.is_repository_hidden() => {
                 Box::pin(self.send_with_other_scope(&mut request, scope, refusal)).await
@@ -123,6 +124,8 @@ impl Client {
             result = transport.send(&request).await;
         }
         let response = result?;
+        let fastest = started.elapsed().min(*self.0.fastest_response.lock());
+        *self.0.fastest_response.lock() = fastest;
         self.0.is_longshore.fetch_or(response.revision().is_some(), Ordering::Relaxed);
         let may_need_login = response.status == StatusCode::NOT_FOUND || scope == CATALOG_SCOPE;
         if let Some(error) = probe_failure.filter(|_| may_need_login && request.credential.is_none()) {

@@ -7,6 +7,7 @@
 //! referrers, feed        the referrers API and its fallback tag; the event feed of another Longshore cluster
 //! listing, vendor_api    paged tag and repository lists; a product's own API
 //! push, upload           manifest uploads and deletions; blob uploads
+//! ranges                 parallel downloads from another Longshore cluster
 //! manifest, blob         verified downloads
 //! exchange               the login and the retries around each request
 //! client                 construction, and checks of the registry's health
@@ -34,6 +35,7 @@ mod login;
 mod manifest;
 pub mod parse;
 mod push;
+mod ranges;
 mod referrers;
 mod response;
 mod throttle;

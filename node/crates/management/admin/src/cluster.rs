@@ -6,6 +6,7 @@ pub mod join;
 pub mod kept_files;
 pub mod latency;
 pub mod leader;
+pub mod links;
 pub mod merge;
 pub mod overview;
 mod protections;

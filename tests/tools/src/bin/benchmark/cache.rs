@@ -1,13 +1,11 @@
 //! Pulls through the cache, compared with pulls from the upstream and pulls of a pushed image.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use tests::cluster::Cluster;
 use tests::environment::isolate;
 use tests::image::Image;
 use tests::operator::Operator;
-use tests::proxy::Proxy;
 use tests::registry::Registry;
 use tokio::process::Command;
 use tokio::time::Instant;
@@ -19,10 +17,6 @@ use crate::servers::{Product, Server};
 use crate::tools::{self, COMMAND_TIMEOUT, announce};
 
 const LAYER_BYTES: [u64; 5] = [48 << 20, 24 << 20, 7 << 20, 1 << 20, 4096];
-/// Each upstream's name, its description, and its bandwidth per connection in bytes per second.
-const LINKS: [(&str, &str, Option<u64>); 2] =
-    [("near", "loopback", None), ("far", "400 Mbit/s per connection and 20 ms RTT", Some(50_000_000))];
-const ONE_WAY_DELAY: Duration = Duration::from_millis(10);
 const PULLS_PER_ROUND: usize = 3;
 
 pub(crate) struct Tools {
@@ -51,26 +45,17 @@ pub(crate) async fn measure(options: &Options, tools: &Tools) -> Result<(), Stri
         let image = Image::new(seed, &LAYER_BYTES.map(|bytes| if options.quick { bytes / 8 } else { bytes }));
         Registry::at(address).push_image("app", tag, &image).await.map_err(|error| format!("cannot push: {error:?}"))
     };
-    for (name, description, bandwidth) in LINKS {
-        let proxy = Proxy::listen().await.map_err(|error| format!("cannot start a proxy: {error}"))?;
-        let address = bandwidth.map_or(direct.clone(), |bandwidth| {
-            proxy.set_target(direct.clone());
-            proxy.throttle(bandwidth);
-            proxy.delay(ONE_WAY_DELAY);
-            proxy.address().to_string()
-        });
-        let allowed = "--allow-http --allow-network 127.0.0.0/8";
-        operator.try_run(&format!("upstream add {name} --prefix {name} --url http://{address} {allowed}")).await?;
-        let mut times = Vec::new();
-        for sample in 0..samples {
-            push(&direct, &format!("v{sample}")).await?;
-            let images = [format!("{node}/{name}/app:v{sample}"), format!("{address}/app:v{sample}")];
-            times.push(pull_both(&tools.crane, &images, sample).await?);
-        }
-        rows.push(row(format!("Cold pull against a direct pull, {description}"), &times, "1.1 ×"));
+    let allowed = "--allow-http --allow-network 127.0.0.0/8";
+    operator.try_run(&format!("upstream add near --prefix near --url http://{direct} {allowed}")).await?;
+    let mut times = Vec::new();
+    for sample in 0..samples {
+        push(&direct, &format!("v{sample}")).await?;
+        let images = [format!("{node}/near/app:v{sample}"), format!("{direct}/app:v{sample}")];
+        times.push(pull_both(&tools.crane, &images, sample).await?);
     }
+    rows.push(row("Cold pull against a direct pull, loopback".to_owned(), &times, "1.1 ×"));
     push(&node, "v0").await?;
-    let (images, mut times) = ([format!("{node}/far/app:v{}", samples - 1), format!("{node}/app:v0")], Vec::new());
+    let (images, mut times) = ([format!("{node}/near/app:v{}", samples - 1), format!("{node}/app:v0")], Vec::new());
     for sample in 0..=samples {
         times.push(pull_both(&tools.crane, &images, sample).await?);
     }

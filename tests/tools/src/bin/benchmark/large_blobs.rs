@@ -9,7 +9,6 @@ use tests::bucket::MinioServer;
 use tests::cluster::{self, Cluster, HttpTransport, NAMES};
 use tests::content::Content;
 use tests::image::Image;
-use tests::operator::Operator;
 use tests::registry::{Registry, RegistryError};
 use tests::upload::{Style, Upload};
 use tokio::time::{Instant, sleep};
@@ -23,9 +22,6 @@ use crate::tools::{self, announce};
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 const REPOSITORY: &str = "bench/large";
-/// 200 Mbit/s.
-const LINK_BYTES_PER_SECOND: u64 = 25_000_000;
-const ROUND_TRIP: Duration = Duration::from_millis(100);
 const DISK_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// A slow response is a result, not a failure. Distribution copies the whole object during the closing PUT.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -61,14 +57,13 @@ pub(crate) async fn measure(options: &Options, tools: &Tools) -> Result<(), Stri
             _ if !options.blob_sizes.is_empty() => &options.blob_sizes,
             _ if options.quick => &[64 * MIB],
             Case::LastByteDisks | Case::LastByteBuckets => &[GIB, 10 * GIB],
-            Case::Link | Case::OneNode => &[GIB],
+            Case::OneNode => &[GIB],
             Case::Bucket => &[20 * GIB],
         };
         for size in sizes {
             let layer = Content::new(1, *size);
             match case {
                 Case::LastByteDisks | Case::LastByteBuckets => rows.push(last_byte(options, *case, &layer).await?),
-                Case::Link => rows.push(link(options, &layer).await?),
                 Case::Bucket => rows.extend(bucket(options, tools, &layer).await?),
                 Case::OneNode => rows.extend(one_node(options, tools, &layer).await?),
             }
@@ -134,25 +129,6 @@ async fn last_byte(options: &Options, case: Case, layer: &Content) -> Result<Row
     let name =
         format!("From the last byte of {} to the manifest's 201, three regions with {stores}", format_size(layer));
     Ok(Row::new(name, format!("{waits}, of {total} s in all"), "2 s"))
-}
-
-async fn link(options: &Options, layer: &Content) -> Result<Row, String> {
-    let link_seconds = layer.len() as f64 / LINK_BYTES_PER_SECOND as f64;
-    let mut ratios = Vec::new();
-    for _ in 0..options.rounds() {
-        let setup = cluster::Options { meshed: true, round_trip: ROUND_TRIP, ..secure_cluster() };
-        let cluster = Cluster::start(3, setup).await;
-        cluster.links().limit_all(LINK_BYTES_PER_SECOND);
-        cluster.await_round_trips().await;
-        let times = push(&cluster.at(0).with_tokens(), layer).await?;
-        let acknowledged = Instant::now();
-        let command = format!("wait --for complete={REPOSITORY}:v1 --timeout 1h");
-        Operator(cluster.regions[0].endpoint()).try_run(&command).await?;
-        eprintln!("acknowledged after {:.1} s, and complete {:.1?} later", times.from_start, acknowledged.elapsed());
-        ratios.push((times.from_start + acknowledged.elapsed().as_secs_f64()) / link_seconds);
-    }
-    let name = format!("{} in all three regions, at 200 Mbit/s and 100 ms", format_size(layer));
-    Ok(Row::new(name, format!("{} the link's {} s", summary(&ratios, "×"), number(link_seconds)), "1.15 ×"))
 }
 
 async fn bucket(options: &Options, tools: &Tools, layer: &Content) -> Result<Vec<Row>, String> {

@@ -78,7 +78,6 @@ async fn run(options: &Options) -> Result<(), String> {
         println!("- **Quick run:** the samples are too small to rely on");
     }
     let has = |section| options.sections.contains(&section);
-    let clients = if has(Section::WideArea) { Some(wide_area::push_clients(options).await) } else { None };
     let mut tables = vec![(Section::Tls, Security::Tls), (Section::Plain, Security::Plain)];
     tables.retain(|(section, _)| has(Section::OneRegion) || has(*section));
     let registries = if tables.is_empty() { Vec::new() } else { one_region::registries(options).await };
@@ -93,8 +92,8 @@ async fn run(options: &Options) -> Result<(), String> {
         one_region::compare(options, &registries, security, scratch.path()).await?;
     }
     drop(scratch);
-    if let Some(clients) = clients {
-        wide_area::measure(options, &clients).await?;
+    if has(Section::WideArea) {
+        wide_area::measure(options).await?;
     }
     members::measure(options, &member_storages).await?;
     if has(Section::Members) || has(Section::Readiness) {

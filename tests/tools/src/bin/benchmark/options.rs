@@ -48,8 +48,6 @@ pub(crate) enum Case {
     LastByteDisks,
     /// The same with buckets
     LastByteBuckets,
-    /// The time until three regions have a layer, at 200 Mbit/s and 100 ms. 1 GiB
-    Link,
     /// The time and the local disk space of a push into a bucket, beside Distribution. 20 GiB
     Bucket,
     /// A push and a pull on one node, beside Distribution and zot. 1 GiB, and at most 8 GiB
@@ -69,6 +67,8 @@ pub(crate) enum Situation {
     Bucket,
     /// One of three regions, which does not have the blobs yet
     Region,
+    /// The same, but the jobs have default socket buffers and send 1 MiB layers at full speed. Only pushes
+    Burst,
     /// A cold pull-through cache. Only pulls
     Cache,
     /// CNCF Distribution with plain HTTP, for comparison
@@ -131,14 +131,14 @@ pub(crate) struct Options {
     pub(crate) keep: Option<PathBuf>,
     /// The cases of the large-blobs section, separated by commas
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    #[arg(default_values = ["last-byte-disks", "last-byte-buckets", "link", "bucket", "one-node"])]
+    #[arg(default_values = ["last-byte-disks", "last-byte-buckets", "bucket", "one-node"])]
     pub(crate) cases: Vec<Case>,
     /// The sizes in the large-blobs section, separated by commas. Default: those of each case, or 64MiB with --quick
     #[arg(long, value_name = "SIZE", value_delimiter = ',', value_parser = blob_size)]
     pub(crate) blob_sizes: Vec<u64>,
     /// The situations of the rollout section, separated by commas
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    #[arg(default_values = ["plain", "tls", "bucket", "region", "cache", "distribution"])]
+    #[arg(default_values = ["plain", "tls", "bucket", "region", "burst", "cache", "distribution"])]
     pub(crate) situations: Vec<Situation>,
     /// Machines that pull in the rollout section; 0 skips the pulls. Default: 5000, or 100 with --quick
     #[arg(long, value_name = "N")]

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use tests::cluster::{self, HttpTransport};
 use tests::registry::Registry;
 use tests::rollout::{
-    Fleet, Origin, PULLED_REPOSITORY, PUSHED_REPOSITORY, Release, Rollout, SecondTenant, Testbed, clients_max,
+    Fleet, Origin, PULLED_REPOSITORY, PUSHED_REPOSITORY, Pace, Release, Rollout, SecondTenant, Testbed, clients_max,
 };
 use tokio::runtime::Runtime;
 
@@ -30,16 +30,19 @@ enum Direction {
 }
 
 /// What the clients of one row do.
+#[derive(Clone)]
 struct Load {
     direction: Direction,
     clients: usize,
     layer_bytes: u64,
+    pace: Pace,
     release: Release,
 }
 
 impl Load {
     fn start(&self, fleet: Fleet) -> Rollout {
         let _context = GENERATOR.enter();
+        let fleet = Fleet { pace: self.pace, ..fleet };
         match self.direction {
             Direction::Pull => Rollout::pull(fleet, &self.release),
             Direction::Push => Rollout::push(fleet, PUSHED_REPOSITORY, self.layer_bytes),
@@ -50,6 +53,7 @@ impl Load {
 /// The server of one situation.
 pub(crate) enum Subject {
     Longshore { origin: Origin, transport: HttpTransport },
+    Burst,
     Distribution(Product),
 }
 
@@ -75,6 +79,7 @@ pub(crate) async fn subjects(options: &Options) -> Result<Vec<(&'static str, Sub
                 ("Bucket", minio.and(longshore(Origin::Bucket, HttpTransport::Https)))
             }
             Situation::Region => ("Three regions", longshore(Origin::OtherRegion, HttpTransport::Https)),
+            Situation::Burst => ("Three regions, 1 MiB layers, default buffers", Some(Subject::Burst)),
             Situation::Cache => ("Cold cache", longshore(Origin::Upstream, HttpTransport::Https)),
             Situation::Distribution => {
                 let program = announce("The rollout's peer, Distribution", tools::DISTRIBUTION.install(options).await);
@@ -90,8 +95,14 @@ pub(crate) async fn subjects(options: &Options) -> Result<Vec<(&'static str, Sub
 pub(crate) async fn measure(options: &Options, subjects: &[(&'static str, Subject)]) -> Result<(), String> {
     let layer_bytes = options.layer_bytes();
     let release = Release::new(PULLED_REPOSITORY, 1, layer_bytes);
-    let loads = [(Direction::Pull, options.machines()), (Direction::Push, options.jobs())]
-        .map(|(direction, clients)| Load { direction, clients, layer_bytes, release: release.clone() });
+    let loads =
+        [(Direction::Pull, options.machines()), (Direction::Push, options.jobs())].map(|(direction, clients)| Load {
+            direction,
+            clients,
+            layer_bytes,
+            pace: Pace::Throttled,
+            release: release.clone(),
+        });
     let mut table = Table::start(layer_bytes);
     let mut failed_clients = 0;
     for (name, subject) in subjects {
@@ -100,6 +111,13 @@ pub(crate) async fn measure(options: &Options, subjects: &[(&'static str, Subjec
                 Subject::Longshore { origin: Origin::Upstream, .. } if load.direction == Direction::Push => continue,
                 Subject::Longshore { origin, transport } => {
                     let observation = load_longshore(*origin, *transport, load).await?;
+                    failed_clients += observation.outcome.failures.clients();
+                    observation
+                }
+                Subject::Burst if load.direction == Direction::Pull => continue,
+                Subject::Burst => {
+                    let load = Load { pace: Pace::Burst, layer_bytes: 1 << 20, ..load.clone() };
+                    let observation = load_longshore(Origin::OtherRegion, HttpTransport::Https, &load).await?;
                     failed_clients += observation.outcome.failures.clients();
                     observation
                 }

@@ -31,6 +31,16 @@ impl PeerChannels {
         self.peers.round_trip(node)
     }
 
+    /// The last measured round trip, if the peer responded recently.
+    pub fn latest_round_trip(&self, node: NodeId) -> Option<Duration> {
+        self.peers.latest_round_trip(node)
+    }
+
+    /// The kernel's statistics of the connections that this node has opened to a peer.
+    pub fn tcp_stats(&self, node: NodeId) -> tls::tcp_info::TcpStats {
+        self.peers.tcp_stats(node)
+    }
+
     /// True if the timeouts in effect, or the measured distance to a peer, call for wide-area transfer settings.
     pub fn is_wide_area(&self) -> bool {
         self.peers.is_wide_area()

@@ -11,15 +11,17 @@ pub enum ChannelClass {
     Forward,
     /// Blob transfers, with large flow control windows.
     Bulk,
-    /// Additional blob connections to a distant peer, because one cannot saturate a high-latency link.
+    /// Additional connections for concurrent blob transfers.
     ExtraBulk(u8),
+    /// A new connection that is not pooled. It sends no pings, because its owner watches it.
+    Dedicated,
     /// Blobs streamed from a peer directly to a client. Separate from `Bulk`, so that slow clients cannot block
     /// replication.
     Direct,
 }
 
 impl ChannelClass {
-    /// Number of parallel connections for blob transfers from a distant peer.
+    /// Number of pooled connections for blob transfers.
     pub const BULK_CONNECTIONS: usize = 4;
 
     /// True if a delay on this connection can cost a lease or an election.

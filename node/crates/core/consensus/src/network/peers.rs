@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use proto::raft::metadata_client::MetadataClient;
 use runtime::OpaqueArc;
 use runtime::clock::{self, Instant};
+use tls::tcp_info::{SocketGroup, TcpStats};
 use tls::{NodeName, PeerClient};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -36,7 +37,7 @@ const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(30);
 /// The distance to a peer is the minimum of this many samples, because slower ones queued behind transfers.
 const ROUND_TRIP_SAMPLES: usize = 12;
 /// From this round trip on, the `lan` window would limit a stream to 200 MiB/s or less.
-const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(20);
+const WIDE_AREA_ROUND_TRIP: Duration = Duration::from_millis(20);
 
 type ClusterChannel = InterceptedService<Channel, ClusterHeader>;
 pub(crate) type Client = MetadataClient<ClusterChannel>;
@@ -69,6 +70,7 @@ struct PoolState {
     /// The keys that each peer may authenticate with.
     keys: BTreeMap<NodeId, Vec<KeyId>>,
     channels: BTreeMap<(NodeId, ChannelClass), (String, Channel)>,
+    sockets: BTreeMap<NodeId, SocketGroup>,
     /// The time of the last measurement, and the recent samples.
     round_trips: BTreeMap<NodeId, (Instant, VecDeque<Duration>)>,
     /// Set after this node's removal. Only `Forward` channels remain available, for operator requests.
@@ -86,7 +88,7 @@ struct Runtimes {
 
 impl PoolState {
     fn is_distant(&self, node: NodeId) -> bool {
-        self.round_trips.get(&node).is_some_and(|(_, samples)| samples.iter().all(|rtt| *rtt >= DISTANT_ROUND_TRIP))
+        self.round_trips.get(&node).is_some_and(|(_, samples)| samples.iter().all(|rtt| *rtt >= WIDE_AREA_ROUND_TRIP))
     }
 }
 
@@ -160,14 +162,20 @@ impl Peers {
     fn connect(&self, state: &PoolState, node: NodeId, class: ChannelClass, endpoint: &Endpoint) -> Channel {
         let runtime = state.runtimes.as_ref().map(|all| if class.is_for_raft() { &all.raft } else { &all.transfers });
         let _entered = runtime.map(Handle::enter);
-        let Some(keys) = self.keys() else { return endpoint.connect_lazy() };
+        let sockets = state.sockets.get(&node).cloned().unwrap_or_default();
+        let Some(keys) = self.keys() else { return endpoint.connect_with_connector_lazy(sockets) };
         let client = match state.keys.get(&node) {
             Some(pinned_keys) => keys.client().pinned(pinned_keys.clone()),
             // The peer is not in the local state yet, so verify it against the CA.
             None => keys.client(),
         };
         let client = if class.is_for_raft() { client } else { client.for_transfers() };
-        endpoint.connect_with_connector_lazy(client.dialer(Some(NodeName { node, ..keys.name() })))
+        endpoint.connect_with_connector_lazy(client.dialer(Some(NodeName { node, ..keys.name() })).counted_in(sockets))
+    }
+
+    pub(crate) fn tcp_stats(&self, node: NodeId) -> TcpStats {
+        let sockets = self.0.state.lock().sockets.get(&node).cloned();
+        sockets.unwrap_or_default().stats()
     }
 
     /// From now on, Raft's new connections run on the current runtime, and all others on `transfers`.
@@ -190,6 +198,7 @@ impl Peers {
     pub(crate) fn set_addresses(&self, addresses: BTreeMap<NodeId, String>) {
         let mut state = self.0.state.lock();
         state.channels.retain(|(node, _), _| addresses.contains_key(node));
+        state.sockets.retain(|node, _| addresses.contains_key(node));
         let before = std::mem::replace(&mut state.addresses, addresses.clone());
         state.learned_addresses.retain(|node, _| before.get(node) == addresses.get(node));
     }
@@ -252,12 +261,15 @@ impl Peers {
             _ => Profile::Lan,
         };
         let endpoint = endpoint(&address, class, profile)?;
+        state.sockets.entry(node).or_default();
         #[cfg(not(feature = "simulated"))]
         let channel = self.connect(&state, node, class, &endpoint);
         #[cfg(feature = "simulated")]
         let channel =
             state.dial.as_ref().map_or_else(|| self.connect(&state, node, class, &endpoint), |dial| dial.0(&endpoint));
-        state.channels.insert((node, class), (address, channel.clone()));
+        if class != ChannelClass::Dedicated {
+            state.channels.insert((node, class), (address, channel.clone()));
+        }
         Some(channel)
     }
 
@@ -368,7 +380,11 @@ pub(crate) fn endpoint(address: &str, class: ChannelClass, profile: Profile) -> 
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .ok()?
         .connect_timeout(Duration::from_secs(2))
-        .tcp_nodelay(true)
+        .tcp_nodelay(true);
+    if class == ChannelClass::Dedicated {
+        return Some(endpoint);
+    }
+    let endpoint = endpoint
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))
         .keep_alive_while_idle(true);

@@ -170,8 +170,6 @@ impl Manifests {
         if started >= deadline {
             return Err(PutError::NotDurable(lack));
         }
-        let paced = self.pacer.begin();
-        paced.mark_finishing();
         let status = self.replication.await_durable(tenant, digests, requirement, response.clone(), deadline).await;
         self.durability_waits.record(started.elapsed());
         match status {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use blobs::handle::{CommittedBlob, SessionKey, SessionStatus, UploadError};
 use consensus::{Origin, ProposeError};
 use domain::{Digest, NodeId, RepositoryName};
-use replication::handle::{EagerUploads, UploadRequest};
+use replication::handle::{EagerUploads, TimeBudget, UploadRequest};
 use runtime::{TaskKind, Tasks, clock};
 use state::command::Command;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,6 @@ use super::session_id::SessionId;
 use super::session_lock::{RequestKind, SessionGuard, SessionLocks};
 use crate::bounded_map::BoundedMap;
 use crate::fault::{self, ReadFault, WriteFault};
-use crate::pacing::{BodyTraits, Pacer};
 use crate::read::MetadataClient;
 
 /// How long a PATCH or closing PUT waits for the session lock. The holder may be an earlier attempt that is still
@@ -62,7 +61,6 @@ pub(super) struct LocalSessions {
     blobs: blobs::Handle,
     tasks: Tasks,
     pub(super) pins: Pins,
-    pub(super) pacer: Pacer,
     locks: SessionLocks,
     /// The digest that each recent session completed with, or `None` if it was cancelled or failed permanently. A
     /// closing PUT for a finished session may succeed only if it retries the successful one. For an evicted session, as
@@ -82,8 +80,7 @@ impl LocalSessions {
     ) -> Self {
         let (pins, locks, outcomes, handover) = Default::default();
         let eager = replication.eager_uploads();
-        let pacer = Pacer::default();
-        LocalSessions { metadata, blobs, tasks, pins, pacer, locks, outcomes, eager, replication, handover }
+        LocalSessions { metadata, blobs, tasks, pins, locks, outcomes, eager, replication, handover }
     }
 
     pub(super) fn node(&self) -> NodeId {
@@ -94,8 +91,11 @@ impl LocalSessions {
         self.metadata.reads.member_count().is_ok_and(|count| count > 1)
     }
 
-    fn stores_remotely(&self) -> bool {
-        self.has_peers() || !self.blobs.is_on_disk()
+    /// The budget of a request whose client is connected to another node.
+    pub(super) fn forwarded_budget(&self, length: Option<u64>, is_patient: bool) -> TimeBudget {
+        let budget = TimeBudget::new(length);
+        budget.set_limit(self.metadata.wait_max(), is_patient);
+        budget
     }
 
     /// Releases expired pins until shutdown.
@@ -273,29 +273,16 @@ impl LocalSessions {
     }
 
     async fn write_chunk(&self, id: SessionId, repository: RepositoryName, patch: Patch) -> Result<u64, Error> {
-        let Patch { chunk, length, is_patient, body } = patch;
+        let Patch { chunk, length, budget, body } = patch;
         let status = self.find(id, &repository).await?;
         if status.committed.is_some() {
             // The upload is complete, so only a closing PUT may follow.
             return Err(Error::Offset { offset: status.offset });
         }
         self.announce_size(id.key, &status, length, None).await?;
-        let wait_max = (!is_patient).then(|| self.metadata.wait_max());
         let request =
-            UploadRequest { session: id.key, repository, offset: status.offset, length, digest: None, wait_max };
-        let paced = self.pacer.begin();
-        let tenant = self.blobs.upload_tenant(id.key);
-        let body = paced.pace(
-            BodyTraits {
-                tenant,
-                length,
-                is_patient,
-                is_continuation: status.offset > 0,
-                is_stored_remotely: self.stores_remotely(),
-            },
-            body,
-        );
-        let body = self.eager.begin(request).await.throttle(body, paced.admission());
+            UploadRequest { session: id.key, repository, offset: status.offset, length, digest: None, budget };
+        let body = self.eager.begin(request).await.throttle(body);
         let (offset, length) = (chunk.map(|chunk| chunk.offset), chunk.map(|chunk| chunk.length));
         let appended = self.blobs.append(id.key, offset, length, body).await;
         appended.map_err(|error| map_upload_error(error, &self.metadata.member()))
@@ -307,7 +294,7 @@ impl LocalSessions {
         repository: RepositoryName,
         request: CloseRequest,
     ) -> Result<BlobCommit, Error> {
-        let CloseRequest { digest, chunk, length, body, actor } = request;
+        let CloseRequest { digest, chunk, length, budget, body, actor } = request;
         let status = self.find(id, &repository).await?;
         if let (None, None, Some(chunk)) = (status.committed, &body, chunk) {
             return Err(Error::Length { expected: chunk.length, given: 0 });
@@ -319,30 +306,20 @@ impl LocalSessions {
             offset: status.offset,
             length,
             digest: Some(digest),
-            wait_max: Some(self.metadata.wait_max()),
+            budget,
         };
         let replication = self.eager.begin(request).await;
-        let paced = self.pacer.begin();
         let completed = match (status.committed, body) {
             (Some(committed), _) if committed.digest != digest => {
                 return Err(Error::Digest(Box::new(DigestMismatch { expected: digest, actual: committed.digest })));
             }
             (None, Some(body)) => {
-                let tenant = self.blobs.upload_tenant(id.key);
-                let traits = BodyTraits {
-                    tenant,
-                    length,
-                    is_patient: false,
-                    is_continuation: status.offset > 0,
-                    is_stored_remotely: self.stores_remotely(),
-                };
-                let body = replication.throttle(paced.pace(traits, body), paced.admission());
+                let body = replication.throttle(body);
                 let (offset, length) = (chunk.map(|chunk| chunk.offset), chunk.map(|chunk| chunk.length));
                 self.blobs.append_and_complete(id.key, offset, length, body, digest).await
             }
             // On a retry the blob is already stored, and the resent body is ignored.
             (Some(_), _) | (None, None) => {
-                paced.mark_finishing();
                 let completed = retry_while_busy(CANCEL_LOCK_TIMEOUT, || self.blobs.complete(id.key, digest)).await;
                 completed.ok_or_else(store_busy_error)?
             }

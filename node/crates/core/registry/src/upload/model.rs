@@ -4,6 +4,7 @@ use blobs::handle::{BodyFault, ByteStream, UploadError};
 use consensus::OwnMember;
 use domain::content_range::Chunk;
 use domain::{Digest, MemberName, Revision};
+use replication::handle::TimeBudget;
 
 use crate::fault::{ReadFault, Unavailable, WriteFault};
 
@@ -138,8 +139,7 @@ pub struct Patch {
     pub chunk: Option<Chunk>,
     /// The body's length, if the client declared it.
     pub length: Option<u64>,
-    /// The client has no response timeout, so it may be throttled for as long as replication needs.
-    pub is_patient: bool,
+    pub budget: TimeBudget,
     pub body: Body,
 }
 
@@ -151,6 +151,7 @@ pub struct CloseRequest {
     pub chunk: Option<Chunk>,
     /// As in [`Patch`].
     pub length: Option<u64>,
+    pub budget: TimeBudget,
     /// The final bytes, if any.
     pub body: Option<Body>,
     /// The client's identity, recorded with the command.

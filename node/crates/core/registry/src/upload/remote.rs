@@ -242,7 +242,8 @@ impl RemoteSessions {
     }
 
     pub(super) async fn append(&self, id: SessionId, repository: &RepositoryName, patch: Patch) -> Result<u64, Error> {
-        let Patch { chunk, length, is_patient, body } = patch;
+        let Patch { chunk, length, budget, body } = patch;
+        let is_patient = budget.is_patient();
         let header = RequestHeader { body_length: length, is_patient, ..RequestHeader::new(id.key, repository, chunk) };
         let (parts, credit, progress) = encode_request(&header, Some(body));
         self.send_bytes(self.client.clone().append(parts), credit, &progress).await
@@ -254,13 +255,14 @@ impl RemoteSessions {
         repository: &RepositoryName,
         request: CloseRequest,
     ) -> Result<BlobCommit, Error> {
-        let CloseRequest { digest, chunk, length, body, actor } = request;
+        let CloseRequest { digest, chunk, length, budget, body, actor } = request;
         // The owner may record a complete session as soon as the request arrives, so check first that it is reachable.
         self.status(id, repository).await?;
         let header = RequestHeader {
             digest: Some(digest),
             actor,
             body_length: length,
+            is_patient: budget.is_patient(),
             ..RequestHeader::new(id.key, repository, chunk)
         };
         let (parts, credit, progress) = encode_request(&header, body);

@@ -80,9 +80,9 @@ impl Uploads {
     ) -> Result<Session, Error> {
         let (id, content) = self.verify(id, repository)?;
         self.check_resident(repository).await?;
-        let Patch { chunk, length, is_patient, body } = patch;
+        let Patch { chunk, length, budget, body } = patch;
         let (body, unread) = ReclaimableBody::lend(body);
-        let error = match self.append_at(id, repository, Patch { chunk, length, is_patient, body }).await {
+        let error = match self.append_at(id, repository, Patch { chunk, length, budget: budget.clone(), body }).await {
             Err(error) if may_be_elsewhere(&error) => error,
             offset => return self.session(id, repository, offset?),
         };
@@ -98,7 +98,7 @@ impl Uploads {
             }
             located => located?,
         };
-        let offset = self.append_at(id, repository, Patch { chunk, length, is_patient, body }).await?;
+        let offset = self.append_at(id, repository, Patch { chunk, length, budget, body }).await?;
         self.session(id, repository, offset)
     }
 
@@ -128,8 +128,9 @@ impl Uploads {
         uploader: &Uploader,
         request: CloseRequest,
     ) -> Result<BlobCommit, Error> {
-        let CloseRequest { digest, chunk, length, body, actor } = request;
-        let with_body = |body| CloseRequest { digest, chunk, length, body, actor: actor.clone() };
+        let CloseRequest { digest, chunk, length, budget, body, actor } = request;
+        let with_body =
+            |body| CloseRequest { digest, chunk, length, budget: budget.clone(), body, actor: actor.clone() };
         let (body, unread) = body.map(ReclaimableBody::lend).unzip();
         let error = match self.close_at(id, repository, with_body(body)).await {
             Err(error) if may_be_elsewhere(&error) => error,

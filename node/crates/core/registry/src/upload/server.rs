@@ -76,7 +76,8 @@ impl Service for Server {
         let (header, parts) = read_header(request.into_inner()).await?;
         let (local, id) = (self.local.clone(), self.id(header.session));
         Ok(self.run(header.uses_credit, parts, async move |body| {
-            let patch = Patch { chunk: header.chunk, length: header.body_length, is_patient: header.is_patient, body };
+            let budget = local.forwarded_budget(header.body_length, header.is_patient);
+            let patch = Patch { chunk: header.chunk, length: header.body_length, body: budget.track(body), budget };
             local.append(id, &header.repository, patch).await.map(SessionResponse::Offset)
         }))
     }
@@ -92,11 +93,14 @@ impl Service for Server {
 
     async fn close(&self, request: Request<Streaming<BodyPart>>) -> Result<Response<Replies>, Status> {
         let (header, parts) = read_header(request.into_inner()).await?;
-        let RequestHeader { session, repository, chunk, digest, actor, uses_credit, body_length, .. } = header;
+        let RequestHeader { session, repository, chunk, digest, actor, uses_credit, body_length, is_patient, .. } =
+            header;
         let digest = digest.ok_or_else(|| invalid(wire::malformed("close without a digest")))?;
         let (local, id) = (self.local.clone(), self.id(session));
         Ok(self.run(uses_credit, parts, async move |body| {
-            let closing = CloseRequest { digest, chunk, length: body_length, body: Some(body), actor };
+            let budget = local.forwarded_budget(body_length, is_patient);
+            let closing =
+                CloseRequest { digest, chunk, length: body_length, body: Some(budget.track(body)), budget, actor };
             local.close(id, &repository, closing).await.map(SessionResponse::Recorded)
         }))
     }

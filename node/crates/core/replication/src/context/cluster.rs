@@ -86,6 +86,12 @@ pub(crate) trait Cluster: Send + Sync + 'static {
         peers.retain(|peer| peer.node != self.node());
         Ok(peers)
     }
+    /// Unlike [`Cluster::round_trip`], this shows a longer route at once.
+    fn latest_round_trip(&self, _node: NodeId) -> Option<Duration> {
+        None
+    }
+    /// True if replicas on these nodes would meet `requirement`.
+    fn would_meet(&self, requirement: &DurabilityRequirement, nodes: &[NodeId]) -> Result<bool>;
     /// `None` without a replicated state, and so without residency.
     fn reads(&self) -> Option<&consensus::Reads> {
         None
@@ -369,6 +375,17 @@ impl Cluster for Metadata {
 
     fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.peers.round_trip(node)
+    }
+
+    fn latest_round_trip(&self, node: NodeId) -> Option<Duration> {
+        self.peers.latest_round_trip(node)
+    }
+
+    fn would_meet(&self, requirement: &DurabilityRequirement, nodes: &[NodeId]) -> Result<bool> {
+        let DurabilityRequirement { durability, placement } = requirement;
+        let view = self.reads.local_view()?;
+        let rule = view.failure_domains()?.for_blobs(*durability, placement, Some(self.reads.identity().member));
+        Ok(rule.is_met(view.nodes()?.iter().filter(|node| nodes.contains(&node.id)).map(|node| node.member)))
     }
 
     fn reads(&self) -> Option<&consensus::Reads> {

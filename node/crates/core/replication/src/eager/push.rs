@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use blobs::handle::{CommittedBlob, ReadError, ReplicaDescriptor};
 use bytes::Bytes;
-use consensus::ChannelClass;
 use domain::{ByteRange, NodeId, RepositoryName};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use link::{CallKind, Priority};
 use parking_lot::Mutex;
 use proto::blobs::PushRequest;
 use runtime::TaskKind;
@@ -20,8 +20,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::metadata::MetadataValue;
 
+use super::ranking;
 use crate::context::Context;
-use crate::model::config::{CHUNK_BYTES, PUSH_TIMEOUT, SIBLING_METADATA_KEY};
+use crate::model::config::{CHUNK_BYTES, SIBLING_METADATA_KEY};
 use crate::model::error::BoxError;
 use crate::model::metadata::ReplicaTargets;
 use crate::peers::relays::{self, RelayNode};
@@ -33,6 +34,8 @@ const PEER_BYTES_MAX: usize = 8 * 1024 * 1024;
 const PUSH_BYTES_MIN: u64 = 256 * 1024;
 /// Small enough that the receiver sees progress on a slow link.
 const MESSAGE_BYTES: usize = 64 * 1024;
+/// A push fails after this long without progress. That includes the time to store a large blob.
+const PUSH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before a suspended peer is asked whether it accepts pushes again.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -101,6 +104,7 @@ impl Pusher {
         let firsts = firsts.map(|node| RelayNode { node: *node, rtt_ms: rtt_ms(*node).unwrap_or(u64::MAX) }).collect();
         let chain = relays::successors(&blob.digest, cluster.node(), firsts);
         targets.groups.sort_by_key(|group| chain.iter().position(|node| group.first() == Some(node)));
+        ranking::sort_groups(&mut targets.groups, &ranking::candidates(&self.context));
         targets
     }
 
@@ -176,12 +180,13 @@ impl Pusher {
         messages: impl Stream<Item = PushRequest> + Send + 'static,
         limit: Duration,
     ) -> Result<(), BoxError> {
-        let mut client = network::client(&self.context, node, ChannelClass::Bulk)?;
+        let transfer = network::transfer(&self.context, node, CallKind::Upload, Priority::Urgent)?;
+        let mut client = network::transfer_client(&transfer);
         let mut request = tonic::Request::new(messages);
         if self.context.is_sibling(node) {
             request.metadata_mut().insert(SIBLING_METADATA_KEY, MetadataValue::from_static("1"));
         }
-        tokio::time::timeout(limit, client.push(request)).await??;
+        transfer.unless_stalled(limit, client.push(request)).await.ok_or("the peer does not answer")??;
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Chooses the nodes that an upload is streamed to, and tracks their progress. Does no I/O.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use blobs::handle::CHECKPOINT_BYTES;
@@ -8,30 +8,21 @@ use domain::NodeId;
 use proto::blobs::StageKind;
 use runtime::clock::Instant;
 
+use super::ranking::{Candidate, Candidates};
 use crate::model::metadata::{Peer, ReplicaTargets};
 
-/// The period over which a receiver's speed is measured.
-const RATE_PERIOD: Duration = Duration::from_secs(1);
-/// The client may be ahead by this much plus two periods of the receivers' speed. It exceeds what an upload buffers in
-/// memory.
-const LEAD_BYTES_MIN: u64 = 1024 * 1024;
-/// Unacknowledged bytes on a stream are limited to this much plus one period of its speed. More would only queue up in
-/// sockets, and delay everything else on that connection.
-const IN_FLIGHT_BYTES_MIN: u64 = 256 * 1024;
+/// The client may be ahead by this much more than the link needs. It exceeds what an upload buffers in memory.
+const LEAD_BYTES_MIN: u64 = 2 * 1024 * 1024;
 /// Once the client has been paused for this long, an unused node is probed as an additional receiver.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
-const PROBE_DURATION: Duration = Duration::from_secs(3);
+const PROBE_DURATION: Duration = Duration::from_secs(4);
+/// A probe delays the relays by about a second, so a fast upload waits longer for one. This lead is about 30 Mbit/s.
+const FAST_LEAD_BYTES: u64 = 10 * 1024 * 1024;
 /// A node that failed is tried again after this time, if there are too few receivers.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// A receiver that fails with a checkpoint may only be restarting. For this long, nodes are tried again sooner.
 const RESTART_WAIT_MAX: Duration = Duration::from_secs(60);
 const RESTART_RETRY_AFTER: Duration = Duration::from_millis(500);
-
-/// How long the speed of one upload is assumed for the next.
-const RATE_AGE_MAX: Duration = Duration::from_secs(30);
-
-/// Each node's speed at the end of the last upload to it, and the time of that measurement.
-pub(super) type RecentRates = BTreeMap<NodeId, (Instant, u64)>;
 
 #[derive(Debug)]
 struct Receiver {
@@ -39,23 +30,8 @@ struct Receiver {
     acked: u64,
     resumed_at: u64,
     has_digest: bool,
-    /// Earlier values of `acked`, with the time at which each was replaced.
-    history: VecDeque<(Instant, u64)>,
-    /// A minimum for the speed, and the time until which it applies.
-    assumed: Option<(Instant, u64)>,
-}
-
-impl Receiver {
-    fn rate(&self, now: Instant) -> u64 {
-        let assumed = self.assumed.filter(|(until, _)| now < *until).map_or(0, |(_, rate)| rate);
-        self.measured_rate(now).max(assumed)
-    }
-
-    /// Bytes acknowledged in the last `RATE_PERIOD`.
-    fn measured_rate(&self, now: Instant) -> u64 {
-        let oldest = self.history.iter().find(|(at, _)| now.saturating_duration_since(*at) <= RATE_PERIOD);
-        oldest.map_or(0, |(_, before)| self.acked.saturating_sub(*before))
-    }
+    /// See [`link::UploadWindow::lead_bytes`].
+    lead_bytes: u64,
 }
 
 /// A temporary additional receiver, used to find out whether it is faster.
@@ -77,6 +53,9 @@ pub(super) struct Receivers {
     failed: Vec<(NodeId, Instant)>,
     probe: Option<SpeedProbe>,
     paused: Duration,
+    /// Each probe that finds nothing faster makes the next one wait four times as long.
+    failed_probes: u32,
+    pub(super) candidates: Candidates,
     /// No client waits for these receivers.
     is_background: bool,
     interrupted: Option<Interrupted>,
@@ -159,24 +138,6 @@ impl Receivers {
         self.have(oldest) && awaited.is_none_or(|receiver| receiver.acked >= oldest)
     }
 
-    /// Starts with a share of the speed of earlier uploads. Otherwise each layer would spend several round trips on
-    /// growing its window.
-    pub(super) fn assume_rates(&mut self, rates: &RecentRates, uploads: u64, now: Instant) {
-        for receiver in &mut self.active {
-            let recent = rates.get(&receiver.node).filter(|(at, _)| now < *at + RATE_AGE_MAX);
-            receiver.assumed = recent.map(|(_, rate)| (now + RATE_PERIOD, rate / uploads));
-        }
-    }
-
-    /// The speed of each receiver at its last acknowledgement.
-    pub(super) fn measured_rates(&self) -> RecentRates {
-        let measure = |receiver: &Receiver| {
-            let (at, _) = receiver.history.back().filter(|_| receiver.acked != u64::MAX)?;
-            Some((receiver.node, (*at, receiver.measured_rate(*at))))
-        };
-        self.active.iter().filter_map(measure).collect()
-    }
-
     pub(super) fn active(&self) -> Vec<NodeId> {
         self.active.iter().map(|receiver| receiver.node).collect()
     }
@@ -203,13 +164,11 @@ impl Receivers {
     }
 
     /// Records an acknowledgement. `u64::MAX` means that the node needs no more bytes.
-    pub(super) fn record_ack(&mut self, node: NodeId, acked: u64, now: Instant) {
-        let Some(receiver) = self.active.iter_mut().find(|receiver| receiver.node == node) else { return };
-        receiver.history.retain(|(at, _)| now.saturating_duration_since(*at) <= RATE_PERIOD);
-        if receiver.history.back().is_none_or(|(at, _)| now.saturating_duration_since(*at) >= RATE_PERIOD / 16) {
-            receiver.history.push_back((now, receiver.acked));
+    pub(super) fn record_ack(&mut self, node: NodeId, acked: u64, lead_bytes: u64) {
+        if let Some(receiver) = self.active.iter_mut().find(|receiver| receiver.node == node) {
+            receiver.acked = acked;
+            receiver.lead_bytes = lead_bytes;
         }
-        receiver.acked = acked;
     }
 
     pub(super) fn record_failure(&mut self, node: NodeId, now: Instant) {
@@ -230,11 +189,6 @@ impl Receivers {
         self.get(node).map_or(0, |receiver| receiver.acked)
     }
 
-    /// The bytes that may be unacknowledged on a node's stream.
-    pub(super) fn window(&self, node: NodeId, now: Instant) -> u64 {
-        IN_FLIGHT_BYTES_MIN.saturating_add(self.get(node).map_or(0, |receiver| receiver.rate(now)))
-    }
-
     /// The slowest receiver that the durability depends on.
     fn limiting(&self) -> Option<&Receiver> {
         let mut ranked: Vec<&Receiver> = self.active.iter().collect();
@@ -248,9 +202,8 @@ impl Receivers {
     }
 
     /// Whether the receivers are close enough to a client that has sent `length` bytes.
-    pub(super) fn keep_up_with(&self, length: u64, now: Instant) -> bool {
-        let rate = self.limiting().map_or(0, |receiver| receiver.rate(now));
-        self.have(length.saturating_sub(rate.saturating_mul(2).saturating_add(LEAD_BYTES_MIN)))
+    pub(super) fn keep_up_with(&self, length: u64) -> bool {
+        self.have(length.saturating_sub(LEAD_BYTES_MIN + self.limiting().map_or(0, |receiver| receiver.lead_bytes)))
     }
 
     /// Replaces failed receivers, and starts and evaluates speed probes.
@@ -260,7 +213,9 @@ impl Receivers {
         if self.probe.is_none()
             && self.active.len() > self.needed
             && let Some((newest, others)) = self.active.split_last()
-            && let Some(overtaken) = others.iter().position(|other| other.acked < newest.acked)
+            && let Some(overtaken) = others.iter().position(|other| {
+                other.acked < newest.acked || self.candidate(other.node).is_limited && newest.acked > 0
+            })
         {
             let slow = self.active.remove(overtaken);
             self.skip_group(slow.node, now);
@@ -280,9 +235,9 @@ impl Receivers {
         }
         if self.active.len() > self.needed {
             self.paused = Duration::ZERO;
-        } else if self.paused >= PROBE_AFTER
-            && let Some(node) = self.take_unused()
-        {
+        } else if let Some(node) = self.take_unlimited(now) {
+            self.start(node);
+        } else if let Some(node) = self.take_promising() {
             let starts = self.active.iter().map(|receiver| (receiver.node, receiver.acked)).collect();
             (self.probe, self.paused) = (Some(SpeedProbe { node, started: now, starts }), Duration::ZERO);
             self.start(node);
@@ -290,14 +245,7 @@ impl Receivers {
     }
 
     fn start(&mut self, node: NodeId) {
-        self.active.push(Receiver {
-            node,
-            acked: 0,
-            resumed_at: 0,
-            has_digest: false,
-            history: VecDeque::new(),
-            assumed: None,
-        });
+        self.active.push(Receiver { node, acked: 0, resumed_at: 0, has_digest: false, lead_bytes: 0 });
     }
 
     fn is_group_active(&self, node: NodeId) -> bool {
@@ -308,6 +256,35 @@ impl Receivers {
     fn take_unused(&mut self) -> Option<NodeId> {
         let index = self.unused.iter().position(|node| !self.is_group_active(*node))?;
         self.unused.remove(index)
+    }
+
+    fn candidate(&self, node: NodeId) -> Candidate {
+        self.candidates.get(&node).copied().unwrap_or_default()
+    }
+
+    /// An unused node that may be faster than the receiver that holds the client back, if a probe is due.
+    fn take_promising(&mut self) -> Option<NodeId> {
+        let current = self.candidate(self.limiting()?.node);
+        let is_fast = self.limiting()?.lead_bytes > FAST_LEAD_BYTES;
+        if self.paused < PROBE_AFTER * 4u32.pow(self.failed_probes.min(4)) * if is_fast { 8 } else { 1 } {
+            return None;
+        }
+        let is_promising = |node: &NodeId| !self.is_group_active(*node) && self.candidate(*node).may_outrun(&current);
+        let index = self.unused.iter().position(is_promising)?;
+        self.unused.remove(index)
+    }
+
+    /// A node to replace a receiver whose bandwidth limit the upload exceeds.
+    fn take_unlimited(&mut self, now: Instant) -> Option<NodeId> {
+        if self.is_background || !self.active.iter().any(|receiver| self.candidate(receiver.node).is_limited) {
+            return None;
+        }
+        let retryable = self.failed.iter().filter(|(_, at)| now >= *at + RETRY_AFTER).map(|(node, _)| node);
+        let mut others = self.unused.iter().chain(retryable).copied().filter(|node| !self.is_group_active(*node));
+        let node = others.find(|node| !self.candidate(*node).is_limited && !self.candidate(*node).is_unavailable)?;
+        self.unused.retain(|other| *other != node);
+        self.failed.retain(|(other, _)| *other != node);
+        Some(node)
     }
 
     fn take_retryable(&mut self, now: Instant) -> Option<NodeId> {
@@ -331,6 +308,7 @@ impl Receivers {
         if !is_faster && self.active.len() > self.needed {
             self.active.retain(|receiver| receiver.node != probe.node);
             self.failed.push((probe.node, now));
+            self.failed_probes += 1;
             self.skip_group(probe.node, now);
         }
     }
@@ -357,17 +335,31 @@ mod tests {
     }
 
     #[test]
-    fn next_upload_starts_with_a_share_of_the_recent_speed() {
+    fn limited_or_equally_slow_node_is_not_probed() {
         let now = clock::now();
-        let (mut first, mut next) = (receivers(2, now), receivers(2, now));
-        first.record_ack(NODES[0], 8 * MIB, now);
-        first.record_ack(NODES[1], u64::MAX, now);
-        next.assume_rates(&first.measured_rates(), 2, now);
-        assert_eq!(next.window(NODES[0], now), IN_FLIGHT_BYTES_MIN + 4 * MIB);
-        assert_eq!(next.window(NODES[1], now), IN_FLIGHT_BYTES_MIN, "a node that needed no bytes was not measured");
-        assert_eq!(next.window(NODES[0], now + RATE_PERIOD), IN_FLIGHT_BYTES_MIN, "the link has become slow");
-        next.assume_rates(&first.measured_rates(), 1, now + RATE_AGE_MAX);
-        assert_eq!(next.window(NODES[0], now + RATE_AGE_MAX), IN_FLIGHT_BYTES_MIN);
+        let mut one = receivers(1, now);
+        let slow = Candidate { speed: Some(1e6), ..Candidate::default() };
+        let limited = Candidate { is_limited: true, ..Candidate::default() };
+        one.candidates = NODES.into_iter().zip([slow, limited, slow]).collect();
+        one.record_pause(PROBE_AFTER);
+        one.rebalance(now);
+        assert_eq!(one.active(), [NODES[0]]);
+        one.candidates.insert(NODES[2], Candidate { speed: Some(9e6), ..slow });
+        one.rebalance(now);
+        assert_eq!(one.active(), [NODES[0], NODES[2]]);
+    }
+
+    #[test]
+    fn limited_receiver_is_replaced_when_another_returns() {
+        let now = clock::now();
+        let mut one = Receivers::new(ReplicaTargets { needed: 1, groups: vec![vec![NODES[0]], vec![NODES[1]]] }, now);
+        one.candidates.insert(NODES[1], Candidate { is_limited: true, ..Candidate::default() });
+        one.record_failure(NODES[0], now);
+        assert_eq!(one.active(), [NODES[1]], "no other region will do");
+        one.rebalance(now + RETRY_AFTER);
+        one.record_ack(NODES[0], 1, 0);
+        one.rebalance(now + RETRY_AFTER);
+        assert_eq!(one.active(), [NODES[0]]);
     }
 
     #[test]
@@ -375,11 +367,10 @@ mod tests {
         let now = clock::now();
         let mut two = receivers(2, now);
         assert_eq!(two.active(), NODES[..2]);
-        two.record_ack(NODES[0], 100 * MIB, now);
-        two.record_ack(NODES[1], 10 * MIB, now);
+        two.record_ack(NODES[0], 100 * MIB, 0);
+        two.record_ack(NODES[1], 10 * MIB, 19 * MIB);
         assert!(two.have(10 * MIB) && !two.have(10 * MIB + 1));
-        assert!(two.keep_up_with(31 * MIB, now) && !two.keep_up_with(32 * MIB, now));
-        assert!(!two.keep_up_with(12 * MIB, now + RATE_PERIOD * 2), "a stalled receiver allows only the minimum lead");
+        assert!(two.keep_up_with(31 * MIB) && !two.keep_up_with(32 * MIB));
         assert!(receivers(0, now).have(u64::MAX));
     }
 
@@ -391,7 +382,7 @@ mod tests {
             assert_eq!(one.active(), [node]);
             one.record_failure(node, now);
         }
-        assert!(one.active().is_empty() && one.keep_up_with(u64::MAX, now), "the upload continues without receivers");
+        assert!(one.active().is_empty() && one.keep_up_with(u64::MAX), "the upload continues without receivers");
         one.rebalance(now + RETRY_AFTER);
         assert_eq!(one.active(), [NODES[0]]);
     }
@@ -413,14 +404,14 @@ mod tests {
     fn after_probe(gained: u64) -> (Receivers, Instant) {
         let now = clock::now();
         let mut one = receivers(1, now);
-        one.record_ack(NODES[0], 50 * MIB, now);
+        one.record_ack(NODES[0], 50 * MIB, 0);
         one.rebalance(now);
         assert_eq!(one.active(), [NODES[0]], "no probe starts unless the client is paused");
         one.record_pause(PROBE_AFTER);
         one.rebalance(now);
         assert_eq!(one.active(), NODES[..2]);
-        one.record_ack(NODES[0], 53 * MIB, now);
-        one.record_ack(NODES[1], gained, now);
+        one.record_ack(NODES[0], 53 * MIB, 0);
+        one.record_ack(NODES[1], gained, 0);
         one.rebalance(now + PROBE_DURATION);
         (one, now + PROBE_DURATION)
     }
@@ -429,7 +420,7 @@ mod tests {
     fn slow_receiver_is_replaced_once_a_faster_one_overtakes_it() {
         let (mut one, now) = after_probe(30 * MIB);
         assert_eq!(one.active(), NODES[..2]);
-        one.record_ack(NODES[1], 60 * MIB, now);
+        one.record_ack(NODES[1], 60 * MIB, 0);
         one.rebalance(now);
         assert_eq!(one.active(), [NODES[1]]);
     }
@@ -443,7 +434,7 @@ mod tests {
     fn restarted_receiver_replaces_a_substitute_that_began_at_zero() {
         let now = runtime::clock::now();
         let mut receivers = Receivers::new(ReplicaTargets { needed: 1, groups: vec![vec![NodeId(2), NodeId(3)]] }, now);
-        receivers.record_ack(NodeId(2), 1 << 30, now);
+        receivers.record_ack(NodeId(2), 1 << 30, 0);
         receivers.record_failure(NodeId(2), now);
         assert_eq!(receivers.active(), [NodeId(3)]);
         receivers.rebalance(now + RESTART_RETRY_AFTER);
@@ -456,7 +447,7 @@ mod tests {
     fn client_stays_near_a_restarting_receiver_for_a_limited_time() {
         let now = runtime::clock::now();
         let mut receivers = Receivers::new(ReplicaTargets { needed: 1, groups: vec![vec![NodeId(2)]] }, now);
-        receivers.record_ack(NodeId(2), 1 << 30, now);
+        receivers.record_ack(NodeId(2), 1 << 30, 0);
         receivers.record_failure(NodeId(2), now);
         assert!(receivers.is_within(10, (1 << 30) + 10, now) && !receivers.is_within(10, (1 << 30) + 11, now));
         assert!(receivers.is_within(10, 2 << 30, now + RESTART_WAIT_MAX));
@@ -469,7 +460,7 @@ mod tests {
         receivers.set_chain(&[NodeId(2), NodeId(3)]);
         receivers.rebalance(now);
         assert_eq!(receivers.active(), [NodeId(2)]);
-        assert!(receivers.keep_up_with(1 << 30, now) && receivers.is_within(10, 1 << 30, now));
+        assert!(receivers.keep_up_with(1 << 30) && receivers.is_within(10, 1 << 30, now));
         receivers.set_chain(&[NodeId(3)]);
         receivers.rebalance(now);
         assert_eq!(receivers.active(), [NodeId(3)]);

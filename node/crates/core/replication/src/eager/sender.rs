@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use blobs::handle::{SessionKey, UploadReader};
 use bytes::Bytes;
-use consensus::ChannelClass;
-use domain::{Digest, NodeId, RepositoryName, limits};
+use domain::{Digest, NodeId, RepositoryName};
 use futures_util::StreamExt as _;
 use futures_util::future::{AbortHandle, abortable};
 use futures_util::stream::FuturesUnordered;
 use itertools::Itertools as _;
+use link::{CallKind, Priority, Transfer, UploadWindow};
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::blobs::stage_request::Part;
@@ -25,22 +25,16 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::metadata::MetadataValue;
 
+use super::ranking;
 use super::receivers::Receivers;
 use crate::context::Context;
-use crate::model::config::{EAGER_IDLE_MAX, STAGE_OPTIONS_KEY, STAGED_BYTES_KEY};
+use crate::model::config::{EAGER_IDLE_MAX, RELAYED_BYTES_MIN, STAGE_OPTIONS_KEY, STAGED_BYTES_KEY};
 use crate::model::error::BoxError;
 use crate::peers::{network, wire};
 
-/// A receiver that acknowledges nothing for this long is replaced.
+/// A receiver is replaced if it acknowledges nothing for this long, and no bytes move towards it.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 const REBALANCE_INTERVAL: Duration = Duration::from_millis(250);
-const RELAYED_BYTES_MIN: u64 = 8 * 1024 * 1024;
-/// Messages shrink to this size on slow links, so that acknowledgements stay frequent.
-const MESSAGE_BYTES_MIN: usize = 16 * 1024;
-/// Up to this many streams of a node send as fast as their links allow. Each then holds about 2 MiB in gRPC's buffers.
-const UNLIMITED_STREAMS_MAX: usize = 8;
-/// More streams share this many unacknowledged bytes, so that memory does not grow with their number.
-const SHARED_WINDOW_BYTES: usize = 8 * 1024 * 1024;
 
 /// The client's upload progress.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +48,6 @@ pub(super) struct Input {
 }
 
 impl Input {
-    /// Smaller blobs reach the other regions soon enough after their commit.
     pub(super) fn is_worth_relaying(&self) -> bool {
         self.size.unwrap_or(self.length) > RELAYED_BYTES_MIN
     }
@@ -63,7 +56,7 @@ impl Input {
 /// What only the node with the upload session knows.
 pub(super) struct Origin {
     pub(super) repository: RepositoryName,
-    /// The possible receivers, nearest first.
+    /// The possible receivers, the best first.
     pub(super) nodes: Vec<NodeId>,
 }
 
@@ -80,14 +73,6 @@ pub(super) struct Sender {
     pub(super) receivers: watch::Sender<Receivers>,
 }
 
-fn window_max(streams: usize) -> u64 {
-    if streams <= UNLIMITED_STREAMS_MAX {
-        u64::MAX
-    } else {
-        (SHARED_WINDOW_BYTES / streams).max(MESSAGE_BYTES_MIN) as u64
-    }
-}
-
 /// Tells nodes to delete their bytes of an upload. One that does not answer deletes them when they expire.
 pub(super) fn discard_at(context: &Context, session: SessionKey, nodes: impl Iterator<Item = NodeId>) {
     for node in nodes {
@@ -96,24 +81,22 @@ pub(super) fn discard_at(context: &Context, session: SessionKey, nodes: impl Ite
             kind: StageKind::Discard.into(),
             ..StageOptions::default()
         };
-        let owned = context.clone();
+        let Ok(transfer) = network::transfer(context, node, CallKind::Upload, Priority::Background) else { continue };
+        let stop = context.tasks.token();
         context.tasks.spawn(TaskKind::Transfer, "discard upload", async move {
-            owned.tasks.token().run_until_cancelled(open(&owned, node, &options, mpsc::channel(1).1)).await;
+            stop.run_until_cancelled(open(&transfer, &options, mpsc::channel(1).1)).await;
         });
     }
 }
 
 async fn open(
-    context: &Context,
-    node: NodeId,
+    transfer: &Transfer,
     options: &StageOptions,
     parts: mpsc::Receiver<StageRequest>,
 ) -> Result<tonic::Response<Streaming<StageReply>>, BoxError> {
-    // Concurrent uploads use different connections, because one connection cannot saturate a high-latency link.
-    let class = ChannelClass::bulk_connection(usize::from(runtime::random::bytes::<1>()[0]));
     let mut request = tonic::Request::new(ReceiverStream::new(parts));
     request.metadata_mut().insert_bin(STAGE_OPTIONS_KEY, MetadataValue::from_bytes(&options.encode_to_vec()));
-    Ok(tokio::time::timeout(ACK_TIMEOUT, network::client(context, node, class)?.stage(request)).await??)
+    Ok(tokio::time::timeout(ACK_TIMEOUT, network::transfer_client(transfer).stage(request)).await??)
 }
 
 impl Sender {
@@ -124,7 +107,9 @@ impl Sender {
         let mut streams = FuturesUnordered::new();
         while self.input.borrow().changed.elapsed() < EAGER_IDLE_MAX {
             self.follow_placement();
+            let candidates = ranking::candidates(&self.context);
             self.receivers.send_modify(|receivers| {
+                receivers.candidates = candidates;
                 receivers.set_chain(&self.chain.lock());
                 receivers.rebalance(clock::now());
             });
@@ -180,6 +165,9 @@ impl Sender {
         let algorithm = self.file.algorithm.name().to_owned();
         let options =
             StageOptions { session: self.session.0.to_vec().into(), resume_max, size, algorithm, kind: kind.into() };
+        let priority = Priority::urgent_if(kind != StageKind::Background);
+        let transfer = network::transfer(&self.context, node, CallKind::Upload, priority)?;
+        let window = Mutex::new(transfer.upload_window());
         let (parts, stream) = mpsc::channel(1);
         let sent = AtomicU64::new(0);
         let opened = Notify::new();
@@ -188,7 +176,7 @@ impl Sender {
             opened.notify_one();
         }
         let acknowledging = async {
-            let response = open(&self.context, node, &options, stream).await?;
+            let response = open(&transfer, &options, stream).await?;
             let offset = match response.metadata().get(STAGED_BYTES_KEY) {
                 Some(offset) => offset.to_str()?.parse()?,
                 None if kind == StageKind::Background => return Err("the node needs an upgrade to relay".into()),
@@ -197,11 +185,11 @@ impl Sender {
             sent.fetch_max(offset, Ordering::Relaxed);
             self.receivers.send_modify(|receivers| receivers.record_resume(node, offset));
             opened.notify_one();
-            self.read_replies(node, response.into_inner(), &sent).await
+            self.read_replies(node, response.into_inner(), &transfer, &window).await
         };
         let sending = async {
             opened.notified().await;
-            self.send_parts(node, &parts, &sent).await
+            self.send_parts(node, &parts, &sent, &window).await
         };
         tokio::select! {
             acknowledged = acknowledging => acknowledged,
@@ -210,18 +198,20 @@ impl Sender {
     }
 
     /// Returns once the stream is closed. `read_replies` reports the reason.
-    async fn send_parts(&self, node: NodeId, parts: &mpsc::Sender<StageRequest>, sent: &AtomicU64) -> io::Result<()> {
+    async fn send_parts(
+        &self,
+        node: NodeId,
+        parts: &mpsc::Sender<StageRequest>,
+        sent: &AtomicU64,
+        window: &Mutex<UploadWindow>,
+    ) -> io::Result<()> {
         let (mut input, mut receivers) = (self.input.subscribe(), self.receivers.subscribe());
         let mut backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
-        let (mut sent_digest, _counted) = (None, self.context.upload_streams.subscribe());
+        let mut sent_digest = None;
         let mut sent_chain = Vec::new();
         loop {
             let Input { length, digest, .. } = *input.borrow_and_update();
-            let (acked, window) = {
-                let receivers = receivers.borrow_and_update();
-                (receivers.acked(node), receivers.window(node, clock::now()))
-            };
-            let window = window.min(window_max(self.context.upload_streams.receiver_count()));
+            receivers.mark_unchanged();
             let offset = sent.load(Ordering::Relaxed);
             let chain = self.receivers.borrow().relayed_by(node, &self.chain.lock(), &self.context.nodes());
             let part = if let Some(digest) = digest.filter(|digest| sent_digest != Some(*digest)) {
@@ -234,18 +224,19 @@ impl Sender {
                 // The chain can change while the client is idle.
                 drop(tokio::time::timeout(REBALANCE_INTERVAL, input.changed()).await);
                 continue;
-            } else if offset.saturating_sub(acked) >= window {
-                drop(receivers.changed().await);
-                continue;
             } else {
-                let size = usize::try_from(window / 16).unwrap_or(usize::MAX);
-                let data = self.file.read(offset, size.clamp(MESSAGE_BYTES_MIN, limits::BULK_MESSAGE_BYTES)).await?;
+                let Some(size) = window.lock().message_bytes() else {
+                    drop(receivers.changed().await);
+                    continue;
+                };
+                let data = self.file.read(offset, size).await?;
                 if data.is_empty() {
                     drop(tokio::time::timeout(backoff.next_delay(), input.changed()).await);
                     continue;
                 }
                 backoff.reset();
                 sent.fetch_add(data.len() as u64, Ordering::Relaxed);
+                window.lock().record_sent(data.len() as u64);
                 Part::Data(data)
             };
 
@@ -261,15 +252,16 @@ impl Sender {
         &self,
         node: NodeId,
         mut replies: Streaming<StageReply>,
-        sent: &AtomicU64,
+        transfer: &Transfer,
+        window: &Mutex<UploadWindow>,
     ) -> Result<(), BoxError> {
         let mut acked = self.receivers.borrow().acked(node);
         let mut waiting_since = clock::now();
         loop {
             let Ok(reply) = tokio::time::timeout(REBALANCE_INTERVAL, replies.message()).await else {
-                if sent.load(Ordering::Relaxed) == acked {
+                if !window.lock().has_unacked_bytes() {
                     waiting_since = clock::now();
-                } else if waiting_since.elapsed() >= ACK_TIMEOUT {
+                } else if waiting_since.elapsed().min(transfer.stalled_for()) >= ACK_TIMEOUT {
                     return Err("the receiver stopped acknowledging".into());
                 }
                 continue;
@@ -281,8 +273,11 @@ impl Sender {
                 }
                 continue;
             }
-            (acked, waiting_since) = (if reply.done { u64::MAX } else { reply.staged_bytes }, clock::now());
-            self.receivers.send_modify(|receivers| receivers.record_ack(node, acked, waiting_since));
+            window.lock().record_ack(reply.staged_bytes.saturating_sub(acked));
+            acked = if reply.done { u64::MAX } else { reply.staged_bytes };
+            waiting_since = clock::now();
+            let lead_bytes = window.lock().lead_bytes();
+            self.receivers.send_modify(|receivers| receivers.record_ack(node, acked, lead_bytes));
             if reply.done {
                 return Ok(());
             }

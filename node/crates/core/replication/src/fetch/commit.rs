@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blobs::handle::{CHECKPOINT_BYTES, CommittedBlob, IncomingBlob, Pin};
 use bytes::Bytes;
-use domain::{ReplicaId, Revision};
+use domain::{NodeId, ReplicaId, Revision};
 use runtime::trace::Span;
 use state::command::ReplicaRef;
 use tracing::{debug, warn};
@@ -24,6 +24,8 @@ pub(super) enum AttemptError {
     #[from]
     Source(SourceError),
     Local(String),
+    /// The transfer should continue from this node.
+    FasterHolder(NodeId),
     /// Neither this member nor a client needs the blob any more.
     Unwanted,
 }

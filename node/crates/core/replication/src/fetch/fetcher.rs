@@ -162,8 +162,8 @@ impl Fetcher {
                 continue;
             }
             progress.missing.push(*digest);
-            let written = self.inflight.get(digest).map_or(0, |fetch| fetch.written());
-            progress.received = progress.received.saturating_add(written);
+            let received = self.inflight.get(digest).map_or(0, |fetch| fetch.received());
+            progress.received = progress.received.saturating_add(received);
         }
         Ok(progress)
     }

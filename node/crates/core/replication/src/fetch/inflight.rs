@@ -11,6 +11,7 @@ use std::time::Duration;
 use blobs::handle::StagedReader;
 use bytes::Bytes;
 use domain::{Digest, ReplicaId};
+use link::{Priority, Speed, Transfer};
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::trace::{Span, SpanKind};
@@ -18,7 +19,6 @@ use state::rows;
 use tokio::sync::watch;
 
 use super::priorities::PRIORITY_TTL_MS;
-use super::throughput::{Sample, Throughput};
 use crate::model::error::FetchError;
 use crate::model::order::Supply;
 
@@ -27,6 +27,9 @@ use crate::model::order::Supply;
 const YIELD_AFTER: Duration = Duration::from_millis(500);
 /// How long a priority request lasts. Waiters renew it, so it expires after they leave.
 const PRIORITY_TTL: Duration = Duration::from_millis(PRIORITY_TTL_MS);
+/// A fetch that has not advanced for this long has no rate.
+const SPEED_AGE_MAX: Duration = Duration::from_secs(30);
+const PROGRESS_STEP_BYTES: u64 = 16 * 1024;
 
 /// Siblings stop relying on a fetch once it has failed to reach a source this often in a row. One is a holder that is
 /// down, but more suggest that this node is cut off.
@@ -90,7 +93,10 @@ pub(crate) struct InflightFetch {
     path: Mutex<FetchPath>,
     /// The attempts since the last progress that did not reach a source in another region.
     unreachable_sources: AtomicU32,
-    throughput: Mutex<Option<Throughput>>,
+    speed: Mutex<Speed>,
+    published_at: Mutex<Option<Instant>>,
+    /// The latest call to a source, and the offset at which it began.
+    transfer: Mutex<Option<(u64, Transfer)>>,
 }
 
 impl InflightFetch {
@@ -107,7 +113,9 @@ impl InflightFetch {
             wanted: AtomicBool::new(false),
             path: Mutex::default(),
             unreachable_sources: AtomicU32::new(0),
-            throughput: Mutex::default(),
+            speed: Mutex::default(),
+            published_at: Mutex::default(),
+            transfer: Mutex::default(),
         })
     }
 
@@ -123,8 +131,11 @@ impl InflightFetch {
     /// Makes `written` bytes readable.
     pub(crate) fn publish(&self, reader: &StagedReader, written: u64) {
         self.unreachable_sources.store(0, Ordering::Relaxed);
-        let sample = Sample { at_ms: clock::elapsed_ms(self.started), offset: written };
-        self.throughput.lock().get_or_insert_with(|| Throughput::new(sample)).record(sample);
+        // The first call reports what a resumed transfer has found on disk.
+        let now = clock::now();
+        if let Some(since) = self.published_at.lock().replace(now) {
+            self.speed.lock().record(written.saturating_sub(self.written()), since, now);
+        }
         self.state.send_modify(|state| {
             state.written = written;
             state.reader.get_or_insert_with(|| reader.clone());
@@ -183,10 +194,27 @@ impl InflightFetch {
 
     /// The recent rate. Zero if it is unknown, or the fetch has ended.
     pub(super) fn bytes_per_second(&self) -> u64 {
-        if !self.is_running() {
-            return 0;
+        let speed = *self.speed.lock();
+        speed.latest().filter(|_| self.is_running() && speed.age(clock::now()) < SPEED_AGE_MAX).unwrap_or(0.0) as u64
+    }
+
+    /// Records the call that brings the next bytes.
+    pub(super) fn set_transfer(&self, transfer: Transfer) {
+        *self.transfer.lock() = Some((self.written(), transfer));
+        if self.is_urgent() {
+            self.raise_transfer_priority();
         }
-        self.throughput.lock().as_ref().map_or(0, |meter| meter.bytes_per_second(clock::elapsed_ms(self.started)))
+    }
+
+    fn raise_transfer_priority(&self) {
+        self.transfer.lock().iter().for_each(|(_, transfer)| transfer.set_priority(Priority::Urgent));
+    }
+
+    /// Includes the bytes of an incomplete chunk, which takes long on a slow link.
+    pub(crate) fn received(&self) -> u64 {
+        let arrived = self.transfer.lock().as_ref().map_or(0, |(start, transfer)| start + transfer.received_bytes());
+        // The headers and keepalive messages of a call are no progress.
+        (arrived - arrived % PROGRESS_STEP_BYTES).min(self.blob.size).max(self.written())
     }
 
     pub(crate) fn clients(&self) -> usize {
@@ -205,6 +233,7 @@ impl InflightFetch {
     /// Temporarily exempts the fetch from throttling and from the batching delay of its report.
     pub(crate) fn prioritize(&self) {
         *self.urgent_until.lock() = Some(clock::now() + PRIORITY_TTL);
+        self.raise_transfer_priority();
     }
 
     /// Records whether this member currently has a wanted row for the blob.
@@ -279,6 +308,17 @@ pub(crate) struct Subscription {
 }
 
 impl Subscription {
+    /// Waits for the next change of `state`. False if no bytes arrive for `limit`.
+    pub(crate) async fn wait_for_change(&mut self, limit: Duration) -> bool {
+        loop {
+            let received = self.fetch.received();
+            match tokio::time::timeout(limit, self.state.changed()).await {
+                Err(_) if self.fetch.received() > received => {}
+                changed => return matches!(changed, Ok(Ok(()))),
+            }
+        }
+    }
+
     /// True if the fetch has ended, and has not kept its staging file open.
     pub(crate) fn is_file_closed(&self) -> bool {
         let state = self.state.borrow();

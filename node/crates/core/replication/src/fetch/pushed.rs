@@ -22,7 +22,7 @@ use super::fetcher::Fetcher;
 use super::inflight::{FetchGuard, FetchPath, InflightFetch};
 use super::plan::SlotClass;
 use super::small_batch;
-use crate::model::config::{CHUNK_BYTES, PUSH_TIMEOUT, UNCOMMITTED_MAX};
+use crate::model::config::{CHUNK_BYTES, UNCOMMITTED_MAX};
 use crate::model::error::FetchError;
 use crate::peers::wire;
 
@@ -97,8 +97,7 @@ async fn store(
     if fetcher.inflight.uncommitted() < UNBATCHED_REPORTS_MAX {
         fetch.prioritize();
     }
-    let data = timeout(PUSH_TIMEOUT, read_data(fetcher, &mut messages, fetch.blob.size)).await;
-    let data = data.map_err(|_| sender_timeout())??;
+    let data = read_data(fetcher, &mut messages, fetch.blob.size).await?;
     let stored = if fetch.blob.size > CHUNK_BYTES {
         store_streamed(fetcher, fetch, data).await
     } else {
@@ -136,25 +135,24 @@ async fn read_data(fetcher: &Fetcher, messages: &mut Streaming<PushRequest>, siz
     let length = wire::push_bytes(size).and_then(|length| usize::try_from(length).ok());
     let length = length.ok_or_else(|| Status::invalid_argument("the blob is too large to be pushed"))?;
     let mut buffer = BytesMut::with_capacity(length);
-    loop {
+    // From a distant sender, the end of the stream would come a round trip after its last byte.
+    while buffer.len() < length {
         match next_message(fetcher, messages).await? {
             Some(PushRequest { data, .. }) if (1..=length - buffer.len()).contains(&data.len()) => {
                 fetcher.record_wanted_bytes(data.len());
                 buffer.extend_from_slice(&data);
             }
-            None if buffer.len() == length => return Ok(buffer.freeze()),
             _ => return Err(Status::invalid_argument(format!("expected exactly {length} bytes of data"))),
         }
     }
+    Ok(buffer.freeze())
 }
 
 async fn next_message(fetcher: &Fetcher, messages: &mut Streaming<PushRequest>) -> Result<Option<PushRequest>, Status> {
     let limit = Duration::from_millis(fetcher.context.link_config().progress_ms_max);
-    timeout(limit, messages.message()).await.map_err(|_| sender_timeout())?
-}
-
-fn sender_timeout() -> Status {
-    Status::deadline_exceeded("timed out waiting for the sender")
+    timeout(limit, messages.message())
+        .await
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for the sender"))?
 }
 
 /// Stores the bytes that arrived during the upload. Returns `None` if no slot is free, or if some bytes are missing or

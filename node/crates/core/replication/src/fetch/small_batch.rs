@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use domain::{Digest, NodeId};
+use link::{CallKind, Priority};
 use runtime::{TaskKind, clock};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::debug;
@@ -77,8 +78,12 @@ async fn fetch_batch(
     }
     let digests: Vec<Digest> = waiting.iter().map(|guard| guard.fetch.digest).collect();
     let mut running = fetcher.peers.track_transfer(source);
-    let mut batch = network::read_many(&fetcher.context, source, &digests).await?;
-    while let Some(SmallReply { digest, small }) = batch.next().await? {
+    let transfer = network::transfer(&fetcher.context, source, CallKind::Download, Priority::Background)?;
+    waiting.iter().for_each(|guard| guard.fetch.set_transfer(transfer.clone()));
+    let mut batch = network::read_many(&fetcher.context, transfer, &digests).await?;
+    while !waiting.is_empty()
+        && let Some(SmallReply { digest, small }) = batch.next().await?
+    {
         let Some(index) = waiting.iter().position(|guard| guard.fetch.digest == digest) else {
             return Err(SourceError::BadReplica("peer sent a blob that was not requested".to_owned()));
         };
@@ -130,7 +135,7 @@ pub(super) async fn stage(fetcher: &Fetcher, fetch: &InflightFetch, bytes: Bytes
         Ok(incoming) => incoming,
         Err(AttemptError::Source(error)) => return Err(local_error(fetch, error)),
         Err(AttemptError::Local(detail)) => return Err(local_error(fetch, detail)),
-        Err(AttemptError::Unwanted) => return Ok(None),
+        Err(AttemptError::Unwanted | AttemptError::FasterHolder(_)) => return Ok(None),
     };
     if bytes.len() as u64 != fetch.blob.size {
         return Err(local_error(fetch, format!("holder sent {} bytes of {}", bytes.len(), fetch.blob.size)));

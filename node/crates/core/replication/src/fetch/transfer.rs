@@ -4,15 +4,17 @@
 //! next holder. If all holders fail without progress, the fetch fails and the staging file is kept for the next
 //! attempt.
 //!
-//! Background transfers must not delay urgent ones. They request only as much as they may read immediately, so no
-//! unread data fills the shared HTTP/2 window. They also yield between chunks (see `InflightFetches::should_yield`).
-//! Neither that nor the bandwidth limit applies to a transfer from a sibling.
+//! The link from a source sends urgent bytes first. Because several links share this node's downlink, background
+//! transfers also yield between chunks (see `InflightFetches::should_yield`). Under a bandwidth limit, they request only
+//! as much as they may read immediately. Neither applies to a transfer from a sibling.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use blobs::handle::{IncomingBlob, ReadError};
+use domain::NodeId;
+use link::{CallKind, Priority};
 use runtime::{TaskKind, clock};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::info;
@@ -29,12 +31,13 @@ use crate::model::error::FetchError;
 use crate::model::metadata::BlobInfo;
 use crate::peers::TransferGuard;
 use crate::peers::failover::Failover;
-use crate::peers::network::SourceError;
-use crate::peers::range_reader::RangeReader;
+use crate::peers::network::{self, RemoteRead, SourceError};
 use crate::peers::wire::ReadRequest;
 
 /// How often, in chunks, a transfer checks that the blob is still needed.
 const CHUNKS_PER_CHECK: u64 = 16;
+/// How often a transfer compares its source with the other holders.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(4);
 /// How often a throttled transfer checks whether it may continue.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -65,6 +68,9 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
         fetch.set_path(FetchPath::Outside);
         fetcher.head_starts.remove(&digest);
     }
+    let is_new = fetcher.health.blob_info(&digest)?.0.holders.len() == 1;
+    // The node that streamed the upload is ahead of this one. Continuing there spares the origin another copy.
+    let mut preferred = fetcher.replicas.await_stream(fetch, is_new).await.filter(|_| fetch.clients() == 0);
     fetcher.replicas.take_over(digest).await;
     let blobs = &fetcher.context.blobs;
     let resumes = (fetch.blob.size > CHUNK_BYTES || has_head_start)
@@ -75,7 +81,7 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
         if info.holders.is_empty() {
             return Err(FetchError::NoHolder { digest });
         }
-        let Some(source) = choose_source(fetcher, fetch, &info, &failover, resumes).await else {
+        let Some(source) = choose_source(fetcher, fetch, &info, &failover, resumes, preferred).await else {
             let failed = failover.error(digest, |node| fetcher.context.cluster.peer_name(node).member);
             let Some(pause) = failover.next_round(fetch.written() > 0) else { return Err(failed) };
             tokio::time::sleep(pause).await;
@@ -86,7 +92,9 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
         fetch.set_path(source.path);
         match fetch_from(fetcher, fetch, &mut incoming, source, relay, resumes).await {
             Ok(()) => break source,
+            Err(AttemptError::FasterHolder(node)) => preferred = Some(node),
             Err(AttemptError::Source(error)) => {
+                preferred = None;
                 fetcher.peers.record_failure(source.node, &digest, &error);
                 if source.path == FetchPath::Outside && matches!(error, SourceError::Unreachable(_)) {
                     fetch.record_unreachable_source();
@@ -126,6 +134,7 @@ async fn choose_source(
     info: &BlobInfo,
     failover: &Failover,
     resumes: bool,
+    preferred: Option<NodeId>,
 ) -> Option<Source> {
     let digest = fetch.digest;
     match siblings::choose(fetcher, digest, info, failover, purpose(fetch)).await {
@@ -133,15 +142,15 @@ async fn choose_source(
         Choice::TryLater => return None,
         Choice::Outside => {}
     }
-    // Use a holder directly if a client is waiting. Do the same when resuming, because a relay may not have reached the
-    // offset yet.
+    // Use a holder directly if a client is waiting. Do the same when resuming an old transfer, because a relay may be
+    // far behind it.
     let relay = if fetch.clients() == 0 && !resumes {
         let other_fetchers = fetcher.context.cluster.other_fetchers(&[digest]).unwrap_or_default().concat();
         fetcher.peers.choose_upstream(&digest, &other_fetchers, &info.holders)
     } else {
         None
     };
-    let ordered = fetcher.rank_sources(&digest, fetch.blob.size, relay, &info.holders);
+    let ordered = fetcher.rank_sources(&digest, fetch.blob.size, preferred.or(relay), &info.holders);
     failover.next_untried(ordered).map(|node| Source::other(fetcher, node))
 }
 
@@ -171,9 +180,10 @@ async fn fetch_from(
         let with_hashes = incoming.is_none() && size > CHUNK_BYTES;
         let sibling = source.sibling_read(fetcher, purpose(fetch));
         let request = ReadRequest { digest: fetch.digest, start, end, with_hashes, relay, sibling };
-        // Start measuring here, to exclude the time spent throttled.
         let running = fetcher.peers.track_transfer(source.node);
-        let opening = fetcher.peers.read(source.node, request, size, fetch.is_urgent());
+        let transfer = network::transfer(&fetcher.context, source.node, CallKind::Download, Priority::Background)?;
+        fetch.set_transfer(transfer.clone());
+        let opening = network::read(&fetcher.context, transfer, request, size);
         let Some(remote) = unless_hurried(fetch, &request, opening).await else { continue };
         let mut remote = remote?;
         let staged = match incoming {
@@ -214,11 +224,12 @@ async fn receive(
     fetcher: &Arc<Fetcher>,
     fetch: &Arc<InflightFetch>,
     staged: &mut IncomingBlob,
-    remote: &mut RangeReader,
+    remote: &mut RemoteRead,
     request: &ReadRequest,
     mut running: TransferGuard,
 ) -> Result<(), AttemptError> {
-    let mut end = request.end;
+    let end = request.end;
+    let mut compared_at = clock::now();
     let is_unbounded = end - staged.written() > fetcher.rate_limiter.request_bytes_max();
     let reader = staged.reader();
     while staged.written() < end {
@@ -249,13 +260,21 @@ async fn receive(
         let should_stop = if fetch.path().is_within_region() {
             request.sibling.is_some_and(|read| read.is_urgent) && !fetch.is_urgent()
         } else {
-            !fetch.is_urgent() && (is_unbounded || fetcher.inflight.should_yield(fetch))
+            let is_distant = fetcher.context.links.status(running.node).connections > 0;
+            let may_be_in_flight = is_distant && end - staged.written() <= link::BUFFERED_BYTES_MAX;
+            // Dropping the bytes in flight would make them enter the region twice.
+            !fetch.is_urgent() && (is_unbounded || !may_be_in_flight && fetcher.inflight.should_yield(fetch))
         };
         if should_stop {
-            // The read-ahead is already on its way, and dropping it would make it enter the region twice.
-            match fetcher.context.has_siblings().then(|| remote.stop_requesting()).flatten() {
-                Some(requested_end) => end = requested_end,
-                None => break,
+            break;
+        }
+        remote.transfer.set_priority(Priority::urgent_if(fetch.is_urgent()));
+        if compared_at.elapsed() >= COMPARE_INTERVAL && !fetch.path().is_within_region() {
+            compared_at = clock::now();
+            let holders = fetcher.health.blob_info(&fetch.digest).map(|(info, _)| info.holders).unwrap_or_default();
+            if let Some(node) = fetcher.peers.faster_holder(running.node, fetch.blob.size - staged.written(), &holders)
+            {
+                return Err(AttemptError::FasterHolder(node));
             }
         }
     }

@@ -114,12 +114,12 @@ pub(crate) const FAIR_QUEUE_BLOBS_MAX: usize = 16;
 pub(crate) const TRACKED_DIGESTS_MAX: usize = 10_000;
 /// The size of a verified chunk.
 pub(crate) const CHUNK_BYTES: u64 = limits::HASH_CHUNK_BYTES as u64;
+/// Smaller uploads are not relayed, because they reach the other regions soon enough after their commit.
+pub(crate) const RELAYED_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// An upload that gets no bytes for this long stops replicating. The receivers keep what a checkpoint covers.
 pub(crate) const EAGER_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 /// The gRPC metadata key with which a sibling marks its pushes.
 pub(crate) const SIBLING_METADATA_KEY: &str = "longshore-sibling";
-/// The deadline of a push to another member.
-pub(crate) const PUSH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// The gRPC metadata keys of a `Stage` call: the request's `StageOptions`, and the offset in the response.
 pub(crate) const STAGE_OPTIONS_KEY: &str = "longshore-stage-bin";

@@ -7,9 +7,11 @@ use bytes::{Bytes, BytesMut};
 use consensus::{ChannelClass, CorrelatedChannel, RequestIdInterceptor};
 use domain::{Digest, NodeId, limits};
 use futures_util::future::try_join_all;
+use link::{CallKind, Priority, Transfer};
 use prost::Message as _;
 use proto::blobs as wire;
 use proto::blobs::blobs_client::BlobsClient;
+use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Status, Streaming};
 
 use super::wire::{MalformedMessage, Part, ReadRequest, SmallReply, digest_to_wire};
@@ -62,15 +64,40 @@ async fn within<T>(limit: Duration, operation: &str, call: impl Future<Output = 
     tokio::time::timeout(limit, call).await.map_err(timed_out)?.map_err(|status| from_status(&status))
 }
 
+fn unknown_node() -> SourceError {
+    SourceError::Unreachable("node is not known".to_owned())
+}
+
+/// The channel for a call that moves blob data.
+pub(crate) fn transfer(context: &Context, node: NodeId, kind: CallKind, priority: Priority) -> Result<Transfer> {
+    context.links.transfer(node, kind, priority).ok_or_else(unknown_node)
+}
+
+pub(crate) fn transfer_client(transfer: &Transfer) -> BlobsClient<InterceptedService<Transfer, RequestIdInterceptor>> {
+    let channel = InterceptedService::new(transfer.clone(), RequestIdInterceptor);
+    BlobsClient::new(channel).max_decoding_message_size(2 * limits::HASH_CHUNK_BYTES)
+}
+
+/// Like [`within`], but `limit` counts from the transfer's last progress.
+async fn unless_stalled<T>(
+    transfer: &Transfer,
+    limit: Duration,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T> {
+    let stalled = || SourceError::Unreachable(format!("no data arrived for {} ms", limit.as_millis()));
+    transfer.unless_stalled(limit, call).await.ok_or_else(stalled)?.map_err(|status| from_status(&status))
+}
+
+/// A client for calls without blob data.
 pub(crate) fn client(context: &Context, node: NodeId, class: ChannelClass) -> Result<BlobsClient<CorrelatedChannel>> {
-    let unknown = || SourceError::Unreachable("node is not known".to_owned());
-    let channel = context.cluster.channel(node, class).ok_or_else(unknown)?;
+    let channel = context.cluster.channel(node, class).ok_or_else(unknown_node)?;
     Ok(BlobsClient::new(RequestIdInterceptor::wrap(channel)).max_decoding_message_size(2 * limits::HASH_CHUNK_BYTES))
 }
 
 /// A running read from a peer.
 pub(crate) struct RemoteRead {
     stream: Streaming<wire::ReadReply>,
+    pub(crate) transfer: Transfer,
     idle_timeout: Duration,
     /// The chunk hashes of the entire blob, if requested. Not verified yet.
     pub(crate) hashes: Bytes,
@@ -78,25 +105,20 @@ pub(crate) struct RemoteRead {
 }
 
 /// Starts a read and waits for the header and chunk hashes. `size` is the blob's size according to the metadata.
-pub(crate) async fn read(
-    context: &Context,
-    (node, class): (NodeId, ChannelClass),
-    request: ReadRequest,
-    size: u64,
-) -> Result<RemoteRead> {
+pub(crate) async fn read(context: &Context, transfer: Transfer, request: ReadRequest, size: u64) -> Result<RemoteRead> {
     let first_byte_timeout = Duration::from_millis(context.link_config().first_byte_ms_max);
-    let mut client = client(context, node, class)?;
+    let mut client = transfer_client(&transfer);
     let opening = async {
         let response = client.read(wire::ReadRequest::from(request)).await?;
         context.traces.extract(&[request.digest], &response);
         let mut stream = response.into_inner();
         Ok((stream.message().await?, stream))
     };
-    let (first, stream) = within(first_byte_timeout, "first message", opening).await?;
+    let (first, stream) = unless_stalled(&transfer, first_byte_timeout, opening).await?;
     // A sibling that has no bytes to send says so, which shows a frozen one early.
     let progress_timeout = Duration::from_millis(context.link_config().progress_ms_max);
     let idle_timeout = if request.sibling.is_some() { first_byte_timeout } else { progress_timeout };
-    let mut read = RemoteRead { stream, idle_timeout, hashes: Bytes::new(), left_over: Bytes::new() };
+    let mut read = RemoteRead { stream, transfer, idle_timeout, hashes: Bytes::new(), left_over: Bytes::new() };
     let first = match first.map(Part::try_from).transpose()? {
         Some(Part::Waiting) => read.part().await?,
         first => first,
@@ -119,7 +141,7 @@ pub(crate) async fn read(
 impl RemoteRead {
     async fn part(&mut self) -> Result<Option<Part>> {
         loop {
-            let reply = within(self.idle_timeout, "next message", self.stream.message()).await?;
+            let reply = unless_stalled(&self.transfer, self.idle_timeout, self.stream.message()).await?;
             match reply.map(Part::try_from).transpose()? {
                 Some(Part::Waiting) => {}
                 part => return Ok(part),
@@ -164,22 +186,27 @@ impl RemoteRead {
 /// A running request for several small blobs.
 pub(crate) struct RemoteBatch {
     stream: Streaming<wire::ReadManyReply>,
+    transfer: Transfer,
     limit: Duration,
 }
 
-pub(crate) async fn read_many(context: &Context, node: NodeId, digests: &[Digest]) -> Result<RemoteBatch> {
+pub(crate) async fn read_many(context: &Context, transfer: Transfer, digests: &[Digest]) -> Result<RemoteBatch> {
     let first_byte_timeout = Duration::from_millis(context.link_config().first_byte_ms_max);
     let request = wire::ReadManyRequest { digests: digests.iter().map(digest_to_wire).collect() };
-    let mut client = client(context, node, ChannelClass::Bulk)?;
+    let mut client = transfer_client(&transfer);
     let reply = within(first_byte_timeout, "first message", client.read_many(request)).await?;
     context.traces.extract(digests, &reply);
-    Ok(RemoteBatch { stream: reply.into_inner(), limit: Duration::from_millis(context.link_config().progress_ms_max) })
+    Ok(RemoteBatch {
+        stream: reply.into_inner(),
+        transfer,
+        limit: Duration::from_millis(context.link_config().progress_ms_max),
+    })
 }
 
 impl RemoteBatch {
     /// Returns `None` at the end of the batch.
     pub(crate) async fn next(&mut self) -> Result<Option<SmallReply>> {
-        let reply = within(self.limit, "next message", self.stream.message()).await?;
+        let reply = unless_stalled(&self.transfer, self.limit, self.stream.message()).await?;
         Ok(reply.map(SmallReply::try_from).transpose()?)
     }
 }

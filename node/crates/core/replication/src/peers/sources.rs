@@ -15,13 +15,13 @@ const BACKOFF_MS_MAX: u64 = 5_000;
 const BUSY_MS: u64 = 250;
 /// Failures are forgotten this long after the backoff ends. Otherwise a recovered peer would never be tried again.
 const FORGET_MS: u64 = 30_000;
-/// Weight of a new throughput sample.
-const SAMPLE_WEIGHT: f64 = 0.3;
+/// A transfer changes its source only to save this much, because the bytes in flight are lost.
+const SWITCH_GAIN_MS_MIN: f64 = 5_000.0;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct PeerStats {
     pub(crate) rtt_ms: Option<u64>,
-    /// Exponentially smoothed throughput.
+    /// The speed that the link from the peer has measured.
     pub(crate) bytes_per_s: Option<f64>,
     /// Consecutive failures. See [`PeerStats::failures_at`] for their expiry.
     pub(crate) failures: u32,
@@ -82,17 +82,11 @@ impl PeerStats {
         self.failures == 0 || self.backoff_until_ms <= now_ms && has_round_trip()
     }
 
-    pub(crate) fn record_success(&mut self, bytes: u64, elapsed_ms: u64) {
+    pub(crate) fn record_success(&mut self, bytes: u64) {
         self.failures = 0;
         self.failing_since_ms = None;
         self.backoff_until_ms = 0;
         self.bytes += bytes;
-        // Short transfers measure the round trip, not the throughput.
-        if bytes < 1024 * 1024 {
-            return;
-        }
-        let sample = bytes as f64 * 1000.0 / elapsed_ms.max(1) as f64;
-        self.bytes_per_s = Some(self.bytes_per_s.map_or(sample, |old| old + (sample - old) * SAMPLE_WEIGHT));
     }
 
     /// The expected time to fetch `size` bytes.
@@ -119,6 +113,23 @@ pub(crate) fn rank(
     let mut keyed: Vec<_> = holders.iter().map(sort_key).collect();
     keyed.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)).then(a.2.cmp(&b.2)));
     keyed.into_iter().map(|(.., (_, node))| node).collect()
+}
+
+/// See [`super::Peers::faster_holder`]. A holder without a measurement counts as fast, so a slow transfer tries it.
+pub(crate) fn faster_holder(
+    source: NodeId,
+    remaining: u64,
+    holders: &[NodeId],
+    sources: &BTreeMap<NodeId, PeerStats>,
+    now_ms: u64,
+) -> Option<NodeId> {
+    let current = sources.get(&source).filter(|stats| stats.bytes_per_s.is_some())?;
+    let current_ms = PeerStats { running: current.running.saturating_sub(1), ..*current }.cost_ms(remaining);
+    let others = holders.iter().filter(|node| **node != source).filter_map(|node| Some((*node, sources.get(node)?)));
+    let healthy = others.filter(|(_, stats)| stats.backoff_until_ms <= now_ms && stats.failures_at(now_ms) == 0);
+    let costs = healthy.map(|(node, stats)| (node, stats.cost_ms(remaining)));
+    let (node, cost_ms) = costs.min_by(|a, b| a.1.total_cmp(&b.1))?;
+    (current_ms > (cost_ms * 2.0).max(cost_ms + SWITCH_GAIN_MS_MIN)).then_some(node)
 }
 
 /// The monotonic time at which the first of these holders leaves its backoff.
@@ -159,7 +170,7 @@ mod tests {
         let later = |now_ms| rank(&digest(0), 1000, &[A, B, C], &failing, now_ms);
         assert_eq!(later(backoff_end + FORGET_MS - 1), [C, A, B], "it still ranks last after its backoff");
         assert_eq!(later(backoff_end + FORGET_MS), [B, C, A], "old failures expire");
-        failing.get_mut(&B).unwrap().record_success(10, 1);
+        failing.get_mut(&B).unwrap().record_success(10);
         assert_eq!(rank(&digest(0), 1000, &[A, B, C], &failing, 0), [B, C, A], "a success resets failures");
     }
 
@@ -182,6 +193,17 @@ mod tests {
         let mut equal = BTreeMap::from([(A, source(10)), (B, source(10))]);
         equal.get_mut(&A).unwrap().running = 4;
         assert_eq!(rank(&digest(0), 10_000_000, &[A, B], &equal, 0), [B, A]);
+    }
+
+    #[test]
+    fn transfer_moves_only_to_a_much_faster_or_unmeasured_holder() {
+        let choose = |bytes_per_s, remaining| {
+            let current = PeerStats { bytes_per_s: Some(1e6), running: 1, ..source(10) };
+            let sources = BTreeMap::from([(A, current), (B, PeerStats { bytes_per_s, ..source(200) })]);
+            faster_holder(A, remaining, &[A, B], &sources, 0)
+        };
+        assert_eq!([Some(10e6), None, Some(1.5e6)].map(|speed| choose(speed, 1 << 30)), [Some(B), Some(B), None]);
+        assert_eq!(choose(Some(10e6), 1 << 20), None, "it is almost complete");
     }
 
     #[test]

@@ -9,9 +9,9 @@ use std::sync::{Arc, OnceLock};
 use blobs::ChunkHashes;
 use blobs::handle::{BlobReader, ByteStream, LoadError, RemoteSource};
 use bytes::Bytes;
-use consensus::ChannelClass;
 use domain::{ByteRange, Digest};
 use futures_util::{StreamExt as _, stream};
+use link::{CallKind, Priority};
 use state::rows;
 
 use super::ServeState;
@@ -130,7 +130,8 @@ impl Holders {
         let with_hashes = known.is_none() && blob.size > CHUNK_BYTES;
         let sibling = source.sibling_read(&shared.fetcher, Purpose::Direct);
         let request = ReadRequest { digest: *digest, start, end, with_hashes, relay: false, sibling };
-        let read = network::read(&shared.context, (source.node, ChannelClass::Direct), request, blob.size).await?;
+        let transfer = network::transfer(&shared.context, source.node, CallKind::DirectRead, Priority::Urgent)?;
+        let read = network::read(&shared.context, transfer, request, blob.size).await?;
         let verified = known.or_else(|| {
             let raw = if with_hashes { read.hashes.clone() } else { Bytes::copy_from_slice(blob.root.as_bytes()) };
             blobs.verify_chunk_hashes(blob.size, &blob.root, raw)

@@ -591,7 +591,8 @@ async fn read_inflight(
             None => {}
         }
         // Switch to a direct read if the fetch stalls.
-        let changed = tokio::time::timeout(shared.fetcher.stall_timeout(), subscription.state.changed()).await;
-        let Ok(Ok(())) = changed else { return Ok(None) };
+        if !subscription.wait_for_change(shared.fetcher.stall_timeout()).await {
+            return Ok(None);
+        }
     }
 }

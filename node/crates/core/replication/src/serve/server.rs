@@ -42,9 +42,13 @@ struct Server {
     shared: Arc<ServeState>,
 }
 
-/// Builds the service for the node's peer listener.
-pub(crate) fn service(shared: Arc<ServeState>) -> BlobsServer<impl Blobs> {
-    BlobsServer::new(Server { shared }).max_decoding_message_size(limits::HASH_CHUNK_BYTES)
+/// Adds the services for the node's peer listener.
+pub(crate) fn add_services(shared: Arc<ServeState>, routes: &mut tonic::service::RoutesBuilder) {
+    let links = shared.context.links.clone();
+    links.add_service(routes);
+    routes.add_service(
+        links.wrap(BlobsServer::new(Server { shared }).max_decoding_message_size(limits::HASH_CHUNK_BYTES)),
+    );
 }
 
 type Replies<T> = ReceiverStream<Result<T, Status>>;

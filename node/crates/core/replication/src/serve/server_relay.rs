@@ -27,7 +27,7 @@ impl Relay {
     /// Subscribes to the local fetch of a blob, waiting briefly for it to start. Returns `None` if there is no fetch or
     /// the blob is already stored.
     pub(super) async fn find(shared: &Arc<ServeState>, request: &ReadRequest) -> Option<Relay> {
-        let timeout = Duration::from_millis(shared.context.link_config().first_byte_ms_max / 2);
+        let timeout = Duration::from_millis(shared.context.link_config().first_byte_ms_max * 3 / 4);
         let find = async {
             loop {
                 if let Some(fetch) = shared.fetcher.inflight.get(&request.digest) {
@@ -75,9 +75,7 @@ impl Relay {
                     return;
                 }
                 cursor = end;
-            } else if ended
-                || !matches!(tokio::time::timeout(idle_timeout, self.subscription.state.changed()).await, Ok(Ok(())))
-            {
+            } else if ended || !self.subscription.wait_for_change(idle_timeout).await {
                 break;
             }
         }

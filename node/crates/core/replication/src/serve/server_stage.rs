@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use blobs::handle::{CHECKPOINT_BYTES, SessionKey, StagedReplica};
 use domain::{Algorithm, Digest, NodeId};
+use link::CallingNode;
 use prost::Message as _;
 use proto::blobs::stage_request::Part;
 use proto::blobs::{StageKind, StageOptions, StageReply, StageRequest};
@@ -40,7 +41,8 @@ pub(super) async fn begin(
     let options = request.metadata().get_bin(STAGE_OPTIONS_KEY).and_then(|value| value.to_bytes().ok());
     let options = StageOptions::decode(options.unwrap_or_default());
     let options = options.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let mut receiver = Receiver::open(shared, &options).await?;
+    let sender = request.extensions().get().map(|CallingNode(node)| *node);
+    let mut receiver = Receiver::open(shared, &options, sender).await?;
     let (replies, stream) = mpsc::channel(QUEUED_REPLIES);
     let mut response = Response::new(ReceiverStream::new(stream));
     response.metadata_mut().insert(STAGED_BYTES_KEY, receiver.staged_bytes.into());
@@ -73,7 +75,11 @@ fn replaced() -> Status {
 }
 
 impl Receiver {
-    async fn open(shared: &Arc<ServeState>, options: &StageOptions) -> Result<Receiver, Status> {
+    async fn open(
+        shared: &Arc<ServeState>,
+        options: &StageOptions,
+        sender: Option<NodeId>,
+    ) -> Result<Receiver, Status> {
         let session = SessionKey(options.session[..].try_into().unwrap_or_else(|_| runtime::random::bytes()));
         let kind = options.kind();
         let fetcher = &shared.fetcher;
@@ -85,8 +91,11 @@ impl Receiver {
         if let Some(reason) = refusal {
             return Err(Status::failed_precondition(format!("this node refuses the upload because {reason}")));
         }
-        let replica =
-            Arc::new(SharedReplica { is_awaited: (kind != StageKind::Background).into(), ..SharedReplica::default() });
+        let replica = Arc::new(SharedReplica {
+            is_awaited: (kind != StageKind::Background).into(),
+            sender,
+            ..SharedReplica::default()
+        });
         let mut data = replica.data.lock().await;
         let mut previous = fetcher.replicas.replace(session, &replica).await;
         previous.take_if(|_| options.resume_max == 0).into_iter().for_each(StagedReplica::discard);
@@ -122,6 +131,7 @@ impl Receiver {
                 }
                 None => return Err(Status::invalid_argument("unknown part")),
             };
+            self.replica.length.store(self.staged_bytes, Ordering::Relaxed);
             self.relay.publish(self.staged_bytes, self.digest);
             if let Some(chain) = request.relay.filter(|_| needs_more) {
                 self.relay.set_chain(chain.nodes.into_iter().map(NodeId).collect());
@@ -166,6 +176,7 @@ impl Receiver {
     /// Waits for the blob's record or for another stream. After that, only what a checkpoint covers is kept.
     async fn linger(&self) {
         self.replica.is_awaited.store(false, Ordering::Relaxed);
+        self.replica.has_ended.store(true, Ordering::Relaxed);
         let deadline = clock::now() + LINGER;
         let may_continue = self.digest.is_some() || self.staged_bytes >= CHECKPOINT_BYTES;
         while may_continue && clock::now() < deadline && self.replica.data.lock().await.is_some() {

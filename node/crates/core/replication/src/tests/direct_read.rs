@@ -39,7 +39,7 @@ async fn stalled_clients_do_not_block_other_transfers() {
             .flatten()
             .any(|((_, to, channel_class), _)| *to == a.id && *channel_class == class)
     };
-    assert!(used(ChannelClass::Direct) && !used(ChannelClass::Bulk), "direct reads use a separate connection");
+    assert!(used(ChannelClass::Direct), "direct reads use a separate connection");
 
     let (large, _) = a.push(&cluster, &content(9 * MIB, 32)).await;
     cluster.want(&b, large);

@@ -9,8 +9,9 @@ use futures_util::stream;
 use state::rows;
 
 use crate::eager::{EagerUpload, UploadRequest};
+use crate::model::time_budget::TimeBudget;
 use crate::tests::fetch::{content, read, until};
-use crate::tests::harness::{Node, TestCluster};
+use crate::tests::harness::{DEADLINE, Node, TestCluster};
 
 const LENGTH: usize = 5 * 1024 * 1024 + 17;
 
@@ -25,14 +26,22 @@ fn body(bytes: &Bytes) -> ByteStream<Never> {
     Box::pin(stream::iter(chunks))
 }
 
+pub(super) fn patient_budget() -> TimeBudget {
+    let budget = TimeBudget::new(None);
+    budget.set_limit(DEADLINE, true);
+    budget
+}
+
 /// Uploads `bytes` with replication, and waits until the receivers have them.
 pub(super) async fn upload(node: &Node, bytes: &Bytes, digest: Option<Digest>) -> (SessionKey, EagerUpload) {
     let repository = RepositoryName::parse("team/app").unwrap();
     let session = node.context.blobs.create_upload(repository.clone()).await.unwrap();
     let length = Some(bytes.len() as u64);
-    let request = UploadRequest { session, repository, offset: 0, length, digest, wait_max: None };
+    let budget = patient_budget();
+    let body = budget.track(body(bytes));
+    let request = UploadRequest { session, repository, offset: 0, length, digest, budget };
     let replication = node.eager.begin(request).await;
-    node.context.blobs.append(session, None, None, replication.throttle(body(bytes), || true)).await.unwrap();
+    node.context.blobs.append(session, None, None, replication.throttle(body)).await.unwrap();
     replication.catch_up().await;
     (session, replication)
 }

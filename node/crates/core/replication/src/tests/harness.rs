@@ -338,6 +338,12 @@ impl Cluster for FakeCluster {
         Ok(Shortfall { digests, need: rule.need(), awaits_backfill: false, is_unsatisfiable: !rule.is_attainable() })
     }
 
+    fn would_meet(&self, requirement: &DurabilityRequirement, nodes: &[NodeId]) -> Result<bool, view::Error> {
+        let domains = self.test_cluster.rows().failure_domains();
+        let rule = domains.for_blobs(requirement.durability, &requirement.placement, Some(member_of(self.node)));
+        Ok(rule.is_met(nodes.iter().copied().map(member_of)))
+    }
+
     fn resolve(&self, elements: &[Element]) -> Result<Vec<Digest>, view::Error> {
         let rows = self.test_cluster.rows();
         let found = rows.blobs.keys().filter(|digest| elements.contains(&element(digest)));
@@ -405,8 +411,10 @@ impl Cluster for FakeCluster {
         let endpoint = endpoint.initial_stream_window_size(4 << 20).initial_connection_window_size(8 << 20);
         let connect = || endpoint.connect_lazy();
         match &mut rows.connections {
-            Some(open) => Some(open.entry((self.node, node, class)).or_insert_with(connect).clone()),
-            None => Some(connect()),
+            Some(open) if class != ChannelClass::Dedicated => {
+                Some(open.entry((self.node, node, class)).or_insert_with(connect).clone())
+            }
+            _ => Some(connect()),
         }
     }
 
@@ -512,10 +520,12 @@ impl Node {
         test_cluster.reserved_ports.lock().unwrap().push(reserved);
         let listener = tokio::net::TcpListener::bind(address).await.unwrap();
         test_cluster.change(|rows| rows.addresses.insert(id, address));
-        let (service, shutdown) = (crate::serve::server::service(services.serve_state.clone()), server.token());
+        let mut routes = tonic::service::Routes::builder();
+        crate::serve::server::add_services(services.serve_state.clone(), &mut routes);
+        let shutdown = server.token();
         server.spawn(TaskKind::Listener, "test server", async move {
             let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-            let serving = tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming);
+            let serving = tonic::transport::Server::builder().add_routes(routes.routes()).serve_with_incoming(incoming);
             tokio::select! {
                 () = shutdown.cancelled() => {}
                 result = serving => result.unwrap(),

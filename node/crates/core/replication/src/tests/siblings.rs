@@ -16,7 +16,6 @@ use crate::model::config::Config;
 use crate::model::metadata::replica_ref;
 use crate::model::order::chain_position;
 use crate::peers::network::SourceError;
-use crate::peers::wire::ReadRequest;
 
 const MEMBERS: [u64; 3] = [2, 3, 4];
 const LARGE: usize = 2 * MIB + 7;
@@ -338,7 +337,7 @@ async fn receiver_knows_the_digest_before_a_chunked_upload_is_recorded() {
         offset: LARGE as u64,
         length: Some(0),
         digest: Some(digest),
-        wait_max: None,
+        budget: super::eager::patient_budget(),
     };
     region.origin.eager.begin(closing).await.catch_up().await;
     assert!(region.members.iter().any(|member| member.fetcher.replicas.contains(&digest)));
@@ -380,20 +379,5 @@ async fn blob_from_a_cache_download_or_the_pull_cache_is_not_requested_again() {
         cluster.want(&member, digest);
         assert!(read(&member, digest, &blob, 0, size).await.unwrap() == bytes);
         cluster.until("the member holds it", |rows| rows.holders.contains_key(&(digest, member.id))).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn read_that_is_stopped_still_delivers_its_read_ahead() {
-    let (cluster, origin, member) = two_nodes().await;
-    cluster.change(|rows| rows.round_trips.insert(origin.id, Duration::from_millis(80)));
-    let bytes = content(7 * MIB, 19);
-    let (digest, blob) = origin.push(&cluster, &bytes).await;
-    let request = ReadRequest { digest, start: 0, end: blob.size, with_hashes: false, relay: false, sibling: None };
-    let mut remote = member.peers.read(origin.id, request, blob.size, false).await.unwrap();
-    remote.read_exact(MIB).await.unwrap();
-    assert_eq!(remote.stop_requesting(), Some(6 * MIB as u64));
-    for chunk in bytes[MIB..6 * MIB].chunks(MIB) {
-        assert!(remote.read_exact(MIB).await.unwrap() == *chunk);
     }
 }

@@ -1,32 +1,48 @@
-//! Tests of high-latency peers and paused replication.
+//! Tests of regions with a bandwidth limit, and of paused replication.
 
-use std::time::Duration;
+use std::sync::Arc;
 
-use consensus::ChannelClass;
+use runtime::clock;
 
-use crate::tests::fetch::{MIB, content, read, two_nodes};
+use crate::model::metadata::DurabilityRequirement;
+use crate::tests::eager::{await_staged, upload};
+use crate::tests::fetch::{MIB, content, read, two_nodes, until};
+use crate::tests::harness::{DEADLINE, Node, TestCluster};
+
+/// An origin, a region with a bandwidth limit that would be chosen first without it, and another region.
+async fn with_limited_region() -> (Arc<TestCluster>, [Node; 3]) {
+    let cluster = TestCluster::new();
+    let origin = Node::with_config(&cluster, 1, |config| config.durability_stall_ms = 30_000).await;
+    let limited = Node::with_config(&cluster, 2, |config| config.bandwidth = Some(1000)).await;
+    let other = Node::start(&cluster, 3).await;
+    until("the origin knows the limit", || origin.context.is_limited(limited.id)).await;
+    (cluster, [origin, limited, other])
+}
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
-async fn distant_large_blob_uses_several_connections() {
-    let (cluster, a, b) = two_nodes().await;
-    cluster.change(|rows| {
-        rows.connections = Some(Default::default());
-        rows.round_trips.insert(a.id, Duration::from_millis(400));
+async fn upload_is_streamed_to_the_region_without_a_limit() {
+    let (_cluster, [origin, limited, other]) = with_limited_region().await;
+    let _running = upload(&origin, &content(3 * MIB, 60), None).await;
+    await_staged(&other, 3 * MIB).await;
+    await_staged(&limited, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limit_is_lifted_only_if_no_other_region_will_do() {
+    let (cluster, [origin, limited, other]) = with_limited_region().await;
+    let (digest, _) = origin.push(&cluster, &content(3 * MIB, 61)).await;
+    cluster.want(&limited, digest);
+    cluster.want(&other, digest);
+    let digests = [digest];
+    let wait =
+        |count| origin.durability.wait(&digests, DurabilityRequirement::any_regions(count), clock::now() + DEADLINE);
+    let (is_durable, ()) = tokio::join!(wait(2), async {
+        until("the other region is asked", || other.fetcher.is_urgent(&digest)).await;
+        other.start_backlog();
     });
-    let bytes = content(45 * MIB + 7, 61);
-    let (digest, blob) = a.push(&cluster, &bytes).await;
-    cluster.want(&b, digest);
-    b.start_backlog();
-    cluster.until("the blob is fetched", |rows| rows.wanted.is_empty()).await;
-    assert!(read(&b, digest, &blob, 0, bytes.len()).await.unwrap() == bytes);
-    let rows = cluster.rows();
-    let used = |class| {
-        rows.connections.iter().flatten().any(|((_, to, channel_class), _)| *to == a.id && *channel_class == class)
-    };
-    let connections =
-        (0..ChannelClass::BULK_CONNECTIONS).filter(|index| used(ChannelClass::bulk_connection(*index))).count();
-    assert!(connections > 1, "{connections}");
+    assert!(is_durable && !limited.fetcher.is_urgent(&digest));
+    limited.start_backlog();
+    assert!(wait(3).await, "within its limit, the region would need an hour");
 }
 
 #[tokio::test(flavor = "multi_thread")]

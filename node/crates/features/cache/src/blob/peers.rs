@@ -7,12 +7,14 @@ use bytes::Bytes;
 use consensus::{ChannelClass, CorrelatedChannel, RequestIdInterceptor};
 use domain::{Digest, NodeId, RegionId};
 use futures_util::stream::{self, BoxStream};
+use link::{CallKind, Priority, Transfer};
 use proto::cache::flight_event::Event;
 use proto::cache::flights_client::FlightsClient;
 use proto::cache::{AcquireRequest, FlightEvent, FollowRequest, LeaseHolder, ReleaseRequest};
 use runtime::{TaskKind, clock, random};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
+use tonic::service::interceptor::InterceptedService;
 use tonic::{Response, Status, Streaming};
 
 use super::context::{self, Context};
@@ -155,7 +157,10 @@ pub(super) async fn head(context: &Context, source: &Source, digest: Digest) -> 
 }
 
 /// A flight on another node.
-pub(super) struct RemoteFlight(Streaming<FlightEvent>);
+pub(super) struct RemoteFlight {
+    events: Streaming<FlightEvent>,
+    transfer: Transfer,
+}
 
 impl RemoteFlight {
     /// Returns the flight and the blob's size.
@@ -164,10 +169,10 @@ impl RemoteFlight {
         node: NodeId,
         request: FollowRequest,
     ) -> Result<(Self, u64), Interruption> {
-        let connection = if context.peers.is_wide_area() { random::bytes::<1>()[0].into() } else { 0 };
-        let peer = client(context, node, ChannelClass::bulk_connection(connection));
-        let mut peer = peer.ok_or_else(|| lost("the node is not known"))?;
-        let mut flight = RemoteFlight(call(SILENCE_MAX, peer.follow(request)).await?);
+        let transfer = context.registry.replication().links().transfer(node, CallKind::Download, Priority::Urgent);
+        let transfer = transfer.ok_or_else(|| lost("the node is not known"))?;
+        let mut peer = FlightsClient::new(InterceptedService::new(transfer.clone(), RequestIdInterceptor));
+        let mut flight = RemoteFlight { events: call(SILENCE_MAX, peer.follow(request)).await?, transfer };
         match flight.next().await? {
             Some(Event::Size(size)) => Ok((flight, size)),
             _ => Err(lost("the node sent no size")),
@@ -175,14 +180,16 @@ impl RemoteFlight {
     }
 
     async fn next(&mut self) -> Result<Option<Event>, Interruption> {
-        while let Some(message) = timeout(SILENCE_MAX, self.0.message()).await.map_err(lost)?.map_err(lost)? {
+        loop {
+            let message = self.transfer.unless_stalled(SILENCE_MAX, self.events.message()).await;
+            let message = message.ok_or_else(|| lost("the node has stopped sending"))?.map_err(lost)?;
+            let Some(message) = message else { return Ok(None) };
             match message.event {
                 Some(Event::Failure(failure)) => return Err(failure.into()),
                 Some(event) => return Ok(Some(event)),
                 None => {}
             }
         }
-        Ok(None)
     }
 
     pub(super) fn body(&mut self, bytes: u64) -> BoxStream<'_, Result<Bytes, Interruption>> {

@@ -22,7 +22,7 @@ const GONE: u16 = 410;
 pub(crate) struct RegistrySource {
     client: Client,
     catalog: Catalog,
-    may_be_empty: bool,
+    is_followed: bool,
     /// Some repository has answered a request to the referrers API.
     has_referrers_api: AtomicBool,
     /// Until then, each repository is asked once.
@@ -51,11 +51,11 @@ fn listing(pages: Pages) -> Listing<'static> {
 }
 
 impl RegistrySource {
-    pub(crate) fn new(client: Client, catalog: Catalog, may_be_empty: bool) -> Self {
+    pub(crate) fn new(client: Client, catalog: Catalog, is_followed: bool) -> Self {
         RegistrySource {
             client,
             catalog,
-            may_be_empty,
+            is_followed,
             has_referrers_api: false.into(),
             referrers_probes: Mutex::default(),
         }
@@ -107,7 +107,7 @@ impl Source for RegistrySource {
     }
 
     fn repositories(&self) -> Listing<'_> {
-        listing(self.client.repositories(&self.catalog).allow_empty(self.may_be_empty))
+        listing(self.client.repositories(&self.catalog).allow_empty(self.is_followed))
     }
 
     /// A URL with a path names one project, which the operator wants whatever it is.
@@ -165,7 +165,11 @@ impl Source for RegistrySource {
 
     fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream> {
         Box::pin(async move {
-            let blob = self.client.get_blob_unverified(repository, digest, None, offset).await?;
+            let blob = if self.is_followed {
+                self.client.get_blob_in_ranges(repository, digest, offset).await?
+            } else {
+                self.client.get_blob_unverified(repository, digest, None, offset).await?
+            };
             Ok(blob.body.map_err(SourceError::from).boxed())
         })
     }

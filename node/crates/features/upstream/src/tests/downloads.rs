@@ -141,3 +141,42 @@ async fn retry_after_pauses_manifest_downloads_only() {
     assert_eq!((server.requests().len(), client.budget().unwrap().limit), (1, Some(100)));
     assert_eq!(client.head_blob(&app(), &digest(b"{}")).await, Ok(2));
 }
+
+/// Downloads 3 MB from offset 7 of a distant registry, whose third response breaks. Returns the ranges requested.
+async fn download_in_ranges(product: &'static str, supports_ranges: bool) -> Vec<String> {
+    let blob = content().repeat(10);
+    let served = blob.clone();
+    let mut gets = 0;
+    let server = Server::start(move |request| {
+        std::thread::sleep(Duration::from_millis(25));
+        let range = request.header("range").strip_prefix("bytes=").and_then(|range| range.split_once('-'));
+        let Some((first, last)) = range.filter(|_| supports_ranges) else { return reply(200, product, &served) };
+        let first: usize = first.parse().unwrap();
+        let last = last.parse().unwrap_or(usize::MAX).min(served.len() - 1);
+        let headers =
+            format!("content-length: {}|content-range: bytes {first}-{last}/{}", last + 1 - first, served.len());
+        gets += 1;
+        raw(206, &headers, &served[first..=if gets == 3 { first + 100 } else { last }])
+    });
+    let client = server.client();
+    client.head_blob(&app(), &digest(&blob)).await.unwrap();
+    let body = client.get_blob_in_ranges(&app(), &digest(&blob), 7).await.unwrap().body;
+    assert!(body.try_collect::<Vec<_>>().await.unwrap().concat() == blob[7..]);
+    server
+        .requests()
+        .iter()
+        .map(|request| request.header("range").to_owned())
+        .filter(|range| !range.is_empty())
+        .collect()
+}
+
+#[tokio::test]
+async fn only_a_longshore_cluster_is_asked_for_several_ranges() {
+    assert!(download_in_ranges("longshore-revision: 1", true).await.len() > 3);
+    assert_eq!(download_in_ranges("", true).await, ["bytes=7-"]);
+}
+
+#[tokio::test]
+async fn proxy_that_ignores_ranges_gets_one_download() {
+    assert_eq!(download_in_ranges("longshore-revision: 1", false).await.len(), 2);
+}

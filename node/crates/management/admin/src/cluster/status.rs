@@ -6,11 +6,12 @@ use boxed::boxed;
 use domain::{Digest, NodeId};
 use futures_util::future::join_all;
 use health::aggregate::summarize_regions;
-use replication::handle::{Backlog, PeerThroughput, ScrubProgress};
+use replication::handle::{Backlog, ScrubProgress};
 use runtime::clock;
 use state::rows;
 use state::view::{Error as StateError, View};
 
+use super::links;
 use crate::accounts::trust::trust_anchors;
 use crate::activity::events;
 use crate::cluster::latency;
@@ -21,8 +22,8 @@ use crate::policies::{policy, retention};
 use crate::readiness::HealthSnapshot;
 use crate::registries::remotes::report;
 use crate::types::{
-    ClusterStatusResponse, Coordinates, Link, MemberStatus, NodeStatusResponse, Phase as ApiPhase, Problem,
-    RegionMember, RegionState, RegionStatus, Scrub as ApiScrub,
+    ClusterStatusResponse, Coordinates, MemberStatus, NodeStatusResponse, Phase as ApiPhase, Problem, RegionMember,
+    RegionState, RegionStatus, Scrub as ApiScrub,
 };
 use crate::{Error, ProblemCode, Services, availability_watch};
 
@@ -125,13 +126,7 @@ fn fill_replication(status: &mut NodeStatusResponse, services: &Services) {
     status.confirm_loss = progress.confirm_loss;
     status.damage = Some(availability_watch::local_damage(services));
     status.scrub = Some(scrub_to_api(&services.replication.scrub_progress()));
-    let link = |(node, link): (NodeId, PeerThroughput)| Link {
-        node: node.0,
-        round_trip_us: services.metadata.round_trip(node).map(|took| took.as_micros().try_into().unwrap_or(u64::MAX)),
-        bytes_per_second: link.rate.unwrap_or_default(),
-        bytes: link.bytes,
-    };
-    status.links = progress.sources.into_iter().map(link).collect();
+    status.links = progress.sources.into_iter().map(|(node, peer)| links::report(services, node, peer)).collect();
 }
 
 /// Combines this node's replicated state with the status that each node reports for itself. `local` is this node's.

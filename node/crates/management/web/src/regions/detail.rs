@@ -190,6 +190,13 @@ fn links(status: &Status, region: &Region, figures: &RegionFigures) -> Markup {
                     @if other.reachable == Some(false) { span.sub { "unreachable" } }
                 }
                 td { (link.round_trip_us.map_or("No contact".to_owned(), figures::round_trip)) }
+                td {
+                    (figures::rate(Some(link.send_bytes_per_second)))
+                    span.sub { (link.congestion_control) }
+                    @if let Some(percent) = link.retransmitted_percent {
+                        span.sub { (format!("{percent:.2}% retransmitted")) }
+                    }
+                }
                 td { (figures::rate(Some(link.bytes_per_second))) }
                 td { (ui::size(link.bytes)) }
             }
@@ -198,7 +205,10 @@ fn links(status: &Status, region: &Region, figures: &RegionFigures) -> Markup {
     let body = html! {
         @if status.regions.len() == 1 { p.muted { "Links appear when you add a region." } }
         @else if figures.links.is_empty() { p.muted { "There are no measurements until its node responds." } }
-        @else { (ui::table("Links", &["From", ">Round trip", ">Throughput", ">Fetched"], rows)) }
+        @else { (ui::table("Links", &["Region", ">Round trip", ">Sending", ">Fetching", ">Fetched"], rows)) }
+        @for link in &figures.links {
+            @if let Some(advice) = &link.advice { p.muted { "To send faster to " (link.region) ", " (advice) "." } }
+        }
     };
     ui::card_with("Links", &format!("As last measured by {}.", region.name), html! {}, body)
 }

@@ -10,6 +10,7 @@ use domain::content_range::Chunk;
 use domain::{RepositoryName, limits};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
+use replication::handle::TimeBudget;
 
 use super::{LOCK_TIMEOUT, LocalSessions};
 use crate::fault::WriteFault;
@@ -81,7 +82,7 @@ impl LocalSessions {
         let mut last_error = Error::Unknown;
         for target in targets.iter().filter(|target| target.may_receive(&self.metadata, repository)) {
             let body = stream_file(file.clone(), status.offset);
-            let patch = Patch { chunk, length: None, is_patient: false, body };
+            let patch = Patch { chunk, length: None, budget: TimeBudget::new(None), body };
             match target.adopt(id, repository, self.blobs.upload_tenant(id.key), patch).await {
                 Ok(_) => {
                     self.eager.end(id.key);

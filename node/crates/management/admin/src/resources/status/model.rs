@@ -166,6 +166,14 @@ pub struct RegionLink {
     pub bytes_per_second: f64,
     /// Bytes fetched from that region since the nodes started.
     pub bytes: u64,
+    /// The highest speed towards that region, when a link was last saturated. 0 until then.
+    pub send_bytes_per_second: f64,
+    /// TCP's congestion control on that link, such as `bbr`. Empty if it is unknown.
+    pub congestion_control: String,
+    /// The part of its bytes that TCP sent again. Null until it has sent 1 MiB.
+    pub retransmitted_percent: Option<f64>,
+    /// What would make sending faster. Null if only more bandwidth would.
+    pub advice: Option<String>,
 }
 
 impl RegionFigures {
@@ -201,11 +209,16 @@ fn links(cluster: &Cluster, region: &cluster::Region) -> Vec<RegionLink> {
     let link_to = |other: &cluster::Region| {
         let is_to_other = |link: &&PeerLink| other.nodes.iter().any(|member| member.node == link.node);
         let measured: Vec<_> = reports(region).flat_map(|node| &node.links).filter(is_to_other).collect();
+        let fastest = measured.iter().max_by(|a, b| a.send_bytes_per_second.total_cmp(&b.send_bytes_per_second))?;
         Some(RegionLink {
             region: other.name.clone(),
             round_trip_us: measured.iter().filter_map(|link| link.round_trip_us).min(),
             bytes_per_second: measured.iter().map(|link| link.bytes_per_second).reduce(f64::max)?,
             bytes: measured.iter().map(|link| link.bytes).sum(),
+            send_bytes_per_second: fastest.send_bytes_per_second,
+            congestion_control: fastest.congestion_control.clone(),
+            retransmitted_percent: fastest.retransmitted_percent,
+            advice: measured.iter().copied().find_map(crate::cluster::links::advice),
         })
     };
     cluster.regions.iter().filter(|other| other.id != region.id).filter_map(link_to).collect()
@@ -256,7 +269,7 @@ mod tests {
     #[test]
     fn region_has_one_link_to_each_other_region_and_none_to_itself() {
         let mut cluster = cluster(&[("paris", &["paris-1", "paris-2"]), ("tokyo", &["tokyo-1", "tokyo-2"])]);
-        let link = |node, round_trip_us, bytes| PeerLink { node, round_trip_us, bytes_per_second: 0.0, bytes };
+        let link = |node, round_trip_us, bytes| PeerLink { node, round_trip_us, bytes, ..PeerLink::default() };
         member(&mut cluster, "paris-1").status.as_mut().unwrap().links =
             vec![link(2, Some(1), 100), link(3, Some(90), 1), link(4, None, 2)];
         member(&mut cluster, "paris-2").status.as_mut().unwrap().links = vec![link(4, Some(80), 4)];

@@ -1,0 +1,65 @@
+//! How transfers share a link, and how regions share the work.
+
+use std::time::Duration;
+
+use super::clients::Image;
+use super::latency::median;
+use super::regions::{MIB, Path, Regions, time};
+use crate::testbed::Host;
+
+const PATH: Path = Path::new(100, 150, 0.0);
+
+pub(super) async fn measure(host: &Host) -> Result<(), String> {
+    println!("| At {PATH} | Result |\n| --- | --: |");
+    small_beside_large(host).await?;
+    limited_region(host).await?;
+    twelve_regions(host).await
+}
+
+async fn small_beside_large(host: &Host) -> Result<(), String> {
+    let regions = Regions::start(host, 3, Path { queue_ms: 1000, ..PATH }).await?;
+    // Each region has one uplink, so the small push cannot avoid the large one.
+    regions.testbed.wan.limit_uplink(PATH.link().rate);
+    let small = async |_| Image::new(&[3 * MIB])?.crane_push(&regions.reference(0, "small")).await;
+    let alone = median(small).await?;
+    let large = Image::new(&[512 * MIB])?;
+    let reference = regions.reference(0, "large");
+    let beside = tokio::select! {
+        pushed = large.crane_push(&reference) => return Err(format!("the large push ended first: {pushed:?}")),
+        beside = async { tokio::time::sleep(Duration::from_secs(7)).await; median(small).await } => beside?,
+    };
+    let ratio = beside.div_duration_f64(alone);
+    println!("| A 3 MiB image beside a large push, with a deep queue | {beside:.1?}; {ratio:.2} × its time alone |");
+    Ok(())
+}
+
+async fn limited_region(host: &Host) -> Result<(), String> {
+    let regions = Regions::create(host, 3, PATH)?;
+    let near = Path { round_trip_ms: 20, ..PATH };
+    regions.testbed.wan.set_baseline(|(from, to)| if from + to == 1 { near.link() } else { PATH.link() });
+    regions.configure(1, "replication", "bandwidth = \"250kB/s\"")?;
+    regions.form_cluster(3).await?;
+    let image = Image::new(&[128 * MIB])?;
+    let received = || [0, 2].map(|from| regions.testbed.wan.sent_bytes((from, 1))).iter().sum::<u64>();
+    let before = received();
+    let took = image.crane_push(&regions.reference(0, "app")).await?;
+    let rate = (received() - before) as f64 / took.as_secs_f64() / 1000.0;
+    println!("| 128 MiB, while the nearest region is limited to 250 kB/s | {took:.1?}; it receives {rate:.0} kB/s |");
+    Ok(())
+}
+
+async fn twelve_regions(host: &Host) -> Result<(), String> {
+    const BYTES: u64 = 32 * MIB;
+    let regions = Regions::start(host, 12, PATH).await?;
+    regions.testbed.wan.limit_uplink(PATH.link().rate);
+    let image = Image::new(&[BYTES])?;
+    let sent = || (1..12).map(|to| regions.testbed.wan.sent_bytes((0, to))).sum::<u64>();
+    let before = sent();
+    let mut took = image.crane_push(&regions.reference(0, "app")).await?;
+    for index in 1..12 {
+        took += time(regions.await_blobs(index, 2)).await?;
+    }
+    let copies = (sent() - before) as f64 / BYTES as f64;
+    println!("| 32 MiB until twelve regions have them | {took:.1?}; the origin sends {copies:.2} copies |");
+    Ok(())
+}
