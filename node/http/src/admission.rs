@@ -71,8 +71,10 @@ pub(super) async fn admit(
             let _queued = limits.pools().try_acquire(Pool::Queue, holder.clone()).ok_or_else(overloaded)?;
             let can_repeat = !timer.has_body() && repeat::is_possible(parts);
             let has_deadline = can_repeat || client_timeout(&parts.headers) == ClientTimeout::Short;
-            let deadline = start + if has_deadline { response_max } else { UPLOAD_WAIT_MAX };
             let priority = if repeat::count(parts) > 0 { Priority::Continued } else { Priority::New };
+            // At the start of a burst, a request may have waited behind thousands of handshakes before it got here.
+            let wait_max = if can_repeat && priority == Priority::New { response_max / 2 } else { response_max };
+            let deadline = start + if has_deadline { wait_max } else { UPLOAD_WAIT_MAX };
             match tokio::time::timeout_at(deadline, uploads.admit(holder.tenant(), priority, tasks)).await {
                 Ok(Some(permit)) if !timer.has_body() => Some(permit),
                 Ok(Some(_permit)) => enter(false),

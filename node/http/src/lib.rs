@@ -18,7 +18,8 @@
 //! limits, names                                     the limits of a listener; names of mirrored repositories
 //! ollama, repeat                                    responses for Ollama; redirects that extend a wait
 //! access, body                                      authorization; request bodies
-//! pools, rate_limit, scheduler, unauthenticated     queues and limits
+//! scheduler                                         shares the CPU between transfers
+//! pools, rate_limit, unauthenticated                queues and limits
 //! endpoint, framing, headers, paging                parts of a request
 //! request_source                                    the client's address and the request id
 //! compression, identity_headers, upstream_warning   parts of a response

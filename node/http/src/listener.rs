@@ -83,7 +83,7 @@ pub async fn serve(
     shutdown: CancellationToken,
     tasks: Tasks,
 ) -> io::Result<()> {
-    let scheduler = Arc::new(Scheduler::new(limits.connections().clone()));
+    let scheduler = Arc::new(Scheduler::new(limits.connections().clone(), limits.pools().uploads.clone()));
     let windows = WindowBudget::default();
     let uploads = UploadCount::default();
     let handler =

@@ -21,8 +21,7 @@ use super::fair_share::{Holder, Shares};
 use super::settings::Settings;
 pub(super) use queue::Priority;
 use queue::{FairQueue, Ticket};
-pub(super) use upload_queue::PushPermit;
-use upload_queue::UploadQueue;
+pub(super) use upload_queue::{PushPermit, UploadQueue};
 
 /// The descriptors that an upload can need beside its socket: its data, its record, and a directory being synced.
 const FILES_PER_PUSH: u64 = 3;

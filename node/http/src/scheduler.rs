@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::connection_limit::ConnectionLimiter;
 use super::fair_share::Tenant;
+use super::pools::UploadQueue;
 
 /// With fewer connections, tokio's queue is short anyway.
 const CROWDED_CONNECTIONS_MIN: usize = 256;
@@ -56,6 +57,7 @@ impl Flow {
 
 pub(super) struct Scheduler {
     connections: ConnectionLimiter,
+    uploads: UploadQueue,
     tenant_turns: Vec<Semaphore>,
     turns: Semaphore,
     large_heads: Arc<Semaphore>,
@@ -63,11 +65,11 @@ pub(super) struct Scheduler {
 
 impl Scheduler {
     /// Must be called on the runtime that serves the connections.
-    pub(super) fn new(connections: ConnectionLimiter) -> Self {
+    pub(super) fn new(connections: ConnectionLimiter, uploads: UploadQueue) -> Self {
         let turns = tokio::runtime::Handle::current().metrics().num_workers() * TURNS_PER_WORKER;
         let tenant_turns = (0..TENANT_QUEUES).map(|_| Semaphore::new(turns)).collect();
         let large_heads = Arc::new(Semaphore::new(LARGE_HEADS_MAX));
-        Scheduler { connections, tenant_turns, turns: Semaphore::new(2 * turns), large_heads }
+        Scheduler { connections, uploads, tenant_turns, turns: Semaphore::new(2 * turns), large_heads }
     }
 
     pub(super) fn try_admit_large_head(&self) -> Option<OwnedSemaphorePermit> {
@@ -100,10 +102,12 @@ impl Scheduler {
             if let Some(output) = finished.await {
                 return output;
             }
+            let woken = runtime::clock::now();
             let tenant_turn = self.tenant_turns[flow.queue.load(Ordering::Relaxed)].acquire().await;
             turn = Some((tenant_turn, self.turns.acquire().await));
             // A turn covers the wait in tokio's queue. That is what keeps the queue short.
             tokio::task::yield_now().await;
+            self.uploads.record_cpu_wait(woken.elapsed());
         }
     }
 }
@@ -123,7 +127,7 @@ mod tests {
     async fn steps_waited(is_transfer: bool) -> usize {
         let connections = ConnectionLimiter::new(TRANSFERS);
         let _open: Vec<_> = (0..TRANSFERS).filter_map(|_| connections.try_acquire()).collect();
-        let scheduler = Arc::new(Scheduler::new(connections));
+        let scheduler = Arc::new(Scheduler::new(connections, Default::default()));
         let steps = Arc::new(AtomicUsize::new(0));
         let tasks = Tasks::new();
         for _ in 0..TRANSFERS {

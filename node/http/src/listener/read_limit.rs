@@ -127,7 +127,7 @@ mod tests {
 
     #[tokio::test]
     async fn few_connections_may_send_large_headers_at_a_time() {
-        let scheduler = Arc::new(Scheduler::new(ConnectionLimiter::new(1000)));
+        let scheduler = Arc::new(Scheduler::new(ConnectionLimiter::new(1000), Default::default()));
         let mut head = vec![0; 3 * REQUEST_HEAD_BYTES_MAX];
         let mut admitted: Vec<_> = (0..LARGE_HEADS_MAX).map(|_| endless(&scheduler)).collect();
         for stream in &mut admitted {
@@ -143,7 +143,7 @@ mod tests {
     #[tokio::test]
     async fn reads_are_smaller_with_many_connections() {
         let connections = ConnectionLimiter::new(1000);
-        let mut stream = endless(&Arc::new(Scheduler::new(connections.clone())));
+        let mut stream = endless(&Arc::new(Scheduler::new(connections.clone(), Default::default())));
         let mut buffer = vec![0; 65_536];
         assert_eq!(stream.read(&mut buffer).await.expect("read"), READ_BYTES_MAX);
         let _open: Vec<_> = std::iter::from_fn(|| connections.try_acquire()).collect();
@@ -152,7 +152,7 @@ mod tests {
 
     #[tokio::test]
     async fn reads_are_smaller_with_many_uploads() {
-        let mut stream = endless(&Arc::new(Scheduler::new(ConnectionLimiter::new(1000))));
+        let mut stream = endless(&Arc::new(Scheduler::new(ConnectionLimiter::new(1000), Default::default())));
         let mut buffer = vec![0; 65_536];
         let mut uploads: Vec<_> =
             (0..CROWDED_UPLOADS_MIN).map(|_| ReceiveBuffer::new(stream.uploads.clone())).collect();

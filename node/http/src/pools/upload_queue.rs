@@ -23,7 +23,7 @@ const TICK: Duration = Duration::from_millis(200);
 /// The limit stops growing once a quarter of the requests are delayed by this much, and shrinks at twice as much.
 const DELAY_TARGET: Duration = Duration::from_secs(3);
 /// How long a place is kept for the next request of an upload.
-const RESERVED_FOR: Duration = Duration::from_secs(3);
+const RESERVED_FOR: Duration = Duration::from_secs(20);
 /// One upload begins at least this often, so that large layers cannot stop all others.
 const ADMISSION_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// A tenant with fewer running requests does not wait for those of others.
@@ -40,9 +40,12 @@ struct State {
     running: BTreeMap<u64, (Tenant, Option<TimeBudget>)>,
     last_id: u64,
     /// When each reservation expires.
-    reserved: VecDeque<Instant>,
+    reserved: VecDeque<(Tenant, Instant)>,
     waiting: FairQueue<Waiter>,
     admitted_at: Option<Instant>,
+    /// When a reserved request last arrived.
+    entered_at: Option<Instant>,
+    cpu_saturated_at: Option<Instant>,
     has_ticker: bool,
 }
 
@@ -66,7 +69,7 @@ impl State {
     }
 
     fn fill(&mut self, now: Instant) {
-        while self.reserved.pop_front_if(|expiry| *expiry <= now).is_some() {}
+        while self.reserved.pop_front_if(|(_, expiry)| *expiry <= now).is_some() {}
         while self.load() < self.limit
             && let Some(waiter) = self.waiting.pop(false, |_| true)
         {
@@ -74,25 +77,32 @@ impl State {
         }
     }
 
-    fn tick(&mut self, now: Instant, is_cpu_saturated: bool) {
+    fn tick(&mut self, now: Instant) {
         let budgets = || self.running.values().filter_map(|(_, budget)| budget.as_ref());
         let exceeds = |delay| budgets().filter(|budget| budget.recent_delay() >= delay).count() >= self.limit / 4;
+        // Uploads that have sent nothing yet do not show that the node keeps up. They could all arrive together.
+        let is_untested =
+            self.reserved.len() > LIMIT_INITIAL && self.entered_at.is_some_and(|last| now < last + DELAY_TARGET);
         if exceeds(DELAY_TARGET * 2) {
             self.limit = (self.limit - self.limit / 16).max(LIMIT_MIN);
+        } else if self.cpu_saturated_at.is_some_and(|last| now < last + TICK * 2) {
+            self.limit -= self.limit.saturating_sub(LIMIT_INITIAL) / 32;
         } else if !exceeds(DELAY_TARGET) {
-            self.limit += if is_cpu_saturated { 1 } else { self.limit / 16 };
+            self.limit += if is_untested { 1 } else { self.limit / 16 };
         }
         self.fill(now);
-        let State { running, waiting, admitted_at, .. } = self;
-        let paused = admitted_at.map_or(Duration::MAX, |last| now - last);
-        let is_starved = |waiter: &Waiter| {
-            running.values().filter(|(tenant, _)| *tenant == waiter.tenant).count() < TENANT_REQUESTS_MIN
-        };
-        if paused >= TICK
-            && let Some(waiter) = waiting.pop(false, |waiter| paused >= ADMISSION_INTERVAL_MAX || is_starved(waiter))
+        if self.admitted_at.is_none_or(|last| now >= last + ADMISSION_INTERVAL_MAX)
+            && let Some(waiter) = self.waiting.pop(false, |_| true)
         {
             self.admit(waiter, now);
         }
+    }
+
+    /// True if the load is that of other tenants, and there are not too many of them.
+    fn is_exempt(&self, tenant: &Tenant) -> bool {
+        let all = self.running.values().map(|(tenant, _)| tenant).chain(self.reserved.iter().map(|(tenant, _)| tenant));
+        (self.limit..self.limit.max(LIMIT_INITIAL) * 2).contains(&self.load())
+            && all.filter(|other| *other == tenant).nth(TENANT_REQUESTS_MIN - 1).is_none()
     }
 }
 
@@ -108,6 +118,10 @@ impl UploadQueue {
             }
             state.last_id += 1;
             let id = state.last_id;
+            if state.is_exempt(&tenant) {
+                state.running.insert(id, (tenant, None));
+                return Some(PushPermit { queue: self.clone(), id, ticket: None });
+            }
             let ticket = state.waiting.push(tenant.clone(), priority, Waiter { id, tenant, admitted });
             state.fill(clock::now());
             if !state.waiting.is_empty() && !std::mem::replace(&mut state.has_ticker, true) {
@@ -121,11 +135,21 @@ impl UploadQueue {
     /// Counts a request that never waits here: a later one of an upload, or a manifest.
     pub(crate) fn enter(&self, tenant: Tenant, budget: TimeBudget, is_reserved: bool) -> PushPermit {
         let mut state = self.0.lock();
-        state.reserved.pop_front_if(|_| is_reserved);
+        if is_reserved && let Some(index) = state.reserved.iter().position(|(other, _)| *other == tenant) {
+            state.reserved.remove(index);
+            state.entered_at = Some(clock::now());
+        }
         state.last_id += 1;
         let id = state.last_id;
         state.running.insert(id, (tenant, Some(budget)));
         PushPermit { queue: self.clone(), id, ticket: None }
+    }
+
+    /// Records how long a task waited for the CPU. No request's budget sees that time.
+    pub(crate) fn record_cpu_wait(&self, wait: Duration) {
+        if wait > TICK / 4 {
+            self.0.lock().cpu_saturated_at = Some(clock::now());
+        }
     }
 
     pub(super) fn shed(&self, count: usize) {
@@ -136,12 +160,13 @@ impl UploadQueue {
         loop {
             let due = clock::now() + TICK;
             tokio::time::sleep_until(due).await;
+            self.record_cpu_wait(due.elapsed());
             let mut state = self.0.lock();
             state.has_ticker = !state.waiting.is_empty();
             if !state.has_ticker {
                 return;
             }
-            state.tick(clock::now(), due.elapsed() > TICK / 4);
+            state.tick(clock::now());
         }
     }
 }
@@ -156,7 +181,9 @@ pub(crate) struct PushPermit {
 impl PushPermit {
     /// Keeps the place for the upload's next request.
     pub(crate) fn reserve_next(self) {
-        self.queue.0.lock().reserved.push_back(clock::now() + RESERVED_FOR);
+        let mut state = self.queue.0.lock();
+        let reservation = state.running.remove(&self.id).map(|(tenant, _)| (tenant, clock::now() + RESERVED_FOR));
+        state.reserved.extend(reservation);
     }
 }
 

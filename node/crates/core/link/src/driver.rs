@@ -146,6 +146,8 @@ impl Driver {
         let mut state = self.link.state.lock();
         state.bandwidth_limit = reply.bandwidth_limit;
         let is_idle = state.outbox.busy_streams() == 0 && state.used_at.is_none_or(|used| now >= used + IDLE_TICK);
+        // A nearby peer that has become distant may never be idle, because its one connection is now so slow.
+        let is_idle = is_idle || !state.is_distant() && self.compared_round_trip >= Some(DISTANT_ROUND_TRIP * 10);
         if let Some(delay) = reply.received_us.and_then(|received| self.delay.record_reply(received, is_idle, now)) {
             state.outbox.controller.record_delay(delay);
             state.outbox.controller.round_trip = self.delay.round_trip().unwrap_or_default();

@@ -8,11 +8,13 @@
 //! ```text
 //! service                  receives segments and probes, and wraps the services that use links
 //! links                    the table of links
-//! transfer, upload_window  one call; how much of an upload may be unacknowledged
+//! transfer                 one call
+//! upload_window            how much of an upload may be unacknowledged
 //! body                     moves an HTTP body into segments, and out of them
 //! driver                   sends probes, and opens connections
 //! link                     the state that the tasks of one link share
-//! outbox, inbox            which segment goes next, and where; reassembly            (no I/O)
+//! outbox                   which segment goes next, and where                        (no I/O)
+//! inbox                    reassembly                                                (no I/O)
 //! controller               the rate and the number of connections                    (no I/O)
 //! delay, meter, activity   measurements                                              (no I/O)
 //! ```

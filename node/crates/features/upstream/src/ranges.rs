@@ -38,8 +38,8 @@ impl Plan {
 
     /// Adds ranges while the rate grows. Together they cover two seconds, so they also follow a bandwidth limit.
     fn after(self, rate: f64) -> Plan {
-        let has_gained = rate > self.best_rate * 1.2 && rate >= RATE_MIN;
-        let ranges = if has_gained { (self.ranges * 2).clamp(4, RANGES_MAX) } else { self.ranges };
+        let has_gained = rate > self.best_rate * 1.1 && rate >= RATE_MIN;
+        let ranges = if has_gained { (self.ranges * 2).clamp(8, RANGES_MAX) } else { self.ranges };
         let range_bytes = (rate as u64 * 2 / ranges as u64).clamp(RANGE_BYTES_MIN, RANGE_BYTES_MAX);
         Plan { ranges, range_bytes, best_rate: self.best_rate.max(rate) }
     }
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn ranges_are_added_only_while_they_raise_the_rate() {
         assert_eq!(ranges(1e6, 1e9), RANGES_MAX);
-        assert_eq!(ranges(1e6, 1e6), 4);
+        assert_eq!(ranges(1e6, 1e6), 8);
         assert_eq!(ranges(1e6, 8e3), 1);
     }
 }

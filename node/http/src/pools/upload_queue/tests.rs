@@ -50,11 +50,25 @@ async fn slow_clients_do_not_wait_for_each_other() {
 #[tokio::test(start_paused = true)]
 async fn endless_uploads_delay_a_new_one_only_briefly() {
     let queue = UploadQueue::default();
-    let _running = Vec::from_iter((0..200).map(|_| queue.enter(tenant("ci"), TimeBudget::new(None), false)));
+    let _running = Vec::from_iter((0..100).map(|_| queue.enter(tenant("ci"), TimeBudget::new(None), false)));
     sleep(Duration::from_secs(10)).await;
-    for (name, limit) in [("ci", ADMISSION_INTERVAL_MAX), ("other", TICK), ("ci", ADMISSION_INTERVAL_MAX)] {
+    for (name, limit) in [("ci", ADMISSION_INTERVAL_MAX), ("other", Duration::ZERO), ("ci", ADMISSION_INTERVAL_MAX)] {
         tokio::time::timeout(limit + TICK, upload(&queue, name, async |_| ())).await.expect(name);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn limit_does_not_grow_while_the_cpu_is_saturated() {
+    let queue = UploadQueue::default();
+    let wait_for_cpu = async |budget: &TimeBudget| {
+        budget.record_poll();
+        for _ in 0..20 {
+            queue.record_cpu_wait(TICK);
+            sleep(TICK).await;
+        }
+        assert_eq!(queue.0.lock().limit, LIMIT_INITIAL);
+    };
+    join_all((0..200).map(|_| upload(&queue, "ci", wait_for_cpu))).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,8 +5,8 @@
 //! attempt.
 //!
 //! The link from a source sends urgent bytes first. Because several links share this node's downlink, background
-//! transfers also yield between chunks (see `InflightFetches::should_yield`). Under a bandwidth limit, they request only
-//! as much as they may read immediately. Neither applies to a transfer from a sibling.
+//! transfers also yield between chunks (see `InflightFetches::should_yield`). Under a bandwidth limit, they request
+//! only as much as they may read immediately. Neither applies to a transfer from a sibling.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
