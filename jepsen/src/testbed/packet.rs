@@ -1,6 +1,6 @@
 //! Packets of a TUN device with segmentation offload.
 //!
-//! The kernel hands over up to 64 KiB of a TCP stream at once. The network decides the fate of each Ethernet-sized
+//! The kernel hands over up to 64 KiB of a TCP stream per read. The network decides the fate of each Ethernet-sized
 //! segment in it, but passes neighbours on together. That is what makes hundreds of Mbit/s affordable.
 
 use std::ops::Range;

@@ -192,7 +192,7 @@ impl Controller {
     pub(crate) fn record_ack(&mut self, bytes: u64, now: Instant) {
         self.acked.record(bytes, self.recovery_time(), now);
         self.acked_since_start += bytes;
-        // A short period follows growth quickly, but overestimates when a repaired loss releases many segments at once.
+        // A short period follows growth quickly, but overestimates when a repaired loss releases a burst of segments.
         if self.is_growing() {
             let period = self.round_time() * 3 / 4;
             self.capacity = Some(self.capacity().max(self.acked.bytes(period, now) as f64 / period.as_secs_f64()));
@@ -230,10 +230,11 @@ impl Controller {
             }
             self.detect_foreign_queue(shortest_delay.filter(|_| !is_tcp_behind), rate, now);
             // Even a short queue shows that the link is full, if it never drains.
-            let has_room = shortest_delay.is_some_and(|delay| self.congestion_at(delay) < 0.1) && self.quiet_rounds > 2;
+            let has_space =
+                shortest_delay.is_some_and(|delay| self.congestion_at(delay) < 0.1) && self.quiet_rounds > 2;
             // During its slow start, TCP gets faster without help.
             let is_steady = rate < std::mem::replace(&mut self.last_rate, rate) * 1.25;
-            self.adjust_connections(is_tcp_behind, has_room && is_steady, rate, now);
+            self.adjust_connections(is_tcp_behind, has_space && is_steady, rate, now);
         }
     }
 

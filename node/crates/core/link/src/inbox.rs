@@ -15,7 +15,7 @@ use crate::activity::Activity;
 pub const BUFFERED_BYTES_MAX: u64 = 48 << 20;
 /// What a stream may have unconsumed even then, so that other streams cannot block it.
 pub(crate) const STREAM_BYTES_MIN: u64 = 256 << 10;
-/// Leaves room for the segments that are on their way. A stream that exceeds it fails.
+/// Leaves space for the segments that are on their way. A stream that exceeds it fails.
 const BUFFERED_BYTES_LIMIT: u64 = 4 * BUFFERED_BYTES_MAX;
 /// Includes recently closed streams.
 const STREAMS_MAX: usize = 100_000;

@@ -124,8 +124,8 @@ impl Outbox {
         let queue_max = (self.controller.window() / self.busy_streams().max(1)).min(4 * BULK_MESSAGE_BYTES as u64);
         let stream = self.streams.get_mut(&id).ok_or(LinkFailed)?;
         let is_flushed = stream.queue.is_empty() && stream.unacked.is_empty();
-        let has_room = stream.queue.is_empty() || stream.can_send() && stream.queued_bytes < queue_max;
-        if is_flushed || has_room && !should_flush {
+        let has_space = stream.queue.is_empty() || stream.can_send() && stream.queued_bytes < queue_max;
+        if is_flushed || has_space && !should_flush {
             return Poll::Ready(Ok(()));
         }
         stream.writer = Some(waker.clone());
@@ -155,7 +155,7 @@ impl Outbox {
         self.connections.iter().filter(|(_, connection)| !connection.is_stalled)
     }
 
-    /// The emptiest connection that has room, and a segment size for it. Each may hold what it has recently delivered
+    /// The emptiest connection that has space, and a segment size for it. Each may hold what it has recently delivered
     /// in one recovery time, so slow ones get little.
     fn choose_connection(&self, now: Instant) -> Option<(u64, u64)> {
         let usable = self.controller.connections;
@@ -192,8 +192,9 @@ impl Outbox {
         if now + BURST < self.send_at {
             return Err(Some(Limit::Rate));
         }
-        let has_room = in_flight < self.controller.window();
-        let (connection, bytes_max) = has_room.then(|| self.choose_connection(now)).flatten().ok_or(Limit::InFlight)?;
+        let has_space = in_flight < self.controller.window();
+        let (connection, bytes_max) =
+            has_space.then(|| self.choose_connection(now)).flatten().ok_or(Limit::InFlight)?;
         while let Some((stream, offset)) = self.repeats.pop_first() {
             if let Some(data) = self.streams.get(&stream).and_then(|stream| stream.unacked.get(&offset)) {
                 return Ok((connection, Segment { stream, offset, data: data.clone() }));

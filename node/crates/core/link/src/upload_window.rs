@@ -51,7 +51,7 @@ impl UploadWindow {
         let window = link_window(&state);
         let is_urgent = self.activity.is_urgent();
         let share = window / state.busy_uploads.max(1);
-        let has_room = match state.bandwidth_limit {
+        let has_space = match state.bandwidth_limit {
             // The receiver delays its acknowledgements to keep its limit.
             Some(limit) if !is_urgent => {
                 let share = share.min(limit / 2).max(MESSAGE_BYTES_MIN);
@@ -62,10 +62,10 @@ impl UploadWindow {
             _ if is_urgent => self.unacked < share || state.unacked_upload_bytes < window,
             _ => self.unacked == 0 || state.unacked_upload_bytes < window,
         };
-        if !has_room {
+        if !has_space {
             self.blocked_since.get_or_insert_with(clock::now);
         }
-        has_room.then(|| message_size(share))
+        has_space.then(|| message_size(share))
     }
 
     pub fn record_sent(&mut self, bytes: u64) {

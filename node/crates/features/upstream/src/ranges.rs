@@ -25,7 +25,7 @@ const RANGE_BYTES_MAX: u64 = 2 << 20;
 /// Below this many bytes per second, the link itself is slow, and further connections would time out.
 const RATE_MIN: f64 = 32e3;
 
-/// How many ranges run at once, and how long they are. Does no I/O.
+/// How many ranges run concurrently, and how long they are. Does no I/O.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Plan {
     ranges: usize,

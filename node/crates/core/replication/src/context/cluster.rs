@@ -86,7 +86,7 @@ pub(crate) trait Cluster: Send + Sync + 'static {
         peers.retain(|peer| peer.node != self.node());
         Ok(peers)
     }
-    /// Unlike [`Cluster::round_trip`], this shows a longer route at once.
+    /// Unlike [`Cluster::round_trip`], this shows a longer route immediately.
     fn latest_round_trip(&self, _node: NodeId) -> Option<Duration> {
         None
     }
