@@ -79,7 +79,9 @@ impl Transfer {
             _ if should_spread => ChannelKind::Pooled(random::bytes::<1>()[0]),
             _ => ChannelKind::Pooled(0),
         };
-        let channel = control.or_else(|| link.shared.network.channel(link.peer, pooled))?;
+        // The control connection can outlive the node's address.
+        let pooled = link.shared.network.channel(link.peer, pooled)?;
+        let channel = control.unwrap_or(pooled);
         Some(Transfer { link, channel, kind, activity: Arc::new(Activity::new(priority, clock::now())) })
     }
 
