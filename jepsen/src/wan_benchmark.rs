@@ -28,8 +28,10 @@ enum Section {
     Throughput,
     /// Small images, and the first byte of a cold pull
     Latency,
-    /// A small push beside a large one, a region with a bandwidth limit, and twelve regions
+    /// A small push beside a large one, and a region with a bandwidth limit
     Sharing,
+    /// One layer to twelve regions
+    Twelve,
     /// An edge site and a pull-through cache
     Remotes,
     /// `docker push`, and `docker pull` in another region, on each link
@@ -64,6 +66,7 @@ pub(crate) async fn measure(host: &Host, options: &Options) -> Result<(), String
             Section::Throughput => throughput::measure(host, paths, *seconds).await?,
             Section::Latency => latency::measure(host).await?,
             Section::Sharing => sharing::measure(host).await?,
+            Section::Twelve => sharing::twelve_regions(host).await?,
             Section::Remotes => remotes::measure(host, paths).await?,
             Section::Docker => checks::docker(host, paths).await?,
             Section::Slow => checks::slow_link(host).await?,

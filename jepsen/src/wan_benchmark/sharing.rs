@@ -12,8 +12,7 @@ const PATH: Path = Path::new(100, 150, 0.0);
 pub(super) async fn measure(host: &Host) -> Result<(), String> {
     println!("| At {PATH} | Result |\n| --- | --: |");
     small_beside_large(host).await?;
-    limited_region(host).await?;
-    twelve_regions(host).await
+    limited_region(host).await
 }
 
 async fn small_beside_large(host: &Host) -> Result<(), String> {
@@ -48,18 +47,19 @@ async fn limited_region(host: &Host) -> Result<(), String> {
     Ok(())
 }
 
-async fn twelve_regions(host: &Host) -> Result<(), String> {
+pub(super) async fn twelve_regions(host: &Host) -> Result<(), String> {
     const BYTES: u64 = 32 * MIB;
     let regions = Regions::start(host, 12, PATH).await?;
     regions.testbed.wan.limit_uplink(PATH.link().rate);
     let image = Image::new(&[BYTES])?;
     let sent = || (1..12).map(|to| regions.testbed.wan.sent_bytes((0, to))).sum::<u64>();
     let before = sent();
-    let mut took = image.crane_push(&regions.reference(0, "app")).await?;
+    let push = image.crane_push(&regions.reference(0, "app")).await?;
+    let mut took = push;
     for index in 1..12 {
         took += time(regions.await_blobs(index, 2)).await?;
     }
     let copies = (sent() - before) as f64 / BYTES as f64;
-    println!("| 32 MiB until twelve regions have them | {took:.1?}; the origin sends {copies:.2} copies |");
+    println!("| 32 MiB until twelve regions have them | {took:.1?}; push {push:.1?}; {copies:.2} copies from the origin |");
     Ok(())
 }

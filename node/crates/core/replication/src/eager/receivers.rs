@@ -24,6 +24,11 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 const RESTART_WAIT_MAX: Duration = Duration::from_secs(60);
 const RESTART_RETRY_AFTER: Duration = Duration::from_millis(500);
 
+/// In a large cluster, an upload up to this size goes to only [`DIRECT_STREAMS`] regions, and the rest of the majority
+/// gets it along the relay chain. If that stalls, they can still fetch this much while the manifest waits.
+const CHAINED_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const DIRECT_STREAMS: usize = 2;
+
 #[derive(Debug)]
 struct Receiver {
     node: NodeId,
@@ -46,6 +51,8 @@ struct SpeedProbe {
 #[derive(Debug, Default)]
 pub(super) struct Receivers {
     needed: usize,
+    /// How many more receivers the durability needs, which the relay chain is to supply.
+    chained: usize,
     /// At most one node of each group is active.
     groups: Vec<Vec<NodeId>>,
     active: Vec<Receiver>,
@@ -72,7 +79,9 @@ struct Interrupted {
 impl Receivers {
     pub(super) fn new(targets: ReplicaTargets, now: Instant) -> Self {
         let ReplicaTargets { needed, groups } = targets;
-        let mut receivers = Receivers { needed, unused: groups.concat().into(), groups, ..Receivers::default() };
+        let has_spare_regions = groups.len() + 1 >= needed * 2;
+        let chained = if has_spare_regions { needed.saturating_sub(DIRECT_STREAMS) } else { 0 };
+        let mut receivers = Receivers { needed: needed - chained, chained, unused: groups.concat().into(), groups, ..Receivers::default() };
         receivers.rebalance(now);
         receivers
     }
@@ -80,6 +89,13 @@ impl Receivers {
     /// Streams to one node at a time, which passes the upload on. See [`Receivers::set_chain`].
     pub(super) fn background() -> Self {
         Receivers { needed: 1, is_background: true, ..Receivers::default() }
+    }
+
+    /// `size` is what the upload is known to reach.
+    pub(super) fn record_size(&mut self, size: u64) {
+        if size > CHAINED_BYTES_MAX {
+            self.needed += std::mem::take(&mut self.chained);
+        }
     }
 
     /// Replaces the candidates of background receivers.
@@ -332,6 +348,19 @@ mod tests {
 
     fn receivers(needed: usize, now: Instant) -> Receivers {
         Receivers::new(ReplicaTargets { needed, groups: NODES.map(|node| vec![node]).into() }, now)
+    }
+
+    #[test]
+    fn large_majority_gets_two_streams_until_the_upload_is_large() {
+        let now = runtime::clock::now();
+        let of_twelve = |needed| Receivers::new(ReplicaTargets { needed, groups: (2..=12).map(|node| vec![NodeId(node)]).collect() }, now);
+        assert_eq!(of_twelve(11).active().len(), 11, "no region is spare");
+        let mut majority = of_twelve(6);
+        for (size, streams) in [(CHAINED_BYTES_MAX, 2), (CHAINED_BYTES_MAX + 1, 6)] {
+            majority.record_size(size);
+            majority.rebalance(now);
+            assert_eq!(majority.active().len(), streams);
+        }
     }
 
     #[test]

@@ -108,7 +108,9 @@ impl Sender {
         while self.input.borrow().changed.elapsed() < EAGER_IDLE_MAX {
             self.follow_placement();
             let candidates = ranking::candidates(&self.context);
+            let Input { length, size, .. } = *self.input.borrow();
             self.receivers.send_modify(|receivers| {
+                receivers.record_size(size.unwrap_or(length));
                 receivers.candidates = candidates;
                 receivers.set_chain(&self.chain.lock());
                 receivers.rebalance(clock::now());
