@@ -124,7 +124,7 @@ impl Endpoints {
                 Ok((client, authenticated)) => {
                     let is_dry_run = options.is_write && dry_run::is_requested();
                     let client = client.with_dry_run(is_dry_run);
-                    match tokio::time::timeout(deadline, attempt(client.clone())).await {
+                    match tls::resolver::timeout(deadline, attempt(client.clone())).await {
                         Ok(Ok(())) => {
                             match client.change() {
                                 Some(change) if is_dry_run => dry_run::finish(change)?,
@@ -213,7 +213,7 @@ pub(crate) async fn request_node_status(endpoint: &str, deadline: Duration) -> R
         client.node_status(NodeStatusRequest {}).await
     };
     let timed_out = |_| Err(Status::unavailable(format!("request timed out after {} ms", deadline.as_millis())));
-    let response = tokio::time::timeout(deadline, rpc).await.unwrap_or_else(timed_out);
+    let response = tls::resolver::timeout(deadline, rpc).await.unwrap_or_else(timed_out);
     response.map(node_from_wire)
 }
 
@@ -252,7 +252,7 @@ async fn call_with_deadline<Q, T>(
         let hint = hint_from_status(&connect::unavailable_status(&reason)).unwrap_or_else(|| start_hint.to_owned());
         Failure::unavailable(format!("cannot connect to the node at {endpoint}: {reason}"), hint)
     })?;
-    match tokio::time::timeout(WRITE_DEADLINE, rpc(&client, request)).await {
+    match tls::resolver::timeout(WRITE_DEADLINE, rpc(&client, request)).await {
         Ok(Ok(response)) => Ok(response),
         Ok(Err(status)) if is_transport_error(&status) => Err(endpoint_failure(endpoint, &status)),
         Ok(Err(status)) => Err(failure_from_status(&status)),

@@ -247,6 +247,31 @@ tests:
         alertname: LongshoreNotReady
         exp_alerts: []
 
+  - name: LongshoreNoProgress fires
+    interval: 1m
+    input_series:
+      - series: longshore_problem{job="longshore",region="paris",code="log_stalled"}
+        values: 1+0x90
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: LongshoreNoProgress
+        exp_alerts:
+          - exp_labels: { severity: critical, job: longshore, region: paris }
+            exp_annotations:
+              summary: paris hears the leader, but cannot take pushes
+              description: Run `cluster-cli doctor`, which checks its links and their MTU.
+              runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorenoprogress
+
+  - name: LongshoreNoProgress is silent (a backfill)
+    interval: 1m
+    input_series:
+      - series: longshore_problem{job="longshore",region="paris",code="region_backfilling"}
+        values: 1+0x90
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: LongshoreNoProgress
+        exp_alerts: []
+
   - name: LongshoreFrequentElections fires
     interval: 1m
     input_series:

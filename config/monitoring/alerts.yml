@@ -86,6 +86,17 @@ groups:
           description: Load balancers send it no clients. Its /readyz gives the reason.
           runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorenotready
 
+      # The other causes of `longshore_ready_for_push == 0` have alerts of their own.
+      - alert: LongshoreNoProgress
+        expr: max without (code) (longshore_problem{code=~"log_stalled|leader_unreachable"})
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ or $labels.member $labels.region $labels.instance }} hears the leader, but cannot take pushes"
+          description: Run `cluster-cli doctor`, which checks its links and their MTU.
+          runbook_url: https://example.com/longshore/docs/operating/troubleshooting.md#longshorenoprogress
+
       - alert: LongshoreFrequentElections
         expr: changes(longshore_term[15m]) > 5
         for: 5m

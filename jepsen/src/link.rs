@@ -25,6 +25,8 @@ pub(crate) struct Link {
     pub(crate) rate: u64,
     /// Maximum queueing delay at that rate. Further packets are dropped.
     pub(crate) queue_ms: Option<u64>,
+    /// Larger packets are dropped, and their sender is not told.
+    pub(crate) mtu: Option<usize>,
 }
 
 impl Link {
@@ -41,6 +43,7 @@ impl Link {
             loss_ppm: (self.loss_ppm + other.loss_ppm).min(1_000_000),
             rate,
             queue_ms: other.queue_ms.or(self.queue_ms),
+            mtu: other.mtu.or(self.mtu),
         }
     }
 }
@@ -131,7 +134,10 @@ impl Links {
         let at = from * self.members + to;
         let (link, queue) = (self.effective[at], &mut self.queues[at]);
         queue.sent_bytes += bytes as u64;
-        if link.is_partitioned || self.random.below(1_000_000) < link.loss_ppm {
+        if link.is_partitioned
+            || link.mtu.is_some_and(|mtu| bytes > mtu)
+            || self.random.below(1_000_000) < link.loss_ppm
+        {
             return None;
         }
         let mut sent = now;

@@ -6,6 +6,8 @@
 //!
 //! ```text
 //! injected_bugs, smoke, wan_benchmark   subcommands
+//! liveness                              lasting faults of networks that half work
+//! regions                               a cluster with default settings and no workload
 //! runner                                runs scenarios in sequence and prints their results
 //! run                                   the phases of one run
 //! nemesis, workload, report             fault injection; clients; output files
@@ -30,10 +32,12 @@ mod journal;
 mod journal_writer;
 mod layout;
 mod link;
+mod liveness;
 mod nemesis;
 mod observations;
 mod outcome;
 mod partition;
+mod regions;
 mod report;
 mod run;
 mod runner;
@@ -73,6 +77,8 @@ enum Command {
     Planted(injected_bugs::Options),
     /// Benchmark replication over simulated wide-area links
     Links(wan_benchmark::Options),
+    /// Check that ready nodes serve clients while the network half works
+    Liveness(liveness::Options),
     /// List the scenarios, with their regions and members per region
     List,
     /// Check a recorded run again and regenerate its report
@@ -117,6 +123,7 @@ fn main() -> ExitCode {
         Command::Smoke(options) => smoke(&options),
         Command::Planted(options) => injected_bugs::run(&options),
         Command::Links(options) => measure(&options),
+        Command::Liveness(options) => liveness::run(&options).map(Into::into),
         Command::List => {
             list();
             Ok(ExitCode::SUCCESS)

@@ -3,14 +3,12 @@
 //! ```text
 //! throughput, sharing, latency, remotes, checks   the sections
 //! clients, reference                              images and real clients; plain TCP and Distribution
-//! regions                                         a cluster on such a network
 //! ```
 
 mod checks;
 mod clients;
 mod latency;
 mod reference;
-mod regions;
 mod remotes;
 mod sharing;
 mod throughput;
@@ -19,7 +17,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use self::regions::Path;
+use crate::regions::Path;
 use crate::testbed::Host;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -32,6 +30,8 @@ enum Section {
     Sharing,
     /// One layer to twelve regions
     Twelve,
+    /// The traffic of an idle cluster
+    Idle,
     /// An edge site and a pull-through cache
     Remotes,
     /// `docker push`, and `docker pull` in another region, on each link
@@ -67,6 +67,7 @@ pub(crate) async fn measure(host: &Host, options: &Options) -> Result<(), String
             Section::Latency => latency::measure(host).await?,
             Section::Sharing => sharing::measure(host).await?,
             Section::Twelve => sharing::twelve_regions(host).await?,
+            Section::Idle => sharing::idle_traffic(host).await?,
             Section::Remotes => remotes::measure(host, paths).await?,
             Section::Docker => checks::docker(host, paths).await?,
             Section::Slow => checks::slow_link(host).await?,

@@ -209,8 +209,10 @@ impl DnsServer {
         }
         let health = HealthSnapshot::gather(&self.0.phase.get());
         let purpose = if is_active(Bug::NameWithoutQuorum) { Traffic::Pull } else { Traffic::Push };
-        // Ignore the cordon here. Every node reads it from the replicated state.
-        let is_healthy = HealthSnapshot { cordoned: false, ..health }.readiness(purpose).ready;
+        // Ignore the cordon here. Every node reads it from the replicated state. A policy that cannot be met
+        // affects all regions alike, so no other answer would help.
+        let is_healthy =
+            HealthSnapshot { cordoned: false, are_pushes_blocked: false, ..health }.readiness(purpose).ready;
         (!is_healthy).then(|| if self.serves_pulls() { Cause::NoPushes } else { Cause::NoPulls })
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod auth;
 pub(crate) mod connections;
 mod errors;
+pub(crate) mod relay;
 mod roles;
 mod routes;
 mod service;

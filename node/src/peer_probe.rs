@@ -10,7 +10,7 @@ use tls::{HandshakeFailure, PeerDialer};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-/// The deadline for connecting, and for a request that needs no further network call.
+/// The deadline for a request that needs no further network call.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(4);
 /// The longest DNS name, a colon and a port.
 const ADDRESS_BYTES_MAX: usize = 253 + 6;
@@ -53,7 +53,7 @@ pub(crate) async fn hello(address: &str) -> Result<HelloResponse, ProbeError> {
 }
 
 /// True only if the node at `address` says that it belongs to no cluster, and false if it has joined one. Needs no
-/// credentials, so the answer is not authenticated. Takes at most three times [`TIMEOUT`].
+/// credentials, so the answer is not authenticated.
 pub(crate) async fn is_uninitialized(address: &str) -> Result<bool, String> {
     let client = connect(address, None).await.map_err(|error| error.to_string())?;
     match call(TIMEOUT, client.hello(HelloRequest { instance: instance_id() })).await {
@@ -78,16 +78,10 @@ pub(crate) async fn connect(address: &str, dialer: Option<PeerDialer>) -> Result
     if address.len() > ADDRESS_BYTES_MAX || address.contains(['/', '@', '?', '#']) || endpoint.uri().port().is_none() {
         return Err(ProbeError::InvalidAddress);
     }
-    let deadline = runtime::clock::now() + TIMEOUT;
     // Resolve separately, because a connector's error does not distinguish DNS failures.
-    if !matches!(tokio::time::timeout_at(deadline, tokio::net::lookup_host(address)).await, Ok(Ok(_))) {
-        return Err(ProbeError::Unresolved);
-    }
-    let connected = match dialer {
-        Some(dialer) => tokio::time::timeout_at(deadline, endpoint.connect_with_connector(dialer)).await,
-        None => tokio::time::timeout_at(deadline, endpoint.connect()).await,
-    };
-    connected.map_err(|_| ProbeError::TimedOut)?.map(AdminClient::new).map_err(|error| classify(&error))
+    tls::resolver::lookup_authority(address).await.map_err(|_| ProbeError::Unresolved)?;
+    let connected = endpoint.connect_with_connector(dialer.unwrap_or_else(PeerDialer::plaintext)).await;
+    connected.map(AdminClient::new).map_err(|error| classify(&error))
 }
 
 pub(crate) async fn call<T>(

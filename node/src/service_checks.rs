@@ -1,4 +1,4 @@
-//! Runs the background checks that readiness depends on: both volumes, the link to the leader, and the siblings.
+//! Runs the background checks that readiness depends on: both volumes and the siblings.
 
 mod siblings;
 
@@ -16,7 +16,6 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn start(services: Arc<Services>, config: Arc<Config>, tasks: &Tasks) {
-    tasks.spawn(TaskKind::Worker, "leader link", services.metadata.clone().watch_leader_link());
     let stop = tasks.token();
     tasks.spawn(TaskKind::Worker, "service checks", async move {
         let data = &config.storage.data;

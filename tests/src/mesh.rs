@@ -128,6 +128,11 @@ impl Mesh {
         self.links_of(index).for_each(Proxy::partition);
     }
 
+    /// Blocks the connections that `from` opens to `to`, until [`Mesh::heal`] of either.
+    pub fn block(&self, from: usize, to: usize) {
+        self.between(from, to).for_each(Proxy::partition);
+    }
+
     /// Blocks the connections that other nodes open to `index`, until [`Mesh::heal`].
     pub fn block_inbound(&self, index: usize) {
         self.select(|from, to| to == index && from != index && self.is_registered(from)).for_each(Proxy::partition);

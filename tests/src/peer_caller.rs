@@ -54,7 +54,7 @@ impl Caller {
 
     /// Returns the status codes of four RPCs to `target`: Raft, blob transfer, operator and read-only status.
     pub async fn probe_services(&self, target: &NodeName) -> [Code; 4] {
-        let mut ping = tonic::Request::new(PingRequest {});
+        let mut ping = tonic::Request::new(PingRequest::default());
         let cluster_header = format!("{}.{}.{}", target.cluster, target.incarnation, target.node);
         ping.metadata_mut().insert("longshore-cluster", cluster_header.parse().expect("ASCII"));
         let admin = AdminClient::new(self.0.clone());

@@ -95,3 +95,9 @@ fn scan_documents_follow_the_trash_and_stay_inside_a_residency() {
 fn reverted_follower_catches_up_with_pushes_and_promotions() {
     run_with(&["--accident", "reverted-follower", "--steps", "0", "--features", "promotions"]);
 }
+
+#[test]
+#[ignore = "long"]
+fn broken_link_takes_no_region_out() {
+    run_with(&["--accident", "broken-link", "--steps", "6", "--features", "placement,trash,caches"]);
+}

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use domain::KeyId;
 use proto::admin::AdminClient;
-use tls::PeerClient;
+use tls::{PeerClient, PeerDialer};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Channel, Endpoint, Error};
+use tonic::transport::{Channel, Endpoint};
 
 pub(crate) use super::plaintext::accept_insecure;
 use super::plaintext::{is_insecure, may_skip_tls};
@@ -19,7 +19,7 @@ use crate::failure::describe_io_error;
 use crate::keys::ConfigDirectory;
 
 const UNIX_SOCKET_PREFIX: &str = "unix:";
-const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(2);
 /// During a call, a silent node is pinged after this time, and has as long to answer.
 const KEEPALIVE: Duration = Duration::from_mins(5);
 
@@ -66,16 +66,16 @@ pub(crate) async fn connect_with_identity(endpoint: &str) -> Result<(Client, Opt
 
 /// Connects without TLS, for example to an admin socket or an uninitialized local node.
 pub(crate) async fn connect_plaintext(endpoint: &str) -> Result<Client, ConnectError> {
-    let target = match endpoint.strip_prefix(UNIX_SOCKET_PREFIX) {
-        Some(path) => Endpoint::from_shared(format!("unix://{path}")).map_err(|_| "invalid socket path".to_owned())?,
-        None => tcp_endpoint(endpoint)?,
+    let Some(path) = endpoint.strip_prefix(UNIX_SOCKET_PREFIX) else {
+        return dial(&tcp_endpoint(endpoint)?, PeerDialer::plaintext()).await;
     };
-    with_connect_deadline(target.connect()).await.map(admin_client)
+    let target = Endpoint::from_shared(format!("unix://{path}")).map_err(|_| "invalid socket path".to_owned())?;
+    target.connect_timeout(SOCKET_TIMEOUT).connect().await.map(admin_client).map_err(|error| classify_error(&error))
 }
 
 /// Connects over mTLS, authenticating with the key of `client`.
 pub(crate) async fn connect_mtls(target: &Endpoint, client: &PeerClient) -> Result<Client, ConnectError> {
-    with_connect_deadline(target.connect_with_connector(client.dialer(None))).await.map(admin_client)
+    dial(target, client.dialer(None)).await
 }
 
 fn admin_client(channel: Channel) -> Client {
@@ -86,8 +86,7 @@ fn admin_client(channel: Channel) -> Client {
 pub(crate) fn tcp_endpoint(endpoint: &str) -> Result<Endpoint, String> {
     let target = Endpoint::from_shared(format!("http://{endpoint}"))
         .map_err(|_| "invalid address; expected host:port".to_owned())?;
-    let target = target.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
-    Ok(target.connect_timeout(CONNECT_DEADLINE).tcp_nodelay(true))
+    Ok(target.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE))
 }
 
 /// Marks a status that comes from [`ConnectError::Untrusted`].
@@ -136,14 +135,8 @@ pub(crate) fn is_untrusted(status: &Status) -> bool {
     status.metadata().contains_key(UNTRUSTED_KEY)
 }
 
-async fn with_connect_deadline(
-    connecting: impl Future<Output = Result<Channel, Error>>,
-) -> Result<Channel, ConnectError> {
-    match tokio::time::timeout(CONNECT_DEADLINE, connecting).await {
-        Ok(Ok(channel)) => Ok(channel),
-        Ok(Err(error)) => Err(classify_error(&error)),
-        Err(_) => Err(ConnectError::Other(format!("connection timed out after {} s", CONNECT_DEADLINE.as_secs()))),
-    }
+async fn dial(target: &Endpoint, dialer: PeerDialer) -> Result<Client, ConnectError> {
+    target.connect_with_connector(dialer).await.map(admin_client).map_err(|error| classify_error(&error))
 }
 
 /// Classifies a connection error by its root cause.

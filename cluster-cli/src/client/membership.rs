@@ -131,7 +131,7 @@ async fn fetch_membership(endpoint: &str) -> Option<(AuthenticatedNode, WireMemb
         let (client, node) = connect_with_identity(endpoint).await.ok()?;
         Some((node?, client.show_trust(ShowTrustRequest {}).await.ok()?.believed?))
     };
-    tokio::time::timeout(READ.deadline, request).await.ok()?
+    tls::resolver::timeout(READ.deadline, request).await.ok()?
 }
 
 #[cfg(test)]

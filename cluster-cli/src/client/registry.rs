@@ -99,7 +99,7 @@ impl Registry {
     pub(crate) async fn json(&self, path: &str, body: Option<Value>) -> Result<Value, Status> {
         let body = body.map(|body| Bytes::from(body.to_string()));
         let exchange = async { read(self.send(path, "application/json", body).await?).await };
-        let bytes = tokio::time::timeout(DEADLINE_MIN, exchange).await.map_err(interrupted)??;
+        let bytes = tls::resolver::timeout(DEADLINE_MIN, exchange).await.map_err(interrupted)??;
         serde_json::from_slice(&bytes).map_err(interrupted)
     }
 

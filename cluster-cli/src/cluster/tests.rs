@@ -27,6 +27,7 @@ pub(crate) fn node(id: u64, region: &str) -> Node {
         quorum_lost_ms: None,
         clock_offset_ms: 0,
         unreachable_nodes: Vec::new(),
+        broken_links: Vec::new(),
         term: 3,
         applied: 128_417,
         committed: 128_417,

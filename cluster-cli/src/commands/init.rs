@@ -97,7 +97,7 @@ pub(crate) async fn local_node(explicit: Option<String>, member: Option<&str>) -
     if let Some(node) = explicit {
         return node;
     }
-    let routed = tokio::time::timeout(READ.deadline, async { source_address(member?).await }).await.ok().flatten();
+    let routed = tls::resolver::timeout(READ.deadline, async { source_address(member?).await }).await.ok().flatten();
     let routed = routed.filter(|ip| !ip.is_loopback()).map(|ip| SocketAddr::new(ip, DEFAULT_PEER_PORT).to_string());
     let on_loopback = find_node(LOCAL_NODES).await;
     match &routed {
@@ -106,9 +106,11 @@ pub(crate) async fn local_node(explicit: Option<String>, member: Option<&str>) -
     }
 }
 
-/// This machine's address on the route to `member`. Connecting a UDP socket sends nothing.
+/// This machine's address on the route to an address of `member` that works. Connecting a UDP socket sends nothing.
 async fn source_address(member: &str) -> Option<IpAddr> {
-    let member = tokio::net::lookup_host(member).await.ok()?.next()?;
+    let addresses = tls::resolver::lookup_authority(member).await.ok()?;
+    let stream = tls::tcp::connect(addresses.clone(), READ.deadline / 2, None).await;
+    let member = stream.and_then(|stream| stream.peer_addr()).ok().or(addresses.first().copied())?;
     let socket = UdpSocket::bind(if member.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
     socket.connect(member).and_then(|()| socket.local_addr()).ok().map(|address| address.ip())
 }
@@ -118,7 +120,7 @@ async fn find_node(candidates: [&str; 2]) -> &str {
     let mut listening = None;
     for endpoint in candidates {
         let Ok(client) = connect::connect_plaintext(endpoint).await else { continue };
-        let status = tokio::time::timeout(READ.deadline, client.node_status(NodeStatusRequest {})).await;
+        let status = tls::resolver::timeout(READ.deadline, client.node_status(NodeStatusRequest {})).await;
         if matches!(status, Ok(Ok(status)) if status.node == 0) {
             return endpoint;
         }

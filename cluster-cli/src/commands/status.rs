@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use clap::Args;
 use health::fault_tolerance::FaultTolerance;
+use health::links::{BrokenLink, broken_links};
 use health::problems::{Problem, health_problems, warnings};
+use health::pushes::Pushes;
 use serde::Serialize;
 
 use self::page::render_page;
@@ -49,6 +51,9 @@ pub(crate) struct Status {
 pub(super) struct StatusOutput<'a> {
     #[serde(flatten)]
     cluster: &'a Cluster,
+    #[serde(flatten)]
+    pushes: Pushes,
+    broken_links: Vec<BrokenLink>,
     fault_tolerance: FaultTolerance,
     problems: Vec<Problem>,
     warnings: Vec<Problem>,
@@ -58,6 +63,8 @@ impl<'a> StatusOutput<'a> {
     pub(super) fn new(cluster: &'a Cluster) -> Self {
         StatusOutput {
             cluster,
+            pushes: Pushes::of(cluster),
+            broken_links: broken_links(cluster),
             fault_tolerance: FaultTolerance::of(cluster),
             problems: health_problems(cluster),
             warnings: warnings(cluster),

@@ -190,6 +190,12 @@ impl Member {
         self.namespace.prefix()
     }
 
+    /// Runs the node through a wrapper program from its next start on.
+    pub(crate) fn wrap_start(&self, wrapper: &Path) -> std::io::Result<()> {
+        let script = fs::read_to_string(&self.program)?;
+        fs::write(&self.program, script.replace("exec ", &format!("exec sh {} ", wrapper.display())))
+    }
+
     /// Skews the node's wall clock. Fails if libfaketime is unavailable.
     pub(crate) fn set_clock(&self, ahead_s: i64) -> Result<(), String> {
         self.clock.set(ahead_s)

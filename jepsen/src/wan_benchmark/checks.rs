@@ -3,7 +3,7 @@
 use tests::operator::Operator;
 
 use super::clients::{Docker, Image};
-use super::regions::{MIB, Path, Regions, time};
+use crate::regions::{MIB, Path, Regions, time};
 use crate::testbed::{Host, WAIT_TIMEOUT};
 use crate::tool;
 

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use tests::content::{Sha256, sha256};
 use tests::environment::isolate;
 
-use super::regions::{MIB, TIMEOUT, scratch_directory, time};
+use crate::regions::{MIB, TIMEOUT, scratch_directory, time};
 use crate::testbed::WAIT_TIMEOUT;
 use crate::tool;
 

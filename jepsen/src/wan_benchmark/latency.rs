@@ -6,7 +6,7 @@ use http::Method;
 use tests::client::HttpRequest;
 
 use super::clients::Image;
-use super::regions::{MIB, Path, Regions, time};
+use crate::regions::{MIB, Path, Regions, time};
 use crate::testbed::Host;
 
 const PATH: Path = Path::new(500, 150, 0.0);

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::clients::Daemon;
-use super::regions::Regions;
+use crate::regions::Regions;
 
 /// Mbit/s of plain TCP. The route selects the congestion control, because its choice overrides that of iperf3.
 pub(super) async fn iperf(regions: &Regions, connections: u32, control: &str, seconds: u64) -> Result<f64, String> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::clients::Image;
 use super::latency::median;
 use super::reference::distribution;
-use super::regions::{MIB, Path, Regions, TIMEOUT, mbit, time};
+use crate::regions::{MIB, Path, Regions, TIMEOUT, mbit, time};
 use crate::testbed::{Host, WAIT_TIMEOUT};
 use crate::tool;
 

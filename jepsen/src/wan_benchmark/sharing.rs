@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::clients::Image;
 use super::latency::median;
-use super::regions::{MIB, Path, Regions, time};
+use crate::regions::{MIB, Path, Regions, time};
 use crate::testbed::Host;
 
 const PATH: Path = Path::new(100, 150, 0.0);
@@ -60,6 +60,26 @@ pub(super) async fn twelve_regions(host: &Host) -> Result<(), String> {
         took += time(regions.await_blobs(index, 2)).await?;
     }
     let copies = (sent() - before) as f64 / BYTES as f64;
-    println!("| 32 MiB until twelve regions have them | {took:.1?}; push {push:.1?}; {copies:.2} copies from the origin |");
+    println!(
+        "| 32 MiB until twelve regions have them | {took:.1?}; push {push:.1?}; {copies:.2} copies from the origin |"
+    );
+    Ok(())
+}
+
+pub(super) async fn idle_traffic(host: &Host) -> Result<(), String> {
+    const MINUTES_PER_MONTH: f64 = 30.0 * 24.0 * 60.0;
+    println!("| Idle regions at {PATH} | GB a month | On the leader's links |\n| --- | --: | --: |");
+    for count in [3, 12] {
+        let regions = Regions::start(host, count, PATH).await?;
+        let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
+        let sent = || {
+            let bytes = |pair| regions.testbed.wan.sent_bytes(pair) as f64 * MINUTES_PER_MONTH / 1e9;
+            [pairs.clone().map(bytes).sum::<f64>(), pairs.clone().filter(|(from, to)| from * to == 0).map(bytes).sum()]
+        };
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        let before = sent();
+        tokio::time::sleep(Duration::from_mins(1)).await;
+        println!("| {count} | {:.0} | {:.0} |", sent()[0] - before[0], sent()[1] - before[1]);
+    }
     Ok(())
 }

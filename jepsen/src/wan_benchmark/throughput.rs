@@ -2,7 +2,7 @@
 
 use super::clients::Image;
 use super::reference::{distribution, iperf};
-use super::regions::{MIB, Path, Regions, TIMEOUT, mbit, time};
+use crate::regions::{MIB, Path, Regions, TIMEOUT, mbit, time};
 use crate::testbed::Host;
 use crate::tool;
 

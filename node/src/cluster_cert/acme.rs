@@ -64,7 +64,7 @@ impl HttpClient for Http {
             if request.uri().scheme_str() != Some("https") {
                 return Err(Error::Other("the ACME server must use https://".into()));
             }
-            let response = tokio::time::timeout(RESPONSE_TIMEOUT, web.send(request)).await;
+            let response = tls::resolver::timeout(RESPONSE_TIMEOUT, web.send(request)).await;
             let response = response.map_err(|_| Error::Other("the request to the ACME server timed out".into()))?;
             let response =
                 response.map_err(|error| Error::Other(format!("cannot reach the ACME server: {error}").into()))?;

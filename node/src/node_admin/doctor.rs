@@ -10,10 +10,11 @@ pub(crate) mod store;
 use admin::cluster::links;
 use admin::types::{DiagnoseRequest, DiagnoseResponse, Finding, NodeStatusRequest};
 use admin::{Error, Services};
+use consensus::PathMtu;
 use domain::KeyId;
 use futures_util::future::join_all;
 use state::rows;
-use tls::NodeName;
+use tls::{NodeName, PeerDialer, SAFE_MTU};
 
 use self::findings::Check;
 use super::forward;
@@ -49,7 +50,13 @@ fn check_quorum(services: Option<&Services>) -> Finding {
     };
     match metadata.removal() {
         Some(removal) => Check::Quorum.failed(removal.describe(metadata.identity().node), "stop this node"),
+        None if metadata.leader_link().is_log_stalled() => {
+            Check::Quorum.failed("its log has stopped, although there is a leader", "check its links and its disk")
+        }
         None if metadata.quorum().has_quorum => Check::Quorum.ok("in contact with a quorum"),
+        None if metadata.is_cut_off_from_leader() => {
+            Check::Quorum.failed(metadata.no_quorum_reason(), "repair that link")
+        }
         None if metadata.own_member().is_plain => {
             Check::Quorum.failed(metadata.no_quorum_reason(), findings::QUORUM_HINT)
         }
@@ -64,21 +71,26 @@ async fn check_peer(config: &Config, services: &Services, peer: &rows::Node, mem
         let pinned = keys.client().pinned(KeyId::decode_list(&peer.certificate).collect());
         pinned.dialer(Some(NodeName { node: peer.id, ..keys.name() }))
     });
+    let mtu = services.metadata.peers.mtu(peer.id).map_or(SAFE_MTU, |mtu| mtu.min(SAFE_MTU));
+    let dialer = dialer.unwrap_or_else(PeerDialer::plaintext).with_mtu(Some(mtu));
     let measured = async {
-        let client = connect(address, dialer).await?;
+        let client = connect(address, Some(dialer)).await?;
         link::measure(|| async {
             let status = call(TIMEOUT, client.clone().node_status(NodeStatusRequest {})).await?;
             if status.node == peer.id.0 { Ok((status.wall_ms, status.profile)) } else { Err(ProbeError::WrongNode) }
         })
         .await
     };
-    let found = match measured.await {
+    let (measured, path) = tokio::join!(measured, services.metadata.peers.measure_mtu(peer.id));
+    let found = match measured {
         Ok(sample) => {
             let mut found = findings::measured(address, &sample, services.metadata.timing().profile);
             let link = services.replication.progress().sources.into_iter().find(|(node, _)| *node == peer.id);
             found.extend(link.map(|(node, link)| findings::throughput(&links::report(services, node, link))));
+            found.push(findings::mtu(path));
             found
         }
+        Err(_) if matches!(path, PathMtu::Limited(_)) => vec![findings::mtu(path)],
         Err(error) => vec![findings::unreachable(address, &error)],
     };
     let label =

@@ -4,7 +4,7 @@
 //! `/readyz` on their registry ports. Without any answer it stays ready, because it may be the last of its region.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -22,7 +22,6 @@ use runtime::clock::{self, Instant};
 use serde_json::Value;
 use state::{rows, view};
 use tls::{Client, Protocol, WebClient};
-use tokio::sync::Semaphore;
 
 use crate::config::Config;
 
@@ -150,17 +149,7 @@ fn registry_urls(config: &Config, target: &Alternative) -> Vec<String> {
 
 /// Picks a random address, because a name may have one for each member.
 async fn resolve(authority: String) -> Option<SocketAddr> {
-    // In a partition, lookups may hang long after their round has ended.
-    static LOOKUPS: Semaphore = Semaphore::const_new(8);
-    if let Ok(address) = authority.parse() {
-        return Some(address);
-    }
-    let permit = LOOKUPS.acquire().await.ok()?;
-    let lookup = runtime::spawn_blocking(move || {
-        let _permit = permit;
-        authority.to_socket_addrs()
-    });
-    let mut addresses = lookup.await.ok()?.ok()?;
+    let mut addresses = tls::resolver::lookup_authority(&authority).await.ok()?.into_iter();
     addresses.nth(usize::from(runtime::random::bytes::<1>()[0]).checked_rem(addresses.len())?)
 }
 

@@ -36,10 +36,8 @@ async fn send(config: &Config, url: &str, patch: Option<Value>) -> Result<(Statu
         .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
         .header(CONTENT_TYPE, "application/merge-patch+json")
         .body(patch.map(|patch| patch.to_string()).unwrap_or_default())?;
-    let host = format!("{}:{}", request.uri().host().unwrap_or_default(), request.uri().port_u16().unwrap_or(443));
-    let address = tokio::net::lookup_host(host).await?.next().ok_or("the host name does not resolve")?;
     let trust = tls::Client::trusting(pem.as_bytes(), tls::Protocol::Http1)?;
-    let client = tls::WebClient::<String>::pinned(Some(trust), address);
+    let client = tls::WebClient::<String>::direct(Some(trust));
     let (head, body) = client.send(request).await?.into_parts();
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
     Ok((head.status, serde_json::from_slice(&body).unwrap_or_default()))
@@ -53,7 +51,7 @@ async fn read_credential(config: &Config, name: &str) -> Result<String, String> 
 
 /// Gets or patches an object.
 async fn request(config: &Config, url: &str, patch: Option<Value>) -> Result<Value, Obstacle> {
-    let cause = match tokio::time::timeout(REQUEST_TIMEOUT, send(config, url, patch)).await {
+    let cause = match tls::resolver::timeout(REQUEST_TIMEOUT, send(config, url, patch)).await {
         Ok(Ok((StatusCode::OK, object))) if object["metadata"]["resourceVersion"].is_string() => return Ok(object),
         Ok(Ok((StatusCode::CONFLICT, _))) => return Err(Obstacle::Waiting(format!("another node has changed {url}"))),
         Ok(Ok((status, body))) => format!("{status}: {:.300}", body["message"].as_str().unwrap_or("unexpected body")),

@@ -84,9 +84,31 @@ impl World {
             Event::WriteAtLeader => self.write_at_leader(duration, clients).await,
             Event::ExpectOneDelay => self.expect_one_delay(duration, clients).await,
             Event::ExpectNoDelay => self.expect_no_delay(duration, clients).await,
+            Event::ExpectStableWrites => self.expect_stable_writes(duration, clients).await,
+            Event::PinLeader { host } => self.pin_leader(self.host(host)).await,
             Event::ExpectLeases => self.expect_leases(duration).await,
             Event::ExpectExclusiveLeaderLease => self.expect_exclusive_leader_lease(duration).await,
             Event::RacePromotions => clients.race_promotions(self.host(LEADER), duration).await,
+        }
+    }
+
+    async fn pin_leader(&self, host: &Host) {
+        let Some(region) = host.inspect(|handle| handle.reads.region()) else { return };
+        self.change_settings(ConsensusChange::SetLeader(state::rows::LeaderPlacement::Pinned(region))).await;
+    }
+
+    async fn expect_stable_writes(&self, duration: Duration, clients: &Clients<'_>) {
+        let end = Instant::now() + duration;
+        let term = || self.host(LEADER).inspect(|handle| handle.reads.quorum().term);
+        let before = term();
+        for host in &self.hosts[..usize::from(self.plan.hosts)] {
+            if !matches!(tokio::time::timeout(Duration::from_secs(1), clients.write(host)).await, Ok(Some(_))) {
+                self.verdict.fail(&self.trace, format!("host {} takes no writes", host.number()));
+            }
+        }
+        tokio::time::sleep_until(end).await;
+        if term() != before {
+            self.verdict.fail(&self.trace, "leadership moved again".to_owned());
         }
     }
 

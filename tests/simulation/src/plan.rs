@@ -170,6 +170,12 @@ pub enum Event {
     ExpectOneDelay,
     /// Writes through the leader. No write may be delayed.
     ExpectNoDelay,
+    /// A write through each initial host must succeed, and the term must not change for the duration.
+    ExpectStableWrites,
+    /// Pins leadership to the host's region.
+    PinLeader {
+        host: HostId,
+    },
     /// Every node must hold a lease before the event ends.
     ExpectLeases,
     /// No other node may be elected while the leader's lease is valid. Only for plans without leadership transfers.

@@ -18,7 +18,7 @@ use tests::wait;
 
 use crate::fields::has_fields;
 use crate::interface::{assert_same_interface, cli_json};
-use crate::release::{self, FIRST, Interface, LATEST, SECOND, THIRD, assert_serves};
+use crate::release::{self, FIFTH, FIRST, FOURTH, Interface, SECOND, THIRD, assert_serves};
 
 /// True if `new` equals `old`, apart from added fields. Quota usage is left out: from format level 10 on, it includes
 /// manifests.
@@ -75,7 +75,13 @@ async fn cluster_of_36cb10a3_keeps_its_data_and_interface() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn cluster_of_8b98c12d_keeps_its_data_and_interface() {
-    opens_and_answers_as_before(LATEST).await;
+    opens_and_answers_as_before(FOURTH).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn cluster_of_988fad1d_keeps_its_data_and_interface() {
+    opens_and_answers_as_before(FIFTH).await;
 }
 
 /// The commands whose JSON has an entry for each region.
@@ -129,7 +135,7 @@ async fn region_of_36cb10a3_gains_a_member_and_keeps_its_json() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn region_of_8b98c12d_gains_a_member_and_keeps_its_json() {
-    region_gains_a_member(LATEST).await;
+    region_gains_a_member(FOURTH).await;
 }
 
 async fn backup_restores(commit: &str) {
@@ -158,7 +164,12 @@ async fn backup_of_36cb10a3_restores() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_8b98c12d_restores() {
-    backup_restores(LATEST).await;
+    backup_restores(FOURTH).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_988fad1d_restores() {
+    backup_restores(FIFTH).await;
 }
 
 /// The fourth region is new, so it applies the whole old log.
@@ -232,5 +243,5 @@ async fn dev_continues_on_the_directory_of_36cb10a3() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dev_continues_on_the_directory_of_8b98c12d() {
-    dev_continues_with_another_region(LATEST).await;
+    dev_continues_with_another_region(FOURTH).await;
 }

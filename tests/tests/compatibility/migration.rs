@@ -6,7 +6,7 @@ use std::path::Path;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::wait;
 
-use crate::release::{self, FIRST, LATEST, assert_serves};
+use crate::release::{self, FIRST, FOURTH, assert_serves};
 
 /// The renames of a migration, in order: file, from, to.
 const MOVES: [(&str, &str, &str); 5] = [
@@ -84,7 +84,7 @@ async fn failed_migration_keeps_the_old_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_a_newer_release_are_refused_and_left_alone() {
-    let mut cluster = release::stopped_cluster(LATEST, Options::default()).await;
+    let mut cluster = release::stopped_cluster(FOURTH, Options::default()).await;
     let data = cluster.regions[0].data();
     for name in ["identity", "keys", "state.redb", "raft.redb", "blobs/STORE"] {
         let original = fs::read(data.join(name)).unwrap();

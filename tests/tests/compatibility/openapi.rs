@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tests::client::HttpRequest;
 use tests::cluster::{Cluster, Options};
 
-use crate::release::{LATEST, THIRD, directory};
+use crate::release::{FIFTH, FOURTH, THIRD, directory};
 
 /// Ends the expansion of recursive schemas.
 const REFERENCES_MAX: usize = 8;
@@ -94,7 +94,7 @@ async fn released_operations_and_schemas_are_kept() {
     let cluster = Cluster::start(1, Options::default()).await;
     let response = cluster.at(0).send(HttpRequest::new(Method::GET, "/api/v1/openapi.json")).await.unwrap();
     let current: Value = serde_json::from_slice(&response.body).unwrap();
-    for commit in [THIRD, LATEST] {
+    for commit in [THIRD, FOURTH, FIFTH] {
         let found = breaks(&released(commit), &current);
         assert!(found.is_empty(), "{commit}: {found:#?}");
     }
@@ -102,7 +102,7 @@ async fn released_operations_and_schemas_are_kept() {
 
 #[test]
 fn removals_and_new_demands_are_breaks() {
-    let old = released(LATEST);
+    let old = released(FOURTH);
     for (pointer, value) in [
         ("/paths/~1api~1v1~1whoami", json!({})),
         ("/paths/~1api~1v1~1audit/get/x-longshore-access", json!("operate")),

@@ -20,8 +20,9 @@ use crate::fields::has_fields;
 pub(crate) const FIRST: &str = "cc11a46";
 pub(crate) const SECOND: &str = "6ee22d1";
 pub(crate) const THIRD: &str = "36cb10a3";
-pub(crate) const LATEST: &str = "8b98c12d";
-pub(crate) const ALL: [&str; 4] = [FIRST, SECOND, THIRD, LATEST];
+pub(crate) const FOURTH: &str = "8b98c12d";
+pub(crate) const FIFTH: &str = "988fad1d";
+pub(crate) const ALL: [&str; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
 
 /// The contents of `interface.json`.
 #[derive(Deserialize)]

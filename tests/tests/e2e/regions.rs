@@ -1,6 +1,7 @@
 //! Replication, placement and routing between regions.
 
 pub(crate) mod availability;
+mod broken_links;
 pub(crate) mod deletion_guard;
 mod distant_links;
 pub(crate) mod geo_dns;

@@ -57,6 +57,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("cookie", &["api", "web"]),
     ("crc-fast", &["blobs"]),
     ("data-encoding", &["domain", "registry"]),
+    ("dns-lookup", &["tls"]),
     ("dns-wire", &["dns", "cluster-cli", "tests"]),
     ("flate2", &["scans", "archive", "node-http", "cluster-cli", "tests"]),
     ("ruzstd", &["archive"]),
@@ -71,7 +72,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("ipnet", &["node-http", "node", "domain"]),
     ("libmimalloc-sys", &["allocator"]),
     ("libtest-mimic", &["tests"]),
-    ("lru", &["runtime"]),
+    ("lru", &["runtime", "tls"]),
     ("lz4_flex", &["consensus"]),
     ("maud", &["web"]),
     ("maxminddb", &["dns"]),
@@ -93,7 +94,6 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("quick-xml", &["blobs"]),
     ("rcgen", &["tls", "tests"]),
     ("redb", &["kv"]),
-    ("reqwest", &["tls"]),
     (
         "ring",
         &[
@@ -122,7 +122,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("shlex", &["admin", "web"]),
     ("sigstore-verify", &["signatures"]),
     ("sled", &["kv"]),
-    ("socket2", &["node-http", "tests"]),
+    ("socket2", &["tls", "node-http", "tests"]),
     ("syn", &["boxed"]),
     ("tar", &["archive", "cluster-cli", "tests"]),
     ("thread-priority", &["runtime"]),
@@ -140,6 +140,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("tun-rs", &["jepsen"]),
     ("twox-hash", &["kv"]),
     ("uuid", &["domain"]),
+    ("url", &["tls"]),
     ("x509-parser", &["tls"]),
     ("zeroize", &["tls"]),
 ];

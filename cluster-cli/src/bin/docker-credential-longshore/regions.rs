@@ -61,7 +61,7 @@ fn candidates(named: &Origin, listed: &[String]) -> Vec<Origin> {
 }
 
 async fn is_other_registry(login: &Login, origin: &Origin) -> bool {
-    match tokio::time::timeout(PROBE_TIMEOUT, Registry::connect(origin, &login.ca_pem)).await {
+    match tls::resolver::timeout(PROBE_TIMEOUT, Registry::connect(origin, &login.ca_pem)).await {
         Ok(Ok((_, info))) => info.service != login.service,
         Ok(Err(Error::Unexpected(status))) => !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS,
         Ok(Err(Error::Refused(refusal))) => refusal.error != "temporarily_unavailable",

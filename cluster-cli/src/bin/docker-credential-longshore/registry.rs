@@ -151,7 +151,7 @@ impl Registry {
             serde_json::from_slice(json).map_err(|_| Error::Unexpected(head.status))
         };
         let timed_out = |_| Error::Unreachable(format!("no response within {} s", timeout.as_secs()));
-        tokio::time::timeout(timeout, exchange).await.map_err(timed_out)?
+        tls::resolver::timeout(timeout, exchange).await.map_err(timed_out)?
     }
 }
 

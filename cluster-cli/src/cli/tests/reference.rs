@@ -70,6 +70,8 @@ milliseconds, and `at_ms` counts from the Unix epoch. These names need an explan
 | `status` | `alone_blobs`, `alone_bytes` | Under-replicated blobs that only this region stores |
 | `status` | `beside` | Other regions that use the same bucket |
 | `status` | `nodes` | A region's members. The region is ready if any is, and its backlog is the largest |
+| `status` | `pushes_ok`, `no_pushes` | Whether pushes work, as in the first line. `writes_ok` is only about metadata |
+| `status` | `broken_links` | The running members that cannot connect to each other |
 | `status` | `fault_tolerance` | The members, zones and regions whose loss would stop writes |
 | `image status`, `policy explain` | `keeps` | The region is in the repository's placement |
 | `policy explain` | `below`, `below_blobs`, `below_bytes` | Under-replicated images and blobs |

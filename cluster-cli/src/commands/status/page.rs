@@ -3,6 +3,7 @@
 use domain::text::escape;
 use health::fault_tolerance::{FaultTolerance, durability_note};
 use health::problems::{footer_lines, no_writes_reason};
+use health::pushes::Pushes;
 use itertools::Itertools as _;
 
 use super::regions::{raft_role, render_regions};
@@ -48,7 +49,9 @@ fn render_headline(cluster: &Cluster, colour: bool) -> String {
         up = format!("{up} · {nodes}");
     }
     let writes = if cluster.writes_ok {
-        "writes ok".to_owned()
+        Pushes::of(cluster)
+            .no_pushes
+            .map_or_else(|| "writes ok".to_owned(), |text| Style::Bad.paint(&escape(&text), colour))
     } else {
         Style::Bad.paint(&format!("no writes: {}", no_writes_reason(cluster)), colour)
     };

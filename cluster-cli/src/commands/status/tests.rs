@@ -188,6 +188,9 @@ fn json_has_coded_problems_and_the_existing_fields() {
     tokyo.problems.push(NodeProblem { code: "disk_full".into(), message: "full".into() });
     tokyo.remarks.push("no code".into());
     let mut expected = json!(cluster);
+    expected["pushes_ok"] = json!(false);
+    expected["no_pushes"] = json!("pushes fail: writes are unavailable");
+    expected["broken_links"] = json!([]);
     expected["fault_tolerance"] = json!(FaultTolerance::of(&cluster));
     expected["problems"] = json!([
         { "code": "no_quorum", "region": null, "member": null, "message": "no writes: why" },

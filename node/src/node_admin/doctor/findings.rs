@@ -2,7 +2,7 @@
 
 use admin::cluster::links;
 use admin::types::{CheckResult, Finding, Link};
-use consensus::Profile;
+use consensus::{PathMtu, Profile};
 
 use super::link::Sample;
 use crate::peer_probe::ProbeError;
@@ -21,6 +21,7 @@ pub(super) enum Check {
     Reachability,
     RoundTrip,
     Throughput,
+    Mtu,
     Clock,
     Certificate,
     Store,
@@ -52,6 +53,7 @@ impl Check {
             Check::Reachability => "reachability",
             Check::RoundTrip => "round_trip",
             Check::Throughput => "throughput",
+            Check::Mtu => "mtu",
             Check::Clock => "clock",
             Check::Certificate => "certificate",
             Check::Store => "store",
@@ -105,6 +107,19 @@ pub(super) fn measured(address: &str, sample: &Sample, profile: Profile) -> Vec<
 /// A link that could be faster still works, so this is never a warning.
 pub(super) fn throughput(link: &Link) -> Finding {
     Check::Throughput.finding(CheckResult::Ok, links::describe(link), &links::advice(link).unwrap_or_default())
+}
+
+pub(super) fn mtu(found: PathMtu) -> Finding {
+    match found {
+        PathMtu::Full => Check::Mtu.ok("full-sized packets arrive"),
+        PathMtu::Limited(mtu) => Check::Mtu.failed(
+            format!("the path {}", links::describe_mtu(mtu)),
+            &format!("set the MTU of both machines to {mtu}, or clamp the TCP MSS on the tunnel between them"),
+        ),
+        PathMtu::Unknown => {
+            Check::Mtu.warning("a long message got no response", "check the path's MTU and its packet loss")
+        }
+    }
 }
 
 fn round_trip(sample: &Sample, profile: Profile) -> Finding {

@@ -1,6 +1,7 @@
 //! Checks that the names of this node resolve, and that the registry's certificate covers them.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use admin::types::Finding;
 use futures_util::future::join_all;
@@ -8,8 +9,11 @@ use http::Uri;
 use itertools::Itertools as _;
 
 use super::findings::Check;
-use crate::peer_probe::TIMEOUT;
 use crate::server::Server;
+
+/// A silent name server costs five seconds.
+const SLOW_LOOKUP: Duration = Duration::from_secs(4);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// `dns_name` is the name that all regions serve.
 pub(super) async fn check(server: &Server, dns_name: Option<&str>) -> Vec<Finding> {
@@ -43,16 +47,20 @@ async fn resolve(setting: &str, host: &str, hint: &str) -> Finding {
     if host.parse::<IpAddr>().is_ok() {
         return Check::Dns.ok(format!("{setting}: {host} needs no lookup"));
     }
-    match tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((host, 0))).await {
+    // Other programs do not have this node's last good addresses, so ask the system.
+    let started = runtime::clock::now();
+    let servers_hint = "check the name servers in this machine's /etc/resolv.conf";
+    match tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((host, 0))).await {
+        Ok(Ok(_)) if started.elapsed() >= SLOW_LOOKUP => {
+            let message = format!("{setting}: the lookup of {host} took {} s", started.elapsed().as_secs());
+            Check::Dns.warning(message, servers_hint)
+        }
         Ok(Ok(addresses)) => {
             let addresses = addresses.map(|address| address.ip()).unique().take(8).join(", ");
             Check::Dns.ok(format!("{setting}: {host} resolves to {addresses}"))
         }
         Ok(Err(_)) => Check::Dns.failed(format!("{setting}: {host} does not resolve"), hint),
-        Err(_) => Check::Dns.failed(
-            format!("{setting}: the lookup of {host} timed out"),
-            "check the name servers in this machine's /etc/resolv.conf",
-        ),
+        Err(_) => Check::Dns.failed(format!("{setting}: the lookup of {host} timed out"), servers_hint),
     }
 }
 

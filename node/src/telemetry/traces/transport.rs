@@ -13,7 +13,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest
 use parking_lot::Mutex;
 use prost::Message as _;
 use runtime::clock;
-use tokio::net::TcpStream;
+use tls::tcp::Stream;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 
@@ -114,16 +114,18 @@ fn export_url(endpoint: &str, protocol: OtlpProtocol) -> Result<Uri, SetupError>
 }
 
 fn grpc_channel(url: &Uri, tls: Option<tls::Client>) -> Channel {
-    let endpoint = Endpoint::from(url.clone()).connect_timeout(EXPORT_TIMEOUT);
-    let Some(tls) = tls else { return endpoint.connect_lazy() };
-    endpoint.connect_with_connector_lazy(tower::service_fn(move |url: Uri| {
+    Endpoint::from(url.clone()).connect_with_connector_lazy(tower::service_fn(move |url: Uri| {
         let tls = tls.clone();
-        async move {
+        let connecting = async move {
             let host = url.host().unwrap_or_default();
-            let stream = TcpStream::connect(format!("{host}:{}", url.port_u16().unwrap_or(443))).await?;
-            stream.set_nodelay(true)?;
-            tls.connect(host, stream).await.map(TokioIo::new)
-        }
+            let port = url.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
+            let stream = tls::tcp::connect(tls::resolver::lookup(host, port).await?, EXPORT_TIMEOUT, None).await?;
+            match tls {
+                Some(tls) => tls.connect(host, stream).await.map(Stream::new),
+                None => Ok(Stream::new(stream)),
+            }
+        };
+        async { tls::resolver::timeout(EXPORT_TIMEOUT, connecting).await?.map(TokioIo::new) }
     }))
 }
 

@@ -2,6 +2,7 @@
 
 mod gates;
 mod leases;
+mod links;
 mod oracle;
 mod siblings;
 

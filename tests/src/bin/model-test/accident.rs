@@ -42,6 +42,8 @@ pub(crate) enum Accident {
     RevertedCentre,
     /// A script deletes the tags of a site's centre one by one.
     DrainedCentre,
+    /// Two nodes lose contact with each other, but not with the rest.
+    BrokenLink,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,6 +71,7 @@ impl Accident {
             | Self::Clone
             | Self::ChangedAddresses
             | Self::WrongClock
+            | Self::BrokenLink
             | Self::Partition => Topology::Quorum,
             _ => Topology::Any,
         }

@@ -72,10 +72,6 @@ impl Client {
         Client::from_roots(RootCertStore::empty(), Protocol::Http1)
     }
 
-    pub(crate) fn config(&self) -> ClientConfig {
-        ClientConfig::clone(self.0.config())
-    }
-
     /// Trusts a PEM bundle, or the system trust store if `pem` is empty. Blocks.
     pub fn trusting_or_system(pem: &str, protocol: Protocol) -> Result<Client, TrustError> {
         if pem.is_empty() { Client::system(protocol) } else { Client::trusting(pem.as_bytes(), protocol) }

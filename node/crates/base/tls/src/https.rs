@@ -153,7 +153,7 @@ impl HttpsClient {
             let (status, max_age_s) = (head.status.as_u16(), max_age_s(&head.headers));
             Ok(HttpsResponse { status, body: body.to_bytes().into(), max_age_s })
         };
-        tokio::time::timeout(timeout, exchange).await.map_err(|_| HttpsError::Timeout { server, timeout })?
+        crate::resolver::timeout(timeout, exchange).await.map_err(|_| HttpsError::Timeout { server, timeout })?
     }
 }
 
@@ -162,9 +162,9 @@ impl HttpsClient {
 struct ForbiddenAddress;
 
 async fn resolve(host: String, route: Route, is_forbidden: fn(IpAddr) -> bool) -> io::Result<Vec<SocketAddr>> {
-    let lookup = tokio::net::lookup_host((host, 0));
+    let lookup = crate::resolver::lookup(&host, 0);
     let addresses: Vec<_> = match route {
-        Route::Direct => lookup.await?.collect(),
+        Route::Direct => lookup.await?,
         // Often only the proxy can resolve public names. The server must still present a certificate for the name.
         Route::Proxy => {
             tokio::time::timeout(PROXIED_LOOKUP_MAX, lookup).await.into_iter().flatten().flatten().collect()

@@ -7,6 +7,8 @@
 //! peer                      mTLS between nodes, and from operators
 //! https                     small requests to identity providers
 //! web                       the HTTP client for all outbound requests
+//! tcp                       opens every outbound connection, by racing its addresses
+//! resolver                  name lookups, with their own deadline and the last good addresses
 //! proxy, egress             which requests go through a proxy; which addresses they may reach
 //! drill                     refuses all outbound connections in a restore drill
 //! server, client            TLS for the registry listener, and to external servers
@@ -33,9 +35,11 @@ mod peer;
 mod pem;
 mod protocol;
 mod proxy;
+pub mod resolver;
 mod seal;
 mod self_signed;
 mod server;
+pub mod tcp;
 pub mod tcp_info;
 mod token_proof;
 mod web;
@@ -43,19 +47,19 @@ mod web;
 pub use ca::{ClusterCa, NodeName, PublicKey, TrustAnchor};
 pub use certificate::{CertificatePair, CertificatePairError};
 pub use client::{Client, ClientStream, TrustError};
-pub use dial::PeerDialer;
+pub use dial::{PeerDialer, SAFE_MTU};
 pub use handshake::{HandshakeFailure, classify_handshake_error};
 pub use https::{HttpsClient, HttpsError, HttpsLimits, HttpsResponse};
 pub use key::{Key, KeyError};
 pub use peer::{Caller, PeerClient, PeerCredentials, PeerServer, PeerTrust, VerifiedServer};
 pub use pem::pem_text;
 pub use protocol::Protocol;
-pub use reqwest::Url;
 pub use seal::ClusterKey;
 pub use self_signed::{SelfSignedCertificate, generate_self_signed};
 pub use server::{ServerStream, TlsServer};
 pub use token_proof::{sign_token_proof, token_id_from_secret, verify_token_proof};
-pub use web::{Route, WebBody, WebClient, WebError, retry_after_s};
+pub use url::Url;
+pub use web::{Route, WebBody, WebClient, WebError, retry_after_s, web_body};
 pub use zeroize::Zeroizing;
 
 use std::sync::Arc;

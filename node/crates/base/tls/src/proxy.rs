@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use http::Uri;
 use http::uri::Authority;
 use hyper_util::client::proxy::matcher::Matcher;
-use reqwest::Url;
+use url::Url;
 
 /// The services that give a machine its cloud credentials. A proxy would read the credentials, or answer with its own.
 const METADATA_SERVICES: &str =

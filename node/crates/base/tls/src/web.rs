@@ -1,43 +1,43 @@
 //! The HTTP client for all outbound requests. It uses HTTP/1.1, pools connections, and never follows redirects.
 
+mod connector;
+
 use std::error::Error;
 use std::io;
 use std::marker::PhantomData;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use http::header::RETRY_AFTER;
-use http::{HeaderMap, Request, Response};
+use http::header::{ACCEPT, PROXY_AUTHORIZATION, RETRY_AFTER};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use http_body::Body;
-use reqwest::Url;
-use reqwest::dns::{Addrs, Name, Resolve};
+use http_body_util::BodyExt as _;
+use http_body_util::combinators::BoxBody;
+use hyper_util::client::legacy::Client as Pool;
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use url::Url;
 
+pub use self::connector::Route;
+use self::connector::{AddressFilter, Connector, ResolveFuture};
 use crate::client::Client;
 use crate::proxy::{Proxies, bare_host};
+use crate::resolver;
 
-/// Time for the name lookup, the connection and the handshake.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// How long an idle connection is kept. Many servers close theirs after a minute.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Idle connections that are kept for each server.
 const IDLE_CONNECTIONS_MAX: usize = 64;
 
 type BoxError = Box<dyn Error + Send + Sync>;
-type ResolveFuture = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
-/// The body of a response.
-pub type WebBody = reqwest::Body;
+/// The body of a request or a response.
+pub type WebBody = BoxBody<Bytes, io::Error>;
 
-/// How a request reaches its server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Route {
-    /// This process connects to the server.
-    Direct,
-    /// A proxy resolves the server's name and connects to it.
-    Proxy,
+pub fn web_body(body: impl Body<Data = Bytes, Error: Into<BoxError>> + Send + Sync + 'static) -> WebBody {
+    body.map_err(io::Error::other).boxed()
 }
 
 /// Sends requests with bodies of type `B`. Cheap to clone; all clones share the connections.
@@ -85,9 +85,8 @@ impl WebError {
     }
 }
 
-impl<B: Body + Send + Sync + 'static> WebClient<B>
+impl<B: Body<Data = Bytes> + Send + Sync + 'static> WebClient<B>
 where
-    B::Data: Into<Bytes>,
     B::Error: Into<BoxError>,
 {
     /// Uses the environment's proxies. `client` must speak HTTP/1.1; without one, only `http://` works.
@@ -106,6 +105,11 @@ where
         WebClient::from_parts(client, Proxies::from_env(), Some(AddressFilter(Arc::new(resolve))))
     }
 
+    /// Never uses a proxy.
+    pub fn direct(client: Option<Client>) -> WebClient<B> {
+        WebClient::from_parts(client, Proxies::parse(|_| None), None)
+    }
+
     /// Connects to `address` for every host name, and never through a proxy.
     pub fn pinned(client: Option<Client>, address: SocketAddr) -> WebClient<B> {
         let filter = AddressFilter(Arc::new(move |_, _| Box::pin(async move { Ok(vec![address]) })));
@@ -116,9 +120,18 @@ where
         WebClient(Arc::new(Transport { tls, proxies, filter, clients: Default::default() }), PhantomData)
     }
 
-    /// Sends a request. The caller sets the deadline.
+    /// Sends a request. The caller sets the deadline, with [`resolver::timeout`].
     pub async fn send(&self, request: Request<B>) -> Result<Response<WebBody>, WebError> {
-        self.0.send(request.map(WebBody::wrap).try_into().map_err(WebError::unsent)?).await
+        self.0.send(request.map(web_body)).await
+    }
+
+    /// Looks up the server or its proxy ahead of a request, for a caller that would take a slow lookup for silence.
+    pub async fn prepare(&self, url: &Uri) {
+        let Ok(url) = Url::parse(&url.to_string()) else { return };
+        if let (Ok(()), Ok(proxy)) = (crate::drill::permit_outbound(), self.0.proxies.select(&url)) {
+            // The request reports a failure.
+            drop(resolver::lookup(bare_host(proxy.unwrap_or(&url)), 0).await);
+        }
     }
 }
 
@@ -127,19 +140,25 @@ struct Transport {
     proxies: Proxies,
     filter: Option<AddressFilter>,
     /// Built on first use: direct, through `HTTP_PROXY`, and through `HTTPS_PROXY`.
-    clients: [OnceLock<Result<reqwest::Client, String>>; 3],
+    clients: [OnceLock<Pool<Connector, WebBody>>; 3],
 }
 
 impl Transport {
-    async fn send(&self, request: reqwest::Request) -> Result<Response<WebBody>, WebError> {
+    async fn send(&self, mut request: Request<WebBody>) -> Result<Response<WebBody>, WebError> {
         crate::drill::permit_outbound().map_err(WebError::unsent)?;
-        let url = request.url();
+        // The checks and the connection must agree on the host, however it is spelled.
+        let url = &Url::parse(&request.uri().to_string()).map_err(WebError::unsent)?;
+        if !["http", "https"].contains(&url.scheme()) {
+            return Err(WebError::unsent("the URL must start with http:// or https://"));
+        }
+        *request.uri_mut() = url.as_str().parse().map_err(WebError::unsent)?;
+        request.headers_mut().entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
         let is_encrypted = url.scheme() == "https";
         if is_encrypted && self.tls.is_none() {
             return Err(WebError::unsent("https:// needs certificate authorities; install ca-certificates"));
         }
         let proxy = self.proxies.select(url).map_err(WebError::unsent)?;
-        // In these two cases reqwest does not pass the host to its resolver.
+        // In these two cases the connector does not pass the host to the filter.
         if let Some(filter) = &self.filter
             && (proxy.is_some() || bare_host(url).parse::<IpAddr>().is_ok())
         {
@@ -147,50 +166,29 @@ impl Transport {
             // Security control: outbound-address-filter
             filter.0(bare_host(url), route).await.map_err(WebError::unsent)?;
         }
+        let intercept = |proxy: &Url| {
+            let intercept = Matcher::builder().all(proxy.as_str()).build().intercept(request.uri());
+            intercept.ok_or_else(|| WebError::unsent("the proxy's URL is invalid"))
+        };
+        let intercept = proxy.map(intercept).transpose()?;
+        if let Some(credentials) = intercept.as_ref().and_then(Intercept::basic_auth).filter(|_| !is_encrypted) {
+            request.headers_mut().insert(PROXY_AUTHORIZATION, credentials.clone());
+        }
         let client = &self.clients[proxy.map_or(0, |_| 1 + usize::from(is_encrypted))];
-        let client = client.get_or_init(|| self.build(proxy).map_err(|error| error.to_string()));
-        let response = client.as_ref().map_err(|reason| WebError::unsent(reason.as_str()))?.execute(request).await;
-        response.map(Response::from).map_err(|error| WebError {
+        let response = client.get_or_init(|| self.build(intercept)).request(request).await;
+        response.map(|response| response.map(web_body)).map_err(|error| WebError {
             is_connect: error.is_connect(),
-            source: error.without_url().into(),
+            source: error.into(),
             proxy: proxy.map(|proxy| proxy.origin().ascii_serialization()),
         })
     }
 
-    fn build(&self, proxy: Option<&Url>) -> Result<reqwest::Client, BoxError> {
-        let tls = self.tls.clone().map_or_else(Client::without_roots, Ok)?;
-        let builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls.config())
-            .http1_only()
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .retry(reqwest::retry::never())
-            .connect_timeout(CONNECT_MAX)
+    fn build(&self, proxy: Option<Intercept>) -> Pool<Connector, WebBody> {
+        Pool::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_MAX)
-            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX);
-        // The default timeout would abort an upload to a slow receiver.
-        #[cfg(target_os = "linux")]
-        let builder = builder.tcp_user_timeout(None);
-        let builder = match (proxy, &self.filter) {
-            // The operator chose the proxy, so the address rules do not apply to it.
-            (Some(proxy), _) => builder.proxy(reqwest::Proxy::all(proxy.clone())?),
-            (None, Some(filter)) => builder.dns_resolver(filter.clone()),
-            (None, None) => builder,
-        };
-        Ok(builder.build()?)
-    }
-}
-
-type Resolver = dyn Fn(&str, Route) -> ResolveFuture + Send + Sync;
-
-/// Applies a caller's address rules.
-#[derive(Clone)]
-struct AddressFilter(Arc<Resolver>);
-
-impl Resolve for AddressFilter {
-    fn resolve(&self, name: Name) -> reqwest::dns::Resolving {
-        let resolving = self.0(name.as_str(), Route::Direct);
-        Box::pin(async move { Ok(Box::new(resolving.await?.into_iter()) as Addrs) })
+            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
+            .build(Connector { tls: self.tls.clone(), filter: self.filter.clone(), proxy })
     }
 }
 

@@ -23,6 +23,9 @@ const INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Limits each node to ten polls per second in a large cluster.
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(100);
 
+/// While nothing changes, a poll would only repeat the last one.
+const QUIET_INTERVAL: Duration = Duration::from_secs(30);
+
 /// True if gossip would hide the injected bug from the checks.
 fn masks_injected_bug() -> bool {
     is_active(Bug::AckBeforeQuorum)
@@ -42,6 +45,7 @@ pub(crate) async fn run(reader: Reader) {
     }
     let (mut interval, _) = join(poll_peers(raft_node), find_original(raft_node)).await;
     guard.has_polled.send_replace(true);
+    let mut polled_at = clock::now();
     while raft_node.removal().is_none() {
         if raft_node.outdated().is_some_and(|outdated| outdated.can_catch_up())
             && (guard.has_longest_log() || reader.confirm(clock::now() + raft_node.timing().read_wait).await.is_ok())
@@ -49,9 +53,20 @@ pub(crate) async fn run(reader: Reader) {
             guard.record_catch_up();
         }
         tokio::time::sleep(interval).await;
+        if is_settled(raft_node) && polled_at.elapsed() < QUIET_INTERVAL {
+            continue;
+        }
+        polled_at = clock::now();
         interval = poll_peers(raft_node).await;
         guard.has_polled.send_replace(true);
     }
+}
+
+/// True if all nodes have the same log, and nothing suggests a restart, a clone or a failure.
+fn is_settled(raft_node: &RaftNode) -> bool {
+    let is_calm = raft_node.quorum.status().has_quorum && raft_node.peers.connectivity().is_complete();
+    let own = raft_node.rollback_guard.own_progress();
+    is_calm && raft_node.peers.observations().is_settled(raft_node.identity.node, own)
 }
 
 /// Returns the pause before the next round.
@@ -139,7 +154,8 @@ fn is_refused_until_restart(raft_node: &RaftNode) -> bool {
 
 async fn ping(raft_node: &RaftNode, node: NodeId) -> Option<pb::PingReply> {
     let mut client = raft_node.peers.client(node, ChannelClass::Heartbeat)?;
-    let reply = calls::within(raft_node.timing().election_max, node, "Ping", client.ping(pb::PingRequest {})).await;
+    let reply =
+        calls::within(raft_node.timing().election_max, node, "Ping", client.ping(pb::PingRequest::default())).await;
     reply.map(tonic::Response::into_inner)
 }
 

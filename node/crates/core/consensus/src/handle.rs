@@ -138,10 +138,9 @@ impl Handle {
         raft_node.quorum.lost_for().is_some_and(|lost| lost < raft_node.timing().failover_wait / 2)
     }
 
-    /// Keeps [`Handle::leader_link`] current until the node stops.
-    #[boxed]
-    pub async fn watch_leader_link(self) {
-        self.raft_node().tasks.token().run_until_cancelled(crate::leader_link::run(self.raft_node())).await;
+    /// Explains a missing quorum: the others have one, but a link of this node is broken.
+    pub fn is_cut_off_from_leader(&self) -> bool {
+        self.raft_node().quorum.is_cut_off_from_leader()
     }
 
     pub fn leader_link(&self) -> crate::model::LeaderLink {

@@ -1,75 +1,118 @@
-//! Detects a link to the leader that works in one direction only.
+//! Watches what heartbeats cannot show: whether the log advances, and whether another node would lead more of the
+//! cluster than this one.
 //!
-//! Raft needs only the connections that the leader opens. Writes at a follower need one that the follower opens. So
-//! each follower pings the leader, and a leader that a majority cannot call transfers leadership.
+//! Raft keeps a leader for as long as a majority hears it. One broken link would then leave a region without writes.
 
 use std::time::Duration;
 
 use domain::NodeId;
-use futures_util::future::join_all;
-use runtime::clock;
+use runtime::clock::{self, Instant};
 
-use crate::model::{ChannelClass, LeaderLink};
-use crate::network::calls;
+use crate::network::connectivity::Peer;
 use crate::raft_node::RaftNode;
 
-const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// A transfer blocks writes, and fails if the followers cannot call each other either.
-const TRANSFER_PAUSE: Duration = Duration::from_secs(30);
+const INTERVAL: Duration = Duration::from_millis(250);
+/// A transfer blocks writes, so a failed one is not repeated sooner.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 
-pub(crate) async fn run(raft_node: &RaftNode) {
-    let mut next_transfer = clock::now();
-    loop {
-        let started = clock::now();
-        let timeout = raft_node.timing().election_max.max(TIMEOUT_MIN);
-        let link = check_link(raft_node, timeout).await;
-        *raft_node.quorum.leader_link.lock() = link;
-        // Another leader works, so the previous transfer has succeeded.
-        if link.failures == 0 && !raft_node.quorum.status().is_leader {
-            next_transfer = started;
+/// Runs until it is dropped.
+pub(crate) async fn watch_log(raft_node: RaftNode) {
+    let mut wait = LogWait::default();
+    while raft_node.sleep(INTERVAL).await {
+        let quorum = raft_node.quorum.status();
+        let leader = quorum.leader.filter(|_| quorum.has_quorum);
+        let own_end = raft_node.log.last().map_or(0, |id| id.index);
+        let reported_end = |leader| Some(raft_node.peers.connectivity().get(leader)?.reply.as_ref()?.log_index);
+        let leader_end = leader.and_then(|leader| if quorum.is_leader { Some(own_end) } else { reported_end(leader) });
+        let snapshot = raft_node.spools.traffic.progress.load(std::sync::atomic::Ordering::Relaxed);
+        let log_wait = wait.observe(quorum.applied.0, snapshot, leader_end, clock::now());
+        let mut link = raft_node.quorum.leader_link.lock();
+        link.log_wait = log_wait;
+        if link.silent_leader != leader {
+            link.silent_leader = None;
+            link.failures = 0;
         }
-        if started >= next_transfer && is_unreachable_leader(raft_node, timeout).await {
+    }
+}
+
+/// Measures how long a node has been behind its leader without getting any further.
+#[derive(Default)]
+struct LogWait(Option<([u64; 2], Instant)>);
+
+impl LogWait {
+    /// `snapshot` increases while one is being received.
+    fn observe(&mut self, applied: u64, snapshot: u64, leader_end: Option<u64>, now: Instant) -> Duration {
+        let progress = [applied, snapshot];
+        self.0.take_if(|(before, _)| *before != progress || leader_end <= Some(applied));
+        now - self.0.get_or_insert((progress, now)).1
+    }
+}
+
+/// Runs until it is dropped.
+pub(crate) async fn avoid_broken_links(raft_node: RaftNode) {
+    let mut wanted_since = None;
+    while raft_node.sleep(INTERVAL).await {
+        let Some((to, is_urgent)) = better_leader(&raft_node) else {
+            wanted_since = None;
+            continue;
+        };
+        // Several links that recover together are noticed one after the other.
+        let is_lasting = wanted_since.get_or_insert_with(clock::now).elapsed() >= raft_node.timing().ping_timeout() * 2;
+        if is_urgent || is_lasting {
             tracing::warn!(
                 code = "unreachable_leader_stepping_down",
-                "a majority cannot connect to this node's peer port; transferring leadership"
+                %to,
+                "a link of this node is broken, and another node reaches more of the cluster; transferring leadership"
             );
-            next_transfer = clock::now() + TRANSFER_PAUSE;
-            raft_node.transfer.start(None).await;
+            if raft_node.transfer.run(Some(to)).await.is_err() {
+                raft_node.sleep(TRANSFER_PAUSE).await;
+            }
+            wanted_since = None;
         }
-        tokio::time::sleep_until(started + timeout / 2).await;
     }
 }
 
-async fn check_link(raft_node: &RaftNode, timeout: Duration) -> LeaderLink {
-    let current_leader = || Some(raft_node.quorum.status()).filter(|quorum| quorum.has_quorum)?.leader;
-    let failures = raft_node.quorum.leader_link.lock().failures;
-    let without_quorum = LeaderLink { failures: 1, silent_leader: None };
-    let Some(leader) = current_leader() else { return without_quorum };
-    let deadline = clock::now() + timeout;
-    if leader == raft_node.identity.node || ping(raft_node, leader, timeout).await.is_some() {
-        return LeaderLink::default();
+/// Also returns whether most nodes are affected.
+fn better_leader(raft_node: &RaftNode) -> Option<(NodeId, bool)> {
+    let quorum = raft_node.quorum.status();
+    if !quorum.is_leader || !quorum.has_quorum || raft_node.peers.connectivity().is_complete() {
+        return None;
     }
-    // A refused connection must not count faster than a timeout.
-    tokio::time::sleep_until(deadline).await;
-    if current_leader() != Some(leader) {
-        return without_quorum;
-    }
-    LeaderLink { failures: failures.saturating_add(1), silent_leader: Some(leader) }
+    let matrix = raft_node.peers.connectivity().matrix(raft_node.identity.node);
+    let is_fit = |peer: &Peer| peer.is_answering() && peer.reply.as_ref().is_some_and(|reply| !reply.stands_aside);
+    let fit = raft_node.peers.connectivity().select(is_fit);
+    // This usually spares reading the state.
+    matrix.better_leader(&fit)?;
+    let mut candidates = raft_node.transfer.successors().ranked();
+    candidates.retain(|node| fit.contains(node));
+    Some((matrix.better_leader(&candidates)?, matrix.has_lost_majority()))
 }
 
-async fn is_unreachable_leader(raft_node: &RaftNode, timeout: Duration) -> bool {
-    if !raft_node.quorum.status().is_leader {
-        return false;
-    }
-    let me = raft_node.identity.node;
-    let others = raft_node.membership().voters().into_iter().filter(|node| *node != me);
-    let reports = others.map(|node| async move { (ping(raft_node, node, timeout).await?? == me).then_some(node) });
-    let reporters = join_all(reports).await.into_iter().flatten().collect();
-    raft_node.membership().is_majority(&reporters)
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The leader that `node` cannot call, if `node` answers.
-async fn ping(raft_node: &RaftNode, node: NodeId, timeout: Duration) -> Option<Option<NodeId>> {
-    let client = raft_node.peers.client(node, ChannelClass::Heartbeat)?;
-    calls::within(timeout, node, "Ping", calls::unreachable_leader(client)).await
+    /// The longest wait in a minute. `at` gives the applied index, the snapshot's progress and the leader's log.
+    fn longest_wait(at: impl Fn(u64) -> (u64, u64, Option<u64>)) -> u64 {
+        let started = clock::now();
+        let mut wait = LogWait::default();
+        let observe = |second| {
+            let (applied, snapshot, leader_end) = at(second);
+            wait.observe(applied, snapshot, leader_end, started + Duration::from_secs(second)).as_secs()
+        };
+        (0..=60).map(observe).max().unwrap()
+    }
+
+    #[test]
+    fn wait_counts_from_the_first_missing_entry() {
+        assert_eq!(longest_wait(|second| (5, 0, Some(5 + second / 41))), 20);
+    }
+
+    #[test]
+    fn idle_time_bursts_snapshots_and_elections_are_no_wait() {
+        assert_eq!(longest_wait(|_| (5, 0, Some(5))), 0);
+        assert_eq!(longest_wait(|second| (second, 0, Some(second * 1000))), 0);
+        assert_eq!(longest_wait(|second| (5, second, Some(90_000))), 0);
+        assert_eq!(longest_wait(|_| (5, 0, None)), 0);
+    }
 }

@@ -11,7 +11,7 @@
 //! bootstrap, server                   init, join, startup and recovery; gRPC services for peers
 //! leader, maintenance                 the leader's reconcile loop; background tasks of every node
 //! divergence, step_down, key_sharing  state hash checks; unfit leaders; distribution of cluster keys
-//! leader_link                         links to the leader that work in one direction only
+//! leader_link, peer_watch             moving the leader off a broken link, and a stalled log; pings of each peer
 //! timing                              timeouts that follow the measured round trips
 //! removal, gossip                     detecting this node's removal; rollbacks, clones and changed addresses
 //! propose, read, repair               writes; linearizable reads; replacing a corrupt state
@@ -36,6 +36,7 @@ mod log;
 mod maintenance;
 mod model;
 mod network;
+mod peer_watch;
 mod propose;
 mod raft;
 mod raft_node;
@@ -56,7 +57,8 @@ pub use identity::{Keys, SealKeys, Sealer};
 pub use log::{LoggedReplica, RecentReplicas};
 pub use model::{
     AppliedProposal, CallerIdentity, ChannelClass, Config, DiskFault, DivergenceStatus, Identity, LeaderLink,
-    LeaseMode, LeaseState, LeaseStatus, MemberLease, Origin, Outdated, OwnMember, Profile, Progress, ProposeError,
-    QuorumStatus, Reachability, ReadConsistency, ReadError, Removal, SnapshotStats, Timing, TransferError, WatchTopic,
+    LeaseMode, LeaseState, LeaseStatus, MemberLease, Origin, Outdated, OwnMember, PathMtu, Profile, Progress,
+    ProposeError, QuorumStatus, Reachability, ReadConsistency, ReadError, Removal, SnapshotStats, Timing,
+    TransferError, WatchTopic,
 };
 pub use network::correlation::{CorrelatedChannel, RequestIdInterceptor};

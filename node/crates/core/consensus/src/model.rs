@@ -25,7 +25,7 @@ pub use reachability::Reachability;
 pub use reading::{ReadConsistency, ReadError, WatchTopic};
 pub use settings::{Config, Profile};
 pub use timing::Timing;
-pub use traffic::{ChannelClass, SnapshotStats};
+pub use traffic::{ChannelClass, PathMtu, SnapshotStats};
 
 pub(crate) use disk::{IoProgress, ignore_not_found};
 pub(crate) use free_space::FreeSpace;

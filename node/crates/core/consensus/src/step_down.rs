@@ -207,11 +207,11 @@ async fn healthy_followers(raft_node: &RaftNode, successors: &Successors) -> BTr
 /// Rotates through the reachable followers that are not leaving, siblings first. Uses only `preferred` ones, if any of
 /// them qualify.
 fn next_candidate(preferred: &BTreeSet<NodeId>, successors: &Successors, attempt: usize) -> Option<NodeId> {
-    let Successors { voters: _, followers, ineligible, siblings } = successors;
+    let Successors { voters: _, followers, ineligible, siblings, poorly_connected } = successors;
     let others: Vec<NodeId> = followers.keys().copied().filter(|node| !ineligible.contains(node)).collect();
     let reachable_preferred: Vec<NodeId> = others.iter().copied().filter(|node| preferred.contains(node)).collect();
     let mut candidates = if reachable_preferred.is_empty() { others } else { reachable_preferred };
-    candidates.sort_by_key(|node| !siblings.contains(node));
+    candidates.sort_by_key(|node| (poorly_connected.contains(node), !siblings.contains(node)));
     candidates.get(attempt.checked_rem(candidates.len())?).copied()
 }
 

@@ -1,6 +1,6 @@
 //! Timeouts that follow the cluster's round trips, for `raft.profile = "auto"`.
 //!
-//! `measure` pings the nodes and, on the leader, updates the replicated setting. `estimate` decides when. This file
+//! `measure` collects round trips and, on the leader, updates the setting. `estimate` decides when. This file
 //! puts the setting into effect, and `timers` sends heartbeats and starts elections accordingly.
 //!
 //! Safety does not depend on nodes changing together, because each heartbeat reply states its own vote lease.

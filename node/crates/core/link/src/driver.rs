@@ -77,6 +77,7 @@ impl Drop for Driver {
 
 impl Driver {
     async fn probe_until_failure(&mut self) -> Result<Infallible, Status> {
+        let generation = self.link.shared.network.generation(self.link.peer);
         let control = channel(&self.link, ChannelKind::Pooled(0))?;
         let (probes, requests) = mpsc::channel(UNANSWERED_PROBES_MAX);
         let mut client = LinkClient::new(control.clone());
@@ -112,6 +113,9 @@ impl Driver {
             ticked_at = clock::now();
             if self.delay.unanswered.front().is_some_and(|sent| ticked_at >= *sent + SILENCE_MAX * 2) {
                 return Err(timed_out(()));
+            }
+            if self.link.shared.network.generation(self.link.peer) != generation {
+                return Err(Status::unavailable("the path has changed"));
             }
             self.run_timers(ticked_at);
             self.open_connections(&stop);

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! service                  receives segments and probes, and wraps the services that use links
-//! links                    the table of links
+//! links, relay             the table of links; downloads for a node whose own link is broken
 //! transfer                 one call
 //! upload_window            how much of an upload may be unacknowledged
 //! body                     moves an HTTP body into segments, and out of them
@@ -29,6 +29,7 @@ mod link;
 mod links;
 mod meter;
 mod outbox;
+mod relay;
 mod service;
 mod transfer;
 mod upload_window;
@@ -38,6 +39,7 @@ pub use inbox::BUFFERED_BYTES_MAX;
 pub use link::{ChannelKind, LinkStatus, Network};
 pub use links::Links;
 pub use meter::Speed;
+pub use relay::relayed_for;
 pub use service::{CallingNode, LinkedService};
 pub use transfer::{CallKind, Transfer};
 pub use upload_window::UploadWindow;

@@ -37,6 +37,10 @@ pub trait Network: Send + Sync + 'static {
     fn channel(&self, node: NodeId, kind: ChannelKind) -> Option<Channel>;
     /// A recent round trip that was measured for another purpose. An idle link sends probes only if it disagrees.
     fn latest_round_trip(&self, node: NodeId) -> Option<Duration>;
+    /// Changes when the open connections to a peer should be replaced.
+    fn generation(&self, _node: NodeId) -> u64 {
+        0
+    }
     /// The authenticated sender of a request. `None` without mTLS.
     fn caller(&self, request: &http::Extensions) -> Option<NodeId>;
 }

@@ -21,7 +21,8 @@ use crate::body::{ReceivedBody, SentBody};
 use crate::link::Shared;
 use crate::links::Links;
 use crate::outbox::SEGMENT_BYTES_MAX;
-use crate::transfer::CallHeader;
+use crate::relay;
+use crate::transfer::{CallHeader, CallKind};
 
 impl Links {
     pub fn add_service(&self, routes: &mut tonic::service::RoutesBuilder) {
@@ -121,7 +122,13 @@ where
             return Box::pin(self.inner.call(request.map(|body| ReceivedBody::wrap(body, link, stream, None))));
         }
         let activity = Arc::new(Activity::new(priority, clock::now()));
-        let response = self.inner.call(request);
+        let response: Self::Future = match relay::take_target(request.headers_mut()) {
+            Some(target) => {
+                let transfer = self.links.transfer(target, CallKind::Download, priority);
+                Box::pin(async move { Ok(relay::forward(transfer, caller, request).await) })
+            }
+            None => Box::pin(self.inner.call(request)),
+        };
         Box::pin(async move { Ok(response.await?.map(|body| SentBody::wrap(body, link, stream, activity))) })
     }
 }

@@ -19,6 +19,9 @@ use crate::body::{ReceivedBody, SentBody};
 use crate::link::{ChannelKind, Link};
 use crate::upload_window::UploadWindow;
 
+/// Names the node to which the server passes a call on.
+pub(crate) const RELAY_TO: &str = "longshore-relay-to";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallKind {
     /// The request has the data.
@@ -65,6 +68,7 @@ pub struct Transfer {
     channel: Channel,
     kind: CallKind,
     activity: Arc<Activity>,
+    target: Option<NodeId>,
 }
 
 impl Transfer {
@@ -82,7 +86,13 @@ impl Transfer {
         // The control connection can outlive the node's address.
         let pooled = link.shared.network.channel(link.peer, pooled)?;
         let channel = control.unwrap_or(pooled);
-        Some(Transfer { link, channel, kind, activity: Arc::new(Activity::new(priority, clock::now())) })
+        Some(Transfer { link, channel, kind, activity: Arc::new(Activity::new(priority, clock::now())), target: None })
+    }
+
+    /// Makes the peer pass this download on to `target`, unless it is that node.
+    #[must_use]
+    pub fn towards(self, target: NodeId) -> Transfer {
+        Transfer { target: Some(target).filter(|target| *target != self.link.peer), ..self }
     }
 
     pub fn set_priority(&self, priority: Priority) {
@@ -134,6 +144,9 @@ impl Service<Request<Body>> for Transfer {
         let priority = *activity.priority.lock();
         let header = CallHeader { caller: link.shared.network.own_node(), stream, is_upload, priority };
         header.insert_into(request.headers_mut());
+        if let Some(target) = self.target {
+            request.headers_mut().insert(RELAY_TO, target.0.into());
+        }
         if is_upload {
             return Box::pin(self.channel.call(request.map(|body| SentBody::wrap(body, link, stream, activity))));
         }

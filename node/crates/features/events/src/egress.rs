@@ -6,7 +6,6 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use domain::network::address_bits;
 use futures_util::future::join_all;
@@ -15,8 +14,6 @@ use state::rows::Egress;
 use tls::Route;
 use tls::egress::{ALWAYS_ALLOWED_PORTS, allows_all_networks, is_allowed, is_always_blocked};
 
-/// Timeout for resolving the address of a cluster node.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const PROXY_DNS_HINT: &str = "the node checks a receiver's addresses before it uses the proxy. To leave that to the \
      proxy for https:// receivers, run `cluster-cli webhook allow --network ::/0`";
 
@@ -93,8 +90,8 @@ impl Target {
     /// Resolves the host. If any address is forbidden, the error wraps an [`EgressError`]. `nodes` lists the
     /// `host:port` of every listener in the cluster.
     pub(crate) async fn resolve(&self, egress: &Egress, nodes: &[String], route: Route) -> io::Result<Vec<SocketAddr>> {
-        let lookups = nodes.iter().map(|node| tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(node)));
-        let nodes: Vec<_> = join_all(lookups).await.into_iter().flatten().flatten().flatten().collect();
+        let lookups = nodes.iter().map(|node| tls::resolver::lookup_authority(node));
+        let nodes: Vec<_> = join_all(lookups).await.into_iter().flatten().flatten().collect();
         let check = |address: &SocketAddr| check_address(*address, egress, &nodes);
         // RFC 6761 §6.3: `localhost` is loopback, whatever a resolver says. One allowed address family is enough.
         if self.host.eq_ignore_ascii_case("localhost") {
@@ -103,8 +100,8 @@ impl Target {
             check(&loopback[0]).or_else(|refused| check(&loopback[1]).map_err(|_| io::Error::other(refused)))?;
             return Ok(loopback.into_iter().filter(|address| check(address).is_ok()).collect());
         }
-        let addresses: Vec<_> = match tokio::net::lookup_host((self.host.as_str(), self.port)).await {
-            Ok(addresses) => addresses.collect(),
+        let addresses: Vec<_> = match tls::resolver::lookup(&self.host, self.port).await {
+            Ok(addresses) => addresses,
             Err(error) if route == Route::Direct => return Err(error),
             // Leaving resolution to the proxy is safe here: no metadata service has a certificate for the name, and the
             // operator has allowed every private address.

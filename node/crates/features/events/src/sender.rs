@@ -154,7 +154,7 @@ impl Sender {
             Ok(request) => request,
             Err(reason) => return DeliveryOutcome::failed(DeliveryStatus::MISCONFIGURED, reason),
         };
-        let (head, body) = match tokio::time::timeout(timeout, self.http.send(request)).await {
+        let (head, body) = match tls::resolver::timeout(timeout, self.http.send(request)).await {
             Ok(Ok(response)) => response.into_parts(),
             Ok(Err(error)) => return classify_error(&error),
             Err(_) => {

@@ -320,7 +320,7 @@ impl Download {
     async fn resume(&mut self, error: Error) -> Result<(), Error> {
         let (mut error, timeout) = (self.source.client.record_failure(error), self.response.timeout);
         // Closes the old connection.
-        self.response.body = Bytes::new().into();
+        self.response.body = tls::WebBody::default();
         loop {
             let Progress { timeouts, resumes, failed_resumes, .. } = self.progress;
             let is_exhausted = timeouts > 1

@@ -70,8 +70,8 @@ impl Egress {
     pub(crate) async fn resolve(&self, host: &str, route: Route, is_encrypted: bool) -> io::Result<Vec<SocketAddr>> {
         let addresses = match self.fixed_addresses(host) {
             Some(addresses) => addresses,
-            None => match tokio::net::lookup_host((host, 0)).await {
-                Ok(addresses) => addresses.map(|address| address.ip()).collect(),
+            None => match tls::resolver::lookup(host, 0).await {
+                Ok(addresses) => addresses.iter().map(SocketAddr::ip).collect(),
                 Err(error) if route == Route::Direct => return Err(error),
                 // No metadata service has a certificate for the name, and the operator allowed every private address.
                 Err(_) if is_encrypted && allows_all_networks(&self.networks) => Vec::new(),

@@ -101,7 +101,7 @@ impl Transport {
     pub(crate) async fn send(&self, request: &Request) -> Result<Response, Error> {
         // This leaves time for the GET that replaces an unanswered HEAD.
         let timeout = if request.method == Method::HEAD { self.timeout / 3 } else { self.timeout };
-        let result = tokio::time::timeout(timeout, Box::pin(self.follow_redirects(request))).await;
+        let result = tls::resolver::timeout(timeout, Box::pin(self.follow_redirects(request))).await;
         result.map_err(|_| timed_out(&request.url, timeout))?
     }
 
@@ -151,9 +151,13 @@ impl Transport {
             web.send(head.clone().map(|()| body))
         };
         let is_repeatable = stream.is_none() && request.method.is_safe();
-        let result = match send(stream.unwrap_or_else(|| request.body.clone().into())).await {
+        let result = match send(
+            stream.unwrap_or_else(|| tls::web_body(http_body_util::Full::new(request.body.clone()))),
+        )
+        .await
+        {
             // The server may have closed a pooled connection just as the request was sent.
-            Err(error) if is_repeatable && !error.is_connect() => send(Bytes::new().into()).await,
+            Err(error) if is_repeatable && !error.is_connect() => send(WebBody::default()).await,
             result => result,
         };
         let (head, body) = result.map_err(|error| describe_failure(url, &error))?.into_parts();

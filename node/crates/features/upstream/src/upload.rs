@@ -17,7 +17,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use parking_lot::Mutex;
 use runtime::clock;
-use tls::{Url, WebBody};
+use tls::Url;
 
 use crate::blob::PROGRESS_BYTES_MIN;
 use crate::chunking::{Plan, UploadLimit};
@@ -218,7 +218,7 @@ impl Client {
         }));
         // The lock makes the stream `Sync`, as the HTTP client requires.
         let frames = stream::poll_fn(move |context| pieces.lock().poll_next_unpin(context)).map_ok(Frame::data);
-        let body = Some(WebBody::wrap(StreamBody::new(frames)));
+        let body = Some(tls::web_body(StreamBody::new(frames)));
         let committed = if request.method == Method::PUT { size } else { 0 };
         let result = tokio::select! {
             biased;

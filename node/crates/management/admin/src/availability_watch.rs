@@ -1,6 +1,7 @@
 //! Feeds [`crate::local::availability`] with the state and with the status of the nodes.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,23 +19,31 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 9;
 /// How long a request waits for a current report.
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Under load, a peer can miss one status query. Pushes wait that long for their replicas anyway.
+const BLOCKED_FOR_MIN: Duration = Duration::from_secs(4);
 /// Bounds the size of a node's status.
 const DAMAGED_LISTED_MAX: usize = 1000;
 
 /// Keeps the report current. Never returns.
 pub(crate) async fn run(services: &Arc<Services>) {
+    let mut unblocked_at = clock::now();
     loop {
         let started = clock::now();
         let health = HealthSnapshot::gather(&Phase::Member(Arc::clone(services)));
         let local = NodeStatusResponse {
             problems: health.degraded_reasons(),
             confirm_loss: health.needs_loss_confirmation,
+            broken_links: services.metadata.peers.broken_links().iter().map(|node| node.0).collect(),
             damage: Some(local_damage(services)),
             ..NodeStatusResponse::default()
         };
         services.availability.observe(services.metadata.identity().node, Some(&local));
         let result = step(services).await.inspect_err(|error| tracing::debug!(?error, "availability check failed"));
         let is_scanning = result.is_ok() && services.availability.report().status.is_checking;
+        if !services.availability.is_root_blocked() {
+            unblocked_at = clock::now();
+        }
+        services.checks.are_pushes_blocked.store(unblocked_at.elapsed() >= BLOCKED_FOR_MIN, Ordering::Relaxed);
         let took = started.elapsed();
         tokio::time::sleep(if is_scanning { took } else { PAUSE_MIN.max(took * PAUSE_FACTOR) }).await;
     }

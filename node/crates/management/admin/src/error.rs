@@ -343,6 +343,7 @@ impl From<TransferError> for Error {
                 message,
                 Remedy::command("choose a region that is not leaving: `cluster-cli regions`"),
             ),
+            TransferError::BrokenLink(_) => Error::precondition(message, "find the link with `cluster-cli doctor`"),
             TransferError::Unreachable(_) => Error::unavailable(message, "start that node, or choose another one"),
             TransferError::NoQuorum => Error::unavailable(message, "retry once a majority of the voting nodes is up"),
             TransferError::NoCandidate => Error::unavailable(message, "start or join another region first"),

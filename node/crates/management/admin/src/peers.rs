@@ -80,11 +80,10 @@ pub(crate) async fn fetch_cluster_id(services: &Services, member: &str) -> Resul
     let endpoint = Endpoint::from_shared(format!("http://{member}"));
     let endpoint =
         endpoint.map_err(|_| Error::invalid(format!("`{member}` is not an address of the form host:port"), hint))?;
-    let channel = match services.metadata.keys() {
-        Some(keys) => endpoint.connect_with_connector_lazy(keys.client().dialer(None)),
-        None => endpoint.connect_lazy(),
-    };
-    let client = AdminClient::new(channel);
+    let dialer = services.metadata.keys().map_or_else(tls::PeerDialer::plaintext, |keys| keys.client().dialer(None));
+    let channel = endpoint.connect_with_connector(dialer).await;
+    let client =
+        AdminClient::new(channel.map_err(|error| unreachable(&root_cause(&Status::from_error(error.into()))))?);
     let response = tokio::time::timeout(MEMBER_TIMEOUT, client.node_status(NodeStatusRequest {})).await;
     let response =
         response.map_err(|_| unreachable("timed out"))?.map_err(|status| unreachable(&root_cause(&status)))?;

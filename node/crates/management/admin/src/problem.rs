@@ -40,8 +40,9 @@ problem_codes! {
         StateDiverged = "state_diverged": "The node's state is unreadable or differs from the majority's.",
     }
     "Not ready for pushes" {
-        NoQuorum = "no_quorum": "A majority of the regions is unreachable.",
+        NoQuorum = "no_quorum": "A majority of the regions is unreachable, or the link to the leader is broken.",
         LeaderUnreachable = "leader_unreachable": "The node receives heartbeats, but cannot connect to the leader.",
+        LogStalled = "log_stalled": "The leader has newer entries, but the node has applied none for 8 seconds.",
         NoStateMajority = "no_state_majority": "The regions' states differ, and none has a majority.",
         StateCorrupt = "state_corrupt": "The state file is corrupt and has not been replaced yet.",
         RaftStopped = "raft_stopped": "A write to the Raft log or state failed. The node must restart.",
@@ -58,7 +59,7 @@ problem_codes! {
         NoIntactReplica = "no_intact_replica": "The only replica of a blob is corrupt. Push it again.",
         ObjectsUnreadable = "objects_unreadable": "The bucket works, but does not return some objects.",
         ImagesUnavailable = "images_unavailable": "Tagged images cannot be pulled.",
-        PushesBlocked = "pushes_blocked": "A prefix cannot take pushes.",
+        PushesBlocked = "pushes_blocked": "A prefix cannot take pushes. If it is the root, no node is ready for them.",
         CertificateInvalid = "certificate_invalid": "The TLS certificate is missing, expired or not valid yet.",
         SecretLost = "secret_lost": "A secret or key was not restored from a backup.",
         BackupFailing = "backup_failing": "The node's last scheduled backup failed.",
@@ -67,6 +68,7 @@ problem_codes! {
         CertificateExpiring = "certificate_expiring": "The TLS certificate expires soon.",
         CertificateRenewalFailing = "certificate_renewal_failing": "The last ACME order failed.",
         UploadsFillDisk = "uploads_fill_disk": "Idle uploads take more of the blob disk than is left for pushes.",
+        LowMtu = "low_mtu": "The path to a peer drops large packets, so the node sends smaller ones.",
         SingleReplica = "single_replica": "Decommissions have reduced a placement to one replica.",
         DeletionDeferred = "deletion_deferred": "Files are kept because their other replicas are not confirmed.",
         RestoreUnconfirmed = "restore_unconfirmed": "Unknown files are kept until an operator confirms their deletion.",

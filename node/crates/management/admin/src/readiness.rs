@@ -35,6 +35,10 @@ pub struct HealthSnapshot {
     /// The leader was lost just now. Writes wait for the election instead of failing.
     pub is_failing_over: bool,
     pub leader_link: LeaderLink,
+    /// Other nodes have a quorum, and a link of this one is broken.
+    pub is_cut_off_from_leader: bool,
+    /// The default policy cannot be met. That is the same on every node, so it does not change the level.
+    pub are_pushes_blocked: bool,
     /// The highest level that a sibling has reported since this node became degraded. For an outdated node, the
     /// members of all regions count.
     pub best_alternative: ServiceLevel,
@@ -181,6 +185,9 @@ impl HealthSnapshot {
 
     fn gather_checks(&mut self, services: &Services) {
         self.leader_link = services.metadata.leader_link();
+        self.is_cut_off_from_leader = !self.has_quorum() && services.metadata.is_cut_off_from_leader();
+        self.are_pushes_blocked =
+            services.checks.are_pushes_blocked.load(Ordering::Relaxed) && services.availability.is_root_blocked();
         self.best_alternative = *services.checks.best_alternative.lock();
         self.outdated = services.metadata.outdated_problem();
         self.is_superseded = matches!(
@@ -204,6 +211,7 @@ impl HealthSnapshot {
             ServiceLevel::OutdatedPulls
         } else if !self.has_quorum() && !self.is_failing_over
             || self.cannot_call_leader()
+            || self.leader_link.is_log_stalled()
             || self.stalled_disk.is_some_and(DiskFault::blocks_writes)
         {
             ServiceLevel::StalePulls
@@ -287,7 +295,10 @@ impl HealthSnapshot {
             let message = format!("no new clients: the {} is cordoned", self.noun());
             degraded.insert(0, ProblemCode::RegionCordoned.with(message));
         }
-        Readiness { ready: level != ServiceLevel::None && level >= required, degraded }
+        let is_blocked = traffic == Traffic::Push && level == ServiceLevel::Full && self.are_pushes_blocked;
+        let message = "pushes unavailable: the default policy cannot be met; `cluster-cli status` names the cause";
+        degraded.extend(is_blocked.then(|| ProblemCode::PushesBlocked.with(message)));
+        Readiness { ready: level != ServiceLevel::None && level >= required && !is_blocked, degraded }
     }
 
     /// Why the cluster cannot accept writes, or `None` if it can. `majority_up` is whether a majority of voters just
@@ -307,6 +318,8 @@ impl HealthSnapshot {
             Some(ProblemCode::StateOutdated.with("the queried node's metadata is outdated"))
         } else if self.cannot_call_leader() {
             Some(ProblemCode::LeaderUnreachable.with("the queried node cannot connect to the leader"))
+        } else if self.leader_link.is_log_stalled() {
+            Some(ProblemCode::LogStalled.with("the queried node's log has stopped"))
         } else if !self.has_quorum() || !majority_up {
             Some(ProblemCode::NoQuorum.with(format!("no quorum: {}", self.no_quorum_cause())))
         } else {
@@ -321,6 +334,8 @@ impl HealthSnapshot {
     fn no_quorum_cause(&self) -> &'static str {
         if self.best_alternative > ServiceLevel::StalePulls {
             "this node is cut off from its region's other members, which have a quorum; check its peer port"
+        } else if self.is_cut_off_from_leader {
+            "the link between this node and the leader is broken"
         } else if self.has_named_members {
             "a majority of the voting nodes is unreachable"
         } else {
@@ -416,6 +431,10 @@ impl HealthSnapshot {
         } else if !self.has_quorum() && !self.is_failing_over && self.blocking_disk().is_none() {
             let message = format!("pushes unavailable, and pulls may be stale: {}", self.no_quorum_cause());
             list.extend((!self.has_expired_permissions).then(|| ProblemCode::NoQuorum.with(message)));
+        } else if self.leader_link.is_log_stalled() && self.stalled_disk.is_none() {
+            let message =
+                "pushes unavailable, and pulls are stale: this node's log has stopped, although there is a leader";
+            list.push(ProblemCode::LogStalled.with(message));
         } else if !self.store_open {
             let message = "uploads unavailable: the blob store is still being registered with the cluster";
             list.push(ProblemCode::StoreNotRegistered.with(message));

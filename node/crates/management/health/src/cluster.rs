@@ -260,6 +260,8 @@ pub struct Node {
     pub clock_offset_ms: i64,
     /// The nodes that have not answered this one for several seconds.
     pub unreachable_nodes: Vec<u64>,
+    /// The nodes that are running, but to which this one cannot connect directly.
+    pub broken_links: Vec<u64>,
     pub term: u64,
     pub applied: u64,
     pub committed: u64,

@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use crate::cluster::{Cluster, Member, MemberEntry, Node, NodeProblem, Region, RegionState};
 use crate::fault_tolerance::FaultTolerance;
+use crate::links::broken_links;
 use crate::units;
 
 /// Under-replicated blobs are reported once any region lags by this much.
@@ -33,6 +34,7 @@ codes! {
     MemberWithoutVote = "member_without_vote": "Problem: a ready member is due to become a Raft voter, but is not yet",
     NodeUnreachable = "node_unreachable": "Problem: a node did not respond",
     SiblingUnreachable = "sibling_unreachable": "Problem: a member cannot connect to a running member of its region",
+    LinkBroken = "link_broken": "Problem: two nodes are running, but one cannot connect to the other",
     NoReadyNode = "no_ready_node": "Problem: every member that could serve clients is cordoned",
     ClockSkew = "clock_skew": "Problem: a node's clock differs from the others by at least 30 seconds",
     BlobsLost = "blobs_lost": "Problem: images need blobs that have no replica in any active region",
@@ -150,7 +152,8 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
 fn two_regions_warning(cluster: &Cluster) -> Problem {
     match FaultTolerance::of(cluster).critical_regions.as_slice() {
         [region] if cluster.has_named_members() => {
-            let message = "losing this one of the two regions stops writes; add a witness in a third region";
+            let message = "losing this one of the two regions stops writes, and with the default durability, losing \
+                either stops pushes; add a third region";
             Problem::in_region(Code::TwoRegions, region, message)
         }
         _ => Problem::new(Code::TwoRegions, "two regions: losing either one stops writes"),
@@ -191,6 +194,9 @@ pub fn no_writes_reason(cluster: &Cluster) -> &str {
 
 /// Why a cluster has no quorum, in words that every account may read.
 pub fn no_quorum_cause(cluster: &Cluster) -> &'static str {
+    if !broken_links(cluster).is_empty() && cluster.reachable_nodes().any(|node| node.quorum_heard) {
+        return "the link to the leader is broken";
+    }
     if cluster.has_named_members() { "a majority of the voting nodes is unreachable" } else { NO_QUORUM_CAUSE }
 }
 
@@ -208,6 +214,7 @@ fn region_problems(cluster: &Cluster) -> Vec<Problem> {
         problems.extend(region.members().flat_map(member_problems));
         problems.extend(sibling_link_problems(region));
     }
+    problems.extend(broken_links(cluster).iter().map(|link| Problem::new(Code::LinkBroken, link.to_string())));
     problems.extend(cordon_problem(cluster));
     problems.extend(clock_problems(cluster));
     problems.extend(availability_problems(cluster));

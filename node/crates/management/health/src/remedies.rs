@@ -150,6 +150,9 @@ fn readiness_remedy(code: &str) -> Option<(&'static str, &'static str)> {
         "leader_unreachable" | "sibling_unreachable" => {
             ("A peer port is unreachable", "Check the network and firewalls with `cluster-cli doctor`.")
         }
+        "link_broken" => ("A link is broken", "Check the route and the firewalls with `cluster-cli doctor`."),
+        "log_stalled" => ("Metadata has stopped arriving", "Check the link to the leader with `cluster-cli doctor`."),
+        "low_mtu" => ("A path drops large packets", "Lower the MTU, or clamp the TCP MSS on the tunnel."),
         "sibling_preferred" => ("Clients use another member", "Repair this node's other problems."),
         "no_ready_node" => ("No node is ready", "Uncordon a region."),
         "clock_skew" => ("A clock is wrong", "Synchronize the machine with NTP."),

@@ -5,7 +5,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, Member, MemberEntry, Region, RegionState};
+use crate::links::broken_links;
 use crate::problems::{PUSHES_BLOCKED, Problem, health_problems};
+use crate::pushes::Pushes;
 
 /// More regions or members than this are counted instead of named.
 const NAMES_MAX: usize = 3;
@@ -27,6 +29,9 @@ pub fn assess(cluster: &Cluster) -> (Verdict, String) {
         let cause = if unreachable.is_empty() { String::new() } else { format!(": {}", enumerate(&unreachable)) };
         return (Verdict::ReadOnly, format!("Pushes are unavailable here{cause}."));
     }
+    if let Pushes { is_total: true, no_pushes: Some(reason), .. } = Pushes::of(cluster) {
+        return (Verdict::Degraded, format!("The cluster has quorum, but {reason}."));
+    }
     if problems.is_empty() && cluster.is_checking_images() {
         return (Verdict::Unknown, "Checking which images can be pulled.".to_owned());
     }
@@ -45,6 +50,8 @@ pub fn assess(cluster: &Cluster) -> (Verdict, String) {
     let cluster_wide = problems.iter().filter(|problem| problem.region.is_none());
     let effects = cluster_wide.map(|problem| match problem.code.as_str() {
         PUSHES_BLOCKED => "some repositories cannot take pushes".to_owned(),
+        "link_broken" if broken_links(cluster).len() > 1 => "several links are broken".to_owned(),
+        "link_broken" => problem.message.clone(),
         "no_ready_node" => "no node is ready for clients".to_owned(),
         "clock_skew" => "the clocks of its nodes differ".to_owned(),
         "images_unavailable" => "some images cannot be pulled".to_owned(),
@@ -53,7 +60,9 @@ pub fn assess(cluster: &Cluster) -> (Verdict, String) {
     let degraded = in_condition("degraded", Condition::Degraded);
     let joining = in_condition("still joining", Condition::Joining);
     let all = [unreachable, degraded, joining, effects.unique().collect()].concat();
-    (Verdict::Degraded, format!("The cluster has quorum, but {}.", enumerate(&all)))
+    let failing = Pushes::of(cluster).failing_regions;
+    let pushes = if failing.is_empty() { String::new() } else { format!(" Pushes fail in {}.", enumerate(&failing)) };
+    (Verdict::Degraded, format!("The cluster has quorum, but {}.{pushes}", enumerate(&all)))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

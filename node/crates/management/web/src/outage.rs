@@ -17,17 +17,20 @@ pub(crate) fn since(outage: &Outage) -> Markup {
 }
 
 pub(crate) fn notice(context: &api::Context) -> Markup {
-    let Ok(status::Summary { verdict, pulls, unreachable, .. }) = status::summary(context) else { return html! {} };
+    let Ok(status::Summary { verdict, pulls, are_pushes_blocked, unreachable, .. }) = status::summary(context) else {
+        return html! {};
+    };
     let is_read_only = context.as_of().stale || (verdict == Verdict::ReadOnly && !unreachable.is_empty());
-    if !is_read_only && unreachable.is_empty() {
+    let takes_no_pushes = is_read_only || are_pushes_blocked;
+    if !takes_no_pushes && unreachable.is_empty() {
         return html! {};
     }
-    let tone = if is_read_only { Tone::Bad } else { Tone::Warning };
+    let tone = if takes_no_pushes { Tone::Bad } else { Tone::Warning };
     html! {
         div.notice.(tone.class()) #outage role="status" {
             (tone.icon())
             div {
-                p.strong { (pulls) @if is_read_only { " Pushes are unavailable here." } }
+                p.strong { (pulls) @if takes_no_pushes { " Pushes are unavailable here." } }
                 @if is_read_only { p { "Read-only: " (context.describe_lost_quorum()) "." } }
                 @for (region, outage) in &unreachable {
                     p { strong { (region) } " has been unreachable " (since(outage)) "." }

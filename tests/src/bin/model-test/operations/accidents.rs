@@ -68,6 +68,7 @@ async fn run(world: &mut World, accident: Accident) -> Step {
         Accident::WrongClock => outages::set_clock_back(world, member).await,
         Accident::FutureClock => sites::correct_clock(world, member).await,
         Accident::Partition => outages::partition(world, member).await,
+        Accident::BrokenLink => outages::break_link(world, member).await,
         Accident::CordonedCluster => outages::cordon_all(world).await,
         Accident::LostBlobs => content::lose_blobs(world, member).await,
         Accident::TrashExpiry => content::expire_trash(world, member).await,

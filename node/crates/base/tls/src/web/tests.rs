@@ -103,9 +103,7 @@ async fn unresponsive_address_falls_back_to_next() {
     socket.bind(unresponsive).unwrap();
     // Linux drops connection attempts while a listener's backlog is full.
     let _full = (socket.listen(0).unwrap(), TcpStream::connect(unresponsive).await.unwrap());
-    // The addresses share the connect timeout equally, so repeating the good one shortens the test.
-    let filter =
-        AddressFilter(Arc::new(move |_, _| Box::pin(async move { Ok(vec![unresponsive, address, address, address]) })));
+    let filter = AddressFilter(Arc::new(move |_, _| Box::pin(async move { Ok(vec![unresponsive, address]) })));
     let (web, url) = (
         WebClient::from_parts(None, Proxies::parse(|_| None), Some(filter)),
         format!("http://localhost:{}/", address.port()),

@@ -84,6 +84,6 @@ impl FilePart {
             let bytes = part.reader.start(move || file.read_range(&piece)).await.map_err(io::Error::other)??;
             Ok::<_, io::Error>(Some((Frame::data(bytes), (pieces, part))))
         });
-        WebBody::wrap(StreamBody::new(frames))
+        tls::web_body(StreamBody::new(frames))
     }
 }

@@ -158,7 +158,9 @@ async fn connect(
     if let Some(dial) = &config.dial {
         return Ok(dial.0(endpoint));
     }
-    let Some((node_key, token)) = node_key.zip(config.token.as_ref()) else { return Ok(endpoint.connect().await?) };
+    let Some((node_key, token)) = node_key.zip(config.token.as_ref()) else {
+        return Ok(endpoint.connect_with_connector(tls::PeerDialer::plaintext()).await?);
+    };
     let client = PeerClient::new(&PeerCredentials::from_key(node_key), PeerTrust::CaFingerprint(token.ca_key_id))?;
     Ok(endpoint.connect_with_connector(client.dialer(None)).await?)
 }

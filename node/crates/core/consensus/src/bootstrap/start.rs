@@ -19,7 +19,7 @@ use crate::propose::Proposer;
 use crate::raft_node::{Context, RaftNode};
 use crate::read::Reader;
 use crate::state_machine::{SpoolManager, StateFile};
-use crate::{divergence, leader, log, maintenance, removal, repair, step_down, timing};
+use crate::{divergence, leader, leader_link, log, maintenance, peer_watch, removal, repair, step_down, timing};
 
 pub(super) enum StartMode {
     /// Start from the existing log and state.
@@ -86,7 +86,9 @@ pub(super) async fn start(
     spawn_cancellable(&tasks, TaskKind::Worker, "identity-file", merges::follow(raft_node.clone()));
     tasks.spawn(TaskKind::Worker, "addresses", maintenance::sync_peer_addresses(raft_node.clone()));
     spawn_cancellable(&tasks, TaskKind::Worker, "publish-address", maintenance::publish_own_address(proposer.clone()));
-    spawn_cancellable(&tasks, TaskKind::Worker, "round-trips", maintenance::measure_round_trips(raft_node));
+    spawn_cancellable(&tasks, TaskKind::Worker, "log-watch", leader_link::watch_log(raft_node.clone()));
+    spawn_cancellable(&tasks, TaskKind::Worker, "leader-links", leader_link::avoid_broken_links(raft_node.clone()));
+    spawn_cancellable(&tasks, TaskKind::Worker, "peer-watch", peer_watch::run(raft_node));
     spawn_cancellable(&tasks, TaskKind::Worker, "timing-measurement", timing::measure_and_publish(proposer.clone()));
     spawn_cancellable(&tasks, TaskKind::Worker, "open-store", maintenance::open_store(proposer.clone()));
     Ok(RunningNode { proposer, reader })

@@ -5,8 +5,10 @@ use std::time::Duration;
 use domain::NodeId;
 use tonic::transport::Channel;
 
-use crate::model::ChannelClass;
-use crate::network::peers::Peers;
+use crate::model::{ChannelClass, PathMtu};
+use crate::network::connectivity::Peer;
+use crate::network::path_mtu;
+use crate::network::peers::{Peers, RELAY_SUFFIX};
 
 /// Connections to the other nodes. Cheap to clone.
 #[derive(Clone)]
@@ -20,12 +22,48 @@ impl PeerChannels {
         self.peers.channel(node, class)
     }
 
+    /// The peers that are running, but do not answer this node.
+    pub fn broken_links(&self) -> Vec<NodeId> {
+        self.peers.connectivity().select(Peer::is_broken)
+    }
+
+    /// True if every node answers every other one.
+    pub fn is_fully_connected(&self) -> bool {
+        self.peers.connectivity().is_complete()
+    }
+
+    /// The nodes that reach `node` while this one's link to it is broken, the best first. Otherwise empty.
+    pub fn relays(&self, node: NodeId) -> Vec<NodeId> {
+        self.peers.connectivity().relays(node)
+    }
+
+    /// The node to which a request for `host` is to be relayed.
+    pub fn relay_target(host: &str) -> Option<NodeId> {
+        host.strip_suffix(RELAY_SUFFIX)?.parse().ok().map(NodeId)
+    }
+
+    /// Changes when the open connections to a peer should be replaced.
+    pub fn generation(&self, node: NodeId) -> u64 {
+        self.peers.generation(node)
+    }
+
+    /// The packet size that this node keeps to, because the path to the peer drops larger ones.
+    pub fn mtu(&self, node: NodeId) -> Option<u16> {
+        self.peers.mtu(node)
+    }
+
+    /// Takes several seconds unless the path is sound.
+    #[boxed::boxed]
+    pub async fn measure_mtu(&self, node: NodeId) -> PathMtu {
+        path_mtu::measure(&self.peers, node).await
+    }
+
     /// Keeps new connections that carry no Raft messages on `transfers`. Call it on Raft's runtime.
     pub fn separate_transfers(&self, transfers: tokio::runtime::Handle) {
         self.peers.separate_transfers(transfers);
     }
 
-    /// The shortest round trip to a peer in the last minute, if it responded recently. It reflects distance and not
+    /// The shortest of the latest round trips to a peer, if it responded recently. It reflects distance and not
     /// load, so it suits the choice of a source.
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.peers.round_trip(node)

@@ -82,7 +82,9 @@ fn observe(raft_node: &RaftNode, view: &View, writes: &BTreeMap<MemberId, u64>) 
         let lease = leases.iter().find(|lease| lease.node == node.id).map(|lease| lease.state);
         let follower = Follower {
             region: *regions.get(&node.member)?,
-            is_healthy: matched.is_some() && !matches!(lease, Some(LeaseState::Suspended { .. })),
+            is_healthy: matched.is_some()
+                && !successors.poorly_connected.contains(&node.id)
+                && !matches!(lease, Some(LeaseState::Suspended { .. })),
             is_eligible: successors.voters.contains(&node.id) && !successors.ineligible.contains(&node.id),
             is_caught_up: matched.is_some_and(|matched| matched + LAG_ENTRIES_MAX >= view.revision().0)
                 && !matches!(lease, Some(LeaseState::Lagging | LeaseState::Pending)),

@@ -1,6 +1,11 @@
 //! Quorum status and leadership transfer errors.
 
+use std::time::Duration;
+
 use domain::{NodeId, Revision};
+
+/// Twice the longest time for which a failed lease holder can delay a write.
+const LOG_WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// This node's view of the leader and the quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,6 +39,8 @@ pub enum TransferError {
     /// The target has not responded to the leader recently.
     #[error("cannot transfer leadership: node {0} is unreachable from the leader")]
     Unreachable(NodeId),
+    #[error("cannot transfer leadership: a link of node {0} is broken, so it would cut another node off")]
+    BrokenLink(NodeId),
     #[error("cannot transfer leadership: no other voter is available")]
     NoCandidate,
     /// The transfer started, but the target is not the leader yet.
@@ -41,21 +48,32 @@ pub enum TransferError {
     TimedOut(NodeId),
 }
 
-/// Whether a follower's own calls reach the leader. Heartbeats prove only the other direction.
+/// Whether a node's own calls reach the leader, and whether its log advances. Heartbeats prove neither.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaderLink {
-    /// Consecutive pings that failed. A time without quorum counts as one.
+    /// Consecutive pings that failed.
     pub failures: u32,
     /// The leader that did not answer the last ping.
     pub silent_leader: Option<NodeId>,
+    /// How long the node has applied nothing, although the leader has more entries.
+    pub log_wait: Duration,
 }
 
 impl LeaderLink {
     pub fn is_down(self) -> bool {
-        self.silent_leader.is_some() && self.failures >= 3
+        self.silent_leader.is_some() && self.failures >= 4
     }
 
-    /// The leader is told before the link counts as down, so that it can hand over while its followers are ready.
+    pub fn is_log_stalled(self) -> bool {
+        self.log_wait >= LOG_WAIT_MAX
+    }
+
+    pub(crate) fn record_ping(&mut self, leader: NodeId, is_answered: bool) {
+        self.failures = if is_answered { 0 } else { self.failures.saturating_add(1) };
+        self.silent_leader = (!is_answered).then_some(leader);
+    }
+
+    /// A leader of an older release hands over once a majority reports it.
     pub(crate) fn reported_leader(self) -> Option<NodeId> {
         self.silent_leader.filter(|_| self.failures >= 2)
     }

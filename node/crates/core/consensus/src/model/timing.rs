@@ -129,6 +129,11 @@ impl Timing {
         if self.is_adjustable { Timing::RAFT_LEASE } else { self.election_max }
     }
 
+    /// How long a peer may take to answer a ping.
+    pub(crate) fn ping_timeout(&self) -> Duration {
+        self.election_max.clamp(ms(1_000), ms(2_000))
+    }
+
     /// The shortest silence of the leader after which a follower starts an election.
     pub fn leader_timeout(&self) -> Duration {
         if self.is_adjustable {

@@ -7,7 +7,7 @@ pub enum ChannelClass {
     Raft,
     /// Heartbeats and votes.
     Heartbeat,
-    /// Forwarded client requests, such as upload sessions.
+    /// Forwarded client requests and status queries. While the link is broken, a third node relays them.
     Forward,
     /// Blob transfers, with large flow control windows.
     Bulk,
@@ -18,6 +18,8 @@ pub enum ChannelClass {
     /// Blobs streamed from a peer directly to a client. Separate from `Bulk`, so that slow clients cannot block
     /// replication.
     Direct,
+    /// A new connection that tests the path, with packets up to this size.
+    Probe(Option<u16>),
 }
 
 impl ChannelClass {
@@ -26,7 +28,11 @@ impl ChannelClass {
 
     /// True if a delay on this connection can cost a lease or an election.
     pub(crate) fn is_for_raft(self) -> bool {
-        matches!(self, ChannelClass::Raft | ChannelClass::Heartbeat)
+        matches!(self, ChannelClass::Raft | ChannelClass::Heartbeat | ChannelClass::Probe(_))
+    }
+
+    pub(crate) fn is_pooled(self) -> bool {
+        !matches!(self, ChannelClass::Dedicated | ChannelClass::Probe(_))
     }
 
     /// The class of the given parallel connection. Wraps around at [`Self::BULK_CONNECTIONS`].
@@ -36,6 +42,16 @@ impl ChannelClass {
             Ok(index) => ChannelClass::ExtraBulk(index),
         }
     }
+}
+
+/// Which packets reach a peer and come back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PathMtu {
+    Full,
+    /// Packets above about this many bytes vanish.
+    Limited(u16),
+    /// No size got a response.
+    Unknown,
 }
 
 /// Snapshot traffic since startup. Byte counts refer to the compressed files.

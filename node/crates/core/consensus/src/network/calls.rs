@@ -7,7 +7,6 @@ use bytes::Bytes;
 use domain::{ClusterId, Incarnation, NodeId, Revision};
 use prost::Message as _;
 use proto::raft as pb;
-use runtime::clock;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -74,28 +73,15 @@ pub(crate) async fn share_keys(
     Ok(reply.into_inner().keys.iter().map(|key| key.to_vec()).collect())
 }
 
-/// Measures the round-trip time to a peer.
-pub(crate) async fn ping(mut client: Client) -> Result<Duration, Status> {
-    let sent = clock::now();
-    client.ping(pb::PingRequest {}).await?;
-    Ok(sent.elapsed())
-}
-
 pub(crate) async fn voter_status(mut client: Client) -> Result<VoterStatus, Status> {
     let pb::PingReply { log_index, wants_to_stop, is_stopping, .. } =
-        client.ping(pb::PingRequest {}).await?.into_inner();
+        client.ping(pb::PingRequest::default()).await?.into_inner();
     Ok(VoterStatus { log_index: (log_index > 0).then_some(log_index), wants_to_stop, is_stopping })
-}
-
-/// Asks a peer which leader it cannot call, if any.
-pub(crate) async fn unreachable_leader(mut client: Client) -> Result<Option<NodeId>, Status> {
-    let leader = client.ping(pb::PingRequest::default()).await?.into_inner().unreachable_leader;
-    Ok((leader != 0).then_some(NodeId(leader)))
 }
 
 /// Asks a peer whether it can accept leadership.
 pub(crate) async fn is_fit_to_lead(mut client: Client) -> Result<bool, Status> {
-    let pb::PingReply { stands_aside, .. } = client.ping(pb::PingRequest {}).await?.into_inner();
+    let pb::PingReply { stands_aside, .. } = client.ping(pb::PingRequest::default()).await?.into_inner();
     Ok(!stands_aside)
 }
 

@@ -44,6 +44,13 @@ impl Observations {
         self.0.iter().filter_map(|(node, peer)| Some((node.0, log_id_to_wire(&peer.progress?)))).collect()
     }
 
+    /// True if every other node has answered its last poll from the process that still runs, and has reached `entry`.
+    pub(crate) fn is_settled(&self, me: NodeId, entry: Option<LogId>) -> bool {
+        let has_answered =
+            |peer: &Peer| peer.reply.is_some() && peer.unknown_caller.is_none() && peer.displaced.is_none();
+        self.0.iter().all(|(node, peer)| peer.progress == entry && (*node == me || has_answered(peer)))
+    }
+
     pub(crate) fn retain(&mut self, nodes: &BTreeSet<NodeId>) {
         self.0.retain(|node, _| nodes.contains(node));
     }

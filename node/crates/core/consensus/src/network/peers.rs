@@ -13,7 +13,7 @@ use proto::raft::metadata_client::MetadataClient;
 use runtime::OpaqueArc;
 use runtime::clock::{self, Instant};
 use tls::tcp_info::{SocketGroup, TcpStats};
-use tls::{NodeName, PeerClient};
+use tls::{NodeName, PeerClient, PeerDialer, SAFE_MTU};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
@@ -22,6 +22,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use super::campaign_backoff::CampaignBackoff;
+use super::connectivity::{Connectivity, Peer};
 use super::correlation;
 use super::lease::{ClockReading, LeaderLease, VoteLease};
 use super::observations::Observations;
@@ -32,10 +33,13 @@ use crate::raft::types::LeaderId;
 /// The gRPC metadata key that lets a node reject requests meant for another cluster, incarnation or node.
 pub(crate) const CLUSTER_HEADER: &str = "longshore-cluster";
 
+/// A request whose host is a node id with this suffix is to be relayed to that node.
+pub(crate) const RELAY_SUFFIX: &str = ".relay.invalid";
+
 /// How long a round-trip measurement stays valid.
 const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(30);
 /// The distance to a peer is the minimum of this many samples, because slower ones queued behind transfers.
-const ROUND_TRIP_SAMPLES: usize = 12;
+const ROUND_TRIP_SAMPLES: usize = 24;
 /// From this round trip on, the `lan` window would limit a stream to 200 MiB/s or less.
 const WIDE_AREA_ROUND_TRIP: Duration = Duration::from_millis(20);
 
@@ -55,6 +59,7 @@ struct Inner {
     keys: Option<Keys>,
     state: Mutex<PoolState>,
     observations: Mutex<Observations>,
+    connectivity: Mutex<Connectivity>,
     leader_lease: Mutex<LeaderLease>,
     read_leases: Arc<ReadLeases>,
     campaign_backoff: Mutex<CampaignBackoff>,
@@ -71,6 +76,8 @@ struct PoolState {
     keys: BTreeMap<NodeId, Vec<KeyId>>,
     channels: BTreeMap<(NodeId, ChannelClass), (String, Channel)>,
     sockets: BTreeMap<NodeId, SocketGroup>,
+    /// How often the connections to each peer were replaced.
+    generations: BTreeMap<NodeId, u64>,
     /// The time of the last measurement, and the recent samples.
     round_trips: BTreeMap<NodeId, (Instant, VecDeque<Duration>)>,
     /// Set after this node's removal. Only `Forward` channels remain available, for operator requests.
@@ -116,6 +123,7 @@ impl Peers {
             keys,
             state: Mutex::new(state),
             observations: Mutex::default(),
+            connectivity: Mutex::default(),
             leader_lease: Mutex::default(),
             read_leases: Arc::default(),
             campaign_backoff: Mutex::default(),
@@ -162,15 +170,50 @@ impl Peers {
     fn connect(&self, state: &PoolState, node: NodeId, class: ChannelClass, endpoint: &Endpoint) -> Channel {
         let runtime = state.runtimes.as_ref().map(|all| if class.is_for_raft() { &all.raft } else { &all.transfers });
         let _entered = runtime.map(Handle::enter);
-        let sockets = state.sockets.get(&node).cloned().unwrap_or_default();
-        let Some(keys) = self.keys() else { return endpoint.connect_with_connector_lazy(sockets) };
+        let sockets = state.sockets.get(&node).filter(|_| !matches!(class, ChannelClass::Probe(_)));
+        let sockets = sockets.cloned().unwrap_or_default();
+        // Raft's messages are few, so they always travel in packets that pass any tunnel.
+        let mtu = match class {
+            ChannelClass::Probe(mtu) => mtu,
+            _ => self.mtu(node).into_iter().chain(class.is_for_raft().then_some(SAFE_MTU)).min(),
+        };
+        let open = |dialer: PeerDialer| endpoint.connect_with_connector_lazy(dialer.counted_in(sockets).with_mtu(mtu));
+        let Some(keys) = self.keys() else { return open(PeerDialer::plaintext()) };
         let client = match state.keys.get(&node) {
             Some(pinned_keys) => keys.client().pinned(pinned_keys.clone()),
             // The peer is not in the local state yet, so verify it against the CA.
             None => keys.client(),
         };
         let client = if class.is_for_raft() { client } else { client.for_transfers() };
-        endpoint.connect_with_connector_lazy(client.dialer(Some(NodeName { node, ..keys.name() })).counted_in(sockets))
+        open(client.dialer(Some(NodeName { node, ..keys.name() })))
+    }
+
+    /// Take no other lock while holding this one.
+    pub(crate) fn connectivity(&self) -> parking_lot::MutexGuard<'_, Connectivity> {
+        self.0.connectivity.lock()
+    }
+
+    pub(crate) fn mtu(&self, node: NodeId) -> Option<u16> {
+        self.connectivity().get(node)?.mtu
+    }
+
+    pub(super) fn set_mtu(&self, node: NodeId, mtu: Option<u16>) {
+        let before = self.connectivity().update(node, |peer| std::mem::replace(&mut peer.mtu, mtu));
+        if before.is_some_and(|before| before != mtu) {
+            tracing::info!(peer = %node, mtu, "packet size limit for peer changed");
+            self.reconnect(node);
+        }
+    }
+
+    /// Makes further calls to `node` use new connections. Running calls keep theirs.
+    pub(crate) fn reconnect(&self, node: NodeId) {
+        let mut state = self.0.state.lock();
+        state.channels.retain(|(peer, _), _| *peer != node);
+        *state.generations.entry(node).or_default() += 1;
+    }
+
+    pub(crate) fn generation(&self, node: NodeId) -> u64 {
+        self.0.state.lock().generations.get(&node).copied().unwrap_or(0)
     }
 
     pub(crate) fn tcp_stats(&self, node: NodeId) -> TcpStats {
@@ -247,8 +290,10 @@ impl Peers {
         if state.retired && class != ChannelClass::Forward {
             return None;
         }
-        let address =
-            self.0.via.get(&node).or(state.learned_addresses.get(&node)).or(state.addresses.get(&node))?.clone();
+        let relay =
+            if class == ChannelClass::Forward { self.connectivity().relays(node).first().copied() } else { None };
+        let hop = relay.unwrap_or(node);
+        let address = self.0.via.get(&hop).or(state.learned_addresses.get(&hop)).or(state.addresses.get(&hop))?.clone();
         if let Some((cached_address, channel)) = state.channels.get(&(node, class))
             && *cached_address == address
         {
@@ -260,14 +305,17 @@ impl Peers {
             _ if class == ChannelClass::Direct || state.is_distant(node) => Profile::Wan,
             _ => Profile::Lan,
         };
-        let endpoint = endpoint(&address, class, profile)?;
+        let mut endpoint = endpoint(&address, class, profile)?;
+        if relay.is_some() {
+            endpoint = endpoint.origin(format!("http://{node}{RELAY_SUFFIX}").parse().ok()?);
+        }
         state.sockets.entry(node).or_default();
         #[cfg(not(feature = "simulated"))]
-        let channel = self.connect(&state, node, class, &endpoint);
+        let channel = self.connect(&state, hop, class, &endpoint);
         #[cfg(feature = "simulated")]
         let channel =
-            state.dial.as_ref().map_or_else(|| self.connect(&state, node, class, &endpoint), |dial| dial.0(&endpoint));
-        if class != ChannelClass::Dedicated {
+            state.dial.as_ref().map_or_else(|| self.connect(&state, hop, class, &endpoint), |dial| dial.0(&endpoint));
+        if class.is_pooled() {
             state.channels.insert((node, class), (address, channel.clone()));
         }
         Some(channel)
@@ -278,10 +326,10 @@ impl Peers {
     pub(crate) fn probe_channel(&self, node: NodeId, address: &str, client: Option<&PeerClient>) -> Option<Channel> {
         let address = self.0.via.get(&node).map_or(address, String::as_str);
         let endpoint = endpoint(address, ChannelClass::Heartbeat, self.timing().profile)?;
-        Some(client.map_or_else(
-            || endpoint.connect_lazy(),
-            |client| endpoint.connect_with_connector_lazy(client.dialer(None)),
-        ))
+        Some(
+            endpoint
+                .connect_with_connector_lazy(client.map_or_else(PeerDialer::plaintext, |client| client.dialer(None))),
+        )
     }
 
     /// Like [`Peers::channel`], but requests carry the cluster header.
@@ -341,8 +389,11 @@ impl Peers {
         self.node_ids().into_iter().filter_map(|node| Some((node, self.round_trip(node)?))).collect()
     }
 
-    /// The minimum recent round-trip time, or `None` if the last measurement is too old.
+    /// The minimum recent round-trip time, or `None` if the last measurement is too old or the link is broken.
     pub(crate) fn round_trip(&self, node: NodeId) -> Option<Duration> {
+        if self.connectivity().get(node).is_some_and(Peer::is_broken) {
+            return None;
+        }
         let state = self.0.state.lock();
         let (measured_at, samples) = state.round_trips.get(&node)?;
         samples.iter().min().copied().filter(|_| measured_at.elapsed() < ROUND_TRIP_AGE_MAX)
@@ -377,17 +428,15 @@ pub(crate) fn header(cluster: ClusterId, incarnation: Incarnation, to: NodeId) -
 pub(crate) fn endpoint(address: &str, class: ChannelClass, profile: Profile) -> Option<Endpoint> {
     tls::drill::permit_outbound().ok()?;
     let (stream, connection) = profile.windows();
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .ok()?
-        .connect_timeout(Duration::from_secs(2))
-        .tcp_nodelay(true);
-    if class == ChannelClass::Dedicated {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
+    // The real dialer has its own deadlines.
+    #[cfg(feature = "simulated")]
+    let endpoint = endpoint.connect_timeout(Duration::from_secs(2));
+    if !class.is_pooled() {
         return Some(endpoint);
     }
-    let endpoint = endpoint
-        .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(Duration::from_secs(5))
-        .keep_alive_while_idle(true);
+    let endpoint =
+        endpoint.http2_keep_alive_interval(Duration::from_secs(5)).keep_alive_timeout(Duration::from_secs(5));
     Some(match class {
         ChannelClass::Heartbeat => endpoint,
         _ => endpoint.initial_stream_window_size(stream).initial_connection_window_size(connection),

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::context::Context;
 use super::disks::DiskHealth;
 use crate::model::{DiskFault, LeaderLink, OwnMember, QuorumStatus};
+use crate::network::connectivity::Peer;
 use crate::raft::types::RaftMetrics;
 
 /// When this node last had contact with the leader and with a quorum.
@@ -208,6 +209,14 @@ impl QuorumTracker {
         }
     }
 
+    /// For a node without a quorum: true if it has a broken link, and reaches a node that has a quorum.
+    pub(crate) fn is_cut_off_from_leader(&self) -> bool {
+        let has_quorum =
+            |peer: &Peer| peer.is_answering() && peer.reply.as_ref().is_some_and(|reply| reply.log_index > 0);
+        let connectivity = self.context.peers.connectivity();
+        connectivity.matrix(self.context.identity.node).has_lost_any() && !connectivity.select(has_quorum).is_empty()
+    }
+
     /// See [`crate::Reads::no_quorum_reason`].
     pub(crate) fn loss_reason(&self) -> String {
         if let Some(problem) = self.context.outdated_problem() {
@@ -215,6 +224,9 @@ impl QuorumTracker {
         }
         if self.context.state_file.is_suspended() {
             return self.context.describe_corruption();
+        }
+        if self.is_cut_off_from_leader() && !self.context.has_stopped() && self.disks.write_blocking_fault().is_none() {
+            return format!("the link between {} and the leader is broken", self.context.own_member());
         }
         describe_no_quorum(&self.context.own_member(), self.context.has_stopped(), self.disks.write_blocking_fault())
     }

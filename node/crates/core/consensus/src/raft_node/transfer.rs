@@ -39,6 +39,8 @@ pub(crate) struct Successors {
     pub(crate) ineligible: BTreeSet<NodeId>,
     /// The nodes of the leader's region. With one of them, writes take as long as before.
     pub(crate) siblings: BTreeSet<NodeId>,
+    /// Broken links keep these from more nodes than the leader.
+    pub(crate) poorly_connected: BTreeSet<NodeId>,
 }
 
 /// Validates the requested target, or lists the candidates if `to` is `None`, best first. Performs no I/O.
@@ -60,18 +62,23 @@ fn choose_targets(
         Some(node) if !voters.contains(&node) => Err(TransferError::NotVoter(node)),
         Some(node) if ineligible.contains(&node) => Err(TransferError::Ineligible(node)),
         Some(node) if !followers.contains_key(&node) => Err(TransferError::Unreachable(node)),
+        Some(node) if successors.poorly_connected.contains(&node) => Err(TransferError::BrokenLink(node)),
         Some(node) => Ok(vec![node]),
         None => Some(successors.ranked()).filter(|nodes| !nodes.is_empty()).ok_or(TransferError::NoCandidate),
     }
 }
 
 impl Successors {
-    /// The eligible followers: siblings first, and then by the length of their logs.
-    fn ranked(&self) -> Vec<NodeId> {
+    /// The eligible followers: those with working links first, then siblings, and then by the length of their logs.
+    pub(crate) fn ranked(&self) -> Vec<NodeId> {
         let mut eligible: Vec<_> = self.followers.iter().filter(|(node, _)| !self.ineligible.contains(node)).collect();
         let longest = self.followers.values().copied().max().unwrap_or(0);
         eligible.sort_by_key(|&(node, &matched)| {
-            (self.siblings.contains(node) && matched + SIBLING_LAG_MAX >= longest, matched)
+            (
+                !self.poorly_connected.contains(node),
+                self.siblings.contains(node) && matched + SIBLING_LAG_MAX >= longest,
+                matched,
+            )
         });
         eligible.into_iter().rev().map(|(node, _)| *node).collect()
     }
@@ -196,6 +203,7 @@ impl LeadershipTransfer {
             tracing::debug!(%error, "failed to read which nodes are ineligible to lead");
             Successors::default()
         });
+        let poorly_connected = self.context.peers.connectivity().matrix(me).worse_leaders();
         let metrics = self.context.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched_index = |node: &NodeId| {
@@ -204,7 +212,7 @@ impl LeadershipTransfer {
         };
         let others = voters.intersection(&reachable).filter(|node| **node != me);
         let followers = others.map(|node| (*node, matched_index(node).unwrap_or(0))).collect();
-        Successors { voters, followers, ..from_state }
+        Successors { voters, followers, poorly_connected, ..from_state }
     }
 
     /// Fills in the ineligible nodes and the siblings.

@@ -23,7 +23,7 @@ use crate::model::{DiskFault, Origin, Reachability};
 use crate::network::responses::{ProposeAttempt, ReadIndexError, RecordedHash, VoterStatus};
 use crate::raft::types::Vote;
 use crate::raft::wire;
-use crate::{divergence, gossip, key_sharing, step_down};
+use crate::{divergence, gossip, key_sharing, peer_watch, step_down};
 
 fn fatal(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("Raft has stopped on this node: {error}"))
@@ -296,8 +296,18 @@ impl Metadata for Service {
         }))
     }
 
-    async fn ping(&self, _: Request<pb::PingRequest>) -> Result<Response<pb::PingReply>, Status> {
-        let round_trips = self.raft_node.peers.round_trips().into_iter();
+    async fn ping(&self, request: Request<pb::PingRequest>) -> Result<Response<pb::PingReply>, Status> {
+        let request = request.into_inner();
+        if request.target != 0 {
+            let reply = peer_watch::relay_ping(&self.raft_node, request).await;
+            return reply.map(Response::new).ok_or_else(|| Status::unavailable("the target does not answer"));
+        }
+        let links = (request.node != 0).then(|| {
+            let mut connectivity = self.raft_node.peers.connectivity();
+            connectivity.update(NodeId(request.node), |peer| peer.called_at = Some(clock::now()));
+            connectivity.report()
+        });
+        let round_trips = links.is_none().then(|| self.raft_node.peers.round_trips()).into_iter().flatten();
         let round_trips_us =
             round_trips.filter_map(|(node, time)| Some((node.0, time.as_micros().try_into().ok()?))).collect();
         let VoterStatus { log_index, wants_to_stop, is_stopping } = self.raft_node.stop_check.status();
@@ -309,6 +319,8 @@ impl Metadata for Service {
             is_stopping,
             longest_round_trip_ms: self.raft_node.peers.longest_round_trip_ms(),
             round_trips_us,
+            links,
+            padding: request.padding,
             unreachable_leader: self.raft_node.quorum.leader_link.lock().reported_leader().map_or(0, |node| node.0),
             stands_aside: !step_down::is_fit_to_lead(&self.raft_node),
         }))

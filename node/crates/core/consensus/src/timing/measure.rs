@@ -5,19 +5,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use domain::NodeId;
-use futures_util::future::join_all;
-use proto::raft as pb;
 use runtime::clock;
 use state::command::{Command, ConsensusChange};
 use state::rows::TimingSetting;
 
 use super::estimate::{Hysteresis, Samples};
-use crate::model::{ChannelClass, Origin};
+use crate::model::Origin;
 use crate::propose::Proposer;
 use crate::raft_node::RaftNode;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The deadline of a ping or a proposal. The next round repeats either.
+/// The deadline of a proposal. The next round repeats it.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads off the async threads, because the disk may be stalled. `None` if the state is unreadable.
@@ -39,7 +37,7 @@ pub(crate) async fn measure_and_publish(proposer: Proposer) {
             raft_node.peers.set_longest_round_trip_ms(0);
             continue;
         };
-        let (measured_ms, is_complete) = measure(raft_node, &mut samples).await;
+        let (measured_ms, is_complete) = measure(raft_node, &mut samples);
         if let Some(round_trip_ms) = hysteresis.decide(setting_ms, measured_ms, is_complete, clock::now())
             && raft_node.quorum.status().is_leader
         {
@@ -51,28 +49,21 @@ pub(crate) async fn measure_and_publish(proposer: Proposer) {
 }
 
 /// Returns the longest round trip in the cluster, and whether every node was measured.
-async fn measure(raft_node: &RaftNode, samples: &mut BTreeMap<NodeId, Samples>) -> (u32, bool) {
+fn measure(raft_node: &RaftNode, samples: &mut BTreeMap<NodeId, Samples>) -> (u32, bool) {
     let mut others = raft_node.membership().latest_and_committed_nodes();
     others.remove(&raft_node.identity.node);
     samples.retain(|node, _| others.contains(node));
-    let replies = join_all(others.iter().map(|node| ping(raft_node, *node))).await;
     let (mut own_ms, mut reported_ms, mut is_complete) = (0, 0, true);
-    for (node, reply) in others.into_iter().zip(replies) {
+    for node in others {
         let samples = samples.entry(node).or_default();
-        if let Some((round_trip, longest_ms)) = reply {
-            samples.record(round_trip);
-            reported_ms = reported_ms.max(longest_ms);
-        }
+        let longest_ms = raft_node.peers.connectivity().update(node, |peer| {
+            peer.sample.take().into_iter().for_each(|round_trip| samples.record(round_trip));
+            Some(peer.reply.as_ref()?.longest_round_trip_ms)
+        });
+        reported_ms = reported_ms.max(longest_ms.flatten().unwrap_or(0));
         own_ms = own_ms.max(samples.round_trip_ms().unwrap_or(0));
-        is_complete &= reply.and(samples.round_trip_ms()).is_some();
+        is_complete &= longest_ms.flatten().and(samples.round_trip_ms()).is_some();
     }
     raft_node.peers.set_longest_round_trip_ms(own_ms);
     (own_ms.max(reported_ms), is_complete)
-}
-
-/// Returns the round trip to `node`, and the longest one that it has measured itself.
-async fn ping(raft_node: &RaftNode, node: NodeId) -> Option<(Duration, u32)> {
-    let (mut client, sent) = (raft_node.peers.client(node, ChannelClass::Heartbeat)?, clock::now());
-    let reply = tokio::time::timeout(TIMEOUT, client.ping(pb::PingRequest::default())).await.ok()?.ok()?;
-    Some((sent.elapsed(), reply.into_inner().longest_round_trip_ms))
 }

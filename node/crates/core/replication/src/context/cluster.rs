@@ -90,6 +90,14 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     fn latest_round_trip(&self, _node: NodeId) -> Option<Duration> {
         None
     }
+    /// See [`consensus::PeerChannels::relays`].
+    fn relays(&self, _node: NodeId) -> Vec<NodeId> {
+        Vec::new()
+    }
+    /// See [`consensus::PeerChannels::generation`].
+    fn generation(&self, _node: NodeId) -> u64 {
+        0
+    }
     /// True if replicas on these nodes would meet `requirement`.
     fn would_meet(&self, requirement: &DurabilityRequirement, nodes: &[NodeId]) -> Result<bool>;
     /// `None` without a replicated state, and so without residency.
@@ -379,6 +387,14 @@ impl Cluster for Metadata {
 
     fn latest_round_trip(&self, node: NodeId) -> Option<Duration> {
         self.peers.latest_round_trip(node)
+    }
+
+    fn relays(&self, node: NodeId) -> Vec<NodeId> {
+        self.peers.relays(node)
+    }
+
+    fn generation(&self, node: NodeId) -> u64 {
+        self.peers.generation(node)
     }
 
     fn would_meet(&self, requirement: &DurabilityRequirement, nodes: &[NodeId]) -> Result<bool> {

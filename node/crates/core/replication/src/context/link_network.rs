@@ -39,6 +39,10 @@ impl Network for LinkNetwork {
         self.cluster.latest_round_trip(node)
     }
 
+    fn generation(&self, node: NodeId) -> u64 {
+        self.cluster.generation(node)
+    }
+
     fn caller(&self, request: &http::Extensions) -> Option<NodeId> {
         if let Some(CallerIdentity::Node(node)) = request.get() { Some(*node) } else { None }
     }

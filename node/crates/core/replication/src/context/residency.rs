@@ -45,16 +45,16 @@ impl Context {
         Ok(cached.iter().filter(|blob| !blob.is_from_bucket && digests.contains(&blob.digest)).count() as u64)
     }
 
-    /// The `digests` that this node must not send to `receiver`, which is only known with mTLS. Outside a strict zone
+    /// The `digests` that this node must not send to `receivers`, which only mTLS identifies. Outside a strict zone
     /// it hands over its own and inherited replicas, but passes on none from another member's part of a shared bucket.
     pub(crate) async fn withheld_blobs(
         &self,
-        receiver: Option<NodeId>,
+        receivers: &[NodeId],
         digests: &[Digest],
     ) -> Result<BTreeSet<Digest>, Error> {
         let mut withheld = BTreeSet::new();
-        if let Some(receiver) = receiver {
-            withheld = self.barred_blobs(receiver, digests).await?;
+        for receiver in receivers {
+            withheld.extend(self.barred_blobs(*receiver, digests).await?);
         }
         for digest in self.barred_blobs(self.cluster.node(), digests).await? {
             let info = self.cluster.blob_info(&digest)?;

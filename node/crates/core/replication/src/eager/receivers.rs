@@ -81,7 +81,13 @@ impl Receivers {
         let ReplicaTargets { needed, groups } = targets;
         let has_spare_regions = groups.len() + 1 >= needed * 2;
         let chained = if has_spare_regions { needed.saturating_sub(DIRECT_STREAMS) } else { 0 };
-        let mut receivers = Receivers { needed: needed - chained, chained, unused: groups.concat().into(), groups, ..Receivers::default() };
+        let mut receivers = Receivers {
+            needed: needed - chained,
+            chained,
+            unused: groups.concat().into(),
+            groups,
+            ..Receivers::default()
+        };
         receivers.rebalance(now);
         receivers
     }
@@ -353,7 +359,9 @@ mod tests {
     #[test]
     fn large_majority_gets_two_streams_until_the_upload_is_large() {
         let now = runtime::clock::now();
-        let of_twelve = |needed| Receivers::new(ReplicaTargets { needed, groups: (2..=12).map(|node| vec![NodeId(node)]).collect() }, now);
+        let of_twelve = |needed| {
+            Receivers::new(ReplicaTargets { needed, groups: (2..=12).map(|node| vec![NodeId(node)]).collect() }, now)
+        };
         assert_eq!(of_twelve(11).active().len(), 11, "no region is spare");
         let mut majority = of_twelve(6);
         for (size, streams) in [(CHAINED_BYTES_MAX, 2), (CHAINED_BYTES_MAX + 1, 6)] {

@@ -163,7 +163,10 @@ async fn report_replica(fetcher: &Fetcher, fetch: &InflightFetch, stored: &Commi
     let outcome = fetcher.reporter.stored(replica, pin, urgent).await;
     debug!(%digest, %copy, bytes = size, %outcome, "blob fetched");
     let is_unneeded = match outcome {
-        ReportOutcome::Applied(revision) => was_ignored(fetcher, &replica, revision),
+        ReportOutcome::Applied(revision) => {
+            await_applied(fetcher, &replica, revision).await;
+            was_ignored(fetcher, &replica, revision)
+        }
         ReportOutcome::Refused => true,
         ReportOutcome::Abandoned => false,
     };
@@ -175,6 +178,18 @@ async fn report_replica(fetcher: &Fetcher, fetch: &InflightFetch, stored: &Commi
     } else if let Err(error) = fetcher.context.blobs.delete_replica(digest, copy).await {
         warn!(code = "unwanted_copy_delete_failed", %digest, %copy, %error, "could not delete unneeded replica");
     }
+}
+
+/// Until this node has applied the report, its state still wants the blob. A node whose log has stopped would then
+/// fetch it again and again.
+async fn await_applied(fetcher: &Fetcher, copy: &ReplicaRef, reported: Revision) {
+    let mut backoff = runtime::Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
+    let waiting = async {
+        while fetcher.context.cluster.blob_info(&copy.digest).is_ok_and(|info| info.revision < reported) {
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    };
+    fetcher.context.tasks.token().run_until_cancelled(waiting).await;
 }
 
 /// True if the state machine ignored the report because the blob was deleted or has a newer replica. Requires local

@@ -78,7 +78,7 @@ async fn fetch_batch(
     }
     let digests: Vec<Digest> = waiting.iter().map(|guard| guard.fetch.digest).collect();
     let mut running = fetcher.peers.track_transfer(source);
-    let transfer = network::transfer(&fetcher.context, source, CallKind::Download, Priority::Background)?;
+    let transfer = network::route(&fetcher.context, source, &digests, CallKind::Download, Priority::Background).await?;
     waiting.iter().for_each(|guard| guard.fetch.set_transfer(transfer.clone()));
     let mut batch = network::read_many(&fetcher.context, transfer, &digests).await?;
     while !waiting.is_empty()

@@ -181,7 +181,9 @@ async fn fetch_from(
         let sibling = source.sibling_read(fetcher, purpose(fetch));
         let request = ReadRequest { digest: fetch.digest, start, end, with_hashes, relay, sibling };
         let running = fetcher.peers.track_transfer(source.node);
-        let transfer = network::transfer(&fetcher.context, source.node, CallKind::Download, Priority::Background)?;
+        let transfer =
+            network::route(&fetcher.context, source.node, &[fetch.digest], CallKind::Download, Priority::Background)
+                .await?;
         fetch.set_transfer(transfer.clone());
         let opening = network::read(&fetcher.context, transfer, request, size);
         let Some(remote) = unless_hurried(fetch, &request, opening).await else { continue };

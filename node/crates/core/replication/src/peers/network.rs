@@ -73,6 +73,29 @@ pub(crate) fn transfer(context: &Context, node: NodeId, kind: CallKind, priority
     context.links.transfer(node, kind, priority).ok_or_else(unknown_node)
 }
 
+/// The channel for reading `digests` from `node`. If the link is broken, it leads through the relay that strict
+/// residency allows to see most of them.
+pub(crate) async fn route(
+    context: &Context,
+    node: NodeId,
+    digests: &[Digest],
+    kind: CallKind,
+    priority: Priority,
+) -> Result<Transfer> {
+    let mut relays = Vec::new();
+    for relay in context.cluster.relays(node) {
+        let barred = context.barred_blobs(relay, digests).await.map_or(digests.len(), |barred| barred.len());
+        relays.push((relay, barred));
+    }
+    match relays.into_iter().min_by_key(|(relay, barred)| (*barred, context.is_limited(*relay))) {
+        None => transfer(context, node, kind, priority),
+        Some((relay, barred)) if barred < digests.len() => Ok(transfer(context, relay, kind, priority)?.towards(node)),
+        Some(_) => {
+            Err(SourceError::BadReplica("the link is broken, and strict residency allows no other route".to_owned()))
+        }
+    }
+}
+
 pub(crate) fn transfer_client(transfer: &Transfer) -> BlobsClient<InterceptedService<Transfer, RequestIdInterceptor>> {
     let channel = InterceptedService::new(transfer.clone(), RequestIdInterceptor);
     BlobsClient::new(channel).max_decoding_message_size(2 * limits::HASH_CHUNK_BYTES)
@@ -90,6 +113,7 @@ async fn unless_stalled<T>(
 
 /// A client for calls without blob data.
 pub(crate) fn client(context: &Context, node: NodeId, class: ChannelClass) -> Result<BlobsClient<CorrelatedChannel>> {
+    let class = if context.cluster.relays(node).is_empty() { class } else { ChannelClass::Forward };
     let channel = context.cluster.channel(node, class).ok_or_else(unknown_node)?;
     Ok(BlobsClient::new(RequestIdInterceptor::wrap(channel)).max_decoding_message_size(2 * limits::HASH_CHUNK_BYTES))
 }

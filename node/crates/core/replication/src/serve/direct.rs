@@ -130,7 +130,8 @@ impl Holders {
         let with_hashes = known.is_none() && blob.size > CHUNK_BYTES;
         let sibling = source.sibling_read(&shared.fetcher, Purpose::Direct);
         let request = ReadRequest { digest: *digest, start, end, with_hashes, relay: false, sibling };
-        let transfer = network::transfer(&shared.context, source.node, CallKind::DirectRead, Priority::Urgent)?;
+        let transfer =
+            network::route(&shared.context, source.node, &[*digest], CallKind::DirectRead, Priority::Urgent).await?;
         let read = network::read(&shared.context, transfer, request, blob.size).await?;
         let verified = known.or_else(|| {
             let raw = if with_hashes { read.hashes.clone() } else { Bytes::copy_from_slice(blob.root.as_bytes()) };

@@ -260,9 +260,10 @@ impl Blobs for Server {
     }
 
     async fn read(&self, request: Request<wire::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
-        let receiver = CallerIdentity::node_of(&request);
+        let receivers =
+            Vec::from_iter(CallerIdentity::node_of(&request).into_iter().chain(link::relayed_for(&request)));
         let request = ReadRequest::try_from(request.into_inner()).map_err(|error| invalid(&error))?;
-        if !self.shared.context.withheld_blobs(receiver, &[request.digest]).await.map_err(unavailable)?.is_empty() {
+        if !self.shared.context.withheld_blobs(&receivers, &[request.digest]).await.map_err(unavailable)?.is_empty() {
             return Err(Status::not_found(BARRED));
         }
         if let Some(read) = request.sibling {
@@ -304,11 +305,12 @@ impl Blobs for Server {
         &self,
         request: Request<wire::ReadManyRequest>,
     ) -> Result<Response<Self::ReadManyStream>, Status> {
-        let receiver = CallerIdentity::node_of(&request);
+        let receivers =
+            Vec::from_iter(CallerIdentity::node_of(&request).into_iter().chain(link::relayed_for(&request)));
         let wire::ReadManyRequest { digests } = request.into_inner();
         let digests = ours::digests(&digests).map_err(|error| invalid(&error))?;
         let slot = self.acquire_slot().await?;
-        let withheld = self.shared.context.withheld_blobs(receiver, &digests).await.map_err(unavailable)?;
+        let withheld = self.shared.context.withheld_blobs(&receivers, &digests).await.map_err(unavailable)?;
         let server = Server { shared: self.shared.clone() };
         let (queue, replies) = mpsc::channel(QUEUE_MESSAGES);
         let response = self.shared.context.traces.inject(&digests, Response::new(ReceiverStream::new(replies)));

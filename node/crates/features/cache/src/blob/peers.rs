@@ -117,8 +117,12 @@ pub(super) fn via_nodes(context: &Context, source: &Source) -> Vec<NodeId> {
 
 /// False if strict residency keeps the repository's blobs out of the node's region.
 pub(super) fn may_receive(context: &Context, source: &Source, node: NodeId) -> bool {
+    may_see(context, source.repository.as_str(), node)
+}
+
+fn may_see(context: &Context, repository: &str, node: NodeId) -> bool {
     let Ok(zones) = context.reads.zones() else { return false };
-    let zone = zones.of(source.repository.as_str());
+    let zone = zones.of(repository);
     !zone.is_strict || region_of(context, node).is_some_and(|region| zone.permits(region))
 }
 
@@ -169,8 +173,13 @@ impl RemoteFlight {
         node: NodeId,
         request: FollowRequest,
     ) -> Result<(Self, u64), Interruption> {
-        let transfer = context.registry.replication().links().transfer(node, CallKind::Download, Priority::Urgent);
-        let transfer = transfer.ok_or_else(|| lost("the node is not known"))?;
+        let relay = context.peers.relays(node).into_iter().find(|relay| may_see(context, &request.repository, *relay));
+        let transfer = context.registry.replication().links().transfer(
+            relay.unwrap_or(node),
+            CallKind::Download,
+            Priority::Urgent,
+        );
+        let transfer = transfer.ok_or_else(|| lost("the node is not known"))?.towards(node);
         let mut peer = FlightsClient::new(InterceptedService::new(transfer.clone(), RequestIdInterceptor));
         let mut flight = RemoteFlight { events: call(SILENCE_MAX, peer.follow(request)).await?, transfer };
         match flight.next().await? {

@@ -67,7 +67,8 @@ impl Flights for Service {
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let (source, digest) = self.resolve(request.get_ref()).await?;
-        if CallerIdentity::node_of(&request).is_some_and(|node| !peers::may_receive(&self.0, &source, node)) {
+        let mut receivers = CallerIdentity::node_of(&request).into_iter().chain(link::relayed_for(&request));
+        if receivers.any(|node| !peers::may_receive(&self.0, &source, node)) {
             return Err(Status::permission_denied("strict residency keeps the blob out of the caller's region"));
         }
         let context = self.0.clone();

@@ -3,9 +3,10 @@
 use domain::NodeId;
 use domain::units::format_size;
 use replication::handle::PeerThroughput;
+use state::view::{Error, View};
 
-use crate::Services;
-use crate::types::Link;
+use crate::types::{Link, Problem};
+use crate::{ProblemCode, Services};
 
 /// With fewer bytes, one lost packet would look like a lossy link.
 const SENT_BYTES_MIN: u64 = 1 << 20;
@@ -28,6 +29,23 @@ pub fn report(services: &Services, node: NodeId, PeerThroughput { bytes, link }:
         needs_upgrade: link.needs_upgrade,
         is_bbr_disabled: !tls::congestion::is_bbr_enabled(),
     }
+}
+
+pub(crate) fn mtu_warnings(services: &Services, view: &View) -> Result<Vec<Problem>, Error> {
+    let mut warnings = Vec::new();
+    for node in view.nodes()? {
+        if let Some(mtu) = services.metadata.peers.mtu(node.id)
+            && let Some(member) = view.member(node.member)?
+        {
+            warnings.push(ProblemCode::LowMtu.with(format!("the path to {} {}", member.name, describe_mtu(mtu))));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Completes a sentence about a path.
+pub fn describe_mtu(mtu: u16) -> String {
+    format!("has an MTU of about {mtu} bytes and silently drops larger packets, so this node sends smaller ones")
 }
 
 /// The sending direction in words.

@@ -89,6 +89,7 @@ fn fill_metadata(status: &mut NodeStatusResponse, services: &Services) {
     status.quorum_heard = quorum.has_quorum;
     let lost = services.metadata.quorum_lost_for().filter(|_| !quorum.has_quorum);
     status.quorum_lost_ms = lost.map(|lost| u64::try_from(lost.as_millis()).unwrap_or(u64::MAX));
+    status.broken_links = services.metadata.peers.broken_links().iter().map(|node| node.0).collect();
     status.term = quorum.term;
     status.applied = quorum.applied.0;
     status.committed = quorum.committed.0;
@@ -98,6 +99,7 @@ fn fill_metadata(status: &mut NodeStatusResponse, services: &Services) {
     (status.last_log_term, status.last_log_index) = (term, last.0);
     let Ok(view) = services.metadata.local_view() else { return };
     report::fill_node(status, services, &view);
+    status.warnings.extend(links::mtu_warnings(services, &view).unwrap_or_default());
     status.scan_workers = services.scan_activity.workers();
     if quorum.is_leader {
         status.warnings.extend(policy::problems(&view).unwrap_or_default());

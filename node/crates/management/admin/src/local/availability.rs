@@ -49,6 +49,11 @@ impl Availability {
         Arc::clone(&self.conditions.lock())
     }
 
+    /// True if repositories without a policy of their own cannot take pushes.
+    pub(crate) fn is_root_blocked(&self) -> bool {
+        self.report().status.prefixes.first().is_some_and(String::is_empty)
+    }
+
     pub fn report(&self) -> Arc<Report> {
         Arc::clone(&self.report.lock())
     }

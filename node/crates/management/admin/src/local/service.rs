@@ -46,6 +46,8 @@ pub struct ServiceChecks {
     pub best_alternative: Mutex<ServiceLevel>,
     /// See [`crate::readiness::HealthSnapshot::should_shed_clients`]. Every response reads it.
     pub sheds_clients: AtomicBool,
+    /// See [`crate::readiness::HealthSnapshot::are_pushes_blocked`].
+    pub are_pushes_blocked: AtomicBool,
     /// The node has created the cluster, but not its first account and settings yet.
     pub is_setting_up: AtomicBool,
     /// Why `bootstrap.settings_file` is not applied.

@@ -14,10 +14,10 @@ use crate::peers::fetch_status;
 use crate::types::NodeStatusResponse;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// For a healthy peer while the console is idle. Polling never stops, so that an outage has a known start.
-const IDLE_INTERVAL: Duration = Duration::from_secs(3);
+/// For a healthy peer while the console is idle. An unanswered ping ends the pause, so an outage has a known start.
+const IDLE_INTERVAL: Duration = Duration::from_secs(8);
 /// An older answer says nothing about the present. It occurs after this process was suspended.
-const AGE_MAX: Duration = Duration::from_secs(10);
+const AGE_MAX: Duration = Duration::from_secs(12);
 
 /// A shorter outage may be a restart or a burst of load.
 const LASTING_OUTAGE_MS: u64 = 5_000;
@@ -46,7 +46,7 @@ impl Poll {
 
     fn is_due_when_idle(&self) -> bool {
         self.at.elapsed() + INTERVAL / 2 >= IDLE_INTERVAL
-            || !self.answer.as_ref().is_ok_and(|status| status.problems.is_empty())
+            || !self.answer.as_ref().is_ok_and(|status| status.problems.is_empty() && status.broken_links.is_empty())
     }
 }
 
@@ -77,7 +77,11 @@ impl Poller {
             let mut peers = services.metadata.local_view().and_then(|view| view.nodes()).unwrap_or_default();
             peers.retain(|node| !node.removed && node.id != services.metadata.identity().node);
             self.polls.lock().retain(|id, _| peers.iter().any(|node| node.id == *id));
-            if !self.demand.is_active() && services.metadata.quorum().has_quorum {
+            if !self.demand.is_active()
+                && services.metadata.quorum().has_quorum
+                && services.metadata.peers.is_fully_connected()
+                && !services.availability.is_root_blocked()
+            {
                 peers.retain(|node| self.polls.lock().get(&node.id).is_none_or(Poll::is_due_when_idle));
             }
             join_all(peers.into_iter().map(|node| self.poll(services, node.id))).await;

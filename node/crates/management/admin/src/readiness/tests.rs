@@ -234,7 +234,10 @@ fn degraded_members() -> Vec<HealthSnapshot> {
     let mut members = vec![
         member(MemberState::Ready, false),
         HealthSnapshot { outdated: Some("behind".to_owned()), ..member(MemberState::Ready, false) },
-        HealthSnapshot { leader_link: LeaderLink { failures: 3, silent_leader: Some(NodeId(1)) }, ..healthy() },
+        HealthSnapshot {
+            leader_link: LeaderLink { failures: 4, silent_leader: Some(NodeId(1)), ..LeaderLink::default() },
+            ..healthy()
+        },
         HealthSnapshot { stalled_disk: Some(DiskFault::Log), ..healthy() },
         HealthSnapshot { disk_full: true, ..healthy() },
         HealthSnapshot { bucket_read_error: Some("denied".to_owned()), ..healthy() },
@@ -297,4 +300,16 @@ fn single_node_without_its_blob_disk_is_ready_only_with_a_bucket() {
 fn superseded_node_is_unready_even_alone() {
     let health = HealthSnapshot { is_superseded: true, ..member(MemberState::Ready, false) };
     assert!(!health.readiness(Traffic::Pull).ready);
+}
+
+#[test]
+fn stalled_log_takes_no_pushes_and_fails_the_headline() {
+    let after = |seconds| {
+        let log_wait = std::time::Duration::from_secs(seconds);
+        HealthSnapshot { leader_link: LeaderLink { log_wait, ..LeaderLink::default() }, ..member(MemberState::Ready, true) }
+    };
+    assert!(after(4).readiness(Traffic::Push).ready, "a failed lease holder can delay a write this long");
+    assert!(!after(8).readiness(Traffic::Push).ready && after(8).readiness(Traffic::Pull).ready);
+    assert_eq!(after(8).write_blocker(true).unwrap().code, "log_stalled");
+    assert!(health::pushes::BLOCKING_CODES.contains(&after(8).degraded_reasons()[0].code.as_str()));
 }

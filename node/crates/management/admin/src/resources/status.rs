@@ -6,6 +6,7 @@ mod reachability;
 use boxed::boxed;
 use domain::{Coordinates, RegionId, Role};
 use health::fault_tolerance::FaultTolerance;
+use health::pushes::Pushes;
 use health::verdict::{Verdict, is_join_progress};
 use health::{cluster, problems, remedies};
 use runtime::clock;
@@ -21,6 +22,8 @@ pub struct Summary {
     pub sentence: String,
     /// Whether pulls work, in one sentence.
     pub pulls: &'static str,
+    /// There is a quorum, but no region takes pushes.
+    pub are_pushes_blocked: bool,
     pub unreachable: Vec<(String, Outage)>,
 }
 
@@ -30,7 +33,14 @@ pub fn summary(context: &Context) -> Result<Summary, Error> {
     let outage = |region| reachability::region_outage(&overview.checks, region);
     let unreachable = regions.filter_map(|region| Some((region.name.clone(), outage(region)?))).collect();
     let pulls = describe_pulls(context, &overview.cluster);
-    Ok(Summary { verdict: overview.verdict, sentence: overview.summary.clone(), pulls, unreachable })
+    let are_pushes_blocked = overview.verdict == Verdict::Degraded && Pushes::of(&overview.cluster).is_total;
+    Ok(Summary {
+        verdict: overview.verdict,
+        sentence: overview.summary.clone(),
+        pulls,
+        are_pushes_blocked,
+        unreachable,
+    })
 }
 
 /// Without a quorum, a node serves pulls from its own state, unless it is set to refuse a stale manifest HEAD.
@@ -66,6 +76,8 @@ pub async fn get(context: &Context, _: NoInput) -> Result<Status, Error> {
         summary: overview.summary.clone(),
         pulls: describe_pulls(context, cluster),
         writes_ok: cluster.writes_ok,
+        pushes: Pushes::of(cluster),
+        broken_links: health::links::broken_links(cluster),
         figures: may_see_figures(context).then(|| ClusterFigures {
             cluster: cluster.cluster.clone(),
             revision: cluster.revision,
@@ -107,6 +119,7 @@ fn explain(context: &Context, cluster: &cluster::Cluster, problem: problems::Pro
         "node_unreachable" if is_region_up => ("its node does not respond", "Tell an operator if this lasts."),
         "node_unreachable" => ("its node does not respond", "Use another region, and tell an operator if this lasts."),
         "no_quorum" => (problems::no_quorum_cause(cluster), "Retry pushes later, or try another region."),
+        "link_broken" => (message.as_str(), "Tell an operator if this lasts."),
         _ if may_see_figures(context) => ("`cluster-cli status` shows the details", next_step.as_str()),
         _ => return None,
     };

@@ -38,6 +38,7 @@ fn tone(status: &Status) -> Tone {
     let is_join = !status.problems.is_empty() && status.problems.iter().all(|problem| is_join_progress(&problem.code));
     match status.verdict {
         Verdict::Ok => Tone::Good,
+        Verdict::Degraded if status.pushes.is_total => Tone::Bad,
         Verdict::Degraded if is_join => Tone::Busy,
         Verdict::Degraded => Tone::Warning,
         Verdict::ReadOnly => Tone::Bad,

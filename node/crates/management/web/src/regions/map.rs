@@ -29,7 +29,7 @@ pub(super) fn render(status: &Status, focus: &str) -> Markup {
             div.map-canvas {
                 @for (class, size) in LAYOUTS {
                     svg.(class) viewBox={ "0 0 " (size.0) " " (size.1) } role="group" aria-label="Map of the regions" {
-                        (draw(size, &placed, (!is_mesh).then_some(focus), has_land))
+                        (draw(status, size, &placed, (!is_mesh).then_some(focus), has_land))
                     }
                 }
             }
@@ -40,6 +40,11 @@ pub(super) fn render(status: &Status, focus: &str) -> Markup {
                         @if !is_mesh { " from " (focus) }
                     }
                     span.map-key.broken { "No known contact" }
+                }
+                @for link in &status.broken_links {
+                    span.map-key.cut {
+                        "Broken: " (link.from) @if link.both_directions { " ↔ " } @else { " → " } (link.to)
+                    }
                 }
                 @if !unplaced.is_empty() {
                     span.row {
@@ -58,7 +63,7 @@ pub(super) fn render(status: &Status, focus: &str) -> Markup {
     }
 }
 
-fn draw(size: Point, regions: &[&Region], focus: Option<&str>, has_land: bool) -> Markup {
+fn draw(status: &Status, size: Point, regions: &[&Region], focus: Option<&str>, has_land: bool) -> Markup {
     let position = |(index, region): (usize, &&Region)| match region.location {
         Some(location) => geometry::project(location.latitude, location.longitude),
         None => geometry::on_ring(index, regions.len()),
@@ -67,8 +72,9 @@ fn draw(size: Point, regions: &[&Region], focus: Option<&str>, has_land: bool) -
     let mut canvas = Canvas::fit(size, &points);
     let markers = regions.iter().zip(points).map(|(region, point)| (*region, canvas.add_marker(point))).collect_vec();
     let links = (markers.iter().array_combinations())
-        .filter(|[one, other]| focus.is_none_or(|name| one.0.name == name || other.0.name == name))
-        .map(|[one, other]| (canvas.add_link(one.1, other.1), Link::between(one.0, other.0)))
+        .map(|[one, other]| (one, other, Link::between(status, one.0, other.0)))
+        .filter(|(one, other, link)| link.is_cut || focus.is_none_or(|name| one.0.name == name || other.0.name == name))
+        .map(|(one, other, link)| (canvas.add_link(one.1, other.1), link))
         .collect_vec();
     let has_captions = size.0 / regions.len() as f64 >= CAPTION_WIDTH_MIN;
     let boxes =
@@ -80,7 +86,8 @@ fn draw(size: Point, regions: &[&Region], focus: Option<&str>, has_land: bool) -
                 width=(land.size.0.round()) height=(land.size.1.round()) {}
         }
         @for (Curve([start, control, end]), link) in &links {
-            path.map-link.broken[!link.is_up] d={ "M" (pair(*start)) "Q" (pair(*control)) " " (pair(*end)) } {}
+            path.map-link.broken[!link.is_up].cut[link.is_cut]
+                d={ "M" (pair(*start)) "Q" (pair(*control)) " " (pair(*end)) } {}
         }
         @for ((_, at), label) in markers.iter().zip(&boxes) {
             @if let Some(label) = label { path.map-stem d={ "M" (pair(*at)) " " (pair(label.center)) } {} }
@@ -98,17 +105,23 @@ fn draw(size: Point, regions: &[&Region], focus: Option<&str>, has_land: bool) -
 
 struct Link {
     is_up: bool,
+    /// Both ends are running, and one cannot connect to the other.
+    is_cut: bool,
     round_trip: Option<String>,
 }
 
 impl Link {
-    fn between(one: &Region, other: &Region) -> Link {
+    fn between(status: &Status, one: &Region, other: &Region) -> Link {
         let measured = |from: &Region, to: &Region| {
             from.figures.as_ref()?.links.iter().find(|link| link.region == to.name)?.round_trip_us
         };
         let micros = measured(one, other).into_iter().chain(measured(other, one)).min();
         let is_up = [one.reachable, other.reachable] == [Some(true); 2] && (micros.is_some() || one.figures.is_none());
-        Link { is_up, round_trip: micros.filter(|_| is_up).map(figures::round_trip) }
+        let has_end =
+            |region: &Region, ends: [&String; 2]| region.members.iter().any(|member| ends.contains(&&member.name));
+        let mut ends = status.broken_links.iter().map(|link| [&link.from, &link.to]);
+        let is_cut = ends.any(|ends| has_end(one, ends) && has_end(other, ends));
+        Link { is_up, is_cut, round_trip: micros.filter(|_| is_up && !is_cut).map(figures::round_trip) }
     }
 }
 

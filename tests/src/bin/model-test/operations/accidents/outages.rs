@@ -10,7 +10,7 @@ use tests::{config, faketime};
 
 use super::{Canary, expect_recovery, restart};
 use crate::operations::nodes::{await_listening, boot, must_succeed};
-use crate::world::{Rule, Step, Stop, World};
+use crate::world::{Rule, Step, Stop, World, require};
 
 /// `traffic` is `pull` or `push`.
 async fn is_ready(world: &World, member: usize, traffic: &str) -> bool {
@@ -95,11 +95,13 @@ pub(super) async fn set_clock_back(world: &mut World, member: usize) -> Step {
 }
 
 /// Restarts all nodes with a proxy on each link of `member`.
-async fn intercept_links(world: &mut World, member: usize) -> Step<Vec<Proxy>> {
+async fn intercept_links(world: &mut World, member: usize, others: &[usize]) -> Step<Vec<Proxy>> {
     let mut proxies = Vec::new();
     for from in world.running() {
         let mut via = BTreeMap::new();
-        for to in world.running().into_iter().filter(|to| (from == member) != (*to == member)) {
+        for to in world.running().into_iter().filter(|to| {
+            (from == member) != (*to == member) && others.contains(if from == member { to } else { &from })
+        }) {
             let target = &world.testbed.cluster.regions[to];
             let proxy = Proxy::listen().await.expect("a loopback port is free");
             proxy.set_target(target.peer.to_string());
@@ -113,7 +115,7 @@ async fn intercept_links(world: &mut World, member: usize) -> Step<Vec<Proxy>> {
 }
 
 pub(super) async fn partition(world: &mut World, member: usize) -> Step {
-    let links = intercept_links(world, member).await?;
+    let links = intercept_links(world, member, &world.running()).await?;
     let Canary { name, .. } = Canary::new(world).store(world, member).await?;
     let has_siblings = world.members_of(world.region(member)).len() > 1;
     links.iter().for_each(Proxy::partition);
@@ -133,6 +135,26 @@ pub(super) async fn partition(world: &mut World, member: usize) -> Step {
     expect_failing_check(world, "`status --check` fails during a partition").await;
     links.iter().for_each(Proxy::heal);
     expect_recovery(world, Rule::Readiness, "a node serves again after a partition").await?;
+    world.running().into_iter().for_each(|member| world.testbed.configure(member, member, &[]));
+    restart(world, &world.running()).await
+}
+
+pub(super) async fn break_link(world: &mut World, member: usize) -> Step {
+    // With siblings, the only node that reaches both may be a learner.
+    let is_plain = world.members().into_iter().all(|member| world.members_of(world.region(member)).len() == 1);
+    require(is_plain && world.members().len() >= 3)?;
+    let other = world.pick(Vec::from_iter(world.running().into_iter().filter(|other| *other != member)))?;
+    let links = intercept_links(world, member, &[other]).await?;
+    links.iter().for_each(Proxy::partition);
+    let status = async |world: &World| {
+        let text = world.query("status --check").await.text;
+        if text.contains("is broken in both directions") { Ok(()) } else { Err(text) }
+    };
+    world.expect(Rule::Readiness, "`status --check` names a broken link", status).await;
+    expect_recovery(world, Rule::Readiness, "every node takes pushes while one link is broken").await?;
+    let canary = Canary::new(world).store(world, member).await?;
+    let pull = async |world: &World| canary.pull(world, other).await;
+    world.expect(Rule::Readiness, "an image goes around a broken link", pull).await;
     world.running().into_iter().for_each(|member| world.testbed.configure(member, member, &[]));
     restart(world, &world.running()).await
 }

@@ -104,6 +104,9 @@ impl Connector {
     async fn send(self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         #[cfg(test)]
         tests::require_endpoint(self.allowed_endpoint.as_deref(), request.uri())?;
+        if !self.history.lock().has_responded {
+            self.http_client.prepare(request.uri()).await;
+        }
         let deadline = self.deadline(&request);
         close_after_conditional_write(&mut request);
         let mut policy = Patience::current().policy(&request, self.history.lock().last_large_write);
@@ -205,14 +208,14 @@ impl Connector {
 /// Replaces the placeholder of a [`FilePart`], and makes a large body report its progress.
 fn attach_body(mut request: HttpRequest, progress: &Arc<LastProgress>) -> http::Request<WebBody> {
     if !retries::is_large(&request) {
-        return request.map(WebBody::wrap);
+        return request.map(tls::web_body);
     }
     let length = HeaderValue::from(request.body().content_length());
     request.headers_mut().insert(CONTENT_LENGTH, length);
     let part = FilePart::of(&request);
     let (head, body) = request.into_parts();
     let progress = Arc::clone(progress);
-    let mut frames = part.map_or_else(|| WebBody::wrap(body), FilePart::into_body).into_data_stream();
+    let mut frames = part.map_or_else(|| tls::web_body(body), FilePart::into_body).into_data_stream();
     let mut rest = Bytes::new();
     let pieces = stream::poll_fn(move |context| {
         while rest.is_empty() {
@@ -225,7 +228,7 @@ fn attach_body(mut request: HttpRequest, progress: &Arc<LastProgress>) -> http::
         progress.record();
         Poll::Ready(Some(Ok(Frame::data(rest.split_to(rest.len().min(retries::PIECE_BYTES))))))
     });
-    http::Request::from_parts(head, WebBody::wrap(StreamBody::new(pieces)))
+    http::Request::from_parts(head, tls::web_body(StreamBody::new(pieces)))
 }
 
 /// Keeps the connection of a conditional write out of the pool.

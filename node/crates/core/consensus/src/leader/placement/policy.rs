@@ -21,7 +21,7 @@ const PROBATION_WINDOWS_MAX: u32 = 10;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Follower {
     pub(super) region: RegionId,
-    /// It answers heartbeats, and its read lease is not suspended.
+    /// It answers heartbeats, it reaches as many nodes as the leader, and its read lease is not suspended.
     pub(super) is_healthy: bool,
     /// It votes, and its member is not leaving, cordoned or a witness.
     pub(super) is_eligible: bool,

@@ -17,6 +17,8 @@ pub(crate) struct NodeCondition {
     /// Why the node stores no blob, in the same form.
     pub(super) write_fault: Option<&'static str>,
     pub(super) is_repair_paused: bool,
+    /// The nodes that it reaches only through a relay.
+    pub(super) broken_links: Vec<u64>,
     pub(super) damaged: BTreeSet<(Digest, ReplicaId)>,
     /// More replicas are damaged than the node lists, so none of its store counts.
     pub(super) has_unlisted_damage: bool,
@@ -26,6 +28,7 @@ static HEALTHY: NodeCondition = NodeCondition {
     read_fault: None,
     write_fault: None,
     is_repair_paused: false,
+    broken_links: Vec::new(),
     damaged: BTreeSet::new(),
     has_unlisted_damage: false,
 };
@@ -42,6 +45,7 @@ impl NodeCondition {
         NodeCondition {
             read_fault: codes().find_map(read_fault),
             write_fault: codes().find_map(write_fault),
+            broken_links: status.broken_links.clone(),
             is_repair_paused: status.confirm_loss,
             damaged: status.damage.iter().flat_map(|damage| &damage.replicas).filter_map(parse).collect(),
             // An older release lists nothing.
@@ -66,6 +70,8 @@ fn write_fault(code: &str) -> Option<&'static str> {
         "state_outdated" => Some("has outdated metadata"),
         "bucket_unwritable" => Some("cannot write to its bucket"),
         "disk_fault" | "raft_stopped" => Some("has a failing disk"),
+        "log_stalled" => Some("has a stalled log"),
+        "leader_unreachable" | "no_quorum" => Some("is cut off"),
         "store_not_registered" => Some("is starting"),
         _ => read_fault(code),
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domain::repository::prefix_argument;
-use domain::{Durability, RegionId, RepositoryName};
+use domain::{Durability, MemberId, RegionId, RepositoryName};
 use health::units::{bytes, count, thousands};
 use itertools::Itertools as _;
 use state::rows::{FailureDomains, Member, MemberState, Placement, Policy, Quota, QuotaRow, Region};
@@ -111,6 +111,8 @@ struct Capacity {
     members: Vec<(Member, Option<&'static str>)>,
     regions: Vec<Region>,
     domains: FailureDomains,
+    /// The first member of each pair cannot connect to the second.
+    broken_links: Vec<(MemberId, MemberId)>,
 }
 
 impl Capacity {
@@ -124,7 +126,10 @@ impl Capacity {
         };
         let mut members = view.members()?;
         members.retain(|member| !member.witness && member.state != MemberState::Leaving);
+        let pairs = nodes.iter().filter(|node| !node.removed).cartesian_product(&nodes);
+        let broken = pairs.filter(|(from, to)| conditions.of(from.id).broken_links.contains(&to.id.0));
         Ok(Capacity {
+            broken_links: broken.map(|(from, to)| (from.member, to.member)).collect(),
             members: members.iter().map(with_fault).collect(),
             regions: Region::group(members),
             domains: view.failure_domains()?,
@@ -133,6 +138,23 @@ impl Capacity {
 
     fn is_working(&self, region: RegionId) -> bool {
         self.members.iter().any(|(member, fault)| member.region == region && fault.is_none())
+    }
+
+    /// Under strict residency, only a member of the placement may relay around a broken link.
+    fn missing_route(&self, durability: Durability, placement: &Placement) -> Option<String> {
+        let requirement = self.domains.for_blobs(durability, placement, None);
+        let placed = self.members.iter().filter(|(member, fault)| fault.is_none() && placement.includes(member.region));
+        let placed = placed.map(|(member, _)| member).collect_vec();
+        let connects = |from: &Member, to: &Member| !self.broken_links.contains(&(from.id, to.id));
+        let has_route =
+            |from, to| connects(from, to) || placed.iter().any(|relay| connects(from, relay) && connects(relay, to));
+        let replicas =
+            |origin| requirement.count(placed.iter().filter(|other| has_route(other, origin)).map(|other| other.id));
+        let origin = placed.iter().find(|origin| replicas(origin) < requirement.need())?;
+        Some(format!(
+            "a link to {} is broken, and strict residency allows no other route. Repair the link",
+            origin.name
+        ))
     }
 
     fn shortage(
@@ -147,7 +169,7 @@ impl Capacity {
         let working = self.members.iter().filter(|(_, fault)| fault.is_none());
         let have = requirement.count(working.map(|(member, _)| member.id));
         if have >= need {
-            return None;
+            return is_resident.then(|| self.missing_route(durability, placement))?;
         }
         // Where regions count, a failed member does not matter while a sibling works.
         let is_missed = |member: &Member| {

@@ -3,6 +3,8 @@
 use health::cluster::{self, Cluster, LeaderPlacement, Member, PeerLink, RegionState, TimingSetting};
 use health::fault_tolerance::FaultTolerance;
 use health::leases::ReadLease;
+use health::links::BrokenLink;
+use health::pushes::Pushes;
 use health::verdict::Verdict;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -15,7 +17,11 @@ pub struct Status {
     pub summary: String,
     /// Whether this node serves pulls, in one sentence.
     pub pulls: &'static str,
+    /// The node can change metadata. A push needs more: see `pushes_ok`.
     pub writes_ok: bool,
+    #[serde(flatten)]
+    pub pushes: Pushes,
+    pub broken_links: Vec<BrokenLink>,
     #[serde(flatten)]
     pub figures: Option<ClusterFigures>,
     /// The cause of the problem `no_quorum`, for a page that already says that writes are unavailable.

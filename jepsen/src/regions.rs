@@ -17,24 +17,24 @@ use crate::scenario::Scenario;
 use crate::testbed::{Host, Member, Testbed};
 use crate::tool;
 
-pub(super) const MIB: u64 = 1 << 20;
-pub(super) const TIMEOUT: Duration = Duration::from_mins(30);
+pub(crate) const MIB: u64 = 1 << 20;
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(30);
 
 /// The network between two regions. Each direction has this bandwidth and this loss.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Path {
-    pub(super) mbit: u64,
-    pub(super) round_trip_ms: u64,
-    pub(super) loss_percent: f64,
-    pub(super) queue_ms: u64,
+pub(crate) struct Path {
+    pub(crate) mbit: u64,
+    pub(crate) round_trip_ms: u64,
+    pub(crate) loss_percent: f64,
+    pub(crate) queue_ms: u64,
 }
 
 impl Path {
-    pub(super) const fn new(mbit: u64, round_trip_ms: u64, loss_percent: f64) -> Path {
+    pub(crate) const fn new(mbit: u64, round_trip_ms: u64, loss_percent: f64) -> Path {
         Path { mbit, round_trip_ms, loss_percent, queue_ms: 50 }
     }
 
-    pub(super) fn link(self) -> Link {
+    pub(crate) fn link(self) -> Link {
         Link {
             delay_us: self.round_trip_ms * 500,
             loss_ppm: (self.loss_percent * 10_000.0).round() as u64,
@@ -64,54 +64,58 @@ impl fmt::Display for Path {
     }
 }
 
-pub(super) fn mbit(bytes: u64, took: Duration) -> f64 {
+pub(crate) fn mbit(bytes: u64, took: Duration) -> f64 {
     bytes as f64 / 125_000.0 / took.as_secs_f64()
 }
 
-pub(super) async fn time<T>(work: impl Future<Output = Result<T, String>>) -> Result<Duration, String> {
+pub(crate) async fn time<T>(work: impl Future<Output = Result<T, String>>) -> Result<Duration, String> {
     let started = Instant::now();
     work.await.map(|_| started.elapsed())
 }
 
-pub(super) fn scratch_directory() -> Result<TempDir, String> {
+pub(crate) fn scratch_directory() -> Result<TempDir, String> {
     tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))
 }
 
-pub(super) struct Regions {
-    pub(super) testbed: Testbed,
+pub(crate) struct Regions {
+    pub(crate) testbed: Testbed,
 }
 
 impl Regions {
     /// Creates hosts whose default is CUBIC, and starts no node.
-    pub(super) fn create(host: &Host, count: usize, path: Path) -> Result<Regions, String> {
+    pub(crate) fn create(host: &Host, count: usize, path: Path) -> Result<Regions, String> {
+        Regions::create_for(host, Scenario::wide_area(count), path)
+    }
+
+    pub(crate) fn create_for(host: &Host, scenario: Scenario, path: Path) -> Result<Regions, String> {
         let logs = runs_dir()?.join(format!("links-{}", std::process::id()));
         std::fs::create_dir_all(&logs).map_err(|error| format!("{}: {error}", logs.display()))?;
         let recorder = JournalWriter::start(Journal { scenario: "links".to_owned(), ..Journal::default() });
         // An edge site reaches the registry through the simulated network.
-        let scenario = Scenario { settings: &[("http.listen", "\"0.0.0.0:5000\"")], ..Scenario::wide_area(count) };
+        let scenario = Scenario { settings: &[("http.listen", "\"0.0.0.0:5000\"")], ..scenario };
         let testbed = Testbed::create(host, &scenario, None, &logs, recorder)?;
         testbed.wan.set_baseline(|_| path.link());
         testbed.members.iter().try_for_each(|member| member.set_tcp_defaults("cubic"))?;
         let regions = Regions { testbed };
-        for index in 0..count {
+        for index in 0..regions.testbed.members.len() {
             regions.configure(index, "http", &format!("public_url = \"http://{}\"", regions.member(index).http))?;
         }
         Ok(regions)
     }
 
-    pub(super) async fn start(host: &Host, count: usize, path: Path) -> Result<Regions, String> {
+    pub(crate) async fn start(host: &Host, count: usize, path: Path) -> Result<Regions, String> {
         let regions = Regions::create(host, count, path)?;
         regions.form_cluster(count).await?;
         Ok(regions)
     }
 
     /// Imitates kernels without BBR.
-    pub(super) fn forbid_bbr(&self) -> Result<(), String> {
+    pub(crate) fn forbid_bbr(&self) -> Result<(), String> {
         self.testbed.members.iter().try_for_each(|member| member.set_tcp_defaults("lock cubic"))
     }
 
     /// Adds a setting to a node that has not started.
-    pub(super) fn configure(&self, index: usize, section: &str, line: &str) -> Result<(), String> {
+    pub(crate) fn configure(&self, index: usize, section: &str, line: &str) -> Result<(), String> {
         let file = self.member(index).config();
         let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
         let heading = format!("[{section}]\n");
@@ -120,9 +124,9 @@ impl Regions {
     }
 
     /// The first `count` regions become a cluster, which the first one leads.
-    pub(super) async fn form_cluster(&self, count: usize) -> Result<(), String> {
+    pub(crate) async fn form_cluster(&self, count: usize) -> Result<(), String> {
         self.testbed.form_cluster(count).await?;
-        self.cli(0, &format!("leader pin {}", self.member(0).name)).await?;
+        self.cli(0, &format!("leader pin {}", self.member(0).identity.region)).await?;
         tool::until(Duration::from_mins(2), || async {
             let status = self.testbed.cluster_status().await?;
             let mut is_ready = status.regions.iter().flat_map(|region| &region.members).all(|member| member.is_ready);
@@ -134,30 +138,30 @@ impl Regions {
         .await
     }
 
-    pub(super) fn member(&self, index: usize) -> &Member {
+    pub(crate) fn member(&self, index: usize) -> &Member {
         &self.testbed.members[index]
     }
 
-    pub(super) fn registry(&self, index: usize) -> Registry {
+    pub(crate) fn registry(&self, index: usize) -> Registry {
         Registry::at(self.member(index).http.to_string())
     }
 
     /// The name under which a client in a region pushes or pulls the tag `v1`.
-    pub(super) fn reference(&self, index: usize, repository: &str) -> String {
+    pub(crate) fn reference(&self, index: usize, repository: &str) -> String {
         format!("{}/{repository}:v1", self.member(index).http)
     }
 
-    pub(super) async fn cli(&self, index: usize, command: &str) -> Result<(), String> {
+    pub(crate) async fn cli(&self, index: usize, command: &str) -> Result<(), String> {
         Operator(self.member(index).endpoint()).try_run(command).await.map(drop)
     }
 
     /// Keeps a repository in the first region, so that a pull elsewhere is cold.
-    pub(super) async fn keep_local(&self, repository: &str) -> Result<(), String> {
+    pub(crate) async fn keep_local(&self, repository: &str) -> Result<(), String> {
         self.cli(0, &format!("policy set {repository} --durability local --placement {}", self.member(0).name)).await
     }
 
     /// Waits until a region has stored `count` blobs from the others.
-    pub(super) async fn await_blobs(&self, index: usize, count: u64) -> Result<(), String> {
+    pub(crate) async fn await_blobs(&self, index: usize, count: u64) -> Result<(), String> {
         tool::until(TIMEOUT, || async {
             let stored = self.member(index).status().await?.fetched_blobs;
             if stored >= count { Ok(()) } else { Err(format!("{stored} of {count} blobs have arrived")) }

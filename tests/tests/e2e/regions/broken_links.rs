@@ -1,0 +1,87 @@
+//! One link fails while all nodes run. `jepsen liveness` has the faults that need packets.
+
+use http::{Method, StatusCode};
+use serde_json::json;
+use tests::client::HttpRequest;
+use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::content::PIECE_BYTES;
+use tests::image::Image;
+use tests::layout::PARIS;
+use tests::operator::Operator;
+use tests::registry::Registry;
+use tests::wait;
+
+fn operator(cluster: &Cluster, index: usize) -> Operator {
+    Operator(cluster.regions[index].endpoint())
+}
+
+fn options() -> Options {
+    Options { meshed: true, allowed: vec!["unreachable_leader_stepping_down"], ..Options::default() }
+}
+
+/// Waits until the second node leads, and every node has its quorum and prints `text`.
+async fn await_status(cluster: &Cluster, text: &str) {
+    for index in 0..3 {
+        wait::until(text, WAIT_TIMEOUT, || async {
+            let status = operator(cluster, index).json("status").await?.remove(0);
+            let is_settled =
+                status["leader"] == 2 && status["writes_ok"] == true && status["fault_tolerance"]["voters_up"] == 3;
+            if is_settled && status.to_string().contains(text) { Ok(()) } else { Err(status.to_string()) }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blobs_go_around_a_broken_link_unless_residency_forbids_it() {
+    let cluster = Cluster::start(3, options()).await;
+    let paris = operator(&cluster, 0);
+    paris.run("leader pin paris").await;
+    paris.run("policy set ends --placement paris,tokyo").await;
+    paris.run("policy set home --placement paris --durability local").await;
+    paris.run("policy set strict --placement paris,tokyo --residency strict --durability local").await;
+    paris.run("policy set strict-pair --placement paris,tokyo --residency strict").await;
+    // Far enough for segments.
+    cluster.links().delay_all(std::time::Duration::from_millis(10));
+    cluster.links().block(0, 2);
+    cluster.links().block(2, 0);
+    await_status(&cluster, "the link between paris and tokyo is broken in both directions").await;
+    await_status(&cluster, "strict residency allows no other route").await;
+    assert!(paris.refusal("transfer-leader tokyo").await.contains("is broken"));
+    let page = cluster.at(0).expect(HttpRequest::new(Method::GET, "/console/regions"), StatusCode::OK).await.unwrap();
+    assert!(page.text().contains("Broken: paris "), "{}", page.text());
+
+    let image = |seed| Image::new(seed, &[3 * PIECE_BYTES + 5, 900]);
+    for (seed, repository, from, to) in [(10, "app", 2, 0), (20, "ends", 0, 2), (30, "ends", 2, 0), (40, "home", 0, 2)]
+    {
+        cluster.at(from).push_image(repository, "v1", &image(seed)).await.expect(repository);
+        cluster.at(to).pull_image(repository, "v1", &image(seed)).await.expect(repository);
+    }
+    let before = cluster.links().bytes_into("virginia");
+    cluster.at(0).push_image("strict", "v1", &image(50)).await.unwrap();
+    assert!(cluster.at(2).pull_image("strict", "v1", &image(50)).await.is_err());
+    assert!(cluster.links().bytes_into("virginia") - before < PIECE_BYTES);
+
+    cluster.heal(0);
+    cluster.at(2).pull_image_with_retries("strict", "v1", &image(50), WAIT_TIMEOUT).await.unwrap();
+    wait::until("a healthy cluster", WAIT_TIMEOUT, || paris.try_run("status --check")).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uploads_through_a_balancer_survive_a_one_way_link_between_siblings() {
+    let cluster = Cluster::start(3, Options { layout: PARIS.to_vec(), ..options() }).await;
+    cluster.links().block(2, 0);
+    await_status(&cluster, "link_broken").await;
+    let status = operator(&cluster, 0).json("status").await.unwrap().remove(0);
+    assert_eq!(
+        status["broken_links"],
+        json!([{ "from": PARIS[2].name, "to": PARIS[0].name, "both_directions": false }])
+    );
+    assert_eq!(status["pushes_ok"], true);
+    let image = Image::new(1, &[2 * PIECE_BYTES]);
+    let balancer = Registry::round_robin([0, 2].map(|index| cluster.regions[index].http.to_string()));
+    balancer.push_blob("app", &image.blobs[1]).await.expect("the second sibling forwards the upload to the first");
+    cluster.heal(0);
+    cluster.finish().await;
+}
