@@ -164,10 +164,20 @@ async fn observe(regions: &Regions, fault: Fault) {
     let started = Instant::now();
     let last = regions.testbed.members.len() - 1;
     let unready = async {
+        let mut progress = (0, started);
         while is_ready(regions, last).await {
+            if let Ok(status) = regions.member(last).status().await
+                && status.applied > progress.0
+            {
+                progress = (status.applied, Instant::now());
+            }
             sleep(Duration::from_millis(250)).await;
         }
-        println!("{fault:?}: unready after {:.1?}", started.elapsed());
+        println!(
+            "{fault:?}: unready after {:.1?}, and {:.1?} after its last entry",
+            started.elapsed(),
+            progress.1.elapsed()
+        );
     };
     let pushed = async {
         // A new client starts every two seconds, so that one that hangs does not hide the recovery.

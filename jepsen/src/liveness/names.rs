@@ -46,7 +46,8 @@ impl Names {
             let wrapper = names.directory.path().join(member.name);
             let servers = wrapper.with_extension("conf");
             std::fs::write(&servers, format!("nameserver {gateway}\nnameserver {HARNESS_ADDRESS}\n"))?;
-            let mount = format!("mount --bind {} /etc/resolv.conf", servers.display());
+            // Tests usually turn DNS off. Here, queries can reach only these two servers.
+            let mount = format!("mount --bind {} /etc/resolv.conf && unset RES_OPTIONS", servers.display());
             std::fs::write(&wrapper, format!("exec unshare --mount sh -c '{mount} && exec \"$@\"' - \"$@\"\n"))?;
             member.wrap_start(&wrapper)?;
             let mut config = std::fs::read_to_string(member.config())?;

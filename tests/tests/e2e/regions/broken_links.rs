@@ -85,3 +85,16 @@ async fn uploads_through_a_balancer_survive_a_one_way_link_between_siblings() {
     cluster.heal(0);
     cluster.finish().await;
 }
+
+#[tokio::test]
+async fn node_relays_only_for_other_nodes() {
+    let cluster = Cluster::start(2, Options::default()).await;
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.regions[0].peer)).unwrap();
+    let hello = async |host: &str| {
+        let channel = endpoint.clone().origin(format!("http://{host}").parse().unwrap()).connect_lazy();
+        proto::admin::AdminClient::new(channel).hello(proto::admin::HelloRequest::default()).await
+    };
+    hello("paris").await.expect("anyone may call this method");
+    assert_eq!(hello("2.relay.invalid").await.unwrap_err().code(), tonic::Code::PermissionDenied);
+    cluster.finish().await;
+}

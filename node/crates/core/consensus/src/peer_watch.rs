@@ -182,8 +182,12 @@ impl Watcher<'_> {
         let peers = &self.raft_node.peers;
         let me = self.raft_node.identity.node.0;
         let is_log_waiting = || self.is_leader() && self.raft_node.quorum.leader_link.lock().log_wait >= LOG_WAIT_MAX;
-        let has_news =
-            |peer: &mut Peer| peer.mtu.is_none() && peer.report().is_some_and(|report| report.low_mtu.contains(&me));
+        let has_complaint =
+            |peer: &mut Peer| peer.is_answering() && peer.report().is_some_and(|report| report.broken.contains(&me));
+        let has_news = |peer: &mut Peer| {
+            has_complaint(peer)
+                || peer.mtu.is_none() && peer.report().is_some_and(|report| report.low_mtu.contains(&me))
+        };
         loop {
             let started = clock::now();
             // The second ping keeps the log's connection open, so that a failover does not wait for handshakes.
@@ -195,8 +199,10 @@ impl Watcher<'_> {
             let has_changed = !has_passed
                 || peers.mtu(self.node).is_some()
                     && path_mtu::passes(peers, self.node, ChannelClass::Probe(None)).await;
-            if has_changed && path_mtu::measure(peers, self.node).await == PathMtu::Unknown && is_log_waiting() {
-                self.update(|peer| peer.needs_padding = true);
+            if has_changed && path_mtu::measure(peers, self.node).await == PathMtu::Unknown {
+                // A saturated link can fail that test too, so a second symptom is needed.
+                let is_waiting = is_log_waiting();
+                self.update(|peer| peer.needs_padding |= is_waiting || has_complaint(peer));
             }
             sleep(INTERVAL * 2).await;
             let is_due = |peer: &mut Peer| has_news(peer) || warm.is_none() && peer.is_answering();

@@ -437,6 +437,8 @@ pub(crate) fn endpoint(address: &str, class: ChannelClass, profile: Profile) -> 
     }
     let endpoint =
         endpoint.http2_keep_alive_interval(Duration::from_secs(5)).keep_alive_timeout(Duration::from_secs(5));
+    // The other connections carry a call every few seconds anyway.
+    let endpoint = endpoint.keep_alive_while_idle(matches!(class, ChannelClass::Direct | ChannelClass::ExtraBulk(_)));
     Some(match class {
         ChannelClass::Heartbeat => endpoint,
         _ => endpoint.initial_stream_window_size(stream).initial_connection_window_size(connection),

@@ -17,6 +17,8 @@ const BUSY_MS: u64 = 250;
 const FORGET_MS: u64 = 30_000;
 /// A transfer changes its source only to save this much, because the bytes in flight are lost.
 const SWITCH_GAIN_MS_MIN: f64 = 5_000.0;
+/// An unused link needs seconds to reach its speed, so only a transfer with this much time left tries one.
+const EXPLORE_MS_MIN: f64 = 20_000.0;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct PeerStats {
@@ -130,7 +132,8 @@ pub(crate) fn faster_holder(
     let others = holders.iter().filter(|node| **node != source).filter_map(|node| Some((*node, sources.get(node)?)));
     let healthy = others
         .filter(|(_, stats)| !stats.is_relayed && stats.backoff_until_ms <= now_ms && stats.failures_at(now_ms) == 0);
-    let costs = healthy.map(|(node, stats)| (node, stats.cost_ms(remaining)));
+    let promising = healthy.filter(|(_, stats)| stats.bytes_per_s.is_some() || current_ms > EXPLORE_MS_MIN);
+    let costs = promising.map(|(node, stats)| (node, stats.cost_ms(remaining)));
     let (node, cost_ms) = costs.min_by(|a, b| a.1.total_cmp(&b.1))?;
     (current_ms > (cost_ms * 2.0).max(cost_ms + SWITCH_GAIN_MS_MIN)).then_some(node)
 }
@@ -206,6 +209,7 @@ mod tests {
             faster_holder(A, remaining, &[A, B], &sources, 0)
         };
         assert_eq!([Some(10e6), None, Some(1.5e6)].map(|speed| choose(speed, 1 << 30)), [Some(B), Some(B), None]);
+        assert_eq!(choose(None, 15 << 20), None, "trying another link could cost more than it saves");
         assert_eq!(choose(Some(10e6), 1 << 20), None, "it is almost complete");
     }
 

@@ -306,7 +306,10 @@ fn superseded_node_is_unready_even_alone() {
 fn stalled_log_takes_no_pushes_and_fails_the_headline() {
     let after = |seconds| {
         let log_wait = std::time::Duration::from_secs(seconds);
-        HealthSnapshot { leader_link: LeaderLink { log_wait, ..LeaderLink::default() }, ..member(MemberState::Ready, true) }
+        HealthSnapshot {
+            leader_link: LeaderLink { log_wait, ..LeaderLink::default() },
+            ..member(MemberState::Ready, true)
+        }
     };
     assert!(after(4).readiness(Traffic::Push).ready, "a failed lease holder can delay a write this long");
     assert!(!after(8).readiness(Traffic::Push).ready && after(8).readiness(Traffic::Pull).ready);
