@@ -1,7 +1,7 @@
 //! Looks up host names with the system's resolver, so that they mean the same here as to curl.
 //!
 //! That resolver waits five seconds for each silent name server. So a lookup has its own deadline, and continues when
-//! its caller gives up. Only the first lookup of a name is awaited in full. A later one that is slow or fails yields
+//! its caller stops. Only the first lookup of a name is awaited in full. A later one that is slow or fails yields
 //! the last good addresses, as in RFC 8767.
 
 use std::io;
@@ -11,6 +11,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
 
+use boxed::boxed;
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType};
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -89,6 +90,7 @@ impl History {
 }
 
 /// The addresses of a host name or an IP literal, in the order that the system prefers.
+#[boxed]
 pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let host = host.trim_matches(['[', ']']).to_owned();
     if let Ok(address) = host.parse::<IpAddr>() {
@@ -108,6 +110,7 @@ pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Like [`lookup`], for `host:port`.
+#[boxed]
 pub async fn lookup_authority(authority: &str) -> io::Result<Vec<SocketAddr>> {
     match authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?))) {
         Some((host, port)) => lookup(host, port).await,

@@ -10,6 +10,7 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use boxed::boxed;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hyper_util::client::legacy::connect::{Connected, Connection};
@@ -31,6 +32,7 @@ static DEMOTED_AT: LazyLock<Mutex<LruCache<SocketAddr, Instant>>> =
     LazyLock::new(|| Mutex::new(LruCache::new(DEMOTED_MAX)));
 
 /// Tries only `addresses`, and each for at most `limit`. With `mtu`, neither side sends larger packets.
+#[boxed]
 pub async fn connect(addresses: Vec<SocketAddr>, limit: Duration, mtu: Option<u16>) -> io::Result<TcpStream> {
     crate::drill::permit_outbound()?;
     race(addresses, |address| within(limit, open(address, mtu))).await

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
+use boxed::boxed;
 use bytes::Bytes;
 use http::header::{ACCEPT, PROXY_AUTHORIZATION, RETRY_AFTER};
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
@@ -126,6 +127,7 @@ where
     }
 
     /// Looks up the server or its proxy ahead of a request, for a caller that would take a slow lookup for silence.
+    #[boxed]
     pub async fn prepare(&self, url: &Uri) {
         let Ok(url) = Url::parse(&url.to_string()) else { return };
         if let (Ok(()), Ok(proxy)) = (crate::drill::permit_outbound(), self.0.proxies.select(&url)) {

@@ -178,37 +178,46 @@ impl Watcher<'_> {
         self.update(|peer| peer.record_relayed(replies))
     }
 
-    async fn watch_mtu(&self) {
-        let peers = &self.raft_node.peers;
+    fn is_log_waiting(&self) -> bool {
+        self.is_leader() && self.raft_node.quorum.leader_link.lock().log_wait >= LOG_WAIT_MAX
+    }
+
+    /// True if the peer answers, and has this node on one of its lists.
+    fn is_listed(&self, list: fn(&pb::LinkReport) -> &Vec<u64>) -> bool {
         let me = self.raft_node.identity.node.0;
-        let is_log_waiting = || self.is_leader() && self.raft_node.quorum.leader_link.lock().log_wait >= LOG_WAIT_MAX;
-        let has_complaint =
-            |peer: &mut Peer| peer.is_answering() && peer.report().is_some_and(|report| report.broken.contains(&me));
-        let has_news = |peer: &mut Peer| {
-            has_complaint(peer)
-                || peer.mtu.is_none() && peer.report().is_some_and(|report| report.low_mtu.contains(&me))
-        };
+        self.update(|peer| peer.is_answering() && peer.report().is_some_and(|report| list(report).contains(&me)))
+            == Some(true)
+    }
+
+    fn has_mtu_news(&self) -> bool {
+        self.raft_node.peers.mtu(self.node).is_none() && self.is_listed(|report| &report.low_mtu)
+    }
+
+    fn is_path_suspect(&self) -> bool {
+        self.has_mtu_news() || self.is_log_waiting() || self.is_listed(|report| &report.broken)
+    }
+
+    async fn watch_mtu(&self) {
         loop {
             let started = clock::now();
-            // The second ping keeps the log's connection open, so that a failover does not wait for handshakes.
-            let pings = join(
-                path_mtu::passes(peers, self.node, ChannelClass::Bulk),
-                self.ping(ChannelClass::Raft, Bytes::new()),
-            );
-            let (has_passed, warm) = pings.await;
-            let has_changed = !has_passed
-                || peers.mtu(self.node).is_some()
-                    && path_mtu::passes(peers, self.node, ChannelClass::Probe(None)).await;
-            if has_changed && path_mtu::measure(peers, self.node).await == PathMtu::Unknown {
-                // A saturated link can fail that test too, so a second symptom is needed.
-                let is_waiting = is_log_waiting();
-                self.update(|peer| peer.needs_padding |= is_waiting || has_complaint(peer));
-            }
+            // This ping keeps the log's connection open, so that a failover does not wait for handshakes.
+            let ((), reply) = join(self.check_mtu(), self.ping(ChannelClass::Raft, Bytes::new())).await;
             sleep(INTERVAL * 2).await;
-            let is_due = |peer: &mut Peer| has_news(peer) || warm.is_none() && peer.is_answering();
-            while started.elapsed() < MTU_INTERVAL && !is_log_waiting() && self.update(is_due) == Some(false) {
+            let has_returned = || reply.is_none() && self.update(|peer| peer.is_answering()) == Some(true);
+            while started.elapsed() < MTU_INTERVAL && !self.is_path_suspect() && !has_returned() {
                 sleep(TICK).await;
             }
+        }
+    }
+
+    async fn check_mtu(&self) {
+        let peers = &self.raft_node.peers;
+        let has_changed = self.has_mtu_news()
+            || !path_mtu::passes(peers, self.node, ChannelClass::Bulk).await
+            || peers.mtu(self.node).is_some() && path_mtu::passes(peers, self.node, ChannelClass::Probe(None)).await;
+        // A saturated link can fail the measurement too, so a second symptom is needed.
+        if has_changed && path_mtu::measure(peers, self.node).await == PathMtu::Unknown && self.is_path_suspect() {
+            self.update(|peer| peer.needs_padding = true);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boxed::boxed;
 use domain::NodeId;
 use tonic::transport::Channel;
 
@@ -53,7 +54,7 @@ impl PeerChannels {
     }
 
     /// Takes several seconds unless the path is sound.
-    #[boxed::boxed]
+    #[boxed]
     pub async fn measure_mtu(&self, node: NodeId) -> PathMtu {
         path_mtu::measure(&self.peers, node).await
     }
