@@ -50,12 +50,13 @@ async fn corrupt_state_is_detected_and_replaced() {
     wait_for_same_state(&nodes).await;
 }
 
-/// Sets an invalid redb page type on every page that holds at least `min_bytes` of a manifest body.
+/// Sets an invalid redb page type on every page in which a manifest body of at least `min_bytes` begins. The timing of
+/// flushes decides which rows share a leaf, so a body may continue in the next page.
 fn corrupt_manifest_pages(path: &Path, min_bytes: usize) {
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     let bytes = std::fs::read(path).unwrap();
-    let has_body = |page: &[u8]| page.split(|byte| *byte != b'x').any(|run| run.len() >= min_bytes);
-    let pages: Vec<usize> = (1..bytes.len() / 4096).filter(|at| has_body(&bytes[at * 4096..][..4096])).collect();
+    let bodies = bytes.split(|byte| *byte != b'x').filter(|run| run.len() >= min_bytes);
+    let pages: Vec<usize> = bodies.map(|body| (body.as_ptr().addr() - bytes.as_ptr().addr()) / 4096).collect();
     assert!(!pages.is_empty(), "no page holds a manifest body");
     for at in pages {
         // The first byte of a page is its type.
