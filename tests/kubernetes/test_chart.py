@@ -233,6 +233,23 @@ class Templates(unittest.TestCase):
         link = found["Service"]["metadata"]["annotations"]["cloud.google.com/backend-config"]
         self.assertEqual(json.loads(link), {"default": "longshore-paris"})
 
+    def test_balancer_speaks_tls_to_pods_with_a_certificate_or_is_refused(self) -> None:
+        annotations = behind("alb", "--set=tls.secretName=tls")["Ingress"]["metadata"]["annotations"]
+        for purpose in ("backend", "healthcheck"):
+            self.assertEqual(annotations[f"alb.ingress.kubernetes.io/{purpose}-protocol"], "HTTPS")
+        with self.assertRaisesRegex(CommandFailed, "Traefik speaks plain HTTP"):
+            behind("traefik", "--set=tls.secretName=tls")
+
+    def test_route_can_omit_its_filter(self) -> None:
+        for is_on in (True, False):
+            [rule] = behind("gateway", f"--set=httpRoute.removeHeaders={is_on}")["HTTPRoute"]["spec"]["rules"]
+            self.assertEqual("filters" in rule, is_on)
+
+    def test_dns_can_have_a_service_for_each_protocol(self) -> None:
+        dns = {"enabled": True, "separateTcpService": True, "service": {"loadBalancerIP": "192.0.2.8"}}
+        specs = [item["spec"] for item in objects({"dns": dns}, "Service") if "loadBalancerIP" in item["spec"]]
+        self.assertEqual(sorted([port["protocol"] for port in spec["ports"]] for spec in specs), [["TCP"], ["UDP"]])
+
     def test_route_has_no_request_timeout(self) -> None:
         [rule] = behind("gateway")["HTTPRoute"]["spec"]["rules"]
         self.assertEqual(rule["timeouts"], {"request": "0s"})

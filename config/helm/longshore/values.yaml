@@ -187,6 +187,8 @@ httpRoute:
   annotations: {}
   # The limit for a whole request. "0s" is none, and "" keeps the Gateway's default.
   timeout: 0s
+  # Remove the forwarding headers that clients send. AWS's controller refuses that filter.
+  removeHeaders: true
 
 # The built-in GeoDNS server.
 dns:
@@ -195,6 +197,8 @@ dns:
   addresses: []
   # The IP addresses at which resolvers reach the DNS Service.
   serverAddresses: []
+  # Give TCP a second Service, if a load balancer cannot have both protocols. They share service.loadBalancerIP.
+  separateTcpService: false
   service:
     type: LoadBalancer
     port: 53

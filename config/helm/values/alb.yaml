@@ -20,3 +20,12 @@ config:
   http: {idle_max: 11m}
   shutdown: {lame_duck: 60s}
 terminationGracePeriodSeconds: 130
+# With dns.enabled.
+dns:
+  service:
+    annotations:
+      service.beta.kubernetes.io/aws-load-balancer-type: external
+      service.beta.kubernetes.io/aws-load-balancer-scheme: internet-facing
+      service.beta.kubernetes.io/aws-load-balancer-nlb-target-type: ip
+      service.beta.kubernetes.io/aws-load-balancer-attributes: load_balancing.cross_zone.enabled=true
+      service.beta.kubernetes.io/aws-load-balancer-enable-tcp-udp-listener: "true"

@@ -17,3 +17,5 @@ config:
     idle_max: 11m
   shutdown: {lame_duck: 60s}
 terminationGracePeriodSeconds: 130
+# With dns.enabled, also set dns.service.loadBalancerIP to a reserved address.
+dns: {separateTcpService: true}

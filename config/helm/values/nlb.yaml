@@ -23,3 +23,12 @@ config:
   # The load balancer can send new connections for two minutes after a pod is deregistered.
   shutdown: {lame_duck: 150s}
 terminationGracePeriodSeconds: 220
+# With dns.enabled.
+dns:
+  service:
+    annotations:
+      service.beta.kubernetes.io/aws-load-balancer-type: external
+      service.beta.kubernetes.io/aws-load-balancer-scheme: internet-facing
+      service.beta.kubernetes.io/aws-load-balancer-nlb-target-type: ip
+      service.beta.kubernetes.io/aws-load-balancer-attributes: load_balancing.cross_zone.enabled=true
+      service.beta.kubernetes.io/aws-load-balancer-enable-tcp-udp-listener: "true"

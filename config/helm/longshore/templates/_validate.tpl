@@ -41,6 +41,9 @@
 {{- if and ($v.httpRoute).enabled (not (and $v.httpRoute.hosts $v.httpRoute.parentRefs)) -}}
   {{- fail "the HTTPRoute is incomplete: set httpRoute.hosts, and name a Gateway's HTTPS listener in httpRoute.parentRefs" -}}
 {{- end -}}
+{{- if and .Values.dns.enabled .Values.dns.separateTcpService (not .Values.dns.service.loadBalancerIP) -}}
+  {{- fail "the two DNS Services need one address: reserve it, and set dns.service.loadBalancerIP" -}}
+{{- end -}}
 {{- if and (not $v.bucket.url) (or $v.bucket.endpoint $v.bucket.region $v.bucket.account $v.bucket.credentialsSecret.name) -}}
   {{- fail "the bucket values have no effect without bucket.url: set it, or remove them" -}}
 {{- end -}}

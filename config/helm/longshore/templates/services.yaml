@@ -23,5 +23,10 @@
 {{- $ports := list (dict "name" "dns-udp" "protocol" "UDP" "target" $port) (dict "name" "dns-tcp" "target" $port) }}
 {{- /* Among several pods, one that joins or restarts must get no queries, or resolvers would turn to another region. */}}
 {{- $isAlone := eq (include "longshore.replicas" . | int) 1 }}
+{{- if .Values.dns.separateTcpService }}
+{{ include "longshore.service" (dict "root" . "suffix" "-dns-tcp" "settings" .Values.dns.service "ports" (rest $ports) "includeNotReady" $isAlone) }}
+---
+{{- $ports = initial $ports }}
+{{- end }}
 {{ include "longshore.service" (dict "root" . "suffix" "-dns" "settings" .Values.dns.service "ports" $ports "includeNotReady" $isAlone) }}
 {{- end }}
