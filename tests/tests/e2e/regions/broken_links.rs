@@ -60,6 +60,8 @@ async fn blobs_go_around_a_broken_link_unless_residency_forbids_it() {
     let before = cluster.links().bytes_into("virginia");
     cluster.at(0).push_image("strict", "v1", &image(50)).await.unwrap();
     assert!(cluster.at(2).pull_image("strict", "v1", &image(50)).await.is_err());
+    cluster.at(0).push_blob("strict-pair", &image(60).blobs[1]).await.expect("a blob needs no second copy yet");
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     assert!(cluster.links().bytes_into("virginia") - before < PIECE_BYTES);
 
     cluster.heal(0);

@@ -445,3 +445,18 @@ async fn fetch_falls_back_from_idle_relay_to_holder() {
     busy.start_backlog();
     cluster.until("3 has everything", |rows| rows.wanted.iter().all(|(node, _)| *node == idle.id)).await;
 }
+
+#[tokio::test]
+async fn node_whose_log_has_stopped_fetches_a_blob_once() {
+    let (cluster, a, b) = two_nodes().await;
+    let (digest, _) = a.push(&cluster, &content(MIB, 1)).await;
+    cluster.change(|rows| rows.is_log_stopped = true);
+    cluster.want(&b, digest);
+    b.start_backlog();
+    cluster.until("the first report", |rows| !rows.reports.is_empty()).await;
+    for _ in 0..20 {
+        cluster.change(|_| ());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert_eq!(cluster.rows().reports.len(), 1);
+}

@@ -61,6 +61,8 @@ pub(crate) struct FakeState {
     pub(crate) reports: Vec<Command>,
     /// This many upcoming `round_trip` calls panic.
     pub(crate) panics: usize,
+    /// Reports succeed, but change no rows.
+    pub(crate) is_log_stopped: bool,
     /// Reports fail as unavailable.
     pub(crate) is_partitioned: bool,
     /// This many upcoming reports are dropped with an unknown outcome.
@@ -157,6 +159,7 @@ impl TestCluster {
         self.change(|rows| {
             rows.reports.push(command.clone());
             match command {
+                _ if rows.is_log_stopped => {}
                 Command::ReplicasStored { replicas, .. } => {
                     for ReplicaRef { digest, replica } in replicas {
                         // An upload that precedes the report in the log is applied first.
@@ -222,7 +225,7 @@ impl Cluster for FakeCluster {
             shared_replica: None,
             holders: holding.map(|((_, node), _)| *node).filter(|node| *node != self.node).collect(),
             wanted_since_ms: is_wanted.then(|| rows.since_ms.get(digest).copied().unwrap_or_default()),
-            revision: Revision(rows.reports.len() as u64),
+            revision: Revision(if rows.is_log_stopped { 0 } else { rows.reports.len() as u64 }),
         })
     }
 
