@@ -14,7 +14,7 @@ use clap::{Arg, ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatc
 
 use crate::client::connect::accept_insecure;
 use crate::client::{Endpoints, dry_run, registry, required_role};
-use crate::commands::{CliCommand, GROUPS};
+use crate::commands::{CliCommand, GROUPS, setup};
 use crate::failure::Failure;
 use crate::keys::ConfigDirectory;
 use crate::options::Output;
@@ -55,10 +55,14 @@ pub(crate) struct Arguments {
     pub(crate) command: CliCommand,
 }
 
-/// Parses the command line, or exits. `--endpoint` defaults to the cluster of the last `login`, `init` or `dev`.
+/// Parses the command line, or exits. `--endpoint` defaults to the cluster of the last `login`, `init` or `dev`, and
+/// otherwise to the node on this machine.
 pub(crate) async fn parse_arguments() -> Result<Arguments, Failure> {
     let mut saved = ConfigDirectory::find().map(|home| home.current_endpoints()).unwrap_or_default();
     saved.retain(|endpoint| registry::endpoint(endpoint).is_ok());
+    if saved.is_empty() {
+        saved.extend(setup::installed_node());
+    }
     let command = definition(saved.join(",").leak());
     let words = Vec::from_iter(std::env::args_os());
     let raw = references::with_raw_names(command.clone()).try_get_matches_from(&words).unwrap_or_else(exit);

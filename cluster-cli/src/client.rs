@@ -17,6 +17,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use clap::Args;
+use domain::text::escape;
 use futures_util::future::LocalBoxFuture;
 use proto::admin::{AdminClient, ClusterStatusRequest, NodeStatusRequest};
 use tonic::metadata::MetadataValue;
@@ -129,6 +130,8 @@ impl Endpoints {
                             match client.change() {
                                 Some(change) if is_dry_run => dry_run::finish(change)?,
                                 Some(change) if self.verbose => {
+                                    // Some commands replace all settings, also those that they were not given.
+                                    change.replaced.iter().for_each(|line| errln!("changed {}", escape(line)));
                                     warn(change.warnings.iter().map(|warning| &warning.text))
                                 }
                                 _ => {}

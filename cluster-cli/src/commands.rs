@@ -43,6 +43,7 @@ mod role;
 mod rotate_keys;
 mod scan;
 mod search;
+pub(crate) mod setup;
 mod signer;
 mod site;
 mod sso;
@@ -90,9 +91,9 @@ pub(crate) enum CliCommand {
     /// Run a multi-region cluster on this machine for evaluation or development
     Dev(dev::args::Dev),
     /// Create a new cluster on its first node
-    Init(init::Init),
+    Init(Box<init::Init>),
     /// Add a node to a cluster, as a new region, as another member of a region, or to replace a lost node
-    Join(join::Join),
+    Join(Box<join::Join>),
     /// Manage join tokens for new nodes
     #[command(subcommand)]
     Token(token::TokenCommand),
@@ -272,8 +273,8 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
     match command {
         CliCommand::Dev(options) => dev::run(options).await,
         CliCommand::Apply(options) => apply::run(options).await,
-        CliCommand::Init(options) => init::init(options).await,
-        CliCommand::Join(options) => join::join(options).await,
+        CliCommand::Init(options) => init::init(*options).await,
+        CliCommand::Join(options) => join::join(*options).await,
         CliCommand::Token(command) => token::run(command).await,
         CliCommand::Operator(command) => operator::run(command).await,
         CliCommand::Access(command) => access::run(command).await,

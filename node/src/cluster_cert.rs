@@ -36,6 +36,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const ORDER_TIMEOUT: Duration = Duration::from_mins(5);
 /// Delay after a failure to save the row.
 const RETRY_DELAY: Duration = Duration::from_secs(15);
+const DELEGATION_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The machine's resolver may not see the public DNS, so an order is tried after this time anyway.
+const DELEGATION_WAIT_MAX: Duration = Duration::from_mins(15);
 /// Maximum length of the stored error message.
 const FAILURE_CHARS_MAX: usize = 500;
 
@@ -79,6 +82,12 @@ pub(crate) async fn save(
 pub(crate) fn renewal_warning(services: &Services) -> Option<String> {
     let row = read_row(services).filter(|row| row.failures > 0 && services.metadata.quorum().is_leader)?;
     Some(format!("renewal of the cluster certificate is failing: {}", row.failure))
+}
+
+/// Says what the first certificate is waiting for.
+pub(crate) fn delegation_problem(services: &Services) -> Option<String> {
+    let text = "no TLS certificate yet: waiting for the parent zone to get the records of `cluster-cli dns delegation`";
+    Secrets::open(services, &read_row(services)?)?.schedule.awaits_delegation.then(|| text.to_owned())
 }
 
 fn read_row(services: &Services) -> Option<rows::Certificate> {
@@ -145,6 +154,18 @@ async fn renew_if_due(
     }
     let zone = services.metadata.local_view().and_then(|view| view.dns_zone()).ok().flatten();
     let name = zone.map(|zone| zone.settings.name.to_ascii_lowercase()).unwrap_or_default();
+    if secrets.schedule.awaits_delegation {
+        // A failed order counts against the CA's rate limit, and delays the next one.
+        if !dns_server.seems_undelegated(&name).await {
+            secrets.schedule.awaits_delegation = false;
+            let row = rows::Certificate { failures: 0, failure: String::new(), ..row };
+            return save(services, Origin::system(), row, &secrets).await.map(drop);
+        }
+        tokio::time::sleep(DELEGATION_POLL_INTERVAL).await;
+        if last_order.get_or_insert_with(clock::now).elapsed() < DELEGATION_WAIT_MAX {
+            return Ok(());
+        }
+    }
     if row.failures > 0 {
         // The previous leader may just have failed, so start the backoff now.
         last_order.get_or_insert_with(clock::now);

@@ -3,7 +3,9 @@
 //! The zone is part of the replicated state, so every node serves the same records. The `dns` crate makes the routing
 //! decisions. This module owns the sockets and the health checks of other members.
 
+mod delegation;
 mod eligibility;
+mod findings;
 mod geoip;
 mod health;
 pub(crate) mod keys;
@@ -12,6 +14,7 @@ mod network;
 mod probe;
 mod round_trips;
 mod status;
+mod udp;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -25,7 +28,7 @@ use admin::phase::PhaseCell;
 use admin::readiness::{HealthSnapshot, Traffic};
 use consensus::{Origin, WatchTopic};
 use dns::{
-    AddressRange, CookieSigner, DnsResponse, PrefixMap, ProbeStatus, ReflectionProtection, Request,
+    AddressRange, CookieSigner, DnsResponse, PrefixMap, ProbeStatus, ReflectionProtection, Request, Resolvers,
     ResponseRateLimiter, Transport, Zone, ZoneView,
 };
 use domain::injected::{Bug, is_active};
@@ -98,6 +101,8 @@ struct Inner {
     protection: Swappable<Arc<ReflectionProtection>>,
     countries: Swappable<Arc<PrefixMap>>,
     reports: Reports,
+    resolvers: Arc<Resolvers>,
+    delegation: delegation::Watch,
     health: Mutex<Health>,
     /// The members to which the view sends clients. Meaningless without a view.
     advertised: Mutex<BTreeSet<MemberId>>,
@@ -124,6 +129,8 @@ impl DnsServer {
         let secret = runtime::random::bytes::<32>();
         let dns_server = DnsServer(Arc::new(Inner {
             protection: Swappable::new(Arc::new(new_protection(&settings, &secret))),
+            resolvers: Arc::new(Resolvers::new(settings.measured_listener.is_some())),
+            delegation: delegation::Watch::default(),
             settings,
             phase,
             certificate,
@@ -158,11 +165,20 @@ impl DnsServer {
         !self.0.health.lock().is_empty()
     }
 
+    fn now_ms(&self) -> u64 {
+        clock::elapsed_ms(self.0.started)
+    }
+
+    pub(crate) fn resolvers(&self) -> &Resolvers {
+        &self.0.resolvers
+    }
+
     /// Handles one query. `buffer` is reused for the response.
     fn handle_query(&self, packet: &[u8], client: IpAddr, transport: Transport, buffer: Vec<u8>) -> DnsResponse {
         // DNS timestamps wrap around at 32 bits.
         let unix_time_s = (clock::wall_ms() / 1000) as u32;
-        let request = Request { packet, client, transport, unix_time_s, now_ms: clock::elapsed_ms(self.0.started) };
+        let request = Request { packet, client, transport, unix_time_s, now_ms: self.now_ms() };
+        self.0.delegation.observe(packet);
         let reply = dns::respond(self.0.view.get().as_deref(), &request, &self.0.protection.get(), buffer);
         if !reply.code.is_empty() {
             self.0.responses.get_or_create(&ResponseLabels { code: reply.code }).inc();
@@ -279,15 +295,26 @@ impl DnsServer {
             self.log_changes(region, &advertised);
         }
         let times: BTreeMap<_, _> = regions.iter().map(|region| (region.id, self.0.reports.merged(region))).collect();
+        let own_times = times.get(&services.metadata.region()).cloned().unwrap_or_default();
         let times = times.iter().map(|(region, times)| (*region, times)).collect();
-        let regions: Vec<_> = regions.iter().map(|region| region.to_zone_region(&advertised)).collect();
+        let is_up =
+            |region: &RegionStatus| matches!(region.exclusion(), None | Some(Exclusion::Unhealthy(Cause::Recovering)));
+        let is_cut_off = !services.metadata.quorum().has_quorum && !regions.iter().any(is_up);
+        let to_zone_region = |region: &RegionStatus| dns::Region {
+            round_trips_ms: self.0.reports.between_regions(region),
+            is_out_of_reach: is_cut_off
+                && region.id != services.metadata.region()
+                && region.exclusion() == Some(Exclusion::Unhealthy(Cause::Unreachable)),
+            ..region.to_zone_region(&advertised)
+        };
+        let regions: Vec<_> = regions.iter().map(to_zone_region).collect();
         let countries = self.0.countries.get();
         let measured = dns::latency_overrides(&times, &regions, &countries);
         let prefix_maps = [Arc::new(PrefixMap::new(&mapped)), Arc::new(measured), countries];
         let view = ZoneView::new(zone, regions, &prefix_maps, services.metadata.region()).inspect_err(|error| {
             tracing::error!(code = "dns_server_failed", %error, "failed to build the DNS zone; refusing queries");
         });
-        Ok(view.ok().map(|view| (view, advertised)))
+        Ok(view.ok().map(|view| (view.with_resolvers(Arc::clone(&self.0.resolvers), own_times), advertised)))
     }
 
     /// Logs a region or member whose presence in DNS answers differs from the current view. The first view logs all.
@@ -348,11 +375,8 @@ impl DnsServer {
         if let Some(path) = self.0.settings.countries.clone() {
             spawn_until_shutdown(tasks, "dns: countries", geoip::watch_file(self.clone(), path));
         }
-        if let Some(listener) = self.0.settings.measured_listener {
-            let local_member = services.metadata.identity().member;
-            spawn_until_shutdown(tasks, "dns: round trips", round_trips::measure(self.clone(), local_member, listener));
-            spawn_until_shutdown(tasks, "dns: reports", self.clone().fetch_reports(Arc::clone(services)));
-        }
+        spawn_until_shutdown(tasks, "dns: round trips", round_trips::measure(self.clone(), Arc::clone(services)));
+        spawn_until_shutdown(tasks, "dns: reports", self.clone().fetch_reports(Arc::clone(services)));
         spawn_until_shutdown(tasks, "dns: health checks", self.clone().run_health_checks(Arc::clone(services)));
     }
 
@@ -387,8 +411,8 @@ impl DnsServer {
     async fn run_health_checks(self, services: Arc<Services>) {
         loop {
             let next = clock::now() + HEALTH_CHECK_INTERVAL;
-            let (local, peers) = network::check_nodes(&services, self.local_failure(), self.serves_pulls()).await;
-            let changed = self.0.health.lock().record(&local, &peers, clock::elapsed_ms(self.0.started));
+            let (local, peers) = network::check_nodes(&self, &services).await;
+            let changed = self.0.health.lock().record(&local, &peers, self.now_ms());
             if changed || self.0.lacks_key.load(Ordering::Relaxed) {
                 self.0.view_outdated.notify_one();
             }

@@ -571,6 +571,8 @@ impl Server {
         let reason = removal.describe(metadata.identity().node);
         tracing::warn!(code = "registry_closed", %reason, "registry stopped serving clients");
         self.registry_routes.set(self.unavailable_routes(&reason));
+        // A client would reuse its idle connection instead of looking the name up again.
+        self.limits.close_idle_connections();
     }
 
     fn unavailable_routes(&self, reason: &str) -> node_http::Routes {

@@ -28,6 +28,8 @@ pub(crate) fn node(id: u64, region: &str) -> Node {
         clock_offset_ms: 0,
         unreachable_nodes: Vec::new(),
         broken_links: Vec::new(),
+        dns_name: String::new(),
+        dns_exclusions: [].into(),
         term: 3,
         applied: 128_417,
         committed: 128_417,

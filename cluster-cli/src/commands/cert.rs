@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use proto::admin::set_cert_request::Source;
-use proto::admin::{AcmeAuthority, GivenCert, SetCertRequest, ShowCertRequest, ShowCertResponse};
+use proto::admin::{AcmeAuthority, GivenCert, SetCertRequest, SetCertResponse, ShowCertRequest, ShowCertResponse};
 
 use crate::failure::describe_io_error;
-use crate::output::{errln, outln, print_json, units};
+use crate::output::{errln, outln, print_json, units, warn};
 use crate::{Client, CommonArgs, Endpoints, Exit, Failure, Output, READ, WRITE};
 
+pub(super) const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Polling of an ACME order. The timeout is longer than the node's own, so that the node's error is reported.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ORDER_TIMEOUT: Duration = Duration::from_mins(6);
@@ -37,15 +38,19 @@ Examples:
 
 Nodes with http.cluster_certificate = true serve this certificate. ACME requires the nodes to serve DNS for the
 registry's hostname: see `cluster-cli dns set`.")]
+#[command(group = clap::ArgGroup::new("source").args(["acme", "chain"]).required(true))]
 pub(crate) struct CertSet {
-    /// ACME directory URL
-    #[arg(
-        long,
-        value_name = "URL",
-        requires = "agree_terms",
-        required_unless_present = "chain",
-        conflicts_with = "chain"
-    )]
+    #[command(flatten)]
+    source: CertSource,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(super) struct CertSource {
+    /// Order the certificate from this ACME directory. Without a URL, from Let's Encrypt
+    #[arg(long, value_name = "URL", num_args = 0..=1, default_missing_value = LETS_ENCRYPT)]
+    #[arg(requires = "agree_terms", group = "certificate")]
     acme: Option<String>,
     /// Accept the ACME provider's terms of service
     #[arg(long, requires = "acme")]
@@ -57,41 +62,46 @@ pub(crate) struct CertSet {
     #[arg(long, value_name = "FILE", requires = "acme")]
     ca_file: Option<PathBuf>,
     /// Certificate chain (PEM), leaf certificate first. It is not renewed automatically
-    #[arg(long = "chain-file", alias = "chain", value_name = "FILE", requires = "key")]
+    #[arg(long = "chain-file", alias = "chain", value_name = "FILE", requires = "key", group = "certificate")]
     chain: Option<PathBuf>,
     /// Private key (PEM) of the certificate
     #[arg(long = "key-file", value_name = "FILE", requires = "chain")]
     key: Option<PathBuf>,
-    #[command(flatten)]
-    common: CommonArgs,
 }
 
-pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
-    let read = |file: Option<PathBuf>| file.as_deref().map(read_pem).transpose().map(Option::unwrap_or_default);
-    let (common, source) = match command {
-        CertCommand::SelfSigned(options) => return self_signed::generate(options).await,
-        CertCommand::Show(common) => return print(common.output, &fetch_cert(&common.endpoints).await?),
-        CertCommand::Renew(common) => (common, None),
-        CertCommand::Set(CertSet { acme: Some(directory), contact, ca_file, common, .. }) => {
-            let ca_bundle = read(ca_file.clone())?;
-            if let Some(file) = ca_file {
-                tls::Client::trusting(ca_bundle.as_bytes(), tls::Protocol::Http1)
-                    .map_err(|error| Failure::failed(format!("{}: {error}", file.display()), "nothing was changed"))?;
-            }
-            let acme = AcmeAuthority { directory, contact: contact.unwrap_or_default(), authorities: ca_bundle };
-            (common, Some(Source::Acme(acme)))
-        }
-        CertCommand::Set(CertSet { chain, key, common, .. }) => {
-            let (chain, key) = (read(chain)?, read(key)?);
+impl CertSource {
+    /// `None` if no option is given.
+    pub(super) fn read(&self) -> Result<Option<Source>, Failure> {
+        let read = |file: &Option<PathBuf>| file.as_deref().map(read_pem).transpose();
+        if let Some((chain, key)) = read(&self.chain)?.zip(read(&self.key)?) {
             // Only print warnings here. The node rejects an invalid certificate or key.
             for warning in tls::CertificatePair::parse(&chain, &key).iter().flat_map(tls::CertificatePair::warnings) {
                 errln!("warning: {warning}");
             }
-            (common, Some(Source::Given(GivenCert { chain, key })))
+            return Ok(Some(Source::Given(GivenCert { chain, key })));
         }
+        let Some(directory) = self.acme.clone() else { return Ok(None) };
+        let authorities = read(&self.ca_file)?.unwrap_or_default();
+        if let Some(file) = &self.ca_file {
+            tls::Client::trusting(authorities.as_bytes(), tls::Protocol::Http1)
+                .map_err(|error| Failure::failed(format!("{}: {error}", file.display()), "nothing was changed"))?;
+        }
+        let contact = self.contact.clone().unwrap_or_default();
+        Ok(Some(Source::Acme(AcmeAuthority { directory, contact, authorities, awaits_delegation: false })))
+    }
+}
+
+pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
+    let (common, source) = match command {
+        CertCommand::SelfSigned(options) => return self_signed::generate(options).await,
+        CertCommand::Show(common) => return print(common.output, &fetch_cert(&common.endpoints).await?),
+        CertCommand::Renew(common) => (common, None),
+        CertCommand::Set(CertSet { source, common }) => (common, source.read()?),
     };
     let is_order = !matches!(source, Some(Source::Given(_)));
-    let revision = common.endpoints.call(WRITE, &SetCertRequest { source }, Client::set_cert).await?.revision;
+    let SetCertResponse { revision, warnings } =
+        common.endpoints.call(WRITE, &SetCertRequest { source }, Client::set_cert).await?;
+    warn(&warnings);
     if is_order {
         errln!("ordering a certificate; the order continues after Ctrl-C (check with `cluster-cli cert show`)");
     }
@@ -156,7 +166,7 @@ fn print(output: Output, cert: &ShowCertResponse) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn fetch_cert(endpoints: &Endpoints) -> Result<ShowCertResponse, Failure> {
+pub(super) async fn fetch_cert(endpoints: &Endpoints) -> Result<ShowCertResponse, Failure> {
     endpoints.call(READ, &ShowCertRequest {}, Client::show_cert).await
 }
 

@@ -6,7 +6,7 @@ mod client;
 mod export;
 mod nearest;
 mod push;
-mod rpc;
+pub(super) mod rpc;
 
 use domain::text::escape;
 use proto::admin::set_dns_request::Change;
@@ -39,14 +39,27 @@ pub(crate) async fn run(command: DnsCommand) -> Result<(), Failure> {
     }
 }
 
+/// The TTL is short, because it is how long the clients of a failed region keep failing.
+pub(super) fn new_zone(name: &str) -> DnsName {
+    DnsName { name: name.to_owned(), ttl_s: 5, regions_per_answer: 1, issuers: Vec::new() }
+}
+
 async fn set(DnsSet { name, ttl, regions_per_answer, issuers, endpoints }: DnsSet) -> Result<(), Failure> {
     let name = name.trim_end_matches('.').to_owned();
     if name.is_empty() {
         return Err(Failure::usage("the domain name is empty", "specify a name such as registry.example.com"));
     }
-    let ttl_s = u32::try_from(ttl / 1000).unwrap_or(u32::MAX);
-    let change = Change::Name(DnsName { name: name.clone(), ttl_s, regions_per_answer, issuers });
-    let revision = change_dns(&endpoints, change).await?;
+    let old = dns_status(&endpoints, None).await?;
+    let mut zone = new_zone(&name);
+    if old.name.is_some() {
+        zone = DnsName { ttl_s: old.ttl_s, regions_per_answer: old.regions_per_answer, issuers: old.issuers, ..zone };
+    }
+    zone.ttl_s = ttl.map_or(zone.ttl_s, |ms| u32::try_from(ms / 1000).unwrap_or(u32::MAX));
+    zone.regions_per_answer = regions_per_answer.unwrap_or(zone.regions_per_answer);
+    if !issuers.is_empty() {
+        zone.issuers = issuers.into_iter().filter(|issuer| !issuer.is_empty()).collect();
+    }
+    let revision = change_dns(&endpoints, Change::Name(zone)).await?;
     outln!("DNS enabled for {name} at revision {}", units::thousands(revision));
     let status = dns_status(&endpoints, None).await?;
     if status.regions.iter().all(|region| region.servers.is_empty()) {
@@ -60,7 +73,7 @@ async fn set(DnsSet { name, ttl, regions_per_answer, issuers, endpoints }: DnsSe
 async fn stop(endpoints: Endpoints) -> Result<(), Failure> {
     // An empty name turns DNS off.
     let revision = change_dns(&endpoints, Change::Name(DnsName::default())).await?;
-    outln!("DNS disabled at revision {}", units::thousands(revision));
+    outln!("DNS disabled at revision {}; its TTL, CAA and regions per answer are reset", units::thousands(revision));
     Ok(())
 }
 
@@ -154,20 +167,24 @@ fn print_records(records: &[Record], as_json: bool) -> Result<(), Failure> {
     if as_json {
         return print_json(&records);
     }
-    for Record { name, ttl_s, kind, data } in records {
-        outln!("{name}. {ttl_s} IN {kind} {data}");
-    }
+    records.iter().for_each(|record| outln!("{record}"));
     Ok(())
 }
 
 /// A DNS resource record, with its data in zone file syntax.
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
-struct Record {
+pub(super) struct Record {
     name: String,
     ttl_s: u32,
     #[serde(rename = "type")]
     kind: String,
     data: String,
+}
+
+impl std::fmt::Display for Record {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{}. {} IN {} {}", self.name, self.ttl_s, self.kind, self.data)
+    }
 }
 
 impl Record {
@@ -198,6 +215,18 @@ fn delegation_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
     Ok([servers, addresses].concat())
 }
 
+/// What the parent zone needs: the delegation or, if no node serves DNS, the addresses of the registry.
+pub(super) fn parent_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
+    let name = zone_name(status)?;
+    let mut addresses = Vec::new();
+    for region in &status.regions {
+        for owner in [name.clone(), format!("{}.{name}", region.region)] {
+            addresses.extend(rpc::all_addresses(region).map(|address| Record::address(&owner, status.ttl_s, address)));
+        }
+    }
+    Ok(delegation_records(status).unwrap_or(addresses))
+}
+
 fn render_status(status: &DnsStatus, colour: bool) -> String {
     let DnsStatus { answered_by, listen, name, ttl_s, regions_per_answer, issuers, changed, .. } = status;
     let mut page = match name {
@@ -224,6 +253,7 @@ fn render_status(status: &DnsStatus, colour: bool) -> String {
     if !issuers.is_empty() {
         page += &format!("allowed CAs (CAA): {}\n", escape(&issuers.join(", ")));
     }
+    page.extend(status.warnings.iter().map(|warning| format!("warning: {}\n", escape(warning))));
     if listen.is_empty() {
         page += &format!("the queried node in {answered_by} does not serve DNS: dns.listen is not set\n");
     }

@@ -8,27 +8,30 @@ use health::cluster::describe_member;
 use proto::admin::{InitRequest, InitResponse, NodeStatusRequest, Place as WireCoordinates};
 
 use super::members::NewMemberArgs;
+use super::setup::first::FirstMachine;
+use super::token::NODE_ADVICE;
 use crate::client::older_node::explain_older_node;
 use crate::client::wire::node_from_wire;
 use crate::client::{call_uninitialized_node, connect, membership};
 use crate::cluster::{Node, short_cluster_id};
 use crate::output::{errln, outln, print_json, shell_word};
 use crate::value_parsers::{coordinates, durability, host_port};
-use crate::{Client, ConfigDirectory, Failure, Output, READ};
+use crate::{Client, ConfigDirectory, Exit, Failure, Output, READ};
 
 /// The first peer address of `cluster-cli dev`, and a node's default `peer.listen`.
 const LOCAL_NODES: [&str; 2] = ["127.0.0.1:7001", "127.0.0.1:7000"];
 const DEFAULT_PEER_PORT: u16 = 7000;
-pub(super) const NODE_ADVICE: &str = "add --node HOST:PORT if the new node's peer port is not 7000";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
-  cluster-cli init --region paris --durability majority
+  cluster-cli init --region paris --name registry.example.com --acme --agree-terms
+  cluster-cli init --region paris --durability majority                  for a node that you have started
   cluster-cli init --region paris --member paris-1 --zone eu-west-3a     the first of several members
 
 Run this command on the node's machine. You become the cluster's owner, and your key is stored in ~/.config/longshore.
-The command is safe to repeat after a crash. If the node already belongs to a cluster, nothing changes (exit code 4).")]
+With --name, run it as root. It then writes /etc/longshore/node.toml, starts the service, and creates the user admin.
+The command is safe to repeat after a crash. Without --name, it exits with 4 if the node already belongs to a cluster.")]
 pub(crate) struct Init {
     /// Peer address of the node. Default: the uninitialized node at 127.0.0.1:7000 or 127.0.0.1:7001
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
@@ -48,14 +51,25 @@ pub(crate) struct Init {
     #[arg(long)]
     open: bool,
     #[command(flatten)]
+    setup: FirstMachine,
+    #[command(flatten)]
     output: Output,
 }
 
 pub(crate) async fn init(options: Init) -> Result<(), Failure> {
-    let Init { node, new_member, location, durability, operator, open, output } = options;
-    let node = local_node(node, None).await;
+    let Init { node, new_member, location, durability, operator, open, setup, output } = options;
     // Security control: login-required-by-default
-    let new_node = init_node(&node, &new_member, location, durability, &operator, !open).await?;
+    let create = async |node: &str| init_node(node, &new_member, location, durability, &operator, !open).await;
+    if let Some(started) = setup.start(new_member.region.as_str()).await? {
+        let is_repeated = started.begin()?;
+        match create(started.peer_address()).await {
+            Err(failure) if is_repeated && failure.exit == Exit::Refused => {}
+            created => warn_if_keys_unencrypted(&created?),
+        }
+        return started.finish(&new_member, open, output).await;
+    }
+    let node = local_node(node, None).await;
+    let new_node = create(&node).await?;
     warn_if_keys_unencrypted(&new_node);
     if output.json {
         return print_json(&new_node);

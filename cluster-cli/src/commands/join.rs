@@ -11,6 +11,7 @@ use proto::admin::{JoinRequest, JoinResponse};
 use tokio::net::UnixStream;
 
 use self::watch::watch_join;
+use crate::client::connect::connect_plaintext;
 use crate::client::older_node::explain_older_node;
 use crate::client::wire::node_from_wire;
 use crate::client::{call_uninitialized_node, membership};
@@ -19,6 +20,7 @@ use crate::commands::doctor;
 use crate::commands::init::{coordinates_to_wire, local_node, warn_if_keys_unencrypted};
 use crate::commands::leave::rpc::preview_leave;
 use crate::commands::members::{NewMemberArgs, Scope};
+use crate::commands::setup::{SetupArgs, inherit};
 use crate::commands::token::JoinToken;
 use crate::output::{errln, outln, units};
 use crate::value_parsers::{coordinates, host_port};
@@ -37,6 +39,9 @@ Examples:
 Run this command on the new node's machine, with a token from `cluster-cli token create --join`. The command is safe to
 repeat after a crash. It waits until the node is ready if you are root, the node's user or an operator. After Ctrl-C,
 the join continues in the background.
+
+If the machine has no node yet, run it as root. It then writes /etc/longshore/node.toml with the cluster's name, TLS and
+DNS, and starts the service.
 
 With --member, the node joins a region beside its other members. They must all use disks, or all share one bucket
 prefix. A member keeps its name when its node is replaced, so pass the same --member with --replace.")]
@@ -67,15 +72,17 @@ pub(crate) struct Join {
     #[arg(long)]
     no_wait: bool,
     /// Watch a join in progress instead of starting one
-    #[arg(long, conflicts_with = "no_wait")]
+    #[arg(long, conflicts_with_all = ["no_wait", "SetupArgs"])]
     attach: bool,
     /// Do not run the checks of `cluster-cli doctor` first
     #[arg(long, conflicts_with = "attach")]
     skip_checks: bool,
+    #[command(flatten)]
+    setup: SetupArgs,
 }
 
 pub(crate) async fn join(options: Join) -> Result<(), Failure> {
-    let Join { address, node, new_member, token, location, replace, yes, witness, no_wait, attach, skip_checks } =
+    let Join { address, node, new_member, token, location, replace, yes, witness, no_wait, attach, skip_checks, setup } =
         options;
     let token = token.read()?;
     let mut endpoints = Endpoints::new(vec![address.clone()]).quiet();
@@ -85,8 +92,14 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
         check_replacement(cluster, &new_member, old, yes)?;
     }
     let mut new_node = None;
+    let mut installed = None;
     if !attach {
+        let may_set_up = node.is_none() && (token.is_some() || setup.is_given());
         let node = local_node(node, Some(&address)).await;
+        if may_set_up && inherit::is_wanted(&setup, connect_plaintext(&node).await.is_ok()) {
+            installed = inherit::start(&setup, &address, new_member.region.as_str(), token.as_ref()).await?;
+        }
+        let node = installed.as_ref().map_or(node, |config| config.endpoint());
         if !skip_checks {
             doctor::before_join(&node, doctor::join_request(&address, Some(&new_member), replace, token.as_ref()))
                 .await?;
@@ -97,6 +110,7 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
         let request =
             JoinOptions { new_member: &new_member, coordinates: location, replace, witness, token: token.as_ref() };
         let (joined, socket) = join_node(&node, &address, request).await?;
+        installed.iter().try_for_each(|config| inherit::select(config, &joined.cluster))?;
         // The user may hold only a join token and no operator key, so poll the new node's local socket.
         let has_socket = token.is_some() && UnixStream::connect(&socket).await.is_ok();
         if has_socket {
@@ -114,7 +128,10 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
             return Ok(());
         }
     }
-    let watch = watch_join(&new_member, &address, new_node, &endpoints);
+    let watch = async {
+        watch_join(&new_member, &address, new_node, &endpoints).await?;
+        if installed.is_some() { inherit::finish(&endpoints, &new_member).await } else { Ok(()) }
+    };
     tokio::select! {
         result = watch => result,
         _ = tokio::signal::ctrl_c() => {

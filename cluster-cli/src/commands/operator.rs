@@ -178,7 +178,7 @@ async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Failure> {
     }
     outln!("{token}");
     errln!(
-        "reusable login token for {}; each login also requires authentication with {}",
+        "reusable login token for {} (role: {role}); each login also requires authentication with {}",
         login_token.name,
         login.issuer
     );

@@ -8,6 +8,7 @@ use proto::admin::{
     AddSsoIssuerRequest, ChangeSsoRequest, LinkSsoUserRequest, ListSsoIssuersRequest, SsoClaim, SsoGroupMapping,
     SsoIssuer,
 };
+use serde_json::json;
 
 use crate::options::{read_ca, read_text, warn_about_secret};
 use crate::output::{errln, outln, table, units};
@@ -138,7 +139,12 @@ pub(crate) async fn run(command: SsoCommand) -> Result<(), Failure> {
             (format!("{name} logged out"), endpoints, Change::LogOut(name))
         }
     };
+    let replaced = match &change {
+        Change::Add(request) if request.replace => replaced_settings(&endpoints, request).await?,
+        _ => Vec::new(),
+    };
     let response = endpoints.call(WRITE, &ChangeSsoRequest { change: Some(change) }, Client::change_sso).await?;
+    replaced.iter().for_each(|line| errln!("changed {line}"));
     outln!("{result} at revision {}", units::thousands(response.revision));
     if !response.redirect_uris.is_empty() {
         outln!("register these redirect URIs at the identity provider, and one for any other name that browsers use:");
@@ -150,6 +156,18 @@ pub(crate) async fn run(command: SsoCommand) -> Result<(), Failure> {
         errln!("warning: {warning}");
     }
     Ok(())
+}
+
+/// One line for each setting that loses its value, which includes those that the command omits.
+async fn replaced_settings(endpoints: &Endpoints, request: &AddSsoIssuerRequest) -> Result<Vec<String>, Failure> {
+    let new = request.issuer.clone().unwrap_or_default();
+    let all = endpoints.call(READ, &ListSsoIssuersRequest {}, Client::list_sso_issuers).await?.issuers;
+    let Some(old) = all.into_iter().find(|old| old.name == new.name) else { return Ok(Vec::new()) };
+    let old = json!(SsoIssuer { users: 0, recent_logins: Vec::new(), ..old });
+    let has_client_secret = !request.client_secret.is_empty();
+    let new = json!(SsoIssuer { has_client_secret, has_private_ca: !request.ca_pem.is_empty(), ..new });
+    let differing = old.as_object().into_iter().flatten().filter(|(key, value)| new[key] != **value);
+    Ok(differing.map(|(key, value)| format!("{key}: {value} -> {}", new[key])).collect())
 }
 
 fn add_request(options: SsoAdd) -> Result<AddSsoIssuerRequest, Failure> {

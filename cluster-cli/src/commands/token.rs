@@ -12,7 +12,6 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::Serialize;
 use tls::token_id_from_secret;
 
-use super::init::NODE_ADVICE;
 use crate::client::operators::{OperatorOverview, PendingToken, operator_overview};
 use crate::client::wire::non_empty;
 use crate::cluster::Region;
@@ -21,6 +20,8 @@ use crate::output::private_file::PrivateFile;
 use crate::output::{errln, outln, print_json, shell_word, table, units};
 use crate::value_parsers::{duration_ms, host_port, region_name};
 use crate::{Client, CommonArgs, Endpoints, Failure, Output, WRITE};
+
+pub(super) const NODE_ADVICE: &str = "add --node HOST:PORT if the new node's peer port is not 7000";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
@@ -155,7 +156,9 @@ async fn create_token(options: TokenCreate) -> Result<(), Failure> {
     let scope = if region.is_empty() { "any region" } else { &region };
     let limit = uses.map_or("single use".to_owned(), |uses| units::count(u64::from(uses), "use"));
     errln!("join token for {scope}: {limit}, expires in {}", units::duration_ms(ttl));
-    errln!("next, on the new machine: {next}");
+    let sets_machine_up =
+        node.is_none() && regions.iter().filter_map(Region::node).any(|node| !node.dns_name.is_empty());
+    errln!("next, on the new machine: {}{next}", if sets_machine_up { "sudo " } else { "" });
     if region.is_empty() {
         errln!("replace {name} with a name of your choice; a region cannot be renamed later");
     }
@@ -164,7 +167,7 @@ async fn create_token(options: TokenCreate) -> Result<(), Failure> {
     } else if member != name {
         errln!("to rejoin or replace a member, pass its own name with --member");
     }
-    if node.is_none() {
+    if node.is_none() && !sets_machine_up {
         errln!("{NODE_ADVICE}");
     }
     Ok(())

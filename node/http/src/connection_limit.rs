@@ -115,6 +115,11 @@ impl ConnectionLimiter {
         Some(ConnectionPermit { shared: self.shared.clone(), id, activity })
     }
 
+    pub(super) fn evict_all_idle(&self) {
+        let open = self.shared.open.lock();
+        open.connections.values().filter(|activity| activity.is_idle()).for_each(|activity| activity.eviction.cancel());
+    }
+
     /// Asks the longest-idle connections to close. Returns false if all are in use or already closing.
     pub(super) fn evict_longest_idle(&self) -> bool {
         let mut open = self.shared.open.lock();

@@ -66,6 +66,10 @@ impl Limits {
         self.0.settings.read().clone()
     }
 
+    pub fn close_idle_connections(&self) {
+        self.0.connections.evict_all_idle();
+    }
+
     /// Permits in use and capacity, by pool.
     pub fn usage(&self) -> Vec<(&'static str, (usize, usize))> {
         let others = [("connections", self.0.connections.usage()), ("unauthenticated", self.0.unauthenticated.usage())];

@@ -26,6 +26,8 @@ const KEY_REPLACEMENT_INTERVAL_S: u64 = 2 * 86_400;
 pub(crate) struct Schedule {
     /// The private key was sealed with a cluster key that has since been replaced.
     pub(super) is_key_exposed: bool,
+    /// The parent zone may not delegate the name yet.
+    pub(crate) awaits_delegation: bool,
     key_replaced_at: Option<i64>,
     failed_at: Option<i64>,
     retry_after_s: u64,

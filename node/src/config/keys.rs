@@ -210,7 +210,7 @@ sections! {
         location: Option<Coordinates> = Unset("\"48.86,2.35\""), alias "region.place";
     }
 
-    /// How a node that is not in a cluster yet gets into one (docs/operating/deployment.md). These keys can
+    /// How a node that is not in a cluster yet gets into one (docs/operating/bootstrap.md). These keys can
     /// stay in place afterwards.
     Bootstrap in bootstrap {
         /// "manual": wait for `cluster-cli init` or `cluster-cli join`. "join": join through one of `peers`. "init":

@@ -53,11 +53,12 @@ impl Exclusion {
 /// Selects the members to advertise. Each input is a member's exclusion reason and whether this node sees it serve
 /// pulls.
 ///
-/// Healthy members are preferred, then unhealthy ones that still serve pulls, then all unhealthy ones. Deliberately
-/// excluded members are never advertised. A fully partitioned node therefore advertises itself.
+/// Healthy members are preferred, then recovering ones, then those that still serve pulls, then all unhealthy ones.
+/// Deliberately excluded members are never advertised. A fully partitioned node therefore advertises itself.
 pub(super) fn select_advertised(members: &[(Option<Exclusion>, bool)]) -> Vec<bool> {
     let rank = |member: &(Option<Exclusion>, bool)| match member {
-        (None, _) => Some(3),
+        (None, _) => Some(4),
+        (Some(Exclusion::Unhealthy(Cause::Recovering)), _) => Some(3),
         (Some(Exclusion::Unhealthy(_)), true) => Some(2),
         (Some(Exclusion::Unhealthy(_)), false) => Some(1),
         (Some(_), _) => None,

@@ -87,7 +87,11 @@ fn check_members(local: &Observation, peers: &[Observation]) -> BTreeMap<MemberI
             check.failure = failure;
         }
         check.serves_pulls |= serves_pulls;
-        check.status = vote(member, status_of(check.failure), local, peers);
+        check.status = match check.failure {
+            // The member has said so itself.
+            Some(Cause::NoPulls) => ProbeStatus::Unhealthy,
+            failure => vote(member, status_of(failure), local, peers),
+        };
     }
     checks
 }
@@ -113,8 +117,7 @@ impl Health {
             self.members.record_round(&members, now_ms),
             self.pulls.record_round(&pulls, now_ms),
             self.regions.record_round(&regions, now_ms),
-            previous.len() != self.latest.len(),
-            self.has_siblings() && previous != self.latest,
+            previous != self.latest,
         ];
         changes.contains(&true)
     }

@@ -1,22 +1,20 @@
 //! The DNS listeners. Resolvers use UDP, and fall back to TCP for large responses or when rate limited.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use dns::Transport;
 use node_http::listener::{self, ACCEPT_RETRY_DELAY, EvictionQueue};
 use runtime::{TaskKind, Tasks, clock};
-use rustix::net::{RecvFlags, recvfrom};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::DnsServer;
+use super::udp::QuerySocket;
 
-/// Bounds how long the UDP thread takes to notice shutdown.
-const SOCKET_TIMEOUT: Duration = Duration::from_millis(100);
 /// When queries arrive closer together than this, the thread sleeps this long and handles them as a batch. A wakeup
 /// costs more than a response, and takes CPU from blob transfers. The socket buffers several hundred queries.
 const BATCH_WINDOW: Duration = Duration::from_micros(500);
@@ -28,46 +26,37 @@ const QUERIES_MAX: usize = 1000;
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct Sockets {
-    udp: UdpSocket,
+    udp: QuerySocket,
     tcp: TcpListener,
 }
 
 impl Sockets {
     /// Binds the address for both UDP and TCP.
     pub(crate) fn bind(address: SocketAddr) -> io::Result<Sockets> {
-        let udp = UdpSocket::bind(address)?;
-        udp.set_read_timeout(Some(SOCKET_TIMEOUT))?;
-        udp.set_write_timeout(Some(SOCKET_TIMEOUT))?;
+        let udp = QuerySocket::bind(address)?;
         // With port 0, TCP must use the port that UDP was assigned.
-        let tcp = listener::bind(udp.local_addr()?)?;
+        let tcp = listener::bind(udp.address)?;
         Ok(Sockets { udp, tcp })
     }
 
     /// Serves queries until shutdown.
     pub(crate) fn serve(self, dns_server: &DnsServer, tasks: &Tasks) {
-        if let Ok(address) = self.udp.local_addr() {
-            tracing::info!(%address, "DNS server listening");
-        }
+        tracing::info!(address = %self.udp.address, "DNS server listening");
         let (socket, udp_server, cancel) = (self.udp, dns_server.clone(), tasks.token().child_token());
         // On a dedicated blocking thread a query costs two system calls and never queues behind blob transfers.
         tasks.spawn_fallible(TaskKind::Listener, "dns over udp", async move {
             let _cancel_on_drop = cancel.clone().drop_guard();
-            runtime::spawn_blocking(move || serve_udp(&socket, &udp_server, &cancel)).await
+            runtime::spawn_blocking(move || serve_udp(socket, &udp_server, &cancel)).await
         });
         tasks.spawn(TaskKind::Listener, "dns over tcp", serve_tcp(self.tcp, dns_server.clone(), tasks.clone()));
     }
 }
 
-fn serve_udp(socket: &UdpSocket, dns_server: &DnsServer, cancel: &CancellationToken) {
+fn serve_udp(mut socket: QuerySocket, dns_server: &DnsServer, cancel: &CancellationToken) {
     let (mut packet, mut buffer) = ([0; QUERY_BYTES_MAX], Vec::new());
     let (mut last, mut is_busy) = (clock::now(), false);
     while !cancel.is_cancelled() {
-        let flags = if is_busy { RecvFlags::DONTWAIT } else { RecvFlags::empty() };
-        let received = recvfrom(socket, &mut packet[..], flags).ok();
-        let Some((length, client)) =
-            received.and_then(|(length, _, from)| Some((length, SocketAddr::try_from(from?).ok()?)))
-        else {
-            // No query is pending, or the socket reported an error for an earlier response.
+        let Some(query) = socket.receive(&mut packet, !is_busy) else {
             is_busy &= last.elapsed() < BATCH_WINDOW;
             if is_busy {
                 std::thread::sleep(BATCH_WINDOW);
@@ -76,9 +65,10 @@ fn serve_udp(socket: &UdpSocket, dns_server: &DnsServer, cancel: &CancellationTo
         };
         let now = clock::now();
         is_busy |= now - std::mem::replace(&mut last, now) < BATCH_WINDOW;
-        let reply = dns_server.handle_query(&packet[..length], client.ip(), Transport::Udp, buffer);
+        let client = query.client;
+        let reply = dns_server.handle_query(&packet[..query.length], client.ip(), Transport::Udp, buffer);
         if !reply.packet.is_empty()
-            && let Err(error) = socket.send_to(&reply.packet, client)
+            && let Err(error) = socket.reply(query, &reply.packet)
         {
             tracing::debug!(%client, %error, "failed to send a DNS response");
         }
@@ -107,10 +97,15 @@ async fn serve_tcp(listener: TcpListener, dns_server: DnsServer, tasks: Tasks) {
 async fn serve_connection(mut stream: TcpStream, client: SocketAddr, dns_server: &DnsServer) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let (mut packet, mut buffer) = (Vec::new(), Vec::new());
-    for _ in 0..QUERIES_MAX {
+    for number in 0..QUERIES_MAX {
         let length = timeout(IDLE_MAX, stream.read_u16()).await??;
         packet.resize(usize::from(length), 0);
         timeout(IDLE_MAX, stream.read_exact(&mut packet)).await??;
+        if number == 0
+            && let Some(round_trip) = tls::tcp_info::round_trip(&stream)
+        {
+            dns_server.0.resolvers.record_round_trip(client.ip(), round_trip.as_millis() as u32, dns_server.now_ms());
+        }
         let reply = dns_server.handle_query(&packet, client.ip(), Transport::Tcp, buffer);
         let Ok(length @ 1..) = u16::try_from(reply.packet.len()) else { return Ok(()) };
         // Send length and message in one write, because some clients read only once.

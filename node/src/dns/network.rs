@@ -13,9 +13,9 @@ use tokio::time::timeout;
 
 use super::eligibility::Cause;
 use super::health::Observation;
-use super::probe;
 use super::round_trips::{Report, Reports};
 use super::status::{MemberStatus, read_regions};
+use super::{DnsServer, probe};
 
 const HEALTH_RPC_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Allows for four round trips to the other side of the world.
@@ -72,7 +72,21 @@ pub(crate) async fn query_node(
     result.ok()?.ok()
 }
 
-async fn check_node(services: &Services, Target { node, region, member }: &Target, name: Option<&str>) -> Observation {
+/// Takes the news about resolvers from a member's response.
+fn learn(server: &DnsServer, member: MemberId, response: &LookAroundResponse) {
+    let truncated = response.truncated_resolvers.iter().map(|network| (network, None));
+    let measured = response.measured_resolvers.iter().map(|time| (&time.network, Some(time.ms)));
+    let news: Vec<_> =
+        truncated.chain(measured).filter_map(|(network, ms)| Some((network.parse().ok()?, ms))).collect();
+    server.0.resolvers.learn(&news, server.now_ms());
+    if server.reports().add_news(member, &news) {
+        server.0.view_outdated.notify_one();
+    }
+}
+
+async fn check_node(server: &DnsServer, services: &Services, target: &Target, name: Option<&str>) -> Observation {
+    let Target { node, region, member } = target;
+    let addresses = &member.addresses.registry;
     let unreachable = Observation {
         member: member.id,
         region: *region,
@@ -81,13 +95,23 @@ async fn check_node(services: &Services, Target { node, region, member }: &Targe
         serves_pulls: false,
         unhealthy: None,
     };
-    let Some(response) = query_node(services, *node, LookAroundRequest::default(), HEALTH_RPC_TIMEOUT).await else {
-        return unreachable;
+    // A node without a quorum may be the one that is cut off, so it also asks as a client would.
+    let takes_pushes = async {
+        !services.metadata.quorum().has_quorum
+            && !addresses.is_empty()
+            && probe::is_reachable(&member.public_url, name, "/readyz?for=push", addresses, HEALTH_RPC_TIMEOUT).await
     };
+    let response = query_node(services, *node, LookAroundRequest::default(), HEALTH_RPC_TIMEOUT);
+    let response = match tokio::join!(response, takes_pushes) {
+        (Some(response), _) => response,
+        (None, true) => return Observation { failure: None, serves_pulls: true, ..unreachable },
+        (None, false) => return unreachable,
+    };
+    learn(server, member.id, &response);
     // Scheme and port may have changed since the node joined. Older releases do not report the current URL.
     let url = if response.public_url.is_empty() { &member.public_url } else { &response.public_url };
     let serves_pulls = (response.is_well || response.serves_pulls)
-        && probe::is_reachable(url, name, &member.addresses.registry, PROBE_TIMEOUT).await;
+        && probe::is_reachable(url, name, "/healthz", addresses, PROBE_TIMEOUT).await;
     let failure = diagnose(&response, serves_pulls);
     Observation { failure, serves_pulls, unhealthy: response.looks.then_some(response.unwell), ..unreachable }
 }
@@ -101,23 +125,18 @@ fn diagnose(response: &LookAroundResponse, has_passed_probe: bool) -> Option<Cau
     }
 }
 
-/// Runs one round of health checks. `failure` and `serves_pulls` describe this node. Returns the results for this node
-/// and for its peers.
-pub(super) async fn check_nodes(
-    services: &Services,
-    failure: Option<Cause>,
-    serves_pulls: bool,
-) -> (Observation, Vec<Observation>) {
+/// Runs one round of health checks. Returns the results for this node and for its peers.
+pub(super) async fn check_nodes(server: &DnsServer, services: &Services) -> (Observation, Vec<Observation>) {
     let Targets { name, local, peers } = Targets::read(services).unwrap_or_default();
     let local = Observation {
         member: services.metadata.identity().member,
         region: services.metadata.region(),
         is_candidate: local.is_some_and(|local| local.member.exclusion.is_none()),
-        failure,
-        serves_pulls,
+        failure: server.local_failure(),
+        serves_pulls: server.serves_pulls(),
         unhealthy: None,
     };
-    let peers = join_all(peers.iter().map(|target| check_node(services, target, name.as_deref()))).await;
+    let peers = join_all(peers.iter().map(|target| check_node(server, services, target, name.as_deref()))).await;
     (local, peers)
 }
 
@@ -138,7 +157,8 @@ pub(super) async fn fetch_reports(services: &Services, reports: &Reports) -> boo
         async move {
             let reported = query_node(services, node, request, REPORT_TIMEOUT).await?.round_trips?;
             let times = reported.times.iter().filter_map(|time| Some((time.network.parse().ok()?, time.ms))).collect();
-            reports.set(member, (reported.version != 0).then_some(Report { version: reported.version, times }));
+            let regions = reported.regions.into_iter().map(|(region, ms)| (RegionId(region), ms)).collect();
+            reports.set(member, Some(Report { version: reported.version, times, regions }));
             Some(())
         }
     });

@@ -17,12 +17,12 @@ static CLIENT: LazyLock<Option<Client>> = LazyLock::new(|| Client::insecure(Prot
 
 /// The URL and port to probe for a member's public URL. The host is the registry's DNS `name`, if set, because clients
 /// use that.
-fn probe_target(url: &str, name: Option<&str>) -> Option<(Uri, u16)> {
+fn probe_target(url: &str, name: Option<&str>, path: &str) -> Option<(Uri, u16)> {
     let url: Uri = url.parse().ok()?;
     let (scheme, host) = (url.scheme_str()?, name.or(url.host())?);
     let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
     let default_port = if scheme == "http" { 80 } else { 443 };
-    Some((format!("{scheme}://{host}{port}/healthz").parse().ok()?, url.port_u16().unwrap_or(default_port)))
+    Some((format!("{scheme}://{host}{port}{path}").parse().ok()?, url.port_u16().unwrap_or(default_port)))
 }
 
 /// Whether the registry is healthy at `address`. `None` if this machine has no route to it.
@@ -30,7 +30,11 @@ async fn probe_address(uri: &Uri, address: SocketAddr, time_limit: Duration) -> 
     let web = WebClient::pinned(CLIENT.clone(), address);
     // An IP literal is dialled as written, so it is replaced with the address to probe.
     let is_literal = uri.host()?.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    let url = if is_literal { format!("{}://{address}{}", uri.scheme_str()?, uri.path()) } else { uri.to_string() };
+    let url = if is_literal {
+        format!("{}://{address}{}", uri.scheme_str()?, uri.path_and_query()?)
+    } else {
+        uri.to_string()
+    };
     let request = Request::get(url).header(HOST, uri.authority()?.as_str()).header(CONNECTION, "close");
     let request = request.body(String::new()).ok()?;
     match tokio::time::timeout(time_limit, web.send(request)).await {
@@ -45,8 +49,14 @@ async fn probe_address(uri: &Uri, address: SocketAddr, time_limit: Duration) -> 
 
 /// True if at least one address is routable from here and all routable addresses respond. A node without IPv6 thus
 /// ignores IPv6 addresses.
-pub(super) async fn is_reachable(url: &str, name: Option<&str>, addresses: &[IpAddr], time_limit: Duration) -> bool {
-    let Some((uri, port)) = probe_target(url, name).filter(|_| !addresses.is_empty()) else { return true };
+pub(super) async fn is_reachable(
+    url: &str,
+    name: Option<&str>,
+    path: &str,
+    addresses: &[IpAddr],
+    time_limit: Duration,
+) -> bool {
+    let Some((uri, port)) = probe_target(url, name, path).filter(|_| !addresses.is_empty()) else { return true };
     let all = join_all(addresses.iter().map(|address| probe_address(&uri, (*address, port).into(), time_limit))).await;
     all.contains(&Some(true)) && !all.contains(&Some(false))
 }
@@ -66,9 +76,9 @@ mod tests {
             ("https://[2001:db8::1]", None, "https://[2001:db8::1]/healthz", 443),
             ("http://[2001:db8::1]:5000", Some("example.com"), "http://example.com:5000/healthz", 5000),
         ] {
-            assert_eq!(probe_target(url, name), Some((expected.parse().unwrap(), port)), "{url}");
+            assert_eq!(probe_target(url, name, "/healthz"), Some((expected.parse().unwrap(), port)), "{url}");
         }
-        assert_eq!(probe_target("registry.example.com", None), None);
+        assert_eq!(probe_target("registry.example.com", None, "/healthz"), None);
     }
 
     #[tokio::test]
@@ -87,7 +97,8 @@ mod tests {
                 assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
                 stream.write_all(response.as_bytes()).await.unwrap();
             };
-            let (is_healthy, ()) = tokio::join!(is_reachable(&url, None, addresses, Duration::from_mins(1)), serve);
+            let (is_healthy, ()) =
+                tokio::join!(is_reachable(&url, None, "/healthz", addresses, Duration::from_mins(1)), serve);
             assert_eq!(is_healthy, expected, "{response:?} at {addresses:?}");
         }
     }

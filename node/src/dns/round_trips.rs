@@ -1,29 +1,36 @@
-//! Measures the round-trip times of this member's registry clients. The results are kept in memory, and other nodes
-//! fetch them.
+//! Measures the round-trip times to this member's clients, resolvers and peers. The results are kept in memory, and
+//! other nodes fetch them.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dns::{RttByNetwork, RttTracker};
-use domain::MemberId;
+use admin::Services;
+use dns::{ResolverNews, RttByNetwork, RttTracker};
+use domain::{MemberId, RegionId};
+use itertools::Itertools as _;
 use parking_lot::Mutex;
-use runtime::{clock, random};
+use runtime::random;
 use tls::tcp_info::clients;
 
 use super::DnsServer;
 use super::status::RegionStatus;
 
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-const SAMPLES_PER_REPORT: u64 = 5;
+/// A resolver's sample is published at the next tick, because its clients are waiting for a better answer.
+const TICK: Duration = Duration::from_millis(250);
+const TICKS_PER_SAMPLE: u64 = 8;
+const TICKS_PER_REPORT: u64 = 40;
+/// The lowest round trip to a region rises by a millisecond after this many ticks, so that it follows a new route.
+const TICKS_PER_RISE: u64 = 240;
 
 /// The round-trip times measured by one member.
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
-    /// Changes whenever `times` changes. Never 0.
+    /// Changes with the measurements. 0 until a report is complete.
     pub(crate) version: u64,
     pub(crate) times: RttByNetwork,
+    pub(crate) regions: BTreeMap<RegionId, u32>,
 }
 
 /// The last report of each member.
@@ -46,6 +53,25 @@ impl Reports {
         self.merged(region).get(&dns::rtt_network(client)).copied()
     }
 
+    /// The round-trip times from a region to the others.
+    pub(super) fn between_regions(&self, region: &RegionStatus) -> BTreeMap<RegionId, u32> {
+        let all = self.all();
+        let reports = region.members.iter().filter_map(|member| all.get(&member.id));
+        reports.flat_map(|report| report.regions.clone()).into_grouping_map().min().into_iter().collect()
+    }
+
+    /// Adds a member's latest samples ahead of its next report. Returns whether any was new.
+    pub(super) fn add_news(&self, member: MemberId, news: &[ResolverNews]) -> bool {
+        let mut all = self.0.lock();
+        let report = all.entry(member).or_default();
+        let unknown = news.iter().filter(|(network, _)| !report.times.contains_key(network));
+        let samples = unknown.filter_map(|(network, ms)| Some((*network, (*ms)?))).collect_vec();
+        for (network, ms) in &samples {
+            Arc::make_mut(report).times.insert(*network, *ms);
+        }
+        !samples.is_empty()
+    }
+
     /// Replaces or removes the report of a member.
     pub(super) fn set(&self, member: MemberId, report: Option<Report>) {
         let mut all = self.0.lock();
@@ -56,23 +82,45 @@ impl Reports {
     }
 }
 
-/// Samples the open connections until shutdown, and publishes a report when the times change.
-pub(super) async fn measure(dns_server: DnsServer, local_member: MemberId, listener: SocketAddr) {
-    let (mut trips, mut has_failed) = (RttTracker::default(), false);
-    for sample in 1.. {
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
-        let samples =
-            runtime::spawn_blocking(move || clients(listener)).await.unwrap_or_else(|error| Err(error.into()));
-        if let (Err(error), false) = (&samples, has_failed) {
-            tracing::info!(%error, "cannot measure client round-trip times on this system");
+/// Lowers the round trips to other regions to their current values. A region that is down keeps its value.
+fn measure_regions(services: &Services, lowest: &mut BTreeMap<RegionId, u32>, rise_ms: u32) -> Option<()> {
+    let view = services.metadata.local_view().ok()?;
+    for node in view.nodes().ok()?.into_iter().filter(|node| !node.removed) {
+        if let Some((member, current)) = view.member(node.member).ok()?.zip(services.metadata.round_trip(node.id)) {
+            let ms = current.as_millis() as u32;
+            lowest.entry(member.region).and_modify(|lowest| *lowest = ms.min(*lowest + rise_ms)).or_insert(ms);
         }
-        has_failed = samples.is_err();
-        trips.record(&samples.unwrap_or_default(), clock::elapsed_ms(dns_server.0.started));
-        if sample % SAMPLES_PER_REPORT == 0 {
+    }
+    Some(())
+}
+
+/// Collects samples until shutdown, and publishes a report when the times change.
+pub(super) async fn measure(dns_server: DnsServer, services: Arc<Services>) {
+    let mut trips = RttTracker::default();
+    let mut regions = BTreeMap::new();
+    let mut has_failed = false;
+    for tick in 1.. {
+        tokio::time::sleep(TICK).await;
+        let mut samples = dns_server.0.resolvers.take_samples(dns_server.now_ms());
+        let is_due = !samples.is_empty() || tick % TICKS_PER_REPORT == TICKS_PER_SAMPLE;
+        if let Some(listener) = dns_server.0.settings.measured_listener.filter(|_| tick % TICKS_PER_SAMPLE == 0) {
+            let open =
+                runtime::spawn_blocking(move || clients(listener)).await.unwrap_or_else(|error| Err(error.into()));
+            if let (Err(error), false) = (&open, has_failed) {
+                tracing::info!(%error, "cannot measure client round-trip times on this system");
+            }
+            has_failed = open.is_err();
+            samples.extend(open.unwrap_or_default());
+        }
+        trips.record(&samples, dns_server.now_ms());
+        measure_regions(&services, &mut regions, (tick % TICKS_PER_RISE == 0).into());
+        if is_due {
             let times = trips.min_rtts();
-            if dns_server.reports().all().get(&local_member).is_none_or(|published| published.times != times) {
-                let version = u64::from_le_bytes(random::bytes()) | 1;
-                dns_server.reports().set(local_member, Some(Report { version, times }));
+            if dns_server.own_report().is_none_or(|published| published.times != times || published.regions != regions)
+            {
+                let report =
+                    Report { version: u64::from_le_bytes(random::bytes()) | 1, times, regions: regions.clone() };
+                dns_server.reports().set(services.metadata.identity().member, Some(report));
                 dns_server.0.view_outdated.notify_one();
             }
         }
@@ -90,7 +138,7 @@ mod tests {
         let reports = Reports::default();
         for (member, ms) in [(2, 40), (3, 30), (4, 10)] {
             let times = RttByNetwork::from([(dns::rtt_network(client), ms)]);
-            reports.set(MemberId(member), Some(Report { version: 1, times }));
+            reports.set(MemberId(member), Some(Report { version: 1, times, ..Report::default() }));
         }
         assert_eq!(reports.round_trip_ms(&region(1, &[1, 2, 3]), client), Some(30));
         assert_eq!(reports.round_trip_ms(&region(5, &[5]), client), None);

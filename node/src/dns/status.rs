@@ -103,12 +103,11 @@ impl RegionStatus {
     /// `advertised` is the result of [`advertised_members`].
     pub(super) fn to_zone_region(&self, advertised: &BTreeSet<MemberId>) -> dns::Region {
         dns::Region {
-            id: self.id,
-            name: self.name.clone(),
             location: self.location,
             addresses: self.registry_addresses(),
             name_servers: self.name_servers(),
             is_eligible: self.members.iter().any(|member| advertised.contains(&member.id)),
+            ..dns::Region::new(self.id, self.name.clone())
         }
     }
 }

@@ -18,6 +18,13 @@ async fn read_row(services: &Services, consistency: ReadConsistency) -> Result<r
     Ok(view.certificate()?.unwrap_or_default())
 }
 
+/// The options of `cert set` that are in effect.
+fn acme_settings(row: &rows::Certificate, secrets: &Secrets) -> Vec<&'static str> {
+    let AcmeClient { contact, authorities, .. } = &secrets.authority;
+    let all = [("--acme", &row.directory), ("--contact", contact), ("--ca-file", authorities)];
+    all.into_iter().filter(|(_, value)| !value.is_empty()).map(|(option, _)| option).collect()
+}
+
 pub(crate) async fn set(
     services: &Services,
     origin: Origin,
@@ -26,6 +33,8 @@ pub(crate) async fn set(
     let before = read_row(services, ReadConsistency::Linearizable).await?;
     let mut secrets = Secrets::open(services, &before).unwrap_or_default();
     let mut row = rows::Certificate { is_due: true, failures: 0, failure: String::new(), ..before.clone() };
+    let was_waiting = std::mem::take(&mut secrets.schedule.awaits_delegation);
+    let settings_before = acme_settings(&before, &secrets);
     match request.source {
         Some(Source::Given(ProvidedCert { chain, key })) => {
             let pair = CertificatePair::parse(&chain, &key)
@@ -41,7 +50,8 @@ pub(crate) async fn set(
             row = rows::Certificate { chain, directory: String::new(), is_due: false, ..row };
             secrets = Secrets { key, ..Secrets::default() };
         }
-        Some(Source::Acme(AcmeServer { directory, contact, authorities: ca_bundle })) => {
+        Some(Source::Acme(AcmeServer { directory, contact, authorities: ca_bundle, awaits_delegation })) => {
+            secrets.schedule.awaits_delegation = awaits_delegation;
             if !AcmeClient::is_directory_url(&directory) {
                 let hint = "correct the value of --acme";
                 return Err(Error::invalid("the ACME directory must be an https:// URL", hint));
@@ -58,11 +68,16 @@ pub(crate) async fn set(
             return Err(Error::invalid("cannot renew the certificate: no ACME server is configured", hint));
         }
         // A renewal is already pending. Rewriting the row would discard the order in progress.
-        None if row == before => return Ok(SetCertResponse { revision: row.changed.0 }),
+        None if row == before && !was_waiting => {
+            return Ok(SetCertResponse { revision: row.changed.0, warnings: Vec::new() });
+        }
         None => {}
     }
+    let dropped = settings_before.into_iter().filter(|option| !acme_settings(&row, &secrets).contains(option));
+    let warnings =
+        dropped.map(|option| format!("the earlier {option} was not given again, and no longer applies")).collect();
     let saved = cluster_cert::save(services, origin, row, &secrets).await;
-    Ok(SetCertResponse { revision: saved?.0 })
+    Ok(SetCertResponse { revision: saved?.0, warnings })
 }
 
 pub(crate) async fn show(services: &Services, served: Option<&Certificate>) -> Result<ShowCertResponse, Error> {

@@ -13,6 +13,7 @@ use admin::{Error, ErrorKind, Services};
 use consensus::Origin;
 use dns::{ProbeStatus, RoutingDecision};
 use domain::{Network, RegionId};
+use itertools::{Either, Itertools as _};
 use state::command::{Command, DnsChange, ZoneSettings};
 
 use crate::dns::{DnsServer, Exclusion, MemberStatus, RegionStatus, ZoneStatus, keys};
@@ -24,7 +25,14 @@ pub(crate) fn report_health(
     request: &HealthProbeRequest,
 ) -> HealthProbeResponse {
     let health = server.local_health();
+    let (measured_resolvers, truncated_resolvers) =
+        server.resolvers().news().into_iter().partition_map(|news| match news {
+            (network, Some(ms)) => Either::Left(DnsRoundTrip { network: network.to_string(), ms }),
+            (network, None) => Either::Right(network.to_string()),
+        });
     HealthProbeResponse {
+        measured_resolvers,
+        truncated_resolvers,
         revision: server.revision().0,
         is_well: health == ProbeStatus::Healthy,
         is_leaving: health == ProbeStatus::Draining,
@@ -41,7 +49,8 @@ fn round_trips(server: &DnsServer, known_version: u64) -> Option<DnsRoundTrips> 
     let version = report.as_ref().map_or(0, |report| report.version);
     let times = report.iter().flat_map(|report| &report.times);
     let times = times.map(|(network, ms)| DnsRoundTrip { network: network.to_string(), ms: *ms });
-    (version != known_version).then(|| DnsRoundTrips { version, times: times.collect() })
+    let regions = report.iter().flat_map(|report| &report.regions).map(|(region, ms)| (region.0, *ms)).collect();
+    (version != known_version).then(|| DnsRoundTrips { version, times: times.collect(), regions })
 }
 
 fn parse_change(services: &Services, change: Change) -> Result<DnsChange, Error> {
@@ -104,7 +113,9 @@ pub(crate) fn show(
         }
     };
     let state = services.metadata.local_view()?;
-    let mappings = state.dns_networks()?;
+    let mut mappings = state.dns_networks()?;
+    // A mapping ends with its region.
+    mappings.retain(|(_, region)| find(*region).is_some());
     let stored = state.dns_txt_records()?;
     let key = |key: &dns::DnssecKey| DnsKey {
         tag: key.tag().into(),
@@ -124,6 +135,7 @@ pub(crate) fn show(
         mappings: by_region(mappings, name_of),
         texts: stored.into_iter().map(|(name, texts)| DnsTxtRecords { name, texts }).collect(),
         why: routing,
+        warnings: server.warnings(services, &regions).into_iter().map(|warning| warning.message).collect(),
     })
 }
 

@@ -31,12 +31,14 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
     };
     match server.certificate.as_ref().and_then(Certificate::expiry_warning) {
         Some(warning) if warning.is_rejected => {
-            status.problems.push(ProblemCode::CertificateInvalid.with(warning.text))
+            let waiting = phase.services().and_then(|services| cluster_cert::delegation_problem(&services));
+            status.problems.push(ProblemCode::CertificateInvalid.with(waiting.unwrap_or(warning.text)))
         }
         Some(warning) => status.warnings.push(ProblemCode::CertificateExpiring.with(warning.text)),
         None => {}
     }
     if let Some(services) = phase.services() {
+        server.dns_server.describe(&services, &mut status);
         let renewal = cluster_cert::renewal_warning(&services);
         status.warnings.splice(..0, renewal.map(|text| ProblemCode::CertificateRenewalFailing.with(text)));
         status.warnings.extend(admin::policies::residency::warnings(&services).unwrap_or_default());

@@ -24,12 +24,9 @@ const COOKIE: u16 = 10;
 
 static VIEW: LazyLock<ZoneView> = LazyLock::new(|| {
     let region = |number: u8, name| Region {
-        id: RegionId(number.into()),
-        name: RegionName::parse(name).expect("a name"),
-        location: None,
         addresses: vec![IpAddr::from([192, 0, 2, number])],
         name_servers: vec![IpAddr::from([198, 51, 100, number])],
-        is_eligible: true,
+        ..Region::new(RegionId(number.into()), RegionName::parse(name).expect("a name"))
     };
     let zone = Zone {
         name: "registry.example.com".to_owned(),

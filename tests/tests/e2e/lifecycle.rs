@@ -10,5 +10,6 @@ mod remedies;
 mod removed_node;
 mod rolling_restarts;
 mod scheduled_backups;
+mod setup;
 mod systemd;
 mod unattended_bootstrap;

@@ -78,6 +78,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("maxminddb", &["dns"]),
     ("md-5", &["blobs"]),
     ("mimalloc", &["allocator"]),
+    ("nix", &["cluster-cli", "node"]),
     ("object_store", &["blobs"]),
     ("openraft", &["consensus"]),
     ("opentelemetry", &["runtime", "node"]),

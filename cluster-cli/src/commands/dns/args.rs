@@ -50,20 +50,21 @@ pub(crate) enum DnsCommand {
 #[command(after_help = "\
 Examples:
   cluster-cli dns set registry.example.com
-  cluster-cli dns set registry.example.com --ttl 5s --caa letsencrypt.org
+  cluster-cli dns set registry.example.com --ttl 30s --caa letsencrypt.org
 
+Settings that you omit are unchanged.
 Only nodes with dns.listen configured serve DNS. `cluster-cli dns delegation` prints the records for the parent zone.")]
 pub(crate) struct DnsSet {
     /// Hostname of the registry
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// TTL of address records. Resolvers may keep sending clients to a failed region for this long
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration_ms)]
-    pub(crate) ttl: u64,
-    /// Number of regions in each DNS response, nearest first. Clients rarely try more than the first
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
-    pub(crate) regions_per_answer: u32,
-    /// CA allowed to issue certificates for the hostname, published as a CAA record (repeatable). Default: any CA
+    /// TTL of address records. Resolvers may keep sending clients to a failed region for this long. At first: 5s
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+    pub(crate) ttl: Option<u64>,
+    /// Number of regions in each DNS response, nearest first. Clients rarely try more than one. At first: 1
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=8))]
+    pub(crate) regions_per_answer: Option<u32>,
+    /// CA allowed to issue certificates for the hostname, published as a CAA record (repeatable). "" allows any
     #[arg(long = "caa", alias = "issuer", value_name = "DOMAIN")]
     pub(crate) issuers: Vec<String>,
     #[command(flatten)]

@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::client::{NameServer, Response, name_server};
 use super::rpc::{DnsStatus, all_addresses, current_dns_status, dns_status};
 use super::{Record, delegation_records, zone_name};
-use crate::output::{outln, print_json};
+use crate::output::{outln, print_json, warn};
 use crate::{Endpoints, Failure, Output};
 
 #[derive(Args, Clone, Debug)]
@@ -79,6 +79,7 @@ pub(crate) async fn run(DnsCheck { parents, resolver, port, endpoints, output }:
         }
     }
     reports.extend(join_all(nodes).await);
+    warn(&expected.status.warnings);
     if output.json {
         print_json(&reports)?;
     } else {

@@ -28,6 +28,7 @@ pub(crate) struct DnsStatus {
     pub(crate) texts: Vec<DnsTexts>,
     /// Oldest first.
     pub(crate) keys: Vec<DnsKey>,
+    pub(crate) warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) why: Option<DnsWhy>,
 }
@@ -45,7 +46,8 @@ pub(crate) fn all_addresses(region: &DnsRegion) -> impl Iterator<Item = &String>
 }
 
 fn status_from_wire(response: ShowDnsResponse) -> DnsStatus {
-    let ShowDnsResponse { answered_by, listen, name, changed, regions, mappings, texts, keys, why } = response;
+    let ShowDnsResponse { answered_by, listen, name, changed, regions, mappings, texts, keys, why, warnings } =
+        response;
     let has_hostname = name.is_some();
     let DnsName { name, ttl_s, regions_per_answer, issuers } = name.unwrap_or_default();
     let name = has_hostname.then_some(name);
@@ -61,6 +63,7 @@ fn status_from_wire(response: ShowDnsResponse) -> DnsStatus {
         mappings,
         texts,
         keys,
+        warnings,
         why,
     }
 }

@@ -23,6 +23,7 @@ pub(crate) fn render_page(cluster: &Cluster, verbose: bool, colour: bool) -> Str
         page.push_str(&format!("  {}\n", escape(&FaultTolerance::of(cluster).summary)));
         page.extend(durability_note(cluster).map(|line| format!("  {}\n", escape(&line))));
     }
+    page.extend(health::rotation::summary(cluster).iter().map(|line| format!("  {}\n", escape(line))));
     page.extend(lease::summary_lines(cluster).iter().map(|line| format!("  {}\n", escape(line))));
     page.extend(health::backups::summary(cluster).map(|line| format!("  {}\n", escape(&line))));
     page.push_str(&render_versions(cluster));

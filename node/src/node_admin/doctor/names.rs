@@ -19,12 +19,17 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 pub(super) async fn check(server: &Server, dns_name: Option<&str>) -> Vec<Finding> {
     let (config, dns_name) = (server.config(), dns_name.filter(|name| !name.is_empty()));
     let (public_host, peer_host) = (host(&config.public_url()), host(&config.peer_address()));
+    // A node's records appear when it joins. An earlier lookup would make resolvers remember that they are missing.
+    let is_joining = server.phase.get().services().is_none() && !config.dns.addresses.0.is_empty();
+    let is_pending = |host: &str| is_joining && dns_name.is_some_and(|name| host.ends_with(name));
     let mut lookups = vec![
-        resolve("http.public_url", &public_host, "create the DNS record, or correct http.public_url"),
-        resolve("peer.address", &peer_host, "create the DNS record, or correct peer.address"),
+        ("http.public_url", public_host.as_str(), "create the DNS record, or correct http.public_url"),
+        ("peer.address", &peer_host, "create the DNS record, or correct peer.address"),
     ];
     let hint = "check the delegation with `cluster-cli dns check`";
-    lookups.extend(dns_name.map(|name| resolve("the registry's DNS name", name, hint)));
+    lookups.extend(dns_name.map(|name| ("the registry's DNS name", name, hint)));
+    lookups.retain(|(_, host, _)| !is_pending(host));
+    let lookups = lookups.into_iter().map(|(setting, host, hint)| resolve(setting, host, hint)).collect_vec();
     let is_served = config.public_url().starts_with("https:") && !is_wildcard_address(&public_host);
     let served: Vec<&str> = is_served.then_some(public_host.as_str()).into_iter().chain(dns_name).dedup().collect();
     [vec![check_certificate(server, &served)], join_all(lookups).await].concat()

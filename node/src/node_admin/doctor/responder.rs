@@ -15,6 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::findings::{self, Check};
 use super::link;
+use crate::cluster_cert;
 use crate::peer_probe::{ProbeError, TIMEOUT, call, connect, instance_id};
 use crate::server::Server;
 
@@ -54,7 +55,17 @@ pub(crate) async fn probe_join(
         member: member.name.to_string(),
         address: node.peer_address,
     };
+    let dns_name = zone.map(|zone| zone.settings.name).unwrap_or_default();
+    let regions = server.dns_server.zone_status(services)?.regions;
+    let certificate = metadata.local_view()?.certificate()?.unwrap_or_default();
+    let certificate_names = match cluster_cert::pair(services, &certificate) {
+        _ if !certificate.directory.is_empty() => vec![dns_name.clone(), format!("*.{dns_name}")],
+        pair => pair.map(|pair| pair.names().to_vec()).unwrap_or_default(),
+    };
     Ok(ProbeJoinResponse {
+        public_url: server.config().public_url(),
+        serves_dns: regions.iter().any(|region| !region.name_servers().is_empty()),
+        certificate_names,
         node: metadata.identity().node.0,
         wall_ms: runtime::clock::wall_ms(),
         profile: server.profile_name().to_owned(),
@@ -64,7 +75,7 @@ pub(crate) async fn probe_join(
         token_region,
         token_uses_left,
         format_level: metadata.format_level(),
-        dns_name: zone.map(|zone| zone.settings.name).unwrap_or_default(),
+        dns_name,
         dial_back,
     })
 }

@@ -288,3 +288,36 @@ async fn revocation_takes_effect_in_every_region() {
     latencies.print();
     cluster.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tokens_survive_a_planned_leave_until_the_keys_are_distrusted() {
+    let allowed = vec!["node_removed", "registry_closed"];
+    let cluster = Cluster::start(REGIONS, Options { allowed, ..Options::default() }).await;
+    cluster.at(0).put_manifest("team/app", "v1", &Manifest::padded_index(1, 100)).await.expect("pushed");
+    let paris = operator(&cluster, 0);
+    let secret = paris.run("robot create ci").await;
+    paris.run("grant ci pull team").await;
+    paris.run("access require-login").await;
+    let log_in = async || {
+        let bearer = token(&anonymous_client(&cluster, 0), Some(&basic("ci", secret.trim())), &SCOPES).await;
+        anonymous_client(&cluster, 0).with_authorization(&bearer)
+    };
+    let reader = log_in().await;
+    let leave = async {
+        paris.run("leave tokyo --yes").await;
+        // This waits for the rotation.
+        paris.run("token create --join").await;
+    };
+    let pulls = async {
+        while reader.send(get(PULL)).await.expect("a response").status == StatusCode::OK {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::select! { () = leave => {}, () = pulls => panic!("a pull failed") }
+    await_pull_status(&reader, 200).await;
+    paris.run("rotate-keys").await;
+    await_pull_status(&reader, 401).await;
+    let reader = log_in().await;
+    paris.run("leave virginia --force").await;
+    await_pull_status(&reader, 401).await;
+}

@@ -210,3 +210,23 @@ async fn leader_leaves_although_the_only_other_voter_is_cordoned() {
     cluster.kill(1);
     operator.run("uncordon paris").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn leave_waits_for_an_upload_that_began_before() {
+    let settings = |_: &Cluster, _| vec![("shutdown.lame_duck_ms", "100".to_owned())];
+    let cluster = crate::regions::geo_dns::start(Options::default(), settings).await;
+    let tokyo = cluster.at(2);
+    let layer = tests::content::Content::new(1, 8000);
+    let mut location = tokyo.start_upload("app").await.unwrap();
+    let push = async {
+        for offset in (0..8000).step_by(1000) {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            location = tokyo.patch(&location, offset, layer.slice(offset..offset + 1000)).await.unwrap();
+        }
+        tokyo.finish_upload(&location, layer.digest(), tests::client::Payload::Empty).await.unwrap();
+    };
+    let operator = Operator(cluster.regions[0].endpoint());
+    tokio::join!(push, operator.run("leave tokyo --yes"));
+    cluster.at(0).pull_blob("app", layer.digest(), 8000).await.unwrap();
+}

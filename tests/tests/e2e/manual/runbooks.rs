@@ -8,12 +8,13 @@ use tests::environment::isolate;
 use tests::wait;
 
 const DEPLOYMENT: &str = include_str!("../../../../docs/operating/deployment.md");
+const BOOTSTRAP: &str = include_str!("../../../../docs/operating/bootstrap.md");
 const MEMBERS: &str = include_str!("../../../../docs/operating/members.md");
 const TROUBLESHOOTING: &str = include_str!("../../../../docs/operating/troubleshooting.md");
 
-/// The deployment page for nodes that the test starts itself, without systemd or `sudo`.
+/// The bootstrap page for nodes that the test starts itself, without systemd or `sudo`.
 fn deployment() -> String {
-    DEPLOYMENT
+    BOOTSTRAP
         .replace("systemctl enable --now longshore", "longshore-node --config node.toml")
         .replace("/etc/longshore/node.toml", "node.toml")
         .replace("sudo -u longshore ", "")
@@ -95,7 +96,7 @@ impl Drill {
 async fn runbooks_deploy_replace_and_decommission_regions() {
     let options = Options { allowed: vec![tests::logs::ANY_CODE], ..Options::default() };
     let mut drill = Drill { cluster: Cluster::uninitialized(3, options).await, last_output: String::new() };
-    drill.follow_section(&deployment(), "Bootstrap three regions").await;
+    drill.follow_section(&deployment(), "Create the cluster").await;
     drill.follow_section(&deployment(), "Join the other regions").await;
     let for_tokyo = deployment().replace("virginia", "tokyo").replace("10.2.0.4", "10.3.0.4");
     drill.follow_section(&for_tokyo, "Join the other regions").await;
@@ -122,7 +123,7 @@ async fn runbooks_deploy_replace_and_decommission_regions() {
 #[ignore = "long"]
 async fn join_succeeds_without_the_admin_socket() {
     let mut drill = Drill { cluster: Cluster::uninitialized(3, Options::default()).await, last_output: String::new() };
-    drill.follow_section(&deployment(), "Bootstrap three regions").await;
+    drill.follow_section(&deployment(), "Create the cluster").await;
     // Only the user in paris has an operator key.
     for (index, machine, expected) in [(1, "virginia", "the join continues"), (2, "paris", "tokyo is ready")] {
         drill.start(index).await;

@@ -172,27 +172,29 @@ async fn check_serves_during_shutdown(cluster: &mut Cluster, client: IpAddr) {
     cluster.kill(1);
 }
 
-/// The other regions exclude a partitioned region. That region still returns itself, for clients that can reach no
-/// other.
+/// A region that has lost its peer port names the others, until it cannot reach their registries either.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn partitioned_region_is_returned_only_by_itself() {
-    let cluster = start(Options::meshed(), |_, _| Vec::new()).await;
+async fn partitioned_region_returns_itself_only_as_a_last_resort() {
+    let mut cluster = start(Options::meshed(), |_, _| Vec::new()).await;
     let client = IpAddr::from([10, 81, 3, 4]);
     cli(&cluster, 0, &["dns", "set", NAME]);
     cli(&cluster, 0, &["dns", "map", "tokyo", "10.81.0.0/16"]);
     await_resolves_to(&cluster, &[0, 1, 2], client, 2).await;
     let mesh = cluster.mesh.as_ref().expect("the cluster has a mesh");
     mesh.partition(2);
-    await_excluded(&cluster, &[0, 1], client, 2).await;
-    await_resolves_to(&cluster, &[2], IpAddr::from([192, 0, 2, 1]), 2).await;
-    await_resolves_to(&cluster, &[2], client, 2).await;
+    await_excluded(&cluster, &[0, 1, 2], client, 2).await;
     wait::until("the region to report that peer health is unknown", WAIT_TIMEOUT, || async {
         let output = String::from_utf8_lossy(&run(&cluster, 2, &["dns", "export"]).stderr).into_owned();
         if output.contains("cannot determine which regions are healthy") { Ok(()) } else { Err(output) }
     })
     .await;
-    mesh.heal(2);
+    cluster.kill(0);
+    cluster.kill(1);
+    await_resolves_to(&cluster, &[2], client, 2).await;
+    cluster.restart(0);
+    cluster.restart(1);
+    cluster.heal(2);
     await_resolves_to(&cluster, &[0, 1], client, 2).await;
     cluster.finish().await;
 }
@@ -365,14 +367,14 @@ async fn check_reports_problems_and_export_lists_healthy_regions() {
     };
     await_check(0, &[&format!("tokyo at {} over TCP: ok", server(&cluster, 2))]).await;
     cluster.partition(2);
-    await_resolves_to(&cluster, &[2], [10, 81, 0, 1].into(), 2).await;
     cluster.await_pushable(&cluster.regions[0]).await;
     cli(&cluster, 0, &["dns", "add-key"]);
-    let problems = ["no DS record", "SOA serial is", "no signature from", "routes 10.81.0.0", "routes this machine"];
+    cli(&cluster, 0, &["dns", "map", "paris", "10.81.0.0/16"]);
+    let problems = ["no DS record", "SOA serial is", "no signature from", "routes 10.81.0.0"];
     await_check(1, &problems).await;
 
     let expected = [("", 0), ("", 1), ("paris.", 0), ("virginia.", 1), ("tokyo.", 2)];
-    let expected = expected.map(|(label, region)| format!("{label}{NAME}. 30 IN A {}\n", address(region))).concat();
+    let expected = expected.map(|(label, region)| format!("{label}{NAME}. 5 IN A {}\n", address(region))).concat();
     let values = serde_json::json!([{ "Value": "127.81.0.1" }, { "Value": "127.81.0.2" }]);
     wait::until("the export to have two regions", WAIT_TIMEOUT, || async {
         let [lines, batch] =
@@ -385,4 +387,40 @@ async fn check_reports_problems_and_export_lists_healthy_regions() {
     .await;
     cluster.heal(2);
     cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_say_what_changes_in_dns() {
+    let cluster = start(Options::default(), |_, _| vec![("dns.round_trips", "false".to_owned())]).await;
+    let errors =
+        |command: &str| String::from_utf8(run(&cluster, 0, &Vec::from_iter(command.split(' '))).stderr).unwrap();
+    cli(&cluster, 0, &["dns", "set", NAME, "--ttl", "1s", "--caa", "ca.example.com"]);
+    cli(&cluster, 0, &["dns", "set", NAME, "--regions-per-answer", "2"]);
+    let page = cli(&cluster, 0, &["dns", "show"]);
+    assert!(
+        ["2 regions per answer, TTL 1 s", "ca.example.com", "is a guess"].iter().all(|it| page.contains(it)),
+        "{page}"
+    );
+    errors("grant * pull,push team --tags v*");
+    assert!(errors("grant * pull,push team").contains("tags: v* -> not set"));
+
+    cli(&cluster, 0, &["dns", "map", "tokyo", "10.81.0.0/16"]);
+    cli(&cluster, 0, &["cordon", "tokyo"]);
+    wait::until("the rotation in the status", WAIT_TIMEOUT, || async {
+        let page = cli(&cluster, 0, &["status"]);
+        let expected = format!("in rotation for {NAME}: paris, virginia\n  out of rotation: tokyo (cordoned)");
+        if page.contains(&expected) && !page.contains("guess") { Ok(()) } else { Err(page) }
+    })
+    .await;
+    for output in [cli(&cluster, 0, &["leave", "tokyo", "--dry-run"]), errors("leave tokyo --yes")] {
+        for expected in ["10.81.0.0/16", &format!("NS tokyo.ns.{NAME}."), &format!("tokyo.ns.{NAME}. A {}", address(2))]
+        {
+            assert!(output.contains(expected), "{output}");
+        }
+    }
+    wait::until("the mapping to end", WAIT_TIMEOUT, || async {
+        let page = cli(&cluster, 0, &["dns", "show"]);
+        if page.contains("routed to") { Err(page) } else { Ok(()) }
+    })
+    .await;
 }

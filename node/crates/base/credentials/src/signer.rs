@@ -2,6 +2,8 @@
 //!
 //! Tokens have no algorithm field, so an attacker cannot select a weaker algorithm.
 
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -16,10 +18,10 @@ const SEALED_BYTES_MAX: usize = 32 * 1024;
 /// Length of the truncated MAC from [`Signer::tag`], before hex encoding.
 const TAG_BYTES: usize = 12;
 
-/// An HMAC key for a single purpose, and its fingerprint. Cheap to clone.
+/// An HMAC key for a single purpose, its fingerprint, and other keys whose tokens are valid too. Cheap to clone.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Signer")]
-pub struct Signer(hmac::Key, ring::digest::Digest);
+pub struct Signer(hmac::Key, ring::digest::Digest, Arc<[Signer]>);
 
 impl Signer {
     /// Derives a key from `secret` and `purpose`. Signers with different purposes reject each other's tokens.
@@ -27,18 +29,28 @@ impl Signer {
         // Security control: signer-purpose
         let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose.as_bytes());
         let fingerprint = ring::digest::digest(&ring::digest::SHA256, derived.as_ref());
-        Signer(hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref()), fingerprint)
+        Signer(hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref()), fingerprint, Arc::default())
+    }
+
+    #[must_use]
+    pub fn also_accepting(self, others: Vec<Signer>) -> Signer {
+        Signer(self.0, self.1, others.into())
+    }
+
+    fn accepted(&self) -> impl Iterator<Item = &Signer> {
+        std::iter::once(self).chain(self.2.iter())
     }
 
     /// True if both signers accept the same tokens.
     pub fn has_same_key(&self, other: &Signer) -> bool {
-        self.1.as_ref() == other.1.as_ref()
+        self.accepted().map(|key| key.1.as_ref()).eq(other.accepted().map(|key| key.1.as_ref()))
     }
 
     /// Derives a signer for another purpose. Rotating this signer's key also rotates the derived key.
     #[must_use]
     pub fn derive(&self, purpose: &str) -> Signer {
         Signer::new(hmac::sign(&self.0, b"\0derived key").as_ref(), purpose)
+            .also_accepting(self.2.iter().map(|other| other.derive(purpose)).collect())
     }
 
     /// Returns the token `<payload>.<mac>`, with both parts in base64url. The payload is not encrypted.
@@ -55,7 +67,7 @@ impl Signer {
         let (payload, mac) = token.split_once('.')?;
         let (payload, mac) = (URL_SAFE_NO_PAD.decode(payload).ok()?, URL_SAFE_NO_PAD.decode(mac).ok()?);
         // Security control: cluster-token-signature
-        hmac::verify(&self.0, &payload, &mac).ok()?;
+        self.accepted().find(|key| hmac::verify(&key.0, &payload, &mac).is_ok())?;
         Some(payload)
     }
 
@@ -72,12 +84,16 @@ impl Signer {
 
     /// Returns the value if `token` was sealed with this key and prefix.
     pub fn open<T: DeserializeOwned>(&self, prefix: &str, token: &str) -> Option<T> {
+        serde_json::from_slice(&self.accepted().find_map(|key| key.decrypt(prefix, token))?).ok()
+    }
+
+    fn decrypt(&self, prefix: &str, token: &str) -> Option<Vec<u8>> {
         let encoded = token.strip_prefix(prefix).filter(|encoded| encoded.len() <= SEALED_BYTES_MAX)?;
         let mut bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
         let (nonce, sealed) = bytes.split_first_chunk_mut()?;
         let json =
             self.cipher(prefix).open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), sealed).ok()?;
-        serde_json::from_slice(json).ok()
+        Some(json.to_vec())
     }
 
     fn cipher(&self, prefix: &str) -> LessSafeKey {

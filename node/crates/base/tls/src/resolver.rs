@@ -118,6 +118,12 @@ pub async fn lookup_authority(authority: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
+/// Whether the system's resolver knows the addresses of a name, or knows that it has none. Remembers nothing.
+#[boxed]
+pub async fn has_answer(host: String) -> bool {
+    resolve(&Name::default(), move || ask_system(&host)).await.err().is_none_or(|failure| failure.is_final)
+}
+
 fn ask_system(host: &str) -> Answer {
     let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
     let found = dns_lookup::getaddrinfo(Some(host), None, Some(hints)).map_err(|error| Failure {

@@ -49,7 +49,7 @@ pub fn clients(local: SocketAddr) -> io::Result<Vec<(IpAddr, u32)>> {
 }
 
 /// The shortest round trip of a connection, which includes its handshake.
-pub(crate) fn round_trip(stream: &TcpStream) -> Option<Duration> {
+pub fn round_trip(stream: &TcpStream) -> Option<Duration> {
     let mut micros = None;
     query(stream.local_addr().ok()?, Some(stream.peer_addr().ok()?), &mut |body| micros = min_rtt_us(body)).ok()?;
     micros.map(|micros| Duration::from_micros(micros.into()))

@@ -229,6 +229,12 @@ impl Handle {
     pub async fn uploads(&self) -> Vec<OpenUpload> {
         upload::list(&self.0.uploads).await
     }
+
+    /// The sessions that have a request, or had one within `idle_max`.
+    pub fn active_uploads(&self, idle_max: std::time::Duration) -> Vec<SessionKey> {
+        upload::active(&self.0.uploads, idle_max)
+    }
+
     /// Announces the size that an upload will have after the next request, which fails early if that cannot fit.
     pub fn announce_upload_size(&self, session: SessionKey, bytes: u64) {
         upload::announce_size(&self.0.uploads, session, bytes);

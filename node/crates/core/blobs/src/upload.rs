@@ -17,7 +17,7 @@ pub(crate) use finalize::{append_and_complete, complete};
 #[cfg(test)]
 pub(crate) use sessions::ensure_committed;
 pub(crate) use sessions::{
-    announce_algorithm, announce_size, cancel, create, expire, finalized_copy_ids, finish, list, mark_moved, measure,
-    read, recover, status, tenant,
+    active, announce_algorithm, announce_size, cancel, create, expire, finalized_copy_ids, finish, list, mark_moved,
+    measure, read, recover, status, tenant,
 };
 pub(crate) use uploads::Uploads;

@@ -148,9 +148,10 @@ async fn rotate_secrets(
         return Err(Error::Keys(std::io::Error::other("the new key has not reached a majority of the nodes yet")));
     }
     if view.signing_key()?.is_none() || is_exposed {
-        // Runs at bootstrap and twice per removal: immediately, because logins need a secret, and again once the
-        // removed node no longer receives the log.
-        changes.push(AuthChange::SetSigningKey(keys.generate_signing_secret().into()));
+        // Runs at bootstrap and twice per forced removal: immediately, because logins need a secret, and again once
+        // the removed node no longer receives the log.
+        let previous = if view.is_exposure_planned()? { view.signing_key()? } else { None };
+        changes.push(AuthChange::SetSigningKey(keys.generate_signing_secret(previous.as_deref()).into()));
     }
     if let Some(exposed_since) = exposed_since {
         // Must be last, because this command clears the pending rotation.

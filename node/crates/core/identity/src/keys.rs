@@ -5,6 +5,7 @@
 //! sealed.
 
 pub(crate) mod sealer;
+mod token_secrets;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +17,7 @@ use credentials::Signer;
 use domain::digest::{decode_hex_bytes, encode_hex};
 use domain::{ClusterId, Incarnation, KeyId, NodeId};
 use parking_lot::{Mutex, RwLock};
-use runtime::random;
+use runtime::{clock, random};
 use state::rows;
 use tls::{
     ClusterCa, ClusterKey, Key, KeyError, NodeName, PeerClient, PeerCredentials, PeerServer, PeerTrust, PublicKey,
@@ -342,14 +343,16 @@ impl Keys {
         self.tls_identity().server
     }
 
-    /// Generates a secret for signing client tokens, sealed for the state.
-    pub fn generate_signing_secret(&self) -> Vec<u8> {
-        self.seal(SIGNING_CONTEXT, &random::bytes::<32>())
+    /// Generates a secret for signing client tokens, sealed for the state. The tokens of `previous` stay valid.
+    pub fn generate_signing_secret(&self, previous: Option<&[u8]>) -> Vec<u8> {
+        let previous = previous.and_then(|sealed| self.unseal(SIGNING_CONTEXT, sealed));
+        let previous = previous.as_deref().map_or(&[][..], Vec::as_slice);
+        self.seal(SIGNING_CONTEXT, &token_secrets::rotate(previous, random::bytes(), clock::wall_ms()))
     }
 
     /// Builds the client token signer from the sealed secret in the state.
     pub(crate) fn token_signer(&self, sealed: &[u8]) -> Option<Signer> {
-        Some(Signer::new(&self.unseal(SIGNING_CONTEXT, sealed)?, "token"))
+        token_secrets::signer(&self.unseal(SIGNING_CONTEXT, sealed)?, clock::wall_ms())
     }
 
     /// A signer for `purpose` that is identical on all nodes.
@@ -463,7 +466,7 @@ mod tests {
         for (context, sealed) in [
             (CA_CONTEXT, first.sealed_key),
             (CA_CONTEXT, later.sealed_key),
-            (SIGNING_CONTEXT, keys.generate_signing_secret()),
+            (SIGNING_CONTEXT, keys.generate_signing_secret(None)),
         ] {
             let secret = keys.unseal(context, &sealed).expect("the secret unseals").to_vec();
             assert!(!sealed.windows(16).any(|part| secret.windows(16).any(|window| window == part)), "{context}");

@@ -5,7 +5,7 @@
 //! describes the levels and how to add one.
 
 /// Highest format level that this release supports.
-pub const FORMAT_LEVEL: u32 = 16;
+pub const FORMAT_LEVEL: u32 = 17;
 
 /// Adds placements, witnesses, and the handover of last replicas during a decommission.
 pub(crate) const PLACEMENT_LEVEL: u32 = 3;
@@ -64,6 +64,9 @@ pub const VERDICTS_LEVEL: u32 = 15;
 
 /// Adds namespaces as objects, with their removal and their ceilings.
 pub const NAMESPACES_LEVEL: u32 = 16;
+
+/// Keeps the tokens of clients valid after a decommission.
+pub const CONTINUITY_LEVEL: u32 = 17;
 
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different
 /// incarnations refuse each other, so the two releases never exchange entries that they would apply differently.
@@ -268,7 +271,7 @@ pub(crate) fn rules(level: u32) -> Option<&'static Rules> {
         IDENTITY_LEVEL..=SHARED_BUCKET_LEVEL => Some(&LEVEL_6),
         DNS_LEVEL..=WEBHOOK_GAPS_LEVEL => Some(&LEVEL_8),
         SAFEGUARDS_LEVEL..=REMOTE_LEVEL => Some(&LEVEL_10),
-        SAFETY_LEVEL..=NAMESPACES_LEVEL => Some(&LEVEL_14),
+        SAFETY_LEVEL..=CONTINUITY_LEVEL => Some(&LEVEL_14),
         _ => None,
     }
 }

@@ -9,8 +9,9 @@
 //! rate_limit       response rate limiting and DNS cookies
 //! query            parses queries and EDNS options
 //! view             precomputed answers for each client origin
+//! resolvers        measures the round trips to resolvers
 //! round_trips      latency-based routing from measured round-trip times
-//! ranking          ranks regions by distance
+//! ranking          ranks regions by latency and distance
 //! zone             zone settings and the records that do not depend on the client
 //! record_set       RRsets and their signatures
 //! dnssec           DNSSEC keys
@@ -27,6 +28,7 @@ mod query;
 mod ranking;
 mod rate_limit;
 mod record_set;
+mod resolvers;
 mod response;
 mod round_trips;
 mod view;
@@ -38,6 +40,7 @@ pub use health::{HealthTracker, ProbeStatus};
 pub use prefix_map::{AddressRange, Origin, PrefixMap};
 pub use query::Transport;
 pub use rate_limit::{CookieSigner, ResponseRateLimiter};
+pub use resolvers::{ResolverNews, Resolvers};
 pub use response::{DnsResponse, ReflectionProtection, Request, respond};
 pub use round_trips::{RttByNetwork, RttTracker, latency_overrides, merge_rtts, rtt_network};
 pub use view::{RoutingDecision, ZoneView};

@@ -1,4 +1,4 @@
-//! Ranks regions by their distance from a client.
+//! Ranks regions by their latency and distance from a client.
 
 use std::cmp::Ordering;
 
@@ -7,6 +7,8 @@ use domain::{Coordinates, RegionId};
 use crate::prefix_map::Origin;
 use crate::zone::Region;
 
+/// Round trips are compared in these steps, so that jitter does not move clients.
+const LATENCY_STEP_MS: u32 = 10;
 /// Mean radius.
 const EARTH_RADIUS_KM: f64 = 6371.0;
 
@@ -41,7 +43,7 @@ fn rendezvous_hash(origin: Origin, region: RegionId) -> u64 {
 }
 
 /// Returns the regions, best first. A client of unknown origin is assumed to be near `local_region`,
-/// because resolvers prefer the name server that responds fastest.
+/// because many resolvers prefer the name server that responds fastest.
 pub(crate) fn rank_regions(origin: Origin, regions: &[Region], local_region: RegionId) -> Vec<&Region> {
     let location_of = |id: RegionId| regions.iter().find(|region| region.id == id)?.location;
     let (preferred, from) = match origin {
@@ -54,8 +56,11 @@ pub(crate) fn rank_regions(origin: Origin, regions: &[Region], local_region: Reg
         // Regions without a location rank last.
         _ => f64::INFINITY,
     };
+    let home = regions.iter().find(|region| Some(region.id) == preferred);
+    let latency =
+        |region: &Region| home.and_then(|home| home.round_trip_ms(region)).unwrap_or(u32::MAX) / LATENCY_STEP_MS;
     let sort_key = |region: &Region| {
-        (Some(region.id) != preferred, distance(region), u64::MAX - rendezvous_hash(origin, region.id))
+        (Some(region.id) != preferred, latency(region), distance(region), u64::MAX - rendezvous_hash(origin, region.id))
     };
     let mut ranked: Vec<_> = regions.iter().map(|region| (sort_key(region), region)).collect();
     ranked.sort_by(|(key, _), (other, _)| key.partial_cmp(other).unwrap_or(Ordering::Equal));
@@ -68,7 +73,7 @@ mod tests {
 
     fn region(id: u32, location: Option<Coordinates>) -> Region {
         let name = domain::RegionName::parse("test").unwrap();
-        Region { id: RegionId(id), name, location, addresses: Vec::new(), name_servers: Vec::new(), is_eligible: true }
+        Region { location, ..Region::new(RegionId(id), name) }
     }
 
     fn coordinates(latitude: f64, longitude: f64) -> Coordinates {
@@ -102,6 +107,15 @@ mod tests {
             3,
             "a mapping to a removed region must still rank all regions"
         );
+    }
+
+    #[test]
+    fn fallback_follows_latency_rather_than_distance() {
+        let places = [(1, 48.9, 2.4), (2, 39.0, -77.5), (3, 35.7, 139.7)];
+        let mut regions = places.map(|(id, latitude, longitude)| region(id, Some(coordinates(latitude, longitude))));
+        regions[0].round_trips_ms.insert(RegionId(3), 220);
+        regions[1].round_trips_ms.insert(RegionId(3), 150);
+        assert_eq!(rank_regions(Origin::Mapped(RegionId(3)), &regions, RegionId(1))[1].id, RegionId(2));
     }
 
     #[test]

@@ -12,9 +12,10 @@ use dns_wire::dep::octseq::OctetsBuilder as _;
 use domain::network::address_bits;
 
 use crate::prefix_map::Origin;
-use crate::query::{self, ClientSubnet, Edns, Query, Transport};
+use crate::query::{self, ClientSubnet, Cookie, Edns, Query, Transport};
 use crate::rate_limit::{CookieSigner, RateLimitAction, ResponseRateLimiter};
 use crate::record_set::{Name, RecordSet};
+use crate::resolvers::Challenge;
 use crate::view::ZoneView;
 use crate::zone::ZoneRecords;
 
@@ -22,6 +23,9 @@ use crate::zone::ZoneRecords;
 const OPT_BYTES: usize = 11 + 28 + 24;
 /// Maximum message size over TCP (RFC 1035 §4.2.2).
 const TCP_BYTES_MAX: usize = 65_535;
+
+/// The cookie of a challenge is backdated by this much, so that no response in flight has the same one.
+const CHALLENGE_AGE_S: u32 = 10;
 
 /// A received packet with its source and arrival time.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +53,7 @@ pub struct ReflectionProtection {
 pub struct DnsResponse {
     /// The encoded response. Empty if nothing should be sent.
     pub packet: Vec<u8>,
-    /// The name of the response code, such as `NXDOMAIN`. It is `dropped` if the rate limiter dropped the query, and
+    /// The name of the response code, such as `NXDOMAIN`. It is `dropped` if the query was deliberately ignored, and
     /// empty if the packet was not a query.
     pub code: &'static str,
 }
@@ -81,7 +85,7 @@ pub fn respond(
     if let Some(question) = &query.question {
         message.push(question).expect("appending to a Vec cannot fail");
     }
-    let answer = match query.error {
+    let mut answer = match query.error {
         Some(code) => Answer::empty(code),
         None if action == RateLimitAction::Slip => {
             message.header_mut().set_tc(true);
@@ -93,6 +97,17 @@ pub fn respond(
             Answer { turn, ..Answer::lookup(&query, request, view) }
         }
     };
+    let mut cookie_time_s = request.unix_time_s;
+    match view.zip(answer.origin).map(|(view, origin)| treat(view, origin, request, cookie, &protection.cookies)) {
+        Some(Treatment::Ignore) => return DnsResponse { code: "dropped", ..DnsResponse::default() },
+        // The records stay in the response, for a client that ignores the flag.
+        Some(Treatment::Challenge(Challenge::Truncation)) => message.header_mut().set_tc(true),
+        Some(Treatment::Challenge(Challenge::Cookie(_))) => {
+            answer = Answer::empty(OptRcode::BADCOOKIE);
+            cookie_time_s = cookie_time_s.wrapping_sub(CHALLENGE_AGE_S);
+        }
+        Some(Treatment::Respond) | None => {}
+    }
     let limit = match request.transport {
         Transport::Udp => Edns::udp_size_limit(query.edns.as_ref()),
         Transport::Tcp => TCP_BYTES_MAX,
@@ -101,10 +116,48 @@ pub fn respond(
     let mut message = answer.write(message);
     message.clear_push_limit();
     let response_cookie = cookie.map(|cookie| {
-        let server = protection.cookies.issue(cookie.client, request.client, request.unix_time_s);
+        let server = protection.cookies.issue(cookie.client, request.client, cookie_time_s);
         (cookie.client, server)
     });
     answer.finish(message, query.edns.as_ref(), response_cookie)
+}
+
+enum Treatment {
+    Respond,
+    Challenge(Challenge),
+    /// Leave the query to a name server that knows more.
+    Ignore,
+}
+
+/// Decides about a query whose answer depends on the client's `origin`.
+fn treat(
+    view: &ZoneView,
+    origin: Origin,
+    request: &Request<'_>,
+    cookie: Option<Cookie>,
+    signer: &CookieSigner,
+) -> Treatment {
+    let Request { client, transport, unix_time_s, now_ms, .. } = *request;
+    let Some(resolvers) = view.resolvers.as_ref().filter(|_| transport == Transport::Udp) else {
+        return Treatment::Respond;
+    };
+    if view.is_out_of_reach(origin) && !resolvers.is_stranded(client, now_ms) {
+        return Treatment::Ignore;
+    }
+    let should_measure = !matches!(origin, Origin::Mapped(_)) && view.should_measure(client);
+    if should_measure {
+        let echoed = cookie.and_then(|cookie| cookie.server);
+        echoed.inspect(|echoed| resolvers.record_cookie(client, *echoed, now_ms));
+        let issued =
+            cookie.map(|cookie| signer.issue(cookie.client, client, unix_time_s.wrapping_sub(CHALLENGE_AGE_S)));
+        let challenge = issued.map_or(Challenge::Truncation, Challenge::Cookie);
+        let is_recognizable = issued.is_none() || issued != echoed;
+        if is_recognizable && resolvers.try_challenge(client, challenge, view.is_cautious(), now_ms) {
+            return Treatment::Challenge(challenge);
+        }
+    }
+    resolvers.record_answer(should_measure && origin == Origin::Unknown);
+    Treatment::Respond
 }
 
 /// Starts an empty response whose header matches the query.
@@ -135,6 +188,8 @@ struct Answer<'a> {
     signing: Option<(&'a ZoneRecords, u32)>,
     /// Decides which address comes first.
     turn: usize,
+    /// Set if the records depend on the client.
+    origin: Option<Origin>,
 }
 
 impl<'a> Answer<'a> {
@@ -148,6 +203,7 @@ impl<'a> Answer<'a> {
             additional: Vec::new(),
             signing: None,
             turn: 0,
+            origin: None,
         }
     }
 
@@ -176,6 +232,7 @@ impl<'a> Answer<'a> {
             let selection = client
                 .filter(|client| client.origin != Origin::Unknown)
                 .unwrap_or_else(|| view.select(address_bits(request.client)));
+            answer.origin = Some(selection.origin);
             answer.record_set = selection.answer.sets.iter().find(|set| set.rtype == rtype);
         } else {
             answer.record_set = records.get(&name, rtype).or_else(|| records.get(&name, Rtype::CNAME));
@@ -281,6 +338,7 @@ fn rcode_name(code: OptRcode) -> &'static str {
         OptRcode::NOTIMP => "NOTIMP",
         OptRcode::REFUSED => "REFUSED",
         OptRcode::BADVERS => "BADVERS",
+        OptRcode::BADCOOKIE => "BADCOOKIE",
         _ => "other",
     }
 }

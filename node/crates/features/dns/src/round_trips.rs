@@ -1,6 +1,6 @@
 //! Latency-based routing: records round-trip times (RTTs) to client networks and decides when they override GeoIP.
 //!
-//! Measurement is passive, so a region only has RTTs for networks whose clients have connected to it.
+//! A region only has RTTs for networks whose clients or resolvers have contacted it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ use crate::zone::Region;
 const IPV4_PREFIX_LEN: u8 = 24;
 const IPV6_PREFIX_LEN: u8 = 48;
 /// Maximum number of networks that a member tracks per period. Additional networks are ignored until the next period.
-const NETWORKS_MAX: usize = 10_000;
+pub(crate) const NETWORKS_MAX: usize = 10_000;
 /// A sample is used during the period in which it was taken and the following one.
 const PERIOD_MS: u64 = 12 * 3_600_000;
 /// A region counts as slower if its RTT exceeds the best RTT by more than 25% plus this margin.
@@ -77,8 +77,8 @@ impl RttTracker {
 /// Maps networks to a region that is clearly faster than their default. The default is the region nearest to the
 /// network's country, or may be any region if the country is unknown.
 ///
-/// Every possible default region must have measured the network. Otherwise the best region could lose its clients
-/// because it was down while they connected to two others.
+/// A region without a sample may have been down, so it gets the lowest RTT that the other samples allow. A network that
+/// is 5 ms from one region is at least 75 ms from a region 80 ms further on. Such a bound never overrides a country.
 pub fn latency_overrides(
     measured: &BTreeMap<RegionId, &RttByNetwork>,
     regions: &[Region],
@@ -91,14 +91,20 @@ pub fn latency_overrides(
     };
     let defaults_by_origin: Vec<_> = countries.origins().iter().map(defaults_for).collect();
     let override_for = |network: &Network| {
-        let rtt = |region: &Region| measured.get(&region.id)?.get(network).copied();
+        let sample = |region: &Region| measured.get(&region.id)?.get(network).copied();
+        let samples: Vec<_> = serving.iter().filter_map(|region| Some((region, sample(region)?))).collect();
+        let defaults = &defaults_by_origin[usize::from(countries.lookup(network.parts().0).origin_index)];
+        let rtt = |region: &Region| {
+            let bounds =
+                samples.iter().filter_map(|(other, rtt_ms)| Some(other.round_trip_ms(region)?.abs_diff(*rtt_ms)));
+            sample(region).or_else(|| bounds.max().filter(|_| defaults.len() > 1))
+        };
         let best = serving.iter().filter_map(rtt).min()?;
         let is_slower = |rtt_ms: u32| rtt_ms > best.saturating_add(best / 4).saturating_add(MARGIN_MS);
-        let defaults = &defaults_by_origin[usize::from(countries.lookup(network.parts().0).origin_index)];
         let worst = defaults.iter().try_fold(0, |worst, region| Some(rtt(region)?.max(worst)))?;
         // Among similarly fast regions the lowest id wins, so that jitter does not move clients.
         let fast = serving.iter().filter(|region| rtt(region).is_some_and(|rtt_ms| !is_slower(rtt_ms)));
-        let region = fast.map(|region| region.id).min()?;
+        let region = fast.min_by_key(|region| (sample(region).is_none(), region.id))?.id;
         is_slower(worst).then(|| AddressRange::from_network(*network, Origin::Measured(region)))
     };
     let networks: BTreeSet<&Network> = measured.values().flat_map(|rtts| rtts.keys()).collect();
@@ -139,17 +145,15 @@ mod tests {
         assert_eq!(merge_rtts(&members), RttByNetwork::from([(shared, 20), (other, 90)]));
     }
 
-    /// Returns the override for a client with these RTTs to regions 1 to 3. The client's country, if any, is nearest to
-    /// region 1.
+    /// Returns the override for a client with these RTTs to regions 1 to 3, which lie 100 ms apart in a row. The
+    /// client's country, if any, is nearest to region 1.
     fn route(rtts: [Option<u32>; 3], has_country: bool) -> Origin {
         let location = |id: u32| Coordinates { latitude_micros: 0, longitude_micros: id.cast_signed() * 30_000_000 };
         let regions = [1, 2, 3].map(|id| Region {
-            id: RegionId(id),
-            name: RegionName::parse("region").unwrap(),
             location: Some(location(id)),
             addresses: vec![CLIENT],
-            name_servers: Vec::new(),
-            is_eligible: true,
+            round_trips_ms: [1, 2, 3].map(|other| (RegionId(other), id.abs_diff(other) * 100)).into(),
+            ..Region::new(RegionId(id), RegionName::parse("region").unwrap())
         });
         let country =
             has_country.then(|| AddressRange::from_network(rtt_network(CLIENT), Origin::Country(location(1))));
@@ -166,11 +170,8 @@ mod tests {
         assert_eq!(route([Some(80), None, Some(20)], true), measured(3));
         assert_eq!(route([Some(30), None, Some(20)], true), Origin::Unknown, "the difference is within the margin");
         assert_eq!(route([None, Some(200), Some(80)], true), Origin::Unknown, "the nearest region has no sample");
-        assert_eq!(
-            route([Some(80), None, Some(20)], false),
-            Origin::Unknown,
-            "without a country, every region needs a sample"
-        );
+        assert_eq!(route([None, None, Some(20)], false), measured(3), "no other region can be nearer");
+        assert_eq!(route([None, Some(105), Some(205)], false), measured(1), "the nearest region was down");
         assert_eq!(route([Some(20), Some(90), Some(80)], false), measured(1));
         assert_eq!([19, 21].map(|rtt_ms| route([Some(80), Some(20), Some(rtt_ms)], false)), [measured(2); 2]);
     }

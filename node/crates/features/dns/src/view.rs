@@ -11,6 +11,8 @@ use domain::{Coordinates, Network, RegionId};
 use crate::prefix_map::{Origin, PrefixMap};
 use crate::ranking::{distance_km, rank_regions};
 use crate::record_set::{RecordSet, address_rtype};
+use crate::resolvers::Resolvers;
+use crate::round_trips::{RttByNetwork, rtt_network};
 use crate::zone::{InvalidZoneName, Region, Zone, ZoneRecords};
 
 /// All the data needed to answer queries. The server builds a new view when any input changes.
@@ -24,6 +26,10 @@ pub struct ZoneView {
     prefix_maps: Vec<(Arc<PrefixMap>, Vec<Arc<ApexAnswer>>)>,
     /// The answer for clients of unknown origin.
     default_answer: Arc<ApexAnswer>,
+    /// `None` if there is no choice between regions.
+    pub(crate) resolvers: Option<Arc<Resolvers>>,
+    /// The networks that the local region has measured.
+    measured: RttByNetwork,
 }
 
 /// The address records of the zone apex for one selection of regions.
@@ -99,7 +105,40 @@ impl ZoneView {
         let prefix_maps =
             prefix_maps.iter().map(|map| (Arc::clone(map), map.origins().iter().map(&mut answer).collect())).collect();
         records.add_dnssec_records(&zone, &default_answer.sets.iter().map(|set| set.rtype).collect::<Vec<_>>());
-        Ok(ZoneView { records, regions, local_region, prefix_maps, default_answer })
+        Ok(ZoneView {
+            records,
+            regions,
+            local_region,
+            prefix_maps,
+            default_answer,
+            resolvers: None,
+            measured: RttByNetwork::new(),
+        })
+    }
+
+    /// Lets responses measure the resolvers that are not in `measured`.
+    #[must_use]
+    pub fn with_resolvers(self, resolvers: Arc<Resolvers>, measured: RttByNetwork) -> ZoneView {
+        let has_choice = self.regions.iter().filter(|region| !region.addresses.is_empty()).count() > 1;
+        ZoneView { resolvers: has_choice.then_some(resolvers), measured, ..self }
+    }
+
+    /// Queries from loopback come through a proxy, which hides the resolver.
+    pub(crate) fn should_measure(&self, resolver: IpAddr) -> bool {
+        !resolver.to_canonical().is_loopback() && !self.measured.contains_key(&rtt_network(resolver))
+    }
+
+    /// True in the last of several healthy regions with a name server.
+    pub(crate) fn is_cautious(&self) -> bool {
+        let serving = self.regions.iter().filter(|region| region.is_eligible && !region.name_servers.is_empty());
+        serving.skip(1).last().is_some_and(|region| region.id == self.local_region)
+    }
+
+    /// True if this server cannot tell whether the best region for `origin` works.
+    pub(crate) fn is_out_of_reach(&self, origin: Origin) -> bool {
+        let ranked = || rank_regions(origin, &self.regions, self.local_region).into_iter();
+        self.regions.iter().any(|region| region.is_out_of_reach)
+            && ranked().find(|region| !region.addresses.is_empty()).is_some_and(|region| region.is_out_of_reach)
     }
 
     /// Selects the answer for an address encoded by [`address_bits`].

@@ -61,6 +61,31 @@ pub struct Region {
     pub name_servers: Vec<IpAddr>,
     /// True if answers for the apex may send clients to this region.
     pub is_eligible: bool,
+    /// This server knows no healthy region and cannot reach this one, which may be healthy all the same.
+    pub is_out_of_reach: bool,
+    /// The round trips that its members measured to other regions.
+    pub round_trips_ms: BTreeMap<RegionId, u32>,
+}
+
+impl Region {
+    /// An eligible region without addresses or measurements.
+    pub fn new(id: RegionId, name: RegionName) -> Region {
+        Region {
+            id,
+            name,
+            location: None,
+            addresses: Vec::new(),
+            name_servers: Vec::new(),
+            is_eligible: true,
+            is_out_of_reach: false,
+            round_trips_ms: BTreeMap::new(),
+        }
+    }
+
+    /// As measured at either end, because one of them may be down.
+    pub(crate) fn round_trip_ms(&self, other: &Region) -> Option<u32> {
+        self.round_trips_ms.get(&other.id).into_iter().chain(other.round_trips_ms.get(&self.id)).copied().min()
+    }
 }
 
 /// All records of a zone except the apex A and AAAA records, which depend on the client.

@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub mod backup;
+mod dns_effects;
 pub mod join;
 pub mod kept_files;
 pub mod latency;

@@ -68,6 +68,8 @@ problem_codes! {
         CertificateExpiring = "certificate_expiring": "The TLS certificate expires soon.",
         CertificateRenewalFailing = "certificate_renewal_failing": "The last ACME order failed.",
         UploadsFillDisk = "uploads_fill_disk": "Idle uploads take more of the blob disk than is left for pushes.",
+        NotInDns = "not_in_dns": "The registry has a DNS name, but the node has no `dns.addresses`.",
+        DnsRoutingGuess = "dns_routing_guess": "The name server does not know which region is nearest to its clients.",
         LowMtu = "low_mtu": "The path to a peer drops large packets, so the node sends smaller ones.",
         SingleReplica = "single_replica": "Decommissions have reduced a placement to one replica.",
         DeletionDeferred = "deletion_deferred": "Files are kept because their other replicas are not confirmed.",

@@ -262,6 +262,10 @@ pub struct Node {
     pub unreachable_nodes: Vec<u64>,
     /// The nodes that are running, but to which this one cannot connect directly.
     pub broken_links: Vec<u64>,
+    /// The registry's DNS name. Empty unless it has one, and the node checks the health of the regions.
+    pub dns_name: String,
+    /// The regions that the node leaves out of its DNS answers, each with the reason.
+    pub dns_exclusions: std::collections::BTreeMap<String, String>,
     pub term: u64,
     pub applied: u64,
     pub committed: u64,

@@ -7,7 +7,7 @@
 //! verdict, remedies                one sentence about the cluster; the next step for each problem
 //! problems, wire, places           problems and warnings; conversion from gRPC; locations by name
 //! remotes, fault_tolerance         wording for upstreams, imports and mirrors; which failures would stop writes
-//! links, pushes                    broken links; what a client gets for a push
+//! links, pushes, rotation          broken links; what a client gets for a push; where DNS sends clients
 //! cluster, images                  status types; the name of an image, and whether it can be pulled
 //! leases, units, cloud_regions     read lease states; formatting of figures; locations of cloud regions
 //! aggregate                        derives a region's status from its members
@@ -28,6 +28,7 @@ pub mod problems;
 pub mod pushes;
 pub mod remedies;
 pub mod remotes;
+pub mod rotation;
 pub mod units;
 pub mod verdict;
 pub mod wire;

@@ -152,6 +152,11 @@ fn readiness_remedy(code: &str) -> Option<(&'static str, &'static str)> {
         }
         "link_broken" => ("A link is broken", "Check the route and the firewalls with `cluster-cli doctor`."),
         "log_stalled" => ("Metadata has stopped arriving", "Check the link to the leader with `cluster-cli doctor`."),
+        "not_in_dns" => ("Missing from DNS", "Set `dns.addresses` on the node, and restart it."),
+        "dns_routing_guess" => (
+            "DNS routing is a guess",
+            "Open TCP port 53 and keep `dns.round_trips` on, or map the resolvers with `cluster-cli dns map`.",
+        ),
         "low_mtu" => ("A path drops large packets", "Lower the MTU, or clamp the TCP MSS on the tunnel."),
         "sibling_preferred" => ("Clients use another member", "Repair this node's other problems."),
         "no_ready_node" => ("No node is ready", "Uncordon a region."),

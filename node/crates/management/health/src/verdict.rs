@@ -8,6 +8,7 @@ use crate::cluster::{Cluster, Member, MemberEntry, Region, RegionState};
 use crate::links::broken_links;
 use crate::problems::{PUSHES_BLOCKED, Problem, health_problems};
 use crate::pushes::Pushes;
+use crate::rotation::is_in_rotation;
 
 /// More regions or members than this are counted instead of named.
 const NAMES_MAX: usize = 3;
@@ -93,7 +94,11 @@ fn describe_healthy(cluster: &Cluster) -> String {
     let exception = |state, is_region: fn(&Region) -> bool, is_member: fn(&Member) -> bool| {
         clauses(cluster, state, is_region, |entry| entry.member.is_some_and(is_member))
     };
+    let is_unrouted = |region: &Region| {
+        is_in_rotation(cluster, region) == Some(false) && !region.cordoned && region.state != RegionState::Leaving
+    };
     let exceptions = [
+        clauses(cluster, "out of DNS rotation", is_unrouted, |_| false),
         exception("cordoned", |region| region.cordoned, |member| member.cordoned),
         exception("paused", |region| region.paused, |member| member.paused),
         exception(

@@ -109,6 +109,14 @@ pub(crate) async fn list(uploads: &Arc<Uploads>) -> Vec<OpenUpload> {
     list
 }
 
+pub(crate) fn active(uploads: &Uploads, idle_max: std::time::Duration) -> Vec<SessionKey> {
+    let sessions = uploads.sessions.all().into_iter();
+    sessions
+        .filter(|session| session.is_locked() || session.idle_time() < idle_max)
+        .map(|session| session.key)
+        .collect()
+}
+
 /// The copy ids in the records of finalized sessions. Blocks.
 pub(crate) fn finalized_copy_ids(layout: &Layout) -> io::Result<BTreeSet<ReplicaId>> {
     let mut replicas = BTreeSet::new();

@@ -26,6 +26,7 @@ use super::{DeletionGuard, Pass, Scan};
 use crate::context::cluster::blocking;
 use crate::model::error::BoxError;
 use crate::model::findings::ConfirmOptions;
+use crate::peers::network;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between pages, so that other proposals are not starved.
@@ -33,6 +34,7 @@ const PAGE_PAUSE: Duration = Duration::from_millis(20);
 /// A scan stays valid for this many times its duration, and at least for the minimum.
 const VALIDITY_PER_SCAN: u32 = 10;
 const VALIDITY_MIN: Duration = Duration::from_secs(5);
+const UPLOAD_WAIT_MAX: Duration = Duration::from_hours(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A member is excluded for the rest of the decommission, so one failed call must not be enough.
 const PROBE_ATTEMPTS: u32 = 3;
@@ -110,6 +112,8 @@ struct Confirmation {
 struct Drain {
     member: MemberId,
     started: Instant,
+    /// The unfinished uploads of the clients that were sent there. `None` while more can arrive.
+    uploads: Option<BTreeSet<u64>>,
 }
 
 /// Runs until shutdown.
@@ -254,6 +258,18 @@ impl DeletionGuard {
         Ok(Duration::from_millis(config.leave_drain_ms.saturating_add(ttl_ms.min(config.leave_resolvers_ms_max))))
     }
 
+    /// True once clients have had time to move, and those that came before have finished their uploads.
+    async fn is_drained(&self, drain: &mut Drain) -> Result<bool, Error> {
+        let drain_time = self.drain_time(drain.member)?;
+        let Some(waited) = drain.started.elapsed().checked_sub(drain_time) else { return Ok(false) };
+        let is_done =
+            drain_time.is_zero() || waited > UPLOAD_WAIT_MAX || drain.uploads.as_ref().is_some_and(BTreeSet::is_empty);
+        let Some(node) = self.node_of(drain.member).filter(|_| !is_done) else { return Ok(true) };
+        let mut active = BTreeSet::from_iter(network::active_uploads(&self.context, node).await.unwrap_or_default());
+        active.retain(|id| drain.uploads.as_ref().is_none_or(|earlier| earlier.contains(id)));
+        Ok(drain.uploads.insert(active).is_empty())
+    }
+
     /// Confirms one page, or proposes one step.
     async fn advance_decommission(
         &self,
@@ -269,10 +285,8 @@ impl DeletionGuard {
         }
         let active = reads.local_view()?.members()?.into_iter().find_map(|row| Some((row.id, row.decommission?)));
         let Some((member, progress)) = active else { return Ok(()) };
-        let started =
-            previous_drain.filter(|drain| drain.member == member).map_or_else(clock::now, |drain| drain.started);
-        *drain = Some(Drain { member, started });
-        if started.elapsed() < self.drain_time(member)? {
+        let new = Drain { member, started: clock::now(), uploads: None };
+        if !self.is_drained(drain.insert(previous_drain.filter(|drain| drain.member == member).unwrap_or(new))).await? {
             return Ok(());
         }
         let scan = confirmation.insert(self.current_scan(previous, member, progress.unreachable).await?);

@@ -22,6 +22,7 @@ pub(crate) async fn query(fetcher: &Arc<Fetcher>, node: NodeId, digests: &[Diges
     let pages = digests.chunks(limits::REPORT_DIGESTS_MAX);
     let replies = try_join_all(pages.map(|page| network::progress(context, node, page))).await.ok()?;
     replies.into_iter().reduce(|total, page| ProgressReply {
+        uploads: Vec::new(),
         received_bytes: total.received_bytes.saturating_add(page.received_bytes),
         bytes_per_second: total.bytes_per_second.saturating_add(page.bytes_per_second),
     })

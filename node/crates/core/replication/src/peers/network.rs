@@ -247,9 +247,21 @@ pub(crate) async fn prioritize(context: &Context, node: NodeId, digests: &[Diges
 
 /// Asks how much of these blobs has arrived at a peer. Fails if its release lacks this call.
 pub(crate) async fn progress(context: &Context, node: NodeId, digests: &[Digest]) -> Result<wire::ProgressReply> {
-    let request = wire::ProgressRequest { digests: digests.iter().map(digest_to_wire).collect() };
+    let request = wire::ProgressRequest { digests: digests.iter().map(digest_to_wire).collect(), with_uploads: false };
     let mut client = client(context, node, ChannelClass::Forward)?;
     Ok(within(COUNT_TIMEOUT, "progress query", client.progress(request)).await?.into_inner())
+}
+
+/// Opaque ids of the uploads that clients are using at a node, which may be this one.
+pub(crate) async fn active_uploads(context: &Context, node: NodeId) -> Result<Vec<u64>> {
+    const IDLE_MAX: Duration = Duration::from_secs(15);
+    if node == context.cluster.node() {
+        let active = context.blobs.active_uploads(IDLE_MAX).into_iter();
+        return Ok(active.map(|key| u128::from_be_bytes(key.0) as u64).collect());
+    }
+    let request = wire::ProgressRequest { digests: Vec::new(), with_uploads: true };
+    let mut client = client(context, node, ChannelClass::Forward)?;
+    Ok(within(COUNT_TIMEOUT, "upload query", client.progress(request)).await?.into_inner().uploads)
 }
 
 /// A sibling's answer to [`locate`].

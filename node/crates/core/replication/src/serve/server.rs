@@ -367,7 +367,13 @@ impl Blobs for Server {
 
     async fn progress(&self, request: Request<wire::ProgressRequest>) -> Result<Response<wire::ProgressReply>, Status> {
         let digests = ours::digests(&request.get_ref().digests).map_err(|error| invalid(&error))?;
-        Ok(Response::new(progress::read_local(self.shared.fetcher.clone(), digests).await.map_err(unavailable)?))
+        let mut reply = progress::read_local(self.shared.fetcher.clone(), digests).await.map_err(unavailable)?;
+        if request.get_ref().with_uploads {
+            let context = &self.shared.context;
+            reply.uploads =
+                crate::peers::network::active_uploads(context, context.cluster.node()).await.map_err(unavailable)?;
+        }
+        Ok(Response::new(reply))
     }
 
     async fn sketch(&self, request: Request<wire::SketchRequest>) -> Result<Response<wire::SketchReply>, Status> {

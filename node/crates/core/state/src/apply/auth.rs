@@ -1,11 +1,12 @@
 //! Manages the cluster CA, operators, join and enrollment tokens, OIDC bindings and the registry's TLS certificate.
 
 use domain::role::is_operator_name;
-use domain::{InvitationId, KeyId, NodeId, RegionName, Revision, Role};
+use domain::{InvitationId, KeyId, MemberId, NodeId, RegionName, Revision, Role};
 
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
 use crate::codec::Row;
 use crate::command::AuthChange;
+use crate::level::CONTINUITY_LEVEL;
 use crate::outcome::{GroupingRefusal, InvalidCommand, LimitKind, Outcome};
 use crate::rows::{CaRow, Certificate, TokenPurpose};
 use crate::table::Error;
@@ -91,6 +92,21 @@ impl ApplyContext<'_> {
         if self.state.contains_key(&space::root(Space::Ca))? {
             self.state.put(space::root(Space::SecretsExposed), &ExposureRow(self.index))?;
         }
+        self.state.delete(space::root(Space::PlannedExposure))
+    }
+
+    /// Evicts a member at the end of its decommission. The secrets are rotated as after any removal, but clients keep
+    /// their tokens, unless another exposure is pending.
+    pub(super) fn evict_trusted_member(&mut self, member: MemberId) -> Result<(), Error> {
+        let is_trusted = self.meta.format_level >= CONTINUITY_LEVEL
+            && (self.state.contains_key(&space::root(Space::PlannedExposure))?
+                || !self.state.contains_key(&space::root(Space::SecretsExposed))?);
+        let key: Option<SealedSecret> = self.state.row(&space::root(Space::SigningKey))?;
+        self.evict_member(member)?;
+        if let Some(key) = key.filter(|_| is_trusted) {
+            self.state.put(space::root(Space::SigningKey), &key)?;
+            self.state.put(space::root(Space::PlannedExposure), &Marker)?;
+        }
         Ok(())
     }
 
@@ -107,6 +123,7 @@ impl ApplyContext<'_> {
         // Security control: exposure-during-rotation
         if self.state.row(&mark)? == Some(ExposureRow(exposed_since)) {
             self.state.delete(mark)?;
+            self.state.delete(space::root(Space::PlannedExposure))?;
         }
         // Outstanding tokens pin the old CA, so their holders could not verify any node.
         for (key, _) in self.state.entries_with_prefix(&space::root(Space::Tokens), None, usize::MAX)? {

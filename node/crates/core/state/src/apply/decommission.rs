@@ -115,7 +115,7 @@ impl ApplyContext<'_> {
         if !has_ready_member_except(self.state, &[&decommission.unreachable[..], &[member]].concat())? {
             return self.abort_decommission(member, InvalidCommand::LastReadyMember(member).into());
         }
-        self.evict_member(member)?;
+        self.evict_trusted_member(member)?;
         Ok(Outcome::Done)
     }
 

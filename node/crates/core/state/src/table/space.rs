@@ -265,6 +265,8 @@ pub(crate) enum Space {
     SettingOwners = 0xca,
     /// `prefix` → empty, if its trash was turned off at level 16 or later. That also binds the teams.
     TrashCeilings = 0xcb,
+    /// `{}` → empty, if only decommissions have exposed the secrets since their last rotation.
+    PlannedExposure = 0xcc,
     /// `name` → whether the namespace exists, and when it was last removed.
     Namespaces = 0xce,
     /// `name` → the progress of a removal.

@@ -38,6 +38,11 @@ impl View {
         Ok(row.map(|ExposureRow(revision)| revision))
     }
 
+    /// True if the pending rotation may keep the tokens of clients valid.
+    pub fn is_exposure_planned(&self) -> Result<bool, Error> {
+        Ok(self.rows.contains_key(&space::root(Space::PlannedExposure))?)
+    }
+
     /// Returns all operator keys, including OIDC sessions, which may have expired.
     pub fn operators(&self) -> Result<Vec<rows::Operator>, Error> {
         let mut operators: Vec<_> = self.rows.all(Space::Operators)?.into_iter().map(operator).collect();
@@ -84,7 +89,7 @@ impl View {
         Ok(access)
     }
 
-    /// Returns the sealed key that signs client tokens. `None` after a node removal, until the key has been rotated.
+    /// Returns the sealed key that signs client tokens. `None` after a forced removal, until the key has been rotated.
     pub fn signing_key(&self) -> Result<Option<Vec<u8>>, Error> {
         let row: Option<SealedSecret> = self.rows.row(&space::root(Space::SigningKey))?;
         Ok(row.map(|SealedSecret(sealed)| sealed))

@@ -27,12 +27,10 @@ const TOKYO: Coordinates = Coordinates { latitude_micros: 35_680_000, longitude_
 
 fn regions() -> Vec<Region> {
     let region = |id, name, location, addresses: &[&str], server: &str| Region {
-        id: RegionId(id),
-        name: RegionName::parse(name).unwrap(),
         location: Some(location),
         addresses: addresses.iter().map(|address| address.parse().unwrap()).collect(),
         name_servers: vec![server.parse().unwrap()],
-        is_eligible: true,
+        ..Region::new(RegionId(id), RegionName::parse(name).unwrap())
     };
     vec![
         region(1, "paris", PARIS, &["192.0.2.1", "2001:db8::1"], "192.0.2.53"),
@@ -524,4 +522,5 @@ proptest! {
 }
 
 mod members;
+mod resolvers;
 mod scopes;

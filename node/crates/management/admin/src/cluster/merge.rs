@@ -7,6 +7,7 @@ use state::outcome::{GroupingRefusal, InvalidCommand, Refusal};
 use state::rows::{ImportPhase, Placement, Region};
 use state::view::{Error as StateError, View};
 
+use super::dns_effects;
 use crate::cluster::protections::lost_protections;
 use crate::members::Selector;
 use crate::types::{MergeRegionRequest, MergeRegionResponse};
@@ -24,7 +25,9 @@ pub async fn merge(
     let source = source.resolve(&view)?.region;
     let target = target.resolve(&view)?.region;
     let mut obstacles = via_obstacles(services, &view, source.name.as_str(), target.name.as_str())?;
-    let warnings = warnings(&view, &source, &target)?;
+    let mut warnings = warnings(&view, &source, &target)?;
+    let moved: Vec<_> = source.current_members().map(|member| member.id).collect();
+    warnings.extend(dns_effects::renamed_records(&view, &source, &moved)?);
     drop(view);
     // With an obstacle, `apply` only adds its own to the list.
     origin.is_dry_run |= request.dry_run || !obstacles.is_empty();

@@ -77,7 +77,7 @@ mod tests {
 
     fn estimate(is_paused: bool, bytes_per_second: u64) -> ImageTransfer {
         let query = TransferQuery { held_bytes: 50, missing_bytes: 1000, is_paused, ..TransferQuery::default() };
-        query.estimate(ProgressReply { received_bytes: 400, bytes_per_second }).unwrap()
+        query.estimate(ProgressReply { received_bytes: 400, bytes_per_second, uploads: Vec::new() }).unwrap()
     }
 
     #[test]

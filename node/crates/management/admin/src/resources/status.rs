@@ -140,6 +140,7 @@ fn describe_region(
         name: region.name.clone(),
         state: region.state,
         cordoned: region.cordoned,
+        in_rotation: health::rotation::is_in_rotation(&overview.cluster, region),
         paused: region.paused,
         witness: region.witness,
         is_leader: region.nodes.iter().any(|member| overview.cluster.leader == Some(member.node)),

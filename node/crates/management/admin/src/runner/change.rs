@@ -104,6 +104,8 @@ impl std::fmt::Display for Summary {
     }
 }
 
+pub(super) const NOT_SET: &str = "not set";
+
 #[derive(Clone, Debug, Display)]
 pub enum Detail {
     /// A setting of a new resource, and its value.
@@ -167,12 +169,14 @@ impl<T> Change<T> {
     pub fn to_message(&self) -> proto::admin::Change {
         let warning =
             |warning: &Warning| proto::admin::Warning { code: warning.code.into(), text: warning.text.clone() };
+        let is_replaced = |detail: &&Detail| matches!(detail, Detail::Difference { before, .. } if before != NOT_SET);
         proto::admin::Change {
             changed: self.changed,
             summary: self.summary.to_string(),
             details: self.details.iter().map(Detail::to_string).collect(),
             warnings: self.warnings.iter().map(warning).collect(),
             deletions: self.deletions.clone(),
+            replaced: self.details.iter().filter(is_replaced).map(Detail::to_string).collect(),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use itertools::Itertools as _;
 
-use super::change::Detail;
+use super::change::{Detail, NOT_SET};
 use super::cli_command::CliCommand;
 
 /// Option names, each with its values. An option that is not set has none.
@@ -47,7 +47,7 @@ impl Settings {
         let text = |values: &[String]| Some(values.join(", ")).filter(|text| !text.is_empty());
         let line = |(name, values, _): &(&'static str, Vec<String>, Spelling)| {
             let Some(before) = before else { return Some(Detail::Value(name, text(values)?)) };
-            let [old, new] = [before.values(name), values].map(|values| text(values).unwrap_or("not set".to_owned()));
+            let [old, new] = [before.values(name), values].map(|values| text(values).unwrap_or(NOT_SET.to_owned()));
             (before.values(name) != values).then_some(Detail::Difference { setting: name, before: old, after: new })
         };
         self.0.iter().filter_map(line).collect()

@@ -61,6 +61,8 @@ pub(super) fn badges(region: &Region) -> Markup {
     html! {
         span.row {
             @for (tone, word) in states(region) { (ui::badge(tone, word)) }
+            @if region.in_rotation == Some(false) { (ui::badge(Tone::Paused, "Out of rotation")) }
+            @if region.in_rotation == Some(true) { (ui::chip("In rotation")) }
             @if let Some(nodes) = nodes(region) { (ui::chip(&nodes)) }
             @if let Some(role) = role(region) { (ui::chip(role)) }
         }

@@ -30,7 +30,7 @@ macro_rules! recording {
     };
 }
 
-const RECORDINGS: [Recording; 15] = [
+const RECORDINGS: [Recording; 16] = [
     recording!(1..=2, "level-1-2"),
     recording!(3..=3, "level-3"),
     recording!(4..=4, "level-4"),
@@ -45,10 +45,11 @@ const RECORDINGS: [Recording; 15] = [
     recording!(13..=13, "level-13"),
     recording!(14..=14, "level-14"),
     recording!(15..=15, "level-15"),
-    recording!(16..=FORMAT_LEVEL, "level-16"),
+    recording!(16..=16, "level-16"),
+    recording!(17..=FORMAT_LEVEL, "level-17"),
 ];
 
-const RELEASED_LEVELS: [u32; 4] = [1, 9, 13, 14];
+const RELEASED_LEVELS: [u32; 5] = [1, 9, 13, 14, 16];
 
 /// Decodes a sequence of length-prefixed proposals.
 fn read_log(mut raw: Bytes) -> Vec<Proposal> {

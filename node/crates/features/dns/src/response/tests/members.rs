@@ -11,12 +11,9 @@ fn full_regions(count: u8) -> Vec<Region> {
         (first..first + 5).flat_map(of_member).collect()
     };
     let region = |id: u8| Region {
-        id: RegionId(id.into()),
-        name: RegionName::parse(&format!("region-{id}")).unwrap(),
-        location: None,
         addresses: addresses(id, 1),
         name_servers: addresses(id, 51),
-        is_eligible: true,
+        ..Region::new(RegionId(id.into()), RegionName::parse(&format!("region-{id}")).unwrap())
     };
     (1..=count).map(region).collect()
 }

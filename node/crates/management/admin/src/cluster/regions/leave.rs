@@ -12,6 +12,7 @@ use state::outcome::{InvalidCommand, Refusal};
 use state::rows::{Member, MemberState, Region};
 use state::view::{Error as StateError, View};
 
+use crate::cluster::dns_effects::{lost_mappings, stale_records};
 use crate::cluster::protections::lost_protections;
 use crate::members::{Selection, Selector};
 use crate::paging::decode_cursor;
@@ -75,6 +76,10 @@ pub async fn leave(services: &Services, origin: Origin, request: LeaveRequest) -
         let mut refusal = None;
         if after.is_empty() && !selection.region.is_plain() {
             warnings = lost_protections(&view, &view.failure_domains()?.without(&members))?;
+        }
+        if after.is_empty() {
+            warnings.extend(lost_mappings(&view, &selection.region, &members)?);
+            warnings.extend(stale_records(&view, &selection.region, &members)?);
         }
         if after.is_empty() && members.len() > 1 {
             refusal = region_refusal(services, &view, &selection, &voters, force)?;

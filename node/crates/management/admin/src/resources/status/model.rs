@@ -73,6 +73,8 @@ pub struct Region {
     pub state: RegionState,
     /// Every member is cordoned, so new clients are routed to other regions.
     pub cordoned: bool,
+    /// DNS sends clients here. Null for a witness, and if the cluster does not route by DNS.
+    pub in_rotation: Option<bool>,
     /// Background replication to every member is paused.
     pub paused: bool,
     /// The region votes, but stores no blobs.

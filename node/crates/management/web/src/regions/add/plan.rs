@@ -41,7 +41,11 @@ impl Plan {
 
     /// `peer` is a reachable node of the cluster.
     pub(super) fn steps(&self, peer: &Node) -> Vec<Step> {
-        let mut steps = vec![self.start_step(peer)];
+        // In a cluster with a DNS name, `join` sets the machine up.
+        let machine = self.address.parse::<SocketAddr>().ok().filter(|address| {
+            !peer.dns_name.is_empty() && !peer.insecure && !address.ip().is_loopback() && address.port() == 7000
+        });
+        let mut steps = Vec::from_iter(machine.is_none().then(|| self.start_step(peer)));
         // Without mTLS there are no tokens.
         let token_file = (!peer.insecure).then(|| format!("{}.token", self.name));
         if let Some(file) = &token_file {
@@ -58,13 +62,15 @@ impl Plan {
         }
         let join = CliCommand::new("join")
             .arg(&peer.peer_address)
-            .option("--node", &self.address)
+            .options("--node", machine.is_none().then_some(&self.address))
+            .options("--public-address", machine.map(|address| address.ip()))
             .option("--region", &self.name)
             .options("--location", self.location.map(|(latitude, longitude)| format!("{latitude},{longitude}")))
             .flag_if(self.is_witness, "--witness")
             .options("--token-file", &token_file);
         let token = token_file.map(|file| format!(" Copy `{file}` there first. It is sent to `{}`.", self.address));
-        let explanation = format!("Run this on the new node's machine.{}", token.unwrap_or_default());
+        let action = if machine.is_some() { "Install Longshore and run this as root" } else { "Run this" };
+        let explanation = format!("{action} on the new node's machine.{}", token.unwrap_or_default());
         steps.push(Step { title: "Join the cluster", explanation, command: join.to_string() });
         steps
     }

@@ -1,0 +1,178 @@
+//! Decides the contents of a new `node.toml`, and whether it may replace an existing one. Does no I/O.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use itertools::Itertools as _;
+use toml::{Table, Value};
+
+use super::{CONFIG_PATH, SetupArgs};
+
+pub(super) const PACKAGED: &str = include_str!("../../../../config/systemd/node.toml");
+/// A checksum of the other lines follows, which shows whether the file was edited.
+pub(super) const HEADER: &str =
+    "# Written by cluster-cli. Edit it freely: `longshore-node config example` lists all keys. ";
+pub(super) const CREDENTIALS_FILE: &str = "bucket-credentials";
+const DATA_PATH: &str = "/var/lib/longshore";
+pub(super) const HTTPS_PORT: u16 = 443;
+
+/// What all machines of a cluster have in common.
+pub(super) struct Service {
+    pub(super) name: String,
+    pub(super) port: u16,
+    pub(super) serves_dns: bool,
+    /// The certificate is also valid for the name of this machine's region.
+    pub(super) covers_region: bool,
+    /// A public CA has to reach the name server.
+    pub(super) is_public: bool,
+}
+
+/// Values by their dotted key, such as `http.listen`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct NodeConfig(BTreeMap<String, Value>);
+
+/// Parses `--set`. A value that is not TOML is a string.
+pub(super) fn setting(text: &str) -> Result<(String, Value), &'static str> {
+    let is_word =
+        |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    let is_key = |key: &str| key.split_once('.').is_some_and(|(section, name)| is_word(section) && is_word(name));
+    let (key, value) = text.split_once('=').filter(|(key, _)| is_key(key)).ok_or("expected SECTION.KEY=VALUE")?;
+    Ok((key.to_owned(), value.parse().unwrap_or_else(|_| value.into())))
+}
+
+impl NodeConfig {
+    pub(super) fn parse(text: &str) -> Result<NodeConfig, String> {
+        let mut config = NodeConfig::default();
+        for (section, keys) in text.parse::<Table>().map_err(|error| error.message().to_owned())? {
+            let keys = keys.as_table().ok_or_else(|| format!("`{section}` is outside any section"))?;
+            config.0.extend(keys.iter().map(|(key, value)| (format!("{section}.{key}"), value.clone())));
+        }
+        Ok(config)
+    }
+
+    pub(super) fn plan(path: &Path, args: &SetupArgs, service: &Service, region: &str, local: IpAddr) -> NodeConfig {
+        let mut config = NodeConfig(args.settings.iter().cloned().collect());
+        let public = args.public_address.unwrap_or(local);
+        let port = config.listener("http").map_or(service.port, |address| address.port());
+        let peer_port = config.listener("peer").map_or(7000, |address| address.port());
+        let host = if service.covers_region { format!("{region}.{}", service.name) } else { service.name.clone() };
+        let url = if port == HTTPS_PORT { format!("https://{host}") } else { format!("https://{host}:{port}") };
+        let socket = |ip, port| Value::from(SocketAddr::new(ip, port).to_string());
+        let beside = |name| Value::from(path.with_file_name(name).display().to_string());
+        let addresses = Value::from(vec![public.to_string()]);
+        let defaults = [
+            ("http.listen", Some(socket(local, port))),
+            ("http.public_url", Some(url.into())),
+            ("http.cluster_certificate", config.text("http.certificate").is_none().then_some(true.into())),
+            ("peer.listen", Some(socket(local, peer_port))),
+            ("peer.address", (public != local).then(|| socket(public, peer_port))),
+            ("dns.listen", service.serves_dns.then(|| socket(local, 53))),
+            ("dns.server_addresses", (service.serves_dns && public != local).then(|| addresses.clone())),
+            ("dns.addresses", Some(addresses)),
+            ("storage.data", Some(if path == Path::new(CONFIG_PATH) { DATA_PATH.into() } else { beside("data") })),
+            ("storage.bucket", args.bucket.clone().map(Value::from)),
+            ("storage.bucket_endpoint", args.bucket_endpoint.clone().map(Value::from)),
+            ("storage.bucket_credentials", args.bucket_credentials.as_ref().map(|_| beside(CREDENTIALS_FILE))),
+        ];
+        for (key, value) in defaults.into_iter().filter_map(|(key, value)| Some((key, value?))) {
+            config.0.entry(key.to_owned()).or_insert(value);
+        }
+        config
+    }
+
+    pub(super) fn text(&self, key: &str) -> Option<&str> {
+        self.0.get(key)?.as_str()
+    }
+
+    pub(super) fn listener(&self, section: &str) -> Option<SocketAddr> {
+        self.text(&format!("{section}.listen"))?.parse().ok()
+    }
+
+    pub(super) fn data(&self) -> &Path {
+        Path::new(self.text("storage.data").unwrap_or(DATA_PATH))
+    }
+
+    pub(super) fn socket(&self) -> PathBuf {
+        self.text("peer.socket").map_or_else(|| self.data().join("admin.sock"), PathBuf::from)
+    }
+
+    pub(crate) fn endpoint(&self) -> String {
+        format!("unix:{}", self.socket().display())
+    }
+
+    pub(super) fn describe_ports(&self) -> String {
+        let uses = [
+            ("http", "TCP to clients and the other regions"),
+            ("dns", "UDP and TCP to everyone"),
+            ("peer", "TCP to the other regions"),
+        ];
+        let mut ports =
+            uses.iter().filter_map(|(section, to)| Some(format!("{}/{to}", self.listener(section)?.port())));
+        format!("open these ports: {}", ports.join(", "))
+    }
+
+    pub(super) fn render(&self) -> String {
+        let lines = self.0.iter().filter_map(|(key, value)| Some((key.split_once('.')?, value)));
+        let mut body = String::new();
+        for (section, lines) in &lines.chunk_by(|((section, _), _)| *section) {
+            body += &format!("\n[{section}]\n");
+            body.extend(lines.map(|((_, key), value)| format!("{key} = {value}\n")));
+        }
+        format!("{HEADER}{:.8}\n{body}", blake3::hash(body.as_bytes()).to_hex().as_str())
+    }
+}
+
+/// Returns the text that the file should have, or the keys that prevent its use. Only the package's file is replaced,
+/// or that of an earlier attempt if it loses no key. Any other file stays, and must have the planned values.
+pub(super) fn reconcile(existing: Option<&str>, planned: &NodeConfig, has_joined: bool) -> Result<String, Vec<String>> {
+    let Some(text) = existing else { return Ok(planned.render()) };
+    let current = NodeConfig::parse(text).map_err(|error| vec![error])?;
+    let differing = planned.0.iter().filter(|(key, value)| current.0.get(*key) != Some(value));
+    let differing = differing.map(|(key, value)| format!("these options need {key} = {value}")).collect_vec();
+    let dropped = current.0.keys().filter(|key| !planned.0.contains_key(*key)).collect_vec();
+    if differing.is_empty() {
+        Ok(text.to_owned())
+    } else if !has_joined && dropped.is_empty() && (text == PACKAGED || text == current.render()) {
+        Ok(planned.render())
+    } else {
+        Err(differing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(args: &SetupArgs, region: &str) -> NodeConfig {
+        let service =
+            Service { name: "example.com".into(), port: 443, serves_dns: true, covers_region: true, is_public: false };
+        NodeConfig::plan(Path::new(CONFIG_PATH), args, &service, region, [10, 0, 0, 1].into())
+    }
+
+    #[test]
+    fn machine_behind_nat_listens_privately_and_advertises_its_public_address() {
+        let text =
+            plan(&SetupArgs { public_address: Some([192, 0, 2, 1].into()), ..SetupArgs::default() }, "paris").render();
+        for line in text.lines().filter(|line| line.contains(".0.")) {
+            assert_eq!(line.starts_with("listen"), line.contains("10.0.0.1"), "{text}");
+        }
+        assert_eq!(text.matches("192.0.2.1").count(), 3, "{text}");
+    }
+
+    #[test]
+    fn only_an_unedited_file_of_an_unjoined_node_is_replaced() {
+        let planned = plan(&SetupArgs::default(), "paris");
+        let mistyped = plan(&SetupArgs::default(), "pairs").render();
+        for text in [PACKAGED, &mistyped] {
+            assert_eq!(reconcile(Some(text), &planned, false), Ok(planned.render()));
+            assert!(reconcile(Some(text), &planned, true).is_err());
+            assert!(reconcile(Some(&format!("{text}# mine\n")), &planned, false).is_err());
+        }
+        assert!(reconcile(Some(&planned.render().replace(":443", ":444")), &planned, false).is_err());
+        let extended = planned.render() + "cache_bytes = 0\n";
+        assert_eq!(reconcile(Some(&extended), &planned, true), Ok(extended));
+        let with_bucket = plan(&SetupArgs { bucket: Some("s3://a/b".into()), ..SetupArgs::default() }, "pairs");
+        assert!(reconcile(Some(&with_bucket.render()), &planned, false).is_err());
+    }
+}

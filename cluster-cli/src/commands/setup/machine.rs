@@ -1,0 +1,202 @@
+//! The files, ports and service manager of the machine that is being set up.
+
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::net::{TcpListener, UdpSocket};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown, fchown};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use atomic_file::StagedFile;
+use nix::unistd::{Uid, User};
+use rustix::fs::{Access, access};
+use tokio::process::Command;
+
+use super::config::{CREDENTIALS_FILE, NodeConfig};
+use super::{CONFIG_PATH, POLL_INTERVAL, POLLS_MAX, SetupArgs};
+use crate::Failure;
+use crate::failure::describe_io_error;
+use crate::output::{errln, shell_word};
+
+const LOW_PORTS: &str = include_str!("../../../../config/systemd/low-ports.conf");
+const LOW_PORTS_PATH: &str = "/etc/systemd/system/longshore.service.d/low-ports.conf";
+/// Longer than the unit may take to stop and start.
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(4);
+const SUDO_HINT: &str = "run this command with sudo";
+
+pub(super) struct Machine {
+    pub(super) path: PathBuf,
+    /// The contents of that file.
+    pub(super) existing: Option<String>,
+    program: PathBuf,
+    /// The account of the installed service. Otherwise the node runs as the caller.
+    user: Option<User>,
+}
+
+impl Machine {
+    pub(super) fn inspect(args: &SetupArgs) -> Result<Machine, Failure> {
+        let path = args.config.as_deref().unwrap_or(Path::new(CONFIG_PATH));
+        let unreadable = |error| Failure::io("read", path, &error, "");
+        let existing = match fs::read_to_string(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            text => Some(text.map_err(unreadable)?),
+        };
+        let is_installed = path == Path::new(CONFIG_PATH) && Uid::effective().is_root();
+        Ok(Machine {
+            path: std::path::absolute(path).map_err(unreadable)?,
+            existing,
+            program: std::env::current_exe().unwrap_or_default().with_file_name("longshore-node"),
+            user: User::from_name("longshore").ok().flatten().filter(|_| is_installed),
+        })
+    }
+
+    pub(super) fn current(&self) -> Option<NodeConfig> {
+        NodeConfig::parse(self.existing.as_ref()?).ok()
+    }
+
+    pub(super) fn has_joined(&self) -> bool {
+        self.current().is_some_and(|config| config.data().join("identity").exists())
+    }
+
+    /// Changes nothing on the machine. Except in a dry run, it writes test objects to the bucket.
+    pub(super) async fn check(
+        &self,
+        config: &NodeConfig,
+        credentials: Option<&[u8]>,
+        is_dry_run: bool,
+    ) -> Result<(), Failure> {
+        for path in [self.path.as_path(), config.data()] {
+            let directory = path.ancestors().find(|it| it.is_dir()).unwrap_or(Path::new("."));
+            access(directory, Access::WRITE_OK)
+                .map_err(|error| Failure::io("write to", directory, &error.into(), SUDO_HINT))?;
+        }
+        self.check_ports(config)?;
+        let failed = |error| Failure::io("write to", &std::env::temp_dir(), &error, "");
+        let scratch = tempfile::tempdir().map_err(failed)?;
+        self.hand_to_node(scratch.path()).map_err(failed)?;
+        let [file, copy] = ["node.toml", CREDENTIALS_FILE].map(|name| scratch.path().join(name));
+        self.write_file(&file, config.render().as_bytes(), 0o640)?;
+        self.write_file(&copy, credentials.unwrap_or_default(), 0o640)?;
+        // Only the service gets the credentials in `node.env`.
+        let has_credentials = credentials.is_some() || !self.path.with_file_name("node.env").exists();
+        let tests_bucket =
+            config.text("storage.bucket").is_some() && has_credentials && !is_dry_run && !self.has_joined();
+        for subject in ["config"].into_iter().chain(tests_bucket.then_some("store")) {
+            let mut command = Command::new(&self.program);
+            command.args([subject, "check", "--config", "node.toml"]).current_dir(scratch.path());
+            command.envs(
+                (subject == "store" || !config.data().exists()).then_some(("LONGSHORE_STORAGE_DATA", scratch.path())),
+            );
+            command.envs(credentials.map(|_| ("LONGSHORE_STORAGE_BUCKET_CREDENTIALS", &copy)));
+            if let Some(user) = &self.user {
+                command.uid(user.uid.as_raw()).gid(user.gid.as_raw());
+            }
+            run(&mut command, &format!("longshore-node {subject} check"), "nothing was changed").await?;
+        }
+        Ok(())
+    }
+
+    fn check_ports(&self, config: &NodeConfig) -> Result<(), Failure> {
+        let running = self.current().filter(is_running).unwrap_or_default();
+        for section in ["http", "peer", "dns"] {
+            let Some(address) = config.listener(section).filter(|it| Some(*it) != running.listener(section)) else {
+                continue;
+            };
+            let udp = if section == "dns" { UdpSocket::bind(address).err() } else { None };
+            if let Some(error) = TcpListener::bind(address).err().or(udp) {
+                let hint = match error.kind() {
+                    ErrorKind::PermissionDenied => SUDO_HINT.to_owned(),
+                    _ => format!("nothing was changed; find the program with `ss -lntup sport = {}`", address.port()),
+                };
+                let message = format!("cannot use {address} for {section}.listen: {}", describe_io_error(&error));
+                return Err(Failure::failed(message, hint));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn write(&self, text: &str, config: &NodeConfig, credentials: Option<&[u8]>) -> Result<(), Failure> {
+        if let Some(credentials) = credentials.filter(|_| !self.has_joined()) {
+            self.write_file(&self.path.with_file_name(CREDENTIALS_FILE), credentials, 0o640)?;
+        }
+        if self.existing.as_deref() != Some(text) {
+            self.write_file(&self.path, text.as_bytes(), 0o644)?;
+            errln!("wrote {}", self.path.display());
+        }
+        let data = config.data();
+        let create = || {
+            data.parent().map(fs::create_dir_all).transpose()?;
+            fs::DirBuilder::new().mode(0o700).create(data)?;
+            self.hand_to_node(data)
+        };
+        if data.exists() { Ok(()) } else { create().map_err(|error| Failure::io("create", data, &error, SUDO_HINT)) }
+    }
+
+    fn hand_to_node(&self, path: &Path) -> io::Result<()> {
+        self.user.iter().try_for_each(|user| chown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw())))
+    }
+
+    /// The file gets the node's group.
+    pub(super) fn write_file(&self, path: &Path, content: &[u8], mode: u32) -> Result<(), Failure> {
+        let write = || {
+            if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
+                fs::create_dir_all(directory)?;
+                fs::set_permissions(directory, Permissions::from_mode(0o755))?;
+            }
+            let staged = StagedFile::create(path)?;
+            fchown(staged.as_file(), None, self.user.as_ref().map(|user| user.gid.as_raw()))?;
+            staged.as_file().set_permissions(Permissions::from_mode(if self.user.is_some() { mode } else { 0o600 }))?;
+            staged.commit(content)
+        };
+        write().map_err(|error| Failure::io("write", path, &error, SUDO_HINT))
+    }
+
+    pub(super) async fn start(&self, config: &NodeConfig, has_changed: bool) -> Result<(), Failure> {
+        if self.user.is_none() || !Path::new("/run/systemd/system").exists() {
+            return if is_running(config) && !has_changed { Ok(()) } else { Err(self.manual_start()) };
+        }
+        if !Path::new(LOW_PORTS_PATH).exists() {
+            self.write_file(Path::new(LOW_PORTS_PATH), LOW_PORTS.as_bytes(), 0o644)?;
+        }
+        let hint = "read the log with `journalctl -u longshore`, then run the same command again";
+        // An unjoined node may be running with an earlier file.
+        let start = if self.has_joined() { "start longshore" } else { "restart longshore" };
+        for arguments in ["daemon-reload", "enable longshore", start] {
+            run(Command::new("systemctl").args(arguments.split(' ')), &format!("systemctl {arguments}"), hint).await?;
+        }
+        for _ in 0..POLLS_MAX {
+            if is_running(config) {
+                errln!("the service longshore is running");
+                return Ok(());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Err(Failure::failed("the node has not opened its admin socket", hint))
+    }
+
+    fn manual_start(&self) -> Failure {
+        let as_user = self.user.as_ref().map_or("", |_| {
+            "setpriv --reuid longshore --regid longshore --init-groups \
+             --inh-caps +net_bind_service --ambient-caps +net_bind_service "
+        });
+        let [program, path] = [&self.program, &self.path].map(|path| shell_word(&path.to_string_lossy()));
+        let message = "systemd does not manage this node, so start it yourself:";
+        Failure::unavailable(message, "leave it running, and repeat this cluster-cli command")
+            .with_details(vec![format!("{as_user}{program} --config {path}")])
+    }
+}
+
+fn is_running(config: &NodeConfig) -> bool {
+    UnixStream::connect(config.socket()).is_ok()
+}
+
+async fn run(command: &mut Command, name: &str, hint: &str) -> Result<(), Failure> {
+    let output = tokio::time::timeout(COMMAND_TIMEOUT, command.kill_on_drop(true).output()).await;
+    let printed = match output.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+        Err(error) => describe_io_error(&error),
+    };
+    Err(Failure::failed(format!("`{name}` failed"), hint).with_details(printed.lines().map(str::to_owned).collect()))
+}
