@@ -24,16 +24,18 @@ fn active_level(node: &TestNode) -> u32 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn format_level_rises_after_last_node_upgrades() {
     let root = tempfile::tempdir().unwrap();
+    // Not every level adds a command.
+    let needed = newest_level_command().level();
     let older = |config: &mut Config| {
         if config.data.ends_with("r1") {
-            config.format_level_max = FORMAT_LEVEL - 1;
+            config.format_level_max = needed - 1;
         }
     };
     let mut nodes = cluster_with(root.path(), 3, older).await;
     for (number, node) in nodes.iter().enumerate() {
         write(node, put(number as u64, "latest", 100)).await;
         let refused = node.handle().propose(origin(), newest_level_command()).await;
-        let level = Refusal::LevelNotActive { needed: FORMAT_LEVEL, active: FORMAT_LEVEL - 1 };
+        let level = Refusal::LevelNotActive { needed, active: needed - 1 };
         assert!(matches!(&refused, Err(ProposeError::Refused(reason)) if *reason == level), "{refused:?}");
     }
     wait_for_same_state(&nodes).await;
