@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 
 use futures_util::future::join_all;
-use http::{Method, StatusCode};
 use serde_json::Value;
-use tests::client::HttpRequest;
 use tests::cluster::{Cluster, NAMES, Options, WAIT_TIMEOUT};
 use tests::environment::isolate;
 use tests::image::Image;
@@ -132,12 +130,6 @@ async fn add_siblings(cluster: &mut Cluster, load: &Load) {
     for index in [3, 4] {
         cluster.restart(index);
         cluster.join(index, 1, None).await;
-        // The member copies all that was pushed so far, while the clients keep the cores busy.
-        wait::until("the backfill", WAIT_TIMEOUT * 5, || async {
-            let request = HttpRequest::new(Method::GET, "/readyz");
-            cluster.at(index).expect(request, StatusCode::OK).await.map_err(|error| format!("{error:?}"))
-        })
-        .await;
         cluster.await_ready().await;
         load.await_progress().await;
     }
