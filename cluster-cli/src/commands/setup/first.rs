@@ -29,7 +29,7 @@ use crate::{Client, Endpoints, Failure, Output, READ, WRITE};
 const USER: &str = "admin";
 /// Exists beside `node.toml` until the password has been printed. Without it, a repeated command leaves users alone.
 const MARKER_FILE: &str = "init-unfinished";
-/// Leaves room for `REGION.ns.` in a name of 253 characters.
+/// With `REGION.ns.` in front, the name must not exceed 253 characters.
 const NAME_CHARS_MAX: usize = 217;
 
 #[derive(Args, Clone, Debug)]

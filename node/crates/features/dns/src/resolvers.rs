@@ -22,7 +22,7 @@ const REPLY_MS_MAX: u64 = 1000;
 /// Long enough for two health checks to pick the news up.
 const NEWS_MS: u64 = 4000;
 const NEWS_MAX: usize = 128;
-/// Unbound and BIND give up on a silent server after three or four attempts, if another server answers.
+/// Unbound and BIND stop querying a silent server after three or four attempts, if another server answers.
 const IGNORED_ATTEMPTS: u32 = 4;
 /// Queries that are closer together are one attempt. Unbound sends up to eight in its first second.
 const ATTEMPT_GAP_MS: u64 = 1000;
@@ -69,9 +69,9 @@ pub struct Resolvers {
 impl State {
     /// `None` if the table is full.
     fn entry(&mut self, network: Network, now_ms: u64) -> Option<&mut Resolver> {
-        let has_room = self.networks.len() < NETWORKS_MAX || self.networks.contains_key(&network);
+        let has_capacity = self.networks.len() < NETWORKS_MAX || self.networks.contains_key(&network);
         let new = Resolver { first_seen_ms: now_ms, ..Resolver::default() };
-        has_room.then(|| self.networks.entry(network).or_insert(new))
+        has_capacity.then(|| self.networks.entry(network).or_insert(new))
     }
 }
 
@@ -142,7 +142,7 @@ impl Resolvers {
         std::mem::take(&mut state.samples)
     }
 
-    /// Counts a query that this server would rather leave to another. True if the resolver keeps asking, which shows
+    /// Counts a query that this server would rather leave to another. True if the resolver keeps retrying, which shows
     /// that it has no other.
     pub(crate) fn is_stranded(&self, client: IpAddr, now_ms: u64) -> bool {
         let mut state = self.state.lock();
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn resolver_is_stranded_only_if_it_keeps_asking() {
+    fn resolver_is_stranded_only_if_it_keeps_retrying() {
         let server = Resolvers::new(false);
         assert!((1..10).all(|minute| !server.is_stranded(CLIENT, minute * 60_000)));
         let stranded = [0, 900, 1000, 2000, 4000, 8000, 90_000].map(|ms| server.is_stranded(CLIENT, 700_000 + ms));

@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(merge_rtts(&members), RttByNetwork::from([(shared, 20), (other, 90)]));
     }
 
-    /// Returns the override for a client with these RTTs to regions 1 to 3, which lie 100 ms apart in a row. The
+    /// Returns the override for a client with these RTTs to regions 1 to 3, each 100 ms from the next. The
     /// client's country, if any, is nearest to region 1.
     fn route(rtts: [Option<u32>; 3], has_country: bool) -> Origin {
         let location = |id: u32| Coordinates { latitude_micros: 0, longitude_micros: id.cast_signed() * 30_000_000 };
