@@ -13,6 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 const MIB: f64 = PIECE_BYTES as f64;
+/// The limit of the bytes that a node keeps until a distant peer acknowledges them. See `docs/internals/links.md`.
+const LINK_WINDOW_BYTES_MAX: u64 = 64 << 20;
 
 /// Resets the peak RSS of each node and returns its current RSS without the program's code.
 fn baseline_rss(cluster: &Cluster) -> Vec<u64> {
@@ -37,7 +39,10 @@ fn rss_growth(cluster: &Cluster, idle: &[u64], label: &str) -> Vec<u64> {
 }
 
 fn assert_bounded(rises: &[u64], label: &str) {
-    let max = scale::ABOVE_IDLE_BYTES_MAX;
+    assert_below(scale::ABOVE_IDLE_BYTES_MAX, rises, label);
+}
+
+fn assert_below(max: u64, rises: &[u64], label: &str) {
     for rise in rises {
         assert!(*rise <= max, "{label}: {:.1} MiB above idle", *rise as f64 / MIB);
     }
@@ -72,10 +77,10 @@ async fn large_blob_on_lan() {
     assert_bounded(&measure_large_blob(Options::default()).await, "lan");
 }
 
-async fn measure_concurrent_uploads(options: Options) -> Vec<u64> {
+async fn measure_concurrent_uploads(options: Options, mib: u64) -> Vec<u64> {
     let label = format!("64 uploads, {}", options.profile);
     let seed = scale::seed("bounded memory uploads");
-    let len = scale::scaled(2, 32) * PIECE_BYTES + 17;
+    let len = scale::scaled(mib, 32) * PIECE_BYTES + 17;
     let cluster = Cluster::start(3, options).await;
     cluster
         .at(0)
@@ -105,13 +110,15 @@ async fn measure_concurrent_uploads(options: Options) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn concurrent_uploads_on_lan() {
-    assert_bounded(&measure_concurrent_uploads(Options::default()).await, "64 concurrent uploads");
+    assert_bounded(&measure_concurrent_uploads(Options::default(), 2).await, "64 concurrent uploads");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn concurrent_uploads_on_wan() {
-    assert_bounded(&measure_concurrent_uploads(wan_options()).await, "64 concurrent uploads, wan");
+    // The uploads together are twice the bound.
+    let rises = measure_concurrent_uploads(wan_options(), 4).await;
+    assert_below(scale::ABOVE_IDLE_BYTES_MAX + LINK_WINDOW_BYTES_MAX, &rises, "64 concurrent uploads, wan");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,7 +12,7 @@ use domain::limits::BULK_MESSAGE_BYTES;
 use proto::link::{ProbeRequest, Segment, StreamState};
 use runtime::clock::Instant;
 
-use self::stream::OutgoingStream;
+use self::stream::{OutgoingStream, SMALL_BYTES};
 use crate::activity::Activity;
 use crate::controller::{CONNECTION_BYTES_MIN, CONNECTIONS_MIN, Controller, Limit, SEGMENT_BYTES_MIN};
 use crate::meter::{Meter, Speed};
@@ -236,8 +236,14 @@ impl Outbox {
     }
 
     pub(crate) fn record_state(&mut self, state: &StreamState, now: Instant) {
+        let window = self.controller.window();
+        let unread: u64 = self.streams.values().map(OutgoingStream::unread).sum();
         if let Some(stream) = self.streams.get_mut(&state.stream) {
-            stream.record_state(state, self.controller.recovery_time() * 2, self.controller.window(), now);
+            stream.record_state(state, self.controller.recovery_time() * 2, window, now);
+            // The receiver is slower than the link, so more bytes would only fill its memory.
+            if unread > window.max(SMALL_BYTES) {
+                stream.wait_for_reader();
+            }
             self.is_receiver_full = state.is_full;
         }
     }

@@ -9,13 +9,14 @@ use bytes::Bytes;
 use proto::link::StreamState;
 use runtime::clock::Instant;
 
+use super::SEGMENT_BYTES_MAX;
 use crate::activity::{Activity, Priority};
 use crate::inbox::{BUFFERED_BYTES_MAX, STREAM_BYTES_MIN};
 use crate::meter::Meter;
 
 /// A stream counts as small up to this length. So many bytes may also be unconsumed before the receiver has shown how
 /// fast it reads.
-const SMALL_BYTES: u64 = 4 << 20;
+pub(super) const SMALL_BYTES: u64 = 4 << 20;
 
 pub(super) struct OutgoingStream {
     pub(super) activity: Arc<Activity>,
@@ -60,6 +61,18 @@ impl OutgoingStream {
 
     pub(super) fn unconsumed(&self) -> u64 {
         self.sent - self.consumed
+    }
+
+    /// The bytes that have arrived in order, and wait only for their reader.
+    pub(super) fn unread(&self) -> u64 {
+        self.unacked.first_key_value().map_or(self.sent, |(offset, _)| *offset).saturating_sub(self.consumed)
+    }
+
+    /// Sends little more until the next state, if the reader is behind.
+    pub(super) fn wait_for_reader(&mut self) {
+        if self.unread() > SEGMENT_BYTES_MAX {
+            self.credit = STREAM_BYTES_MIN;
+        }
     }
 
     /// Cuts the next segment, and returns it with its offset.

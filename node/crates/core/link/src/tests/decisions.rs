@@ -113,6 +113,17 @@ fn unread_streams_hold_bounded_memory_and_block_no_other() {
 }
 
 #[test]
+fn slow_readers_hold_about_one_window_and_leave_the_link_to_others() {
+    let mut network = busy(100.0, |_| ());
+    (0..16).for_each(|_| network.add_stream(Urgent, ENDLESS));
+    network.streams[1..].iter_mut().for_each(|stream| stream.is_read = false);
+    network.run(8_000);
+    assert!(network.run(3_000).shares[0] > 0.9);
+    let buffered = network.inbox.buffered_bytes;
+    assert!(buffered < 2 * network.outbox.controller.window(), "{buffered}");
+}
+
+#[test]
 fn queue_of_other_traffic_does_not_starve_the_link() {
     let mut network = busy(100.0, |_| ());
     network.foreign_delay = Duration::from_millis(200);
