@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::Value;
@@ -19,6 +20,9 @@ use tokio::process::Command;
 
 /// Images that each running region has to accept between two steps.
 const PUSHES_PER_STEP: usize = 10;
+/// Each client's pause between two images while a member joins. Without it, the clients use every core, and the member
+/// has no processor time left to copy the earlier images.
+const PAUSE_WHILE_JOINING: Duration = Duration::from_secs(2);
 /// The first format level with read leases.
 const LEASE_LEVEL: u32 = 12;
 /// The first format level with several members in a region.
@@ -28,9 +32,11 @@ const LEASED_READS: &str = r#"longshore_linearizable_reads_total{path="lease"}"#
 const SIBLINGS: [Member; 2] = [Member::new("paris", "paris-2"), Member::new("paris", "paris-3")];
 
 /// One client for each region. Clients retry what the protocol lets them retry; any other error fails the test.
+#[derive(Default)]
 struct Load {
     regions: Vec<Registry>,
     stopped: Cell<Option<usize>>,
+    pause: Cell<Duration>,
     is_over: Cell<bool>,
     acknowledged: RefCell<[Vec<Image>; 3]>,
 }
@@ -52,6 +58,7 @@ impl Load {
             })
             .await;
             self.acknowledged.borrow_mut()[index].push(image);
+            tokio::time::sleep(self.pause.get()).await;
         }
     }
 
@@ -128,9 +135,11 @@ async fn check_members_need_the_upgrade(cluster: &mut Cluster) {
 
 async fn add_siblings(cluster: &mut Cluster, load: &Load) {
     for index in [3, 4] {
+        load.pause.set(PAUSE_WHILE_JOINING);
         cluster.restart(index);
         cluster.join(index, 1, None).await;
         cluster.await_ready().await;
+        load.pause.set(Duration::ZERO);
         load.await_progress().await;
     }
 }
@@ -168,7 +177,7 @@ async fn main() {
     let mut cluster = Cluster::start_with_spare(3, SIBLINGS.len(), options).await;
     let old_level = cluster.cluster_status().await.expect("a status").format_level;
     let regions = (0..3).map(|index| cluster.at(index)).collect();
-    let load = Load { regions, stopped: Cell::default(), is_over: Cell::default(), acknowledged: RefCell::default() };
+    let load = Load { regions, ..Load::default() };
     let steps = async {
         upgrade(&mut cluster, &load, old_level).await;
         add_siblings(&mut cluster, &load).await;

@@ -181,6 +181,11 @@ async fn reload(fetcher: &Arc<Fetcher>, window: &mut Window) -> Result<(), view:
     .await?;
     window.fair_queue.pending_by_repository = pending;
     let now_ms = fetcher.context.now_ms();
+    {
+        let retries = fetcher.retries.lock();
+        let due = rows.iter().filter(|row| retries.retry_at_ms(&row.digest) <= now_ms);
+        window.fair_queue.set_oldest(due.map(|row| (row.since_ms, row.digest)));
+    }
     if from.is_none() {
         window.first_ms = now_ms;
     }
