@@ -80,6 +80,12 @@ fn restored_cluster_keeps_its_files() {
 
 #[test]
 #[ignore = "long"]
+fn name_servers_follow_joins_leaves_failures_and_restores() {
+    run(3, 14, "dns,placement,membership,faults,restores");
+}
+
+#[test]
+#[ignore = "long"]
 fn generous_rate_limits_change_nothing_and_survive_a_restore() {
     run(5556, 3, "limits,restores");
 }

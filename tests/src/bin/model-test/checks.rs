@@ -1,5 +1,6 @@
 //! Compares the cluster and the other registry with the model after each step.
 
+mod dns;
 pub(crate) mod members;
 mod scans;
 
@@ -37,6 +38,7 @@ pub(crate) async fn check_all(world: &mut World) -> Step {
     if world.swarm.has(Feature::Scans) {
         scans::check(world).await;
     }
+    dns::check(world).await;
     if world.swarm.has(Feature::Limits) {
         world.expect(Rule::NoSurprise, "rate limits change only by a command or a restore", compare_limits).await;
     }

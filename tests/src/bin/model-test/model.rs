@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
@@ -58,6 +59,26 @@ pub(crate) struct Job {
     pub(crate) is_secret_lost: bool,
 }
 
+#[derive(Clone)]
+pub(crate) struct Zone {
+    pub(crate) ttl_s: u64,
+    pub(crate) issuers: Vec<&'static str>,
+    /// The region to which the network of [`Zone::CLIENT`] is mapped.
+    pub(crate) mapped: Option<&'static str>,
+}
+
+impl Zone {
+    pub(crate) const NAME: &str = "registry.longshore.test";
+    /// Appears only as the client subnet of queries.
+    pub(crate) const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 81, 0, 0);
+}
+
+impl Default for Zone {
+    fn default() -> Self {
+        Zone { ttl_s: 5, issuers: Vec::new(), mapped: None }
+    }
+}
+
 /// What a backup holds.
 #[derive(Clone, Default)]
 pub(crate) struct Metadata {
@@ -70,10 +91,20 @@ pub(crate) struct Metadata {
     pub(crate) jobs: BTreeMap<JobKind, Job>,
     /// The burst of each rate limit, by subject.
     pub(crate) bursts: BTreeMap<String, u64>,
+    pub(crate) zone: Option<Zone>,
     /// The indexes of the cordoned members.
     pub(crate) cordoned: BTreeSet<usize>,
     /// The blob with the SBOM of each scanned image, by the image's repository and digest.
     pub(crate) sboms: BTreeMap<(String, String), String>,
+}
+
+impl Metadata {
+    /// Follows a region that leaves, or that is merged into `successor`.
+    pub(crate) fn move_mapping(&mut self, region: &str, successor: Option<&'static str>) {
+        if let Some(zone) = self.zone.as_mut().filter(|zone| zone.mapped == Some(region)) {
+            zone.mapped = successor;
+        }
+    }
 }
 
 /// Blobs, by where their files are.

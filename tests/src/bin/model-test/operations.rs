@@ -5,6 +5,7 @@
 
 mod accidents;
 mod disasters;
+mod dns;
 mod gates;
 mod images;
 mod limits;
@@ -94,6 +95,8 @@ const OPERATIONS: &[Operation] = operations! {
     Hours 3 nodes::pass_hours,
     Limits 2 limits::set,
     Limits 1 limits::remove,
+    Dns 1 dns::set,
+    Dns 1 dns::map,
     Siblings 2 nodes::join,
     Siblings 2 nodes::leave,
     Siblings 1 nodes::stop,
@@ -130,6 +133,8 @@ const OPENING: &[Operation] = operations! {
     Caches 1 remote::add_upstream,
     Mirrors 1 remote::add_mirror,
     Limits 2 limits::set,
+    Dns 3 dns::set,
+    Dns 1 dns::map,
     Scans 1 scanning::work,
     Scans 1 gates::sign_upstream,
     Restores 1 disasters::back_up,

@@ -50,6 +50,7 @@ pub(crate) enum Feature {
     Faults,
     Restores,
     Hours,
+    Dns,
     Buckets,
     Limits,
     Siblings,
@@ -82,7 +83,7 @@ impl Swarm {
         let mut random = Random::new(seed);
         let mut weights = BTreeMap::new();
         let rarity = 2 + random.below(2);
-        // These seven do not use up random numbers, so that a seed makes its other choices with or without them.
+        // These do not use up random numbers, so that a seed makes its other choices with or without them.
         if chosen.contains(&Feature::Limits) || chosen.is_empty() && seed.is_multiple_of(3) {
             weights.insert(Feature::Limits, 1);
         }
@@ -102,12 +103,14 @@ impl Swarm {
             weights.insert(Feature::LargeLayers, 2);
         }
         weights.extend(is_on(Feature::Distance, seed % 19 < 6).then_some((Feature::Distance, 0)));
+        weights.extend(is_on(Feature::Dns, seed % 23 < 12).then_some((Feature::Dns, 1)));
         let has_siblings = is_on(Feature::Siblings, seed % 5 < 2);
         if has_siblings {
             weights.insert(Feature::Siblings, 2);
         }
         let decided = [
             Feature::Limits,
+            Feature::Dns,
             Feature::Siblings,
             Feature::Promotions,
             Feature::Teams,
@@ -157,6 +160,7 @@ impl Swarm {
         self.weights.insert(Feature::Accidents, 2);
         // Accidents change the addresses of nodes, and bring their own proxies.
         self.weights.remove(&Feature::Distance);
+        self.weights.remove(&Feature::Dns);
         match first.topology() {
             Topology::OneNode => self.initial_members = 1,
             Topology::Quorum => self.initial_members = 3,

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,7 +12,8 @@ use std::time::Duration;
 use serde_json::Value;
 use test_support::ports::Ports;
 use tests::bucket::MinioServer;
-use tests::cluster::{Cluster, Options};
+use tests::cluster::{Cluster, Options, Region};
+use tests::config::quoted;
 use tests::layout::Member;
 use tests::proxy::Proxy;
 use tests::source_registry::{Auth, SourceRegistry};
@@ -53,6 +55,8 @@ pub(crate) struct Testbed {
     /// The upstream, the source of imports and the target of mirrors, all in one.
     pub(crate) remote: SourceRegistry,
     pub(crate) clock: Option<Clock>,
+    /// One for each member, if the seed has DNS.
+    pub(crate) name_servers: Vec<SocketAddr>,
     /// The directory that holds the blob files of each member.
     stores: Vec<PathBuf>,
     /// The configuration of each machine, without its addresses and paths.
@@ -67,8 +71,9 @@ pub(crate) struct Testbed {
 impl Testbed {
     pub(crate) async fn new(swarm: &Swarm, is_verbose: bool) -> Testbed {
         let layout = [swarm.layout, &[SPARE]].concat();
-        let cluster =
+        let mut cluster =
             Cluster::uninitialized(layout.len(), Options { profile: "auto", layout, ..Options::default() }).await;
+        let name_servers = if swarm.has(Feature::Dns) { assign_addresses(&mut cluster) } else { Vec::new() };
         let directory = cluster.directory();
         for (name, text) in [("backup.key", "5a".repeat(32)), ("password", "secret".to_owned())] {
             fs::write(directory.join(name), text).expect("the test directory is writable");
@@ -100,9 +105,10 @@ impl Testbed {
                 let proxy = Proxy::listen().await.expect("a port is free");
                 proxy.set_target(node.peer.to_string());
                 proxy.delay(Duration::from_millis(5));
-                settings.push(("peer.address", tests::config::quoted(proxy.address())));
+                settings.push(("peer.address", quoted(proxy.address())));
                 delays.push(proxy);
             }
+            settings.extend(name_servers.get(index).into_iter().flat_map(|server| dns_settings(node.http, *server)));
             cluster.configure(index, &settings);
             all_settings.push(settings);
         }
@@ -114,6 +120,7 @@ impl Testbed {
             cluster,
             remote,
             clock,
+            name_servers,
             stores,
             settings: all_settings,
             ports: Vec::new(),
@@ -286,6 +293,27 @@ impl Testbed {
         fs::rename(self.cluster.directory(), &kept).expect("the test directory can be renamed");
         kept
     }
+}
+
+/// Gives each member its own loopback address, and returns the addresses of the name servers. They share a port number
+/// that the cluster has reserved.
+fn assign_addresses(cluster: &mut Cluster) -> Vec<SocketAddr> {
+    let port = cluster.regions[0].operator.port();
+    let members = cluster.regions.iter_mut().filter(|node| node.member != SPARE);
+    let assign = |(node, host): (&mut Region, u8)| {
+        node.http.set_ip([127, 81, 0, host].into());
+        SocketAddr::new(node.http.ip(), port)
+    };
+    members.zip(1..).map(assign).collect()
+}
+
+fn dns_settings(registry: SocketAddr, name_server: SocketAddr) -> [(&'static str, String); 4] {
+    [
+        ("http.plain", "true".to_owned()),
+        ("http.public_url", quoted(format!("http://{registry}"))),
+        ("dns.listen", quoted(name_server)),
+        ("dns.addresses", format!("[{}]", quoted(registry.ip()))),
+    ]
 }
 
 fn remove(path: &Path) {

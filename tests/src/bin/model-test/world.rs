@@ -49,6 +49,7 @@ pub(crate) enum Rule {
     OldState,
     MassDeletion,
     Readiness,
+    Routing,
     Advice,
 }
 

@@ -169,6 +169,7 @@ pub(super) async fn leave(world: &mut World) -> Step {
     }
     if world.members_of(region).is_empty() {
         world.model.metadata.policies.forget_region(region);
+        world.model.metadata.move_mapping(region, None);
     }
     world.await_quorum().await
 }

@@ -37,6 +37,7 @@ pub(super) async fn merge(world: &mut World) -> Step {
     if !world.command(&format!("merge-region {source} --into {target} --yes")).await?.is_ok() {
         return Ok(());
     }
+    world.model.metadata.move_mapping(source, Some(target));
     // The source's name may now be that of a member, so its absent members also join the target.
     for member in world.testbed.cluster.members_of(source) {
         world.set_region(member, target);
