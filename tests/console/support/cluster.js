@@ -78,11 +78,11 @@ export class Cluster {
   regions = [];
 
   /** Starts a cluster that requires login. Its user `admin` has the operate role and every repository permission. */
-  static async start({ regions = ["paris", "virginia", "tokyo"], env = {} } = {}) {
+  static async start({ regions = ["paris", "virginia", "tokyo"], env = {}, regionEnv = {} } = {}) {
     assert.deepEqual(Object.keys(os.networkInterfaces()), ["lo"], "run this under .ci/loopback-only");
     const cluster = new Cluster();
     process.once("exit", () => cluster.regions.forEach((region) => region.process.kill("SIGKILL")));
-    const [first, ...others] = await Promise.all(regions.map((name) => cluster.addNode(name, env)));
+    const [first, ...others] = await Promise.all(regions.map((name) => cluster.addNode(name, { ...env, ...regionEnv[name] })));
     await cluster.cli("init", "--node", first.peer, "--region", first.name, `--location=${LOCATIONS[first.name]}`);
     for (const region of others) await cluster.join(region);
     await cluster.addUser("admin");
