@@ -3,6 +3,8 @@
 //! Only entries that were both committed and synced count as progress, so a crash never looks like a rollback.
 //! `crate::gossip` collects the evidence and saves it.
 
+mod rules;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,6 +15,7 @@ use proto::raft as pb;
 use runtime::clock::{self, Instant};
 use tokio::sync::watch;
 
+use self::rules::{Rollback, reaches, shows_fork};
 use super::Context;
 use super::quorum::QuorumTracker;
 use crate::model::{Outdated, Progress};
@@ -22,17 +25,6 @@ use crate::raft::wire::{log_id_from_wire, log_id_to_wire};
 /// For this many election timeouts, a node that has just started waits for the voter with the longest log. That is
 /// longer than a witness waits before it campaigns.
 const LONGEST_LOG_TIMEOUTS: u32 = 6;
-
-/// True if one log cannot contain both entries, because terms never decrease along a log.
-fn is_fork(ours: LogId, theirs: LogId) -> bool {
-    theirs.index <= ours.index && theirs.leader_id > ours.leader_id
-        || theirs.index >= ours.index && theirs.leader_id < ours.leader_id
-}
-
-/// True if a log that ends at `last` can contain an entry that a store has recorded.
-fn reaches(last: Option<LogId>, seen: pb::LogId) -> bool {
-    last.map_or(seen.index == 0, |last| last.leader_id.term >= seen.term && last.index >= seen.index)
-}
 
 #[derive(Default)]
 struct Findings {
@@ -181,20 +173,18 @@ impl RollbackGuard {
 
     /// Whether to pass a leader's request to Raft. `ids` are entries of that leader's log.
     pub(crate) fn should_follow(&self, leader: LeaderId, ids: impl IntoIterator<Item = LogId>) -> bool {
-        // Raft itself rejects a deposed leader. Its log may lack an older entry that its successor has committed.
-        let vote = || self.context.raft.metrics().borrow_watched().vote.leader_id;
-        if let Some(applied) = self.last_applied().filter(|applied| applied.leader_id.max(vote()) <= leader) {
+        if let Some(applied) = self.last_applied() {
+            let vote = self.context.raft.metrics().borrow_watched().vote.leader_id;
             let term_starts = self.context.peers.observations().term_starts(NodeId(leader.node_id));
-            if ids.into_iter().chain(term_starts).any(|id| is_fork(applied, id)) {
+            if shows_fork(applied, vote, leader, ids.into_iter().chain(term_starts)) {
                 self.update(|findings| findings.causes.forked_at = applied.index);
             }
         }
-        let Some(outdated) = self.context.outdated() else { return true };
-        // This node has forgotten its votes, and must not give a deposed leader a majority again.
-        let causes = self.causes();
-        outdated.can_catch_up()
-            && causes.seen_by_peer.is_none_or(|seen| log_id_from_wire(seen).leader_id <= leader)
-            && causes.seen_by_store.is_none_or(|seen| seen.term <= leader.term)
+        self.rollback().should_follow(leader)
+    }
+
+    fn rollback(&self) -> Rollback {
+        Rollback { outdated: self.context.outdated(), causes: self.causes() }
     }
 
     /// For each voter but this node and `candidate`, whether its log ends after `last`. `None` if it does not answer.
@@ -214,19 +204,9 @@ impl RollbackGuard {
 
     /// Whether this node may vote for a candidate whose log ends at `last`.
     pub(crate) fn permits_vote(&self, candidate: NodeId, last: Option<LogId>) -> bool {
-        let others = self.longer_logs(candidate, last);
-        if let Some(outdated) = self.context.outdated() {
-            // Such a candidate has everything that is left. Without this vote, two voters could never recover.
-            let causes = self.causes();
-            return outdated.can_catch_up()
-                && others.iter().all(|is_longer| *is_longer == Some(false))
-                && last >= causes.seen_by_peer.map(log_id_from_wire)
-                && causes.seen_by_store.is_none_or(|seen| reaches(last, seen));
-        }
-        // The peers' records lag, so a longer log may be the only sign of a rollback.
         let has_just_started = self.quorum.time_since_leader_contact().is_none()
             && self.started.elapsed() < self.context.timing().election_max * LONGEST_LOG_TIMEOUTS;
-        !has_just_started || others.iter().all(|is_longer| *is_longer != Some(true))
+        self.rollback().permits_vote(last, &self.longer_logs(candidate, last), has_just_started)
     }
 
     pub(crate) fn permits_campaign(&self) -> bool {
@@ -235,24 +215,5 @@ impl RollbackGuard {
             && !self.context.is_outdated()
             && (self.is_store_checked.load(Ordering::Acquire) || !self.context.has_peers())
             && self.permits_vote(self.context.identity.node, self.log_end())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn id(term: u64, index: u64) -> LogId {
-        LogId::new(LeaderId { term, node_id: 1 }, index)
-    }
-
-    #[test]
-    fn only_entries_that_cannot_share_a_log_are_a_fork() {
-        for theirs in [id(4, 9), id(5, 9), id(5, 10), id(5, 11), id(6, 11)] {
-            assert!(!is_fork(id(5, 10), theirs), "{theirs}");
-        }
-        for theirs in [id(6, 9), id(6, 10), id(4, 10), id(4, 11)] {
-            assert!(is_fork(id(5, 10), theirs), "{theirs}");
-        }
     }
 }
