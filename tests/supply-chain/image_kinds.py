@@ -27,7 +27,7 @@ from artifacts import (
 DISTRIBUTIONS = (
     "alpine 3.90,alpine edge,wolfi,chainguard,minimos,debian 12,ubuntu 24.04,ubuntu 16.04-ESM,echo,alma 9,rocky 9,"
     "Oracle Linux 9,amazon linux 2023,Azure Linux 3.0,CBL-Mariner 2.0,Photon OS 5.0,SUSE Linux Enterprise 15.6,"
-    "SUSE Linux Enterprise Micro 5.5,openSUSE Leap 15.6,openSUSE Tumbleweed"
+    "SUSE Linux Enterprise Micro 5.5,openSUSE Leap 15.6,openSUSE Tumbleweed,ubuntu 20.04,ubuntu 90.04"
 )
 LIBRARIES = {
     "bitnami": "demo",

@@ -21,7 +21,16 @@ from artifacts import (
     send,
     trivy_image,
 )
-from image_kinds import BARE_JAR, UNAFFECTED, VULNERABLE, entries, layered
+from image_kinds import (
+    BARE_JAR,
+    ESM,
+    UBUNTU,
+    UNAFFECTED,
+    VULNERABLE,
+    deb,
+    entries,
+    layered,
+)
 from local_cluster import DEADLINE_S, Check, add_region, cli, main, start, stop, until
 
 JAVA_DATABASE = "tools/trivy-java-db:1"
@@ -138,6 +147,19 @@ def other_build_without_a_version_scans_again() -> None:
     until("the second scan", lambda: "jar-and-node" in images_read())
 
 
+def ubuntu_pro_without_its_own_source_gets_the_ordinary_findings() -> None:
+    # Trivy does not know the first release, and considers the second one ended. `trivy image` finds nothing in either.
+    statuses = {"90.04": "scanned", "20.04": "incomplete"}
+    for name in ("CVE-2095", "CVE-2096"):
+        update(DATABASE, database(bolt_file(entries(name))))
+        for version, status in statuses.items():
+            # The second push changes nothing, so its findings come from a rescan.
+            push(f"team/pro:{version}", layered({"etc/lsb-release": UBUNTU.format(version)}, ESM, deb()))
+            await_scans(0)
+            scan = report(f"scan show team/pro:{version}")
+            assert (scan["status"], [item["advisory"][:8] for item in scan["items"]]) == (status, [name]), scan
+
+
 def large_analysis_is_rescanned_and_descriptions_count_for_no_limit() -> None:
     # The analysis exceeds the shared cache template, and Trivy's report has 80 MB.
     packages = [{"name": f"team/large-{number}", "version": "1.0.0"} for number in range(5000)]
@@ -155,6 +177,7 @@ CHECKS: list[Check] = [
     rescans_equal_trivy_image_and_read_no_layer,
     new_java_database_identifies_archives_and_sends_an_event,
     other_build_without_a_version_scans_again,
+    ubuntu_pro_without_its_own_source_gets_the_ordinary_findings,
     large_analysis_is_rescanned_and_descriptions_count_for_no_limit,
 ]
 

@@ -155,6 +155,10 @@ def cluster_starts_with_a_database_and_an_isolated_worker() -> None:
 def worker_says_how_to_install_trivy_and_refuses_a_wrong_secret() -> None:
     worker = "scan worker --registry http://127.0.0.1:5000 --password-file"
     assert "install Trivy" in cli(f"{worker} scanner.secret --trivy absent", code=1).stderr
+    # Like a release before 0.68.
+    Path("old").write_text('#!/bin/sh\necho \'{"Version": "dev"}\'\n[ "$1" != image ] || echo x >cache/db/trivy.db\n')
+    Path("old").chmod(0o755)
+    assert "0.68 or later" in cli(f"{worker} scanner.secret --trivy ./old", code=1).stderr
     assert "HTTP 401" in cli(f"{worker} outsider.secret", code=1).stderr
 
 

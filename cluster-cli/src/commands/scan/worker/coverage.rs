@@ -90,6 +90,24 @@ fn uncovered_release(report: &Report, sources: &Sources) -> Option<String> {
     }
 }
 
+fn is_ubuntu_pro(os: &Fields) -> bool {
+    os.get("extended") == Some(&Value::Bool(true))
+}
+
+/// The analysis of an Ubuntu Pro image as one of the ordinary release. `None` for any other image.
+pub(super) fn without_ubuntu_pro(analysis: &Analysis) -> Option<Analysis> {
+    let mut ordinary = is_ubuntu_pro(&analysis.os).then(|| analysis.clone())?;
+    ordinary.os.remove("extended");
+    Some(ordinary)
+}
+
+/// Trivy matches an Ubuntu Pro image against `NAME-ESM` if it does not know the release, or if standard support has
+/// ended. It finds nothing if that source is absent, and does not say which source it used.
+pub(super) fn choose_ubuntu_report(pro: Report, ordinary: Report, sources: &Sources) -> Report {
+    let has_own_source = release_source(&pro.analysis).is_some_and(|source| sources.has_advisories(&source));
+    if ordinary.is_end_of_life && has_own_source { pro } else { ordinary }
+}
+
 /// The source in which Trivy looks up the system packages.
 fn release_source(Analysis { os, repository, .. }: &Analysis) -> Option<String> {
     let (family, _, name, parts) = FAMILIES.into_iter().find(|(family, ..)| *family == text(os, "Family"))?;
@@ -99,9 +117,7 @@ fn release_source(Analysis { os, repository, .. }: &Analysis) -> Option<String> 
         ("amazon", _) => text(os, "Name").split(' ').next()?,
         _ => text(os, "Name"),
     };
-    // Later releases of Ubuntu have standard support, and no separate source for Ubuntu Pro.
-    let is_extended = os.get("extended") == Some(&Value::Bool(true)) && version < "22";
-    let suffix = if is_extended { "-ESM" } else { "" };
+    let suffix = if is_ubuntu_pro(os) { "-ESM" } else { "" };
     Some(format!("{name} {}{suffix}", version.split('.').take(parts).join(".")).trim_end().to_owned())
 }
 
@@ -164,6 +180,25 @@ pub(super) mod tests {
             let mut scratch = report("", "");
             scratch.analysis.libraries.insert(kind.to_owned(), vec![Fields::new()]);
             assert_eq!(uncovered(&scratch, &sources), missing);
+        }
+    }
+
+    #[test]
+    fn ubuntu_pro_uses_its_own_advisories_only_after_standard_support() {
+        for (has_ended, source, uses_esm, missing) in [
+            (false, "ubuntu 26.04", false, ""),
+            (false, "ubuntu 26.04-ESM", false, "ubuntu 26.04"),
+            (true, "ubuntu 26.04", false, "ubuntu 26.04 (end of life)"),
+            (true, "ubuntu 26.04-ESM", true, ""),
+        ] {
+            let sources = sources(&[(source, 1)]);
+            let mut pro = report("ubuntu", "26.04");
+            assert_eq!(without_ubuntu_pro(&pro.analysis), None);
+            pro.analysis.os.insert("extended".to_owned(), true.into());
+            let analysis = without_ubuntu_pro(&pro.analysis).unwrap();
+            let ordinary = Report { analysis, is_end_of_life: has_ended, ..pro.clone() };
+            let chosen = choose_ubuntu_report(pro.clone(), ordinary, &sources);
+            assert_eq!((chosen == pro, uncovered(&chosen, &sources).as_str()), (uses_esm, missing));
         }
     }
 }

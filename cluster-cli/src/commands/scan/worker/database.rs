@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use flate2::read::MultiGzDecoder;
+use scans::Findings;
 use scans::protocol::Database;
 use scans::trivy::Report;
 use tempfile::TempDir;
@@ -71,9 +72,19 @@ impl DatabaseFiles {
         self.advisories.sources.get_or_try_init(|| blocking(count)).await
     }
 
-    /// What the database does not cover in the image of the report, or else nothing.
-    pub(super) async fn uncovered(&self, report: &Report) -> Result<String, Error> {
-        Ok(coverage::uncovered(report, self.sources().await?))
+    /// The findings of the report's image, and what the database does not cover in it, if anything.
+    pub(super) async fn assess(
+        &self,
+        trivy: &Trivy,
+        directory: &Path,
+        mut report: Report,
+    ) -> Result<(Findings, String), Error> {
+        let sources = self.sources().await?;
+        if let Some(analysis) = coverage::without_ubuntu_pro(&report.analysis) {
+            report = coverage::choose_ubuntu_report(report, trivy.match_analysis(directory, &analysis).await?, sources);
+        }
+        let uncovered = coverage::uncovered(&report, sources);
+        Ok((report.findings, uncovered))
     }
 
     async fn losses_since(&self, active: &DatabaseFiles) -> Result<Vec<String>, Error> {

@@ -151,13 +151,14 @@ impl Job {
         }
         let unread = inventory::gap(layers, &report, trivy.sandbox.timeout_ms).await?;
         let gaps = gaps.into_iter().chain(unread).reduce(|first, second| format!("{first}; {second}"));
-        let uncovered = files.uncovered(&report).await?;
+        let analysis = report.analysis.encode();
+        let (findings, uncovered) = files.assess(trivy, directory, report).await?;
         Ok(Scan {
             outcome: if gaps.is_some() { Outcome::Incomplete } else { Outcome::Scanned },
             reason: error::reason(&gaps.unwrap_or_default()),
             sbom: Some(sbom),
-            analysis: report.analysis.encode(),
-            findings: Some(report.findings),
+            analysis,
+            findings: Some(findings),
             uncovered,
         })
     }
@@ -177,8 +178,8 @@ impl Job {
         let packages = PackageSet::decode(&tokio::fs::read(&file).await?)?;
         let analysis = current_analysis(&packages, java_database)?;
         let report = trivy.match_analysis(directory, &analysis).await?;
-        let uncovered = files.uncovered(&report).await?;
-        Ok(Scan { findings: Some(report.findings), uncovered, ..Scan::without_findings(Outcome::Scanned, "") })
+        let (findings, uncovered) = files.assess(trivy, directory, report).await?;
+        Ok(Scan { findings: Some(findings), uncovered, ..Scan::without_findings(Outcome::Scanned, "") })
     }
 
     async fn submit(&self, tools: &Tools, registry: &Registry, database: &Database, scan: Scan) -> Result<(), Error> {

@@ -93,4 +93,12 @@ pub(super) mod tests {
         assert!(sources.has_advisories("Red Hat 9"));
         assert!(!sources.has_advisories("Red Hat 10"));
     }
+
+    #[test]
+    fn repeated_or_updated_small_database_has_no_losses() {
+        let active = sources(&[("alpine 3.20", 2), ("vulnerability", 2)]);
+        assert!(active.losses_since(&active).is_empty());
+        let next = sources(&[("alpine 3.20", 1), ("alpine 3.21", 1), ("vulnerability", 1)]);
+        assert!(next.losses_since(&active).is_empty());
+    }
 }

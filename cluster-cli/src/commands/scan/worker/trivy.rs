@@ -73,7 +73,7 @@ pub(super) fn find(program: &Path) -> Result<PathBuf, Failure> {
 }
 
 impl Trivy {
-    /// Asks Trivy for its version, and finds out whether it runs in namespaces.
+    /// Asks Trivy for its version, and finds out whether it is usable and runs in namespaces.
     pub(super) async fn probe(program: PathBuf, options: &ScanWorker, scratch: &Scratch) -> Result<Trivy, Failure> {
         let hidden_file = options.password_file.canonicalize().unwrap_or_else(|_| options.password_file.clone());
         let sandbox = Sandbox {
@@ -93,9 +93,25 @@ impl Trivy {
         let unusable =
             |error| Failure::failed(format!("cannot use {}: {error}", trivy.program.display()), INSTALL_HINT);
         let version = version.map_err(unusable)?;
+        trivy.require_read_only_access(scratch).await.map_err(unusable)?;
         let name = scans::document::printable(&format!("trivy {version}"), NAME_BYTES_MAX - ANALYSIS_VERSION.len() - 1);
         trivy.name = format!("{name} {ANALYSIS_VERSION}");
         Ok(trivy)
+    }
+
+    /// A release before 0.68 opens its database for writing, so it would reject every database. Some builds have no
+    /// version, but such a release also initializes an empty file.
+    async fn require_read_only_access(&self, scratch: &Scratch) -> Result<(), Error> {
+        let directory = scratch.job()?;
+        let database = directory.path().join(CACHE).join("db");
+        fs::create_dir_all(&database).await?;
+        fs::write(database.join("metadata.json"), r#"{"Version": 2}"#).await?;
+        let file = File::create(database.join("trivy.db"))?;
+        let _no_such_image = self.report(directory.path(), PLACEHOLDER, &[]).await;
+        if file.metadata()?.len() > 0 {
+            return Err(Error::Failed("it writes to its database; scanning needs Trivy 0.68 or later".to_owned()));
+        }
+        Ok(())
     }
 
     async fn version(&self, scratch: &Scratch) -> Result<String, Error> {
