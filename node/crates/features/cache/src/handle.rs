@@ -117,6 +117,14 @@ impl Handle {
             let (handle, tasks) = (handle.clone(), tasks.clone());
             move || handle.clone().measure_periodically(tasks.clone())
         });
+        tasks.supervise("saved tag lists", {
+            let handle = handle.clone();
+            let tasks = tasks.clone();
+            move || {
+                let saved = handle.lookups.saved_tags.clone();
+                saved.sweep_periodically(handle.reads.clone(), handle.sources.clone(), tasks.clone())
+            }
+        });
         tasks.supervise("cache completion", {
             let handle = handle.clone();
             let tasks = tasks.clone();

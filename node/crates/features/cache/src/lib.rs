@@ -1,7 +1,7 @@
 //! Layer 7: the pull-through cache, and reads from the old registry during a cut-over.
 //!
 //! Cached content is ordinary replicated content, written with [`state::command::Ingest`]. Everything else in this
-//! crate is in memory, and losing it only costs requests to the source.
+//! crate is in memory, apart from a copy of each tag list, and losing it only costs requests to the source.
 //!
 //! ```text
 //! handle              public API: manifests, lists, cut-overs, what gates need, and the operator's commands

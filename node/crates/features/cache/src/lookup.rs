@@ -1,9 +1,9 @@
 //! Looks up manifests, tag lists and referrers at a source, once for the whole cluster.
 //!
 //! One node coordinates: the leader, or the first reachable member of the `--via` region. The others forward their
-//! queries to it, and reuse each answer for as long as the coordinator does. All of this is in memory. A node that
-//! cannot reach the coordinator asks the source itself. That costs a duplicate request but never correctness, because
-//! tags only move by compare-and-set.
+//! queries to it, and reuse each answer for as long as the coordinator does. A node that cannot reach the
+//! coordinator asks the source itself. That costs a duplicate request but never correctness, because tags only move
+//! by compare-and-set.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use domain::{Digest, RepositoryName};
 use parking_lot::Mutex;
 use runtime::{Tasks, clock};
 
-use crate::answer::{Answer, Mode, Query};
+use crate::answer::{Answer, Found, Mode, Query};
 use crate::blob::Blobs;
 use crate::health::FailureKind;
 use crate::source::Source;
@@ -24,12 +24,14 @@ mod fetch;
 mod lists;
 mod memo;
 mod peer;
+mod saved_tags;
 mod wire;
 
 use copy::parse;
 pub(crate) use copy::parse_parts;
 pub(crate) use fetch::signature_digests;
 use memo::{Memo, Path, Pending, wait_for_slot};
+use saved_tags::SavedTags;
 
 /// How long a request without a cached copy waits. This leaves time to return a specific error.
 pub(crate) const COLD_WAIT: Duration = Duration::from_secs(15);
@@ -42,19 +44,22 @@ pub(crate) struct Lookups {
     blobs: Blobs,
     tasks: Tasks,
     memo: Arc<Memo>,
+    pub(crate) saved_tags: Arc<SavedTags>,
     /// Images that are being copied from the source of a cut-over.
     copying: Mutex<HashSet<(RepositoryName, Digest)>>,
 }
 
 impl Lookups {
     pub(crate) fn new(metadata: &consensus::Handle, registry: registry::Handle, blobs: Blobs, tasks: Tasks) -> Self {
+        let saved_tags = SavedTags::new(&metadata.reads);
         Lookups {
             reads: metadata.reads.clone(),
             writes: metadata.writes.clone(),
             peers: metadata.peers.clone(),
             registry,
             blobs,
-            memo: Memo::new(tasks.clone()),
+            memo: Memo::new(saved_tags.clone(), tasks.clone()),
+            saved_tags,
             tasks,
             copying: Mutex::default(),
         }
@@ -63,6 +68,15 @@ impl Lookups {
     /// The last answer that this node has seen, which may have expired.
     pub(crate) fn last_answer(&self, source: &Source, query: &Query) -> Option<Answer> {
         self.memo.get(source, query)
+    }
+
+    /// Brings the tag list from this node's disk into memory, if none is there.
+    pub(crate) async fn load_tags(&self, source: &Source) {
+        if self.memo.get(source, &Query::Tags).is_none_or(|answer| answer.found == Found::Unknown)
+            && let Some(found) = self.saved_tags.load(source).await
+        {
+            self.memo.restore_tags(source, found);
+        }
     }
 
     /// A caller that has a copy to serve passes a `timeout`, and does not wait at all during a backoff. The lookup
@@ -161,7 +175,6 @@ fn is_recent_enough(answer: &Answer, started: clock::Instant, asked: clock::Inst
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::answer::Found;
 
     #[test]
     fn running_lookup_answers_later_requests_only_within_its_lifetime() {

@@ -41,7 +41,7 @@ pub struct Remote {
     repositories: BTreeSet<String>,
     /// Selects tags with the globs of an import's `--tags`.
     tags: NameMap,
-    connection: rows::Remote,
+    pub(crate) connection: rows::Remote,
     clients: Remotes,
     tasks: Tasks,
 }

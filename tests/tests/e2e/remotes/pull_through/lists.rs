@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use http::Method;
+use tests::cluster::{Options, WAIT_TIMEOUT};
 use tests::source_registry::{Fault, Match};
+use tests::wait;
 
 use super::{Fixture, TAG, assert_serves, image, sorted_digests};
 
@@ -28,6 +31,46 @@ async fn outage_gives_the_last_list_and_never_an_empty_one() {
     assert_eq!(fixture.list("hub/app/tags/list").await, ["v1"]);
     assert_eq!(fixture.get("hub/other/tags/list").await.status, 503);
     assert_eq!(fixture.get(&format!("hub/app/referrers/{}", image(1).manifest.digest)).await.status, 503);
+}
+
+#[tokio::test]
+async fn last_tag_list_survives_a_restart_and_goes_with_its_upstream() {
+    let mut fixture = Fixture::cache("--ttl 0s").await;
+    assert_eq!(fixture.list("hub/app/tags/list").await, ["v1"]);
+    fixture.source.push_image("app", "v2", &image(2)).await;
+    assert_eq!(fixture.list("hub/app/tags/list").await, ["v1", "v2"]);
+    assert_serves(&fixture.get(TAG).await, &image(1), "");
+    fixture.source.set_down(true);
+    fixture.cluster.kill(0);
+    fixture.cluster.restart(0);
+    fixture.cluster.await_ready().await;
+    assert!(fixture.get("hub/app/tags/list").await.is_marked_stale());
+    assert_eq!(fixture.list("hub/app/tags/list?n=1").await, ["v1", "v2"]);
+
+    fixture.run("upstream remove hub --keep-images").await;
+    let directory = fixture.cluster.regions[0].data().join("tag-lists");
+    wait::until("the list to leave the disk", WAIT_TIMEOUT, || async {
+        let files = std::fs::read_dir(&directory).unwrap().count();
+        if files == 0 { Ok(()) } else { Err(format!("{files} files")) }
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn every_region_has_the_last_tag_list_after_a_restart() {
+    let mut fixture = Fixture::start(3, Options::default()).await;
+    fixture.configure("").await;
+    let leader = fixture.cluster.leader().await;
+    assert_eq!(fixture.send(leader, Method::GET, "hub/app/tags/list").await.status, 200);
+    fixture.source.set_down(true);
+    (0..3).for_each(|region| fixture.cluster.kill(region));
+    (0..3).for_each(|region| fixture.cluster.restart(region));
+    fixture.cluster.await_ready().await;
+    for region in [1, 2, 0].map(|offset| (leader + offset) % 3) {
+        let response = fixture.send(region, Method::GET, "hub/app/tags/list").await;
+        assert!(response.is_marked_stale() && response.text().contains("v1"), "{response:?}");
+    }
 }
 
 #[tokio::test]

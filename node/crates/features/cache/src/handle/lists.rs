@@ -119,13 +119,20 @@ impl Handle {
         may_be_partial: bool,
         is_later_page: bool,
     ) -> Result<Answer, Error> {
+        let is_saved = query == Query::Tags && !source.is_fallback();
+        if is_saved {
+            self.lookups.load_tags(source).await;
+        }
         let earlier = self.lookups.last_answer(source, &query);
-        let answer = match earlier.filter(has_list) {
+        let mut answer = match earlier.filter(has_list) {
             Some(answer) if is_later_page && clock::now() < answer.expires + PAGING_GRACE => return Ok(answer),
             Some(_) => self.lookups.ask(source, &query, Mode::Cached, Some(source.remote.settings.timeout())).await,
             None if may_be_partial => self.ask_while_healthy(source, &query).await,
             None => self.lookups.ask(source, &query, Mode::Cached, None).await,
         };
+        if is_saved && answer.found == Found::Unknown {
+            answer.found = Box::pin(self.lookups.fetch_saved_tags(source)).await.unwrap_or(Found::Unknown);
+        }
         if let Some(failure) = &answer.failure {
             let is_only_slow = *failure == source.timeout_failure() && !is_failing(source);
             if !has_list(&answer) && (!may_be_partial || is_only_slow) {

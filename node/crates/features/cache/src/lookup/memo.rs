@@ -11,7 +11,8 @@ use runtime::clock::{self, Instant};
 use runtime::{Lru, TaskKind, Tasks};
 use tokio::sync::{SemaphorePermit, watch};
 
-use crate::answer::{Answer, Mode, Query};
+use super::saved_tags::SavedTags;
+use crate::answer::{Answer, Found, Mode, Query};
 use crate::health::{Failure, FailureKind};
 use crate::source::Source;
 
@@ -75,12 +76,23 @@ pub(super) struct Memo {
     answers: Mutex<Lru<Key, Answer, ANSWERS_BYTES_MAX>>,
     /// Locked before `answers`.
     pending: Mutex<HashMap<(Key, Mode, Path), Pending>>,
+    saved_tags: Arc<SavedTags>,
     tasks: Tasks,
 }
 
 impl Memo {
-    pub(super) fn new(tasks: Tasks) -> Arc<Self> {
-        Arc::new(Memo { answers: Mutex::default(), pending: Mutex::default(), tasks })
+    pub(super) fn new(saved_tags: Arc<SavedTags>, tasks: Tasks) -> Arc<Self> {
+        Arc::new(Memo { answers: Mutex::default(), pending: Mutex::default(), saved_tags, tasks })
+    }
+
+    /// Takes a list from before a restart as an expired answer, unless a lookup has found one meanwhile.
+    pub(super) fn restore_tags(&self, source: &Source, found: Found) {
+        let key = key(source, &Query::Tags);
+        let bytes = ENTRY_BYTES + found.bytes();
+        let mut answers = self.answers.lock();
+        if answers.get(&key).is_none_or(|answer| answer.found == Found::Unknown) {
+            answers.insert_weighted(key, Answer::new(found, clock::now()), bytes);
+        }
     }
 
     /// The last answer, which may have expired.
@@ -117,9 +129,13 @@ impl Memo {
         let (sender, answer) = watch::channel(None);
         let (pending, memo) = (Pending { started, answer }, self.clone());
         running.insert(id.clone(), pending.clone());
+        let saved_source = (*query == Query::Tags && !source.is_fallback()).then(|| source.clone());
         self.tasks.spawn(TaskKind::Transfer, "upstream lookup", async move {
             let Some(answer) = memo.tasks.token().run_until_cancelled(work).await else { return };
-            let answer = answer.or_earlier(earlier);
+            if let Some(source) = saved_source.filter(|_| answer.failure.is_none()) {
+                memo.saved_tags.update(&source, answer.found.clone()).await;
+            }
+            let answer = answer.or_earlier(earlier).or_earlier(memo.answers.lock().get(&id.0));
             memo.answers.lock().insert_weighted(id.0.clone(), answer.clone(), ENTRY_BYTES + answer.found.bytes());
             memo.pending.lock().remove(&id);
             drop(permit);

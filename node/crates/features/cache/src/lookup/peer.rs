@@ -6,6 +6,8 @@ use std::time::Duration;
 use boxed::boxed;
 use consensus::{ChannelClass, ReadConsistency, RequestIdInterceptor};
 use domain::{NodeId, Revision};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use proto::cache::lookups_client::LookupsClient;
 use proto::cache::lookups_server::{self, LookupsServer};
 use proto::cache::{LookupReply, LookupRequest};
@@ -14,7 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::fetch::LOOKUP_TIMEOUT;
 use super::{Lookups, wire};
-use crate::answer::{Answer, LIST_BYTES_MAX, Mode, Query};
+use crate::answer::{Answer, Found, LIST_BYTES_MAX, Mode, Query};
 use crate::source::{Source, Sources};
 use crate::via;
 
@@ -66,6 +68,32 @@ impl Lookups {
         wire::read_reply(reply.ok()?.into_inner(), sent)
     }
 
+    /// Takes the tag list from the first other node that has saved one.
+    pub(crate) async fn fetch_saved_tags(&self, source: &Source) -> Option<Found> {
+        let nodes = self.reads.local_view().and_then(|view| view.nodes()).ok()?;
+        let mut replies = FuturesUnordered::new();
+        for node in nodes {
+            if !node.removed && node.id != self.reads.identity().node {
+                replies.push(self.request_saved_tags(node.id, source));
+            }
+        }
+        let deadline = clock::now() + LIVENESS_TIMEOUT;
+        loop {
+            if let Some(found) = tokio::time::timeout_at(deadline, replies.next()).await.ok()?? {
+                self.memo.restore_tags(source, found.clone());
+                return Some(found);
+            }
+        }
+    }
+
+    async fn request_saved_tags(&self, node: NodeId, source: &Source) -> Option<Found> {
+        let request = LookupRequest { saved: true, ..wire::request(source, &Query::Tags, Mode::Cached) };
+        let channel = RequestIdInterceptor::wrap(self.peers.channel(node, ChannelClass::Forward)?);
+        let mut client = LookupsClient::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
+        let reply = client.lookup(request).await.ok()?.into_inner();
+        Some(wire::read_reply(reply, clock::now())?.found).filter(|found| matches!(found, Found::Tags(_)))
+    }
+
     pub(crate) fn add_service(self: &Arc<Self>, sources: Sources, routes: &mut tonic::service::RoutesBuilder) {
         routes.add_service(LookupsServer::new(Server { lookups: self.clone(), sources }));
     }
@@ -83,13 +111,19 @@ impl lookups_server::Lookups for Server {
             return Ok(Response::new(LookupReply::default()));
         }
         let changed = Revision(request.get_ref().settings_revision);
+        let wants_saved_tags = request.get_ref().saved;
         let (repository, query, mode) =
             wire::read_request(request.into_inner()).ok_or_else(|| Status::invalid_argument("malformed lookup"))?;
         let caught_up = self.lookups.reads.view(ReadConsistency::Local, Some(changed)).await.map(drop);
         caught_up.map_err(|error| Status::unavailable(error.to_string()))?;
         let source = self.sources.resolve(&repository).ok().flatten();
         let source = source.ok_or_else(|| Status::failed_precondition("the repository has no source"))?;
-        let answer = self.lookups.ask_directly(&source, &query, mode).await;
+        let answer = if wants_saved_tags {
+            let found = self.lookups.saved_tags.load(&source).await;
+            Answer::new(found.ok_or_else(|| Status::not_found("no tag list is saved"))?, clock::now())
+        } else {
+            self.lookups.ask_directly(&source, &query, mode).await
+        };
         Ok(Response::new(wire::reply(answer, clock::now())))
     }
 }

@@ -21,6 +21,7 @@ pub(super) fn request(source: &Source, query: &Query, mode: Mode) -> LookupReque
         settings_revision: source.remote.changed.0,
         refresh: mode != Mode::Cached,
         warm: mode == Mode::Warm,
+        saved: false,
         query: Some(match query {
             Query::Manifest(reference) => WireQuery::Manifest(reference.to_string()),
             Query::Body(digest) => WireQuery::Body(digest.to_string()),
