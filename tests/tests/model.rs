@@ -98,6 +98,12 @@ fn scan_documents_follow_the_trash_and_stay_inside_a_residency() {
 
 #[test]
 #[ignore = "long"]
+fn routine_release_does_not_stop_the_pruning_of_a_site() {
+    run_with(&["--accident", "routine-release", "--steps", "0", "--features", "core"]);
+}
+
+#[test]
+#[ignore = "long"]
 fn reverted_follower_catches_up_with_pushes_and_promotions() {
     run_with(&["--accident", "reverted-follower", "--steps", "0", "--features", "promotions"]);
 }

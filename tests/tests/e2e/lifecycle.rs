@@ -3,6 +3,7 @@
 mod bootstrap;
 mod configuration;
 mod disaster_recovery;
+mod false_alarms;
 mod members;
 mod readiness;
 mod recover_and_restore;

@@ -42,6 +42,8 @@ pub(crate) enum Accident {
     RevertedCentre,
     /// A script deletes the tags of a site's centre one by one.
     DrainedCentre,
+    /// Not an accident: a site's centre replaces all its tags with a new release, and the site crashes once.
+    RoutineRelease,
     /// Two nodes lose contact with each other, but not with the rest.
     BrokenLink,
 }
@@ -58,7 +60,7 @@ impl Accident {
     /// Two seeds in three concentrate on an accident.
     pub(crate) fn of_seed(seed: u64) -> Option<Accident> {
         let all = Accident::value_variants();
-        (!seed.is_multiple_of(3)).then(|| all[(seed % all.len() as u64) as usize])
+        (!seed.is_multiple_of(3)).then(|| all[((seed - seed / 3) % all.len() as u64) as usize])
     }
 
     pub(crate) fn topology(self) -> Topology {

@@ -48,6 +48,7 @@ pub(crate) enum Rule {
     Runbooks,
     OldState,
     MassDeletion,
+    FalseAlarm,
     Readiness,
     Routing,
     Advice,

@@ -51,12 +51,17 @@ impl DeletionBudget {
         self.0 = hours;
     }
 
-    /// Forgets the oldest deletion, because a new item has replaced it. New items earn no credit for later deletions.
-    pub fn refund(&mut self, now_ms: u64) {
+    /// Forgets up to `count` of the newest entries, and returns how many that were.
+    pub fn refund(&mut self, count: u64, now_ms: u64) -> u64 {
         self.charge(0, now_ms);
-        if let Some((hour, count @ 2..)) = self.0.pop_first() {
-            self.0.insert(hour, count - 1);
+        let mut left = count;
+        for entry in self.0.values_mut().rev() {
+            let part = left.min(*entry);
+            *entry -= part;
+            left -= part;
         }
+        self.0.retain(|_, entry| *entry > 0);
+        count - left
     }
 
     fn recent(&self, now_ms: u64) -> impl Iterator<Item = (u64, u64)> {
@@ -96,5 +101,13 @@ mod tests {
     #[test]
     fn damaged_text_is_refused() {
         assert_eq!(DeletionBudget::parse("4:1 5"), None);
+    }
+
+    #[test]
+    fn refund_takes_the_newest_entries_so_that_older_ones_expire() {
+        let mut budget = DeletionBudget::parse("0:2 1:2").unwrap();
+        assert_eq!(budget.refund(3, HOUR_MS), 3);
+        assert_eq!(budget.encode(), "0:1");
+        assert_eq!(budget.refund(3, HOUR_MS), 1);
     }
 }

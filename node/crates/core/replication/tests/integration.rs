@@ -490,25 +490,25 @@ async fn sweep_keeps_a_file_whose_report_is_pending() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unknown_files_beyond_the_budget_wait_for_a_confirmation() {
+async fn unknown_files_of_a_crash_are_deleted_and_more_wait_for_a_confirmation() {
     let folder = folder();
     let config = replication::Config { sweep_after_ms: 50, ..replication::Config::default() };
     let a = Node::start(folder.path(), "paris", None, config).await;
     let known = a.push(&content(1000, 1)).await;
-    let add_unknown = async |number: u8| {
-        let name = format!("{}{number:061}-{}", &known.hex()[..3], domain::ReplicaId([number; 16]));
-        let path = a.file(&known).with_file_name(name);
-        std::fs::write(&path, "layer").unwrap();
+    let add_unknown = async |numbers: std::ops::RangeInclusive<u8>| {
+        let name = |number: u8| format!("{}{number:061}-{}", &known.hex()[..3], domain::ReplicaId([number; 16]));
+        let paths: Vec<_> = numbers.map(|number| a.file(&known).with_file_name(name(number))).collect();
+        paths.iter().for_each(|path| std::fs::write(path, "layer").unwrap());
         a.blobs.rescan().await.unwrap();
-        path
+        paths
     };
-    let first = add_unknown(1).await;
-    a.until("one file is within the budget", |_| !first.exists()).await;
+    let crashed = add_unknown(1..=10).await;
+    a.until("ten files are within the budget", |_| crashed.iter().all(|path| !path.exists())).await;
 
-    let later = [add_unknown(2).await, add_unknown(3).await];
-    a.until("later files are kept", |_| a.replication.deletion_guard().kept_files().unknown.files == 2).await;
+    let later = add_unknown(11..=13).await;
+    a.until("later files are kept", |_| a.replication.deletion_guard().kept_files().unknown.files == 3).await;
     assert!(later.iter().all(|path| path.exists()));
-    assert_eq!(a.metadata.unconfirmed_marker().read().unwrap().unwrap().lines().count(), 2);
+    assert_eq!(a.metadata.unconfirmed_marker().read().unwrap().unwrap().lines().count(), 3);
 
     a.replication.confirm_restore(false).await.unwrap();
     a.until("confirmed files are deleted", |_| later.iter().all(|path| !path.exists())).await;

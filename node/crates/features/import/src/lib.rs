@@ -10,7 +10,8 @@
 //! pass, feed             one walk over the source, which copies, plans or verifies; polls of the source's events
 //! services, backlog      the handles to the rest of the node; the events that are not applied yet
 //! job, tally             a decoded row and the work that is due; the counts and problems of a pass
-//! safeguards             the source's newest known event, and the budget for pruning
+//! safeguards             what a worker's polls and passes share: the source's newest known event, and the budget
+//! prune_budget           how many tags may be pruned within a day
 //! settings, progress     the stored encodings
 //! failure                which errors are retried
 //! source, bandwidth      the kinds of sources; rate limits of downloads
@@ -25,6 +26,7 @@ mod handle;
 mod job;
 mod pass;
 mod progress;
+mod prune_budget;
 mod safeguards;
 mod scheduler;
 mod services;

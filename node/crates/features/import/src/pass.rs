@@ -36,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 use self::document::Document;
 pub(crate) use self::listing::ListedRepository;
 use self::listing::{Entry, Repository};
+pub(crate) use self::prune::count_tags;
 use self::referrers::ReferrerFailures;
 use self::throttle::Throttle;
 use crate::bandwidth::{Bandwidth, NodeBandwidth};

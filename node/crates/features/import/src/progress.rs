@@ -67,8 +67,11 @@ pub(crate) struct Progress {
     /// The newest known event of a source that is a Longshore cluster.
     pub(crate) seen: Option<HistoryMark>,
     pub(crate) rollback: Option<Rollback>,
-    /// An encoded [`domain::deletion_budget::DeletionBudget`].
+    /// The parts of a `PruneBudget`. Each text is an encoded [`domain::deletion_budget::DeletionBudget`].
     pub(crate) prune_budget: String,
+    pub(crate) added_tags: String,
+    pub(crate) replaced_tags: String,
+    pub(crate) expected_tags: Option<u64>,
     /// The last complete pass, or later work, has counted something in [`Counts::withheld`].
     pub(crate) has_withheld: bool,
 }

@@ -1,18 +1,17 @@
 //! What keeps a job from repeating an accident of its source: the newest point of the source's history that it saw,
 //! and a budget for pruning. The polls and passes of a worker share them, and its reports store them. It does no I/O.
 
-use domain::deletion_budget::DeletionBudget;
 use tokio::sync::watch;
 use upstream::{FeedCursor, HistoryCheck, HistoryMark};
 
 use crate::progress::Progress;
+use crate::prune_budget::{PruneBudget, Removal};
 
-#[derive(Default)]
 struct State {
     seen: Option<HistoryMark>,
     /// Why the source has gone backwards since the worker started.
     rollback: Option<&'static str>,
-    budget: DeletionBudget,
+    budget: PruneBudget,
     /// Deletions that are permitted, and not finished yet.
     reserved: u64,
     /// The numbers of the last reservation, and of the last one that is stored.
@@ -28,16 +27,24 @@ impl Safeguards {
     pub(crate) fn new(stored: &Progress) -> Safeguards {
         // Earlier releases stored only the cursor.
         let seen = stored.seen.clone().or_else(|| stored.feed.resume.as_ref().and_then(FeedCursor::mark));
-        let budget = DeletionBudget::parse(&stored.prune_budget).unwrap_or_default();
-        Safeguards(watch::Sender::new(State { seen, budget, ..State::default() }))
+        let budget = PruneBudget::load(stored);
+        let state = State { seen, rollback: None, budget, reserved: 0, last_reservation: 0, stored_reservation: 0 };
+        Safeguards(watch::Sender::new(state))
+    }
+
+    /// Call this when a worker starts, with the number of tags in the job's repositories. If its predecessor was
+    /// interrupted, that may have left deletions undone, or new tags unreported.
+    pub(crate) fn reconcile(&self, tags: u64, was_interrupted: bool, is_first_pass: bool, now_ms: u64) {
+        self.0.send_modify(|state| {
+            let unexpected = state.budget.count_unexpected(tags, was_interrupted);
+            state.budget.add(unexpected, is_first_pass, now_ms);
+        });
     }
 
     /// Reservations count as spent, in case the worker crashes. Returns the number for [`Safeguards::mark_stored`].
-    pub(crate) fn save(&self, stored: &mut Progress, now_ms: u64) -> u64 {
+    pub(crate) fn save(&self, stored: &mut Progress) -> u64 {
         let state = self.0.borrow();
-        let mut budget = state.budget.clone();
-        budget.charge(state.reserved, now_ms);
-        stored.prune_budget = budget.encode();
+        state.budget.save(stored);
         stored.seen.clone_from(&state.seen);
         state.last_reservation
     }
@@ -74,28 +81,26 @@ impl Safeguards {
         });
     }
 
-    /// Permits the deletion of `count` of the `present` tags, or returns how many were deleted in the last day.
-    pub(crate) fn reserve(&self, count: u64, present: u64, percent: u32, now_ms: u64) -> Result<Reservation, u64> {
+    /// Permits the removal, or returns the net loss of the last day.
+    pub(crate) fn reserve(&self, removal: Removal, percent: u32, now_ms: u64) -> Result<Reservation, u64> {
         let mut result = Err(0);
         self.0.send_modify(|state| {
-            result = if state.reserved + count > state.budget.available(present, percent, now_ms) {
-                Err(state.budget.spent(now_ms))
-            } else {
-                state.reserved += count;
+            let imported = removal.imported.saturating_sub(state.reserved);
+            result = state.budget.charge(Removal { imported, ..removal }, percent, now_ms).map(|()| {
+                state.reserved += removal.removed;
                 state.last_reservation += 1;
-                Ok(state.last_reservation)
-            };
+                state.last_reservation
+            });
         });
-        result.map(|number| Reservation { safeguards: self.clone(), number, left: count, now_ms })
+        result.map(|number| Reservation { safeguards: self.clone(), number, left: removal.removed, now_ms })
     }
 
-    /// A new tag offsets an earlier deletion, so that a source which replaces old releases never exhausts the budget.
-    pub(crate) fn record_new_tag(&self, now_ms: u64) {
-        self.0.send_modify(|state| state.budget.refund(now_ms));
+    pub(crate) fn record_new_tag(&self, is_first_pass: bool, now_ms: u64) {
+        self.0.send_modify(|state| state.budget.add(1, is_first_pass, now_ms));
     }
 
-    pub(crate) fn reset_budget(&self) {
-        self.0.send_modify(|state| state.budget = DeletionBudget::default());
+    pub(crate) fn reset_budget(&self, removed: u64) {
+        self.0.send_modify(|state| state.budget.reset(removed));
     }
 }
 
@@ -114,16 +119,16 @@ impl Reservation {
 
     pub(crate) fn spend_one(&mut self) {
         self.left -= 1;
-        self.safeguards.0.send_modify(|state| {
-            state.reserved -= 1;
-            state.budget.charge(1, self.now_ms);
-        });
+        self.safeguards.0.send_modify(|state| state.reserved -= 1);
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.safeguards.0.send_modify(|state| state.reserved -= self.left);
+        self.safeguards.0.send_modify(|state| {
+            state.reserved -= self.left;
+            state.budget.add(self.left, false, self.now_ms);
+        });
     }
 }
 
@@ -135,31 +140,62 @@ mod tests {
         FeedCursor { id: id.to_owned(), epoch: String::new() }
     }
 
+    /// A worker that starts with `tags` tags, after a crash.
+    fn restart(stored: &Progress, tags: u64) -> Safeguards {
+        let safeguards = Safeguards::new(stored);
+        safeguards.reconcile(tags, true, false, 0);
+        safeguards
+    }
+
+    fn reserve(safeguards: &Safeguards, removed: u64, imported: u64) -> Result<Reservation, u64> {
+        safeguards.reserve(Removal { imported, removed, replaceable: removed }, 25, 0)
+    }
+
     #[test]
     fn crash_before_the_next_report_does_not_refill_the_budget() {
         let mut stored = Progress::default();
         for present in [12, 11, 10] {
-            let safeguards = Safeguards::new(&stored);
-            let _reservation = safeguards.reserve(1, present, 25, 0).unwrap();
-            safeguards.save(&mut stored, 0);
+            let safeguards = restart(&stored, present);
+            let _reservation = reserve(&safeguards, 1, present).unwrap();
+            safeguards.save(&mut stored);
         }
-        assert_eq!(Safeguards::new(&stored).reserve(1, 9, 25, 0).err(), Some(3));
+        assert_eq!(reserve(&restart(&stored, 9), 1, 9).err(), Some(3));
     }
 
     #[test]
-    fn replaced_releases_never_exhaust_the_budget() {
-        let safeguards = Safeguards::new(&Progress::default());
-        for _ in 0..20 {
-            safeguards.record_new_tag(0);
-            safeguards.reserve(1, 2, 25, 0).unwrap().spend_one();
+    fn deletions_that_a_crash_interrupted_count_once() {
+        let mut stored = Progress::default();
+        for present in [12, 12, 11, 11, 10] {
+            let safeguards = restart(&stored, present);
+            let _reservation = reserve(&safeguards, present - 9, present).unwrap();
+            safeguards.save(&mut stored);
         }
-        assert!(safeguards.reserve(1, 1, 25, 0).is_err());
+        assert!(reserve(&restart(&stored, 9), 1, 9).is_err());
     }
 
     #[test]
-    fn refused_deletion_costs_nothing() {
+    fn new_tags_count_although_a_crash_prevented_their_report() {
+        let mut stored = Progress::default();
+        restart(&stored, 8).save(&mut stored);
+        assert!(reserve(&restart(&stored, 12), 4, 12).is_ok());
+        let after_local_pushes = Safeguards::new(&stored);
+        after_local_pushes.reconcile(12, false, false, 0);
+        assert!(reserve(&after_local_pushes, 4, 12).is_err());
+    }
+
+    #[test]
+    fn retried_deletion_costs_nothing() {
         let safeguards = Safeguards::new(&Progress::default());
-        assert!((0..3).all(|_| safeguards.reserve(1, 2, 25, 0).is_ok()));
+        assert!((0..3).all(|_| reserve(&safeguards, 1, 2).is_ok()));
+        assert!(reserve(&safeguards, 2, 2).is_err());
+    }
+
+    #[test]
+    fn concurrent_reservations_share_the_limit() {
+        let safeguards = Safeguards::new(&Progress::default());
+        let _first = reserve(&safeguards, 20, 100).unwrap();
+        assert!(reserve(&safeguards, 6, 100).is_err());
+        assert!(reserve(&safeguards, 5, 100).is_ok());
     }
 
     #[test]

@@ -17,12 +17,12 @@ use crate::backlog::SharedBacklog;
 use crate::bandwidth;
 use crate::failure::{Failure, backoff};
 use crate::job::{Job, encode};
-use crate::pass::{Mode, Pass};
+use crate::pass::{Mode, Pass, count_tags};
 use crate::progress::{Counts, PassRequest, Rate, RateMeter, Rollback, Sample, Stage, Verification};
 use crate::safeguards::Safeguards;
 use crate::services::Services;
 use crate::settings::Check;
-use crate::source::SourceKind;
+use crate::source::{REPOSITORIES_MAX, SourceKind};
 use crate::tally::{self, ProblemKind, Problems, Tally, printable};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,6 +63,12 @@ pub(crate) async fn run(services: Arc<Services>, seen: ImportJob) -> Result<(), 
     let Some(row) = row.filter(is_claimed) else { return Ok(()) };
     let job = Job::decode(row)?;
     let safeguards = Safeguards::new(&job.progress);
+    if job.settings.options.prune {
+        let row = job.row.clone();
+        let tags = services.scan(move |view| count_tags(view, &view.import_repositories(&row, REPOSITORIES_MAX)?));
+        let was_interrupted = seen.claim.fence.0 != job.progress.released_fence;
+        safeguards.reconcile(tags.await?, was_interrupted, job.progress.passes == 0, services.cluster_time_ms()?);
+    }
     let worker =
         Worker { services: services.clone(), job, unreported: Vec::new(), summary: None, backlog: None, safeguards };
     let mut settings = services.reads.watch(WatchTopic::Cluster);
@@ -281,7 +287,7 @@ impl Worker {
             let problems = self.unreported.drain(..ImportReport::CHANGES_MAX).collect();
             self.send(problems, None).await?;
         }
-        let reservation = self.safeguards.save(&mut self.job.progress, self.services.cluster_time_ms()?);
+        let reservation = self.safeguards.save(&mut self.job.progress);
         let rollback = self.safeguards.rollback();
         if let Some(reason) = rollback {
             let import = &self.job.row.name;

@@ -75,6 +75,7 @@ async fn run(world: &mut World, accident: Accident) -> Step {
         Accident::RestoredCentre => sites::restore_centre(world, member).await,
         Accident::RevertedCentre => sites::revert_centre(world, member).await,
         Accident::DrainedCentre => sites::drain_centre(world, member).await,
+        Accident::RoutineRelease => sites::release_together(world, member).await,
     };
     if !matches!(result, Err(Stop::NotApplicable)) {
         world.accidents.push(accident);

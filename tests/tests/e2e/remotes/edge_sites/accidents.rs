@@ -183,3 +183,45 @@ async fn old_release_stays_until_the_new_one_fits() {
     fleet.await_gone(&new).await;
     fleet.finish().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn services_that_are_released_together_are_pruned_also_after_a_crash() {
+    let services = ["fleet/a", "fleet/b", "fleet/c", "fleet/d"];
+    let release = async |central: &Cluster, version: u64| {
+        for service in services {
+            central.at(0).push_image(service, &format!("v{version}"), &Image::new(version, &[1000])).await.unwrap();
+        }
+    };
+    let await_tags = async |site: &Cluster, versions: std::ops::RangeInclusive<u64>| {
+        let expected: Vec<String> = versions.map(|version| format!("v{version}")).collect();
+        for service in services {
+            wait::until(&format!("{service} to have {expected:?}"), WAIT_TIMEOUT, || async {
+                let tags = site.at(0).tags(service).await.map_err(|error| format!("{error:?}"))?;
+                if tags == expected { Ok(()) } else { Err(format!("{tags:?}")) }
+            })
+            .await;
+        }
+    };
+    let central = Cluster::start(1, Options { login: true, ..Options::default() }).await;
+    release(&central, 1).await;
+    release(&central, 2).await;
+    let mut fleet = Fleet::follow(central, "--follow --prune").await;
+    for version in 3..=4 {
+        release(&fleet.central, version).await;
+        // The pipeline is run again.
+        release(&fleet.central, version).await;
+        await_tags(&fleet.site, version - 2..=version).await;
+        if version == 4 {
+            fleet.site.kill(0);
+            fleet.site.restart(0);
+            fleet.central.kill(0);
+            restart(&mut fleet.central).await;
+        }
+        for service in services {
+            cli(&fleet.central).run(&format!("tags delete {service} v{}", version - 2)).await;
+        }
+        await_tags(&fleet.site, version - 1..=version).await;
+    }
+    fleet.await_status("/state", json!("following")).await;
+    fleet.finish().await;
+}

@@ -64,6 +64,16 @@ async fn cache_does_not_bypass_rate_limit() {
 }
 
 #[tokio::test]
+async fn retries_with_an_outdated_password_lock_nobody_out() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.login("ben", "outdated", 1).await, LoginOutcome::Wrong);
+    for _ in 0..200 {
+        assert_eq!(fixture.login("ben", "outdated", 1).await, LoginOutcome::RepeatedWrong);
+    }
+    assert_eq!(fixture.login("ben", "right", 1).await, LoginOutcome::Correct);
+}
+
+#[tokio::test]
 async fn cancelled_attempts_are_counted() {
     let fixture = Fixture::new();
     assert_eq!(fixture.login("ben", "right", 1).await, LoginOutcome::Correct);

@@ -14,6 +14,8 @@ use crate::model::findings::FileCount;
 
 const BUDGET_FILE: &str = "deletion-budget";
 const PERCENT_PER_DAY: u32 = 1;
+/// A smaller store has the budget of this one, because a single crashed push leaves a file for each running upload.
+const REPLICAS_MIN: u64 = 1_000;
 /// The budget stops growing at this size of the store, because crashes leave no more files in a larger one.
 const REPLICAS_MAX: u64 = 10_000;
 
@@ -56,7 +58,7 @@ impl DeletionGuard {
         let charge = move || {
             let saved = std::fs::read_to_string(&path).unwrap_or_default();
             let mut budget = DeletionBudget::parse(&saved).unwrap_or_default();
-            let is_covered = files <= budget.available(held.clamp(1, REPLICAS_MAX), PERCENT_PER_DAY, now_ms);
+            let is_covered = files <= budget.available(held.clamp(REPLICAS_MIN, REPLICAS_MAX), PERCENT_PER_DAY, now_ms);
             budget.charge(if is_covered { files } else { 0 }, now_ms);
             atomic_file::write(&path, budget.encode()).map(|()| is_covered)
         };

@@ -431,7 +431,7 @@ impl ImageCopy<'_> {
             Box::pin(pass.services.ingester.put_manifest(pass.origin(document.modified_ms), manifest)).await?;
             self.writes += 1;
             if is_new_tag {
-                pass.safeguards.record_new_tag(pass.services.cluster_time_ms()?);
+                pass.safeguards.record_new_tag(pass.job.progress.passes == 0, pass.services.cluster_time_ms()?);
             }
             let counts = &mut pass.tally.lock().counts;
             counts.manifests += u64::from(is_new);

@@ -18,6 +18,7 @@ use super::listing::Repository;
 use super::proxy_caches::project;
 use super::{ListedRepository, Mode, Pass, Step};
 use crate::failure::Failure;
+use crate::prune_budget::Removal;
 use crate::source::ENTRIES_MAX;
 use crate::tally::ProblemKind;
 
@@ -34,8 +35,7 @@ struct RemovedTag {
 
 #[derive(Default)]
 struct Comparison {
-    imported: u64,
-    removed: u64,
+    removal: Removal,
     tags: Vec<RemovedTag>,
     /// The names at the source and here.
     repositories: Vec<(RepositoryName, RepositoryName)>,
@@ -49,7 +49,7 @@ pub(super) struct Pruning {
     planned_count: usize,
 }
 
-fn count_tags(view: &View, repositories: &[RepositoryName]) -> Result<u64, view::Error> {
+pub(crate) fn count_tags(view: &View, repositories: &[RepositoryName]) -> Result<u64, view::Error> {
     repositories.iter().map(|name| Ok(view.repository(name)?.map_or(0, |row| row.tags))).sum()
 }
 
@@ -80,9 +80,9 @@ impl Pass {
         } else {
             comparison.repositories.push((source.clone(), target.clone()));
         }
-        if comparison.removed > 0 {
+        if comparison.removal.removed > 0 {
             let repositories = scope.repositories.clone();
-            comparison.imported = self.services.scan(move |view| count_tags(view, &repositories)).await?;
+            comparison.removal.imported = self.services.scan(move |view| count_tags(view, &repositories)).await?;
         }
         self.handle_comparison(&scope, comparison).await
     }
@@ -103,8 +103,8 @@ impl Pass {
         if self.is_additive() {
             return Ok(());
         }
-        let Comparison { imported, removed, tags, repositories } = comparison;
-        let mut reservation = self.reserve_deletions(removed, imported).await?;
+        let Comparison { removal, tags, repositories } = comparison;
+        let mut reservation = self.reserve_deletions(removal).await?;
         let concurrency = self.job.settings.options.concurrency();
         let mut steps = stream::iter(tags).map(|tag| self.handle_tag(tag)).buffer_unordered(concurrency);
         while let Some(is_pruned) = steps.next().await.transpose()? {
@@ -114,7 +114,7 @@ impl Pass {
                 reservation.spend_one();
             }
         }
-        if scope.manifests != Manifests::Kept && self.mode != Mode::Verify && removed <= REMOVED_MAX as u64 {
+        if scope.manifests != Manifests::Kept && self.mode != Mode::Verify && removal.removed <= REMOVED_MAX as u64 {
             for (source, target) in &repositories {
                 let result = self.retry(&|| Box::pin(self.prune_manifests(scope, source, target))).await;
                 self.park(target.as_str(), "", result)?;
@@ -161,7 +161,7 @@ impl Pass {
     ) -> Result<(), Failure> {
         comparison.repositories.push((source.clone(), target.clone()));
         let mut removed = self.imported_tags(scope, target.clone()).await?;
-        comparison.imported += removed.len() as u64;
+        comparison.removal.imported += removed.len() as u64;
         removed.retain(|(tag, _)| names.binary_search_by(|name| name.as_str().cmp(tag.as_str())).is_err());
         if removed.is_empty() {
             return Ok(());
@@ -170,7 +170,8 @@ impl Pass {
             removed.iter().for_each(|(tag, _)| self.withhold(target, tag.as_str(), &reason));
             return Ok(());
         }
-        comparison.removed += removed.len() as u64;
+        comparison.removal.removed += removed.len() as u64;
+        comparison.removal.replaceable += if names.is_empty() { 0 } else { removed.len() as u64 };
         for (tag, digest) in removed.into_iter().take(REMOVED_MAX - comparison.tags.len()) {
             comparison.tags.push(RemovedTag { source: source.clone(), target: target.clone(), tag, digest });
         }

@@ -103,12 +103,43 @@ pub(super) async fn revert_centre(world: &mut World, centre: usize) -> Step {
     check_site_after_rollback(world, centre, &newer).await
 }
 
+async fn delete(world: &mut World, Canary { name, .. }: &Canary) -> Step {
+    let output = world.command(&format!("tags delete {} {}", name.repository, name.tag)).await?;
+    must_succeed(world, output)?;
+    world.model.delete_tag(name);
+    Ok(())
+}
+
+pub(super) async fn release_together(world: &mut World, centre: usize) -> Step {
+    let site = world.testbed.spare();
+    let services = world.pick([2, 3, 4])?;
+    let mut old = follow(world, centre, services).await?;
+    for crashes in [false, true] {
+        let new = push_canaries(world, centre, services).await?;
+        await_at_site(world, &new).await?;
+        if crashes {
+            world.testbed.kill(site);
+            boot(world, site).await?;
+        }
+        for canary in &old {
+            delete(world, canary).await?;
+        }
+        let registry = world.testbed.cluster.at(site);
+        let check = async |world: &World| match registry.tags(repository(world)).await {
+            Ok(tags) if tags.len() == services => pull_at_site(world, &new).await,
+            other => Err(format!("after a release of {services} tags, the site has {other:?}")),
+        };
+        world.expect(Rule::FalseAlarm, "a site prunes what a release has replaced", check).await;
+        old = new;
+    }
+    world.testbed.release_spare();
+    Ok(())
+}
+
 pub(super) async fn drain_centre(world: &mut World, centre: usize) -> Step {
     let canaries = follow(world, centre, 12).await?;
-    for Canary { name, .. } in &canaries {
-        let output = world.command(&format!("tags delete {} {}", name.repository, name.tag)).await?;
-        must_succeed(world, output)?;
-        world.model.delete_tag(name);
+    for canary in &canaries {
+        delete(world, canary).await?;
         sleep(DELETION_PAUSE).await;
     }
     let site = world.testbed.cluster.at(world.testbed.spare());

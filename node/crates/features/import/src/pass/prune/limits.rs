@@ -5,6 +5,7 @@ use domain::{RepositoryName, Tag};
 use crate::failure::Failure;
 use crate::pass::listing::Repository;
 use crate::pass::{Mode, Pass, rollback};
+use crate::prune_budget::Removal;
 use crate::safeguards::Reservation;
 use crate::source::SourceKind;
 use crate::tally::{LISTED_MAX, ProblemKind};
@@ -15,20 +16,21 @@ impl Pass {
         !self.job.settings.options.restore && self.mode != Mode::Verify && !self.job.is_pruning_confirmed()
     }
 
-    /// Fails unless the budget covers all `removed` tags.
-    pub(super) async fn reserve_deletions(&self, removed: u64, imported: u64) -> Result<Option<Reservation>, Failure> {
+    /// Fails unless the budget covers the whole removal.
+    pub(super) async fn reserve_deletions(&self, removal: Removal) -> Result<Option<Reservation>, Failure> {
+        let Removal { imported, removed, .. } = removal;
         if removed == 0 {
             return Ok(None);
         }
         self.check_history().await?;
         if self.job.is_pruning_confirmed() {
-            self.safeguards.reset_budget();
+            self.safeguards.reset_budget(removed);
         }
         let percent = self.job.settings.options.prune_max_percent;
         if !self.is_pruning_limited() || percent >= 100 {
             return Ok(None);
         }
-        let reserved = self.safeguards.reserve(removed, imported, percent, self.services.cluster_time_ms()?);
+        let reserved = self.safeguards.reserve(removal, percent, self.services.cluster_time_ms()?);
         let reservation = reserved.map_err(|spent| {
             self.tally.lock().counts.withheld += removed;
             Failure::Permanent(format!(
