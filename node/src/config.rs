@@ -58,6 +58,8 @@ pub struct LoadedConfig {
     pub config: Config,
     /// Deprecated keys, risky settings, and unknown keys where they are allowed.
     pub warnings: Vec<Diagnostic>,
+    /// The file has no key, although the environment may set some.
+    pub is_file_empty: bool,
 }
 
 /// All errors found in a configuration.
@@ -70,6 +72,13 @@ pub struct ConfigErrors {
 }
 
 impl ConfigErrors {
+    pub(crate) fn empty_file(source: &Source) -> ConfigErrors {
+        let file = source.to_string();
+        let remedy = "restore its content; to return to the defaults, restart the node";
+        let problem = Diagnostic::new(&file, "", "is empty, or has only comments", remedy).escaped();
+        ConfigErrors { file, list: vec![problem] }
+    }
+
     /// For example "2 problems in node.toml".
     pub fn summary(&self) -> String {
         let count = self.list.len();
@@ -162,7 +171,10 @@ impl Config {
         list.extend(reader.unknown);
         errors.sort_by_cached_key(|diagnostic| location_sort_key(&diagnostic.location));
         match config {
-            Some(config) if errors.is_empty() => Ok(LoadedConfig { config, warnings }),
+            Some(config) if errors.is_empty() => {
+                let is_file_empty = Reader::new(keys::SECTIONS, file, text, &[]).is_empty();
+                Ok(LoadedConfig { config, warnings, is_file_empty })
+            }
             _ => Err(ConfigErrors { file: file.to_owned(), list: errors.iter().map(Diagnostic::escaped).collect() }),
         }
     }

@@ -157,12 +157,16 @@ impl Server {
         let source = self.source.clone();
         // The file may be on a slow disk.
         let read = runtime::spawn_blocking(move || Config::load(&source, LoadMode::Reload)).await;
-        let newer = read.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?.config;
+        let newer = read.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+        let mut config = Config::clone(&self.config());
+        let changes = config.apply_reloadable(&newer.config);
+        // A failed write leaves an empty file. A node that has only ever had its environment changes nothing.
+        if newer.is_file_empty && changes != ConfigChanges::default() {
+            return Err(ConfigErrors::empty_file(&self.source));
+        }
         if let Some(certificate) = &self.certificate {
             certificate.reload_for_config(self.source.name()).await?;
         }
-        let mut config = Config::clone(&self.config());
-        let changes = config.apply_reloadable(&newer);
         self.config.set(Arc::new(config));
         self.apply_limits();
         Ok(changes)

@@ -32,7 +32,9 @@ pub(super) async fn obtain(source: &SecretSource, host: &str) -> Result<Credenti
         SecretSource::Command { username, command } => {
             let printed = run(Command::new("/bin/sh").arg("-c").arg(command), "").await;
             let printed = printed.map_err(|reason| format!("--password-command failed: {reason}"))?;
-            Ok(Some((username.clone(), domain::text::first_line(&printed).to_owned())))
+            let secret = domain::text::first_line(&printed);
+            crate::options::warn_about_secret("the output of --password-command", secret);
+            Ok(Some((username.clone(), secret.to_owned())))
         }
     }
 }

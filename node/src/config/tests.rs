@@ -379,7 +379,7 @@ fn deprecated_keys_apply_with_a_warning() {
     let file = parse("[http]\nrequests_max = 9\npushes_max = 3\n[gc]\ngrace = '7d'");
     let variables = [("LONGSHORE_HTTP_REQUESTS_MAX", "9"), ("LONGSHORE_GC_GRACE", "7d")];
     for loaded in [file, parse_with("[http]\npushes_max = 3\n[gc]", &variables)] {
-        let LoadedConfig { config, warnings } = loaded.unwrap();
+        let LoadedConfig { config, warnings, .. } = loaded.unwrap();
         assert_eq!([config.http.pulls_max, config.http.pushes_max].map(|count| count.unwrap().0), [9, 3]);
         assert_eq!(config.gc.grace.unwrap().0.as_secs(), 604_800);
         assert_eq!(keys_of(&warnings), ["http.requests_max", "gc.grace"]);

@@ -9,7 +9,7 @@ use super::assert_short_message;
 
 pub fn check(file: &[u8]) {
     let (text, mut names) = (String::from_utf8_lossy(file), HashSet::new());
-    let lines: Vec<_> = text.split('\n').collect();
+    let lines: Vec<_> = text.split('\n').flat_map(|line| line.trim_ascii_end().split('\r')).collect();
     for (number, entry) in parse(file) {
         match entry {
             Ok(Account { name, hash }) => {

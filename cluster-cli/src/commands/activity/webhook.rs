@@ -12,7 +12,7 @@ use proto::admin::{AddWebhook, RedeliverEvents, SetEventsRequest, WebhookAttempt
 use self::args::{Preset, WebhookAdd, WebhookAllow, WebhookCommand, WebhookSelector};
 use self::rpc::{WebhookStatus, change_webhook, fetch_webhooks};
 use crate::commands::activity::events::{kind_names, set_events};
-use crate::options::{read_ca, read_text};
+use crate::options::{read_ca, read_text, warn_about_secret};
 use crate::output::{self, Cell, Style, out, outln, print_json, table, units};
 use crate::{CommonArgs, Failure};
 
@@ -86,6 +86,7 @@ fn build_add_request(options: WebhookAdd) -> Result<Change, Failure> {
             None => headers.push(header),
         }
     }
+    headers.iter().for_each(|header| warn_about_secret("a header", header.trim_ascii()));
     let settings = Some(WebhookSettings {
         format: format.name().to_owned(),
         kinds: kind_names(&kinds),

@@ -11,7 +11,7 @@ use crate::client::endpoint_failure;
 use crate::client::registry::{Registry, host_of, registry_url};
 use crate::client::secrets::{self, OWN_HELPER};
 use crate::keys::{AccountLogin, SecretSource};
-use crate::options::{read_ca, read_text};
+use crate::options::{read_ca, read_text, warn_about_secret};
 use crate::output::{errln, outln};
 use crate::{ConfigDirectory, Failure, Output};
 
@@ -118,6 +118,7 @@ impl AccountOptions {
         if username.is_empty() || secret.is_empty() {
             return Err(Failure::usage("the login needs a name and a password", USERNAME_HINT));
         }
+        warn_about_secret("the password", &secret);
         Ok(SecretSource::Saved { username, secret })
     }
 

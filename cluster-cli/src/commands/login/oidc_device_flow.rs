@@ -18,6 +18,9 @@ use crate::options::warn_about_secret;
 const LIMITS: HttpsLimits = HttpsLimits { body_bytes_max: oidc::RESPONSE_BYTES_MAX, timeout: Duration::from_secs(10) };
 /// Some providers, such as Google, require a client secret even for installed applications.
 const SECRET_VARIABLE: &str = "LONGSHORE_OIDC_CLIENT_SECRET";
+/// Entra ID's default Conditional Access policy blocks the flow.
+const BLOCKED_HINT: &str = "if the identity provider blocks the device flow, have it allowed, or ask an owner for a \
+                            token from `cluster-cli operator invite NAME`";
 const GRANT_TYPE: &str = "urn:ietf:params:oauth:grant-type:device_code";
 /// These scopes add the claims that identify the user to the ID token.
 const SCOPE: &str = "openid profile email";
@@ -88,10 +91,7 @@ fn rejection_failure(issuer: &str, body: &[u8]) -> Failure {
             format!("login rejected: {error} {error_description}").trim_end().to_owned()
         },
     );
-    let hint = format!(
-        "allow the device flow for this client at the identity provider; if the client has a secret, set \
-         {SECRET_VARIABLE}"
-    );
+    let hint = format!("if the client has a secret, set {SECRET_VARIABLE}; {BLOCKED_HINT}");
     Failure::refused(format!("{issuer}: {}", sanitize(&reason)), hint)
 }
 
@@ -173,7 +173,8 @@ async fn poll_for_token(
             PollAction::Abort => return Err(rejection_failure(issuer, &response.body)),
         }
     }
-    Err(Failure::unavailable("login timed out before the code was entered", "run the command again"))
+    let hint = format!("run the command again; {BLOCKED_HINT}");
+    Err(Failure::unavailable("login timed out before the code was entered", hint))
 }
 
 #[cfg(test)]

@@ -54,6 +54,24 @@ async fn node_survives_a_reload_with_a_huge_value() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reload_refuses_an_empty_file_and_keeps_the_settings() {
+    let cluster = Cluster::start(1, Options::default()).await;
+    let file = config_path(&cluster);
+    let text = fs::read_to_string(&file).expect("a config file");
+    let reload = |content: &str| {
+        write(&file, content);
+        run(binaries::cli().args(["node", "reload", "--json", "--node", &cluster.regions[0].endpoint()]))
+    };
+    for empty in ["", "\u{feff}\r\n", "# Generated\n[http]\n"] {
+        let (code, output) = reload(empty);
+        assert!(code != Some(0) && output.contains("is empty"), "{empty:?}: {output}");
+    }
+    let (code, output) = reload(&text);
+    assert!(code == Some(0) && output.contains(r#""adopted":[]"#), "{output}");
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn file_of_the_first_release_starts_a_node_and_sets_the_grace_period() {
     let mut cluster = Cluster::start(1, Options { allowed: vec!["operator_port_in_use"], ..Options::default() }).await;
     cluster.stop(0).await;

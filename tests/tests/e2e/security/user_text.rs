@@ -90,6 +90,28 @@ async fn password_ignores_blank_lines_and_warns_about_spaces() {
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn password_with_a_nul_or_a_no_break_space_is_never_kept_silently() {
+    let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
+    let region = &cluster.regions[0];
+    let file = cluster.directory().join("password");
+    for (password, cause) in [("a-long\0password\n", "NUL"), ("a-long\u{a0}password\n", "no-break space")] {
+        fs::write(&file, password).unwrap();
+        for command in [
+            format!("user create ada --endpoint {}", region.endpoint()),
+            format!("login http://{} --username ada", region.http),
+            format!("upstream create hub --url http://{} --username ada --endpoint {}", region.http, region.endpoint()),
+        ] {
+            let mut cli = binaries::cli();
+            cli.args(command.split(' ')).arg("--password-stdin").stdin(fs::File::open(&file).unwrap());
+            let output = cli.output().unwrap();
+            let is_explained = String::from_utf8_lossy(&output.stderr).contains(cause);
+            assert!(is_explained && !output.status.success(), "{command}: {output:?}");
+        }
+    }
+    cluster.finish().await;
+}
+
 #[tokio::test]
 async fn empty_ca_file_is_reported() {
     let cluster = Cluster::start(1, Options::default()).await;

@@ -32,7 +32,8 @@ pub enum LineError {
 /// Returns the entries with their line numbers, in order. As in distribution, the last line with a name wins.
 pub fn parse(file: &[u8]) -> Vec<(usize, Result<Account<'_>, LineError>)> {
     let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file);
-    let lines = (1..).zip(file.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii));
+    let lines = file.split(|byte| *byte == b'\n').flat_map(|line| line.trim_ascii_end().split(|byte| *byte == b'\r'));
+    let lines = (1..).zip(lines.map(<[u8]>::trim_ascii));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#"));
     let latest: HashMap<_, _> = lines.map(|entry| (entry.1.split(|byte| *byte == b':').next(), entry)).collect();
     let mut entries: Vec<_> = latest.into_values().map(|(number, line)| (number, parse_line(line))).collect();
@@ -73,7 +74,10 @@ mod tests {
         let file = format!("# accounts\nsecret\nci:$apr1$x$y\nc i:{}\nslow:{}\n", hash(5), hash(31));
         let expected =
             [LineError::Syntax, LineError::NotBcrypt("ci".into()), LineError::Name, LineError::Cost("slow".into())];
-        assert_eq!(parse(file.as_bytes()), Vec::from_iter((2..).zip(expected.map(Err))));
+        let expected = Vec::from_iter((2..).zip(expected.map(Err)));
+        for end in ["\n", "\r\n", "\r"] {
+            assert_eq!(parse(file.replace('\n', end).as_bytes()), expected, "{end:?}");
+        }
     }
 
     #[test]
@@ -94,7 +98,7 @@ mod tests {
         fn every_account_is_read(
             names in prop::collection::btree_set("[A-Z$_][a-z0-9._@$+-]{0,9}", 0..9),
             start in "\u{feff}?",
-            end in "(:note)? ?\r?\n{1,2}",
+            end in "(:note)? ?(\r|\r?\n){1,2}",
         ) {
             let hash = hash(5);
             let file = names.iter().fold(start, |file, name| format!("{file}{name}:{hash}{end}"));

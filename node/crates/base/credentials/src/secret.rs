@@ -111,6 +111,13 @@ pub fn check_password(password: &str) -> Result<(), domain::Rejection> {
         );
         return Err(domain::Rejection::new(reason, "choose a different password"));
     }
+    if password.contains('\0') {
+        return Err(domain::Rejection::new("the password contains a NUL byte", "remove it, or save the text as UTF-8"));
+    }
+    if password.contains(domain::text::NO_BREAK_SPACES) {
+        let reason = "the password contains a no-break space, which looks like an ordinary one";
+        return Err(domain::Rejection::new(reason, "type the password instead of pasting it"));
+    }
     Ok(())
 }
 
@@ -148,6 +155,14 @@ mod tests {
         for invalid in ["", "secret", "sha256:12", "$argon2i$v=19$m=19456,t=2,p=1$c2FsdHNhbHQ$aGFzaGhhc2hoYXNo"] {
             assert!(!StoredCredential(invalid).is_valid(), "{invalid}");
             assert!(!StoredCredential(invalid).matches_secret("secret"), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn new_password_has_no_nul_and_no_no_break_space() {
+        assert!(check_password("a long pässword 東京").is_ok());
+        for (password, cause) in [("a-long\0password", "NUL"), ("a-long\u{a0}password", "no-break space")] {
+            assert!(check_password(password).is_err_and(|rejection| rejection.reason.contains(cause)), "{cause}");
         }
     }
 }

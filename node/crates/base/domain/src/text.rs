@@ -2,6 +2,9 @@
 
 use std::borrow::Cow;
 
+/// These look like a space, and come from text that was copied from a web page or a document.
+pub const NO_BREAK_SPACES: [char; 3] = ['\u{a0}', '\u{2007}', '\u{202f}'];
+
 /// Removes the byte order mark that some editors write at the start of a file.
 pub fn strip_bom(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text)
@@ -33,6 +36,8 @@ pub fn secret_warning(secret: &str) -> Option<&'static str> {
         Some("has several lines, which all count as part of it; remove those that do not belong to it")
     } else if trimmed != secret {
         Some("begins or ends with whitespace, which counts as part of it; remove that unless it is intended")
+    } else if secret.contains(NO_BREAK_SPACES) {
+        Some("contains a no-break space, which counts as part of it; type it again unless that is intended")
     } else if secret.contains(is_unprintable) {
         Some("contains an invisible character, which counts as part of it; type it again unless that is intended")
     } else {
@@ -156,7 +161,7 @@ mod tests {
 
     #[test]
     fn doubtful_secret_is_kept_with_a_warning() {
-        for text in ["a ", "\ta", "a\u{a0}", "a\u{200b}b", "a\nb"] {
+        for text in ["a ", "\ta", "a\u{a0}", "a\u{a0}b", "a\u{202f}b", "a\0b", "a\u{200b}b", "a\nb"] {
             assert!(secret(text) == text && secret_warning(text).is_some(), "{text:?}");
         }
         assert_eq!(["a b", "{\n\"key\": 1\n} "].map(secret_warning), [None; 2]);

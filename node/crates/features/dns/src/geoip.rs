@@ -27,6 +27,11 @@ const NETWORKS_MAX: usize = 30_000_000;
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// Titles, column names and Excel's `sep=` line.
 const HEADER_LINES_MAX: usize = 10;
+/// Column names, in lower case and without punctuation. An earlier one wins, because `country` may hold names.
+const COUNTRY_COLUMNS: &str = "countrycode countryisocode isocode iso cc country code";
+const NETWORK_COLUMNS: &str = "network cidr prefix subnet range";
+const FIRST_COLUMNS: &str = "first firstip start startip ipstart iprangestart rangestart from ipfrom";
+const LAST_COLUMNS: &str = "last lastip end endip ipend iprangeend rangeend to ipto";
 
 /// Representative coordinates for each country code.
 static COUNTRY_LOCATIONS: LazyLock<HashMap<&'static str, Coordinates>> = LazyLock::new(|| {
@@ -43,7 +48,7 @@ static COUNTRY_LOCATIONS: LazyLock<HashMap<&'static str, Coordinates>> = LazyLoc
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GeoIpError {
     /// A malformed CSV line. Line numbers start at 1.
-    #[error("line {0} is invalid: expected `NETWORK,COUNTRY` or `FIRST,LAST,COUNTRY`")]
+    #[error("line {0} is invalid: expected `NETWORK,COUNTRY` or `FIRST,LAST,COUNTRY`, or a header with those names")]
     Line(usize),
     /// The file is not text, and parsing it as a MaxMind DB failed.
     #[error("the file is neither CSV nor a valid MaxMind DB: {0}")]
@@ -72,25 +77,61 @@ fn parse_csv(text: &str) -> Result<Vec<AddressRange>, GeoIpError> {
     let lines = text.lines().flat_map(|line| line.split('\r')).map(|line| strip_bom(line).trim_start()).zip(1..);
     let has_content = |line: &str| !line.starts_with('#') && !fields(line).all(str::is_empty);
     let mut lines = lines.filter(|(line, _)| has_content(line)).peekable();
+    let mut columns = None;
     for _ in 0..HEADER_LINES_MAX {
-        let _header = lines.next_if(|(line, _)| !fields(line).take(1).any(resembles_address));
+        let Some((header, _)) = lines.next_if(|(line, _)| !resembles_row(line)) else { break };
+        columns = find_columns(header).or(columns);
     }
-    lines.map(|(line, line_number)| parse_csv_line(line).ok_or(GeoIpError::Line(line_number))).collect()
+    // In the usual order, a file can mix networks and ranges.
+    let columns = columns.filter(|columns| !columns.iter().copied().eq(0..columns.len()));
+    let parse_line = |line: &str| match &columns {
+        Some(columns) => parse_row(columns.iter().map_while(|column| quoted_fields(line).nth(*column))),
+        None => parse_row(fields(line)),
+    };
+    lines.map(|(line, line_number)| parse_line(line).ok_or(GeoIpError::Line(line_number))).collect()
+}
+
+fn unquote(field: &str) -> &str {
+    field.trim_matches(|char: char| char.is_whitespace() || "\"'".contains(char))
 }
 
 fn fields(line: &str) -> impl Iterator<Item = &str> {
-    line.split(SEPARATORS).map(|field| field.trim_matches(|char: char| char.is_whitespace() || "\"'".contains(char)))
+    line.split(SEPARATORS).map(unquote)
 }
 
-/// Keeps a mistyped first row from being skipped as a header.
-fn resembles_address(field: &str) -> bool {
-    let word = field.split(' ').next().unwrap_or_default();
-    parse_address(field).is_some() || (word.contains(['.', ':']) && word.contains(|char: char| char.is_ascii_digit()))
+/// Like [`fields`], for lines in which a name such as `"Korea, Republic of"` can precede the columns that count.
+fn quoted_fields(line: &str) -> impl Iterator<Item = &str> {
+    let mut is_quoted = false;
+    let is_separator = move |char: char| {
+        is_quoted ^= char == '"';
+        !is_quoted && SEPARATORS.contains(&char)
+    };
+    line.split(is_separator).map(unquote)
 }
 
-/// Ignores any columns after the country code.
-fn parse_csv_line(line: &str) -> Option<AddressRange> {
-    let mut fields = fields(line);
+/// The positions of the network and the country, or of the first address, the last address and the country.
+fn find_columns(header: &str) -> Option<Vec<usize>> {
+    let normalize = |name: &str| name.replace(|char: char| !char.is_ascii_alphanumeric(), "").to_ascii_lowercase();
+    let names: Vec<String> = quoted_fields(header).map(normalize).collect();
+    let find = |known: &str| known.split(' ').find_map(|known| names.iter().position(|name| name == known));
+    let country = find(COUNTRY_COLUMNS)?;
+    match find(FIRST_COLUMNS).zip(find(LAST_COLUMNS)) {
+        Some((first, last)) => Some(vec![first, last, country]),
+        None => Some(vec![find(NETWORK_COLUMNS)?, country]),
+    }
+}
+
+/// Keeps a first row that is mistyped, or has another order, from being skipped as a header.
+fn resembles_row(line: &str) -> bool {
+    let first = fields(line).next().unwrap_or_default();
+    let word = first.split(' ').next().unwrap_or_default();
+    parse_address(first).is_some()
+        || (word.contains(['.', ':']) && word.contains(|char: char| char.is_ascii_digit()))
+        || fields(line).any(|field| field.split('/').next().is_some_and(|text| text.parse::<IpAddr>().is_ok()))
+}
+
+/// Ignores any fields after the country code.
+fn parse_row<'a>(mut fields: impl Iterator<Item = &'a str>) -> Option<AddressRange> {
     let first = fields.next()?;
     if first.contains('/') {
         return Some(AddressRange::from_network(first.parse().ok()?, country_origin(fields.next()?)));
@@ -174,6 +215,8 @@ mod tests {
             ("", GeoIpError::Empty),
             ("192.0.2.0/24,3017382", GeoIpError::Empty),
             ("192.0.2.1/24,FR", GeoIpError::Line(1)),
+            ("land,netz\nFR,192.0.2.0/24", GeoIpError::Line(2)),
+            ("country,network\nFR,192.0.2.0/24\nJP", GeoIpError::Line(3)),
             ("192.0.2.0/24,FR\n\n10.0.0.9,10.0.0.1,JP", GeoIpError::Line(3)),
             ("192.0.2.0/24,FR\n10.0.0.0/8", GeoIpError::Line(2)),
         ] {
@@ -211,6 +254,19 @@ mod tests {
             let map = parse_geoip(&file).unwrap();
             let found = ["192.0.2.1", "198.51.100.9"].map(|address| lookup(&map, address));
             assert_eq!(found, ["FR", "JP"].map(country_origin), "{}", file.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn header_gives_the_order_of_the_columns() {
+        for text in [
+            "country,network\nKR,192.0.2.0/24",
+            "Countries\nCountry Code;Last;First\nKR;192.0.2.9;192.0.2.0",
+            "country,ip_from,ip_to\nKR,3221225984,3221226239",
+            "start_ip,end_ip,continent,country\n192.0.2.0,192.0.2.9,AS,KR",
+            "network,country,country_code\n192.0.2.0/24,\"Korea, Republic of\",KR",
+        ] {
+            assert_eq!(lookup(&parse_geoip(text.as_bytes()).expect(text), "192.0.2.1"), country_origin("KR"), "{text}");
         }
     }
 }

@@ -119,6 +119,7 @@ impl RemoteSpec {
                 "a login needs both a user name and a password",
                 "use --username with --password-stdin or --password-file",
             ),
+            (password.contains('\0'), "the password contains a NUL byte", "remove it, or save the text as UTF-8"),
             (password.len() > PASSWORD_BYTES_MAX, "the password is longer than 16 KiB", "check the password file"),
             (
                 ca_bundle.len() > CA_BUNDLE_BYTES_MAX,
