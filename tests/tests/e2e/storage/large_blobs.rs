@@ -3,6 +3,7 @@
 mod disk_window;
 mod fixture;
 mod last_byte;
+mod late_readers;
 mod limits;
 mod relay;
 mod restarts;

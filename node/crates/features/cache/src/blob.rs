@@ -5,10 +5,11 @@
 //! cold, service    serving a flight to clients; serving it, and leases, to other nodes
 //! fetch            runs a flight
 //! stored, reader   reuse of blobs that the cluster holds; following a growing file
-//! catch_up         serves a reader that is too far behind a download to a bucket
+//! catch_up         serves readers that are too far behind a download to a bucket
 //! peers            calls to other nodes
 //! context          shared handles
 //! flight, lease    this node's fetches; the leader's table of downloaders
+//! late_readers     who shares a second download
 //! error
 //! ```
 
@@ -18,6 +19,7 @@ mod context;
 mod error;
 mod fetch;
 mod flight;
+mod late_readers;
 mod lease;
 mod peers;
 mod reader;

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use domain::limits::{BLOB_BYTES_MAX, HASH_CHUNK_BYTES};
 use parking_lot::Mutex;
@@ -35,6 +35,8 @@ pub(crate) fn admit(store: &Store, length: u64, size: u64) -> Result<(), WriteEr
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     start: AtomicU64,
+    /// A reader that falls behind the window needs another download from outside the cluster.
+    is_only_source: AtomicBool,
     /// The chunk hashes of the last checkpoint.
     pub(super) hashes: Mutex<Vec<u8>>,
 }
@@ -43,6 +45,16 @@ impl Window {
     /// Earlier bytes may read as zeros. A reader checks this after its read.
     pub(crate) fn start(&self) -> u64 {
         self.start.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_only_source(&self) {
+        self.is_only_source.store(true, Ordering::Relaxed);
+    }
+
+    /// How many recent bytes to keep now. A file that is its readers' only source may take as much space as it leaves.
+    pub(super) fn bytes_to_keep(&self, store: &Store) -> u64 {
+        let spare = store.disk.headroom().saturating_sub(WINDOW_BYTES_MAX);
+        window_bytes(store).max(if self.is_only_source.load(Ordering::Relaxed) { spare } else { 0 })
     }
 
     /// The end of the chunks that [`Window::verify`] knows.

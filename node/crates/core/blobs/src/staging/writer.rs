@@ -175,7 +175,7 @@ impl StagingWriter {
             last_hash: chunks.last_hash().to_vec(),
             upload,
         };
-        let unneeded = self.needed_from.min(self.length.saturating_sub(window_bytes(&self.store)));
+        let unneeded = self.needed_from.min(self.length.saturating_sub(self.window.bytes_to_keep(&self.store)));
         let unneeded = unneeded - unneeded % domain::limits::HASH_CHUNK_BYTES as u64;
         let path = Arc::clone(&self.path);
         let window = Arc::clone(&self.window);

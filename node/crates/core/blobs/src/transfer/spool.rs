@@ -81,8 +81,10 @@ impl Spool {
         self.staged.length()
     }
 
-    /// A reader that stays valid after the spool is committed or dropped.
+    /// A reader that stays valid after the spool is committed or dropped. From now on, bytes leave the local disk only
+    /// if its space is short.
     pub fn reader(&self) -> SpoolReader {
+        self.staged.writer.window.set_only_source();
         let checksums = Arc::clone(&self.checksums);
         SpoolReader {
             file: Arc::clone(&self.file),

@@ -23,7 +23,7 @@ pub(super) struct Context {
     pub(super) leases: Mutex<LeaseTable>,
     /// One permit for each unrecorded blob that is kept for further range requests.
     pub(super) lingering: Semaphore,
-    /// One permit for each download that serves a single client.
+    /// One permit for each download that is not stored.
     pub(super) relays: Arc<Semaphore>,
 }
 

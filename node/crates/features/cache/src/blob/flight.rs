@@ -2,15 +2,17 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use blobs::handle::SpoolReader;
+use bytes::Bytes;
 use domain::{Digest, RepositoryName};
 use parking_lot::Mutex;
 use state::rows;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::error::Error;
+use super::late_readers::LateReaders;
 use crate::source::Source;
 
 /// Running flights. The others wait for their turn.
@@ -19,6 +21,8 @@ const FLIGHTS_MAX: usize = 256;
 const FLIGHTS_PER_SOURCE_MAX: usize = 128;
 /// Running and waiting flights of one source.
 const LISTED_PER_SOURCE_MAX: usize = 16_384;
+/// Enough to send a waiting client a byte every ten seconds, for as long as a flight may take.
+const HEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Identifies an upstream or import job on all nodes. Downloads are shared only under one key, because a source that
 /// confirms every digest would otherwise receive the blobs of other sources.
@@ -34,6 +38,10 @@ pub(super) struct Flight {
     pub(super) progress: watch::Sender<Progress>,
     /// A client has asked for a part of the blob, and will probably ask for more.
     pub(super) has_range_readers: AtomicBool,
+    /// None until a reader needs bytes that the spool has released.
+    pub(super) late_readers: Mutex<Option<Arc<Mutex<LateReaders>>>>,
+    /// The first bytes of the spool, which outlast their release.
+    head: OnceLock<Bytes>,
 }
 
 #[derive(Clone, Default)]
@@ -102,6 +110,16 @@ impl Flight {
     /// must not follow a sibling.
     pub(super) fn begin_to_follow_sibling(&self) -> bool {
         self.progress.send_if_modified(Progress::begin_to_follow_sibling)
+    }
+
+    pub(super) fn keep_head(&self, first_piece: &[u8]) {
+        self.head.get_or_init(|| Bytes::copy_from_slice(&first_piece[..first_piece.len().min(HEAD_BYTES_MAX)]));
+    }
+
+    /// None beyond the bytes that [`Flight::keep_head`] has kept.
+    pub(super) fn early_byte(&self, offset: u64) -> Option<Bytes> {
+        let byte = self.head.get()?.get(usize::try_from(offset).ok()?)?;
+        Some(Bytes::from(vec![*byte]))
     }
 
     fn is_for(&self, source_key: &str, repository: &RepositoryName) -> bool {
@@ -175,8 +193,16 @@ impl FlightTable {
         if Arc::strong_count(&source_slots) > LISTED_PER_SOURCE_MAX {
             return None;
         }
-        let (progress, has_range_readers) = Default::default();
-        let flight = Arc::new(Flight { source: source.clone(), source_key, digest, progress, has_range_readers });
+        let (progress, has_range_readers, late_readers, head) = Default::default();
+        let flight = Arc::new(Flight {
+            source: source.clone(),
+            source_key,
+            digest,
+            progress,
+            has_range_readers,
+            late_readers,
+            head,
+        });
         listed.flights.entry(digest).or_default().push(flight.clone());
         Some((flight.clone(), Some(FlightGuard { table: self.clone(), flight, source_slots })))
     }

@@ -95,6 +95,10 @@ impl Reader {
             verified = self.flight.verified() => verified.map(|()| end)?,
             Some(written) = spool.wait_beyond(start), if start < unverified_end => written.min(unverified_end),
         };
-        self.context.store.read_spool(&spool, ByteRange { start, end }).await.map_err(Error::storage)
+        let piece = self.context.store.read_spool(&spool, ByteRange { start, end }).await.map_err(Error::storage)?;
+        if start == 0 {
+            self.flight.keep_head(&piece);
+        }
+        Ok(piece)
     }
 }
