@@ -177,6 +177,8 @@ struct Shared {
     random: Mutex<Random>,
     /// Parts of the keys of archived objects.
     archived: Mutex<Vec<String>>,
+    /// The end of a key that cannot be written.
+    unwritable: Mutex<Option<&'static str>>,
     upstreams: Upstreams,
     delayed_deletions: Mutex<Vec<Request<Full<Bytes>>>>,
     requests: AtomicU64,
@@ -199,6 +201,7 @@ impl Proxy {
             hold: watch::Sender::default(),
             random: Mutex::new(Random::new(seed)),
             archived: Mutex::default(),
+            unwritable: Mutex::default(),
             upstreams: Upstreams::default(),
             delayed_deletions: Mutex::default(),
             requests: AtomicU64::new(0),
@@ -224,6 +227,11 @@ impl Proxy {
     /// Refuses to return the objects of a blob of at most 16 MiB, as S3 does for an archived object.
     pub fn archive(&self, digest: &str) {
         lock(&self.shared.archived).push(digest.trim_start_matches("sha256:").to_owned());
+    }
+
+    /// Refuses to write the keys that end with `suffix`, as MinIO does once an object has too many versions.
+    pub fn refuse_writes(&self, suffix: Option<&'static str>) {
+        *lock(&self.shared.unwritable) = suffix;
     }
 
     /// Holds matching requests from now on.
@@ -318,6 +326,9 @@ impl Shared {
             && !is_bookkeeping(path)
         {
             return self.hold_request(request, should_execute).await;
+        }
+        if operation == S3Operation::Put && lock(&self.unwritable).is_some_and(|suffix| path.ends_with(suffix)) {
+            return refuse(request, StatusCode::BAD_REQUEST, "MaxVersionsExceeded", "Too many versions.").await;
         }
         if operation == S3Operation::Get {
             if lock(&self.archived).iter().any(|key| path.contains(key.as_str())) {

@@ -51,7 +51,13 @@ pub(crate) async fn check(server: &Server, joining: Option<ClusterId>) -> Findin
         Err(_) => Check::Store.failed(format!("{name} did not respond within {} s", TIMEOUT.as_secs()), hint),
     };
     let services = services.filter(|_| finding.result() == CheckResult::Ok);
-    services.and_then(|services| refusal(&services)).unwrap_or(finding)
+    services.and_then(|services| refusal(&services).or_else(|| stale_watermark(&services))).unwrap_or(finding)
+}
+
+fn stale_watermark(services: &Services) -> Option<Finding> {
+    let cause = services.replication.watermark_failure()?;
+    let hint = "let the node write it, and expire its old versions in a bucket";
+    Some(Check::Store.warning(format!("cannot update WATERMARK: {cause}"), hint))
 }
 
 /// Why a running store refuses uploads although it is writable.

@@ -1,6 +1,7 @@
 //! Regions with several members. Related checks share a cluster, because starting one costs more than most checks.
 
 mod admission;
+mod bucket_parts;
 mod commands;
 mod dns;
 mod leases;

@@ -29,6 +29,7 @@ pub(crate) const ALLOWED_LOG_CODES: &[&str] = &[
     "bucket_request_timed_out",
     "multipart_abort_failed",
     "multipart_marker_removal_failed",
+    "watermark_stale",
     // Pulls.
     "blob_response_aborted",
     "pull_cache_read_failed",

@@ -3,6 +3,7 @@
 use std::fs;
 
 use tests::bucket::MinioServer;
+use tests::bucket::proxy::Proxy;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::image::Image;
 use tests::layout::PARIS;
@@ -134,6 +135,30 @@ async fn restore_stops_every_former_member_of_the_bucket() {
     cluster.join(1, 2, None).await;
     push(&cluster, 1, 3).await;
     pull(&cluster, 1, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn refused_watermark_is_reported_until_it_is_written() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let Some(server) = MinioServer::start_or_skip(directory.path(), &["registry"]) else { return };
+    let proxy = Proxy::listen(([127, 0, 0, 1], 0).into(), server.address(), 0).expect("a loopback port is free");
+    let settings = server.settings_via(proxy.address(), "registry", "blobs");
+    let cluster = Cluster::start(1, Options { settings, allowed: vec!["watermark_stale"], ..Options::default() }).await;
+    let operator = Operator(cluster.regions[0].endpoint());
+    proxy.refuse_writes(Some("/WATERMARK"));
+    push(&cluster, 0, 1).await;
+    await_output(&operator, "status --json", "watermark_stale").await;
+    await_output(&operator, "doctor", "cannot update WATERMARK").await;
+    let log = fs::read_to_string(cluster.regions[0].process().log()).expect("the node has a log");
+    assert_eq!(log.matches("watermark_stale").count(), 1, "{log}");
+    proxy.refuse_writes(None);
+    wait::until("the warning to end", WAIT_TIMEOUT, || async {
+        let status = operator.try_run("status --json").await?;
+        if status.contains("watermark_stale") { Err(status) } else { Ok(()) }
+    })
+    .await;
+    cluster.finish().await;
 }
 
 /// The two machines never run together, so only the bucket tells them apart.

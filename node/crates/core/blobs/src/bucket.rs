@@ -26,7 +26,10 @@
 //! check            the list of probes, and how they are run
 //! probe            the individual probes
 //! multipart        multipart uploads
+//! completion       the last request of a multipart upload
 //! open_uploads     which multipart uploads exist; cleanup of abandoned ones
+//! marker           what is saved about each of them
+//! file_body        request bodies from a file, within a memory budget
 //! part_queue       which parts to send next
 //! parts            how a blob is split into parts
 //! integrity        verification of written objects
@@ -45,13 +48,16 @@
 mod capabilities;
 mod check;
 mod circuit_breaker;
+mod completion;
 mod credentials;
 mod driver;
 mod errors;
+mod file_body;
 mod file_part;
 mod folder;
 mod integrity;
 mod interceptor;
+mod marker;
 mod multipart;
 mod object;
 mod object_keys;
@@ -88,7 +94,6 @@ use parking_lot::Mutex;
 use runtime::ThreadPool;
 use runtime::threads::{expect_long_step, report_responsive};
 use tokio::runtime::Runtime;
-use tokio::sync::Semaphore;
 
 use self::integrity::Expected;
 use crate::disk::{
@@ -102,6 +107,7 @@ use circuit_breaker::CircuitBreakers;
 pub use driver::BucketConfig;
 use driver::{AdminClient, BucketClients, Driver, IntegrityClients, IntegrityMode, REQUEST_MAX};
 use errors::{is_normal_response, to_io_error, to_write_error};
+use file_body::MemoryBudget;
 pub use folder::{BucketFolder, FolderUpload};
 use interceptor::Interceptor;
 pub(crate) use multipart::{MultipartUpload, SavedUpload};
@@ -114,9 +120,7 @@ pub use ownership::{format, storage_kind};
 pub(crate) use part_queue::Backlog;
 pub use reader::BucketReader;
 
-/// Memory limit for data in flight to the bucket, across all uploads.
-const UPLOAD_MIB_MAX: u32 = 48;
-/// Limit on concurrent part uploads and aborts, including those that wait for memory.
+/// Limit on concurrent part uploads and aborts.
 const THREADS_MAX: usize = 64;
 const LIST_CONCURRENCY: usize = 8;
 /// Worker threads for network I/O and TLS.
@@ -140,8 +144,11 @@ pub(crate) struct Bucket {
     signing_failed: Arc<AtomicBool>,
     keys: ObjectKeys,
     runtime: Arc<BucketRuntime>,
-    /// Memory budget for uploads, one permit per MiB.
-    memory: Arc<Semaphore>,
+    part_memory: MemoryBudget,
+    /// For single objects and read-backs, so that they never wait for parts.
+    object_memory: MemoryBudget,
+    /// See [`BucketClients::can_stream_files`].
+    can_stream_files: bool,
     threads: ThreadPool,
     uploads: Arc<OpenUploads>,
     admin: AdminClient,
@@ -194,8 +201,9 @@ impl Bucket {
 
     fn connect_with_interceptor(config: &BucketConfig, interceptor: Option<Arc<Interceptor>>) -> io::Result<Bucket> {
         let (clients, prefix) = driver::connect(config, interceptor).map_err(io::Error::other)?;
-        let BucketClients { objects, integrity_clients, admin, signer } = clients;
-        Ok(Bucket { integrity_clients: Arc::new(integrity_clients), admin, signer, ..Bucket::new(objects, prefix)? })
+        let BucketClients { objects, integrity_clients, admin, signer, can_stream_files } = clients;
+        let integrity_clients = Arc::new(integrity_clients);
+        Ok(Bucket { integrity_clients, admin, signer, can_stream_files, ..Bucket::new(objects, prefix)? })
     }
 
     fn new(objects: Arc<dyn Driver>, prefix: &str) -> io::Result<Bucket> {
@@ -207,7 +215,9 @@ impl Bucket {
             signing_failed: Arc::default(),
             keys: ObjectKeys::with_prefix(prefix),
             runtime: Arc::new(BucketRuntime::start()?),
-            memory: Arc::new(Semaphore::new(UPLOAD_MIB_MAX as usize)),
+            part_memory: MemoryBudget::default(),
+            object_memory: MemoryBudget::default(),
+            can_stream_files: false,
             threads: ThreadPool::new("bucket", THREADS_MAX),
             uploads: Arc::default(),
             admin: AdminClient::default(),
@@ -425,15 +435,11 @@ impl Backend for Bucket {
     fn commit_staged(&self, staged: &FsPath, committed: &CommittedBlob) -> io::Result<()> {
         let CommittedBlob { digest, size, copy, .. } = *committed;
         self.require_ownership()?;
-        let file = OpenFile::from(File::open(staged)?);
+        let file = Arc::new(OpenFile::from(File::open(staged)?));
         if size <= SINGLE_BYTES_MAX {
-            expect_long_step(REQUEST_MAX);
-            let _permit = self.runtime.block_on(self.reserve_memory(size));
-            let mut bytes = vec![0; usize::try_from(size).map_err(io::Error::other)?];
-            file.read_exact_at(&mut bytes, 0)?;
-            self.put(&self.keys.blob(&digest, copy), bytes.into())?;
+            self.put_file(&self.keys.blob(&digest, copy), &file, size)?;
         } else {
-            self.put_large(&Arc::new(file), copy, size)?.commit(committed)?;
+            self.put_large(&file, copy, size)?.commit(committed)?;
         }
         if is_active(Bug::TrustLists) {
             self.large_size(&digest, copy)?;

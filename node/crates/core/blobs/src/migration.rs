@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use domain::{Digest, MemberId};
+use itertools::Itertools as _;
 use parking_lot::Mutex;
 
 use crate::bucket::{Bucket, BucketConfig};
@@ -202,7 +203,9 @@ impl MigrationSource {
             return refuse(format!("the store is owned by user id {owner}: run this as that user"));
         }
         if identity.bucket.is_some() {
-            return refuse("cannot move a store in a shared bucket, because other regions read its blobs there");
+            return refuse(
+                "only the member that first used a bucket can move out of it: decommission this region, and join again",
+            );
         }
         let Some(config) = &from.bucket else {
             if identity.member.is_some() {
@@ -215,10 +218,15 @@ impl MigrationSource {
         if bucket.is_retired()? {
             return Ok((MigrationSource { backend: None, bucket: Some(bucket) }, identity));
         }
-        if bucket.has_shared_sections()? {
-            return refuse("cannot move this store, because other regions share its bucket and read its blobs there");
+        let own = bucket.clone().with_expected_identity(identity);
+        let others = own.occupied_sections()?.into_iter().flat_map(|section| section.directories).join(" and ");
+        if !others.is_empty() {
+            return refuse(format!(
+                "cannot move this store, because another member shares its bucket, or has left its part there: once \
+                 `cluster-cli status` reports bucket_part_unused, delete {others} from the bucket"
+            ));
         }
-        let backend: Arc<dyn Backend> = Arc::new(bucket.clone().with_expected_identity(identity));
+        let backend: Arc<dyn Backend> = Arc::new(own);
         Ok((MigrationSource { backend: Some(backend), bucket: Some(bucket) }, identity))
     }
 }

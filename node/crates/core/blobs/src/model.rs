@@ -115,7 +115,7 @@ pub enum BucketSection {
     Member(MemberId),
 }
 
-/// Where a store in a shared bucket has blobs.
+/// The part of a shared bucket that belongs to one store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SectionContents {
     pub store: StoreId,

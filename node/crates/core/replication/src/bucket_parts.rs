@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon a node notices that the operator has deleted a part.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Directories of this node's bucket that hold the blobs of former members.
+/// Directories of this node's bucket that belong to former members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FormerParts {
     /// The remaining members are still copying from these.

@@ -403,6 +403,11 @@ impl Handle {
         self.deletion_guard.watermark.check().await.is_ok()
     }
 
+    /// Why the store's watermark has not been updated for some time, although the store works otherwise.
+    pub fn watermark_failure(&self) -> Option<String> {
+        self.deletion_guard.watermark.failure()
+    }
+
     pub fn former_parts(&self) -> FormerParts {
         self.services.former_parts.lock().clone()
     }

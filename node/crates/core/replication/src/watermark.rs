@@ -5,6 +5,7 @@
 
 mod lineage;
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,11 +13,11 @@ use std::time::Duration;
 use blobs::Watermark;
 use consensus::{Progress, ReadConsistency};
 use domain::{Boot, Incarnation};
-use runtime::clock;
+use runtime::clock::{self, Instant};
 use state::View;
 use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use self::lineage::{Author, Lineage};
 use crate::metadata::Metadata;
@@ -31,6 +32,8 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(200);
 const BUCKET_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 const BUCKET_WRITE_BURST: u32 = 60;
 const SHUTDOWN_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Failures are reported once they have lasted this long.
+const FAILING_MIN: Duration = Duration::from_secs(15);
 
 type Result<T> = std::result::Result<T, BoxError>;
 
@@ -50,6 +53,8 @@ pub(crate) struct WatermarkMonitor {
     /// Held across each read and write of the watermark.
     history: Mutex<History>,
     is_store_behind: AtomicBool,
+    /// Why the watermark has not been updated for [`FAILING_MIN`].
+    failure: parking_lot::Mutex<Option<String>>,
     reconcile_trigger: Arc<Notify>,
 }
 
@@ -64,6 +69,7 @@ impl WatermarkMonitor {
             blobs,
             history: Mutex::default(),
             is_store_behind: false.into(),
+            failure: None.into(),
             reconcile_trigger,
         }
     }
@@ -95,6 +101,25 @@ impl WatermarkMonitor {
     /// True once after the store was found to have gone backwards.
     pub(crate) fn take_store_rollback(&self) -> bool {
         self.is_store_behind.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
+    }
+
+    /// Reports a lasting error of the store, unless the whole store is known to fail.
+    fn track_failure(&self, result: &Result<bool>, failing_since: &mut Option<Instant>) {
+        let blobs = &self.blobs;
+        let is_reported = blobs.bucket_read_error().or_else(|| blobs.bucket_write_error()).is_some()
+            || (blobs.is_on_disk() && blobs.disk_fault().is_some());
+        let error = result.as_ref().err().filter(|error| error.is::<io::Error>() && !is_reported);
+        *failing_since = error.map(|_| failing_since.unwrap_or_else(clock::now));
+        let is_lasting = failing_since.is_some_and(|since| since.elapsed() >= FAILING_MIN);
+        let failure = error.filter(|_| is_lasting).map(ToString::to_string);
+        let previous = std::mem::replace(&mut *self.failure.lock(), failure.clone());
+        if let (None, Some(error)) = (previous, failure) {
+            warn!(code = "watermark_stale", error, "cannot update WATERMARK in the blob store; will retry");
+        }
     }
 
     /// Returns this process's fencing token, unless another process has registered the store since.
@@ -247,12 +272,14 @@ impl WatermarkMonitor {
         let reads = &self.metadata.reads;
         let cost = if self.blobs.is_on_disk() { Duration::ZERO } else { BUCKET_WRITE_INTERVAL };
         let mut paid_until = clock::now();
+        let mut failing_since = None;
         let mut outdated = reads.watch_outdated();
         loop {
             let has_claim = self.metadata.writes.claim().is_some();
             let may_advance = paid_until <= clock::now() + cost * BUCKET_WRITE_BURST;
             let progress = reads.progress();
             let result = self.update(may_advance).await;
+            self.track_failure(&result, &mut failing_since);
             match &result {
                 Ok(true) => paid_until = paid_until.max(clock::now()) + cost,
                 Ok(false) => {}

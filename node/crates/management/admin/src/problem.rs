@@ -76,6 +76,7 @@ problem_codes! {
         RestoreUnconfirmed = "restore_unconfirmed": "Unknown files are kept until an operator confirms their deletion.",
         BucketPartInUse = "bucket_part_in_use": "Members still need the part of the bucket that a former member wrote.",
         BucketPartUnused = "bucket_part_unused": "The part of the bucket that a former member wrote can be deleted.",
+        WatermarkStale = "watermark_stale": "The blob store's `WATERMARK` cannot be updated.",
         PausedAfterRestore = "paused_after_restore": "A restore or recovery paused a mirror or an import.",
         SettingsNotApplied = "settings_not_applied": "The node failed to apply `bootstrap.settings_file`.",
         RestoreDrill = "restore_drill": "The cluster is a copy for a drill, and contacts nothing outside.",

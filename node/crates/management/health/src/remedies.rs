@@ -185,6 +185,10 @@ fn safety_remedy(code: &str) -> Option<(&'static str, &'static str)> {
             "The restore is not confirmed",
             "Check that the right backup was restored, then run `cluster-cli recover --confirm`.",
         ),
+        "watermark_stale" => (
+            "The watermark cannot be updated",
+            "Let the node write WATERMARK, and expire its old versions in a bucket.",
+        ),
         "bucket_part_in_use" => ("A former member's blobs are being copied", "Keep its part of the bucket."),
         "bucket_part_unused" => {
             ("A part of the bucket is unused", "Take a new backup, then delete the directories that the warning names.")

@@ -34,13 +34,17 @@ use crate::buffers::BufferPool;
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// The deadline for completing a multipart upload, which can take S3 and Google several minutes.
 pub(super) const COMPLETION_MAX: Duration = Duration::from_mins(10);
+/// The memory for the bodies of parts. Other writes have as much again.
+pub(super) const BODY_MIB_MAX: u32 = 32;
 /// Buffer pool for request and response bodies. It retains as much as can be in flight, because allocating per request
 /// doubles memory use.
 pub(super) static BODY_BUFFERS: LazyLock<Arc<BufferPool>> =
-    LazyLock::new(|| BufferPool::with_idle_limit(4 << 20, (super::UPLOAD_MIB_MAX as usize) << 20));
+    LazyLock::new(|| BufferPool::with_idle_limit(4 << 20, (2 * BODY_MIB_MAX as usize) << 20));
 /// Time limit for the library's own retries.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
 const RETRIES_MAX: usize = 5;
+/// Enough for 10,000 parts, if a server lists only 100 at a time.
+const PART_PAGES_MAX: usize = 100;
 
 /// Why a client or its credentials cannot be set up. It is only ever printed.
 type SetupError = Box<dyn std::error::Error + Send + Sync>;
@@ -67,9 +71,11 @@ pub(super) struct BucketClients {
     pub(super) admin: AdminClient,
     /// Creates presigned URLs.
     pub(super) signer: Option<Arc<dyn Signer>>,
+    /// Whether the connector can sign a request again after it has replaced a placeholder with a file.
+    pub(super) can_stream_files: bool,
 }
 
-/// Bucket-level S3 queries that `object_store` lacks, sent as presigned requests. Empty for other providers: Azure
+/// S3 queries that `object_store` lacks, sent as presigned requests. Empty for other providers: Azure
 /// expires incomplete uploads by itself, and Google needs a lifecycle rule.
 #[derive(Clone, Default)]
 pub(super) struct AdminClient(Option<(Arc<dyn Signer>, Connector)>);
@@ -79,6 +85,20 @@ impl AdminClient {
     pub(super) async fn list_uploads(&self, key: &Path) -> object_store::Result<Option<Vec<MultipartId>>> {
         let listing = self.query_bucket(&[("uploads", ""), ("prefix", key.as_ref())]).await?;
         Ok(listing.map(|listing| parse_upload_ids(&listing, key.as_ref())))
+    }
+
+    /// The ETags of an upload's parts, numbered from 0. Empty if they cannot be listed.
+    pub(super) async fn list_parts(&self, key: &Path, id: &str) -> object_store::Result<BTreeMap<usize, String>> {
+        let mut parts = BTreeMap::<usize, String>::new();
+        for _ in 0..PART_PAGES_MAX {
+            let after = parts.last_key_value().map_or(0, |(number, _)| number + 1).to_string();
+            let page = self.query(key, &[("uploadId", id), ("part-number-marker", &after)]).await?.unwrap_or_default();
+            parts.extend(xml::elements(&page, "Part").filter_map(|part| parse_part(&part)));
+            if xml::text(&page, "IsTruncated").as_deref() != Some("true") {
+                break;
+            }
+        }
+        Ok(parts)
     }
 
     /// Whether a lifecycle rule aborts incomplete uploads. None if the rules cannot be read.
@@ -102,20 +122,23 @@ impl AdminClient {
         Ok(rules.map(|rules| xml::elements(&rules, "Rule").any(applies)))
     }
 
-    /// Sends a GET for the bucket itself. None if the server does not implement the query or the credentials lack
-    /// permission.
     async fn query_bucket(&self, query: &[(&str, &str)]) -> object_store::Result<Option<String>> {
+        self.query(&Path::default(), query).await
+    }
+
+    /// Sends a GET. None if the server does not implement the query or the credentials lack permission.
+    async fn query(&self, key: &Path, query: &[(&str, &str)]) -> object_store::Result<Option<String>> {
         let Some((signer, connector)) = &self.0 else { return Ok(None) };
         let failed = |source| object_store::Error::Generic { store: "S3", source };
         let options = SignedUrlOptions::new().with_query(query.iter().copied());
-        let url = signer.signed_url_opts(Method::GET, &Path::default(), REQUEST_MAX, &options).await?;
+        let url = signer.signed_url_opts(Method::GET, key, REQUEST_MAX, &options).await?;
         let request = http::Request::get(url.as_str()).body(HttpRequestBody::empty());
         let response = connector.call(request.map_err(|error| failed(error.into()))?).await;
         let (head, body) = response.map_err(|error| failed(error.into()))?.into_parts();
         let text = body.bytes().await.map_err(|error| failed(error.into()))?;
         let text = String::from_utf8_lossy(&text).into_owned();
         match head.status {
-            // 404 means that the bucket has no such configuration.
+            // 404 means that the bucket has no such configuration or upload.
             status if status.is_success() || status == StatusCode::NOT_FOUND => Ok(Some(text)),
             StatusCode::NOT_IMPLEMENTED | StatusCode::METHOD_NOT_ALLOWED => Ok(None),
             // Revoked keys and clock skew have other error codes.
@@ -127,6 +150,11 @@ impl AdminClient {
 
 fn has_enabled_status(setting: &str) -> bool {
     xml::elements(setting, "Status").any(|status| status == "Enabled")
+}
+
+fn parse_part(part: &str) -> Option<(usize, String)> {
+    let number: u16 = xml::text(part, "PartNumber")?.parse().ok()?;
+    Some((number.checked_sub(1)?.into(), xml::text(part, "ETag")?))
 }
 
 /// Extracts the upload ids for `key` from a ListMultipartUploads response.

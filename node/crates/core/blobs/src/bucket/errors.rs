@@ -4,7 +4,7 @@ use std::io;
 
 use itertools::Itertools as _;
 use object_store::Error;
-use object_store::client::HttpError;
+use object_store::client::{HttpError, HttpErrorKind};
 
 use super::xml;
 use crate::disk::BucketUnavailable;
@@ -56,9 +56,17 @@ pub(super) fn timeout_error() -> Error {
 
 /// True if the server was unreachable, overloaded or silent for as long as the request was retried.
 pub(super) fn is_outage(error: &Error) -> bool {
+    matches!(error, Error::Generic { store: TIMEOUT, .. }) || http_errors(error).next().is_some()
+}
+
+/// True if the server may have received the request, but its response did not arrive.
+pub(super) fn is_unanswered(error: &Error) -> bool {
+    http_errors(error).any(|cause| matches!(cause.kind(), HttpErrorKind::Interrupted | HttpErrorKind::Timeout))
+}
+
+fn http_errors(error: &Error) -> impl Iterator<Item = &HttpError> {
     let first: &(dyn std::error::Error + 'static) = error;
-    matches!(error, Error::Generic { store: TIMEOUT, .. })
-        || std::iter::successors(Some(first), |cause| (*cause).source()).any(|cause| cause.is::<HttpError>())
+    std::iter::successors(Some(first), |cause| (*cause).source()).filter_map(|cause| cause.downcast_ref())
 }
 
 /// True if the server has refused a read for a reason that can concern a single object, such as its storage class.
@@ -91,6 +99,11 @@ pub(super) fn detail(error: &Error) -> String {
     // Azure puts the request's id and time on further lines.
     let summary = summary.split_whitespace().join(" ");
     format!("object store error: {:.300}", domain::text::escape(&summary))
+}
+
+/// True if a completion names a part that the server lacks, or has with another ETag.
+pub(super) fn is_part_refused(error: &Error) -> bool {
+    detail(error).contains("InvalidPart")
 }
 
 /// True if the server no longer has a multipart upload or one of its parts, for example because it has expired.

@@ -1,4 +1,4 @@
-//! Sends a long part from its file, so that memory does not depend on the length of parts.
+//! Streams a part or an object from its file, so that memory depends on neither the length nor the number of bodies.
 //!
 //! `object_store` takes only bodies that are in memory. It therefore gets a placeholder of the right length, which
 //! repeats one buffer. The connector replaces the placeholder and its checksum.

@@ -11,8 +11,10 @@ use object_store::multipart::PartId;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStoreExt as _};
 
+use super::completion::Completion;
 use super::driver::Patience;
 use super::errors::{to_io_error, to_write_error, verbatim_error};
+use super::marker::Marker;
 use super::{Bucket, BucketConfig};
 use crate::disk::if_exists;
 
@@ -86,12 +88,9 @@ impl BucketFolder {
 
     pub fn complete_upload(&self, upload: FolderUpload) -> io::Result<()> {
         let FolderUpload { id, key, parts, size } = upload;
-        let completion = self.0.objects.complete_multipart(&key, &id, parts);
-        match self.request(self.0.await_completion(&key, size, completion)) {
-            // An attempt whose response was lost may have succeeded.
-            Err(error) if self.0.size_of(&key).ok().flatten() != Some(size) => Err(error),
-            _ => Ok(()),
-        }
+        let completion = Completion { bucket: &self.0, objects: &*self.0.objects, key: &key, id: &id, parts, size };
+        // All requests for one part have the same bytes, and a failed upload is never resumed.
+        self.request(completion.run(&mut Marker::default(), |_| Ok(()))).map(drop)
     }
 
     /// Aborts the incomplete uploads of an object. `known_id` is for servers that cannot list them.

@@ -22,6 +22,7 @@ use runtime::threads::{expect_long_step, report_responsive};
 use super::Bucket;
 use super::driver::{Driver, IntegrityMode, REQUEST_MAX};
 use super::errors::{disk_error, to_write_error, verbatim_error};
+use crate::disk::OpenFile;
 use crate::hash::ChunkHashes;
 
 /// Size of one read-back request.
@@ -82,11 +83,23 @@ impl Bucket {
         put.map_err(to_write_error)
     }
 
-    /// Returns whether a range of the object is as expected. It must start at a chunk, and end with the object.
+    /// Like [`Bucket::put`], for the first `size` bytes of a file.
+    pub(super) fn put_file(&self, key: &Path, file: &Arc<OpenFile>, size: u64) -> io::Result<()> {
+        let writer = self.writer();
+        let written = self.run_write(async {
+            let put = async |payload| writer.objects.put(key, payload).await;
+            let response = self.send_file(file, 0..size, &self.object_memory, put).await?;
+            let is_verified = writer.is_server_verified(response.e_tag.is_some());
+            require_match(is_verified || self.read_back(key, Expected::File(file), 0..size).await?)
+        });
+        written.map_err(to_write_error)
+    }
+
+    /// Returns whether a range of the object is as expected. It must consist of whole chunks.
     pub(super) async fn read_back(&self, key: &Path, expected: Expected<'_>, range: Range<u64>) -> Result<bool, Error> {
         let comparisons = stream::iter(range.clone().step_by(READ_BACK_BYTES)).map(async |offset| {
             let length = usize::try_from(range.end - offset).unwrap_or(usize::MAX).min(READ_BACK_BYTES);
-            let _permit = self.reserve_memory(2 * length as u64).await;
+            let _permit = self.object_memory.reserve(2 * length as u64).await;
             match expected {
                 Expected::File(file) => {
                     let mut sent = vec![0; length];

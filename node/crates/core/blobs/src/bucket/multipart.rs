@@ -1,11 +1,7 @@
 //! Multipart uploads of large blobs. Parts are sent while the rest of the blob is still arriving.
-//!
-//! An error from the completion request is ambiguous: the response may be lost, or a retry may fail because the first
-//! attempt succeeded. So the object itself is checked.
 
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,7 +11,7 @@ use domain::injected::{Bug, is_active};
 use md5::{Digest as _, Md5};
 use object_store::multipart::PartId;
 use object_store::path::Path;
-use object_store::{Error, MultipartId, ObjectStoreExt as _, PutPayload};
+use object_store::{Error, MultipartId};
 use parking_lot::{Condvar, Mutex};
 use runtime::clock::{self, Instant};
 use runtime::threads::{expect_long_step, report_responsive};
@@ -23,23 +19,23 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Bucket;
-use super::driver::{BODY_BUFFERS, COMPLETION_MAX, IntegrityMode, REQUEST_MAX};
-use super::errors::{detail, disk_error, is_upload_lost, timeout_error, to_io_error, to_write_error, verbatim_error};
+use super::completion::{Completed, Completion, SETTLE_MIN};
+use super::driver::{IntegrityMode, REQUEST_MAX};
+use super::errors::{detail, disk_error, is_upload_lost, to_io_error, to_write_error, verbatim_error};
 use super::file_part::FilePart;
 use super::integrity::{Expected, ObjectWriter, require_match};
+use super::marker::Marker;
 use super::object::ObjectSource;
 use super::object_keys::SINGLE_BYTES_MAX;
-use super::open_uploads::{UPLOAD_ID_PREFIX, UploadClaim};
-use super::part_queue::{Backlog, PartQueue, StoredPart};
-use super::parts::{MIB, PART_BYTES_MIN, PartPlan};
+use super::open_uploads::{PARTS_AHEAD_MAX, UploadClaim};
+use super::part_queue::{Backlog, CONCURRENCY_MIN, PartQueue, StoredPart};
+use super::parts::{PART_BYTES_MIN, PartPlan};
 use crate::disk::{OpenFile, if_exists};
 use crate::hash::ChunkHashes;
 use crate::model::CommittedBlob;
 
 /// The pause after a failed part.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// How often an unanswered completion looks for its object.
-const COMPLETION_POLL: Duration = Duration::from_secs(2);
 
 /// An upload as a journal records it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -71,7 +67,7 @@ impl SavedUpload {
     }
 }
 
-/// Dropping it aborts the upload, unless it has been saved or completed.
+/// Dropping it aborts the upload, unless it has been saved or may have been completed.
 pub(crate) struct MultipartUpload(Arc<Shared>);
 
 struct Shared {
@@ -94,6 +90,8 @@ enum Phase {
     Started,
     /// A journal names the upload.
     Saved,
+    /// A completion has succeeded, or still may.
+    Unconfirmed,
     Completed,
     Committed,
 }
@@ -110,34 +108,6 @@ struct State {
 }
 
 impl Bucket {
-    pub(super) async fn reserve_memory(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
-        let mib = u32::try_from(bytes.div_ceil(MIB)).unwrap_or(u32::MAX).clamp(1, super::UPLOAD_MIB_MAX);
-        // The semaphore is never closed.
-        self.memory.clone().acquire_many_owned(mib).await.ok()
-    }
-
-    /// Ends with an ambiguous error once the object exists, because the response may never come.
-    pub(super) async fn await_completion<T>(
-        &self,
-        key: &Path,
-        size: u64,
-        completion: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
-        let appeared = async {
-            loop {
-                tokio::time::sleep(COMPLETION_POLL).await;
-                if self.objects.head(key).await.is_ok_and(|object| object.size == size) {
-                    break;
-                }
-            }
-        };
-        tokio::select! {
-            biased;
-            result = completion => result,
-            () = appeared => Err(timeout_error()),
-        }
-    }
-
     /// Sends no request. None while the blob may still fit in a single object.
     pub(crate) fn begin_upload(&self, length: u64, size: Option<u64>) -> Option<MultipartUpload> {
         if size.unwrap_or(length) <= SINGLE_BYTES_MAX {
@@ -332,8 +302,13 @@ impl Shared {
             return None;
         }
         let (number, range) = state.queue.next(clock::now())?;
-        let permit =
-            if is_final { None } else { Some(self.bucket.uploads.parts_ahead.clone().try_acquire_owned().ok()?) };
+        let ahead = &self.bucket.uploads.parts_ahead;
+        // Half of the permits are kept for the first parts of other uploads.
+        if !is_final && state.queue.running.len() >= CONCURRENCY_MIN && ahead.available_permits() <= PARTS_AHEAD_MAX / 2
+        {
+            return None;
+        }
+        let permit = if is_final { None } else { Some(Arc::clone(ahead).try_acquire_owned().ok()?) };
         state.queue.running.insert(number);
         state.phase = state.phase.max(Phase::Started);
         Some((RunningPart { upload: Arc::clone(self), number, outcome: None, _permit: permit }, range))
@@ -358,13 +333,19 @@ impl Shared {
         if let Some(id) = self.id.get() {
             return Ok(id);
         }
-        let marker = self.bucket.uploads.create_marker(self.copy).map_err(disk_error)?;
+        self.bucket.uploads.create_marker(self.copy).map_err(disk_error)?;
         let id = self.bucket.run_write(self.writer.objects.create_multipart(&self.key))?;
         let id = self.id.get_or_init(|| id);
-        if let Some(marker) = marker {
-            marker.write_all_at(format!("{UPLOAD_ID_PREFIX}{id}\n").as_bytes(), 0).map_err(disk_error)?;
-        }
+        self.write_marker(&self.read_marker(id)?)?;
         Ok(id)
+    }
+
+    fn read_marker(&self, id: &MultipartId) -> Result<Marker, Error> {
+        Ok(self.bucket.uploads.read_marker(self.copy).map_err(disk_error)?.for_upload(id))
+    }
+
+    fn write_marker(&self, marker: &Marker) -> Result<(), Error> {
+        self.bucket.uploads.write_marker(self.copy, marker).map_err(disk_error)
     }
 
     async fn send_part(
@@ -380,8 +361,7 @@ impl Shared {
         let PartId { content_id: id } = if length > PART_BYTES_MIN {
             part.send(put).await?
         } else {
-            let _permit = self.bucket.reserve_memory(length).await;
-            put(read_payload(file, range).map_err(disk_error)?).await?
+            self.bucket.send_file(file, range, &self.bucket.part_memory, put).await?
         };
         let mut is_verified = self.writer.is_server_verified(!id.is_empty());
         if !is_verified {
@@ -419,59 +399,66 @@ impl Shared {
     }
 
     fn complete(self: &Arc<Self>, file: &Arc<OpenFile>, size: u64, hashes: Option<&ChunkHashes>) -> Result<(), Error> {
+        let mut marker = self.id.get().map(|id| self.read_marker(id)).transpose()?.unwrap_or_default();
+        let created = self.create_object(file, size, &mut marker);
+        let mut state = self.state.lock();
+        if marker.is_unconfirmed {
+            state.phase = Phase::Unconfirmed;
+        }
+        let completed = created?;
+        state.is_lost = false;
+        let is_verified = completed == Completed::Answered && state.queue.stored.iter().all(|part| part.is_verified);
+        let is_checked = self.writer.integrity != IntegrityMode::ReadBack && hashes.is_some();
+        let trusted_end = if is_verified || is_checked { state.queue.stored_bytes().min(size) } else { 0 };
+        let replaced = marker.replaced.iter().map(|number| state.queue.plan.range(*number));
+        let ranges =
+            replaced.map(|part| part.start..part.end.min(trusted_end)).chain(std::iter::once(trusted_end..size));
+        let ranges = Vec::from_iter(ranges.filter(|range| !range.is_empty()));
+        drop(state);
+        let expected = hashes.map_or(Expected::File(file), Expected::Hashes);
+        for range in ranges {
+            self.bucket.run_write(async {
+                let is_intact = self.bucket.read_back(&self.key, expected, range).await?;
+                self.state.lock().is_lost = !is_intact;
+                require_match(is_intact)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Sends the remaining parts and the completion, unless an earlier attempt has created the object.
+    fn create_object(
+        self: &Arc<Self>,
+        file: &Arc<OpenFile>,
+        size: u64,
+        marker: &mut Marker,
+    ) -> Result<Completed, Error> {
+        let exists = |limit| self.bucket.run_write(self.bucket.wait_for_object(&self.key, size, limit));
+        if marker.is_unconfirmed && exists(SETTLE_MIN)? {
+            return Ok(Completed::Found);
+        }
         // A part that was already in flight gets a second attempt.
         let may_retry = !self.state.lock().queue.running.is_empty();
         let sent =
             self.send_rest(file, size).or_else(|error| if may_retry { self.send_rest(file, size) } else { Err(error) });
-        let state = self.state.lock();
-        // The server also forgets an upload that an earlier attempt has completed.
-        if sent.is_err() && !state.is_lost {
-            return sent;
+        if let Err(error) = sent {
+            // The server also forgets an upload that it has completed. Only the object tells the two cases apart.
+            let is_unknown = std::mem::take(&mut self.state.lock().is_lost);
+            if is_unknown && exists(Duration::ZERO)? {
+                return Ok(Completed::Found);
+            }
+            self.state.lock().is_lost = is_unknown;
+            return Err(error);
         }
-        let parts = state.queue.stored.iter().map(|part| PartId { content_id: part.id.clone() }).collect();
-        let is_verified = state.queue.stored.iter().all(|part| part.is_verified);
-        let is_checked = self.writer.integrity != IntegrityMode::ReadBack && hashes.is_some();
-        let unchecked = if is_checked { state.queue.stored_bytes().min(size) } else { 0 };
-        drop(state);
+        let parts = self.state.lock().queue.stored.iter().map(|part| PartId { content_id: part.id.clone() }).collect();
         let id = self.ensure_id()?;
-        self.bucket.run_write(async {
-            expect_long_step(COMPLETION_MAX + REQUEST_MAX);
-            match async {
-                sent?;
-                let completion = self.writer.objects.complete_multipart(&self.key, id, parts);
-                self.bucket.await_completion(&self.key, size, completion).await
-            }
-            .await
-            {
-                Ok(_) if is_verified => return Ok(()),
-                Ok(_) => {}
-                Err(error) => match self.bucket.objects.head(&self.key).await {
-                    Ok(object) if object.size == size && !is_active(Bug::TrustAnswer) => {
-                        self.state.lock().is_lost = false
-                    }
-                    found => {
-                        let is_conclusive = matches!(found, Ok(_) | Err(Error::NotFound { .. }));
-                        self.state.lock().is_lost = is_conclusive && is_upload_lost(&error);
-                        return Err(error);
-                    }
-                },
-            }
-            let expected = hashes.map_or(Expected::File(file), Expected::Hashes);
-            let is_intact = self.bucket.read_back(&self.key, expected, unchecked..size).await?;
-            self.state.lock().is_lost = !is_intact;
-            require_match(is_intact)
-        })
+        *marker = self.read_marker(id)?;
+        let completion =
+            Completion { bucket: &self.bucket, objects: &*self.writer.objects, key: &self.key, id, parts, size };
+        let completed = self.bucket.run_write(completion.run(marker, |marker| self.write_marker(marker)));
+        self.state.lock().is_lost = completed.as_ref().is_err_and(is_upload_lost);
+        completed
     }
-}
-
-fn read_payload(file: &OpenFile, range: Range<u64>) -> io::Result<PutPayload> {
-    let step = BODY_BUFFERS.block_bytes();
-    let read = |offset: u64| {
-        let length = usize::try_from(range.end - offset).unwrap_or(step).min(step);
-        let mut block = BODY_BUFFERS.take_for(length);
-        block.fill(length, |bytes| file.read_exact_at(bytes, offset)).map(|()| block.freeze())
-    };
-    range.clone().step_by(step).map(read).collect()
 }
 
 #[cfg(test)]
@@ -479,6 +466,7 @@ mod tests {
     use object_store::memory::InMemory;
 
     use super::*;
+    use crate::bucket::parts::MIB;
 
     #[test]
     fn uploads_together_send_a_bounded_number_of_parts_ahead() {
@@ -486,9 +474,26 @@ mod tests {
         let file = Arc::new(tempfile::tempfile().unwrap().into());
         let limit = bucket.uploads.parts_ahead.available_permits();
         // No part finishes while all memory is taken.
-        let _memory = bucket.runtime.block_on(bucket.reserve_memory(u64::MAX));
+        let _memory = bucket.runtime.block_on(bucket.part_memory.reserve(u64::MAX));
         let uploads = Vec::from_iter((0..limit).map(|_| bucket.begin_upload(0, Some(100 * MIB)).unwrap()));
         assert!(uploads.iter().all(|upload| upload.advance(&file, 100 * MIB).unsent > 0));
         assert_eq!(uploads.iter().map(|upload| upload.0.state.lock().queue.running.len()).sum::<usize>(), limit);
+    }
+
+    #[test]
+    fn fast_uploads_leave_two_parts_to_each_later_one() {
+        let bucket = Bucket::new(Arc::new(InMemory::new()), "").unwrap();
+        let file = Arc::new(tempfile::tempfile().unwrap().into());
+        let _memory = bucket.runtime.block_on(bucket.part_memory.reserve(u64::MAX));
+        let uploads = Vec::from_iter((0..12).map(|_| bucket.begin_upload(0, Some(1000 * MIB)).unwrap()));
+        let start = |upload: &MultipartUpload| {
+            for number in 0..8 {
+                let later = clock::now() + Duration::from_hours(1);
+                upload.0.state.lock().queue.record_stored(number, StoredPart::default(), later);
+            }
+            upload.advance(&file, 1000 * MIB);
+            upload.0.state.lock().queue.running.len()
+        };
+        assert_eq!(Vec::from_iter(uploads.iter().map(start)), [8, 8, 8, 2, 2, 2, 2, 2, 2, 2, 2, 2]);
     }
 }

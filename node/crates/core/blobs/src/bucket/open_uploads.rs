@@ -1,8 +1,11 @@
 //! Tracks the multipart uploads of a store, and cleans up after those that were abandoned.
 //!
-//! Each upload has a marker file in the staging directory, named after its copy id. The marker first holds the upload's
-//! id, because not every provider can list uploads. The digest and size replace that before the pointer object is
-//! created, so cleanup deletes data only if that pointer is absent.
+//! Each upload has a marker file in the staging directory, named after its copy id. The marker holds the upload's id,
+//! because not every provider can list uploads. The digest and size are added before the pointer object is created, so
+//! cleanup deletes data only if that pointer is absent.
+//!
+//! The upload that has become a replica is never aborted. A server may still list it, and would then delete the
+//! replica's data (seaweedfs/seaweedfs issue 10663).
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -13,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use domain::{Digest, ReplicaId};
+use object_store::MultipartId;
 use parking_lot::{Condvar, Mutex};
 use runtime::ThreadPool;
 use runtime::threads::expect_long_step;
@@ -21,15 +25,14 @@ use tokio::sync::Semaphore;
 use super::Bucket;
 use super::driver::REQUEST_MAX;
 use super::errors::{to_io_error, to_write_error};
+use super::marker::Marker;
 use crate::disk::{BucketUnavailable, ClassifyUploads, if_exists, sync_directory, sync_written};
 use crate::model::CommittedBlob;
 
 /// Parts that all uploads together send ahead. A commit waits for its own parts, so their queue must stay short.
-const PARTS_AHEAD_MAX: usize = 32;
+pub(super) const PARTS_AHEAD_MAX: usize = 48;
 
 const MARKER_PREFIX: &str = "sending-";
-
-pub(super) const UPLOAD_ID_PREFIX: &str = "upload ";
 
 pub(super) struct OpenUploads {
     /// The uploads that this process is sending or cleaning up.
@@ -101,11 +104,10 @@ impl OpenUploads {
         Ok(UploadClaim(Arc::clone(self), copy))
     }
 
-    /// Creates a marker durably, and returns it unless it names a replica. That name must stay.
-    pub(super) fn create_marker(&self, copy: ReplicaId) -> io::Result<Option<File>> {
-        let marker = self.open_marker(copy)?;
-        self.marker_directory.as_deref().map_or(Ok(()), sync_directory)?;
-        Ok(if names_replica(&self.read_marker(copy)?) { None } else { marker })
+    /// Creates a marker durably, unless it exists.
+    pub(super) fn create_marker(&self, copy: ReplicaId) -> io::Result<()> {
+        self.open_marker(copy)?;
+        self.marker_directory.as_deref().map_or(Ok(()), sync_directory)
     }
 
     /// Opens or creates a marker file without truncating it.
@@ -114,26 +116,30 @@ impl OpenUploads {
         self.marker_path(copy).map(open).transpose()
     }
 
-    fn read_marker(&self, copy: ReplicaId) -> io::Result<String> {
+    pub(super) fn read_marker(&self, copy: ReplicaId) -> io::Result<Marker> {
         let bytes = self.marker_path(copy).map(|marker| if_exists(fs::read(marker))).transpose()?.flatten();
-        Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
+        Ok(Marker::parse(&String::from_utf8_lossy(&bytes.unwrap_or_default())))
     }
-}
 
-fn names_replica(marker: &str) -> bool {
-    !marker.is_empty() && !marker.starts_with(UPLOAD_ID_PREFIX)
+    /// Syncs only what protects data: the replica's name, and the parts that need verification.
+    pub(super) fn write_marker(&self, copy: ReplicaId, marker: &Marker) -> io::Result<()> {
+        let Some(file) = self.open_marker(copy)? else { return Ok(()) };
+        let text = marker.encode();
+        file.write_all_at(text.as_bytes(), 0)?;
+        file.set_len(text.len() as u64)?;
+        if marker.replica.is_some() || !marker.replaced.is_empty() {
+            sync_written(&file, 0)?;
+        }
+        Ok(())
+    }
 }
 
 impl Bucket {
     /// Commits a large replica by writing its pointer object.
     pub(super) fn commit_large(&self, committed: &CommittedBlob) -> io::Result<()> {
         let CommittedBlob { digest, size, copy, .. } = *committed;
-        if let Some(marker) = self.uploads.open_marker(copy)? {
-            let line = format!("{digest} {size}\n");
-            marker.write_all_at(line.as_bytes(), 0)?;
-            marker.set_len(line.len() as u64)?;
-            sync_written(&marker, 0)?;
-        }
+        let marker = Marker { replica: Some(format!("{digest} {size}")), ..self.uploads.read_marker(copy)? };
+        self.uploads.write_marker(copy, &marker)?;
         self.put(&self.keys.large_pointer(&digest, copy, size), bytes::Bytes::new())?;
         // A crash or a lost response may have created a duplicate upload. Cleanup aborts it later.
         self.uploads.committed.lock().insert(copy);
@@ -142,12 +148,12 @@ impl Bucket {
 
     /// Whether a pointer object may refer to the uploaded data. Avoids listings, which can be stale.
     fn may_be_committed(&self, copy: ReplicaId) -> io::Result<bool> {
-        let marker = self.uploads.read_marker(copy)?;
+        let Some(replica) = self.uploads.read_marker(copy)?.replica else { return Ok(false) };
         let parse = |(digest, size): (&str, &str)| Some((Digest::parse(digest).ok()?, size.parse().ok()?));
-        match marker.strip_suffix('\n').and_then(|line| line.split_once(' ')).and_then(parse) {
+        match replica.split_once(' ').and_then(parse) {
             Some((digest, size)) => Ok(self.size_of(&self.keys.large_pointer(&digest, copy, size))?.is_some()),
             // Keep the data if the marker is malformed.
-            None => Ok(names_replica(&marker)),
+            None => Ok(true),
         }
     }
 
@@ -164,12 +170,23 @@ impl Bucket {
         }
     }
 
-    /// Aborts all incomplete uploads for a replica. If the server cannot list them, aborts the one in the marker.
+    /// Aborts all uploads for a copy whose data will be deleted or written again.
     pub(crate) fn abort_incomplete_uploads(&self, copy: ReplicaId) -> io::Result<()> {
+        self.abort_uploads(copy, None)
+    }
+
+    /// Aborts the uploads for a replica, except the one that has created it. Aborts none if that one is unknown.
+    fn abort_duplicate_uploads(&self, copy: ReplicaId) -> io::Result<()> {
+        self.uploads.read_marker(copy)?.id.map_or(Ok(()), |id| self.abort_uploads(copy, Some(&id)))
+    }
+
+    /// If the server cannot list uploads, only the one in the marker is known. It has ended if it was committed.
+    fn abort_uploads(&self, copy: ReplicaId, except: Option<&MultipartId>) -> io::Result<()> {
         let key = &self.keys.large_data(copy);
-        let marker = self.uploads.read_marker(copy)?;
-        let known = marker.strip_prefix(UPLOAD_ID_PREFIX).and_then(|rest| Some(rest.split_once('\n')?.0.to_owned()));
-        for id in self.wait(self.admin.list_uploads(key)).map_err(to_write_error)?.unwrap_or(Vec::from_iter(known)) {
+        let Marker { id, replica, .. } = self.uploads.read_marker(copy)?;
+        let known = Vec::from_iter(id.filter(|_| replica.is_none()));
+        let ids = self.wait(self.admin.list_uploads(key)).map_err(to_write_error)?.unwrap_or(known);
+        for id in ids.into_iter().filter(|id| Some(id) != except) {
             if_exists(self.wait(self.objects.abort_multipart(key, &id)).map_err(to_io_error))?;
         }
         Ok(())
@@ -180,7 +197,7 @@ impl Bucket {
     pub(super) fn clean_up_uploads(&self, classify: ClassifyUploads<'_>) -> io::Result<()> {
         let committed = self.uploads.committed.lock().clone();
         for copy in committed {
-            self.abort_incomplete_uploads(copy)?;
+            self.abort_duplicate_uploads(copy)?;
             self.remove_marker(copy);
             self.uploads.committed.lock().remove(&copy);
         }
@@ -195,8 +212,10 @@ impl Bucket {
                 continue;
             }
             let _claim = UploadClaim(Arc::clone(&self.uploads), copy);
-            self.abort_incomplete_uploads(copy)?;
-            if !replicas.contains(&copy) && !self.may_be_committed(copy)? {
+            if replicas.contains(&copy) || self.may_be_committed(copy)? {
+                self.abort_duplicate_uploads(copy)?;
+            } else {
+                self.abort_incomplete_uploads(copy)?;
                 self.remove(&self.keys.large_data(copy))?;
             }
             self.remove_marker(copy);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use domain::{ClusterId, MemberId, StorageKind, StoreApplicant, StoreId, StoreIdentity};
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::TryStreamExt as _;
 use object_store::path::Path as Key;
 use object_store::{Error, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, PutMode, PutPayload};
 use runtime::clock;
@@ -266,12 +266,6 @@ const RETIRED_MARKER: &str = "moved to another place\n";
 
 /// Support for `migration`.
 impl Bucket {
-    /// Whether other members have stores in this bucket.
-    pub(crate) fn has_shared_sections(&self) -> io::Result<bool> {
-        let sections = self.keys.sections_prefix();
-        Ok(self.wait(self.objects.list(Some(&sections)).take(1).try_next()).map_err(to_io_error)?.is_some())
-    }
-
     /// Whether the bucket is marked as the target of this store's migration.
     pub(crate) fn is_migration_target(&self, identity: StoreMarker) -> io::Result<bool> {
         Ok(read_small_object(self, &self.keys.migration_marker())?

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::parts::{MIB, PartPlan};
 
-const CONCURRENCY_MIN: usize = 2;
+pub(super) const CONCURRENCY_MIN: usize = 2;
 const CONCURRENCY_MAX: usize = 8;
 /// Lowers the concurrency of long parts, which all wait on the local disk.
 const IN_FLIGHT_BYTES_MAX: u64 = 400 * MIB;

@@ -46,6 +46,9 @@ impl Bucket {
                 let first = self.wait(self.objects.list(Some(&directory)).try_next()).map_err(to_io_error)?;
                 directories.extend(first.map(|_| format!("{directory}/")));
             }
+            // A section's marker goes last, so that an interrupted deletion is still reported. The top-level marker
+            // identifies the bucket, and stays.
+            directories.extend(marker.bucket.map(|_| format!("{}/", section.keys.root())));
             if let Some(creator) = marker.member.filter(|_| !directories.is_empty()) {
                 occupied.push(SectionContents { store: marker.store, creator, directories });
             }

@@ -1,5 +1,6 @@
 //! Runs the `Backend` contract tests on a disk, in memory, and on the server that `LONGSHORE_TEST_BUCKET` names.
 
+mod abandoned;
 mod window;
 
 use std::collections::BTreeSet;
@@ -161,6 +162,29 @@ fn check_upload_ahead(bucket: &Bucket, announced: u64) {
     bucket.delete(&committed.digest, committed.copy).unwrap();
 }
 
+/// Writes a single object while others have all the memory.
+fn check_streamed_object(bucket: &Bucket) {
+    let (bytes, committed, _) = content(3 * 1024 * 1024 + 1, 8);
+    let staging = staging();
+    let path = staging.path().join("staged");
+    fs::write(&path, &bytes).unwrap();
+    let needs_read_back = bucket.writer().integrity == IntegrityMode::ReadBack;
+    let busy = bucket.runtime.block_on(bucket.object_memory.reserve(u64::MAX));
+    let key = bucket.keys.blob(&committed.digest, committed.copy);
+    std::thread::scope(|scope| {
+        let commit = scope.spawn(|| bucket.commit_staged(&path, &committed).unwrap());
+        let is_written = |_| {
+            std::thread::sleep(Duration::from_millis(20));
+            bucket.size_of(&key).unwrap().is_some() && (needs_read_back || commit.is_finished())
+        };
+        let is_written = (0..3000).any(is_written);
+        drop(busy);
+        assert!(is_written, "the write waited for memory");
+    });
+    assert!(bucket.read_range(&key, 0..committed.size).unwrap() == bytes);
+    bucket.delete(&committed.digest, committed.copy).unwrap();
+}
+
 #[test]
 fn stored_parts_are_not_sent_again_after_a_restart() {
     check_upload_ahead(&Bucket::new(Arc::new(InMemory::new()), "").unwrap(), 1 << 30);
@@ -277,6 +301,13 @@ fn shared_bucket_sections_are_separate_and_mutually_readable() {
         assert!(other.list(Algorithm::Sha256, prefix, None).unwrap().is_empty(), "a store lists only its own section");
         assert_eq!(other.length(&committed.digest, committed.copy, Some(committed.size)).unwrap(), None);
     }
+    let directories =
+        |bucket: &Bucket| bucket.occupied_sections().unwrap().into_iter().flat_map(|part| part.directories);
+    assert_eq!(
+        Vec::from_iter(directories(&first)),
+        ["registry/shared/2/data/", "registry/shared/2/large/", "registry/shared/2/", "registry/shared/3/"]
+    );
+    assert_eq!(Vec::from_iter(directories(&second)), ["registry/shared/3/", "registry/data/"]);
     let wrong = bucket().with_expected_identity(StoreMarker { store: runtime::random::store_id(), ..top });
     assert!(
         wrong.shared_section(BucketSection::Member(two)).is_err(),
@@ -429,6 +460,22 @@ fn check_truncated_object_is_corrupt(bucket: &Bucket) {
     }
 }
 
+/// The server has a part with another ETag than the node has seen.
+fn check_replaced_part(bucket: &Bucket, integrity: IntegrityMode) {
+    let objects = bucket.writer_for(integrity).objects;
+    let key = bucket.keys.key("replaced");
+    let id = bucket.wait(objects.create_multipart(&key)).unwrap();
+    let mut part = bucket.wait(objects.put_part(&key, &id, 0, "abc".into())).unwrap();
+    let etag = bucket.wait(bucket.admin.list_parts(&key, &id)).unwrap().remove(&0).unwrap();
+    part.content_id = part.content_id.replace(etag.trim_matches('"'), &"0".repeat(32));
+    let completion =
+        completion::Completion { bucket, objects: &*objects, key: &key, id: &id, parts: vec![part], size: 3 };
+    let mut marker = marker::Marker::default();
+    bucket.wait(completion.run(&mut marker, |_| Ok(()))).unwrap();
+    assert_eq!(marker.replaced, [0].into());
+    bucket.remove(&key).unwrap();
+}
+
 fn abandoned_uploads(bucket: &Bucket) -> BTreeSet<ReplicaId> {
     bucket.abandoned.lock().clone()
 }
@@ -555,6 +602,7 @@ fn real_server_satisfies_backend_contract() {
     assert!(fs::read_to_string(Layout::new(&root).capabilities()).unwrap().contains("\nparts = yes\n"));
     for integrity in bucket.integrity_clients.keys().copied().chain([IntegrityMode::ReadBack]) {
         let write_settings = Arc::new(Mutex::new(WriteSettings { integrity, ..WriteSettings::default() }));
+        check_streamed_object(&Bucket { write_settings: Arc::clone(&write_settings), ..bucket.clone() });
         // A blob of 100 GiB has parts of 11 MiB, which are sent from the file.
         check_upload_ahead(
             &Bucket { write_settings, abandoned: Arc::default(), uploads: Arc::default(), ..bucket.clone() },
@@ -564,6 +612,7 @@ fn real_server_satisfies_backend_contract() {
     // Only the S3 driver can list incomplete uploads.
     if config.url.starts_with("s3://") {
         check_cleanup_after_crash(&bucket, tempfile::tempdir().unwrap().path());
+        check_replaced_part(&bucket, supported.integrity_mode());
     }
     // Concurrent claims agree on one store.
     let contended = BucketConfig { url: format!("{}-crowd", config.url), ..config.clone() };

@@ -52,7 +52,7 @@ impl Handle {
         self.0.store.run_io(move |_| bucket.supersede_other_sections(incarnation)).await
     }
 
-    /// The other stores in this bucket that hold blobs.
+    /// What the other stores occupy in this bucket. `store move` refuses while there is any.
     #[boxed]
     pub async fn occupied_sections(&self) -> io::Result<Vec<SectionContents>> {
         let Some(bucket) = self.0.store.bucket.clone() else { return Ok(Vec::new()) };

@@ -3,14 +3,19 @@
 use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use domain::units::format_size;
-use domain::{Digest, NodeId};
+use domain::{Digest, MemberId, NodeId};
 use futures_util::future::join_all;
 use replication::handle::{FileCount, FormerParts, KeptFiles};
+use state::rows::{FailureDomains, MemberState};
+use state::view::{Error as StateError, View};
 
 use crate::activity::audit::record_action;
 use crate::peers::forward_confirmation;
 use crate::types::{ConfirmRestoreRequest, ConfirmRestoreResponse, Problem, UnconfirmedStore};
 use crate::{Error, ProblemCode, Services};
+
+/// Bounds the work of a status request.
+const INHERITED_BLOBS_MAX: usize = 1_000;
 
 fn describe(count: &FileCount) -> String {
     let noun = if count.files == 1 { "file" } else { "files" };
@@ -29,6 +34,28 @@ pub(crate) fn warnings(kept: &KeptFiles) -> Vec<Problem> {
         ))
     });
     deferred.into_iter().chain(unconfirmed).collect()
+}
+
+pub(crate) fn watermark_warning(cause: &str) -> Problem {
+    ProblemCode::WatermarkStale.with(format!(
+        "cannot update WATERMARK in the blob store, so a return to a snapshot may go unnoticed ({cause}); let the node \
+         write it, and expire its old versions in a bucket"
+    ))
+}
+
+/// A lower bound of the blobs and bytes that are still in the parts of former members in a member's bucket. They enter
+/// its backlog only page by page, some time after the departure.
+pub(crate) fn inherited(view: &View, domains: &FailureDomains, member: MemberId) -> Result<(u64, u64), StateError> {
+    let (mut blobs, mut bytes) = (0, 0);
+    for store in view.stores()?.into_iter().filter(|store| !store.open && domains.shares_bucket(member, store.member)) {
+        if view.member(store.member)?.is_some_and(|owner| owner.state == MemberState::Leaving) {
+            for (digest, _) in view.held_by(store.id, None, INHERITED_BLOBS_MAX)? {
+                blobs += 1;
+                bytes += view.blob(&digest)?.map_or(0, |blob| blob.size);
+            }
+        }
+    }
+    Ok((blobs, bytes))
 }
 
 pub(crate) fn part_warnings(parts: &FormerParts) -> Vec<Problem> {

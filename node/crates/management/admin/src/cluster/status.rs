@@ -11,7 +11,7 @@ use runtime::clock;
 use state::rows;
 use state::view::{Error as StateError, View};
 
-use super::links;
+use super::{kept_files, links};
 use crate::accounts::trust::trust_anchors;
 use crate::activity::events;
 use crate::cluster::latency;
@@ -47,11 +47,10 @@ pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResp
         status.warnings = [events::warnings(&services), status.warnings].concat();
         fill_metadata(&mut status, &services);
         fill_replication(&mut status, &services);
-        status
-            .warnings
-            .extend(crate::cluster::kept_files::warnings(&services.replication.deletion_guard().kept_files()));
+        status.warnings.extend(kept_files::warnings(&services.replication.deletion_guard().kept_files()));
         status.warnings.extend(crate::images::uploads::disk_warning(&services));
-        status.warnings.extend(crate::cluster::kept_files::part_warnings(&services.replication.former_parts()));
+        status.warnings.extend(services.replication.watermark_failure().as_deref().map(kept_files::watermark_warning));
+        status.warnings.extend(kept_files::part_warnings(&services.replication.former_parts()));
         status.warnings.extend(fenced_nodes(&services).unwrap_or_default());
     }
     let messages = |problems: &[Problem]| problems.iter().map(|problem| problem.message.clone()).collect();
@@ -183,7 +182,7 @@ pub(crate) fn replicated_status(services: &Services, view: &View) -> Result<Clus
             members.push(RegionMember {
                 paused: view.is_paused(row.id)?,
                 lease_excluded: lease_excluded.contains(&row.id),
-                ..member_to_api(row, &services.replication, now_ms)
+                ..member_to_api(row, &services.replication, kept_files::inherited(view, &domains, row.id)?, now_ms)
             });
         }
         let beside = regions.iter().filter(|other| other.id != region.id && shares_bucket(&domains, region, other));
@@ -237,9 +236,14 @@ fn is_listed(row: &rows::Member) -> bool {
     row.state != rows::MemberState::Leaving
 }
 
-fn member_to_api(row: &rows::Member, replication: &replication::Handle, now_ms: u64) -> RegionMember {
+fn member_to_api(
+    row: &rows::Member,
+    replication: &replication::Handle,
+    inherited: (u64, u64),
+    now_ms: u64,
+) -> RegionMember {
     let backlog = replication.backlog(row.id);
-    let (backlog_blobs, backlog_bytes) = backlog.remaining(row);
+    let (backlog_blobs, backlog_bytes) = backlog.remaining(row).max(inherited);
     let Backlog { oldest_ms, lost_blobs, under_replicated_blobs, under_replicated_bytes, .. } = backlog;
     // The row is newer than the backlog statistics.
     let lost_blobs = lost_blobs.min(row.wanted_blobs);

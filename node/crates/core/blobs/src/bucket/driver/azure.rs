@@ -57,7 +57,7 @@ pub(super) fn connect(
         connector.with_hook(move |request| add_checksum(request, Arc::clone(&credentials), account.clone()));
     let mut integrity_clients = IntegrityClients::new();
     integrity_clients.insert(IntegrityMode::Checksum, Arc::new(builder.with_http_connector(checksums).build()?));
-    Ok(BucketClients { objects, integrity_clients, admin: AdminClient::default(), signer })
+    Ok(BucketClients { objects, integrity_clients, admin: AdminClient::default(), signer, can_stream_files: true })
 }
 
 /// A Shared Key signature covers `Content-MD5`, so such a request is signed again.

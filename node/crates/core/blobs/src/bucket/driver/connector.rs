@@ -1,6 +1,7 @@
 //! The HTTP transport of all drivers: deadlines, retries and checksums.
 
 use std::fs;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::retry::{Attempt, LastProgress};
 use tls::{Client, Protocol, WebBody, WebClient};
+use tokio::time::error::Elapsed;
 
 use super::retries::{self, Patience};
 use super::{BODY_BUFFERS, BucketConfig, COMPLETION_MAX, REQUEST_MAX};
@@ -32,6 +34,8 @@ use crate::bucket::interceptor::Interceptor;
 const THROTTLED_WRITE_PAUSE: Duration = Duration::from_millis(1100);
 /// The time that each MiB of a long part may take.
 const SLOWEST_MIB: Duration = Duration::from_secs(2);
+/// A request does not time out within this time after it has sent a piece of its body.
+const SENDING_GRACE: Duration = Duration::from_secs(30);
 /// How long a failure is retried that probably comes from a wrong endpoint or a missing capability.
 const DOUBTFUL_WINDOW: Duration = Duration::from_secs(2);
 /// A refused retry does not end an unanswered completion. A probe's upload is small, and `join` waits for it.
@@ -42,6 +46,29 @@ const PROBE_COMPLETION_MAX: Duration = Duration::from_secs(15);
 struct ServerHistory {
     has_responded: bool,
     last_large_write: Duration,
+}
+
+/// What the attempts of one request have achieved.
+#[derive(Default)]
+struct Activity {
+    progress: LastProgress,
+    last_piece_sent: Mutex<Option<Instant>>,
+}
+
+impl Activity {
+    /// A timeout that waits for a body that is still moving, because many bodies may share a slow link.
+    async fn within<T>(&self, deadline: Duration, work: impl Future<Output = T>) -> Result<T, Elapsed> {
+        let mut work = pin!(work);
+        let mut end = clock::now() + deadline;
+        loop {
+            let result = tokio::time::timeout_at(end, &mut work).await;
+            let extended = self.last_piece_sent.lock().map(|sent| sent + SENDING_GRACE);
+            match extended {
+                Some(extended) if result.is_err() && extended > end => end = extended,
+                _ => return result,
+            }
+        }
+    }
 }
 
 /// Changes a request after the library has built and signed it.
@@ -100,6 +127,11 @@ impl Connector {
         }
     }
 
+    /// True if the request must not be repeated while the server may be executing it. A probe's object is expendable.
+    fn is_exclusive(&self, request: &HttpRequest) -> bool {
+        retries::is_completion(request) && self.interceptor.is_none()
+    }
+
     /// Errors have the kind `Unknown`, so that the library does not retry them again.
     async fn send(self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         #[cfg(test)]
@@ -111,13 +143,15 @@ impl Connector {
         close_after_conditional_write(&mut request);
         let mut policy = Patience::current().policy(&request, self.history.lock().last_large_write);
         // A probe counts the winners among its conditional creates, which some servers admit slowly.
-        if self.interceptor.is_some() && request.headers().contains_key(IF_NONE_MATCH) {
-            policy.silence = deadline;
+        let is_counted = self.interceptor.is_some() && request.headers().contains_key(IF_NONE_MATCH);
+        if is_counted || self.is_exclusive(&request) {
+            policy.silence = 2 * deadline;
         }
-        let progress = Arc::<LastProgress>::default();
+        let activity = Arc::<Activity>::default();
         let started = clock::now();
-        let attempts = policy.run(&progress, |was_silent| self.attempt(&request, &progress, started, was_silent));
-        let result = tokio::time::timeout(deadline, attempts).await.unwrap_or_else(|elapsed| {
+        let attempts =
+            policy.run(&activity.progress, |was_silent| self.attempt(&request, &activity, started, was_silent));
+        let result = activity.within(deadline, attempts).await.unwrap_or_else(|elapsed| {
             tracing::warn!(
                 code = "bucket_request_timed_out",
                 method = %request.method(),
@@ -133,7 +167,7 @@ impl Connector {
     async fn attempt(
         &self,
         request: &HttpRequest,
-        progress: &Arc<LastProgress>,
+        activity: &Arc<Activity>,
         started: Instant,
         was_silent: bool,
     ) -> Attempt<Result<HttpResponse, HttpError>> {
@@ -146,8 +180,17 @@ impl Connector {
                 Attempt::Transient(Err(error))
             }
         };
-        let response = match self.exchange(request.clone(), progress, was_silent).await {
+        let is_exclusive = self.is_exclusive(request);
+        // A pooled connection may be dead, which would look like a request that is being executed.
+        let response = match self.exchange(request.clone(), activity, was_silent || is_exclusive).await {
+            Ok(response) if is_exclusive && retries::is_gateway_failure(response.status()) => {
+                let status = response.status().to_string();
+                return Attempt::Final(Err(HttpError::new_boxed(HttpErrorKind::Interrupted, status.into())));
+            }
             Ok(response) => response,
+            Err(error) if is_exclusive && error.kind() == HttpErrorKind::Interrupted => {
+                return Attempt::Final(Err(error));
+            }
             Err(error) => {
                 let is_unknown_server = error.kind() == HttpErrorKind::Connect && !self.history.lock().has_responded;
                 return failed(error, is_probe || is_unknown_server);
@@ -175,7 +218,7 @@ impl Connector {
     async fn exchange(
         &self,
         mut request: HttpRequest,
-        progress: &Arc<LastProgress>,
+        activity: &Arc<Activity>,
         needs_new_connection: bool,
     ) -> Result<http::Response<Bytes>, HttpError> {
         let mut client = &self.http_client;
@@ -186,15 +229,16 @@ impl Connector {
         let started = clock::now();
         let is_write = !request.method().is_safe();
         let is_large = retries::is_large(&request);
-        let response = client.send(attach_body(request, progress)).await.map_err(|error| {
+        let response = client.send(attach_body(request, activity)).await.map_err(|error| {
             let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Interrupted };
             HttpError::new(kind, error)
         })?;
-        progress.record();
+        activity.progress.record();
         self.history.lock().has_responded = true;
         let (head, body) = response.into_parts();
-        let bytes =
-            read_body(body, progress).await.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?;
+        let bytes = read_body(body, &activity.progress)
+            .await
+            .map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?;
         if is_large && head.status.is_success() {
             self.history.lock().last_large_write = started.elapsed();
         }
@@ -206,7 +250,7 @@ impl Connector {
 }
 
 /// Replaces the placeholder of a [`FilePart`], and makes a large body report its progress.
-fn attach_body(mut request: HttpRequest, progress: &Arc<LastProgress>) -> http::Request<WebBody> {
+fn attach_body(mut request: HttpRequest, activity: &Arc<Activity>) -> http::Request<WebBody> {
     if !retries::is_large(&request) {
         return request.map(tls::web_body);
     }
@@ -214,7 +258,7 @@ fn attach_body(mut request: HttpRequest, progress: &Arc<LastProgress>) -> http::
     request.headers_mut().insert(CONTENT_LENGTH, length);
     let part = FilePart::of(&request);
     let (head, body) = request.into_parts();
-    let progress = Arc::clone(progress);
+    let activity = Arc::clone(activity);
     let mut frames = part.map_or_else(|| tls::web_body(body), FilePart::into_body).into_data_stream();
     let mut rest = Bytes::new();
     let pieces = stream::poll_fn(move |context| {
@@ -225,7 +269,8 @@ fn attach_body(mut request: HttpRequest, progress: &Arc<LastProgress>) -> http::
                 None => return Poll::Ready(None),
             }
         }
-        progress.record();
+        activity.progress.record();
+        *activity.last_piece_sent.lock() = Some(clock::now());
         Poll::Ready(Some(Ok(Frame::data(rest.split_to(rest.len().min(retries::PIECE_BYTES))))))
     });
     http::Request::from_parts(head, tls::web_body(StreamBody::new(pieces)))
@@ -381,6 +426,20 @@ mod tests {
         assert_eq!(connector.call(put()).await.unwrap().status(), StatusCode::PRECONDITION_FAILED);
         let second = connector.exchange(put(), &Arc::default(), false).await;
         assert!(second.is_err(), "the second request used the first connection");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_times_out_only_after_its_body_has_stopped_moving() {
+        let activity = Activity::default();
+        let send = async |pieces| {
+            for _ in 0..pieces {
+                tokio::time::sleep(SENDING_GRACE / 2).await;
+                *activity.last_piece_sent.lock() = Some(clock::now());
+            }
+        };
+        assert!(activity.within(REQUEST_MAX, send(20)).await.is_ok());
+        let stalled = send(20).then(|()| std::future::pending::<()>());
+        assert!(activity.within(REQUEST_MAX, stalled).await.is_err());
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(super) fn connect(
     let checksummed = builder.with_http_connector(connector.with_hook(add_content_md5)).build()?;
     let integrity_clients = IntegrityClients::from([(IntegrityMode::Checksum, Arc::new(checksummed) as _)]);
     let signer = can_sign.then(|| objects.clone() as Arc<dyn Signer>);
-    Ok(BucketClients { objects, integrity_clients, admin: AdminClient::default(), signer })
+    Ok(BucketClients { objects, integrity_clients, admin: AdminClient::default(), signer, can_stream_files: true })
 }
 
 /// Chooses the credentials, and says whether URLs can be signed with them.

@@ -77,6 +77,11 @@ pub(super) fn is_completion(request: &HttpRequest) -> bool {
         || (request.method() == Method::POST && has_parameter(request, "uploadId="))
 }
 
+/// True if a gateway has given up waiting, while the server behind it may continue.
+pub(super) fn is_gateway_failure(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 502 | 504 | 520..=599)
+}
+
 /// `body` must not be the content of an object.
 pub(super) fn is_transient_response(status: StatusCode, body: &str) -> bool {
     // The missing 5xx statuses include "not implemented" and "insufficient storage".

@@ -63,6 +63,8 @@ pub(super) fn connect(
     }
     let credentials = super::refresh::in_background(builder.clone().build()?.credentials());
     let builder = builder.with_credentials(Arc::clone(&credentials));
+    // Only the library has the credentials of an S3 Express session.
+    let can_stream_files = !super::is_enabled(builder.get_config_value(&AmazonS3ConfigKey::S3Express));
     let has_checksums = !is_active(Bug::TrustTags);
     let signing = |adds_md5: bool| {
         let credentials = Arc::clone(&credentials);
@@ -77,7 +79,7 @@ pub(super) fn connect(
         integrity_clients.insert(IntegrityMode::Signature, Arc::new(builder.with_unsigned_payload(false).build()?));
     }
     let admin = AdminClient(Some((objects.clone(), connector)));
-    Ok(BucketClients { signer: Some(objects.clone()), objects, integrity_clients, admin })
+    Ok(BucketClients { signer: Some(objects.clone()), objects, integrity_clients, admin, can_stream_files })
 }
 
 /// A variable with which the AWS tools would choose other credentials than the machine's role.
