@@ -33,7 +33,8 @@ pub(super) async fn obtain(source: &SecretSource, host: &str) -> Result<Credenti
             let printed = run(Command::new("/bin/sh").arg("-c").arg(command), "").await;
             let printed = printed.map_err(|reason| format!("--password-command failed: {reason}"))?;
             let secret = domain::text::first_line(&printed);
-            crate::options::warn_about_secret("the output of --password-command", secret);
+            let warning = domain::text::secret_warning(secret);
+            crate::output::warn(&warning.map(|problem| format!("the output of --password-command {problem}")));
             Ok(Some((username.clone(), secret.to_owned())))
         }
     }

@@ -24,7 +24,12 @@ async fn release(cluster: &Cluster, version: u64) -> Vec<String> {
     for (seed, service) in (version * 10..).zip(SERVICES) {
         let image = Image::new(seed, &[1000]);
         for _ in 0..2 {
-            cluster.at(0).push_image_with_retries(service, &format!("v{version}"), &image, WAIT_TIMEOUT).await.unwrap();
+            let tag = format!("v{version}");
+            cluster
+                .at(0)
+                .push_image_with_retries(service, &tag, &image, WAIT_TIMEOUT)
+                .await
+                .expect("the push succeeds");
         }
         layers.push(image.blobs[1].digest().replace("sha256:", ""));
     }

@@ -77,9 +77,11 @@ fn parse_csv(text: &str) -> Result<Vec<AddressRange>, GeoIpError> {
     let lines = text.lines().flat_map(|line| line.split('\r')).map(|line| strip_bom(line).trim_start()).zip(1..);
     let has_content = |line: &str| !line.starts_with('#') && !fields(line).all(str::is_empty);
     let mut lines = lines.filter(|(line, _)| has_content(line)).peekable();
-    let mut columns = None;
+    let mut columns: Option<Vec<usize>> = None;
     for _ in 0..HEADER_LINES_MAX {
-        let Some((header, _)) = lines.next_if(|(line, _)| !resembles_row(line)) else { break };
+        // Before the column names, a number is more likely part of a title than an address.
+        let has_address = |line: &str| columns.is_some() && fields(line).any(|field| parse_address(field).is_some());
+        let Some((header, _)) = lines.next_if(|(line, _)| !resembles_row(line) && !has_address(line)) else { break };
         columns = find_columns(header).or(columns);
     }
     // In the usual order, a file can mix networks and ranges.
