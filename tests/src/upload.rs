@@ -3,8 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use http::{Method, StatusCode};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::client::{HttpRequest, HttpResponse};
@@ -67,6 +68,22 @@ impl<'a> Upload<'a> {
     pub async fn interrupt(&self, range: Range<u64>, hold: impl Future) {
         assert!(range.end < self.content.len(), "an interrupted request lacks some bytes");
         self.stream(self.chunk(&(range.start..self.content.len())), range, hold).await.ok();
+    }
+
+    /// Sends the first `length` bytes as a PATCH of unknown length, and then closes the connection.
+    pub async fn break_after(&self, length: u64) {
+        let (sent, is_sent) = oneshot::channel::<()>();
+        let content = self.content.clone();
+        let starts = (0..length).step_by(PIECE_BYTES as usize);
+        let pieces = stream::iter(starts.map(move |start| content.slice(start..length.min(start + PIECE_BYTES))));
+        let stall = stream::once(async move {
+            drop(sent);
+            std::future::pending().await
+        });
+        tokio::select! {
+            _ = self.registry.open_stream(HttpRequest::new(Method::PATCH, &self.location), pieces.chain(stall)) => {}
+            _ = is_sent => {}
+        }
     }
 
     /// The offset at which the server expects the next byte, or `None` if it does not know the session.

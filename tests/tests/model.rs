@@ -113,3 +113,9 @@ fn reverted_follower_catches_up_with_pushes_and_promotions() {
 fn broken_link_takes_no_region_out() {
     run_with(&["--accident", "broken-link", "--steps", "6", "--features", "placement,trash,caches"]);
 }
+
+#[test]
+#[ignore = "long"]
+fn deleted_oversized_and_broken_uploads_stay_within_their_quota() {
+    run(9, 4, "uploads,placement");
+}

@@ -11,7 +11,7 @@ use crate::{Client, Failure, Output};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UploadsCommand {
-    /// List a node's upload sessions, most recently active first
+    /// List a node's upload sessions and its copies of other nodes' uploads, most recently active first
     List(UploadsList),
     /// Cancel upload sessions and free their disk space
     Cancel(UploadsCancel),
@@ -69,10 +69,11 @@ async fn cancel(UploadsCancel { uuids, node }: UploadsCancel) -> Result<(), Fail
 }
 
 fn uploads_table(uploads: &[UploadSession], colour: bool) -> String {
-    let row = |UploadSession { uuid, repository, bytes, client, silent_ms: idle_ms }: &UploadSession| {
+    let row = |UploadSession { uuid, repository, bytes, client, silent_ms: idle_ms, is_copy }: &UploadSession| {
         let idle = Cell::number(units::duration_ms(*idle_ms));
-        let client = client.as_deref().unwrap_or("–");
-        vec![uuid.clone().into(), Cell::number(units::bytes(*bytes)), idle, client.into(), repository.clone().into()]
+        let client = client.as_deref().unwrap_or(if *is_copy { "(copy)" } else { "–" });
+        let repository = if repository.is_empty() { "–" } else { repository };
+        vec![uuid.clone().into(), Cell::number(units::bytes(*bytes)), idle, client.into(), repository.into()]
     };
     table::render(&["UPLOAD", "BYTES", "IDLE", "CLIENT", "REPOSITORY"], uploads.iter().map(row), colour)
 }
@@ -80,22 +81,26 @@ fn uploads_table(uploads: &[UploadSession], colour: bool) -> String {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct UploadSession {
     uuid: String,
+    /// Empty for a copy whose upload was not found.
     repository: String,
-    /// Bytes persisted so far.
+    /// Bytes received so far.
     bytes: u64,
     /// `None` if the node has restarted since the client's last request.
     client: Option<String>,
     silent_ms: u64,
+    /// The session is on another node.
+    is_copy: bool,
 }
 
 /// Lists a node's upload sessions, most recently active first.
 async fn fetch_uploads(endpoint: &str) -> Result<Vec<UploadSession>, Failure> {
-    let from_wire = |Upload { uuid, repository, bytes, client, silent_ms }| UploadSession {
+    let from_wire = |Upload { uuid, repository, bytes, client, silent_ms, is_copy }| UploadSession {
         uuid,
         repository,
         bytes,
         client: (!client.is_empty()).then_some(client),
         silent_ms,
+        is_copy,
     };
     let (mut all, mut from) = (Vec::new(), String::new());
     loop {
@@ -123,6 +128,7 @@ mod tests {
             bytes,
             client: client.map(str::to_owned),
             silent_ms: idle_ms,
+            is_copy: false,
         };
         let table = uploads_table(&[upload(1, Some("10.0.0.7"), 300_000), upload(61_400_000, None, 0)], false);
         let lines: Vec<&str> = table.lines().collect();

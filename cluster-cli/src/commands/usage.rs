@@ -15,7 +15,8 @@ Examples:
   cluster-cli usage team                 one level below `team`
   cluster-cli usage team --unused 90d    images that were not pushed, pulled or checked for 90 days
 
-SIZE counts each layer once. EXCLUSIVE is the part that nothing else uses, which a deletion would free.")]
+SIZE counts each layer once. EXCLUSIVE is the part that nothing else uses, which a deletion would free.
+DELETED is the size of deleted layers that wait for garbage collection.")]
 pub(crate) struct Usage {
     /// Only this repository and those under it
     #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
@@ -46,13 +47,14 @@ fn render(response: &ShowUsageResponse, colour: bool) -> String {
     let row = |name: String, usage: &PrefixUsage| {
         let (size, quotas) = (usage.size.unwrap_or_default(), Vec::from_iter(usage.quotas.iter().map(describe_quota)));
         let counts = [number(usage.repositories), number(usage.tags), bytes(size.bytes), bytes(size.exclusive_bytes)];
-        [&[name.into()], &counts[..], &[bytes(usage.trash_bytes), names(&quotas, false).into()]].concat()
+        let deleted = [bytes(usage.trash_bytes), bytes(usage.deleted_bytes)];
+        [&[name.into()], &counts[..], &deleted[..], &[names(&quotas, false).into()]].concat()
     };
     let rows =
         response.items.iter().map(|item| row(item.prefix.clone() + if item.has_children { "/" } else { "" }, item));
     let total = response.summary.iter().map(|summary| row("Total".to_owned(), summary));
     table::render(
-        &["PREFIX", "REPOSITORIES", "TAGS", "SIZE", "EXCLUSIVE", "IN TRASH", "QUOTA"],
+        &["PREFIX", "REPOSITORIES", "TAGS", "SIZE", "EXCLUSIVE", "IN TRASH", "DELETED", "QUOTA"],
         rows.chain(total),
         colour,
     )

@@ -87,7 +87,14 @@ fn maps_upload_errors() {
     check(upload::Error::Storage { detail }, 503, "UNAVAILABLE", true);
     check(upload::Error::Write(WriteFault::Unavailable(partitioned())), 503, "UNAVAILABLE", true);
     let (prefix, message) = ("team".to_owned(), state::outcome::QuotaResource::Bytes);
-    let exceeded = QuotaExceeded { prefix, resource: message, used: 9, requested: 2, allowed: 10 };
+    let exceeded = QuotaExceeded {
+        prefix,
+        resource: message,
+        used: 9,
+        requested: 2,
+        allowed: 10,
+        cause: state::outcome::QuotaCause::Images,
+    };
     check(upload::Error::Write(WriteFault::Quota(Box::new(exceeded))), 403, "DENIED", false);
     check(upload::Error::Read(ReadFault::Unavailable(partitioned())), 503, "UNAVAILABLE", true);
     let bad = content_range::parse("x").expect_err("malformed");

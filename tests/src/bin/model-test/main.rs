@@ -112,6 +112,7 @@ fn unsupported_features() -> Vec<Feature> {
         (Feature::Dns, "init", "--external-dns"),
         (Feature::Teams, "user", "disable"),
         (Feature::Scans, "scan", "worker"),
+        (Feature::Uploads, "uploads", "copies"),
     ];
     signs.into_iter().filter(|(_, command, word)| is_missing(command, word)).map(|(feature, ..)| feature).collect()
 }

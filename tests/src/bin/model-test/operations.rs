@@ -16,6 +16,7 @@ mod remote;
 mod scanning;
 mod siblings;
 mod teams;
+mod uploads;
 
 use futures_util::future::LocalBoxFuture;
 
@@ -116,11 +117,19 @@ const OPERATIONS: &[Operation] = operations! {
     Scans 1 gates::sign_upstream,
     Scans 1 images::delete_and_undo,
     LargeLayers 4 images::push_large,
+    Uploads 1 uploads::push_and_delete,
+    Uploads 1 uploads::exceed_quota,
+    Uploads 1 uploads::retry_broken_layer,
+    Uploads 1 uploads::abandon,
     Accidents 4 accidents::draw,
 };
 
 /// Turns a seed's features on before its first step. Here the number says how often the operation runs.
 const OPENING: &[Operation] = operations! {
+    Uploads 1 uploads::push_and_delete,
+    Uploads 1 uploads::exceed_quota,
+    Uploads 1 uploads::retry_broken_layer,
+    Uploads 1 uploads::abandon,
     Promotions 2 images::sign,
     Promotions 3 promotions::promote,
     Trash 1 policy::set_trash,

@@ -61,6 +61,8 @@ pub(crate) enum Feature {
     Accidents,
     /// The nodes are so far apart that blobs travel as segments.
     Distance,
+    /// Broken, oversized and deleted uploads.
+    Uploads,
 }
 
 pub(crate) struct Swarm {
@@ -103,7 +105,8 @@ impl Swarm {
             weights.insert(Feature::LargeLayers, 2);
         }
         weights.extend(is_on(Feature::Distance, seed % 19 < 6).then_some((Feature::Distance, 0)));
-        weights.extend(is_on(Feature::Dns, seed % 23 < 12).then_some((Feature::Dns, 1)));
+        weights.extend(is_on(Feature::Dns, seed % 29 < 15).then_some((Feature::Dns, 1)));
+        weights.extend(is_on(Feature::Uploads, seed % 23 < 8).then_some((Feature::Uploads, 1)));
         let has_siblings = is_on(Feature::Siblings, seed % 5 < 2);
         if has_siblings {
             weights.insert(Feature::Siblings, 2);
@@ -118,6 +121,7 @@ impl Swarm {
             Feature::LargeLayers,
             Feature::Accidents,
             Feature::Distance,
+            Feature::Uploads,
         ];
         for feature in Feature::value_variants().iter().filter(|feature| !decided.contains(feature)) {
             let is_drawn = random.below(if *feature == Feature::Buckets { 6 } else { rarity }) == 0;

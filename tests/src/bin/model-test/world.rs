@@ -52,6 +52,9 @@ pub(crate) enum Rule {
     Readiness,
     Routing,
     Advice,
+    Ownership,
+    EarlyLimits,
+    HarmlessEvents,
 }
 
 pub(crate) struct Violation {

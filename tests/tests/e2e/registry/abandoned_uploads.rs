@@ -5,9 +5,11 @@ use futures_util::stream;
 use http::{Method, StatusCode};
 use tests::client::HttpRequest;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
+use tests::content::Content;
 use tests::image::Image;
 use tests::operator::Operator;
-use tests::registry::Registry;
+use tests::registry::{Registry, RegistryError};
+use tests::upload::{Style, Upload};
 use tests::wait;
 
 const UPLOAD_BYTES: usize = 2_000_000;
@@ -59,5 +61,69 @@ async fn status_names_the_uploads_on_a_full_disk() {
         if status.contains("uploads_fill_disk") && status.contains("in team/") { Ok(()) } else { Err(status) }
     })
     .await;
+    cluster.finish().await;
+}
+
+async fn start_with_quota(regions: usize) -> Cluster {
+    let cluster = Cluster::start(regions, Options::default()).await;
+    Operator(cluster.regions[0].endpoint()).run("policy set team --quota 10MB").await;
+    cluster
+}
+
+/// Never sends the last piece, so only a refusal ends the request.
+async fn refusal_of_endless(mut upload: Upload<'_>) -> String {
+    let sending = upload.finish(Style::StreamedPatch, 0, std::future::pending::<()>());
+    match tokio::time::timeout(WAIT_TIMEOUT, sending).await {
+        Ok(Err(RegistryError::Unexpected(text))) if text.contains("DENIED") => text,
+        other => panic!("the body was not refused while it arrived: {other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn body_of_unknown_length_is_refused_once_it_exceeds_the_quota() {
+    let cluster = start_with_quota(2).await;
+    let (owner, other) = (cluster.at(0), cluster.at(1));
+    for registry in [&owner, &other] {
+        let mut upload = Upload::open(&owner, "team/app", &Content::new(1, 16_000_000)).await.unwrap();
+        upload.registry = registry;
+        assert!(refusal_of_endless(upload).await.contains("alone exceeds"));
+    }
+    wait::until("the staged bytes to be deleted", WAIT_TIMEOUT, || async {
+        let left = Vec::from_iter(cluster.regions.iter().flat_map(|region| region.files("staging")));
+        if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
+    })
+    .await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parallel_bodies_cannot_multiply_the_quota() {
+    let cluster = start_with_quota(1).await;
+    let registry = cluster.at(0);
+    let mut sending = Vec::new();
+    for seed in 0..4 {
+        let upload = Upload::open(&registry, "team/app", &Content::new(seed, 9_000_000)).await.unwrap();
+        sending.push(Box::pin(refusal_of_endless(upload)));
+    }
+    let refusal = futures_util::future::select_all(sending).await.0;
+    assert!(refusal.contains("unfinished uploads"), "{refusal}");
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_of_a_broken_layer_takes_the_quota_of_its_earlier_attempts() {
+    let cluster = start_with_quota(1).await;
+    let (registry, layer) = (cluster.at(0), Content::new(1, 8_000_000));
+    for _ in 0..2 {
+        let broken = Upload::open(&registry, "team/app", &layer).await.unwrap();
+        broken.break_after(7_000_000).await;
+        wait::until("the node to keep the bytes", WAIT_TIMEOUT, || async {
+            let offset = broken.offset().await.unwrap();
+            if offset > Some(5_000_000) { Ok(()) } else { Err(format!("{offset:?}")) }
+        })
+        .await;
+    }
+    let mut retry = Upload::open(&registry, "team/app", &layer).await.unwrap();
+    retry.finish(Style::StreamedPatch, 0, async {}).await.expect("the layer fits in the quota");
     cluster.finish().await;
 }

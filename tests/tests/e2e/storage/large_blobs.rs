@@ -5,5 +5,6 @@ mod fixture;
 mod last_byte;
 mod late_readers;
 mod limits;
+mod owners;
 mod relay;
 mod restarts;

@@ -26,7 +26,7 @@ pub(crate) use files::{allocated_bytes, if_exists, make_directory, sync_director
 pub(crate) use identity::{StoreMarker, encode_identity, parse_identity, read_identity, refuse_newer};
 pub(crate) use layout::{
     ALGORITHMS, DataName, JOURNAL_EXTENSION, Layout, MIGRATION_PREFIX, PREFIXES, StagingName, blob_key,
-    chunk_hashes_key, parse_data, parse_download, parse_fetch, parse_prefix, parse_staged, parse_suspect,
+    chunk_hashes_key, parse_data, parse_download, parse_fetch, parse_prefix, parse_staged, parse_stream, parse_suspect,
     prefix_number,
 };
 pub(crate) use local::LocalBackend;

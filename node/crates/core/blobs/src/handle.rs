@@ -20,8 +20,8 @@ use crate::disk::{DiskMonitor, Reclaimable, ReplicaEntry, if_exists};
 use crate::hash::ChunkHashes;
 pub use crate::model::{
     BodyFault, BucketSection, ByteStream, CachedBlob, CommittedBlob, DiskSpace, DownloadKey, IdleUpload, LoadError,
-    OpenUpload, PartialDownload, ReadError, ReplicaDescriptor, SectionContents, SessionKey, SessionStatus, TenantId,
-    UploadError, Uploader,
+    OpenUpload, PartialDownload, ReadError, ReplicaDescriptor, SectionContents, SessionKey, SessionStatus, StagedCopy,
+    TenantId, UploadError, Uploader,
 };
 pub use crate::pins::{Pin, RemovalClaim};
 use crate::read::{Audience, Queue, Readers};

@@ -85,6 +85,16 @@ pub struct IdleUpload {
     pub last_used: runtime::clock::Instant,
 }
 
+/// The bytes that this store has of an upload on another node.
+#[derive(Clone, Copy, Debug)]
+pub struct StagedCopy {
+    pub session: SessionKey,
+    /// Includes the parts in the bucket.
+    pub bytes: u64,
+    /// Time since the last write.
+    pub idle: Duration,
+}
+
 /// A replica that is durable in the store, but not yet recorded in the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommittedBlob {

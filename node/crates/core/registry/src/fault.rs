@@ -2,7 +2,7 @@
 
 use consensus::ProposeError;
 use domain::{MemberName, Revision};
-use state::outcome::{InvalidCommand, QuotaResource, Refusal, RemoteRefusal, TeamRefusal};
+use state::outcome::{InvalidCommand, QuotaCause, QuotaResource, Refusal, RemoteRefusal, TeamRefusal};
 use state::view::{self, Freshness, View};
 
 /// The revision that a response reflects.
@@ -93,7 +93,7 @@ pub enum WriteFault {
 #[error(
     "the quota of {} on {} would be exceeded (this needs {} more); {}",
     describe_scope(.prefix), .resource, format_amount(*.resource, *.requested),
-    QuotaResource::advice(*.resource)
+    QuotaResource::advice_for(*.resource, *.cause)
 )]
 pub struct QuotaExceeded {
     /// The repository prefix that the quota applies to.
@@ -103,6 +103,7 @@ pub struct QuotaExceeded {
     /// The amount that the write would add.
     pub requested: u64,
     pub allowed: u64,
+    pub cause: QuotaCause,
 }
 
 impl QuotaExceeded {
@@ -111,7 +112,7 @@ impl QuotaExceeded {
         let scope = describe_scope(&self.prefix);
         let limit = format_limit(self.resource, self.allowed);
         let [used, requested] = [self.used, self.requested].map(|count| format_amount(self.resource, count));
-        let advice = self.resource.advice_for(self.requested, self.allowed);
+        let advice = self.resource.advice_for(self.cause);
         format!("the quota of {scope} is {limit}: {used} are in use, and this needs {requested} more; {advice}")
     }
 }
@@ -180,7 +181,8 @@ impl WriteFault {
             Refusal::Denied => WriteFault::Denied,
             &Refusal::QuotaExceeded { ref prefix, resource, used, requested, allowed } => {
                 let prefix = prefix.clone();
-                WriteFault::Quota(Box::new(QuotaExceeded { prefix, resource, used, requested, allowed }))
+                let cause = if requested > allowed { QuotaCause::TooLarge } else { QuotaCause::Images };
+                WriteFault::Quota(Box::new(QuotaExceeded { prefix, resource, used, requested, allowed, cause }))
             }
             Refusal::UnknownRepository
             | Refusal::UnknownManifest
@@ -225,12 +227,19 @@ mod tests {
             used: 99_950_000_000,
             requested: 52_428_800,
             allowed: 100_000_000_000,
+            cause: QuotaCause::Images,
         };
         let expected = "the quota of `team` is 100.0 GB: 99.9 GB are in use, and this needs 52.4 MB more";
         assert_eq!(exceeded.describe_with_usage(), format!("{expected}; {}", QuotaResource::Bytes.advice()));
         assert!(exceeded.to_string().contains("52.4 MB") && !exceeded.to_string().contains("GB"), "{exceeded}");
-        let tags =
-            QuotaExceeded { prefix: String::new(), resource: QuotaResource::Tags, used: 9, requested: 2, allowed: 10 };
+        let tags = QuotaExceeded {
+            prefix: String::new(),
+            resource: QuotaResource::Tags,
+            used: 9,
+            requested: 2,
+            allowed: 10,
+            ..exceeded
+        };
         let expected = "the quota of the whole registry is 10 tags: 9 are in use, and this needs 2 more";
         assert_eq!(tags.describe_with_usage(), format!("{expected}; {}", QuotaResource::Tags.advice()));
     }

@@ -7,7 +7,7 @@ use blobs::handle::{ByteStream, CommittedBlob, SessionKey, Spool, UploadError, V
 use boxed::boxed;
 use bytes::Bytes;
 use consensus::{Origin, ProposeError};
-use domain::{Digest, Reference, RepositoryName, Revision, Tag};
+use domain::{Blake3Root, Digest, Reference, RepositoryName, Revision, Tag};
 use runtime::{TaskKind, Tasks};
 use state::outcome::Refusal;
 use state::{Command, view};
@@ -18,6 +18,9 @@ use crate::manifest::{self, Attempt, Manifests, PutError, WaitPolicy};
 use crate::read::MetadataClient;
 use crate::upload::pins::{self, Pins};
 pub use replication::handle::{DeferredFetch, FetchError};
+
+/// A larger blob is checked against its quotas before it is downloaded.
+const PRECHECK_BYTES_MIN: u64 = 1024 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -121,6 +124,22 @@ impl Ingester {
         partial: Option<Spool>,
         body: ByteStream<String>,
     ) -> Result<u64, Error> {
+        if let (Some(size), Some(claim)) =
+            (size.filter(|size| *size > PRECHECK_BYTES_MIN), self.metadata.writes.claim())
+        {
+            // The root is not known yet. For a stored blob, the wrong one only postpones the check.
+            let (root, replica) = (Blake3Root([0; 32]), runtime::random::copy_id());
+            let command = Command::RecordBlob {
+                repository: repository.clone(),
+                digest,
+                size,
+                root,
+                claim,
+                replica,
+                is_repair: false,
+            };
+            self.check_quota(&origin, repository, &command).await?;
+        }
         let mut spool = match partial {
             Some(mut spool) => {
                 spool.admit(size.unwrap_or(0)).await?;
@@ -172,13 +191,7 @@ impl Ingester {
         let command =
             Command::RecordBlob { repository: repository.clone(), digest, size, root, claim, replica, is_repair };
         // A cache at its quota would otherwise write a replica and a log entry for every pull.
-        let has_quota = !reads.local_view()?.quotas_of(&repository)?.is_empty();
-        if has_quota
-            && let Err(error @ ProposeError::Refused(Refusal::QuotaExceeded { .. })) =
-                writes.propose(Origin { is_dry_run: true, ..origin.clone() }, command.clone()).await
-        {
-            return Err(error.into());
-        }
+        self.check_quota(&origin, &repository, &command).await?;
         let pin = spool.commit().await?;
         // No session has this key, so a pin in doubt expires with the deduplication window.
         let key = SessionKey(runtime::random::bytes());
@@ -199,6 +212,17 @@ impl Ingester {
             push.detach();
         }
         Ok(())
+    }
+
+    /// Fails if a quota would refuse the command.
+    async fn check_quota(&self, origin: &Origin, repository: &RepositoryName, command: &Command) -> Result<(), Error> {
+        if self.metadata.reads.local_view()?.quotas_of(repository)?.is_empty() {
+            return Ok(());
+        }
+        match self.metadata.writes.propose(Origin { is_dry_run: true, ..origin.clone() }, command.clone()).await {
+            Err(error @ ProposeError::Refused(Refusal::QuotaExceeded { .. })) => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Links a blob that the cluster holds. Returns false if it must be downloaded instead. The caller must know that

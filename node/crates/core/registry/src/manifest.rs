@@ -17,7 +17,7 @@ use state::{Command, View};
 
 use crate::condition::{Condition, current_text};
 use crate::deletion::Deletions;
-use crate::fault::{AsOf, ReadFault, Unavailable, WriteFault};
+use crate::fault::{AsOf, ReadFault, WriteFault};
 use crate::gate::GateChecks;
 use crate::overtime::ActivePush;
 use crate::pulls::PullTracker;
@@ -263,7 +263,7 @@ impl Manifests {
             self.dry_run_put(origin, command, &repository).await?
         } else {
             let outcome = self.propose_gated(Attempt { origin, command, matches_any, wait_policy }).await?;
-            outcome.map_err(|refusal| put_error(refusal, &repository, &self.metadata.unavailable("")))?
+            outcome.map_err(|refusal| put_error(refusal, &repository, &self.metadata))?
         };
         Ok(PutOutcome { digest: actual, revision, subject, tags: echoed_tags })
     }
@@ -346,7 +346,7 @@ impl Manifests {
     }
 }
 
-fn put_error(refusal: Refusal, repository: &RepositoryName, context: &Unavailable) -> PutError {
+fn put_error(refusal: Refusal, repository: &RepositoryName, metadata: &MetadataClient) -> PutError {
     match refusal {
         Refusal::UnknownDigests { digests } => PutError::Missing { repository: repository.clone(), digests },
         Refusal::SizeMismatch { digest, declared, actual } => PutError::Size { digest, stated: declared, held: actual },
@@ -357,7 +357,7 @@ fn put_error(refusal: Refusal, repository: &RepositoryName, context: &Unavailabl
         Refusal::Invalid(InvalidCommand::TooMany { kind: LimitKind::TagsPerManifest, allowed, .. }) => {
             PutError::TooManyTags { allowed }
         }
-        other => WriteFault::from_refusal(&other, context).into(),
+        other => metadata.explain(&other).into(),
     }
 }
 

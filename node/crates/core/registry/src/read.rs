@@ -8,6 +8,7 @@ use consensus::{DiskFault, DivergenceStatus, OwnMember, ReadConsistency, ReadErr
 use domain::injected::{Bug, is_active};
 use domain::{RepositoryName, Revision};
 use runtime::clock;
+use state::outcome::{QuotaResource, Refusal};
 use state::scope::{ReadScope, ReadTarget};
 use state::view::{self, Freshness, View};
 
@@ -125,6 +126,17 @@ impl MetadataClient {
         let is_partitioned = !self.reads.quorum().has_quorum && !has_local_fault;
         let OwnMember { name: member, is_plain, .. } = self.member();
         Unavailable { member, is_plain, is_partitioned, detail: detail.to_owned() }
+    }
+
+    /// Like [`WriteFault::from_refusal`], and names what fills a byte quota.
+    pub(crate) fn explain(&self, refusal: &Refusal) -> WriteFault {
+        let mut fault = WriteFault::from_refusal(refusal, &self.unavailable(""));
+        if let (WriteFault::Quota(quota), Ok(view)) = (&mut fault, self.reads.local_view())
+            && quota.resource == QuotaResource::Bytes
+        {
+            quota.cause = view.quota_cause(&quota.prefix, quota.used, quota.requested, quota.allowed);
+        }
+        fault
     }
 
     /// Returns a view in which every row has the requested consistency.

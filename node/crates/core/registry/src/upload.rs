@@ -245,7 +245,7 @@ impl Uploads {
             Refusal::UnknownDigests { .. } | Refusal::UnknownRepository | Refusal::Invalid { .. } | Refusal::Denied => {
                 self.create(repository, uploader).await.map(MountOutcome::Session)
             }
-            other => Err(WriteFault::from_refusal(&other, &self.metadata.unavailable("")).into()),
+            other => Err(self.metadata.explain(&other).into()),
         }
     }
 

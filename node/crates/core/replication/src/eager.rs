@@ -228,8 +228,9 @@ impl Throttle {
             return;
         }
         let UploadRequest { offset, length, digest, .. } = self.request;
-        let size = digest.and(length).map(|length| offset.saturating_add(length));
-        let input = Input { length: self.length, size, digest, changed: clock::now() };
+        let size_min = offset.saturating_add(length.unwrap_or(0));
+        let size = digest.and(length).and(Some(size_min));
+        let input = Input { length: self.length, size, size_min, digest, changed: clock::now() };
         if self.is_background && !input.is_worth_relaying() {
             return;
         }

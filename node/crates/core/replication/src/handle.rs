@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use blobs::handle::{ByteStream, ReplicaDescriptor, TenantId};
+use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor, StagedCopy, TenantId};
 use boxed::boxed;
 use domain::{ByteRange, Digest, MemberId, NodeId};
 use parking_lot::Mutex;
@@ -49,8 +49,9 @@ use crate::report::{Reporter, in_doubt};
 pub use crate::residency::ResidencyReport;
 use crate::residency::Sweeper;
 use crate::serve::{ServeState, presign, reader, server};
+pub use crate::staged_copies::CopyOwner;
 use crate::watermark::WatermarkMonitor;
-use crate::{backfill, deletion_guard, reconcile};
+use crate::{backfill, deletion_guard, reconcile, staged_copies};
 
 /// Transfer statistics for one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -191,6 +192,7 @@ impl Handle {
         let sweeper =
             Sweeper { context: context.clone(), health: health.clone(), reads: metadata.reads.clone(), report };
         supervise(tasks, "residency", sweeper, Sweeper::run);
+        supervise(tasks, "staged copies", context.clone(), staged_copies::run);
         let deletion_guard = start_deletion_guard(&services, &metadata);
         supervise(
             tasks,
@@ -274,6 +276,18 @@ impl Handle {
     #[boxed]
     pub async fn is_barred(&self, digest: Digest) -> bool {
         self.services.context.check_permitted(digest).await.is_err()
+    }
+
+    /// What this node has of the uploads on other nodes. Asks them who has each session.
+    #[boxed]
+    pub async fn staged_copies(&self) -> Result<Vec<(StagedCopy, CopyOwner)>, ReadError> {
+        staged_copies::list(&self.services.context).await
+    }
+
+    /// Ends the copies that no client waits for, if a local upload needs their disk space for its next `bytes`.
+    #[boxed]
+    pub async fn make_room(&self, bytes: u64) {
+        self.services.fetcher.replicas.make_room(&self.services.context.blobs, bytes).await;
     }
 
     pub fn residency_report(&self) -> ResidencyReport {

@@ -16,6 +16,7 @@
 //! watermark                  detects that the metadata or the store has gone backwards
 //! backlog_stats              backlog age, lost and under-replicated blobs
 //! residency                  removes temporary copies that this region may no longer have
+//! staged_copies              finds the owners of staged bytes, and deletes those that have none
 //! serve, durability          reads by clients and peers; waiting for enough replicas
 //! eager                      replicates a blob while it is being uploaded and recorded
 //! fetch                      schedules and runs fetches from siblings and other regions
@@ -44,6 +45,7 @@ mod reconcile;
 mod report;
 mod residency;
 mod serve;
+mod staged_copies;
 mod watermark;
 
 pub use handle::Handle;

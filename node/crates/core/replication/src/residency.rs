@@ -15,6 +15,7 @@ use crate::context::cluster::blocking;
 use crate::health::ReplicaHealth;
 use crate::model::error::BoxError;
 use crate::model::findings::ConfirmOptions;
+use crate::staged_copies::{self, CopyOwner};
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// For each file and link that a sweep reads. This bounds the cost of a large cache or zone.
@@ -69,7 +70,9 @@ impl Sweeper {
         }
         let cached: Vec<Digest> = self.context.blobs.cached_blobs().await?.iter().map(|blob| blob.digest).collect();
         let mut items_read = cached.len();
-        let temporary = self.cancel_uploads(&zones).await + self.discard_copies(zones.clone(), cached).await?;
+        let temporary = self.cancel_uploads(&zones).await
+            + self.discard_staged_copies(&zones).await?
+            + self.discard_copies(zones.clone(), cached).await?;
         let mut replicas = None;
         if zones.has_strict() && self.reads.quorum().is_leader {
             let view = self.reads.local_view()?;
@@ -124,6 +127,26 @@ impl Sweeper {
             }
         }
         Ok(barred.len())
+    }
+
+    /// Discards the copies of other nodes' uploads, unless they are known to be permitted. Returns how many barred ones
+    /// are still arriving.
+    async fn discard_staged_copies(&self, zones: &Zones) -> Result<usize, BoxError> {
+        let region = self.reads.region();
+        if zones.excluding(region).next().is_none() {
+            return Ok(0);
+        }
+        let mut remaining = 0;
+        for (copy, owner) in staged_copies::list(&self.context).await? {
+            let is_permitted = match owner {
+                CopyOwner::Upload(repository) => Some(zones.of(repository.as_str()).permits(region)),
+                CopyOwner::Ended | CopyOwner::Unknown => None,
+            };
+            if is_permitted != Some(true) && !self.context.blobs.discard_staged_copy(copy.session).await? {
+                remaining += usize::from(is_permitted == Some(false));
+            }
+        }
+        Ok(remaining)
     }
 
     /// Cancels the uploads that began before their repository became strict. Returns how many are still in use.

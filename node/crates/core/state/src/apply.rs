@@ -17,6 +17,7 @@ mod cluster;
 mod consensus;
 mod decommission;
 mod dedup;
+pub(crate) mod deleted_blobs;
 mod descriptions;
 mod dns;
 mod durability;

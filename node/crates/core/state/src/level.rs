@@ -5,7 +5,7 @@
 //! describes the levels and how to add one.
 
 /// Highest format level that this release supports.
-pub const FORMAT_LEVEL: u32 = 17;
+pub const FORMAT_LEVEL: u32 = 18;
 
 /// Adds placements, witnesses, and the handover of last replicas during a decommission.
 pub(crate) const PLACEMENT_LEVEL: u32 = 3;
@@ -67,6 +67,9 @@ pub const NAMESPACES_LEVEL: u32 = 16;
 
 /// Keeps the tokens of clients valid after a decommission.
 pub const CONTINUITY_LEVEL: u32 = 17;
+
+/// Gives deleted blobs an owner, and applies its quota and residency to them.
+pub(crate) const OWNERSHIP_LEVEL: u32 = 18;
 
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different
 /// incarnations refuse each other, so the two releases never exchange entries that they would apply differently.
@@ -271,7 +274,7 @@ pub(crate) fn rules(level: u32) -> Option<&'static Rules> {
         IDENTITY_LEVEL..=SHARED_BUCKET_LEVEL => Some(&LEVEL_6),
         DNS_LEVEL..=WEBHOOK_GAPS_LEVEL => Some(&LEVEL_8),
         SAFEGUARDS_LEVEL..=REMOTE_LEVEL => Some(&LEVEL_10),
-        SAFETY_LEVEL..=CONTINUITY_LEVEL => Some(&LEVEL_14),
+        SAFETY_LEVEL..=OWNERSHIP_LEVEL => Some(&LEVEL_14),
         _ => None,
     }
 }

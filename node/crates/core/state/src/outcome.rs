@@ -427,31 +427,40 @@ pub enum QuotaResource {
 impl QuotaResource {
     pub const ALL: [Self; 4] = [Self::Bytes, Self::Manifests, Self::Tags, Self::Repositories];
 
-    /// How to get below a quota on this resource.
+    /// How to get below a quota on this resource, if the cause is not known.
     pub fn advice(self) -> &'static str {
-        match self {
-            Self::Bytes => {
-                "delete whole images in the console or with `cluster-cli image delete`, or ask an operator for a \
-                 larger quota, as you must if this image alone exceeds it. If your team has extended the trash \
-                 period, also purge the deleted images. Unfinished uploads count, and so do the layers of failed \
-                 pushes, until they expire or you delete their repository"
+        self.advice_for(QuotaCause::Images)
+    }
+
+    pub fn advice_for(self, cause: QuotaCause) -> &'static str {
+        match (self, cause) {
+            (_, QuotaCause::TooLarge) => "this alone exceeds the quota, so ask an operator for a larger one",
+            (Self::Bytes, QuotaCause::Images) => "delete whole images, or ask an operator for a larger quota",
+            (Self::Bytes, QuotaCause::Trash) => "deleted images take the space, so purge them from your team's trash",
+            (Self::Bytes, QuotaCause::UnreferencedLayers) => {
+                "layers of this or failed pushes take the space, so delete their repository or ask for a larger quota"
             }
-            Self::Manifests => "delete images and not only their tags, or ask an operator for a larger quota",
-            Self::Tags => "delete tags, or ask an operator for a larger quota",
-            Self::Repositories => {
+            (Self::Bytes, QuotaCause::Uploads) => "other unfinished uploads take the space, so retry in a minute",
+            (Self::Manifests, _) => "delete images and not only their tags, or ask an operator for a larger quota",
+            (Self::Tags, _) => "delete tags, or ask an operator for a larger quota",
+            (Self::Repositories, _) => {
                 "delete a repository, push to one that has images, or ask an operator for a larger quota"
             }
         }
     }
+}
 
-    /// Like [`QuotaResource::advice`], for a refused client that may see the limit.
-    pub fn advice_for(self, requested: u64, allowed: u64) -> &'static str {
-        if requested > allowed {
-            "ask an operator for a larger quota, because no deletion would free enough"
-        } else {
-            self.advice()
-        }
-    }
+/// The main reason that a write does not fit in a quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QuotaCause {
+    Images,
+    /// It would not fit in the empty quota.
+    TooLarge,
+    /// It would fit without the trash that the team keeps longer than operators do.
+    Trash,
+    UnreferencedLayers,
+    /// It would fit without the other open uploads.
+    Uploads,
 }
 
 impl Refusal {

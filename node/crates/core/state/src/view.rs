@@ -22,6 +22,7 @@ mod outlook;
 pub mod ownership;
 mod policies;
 mod pulls;
+mod quota;
 mod refusals;
 mod regions;
 mod remote;

@@ -489,7 +489,10 @@ impl From<WriteFault> for Error {
             WriteFault::Internal { .. } => (ErrorKind::Internal, LOG_HINT),
             // The figures of a quota may include other tenants' repositories.
             WriteFault::Quota(exceeded) => {
-                return Error::precondition("the change would exceed a quota", exceeded.resource.advice());
+                return Error::precondition(
+                    "the change would exceed a quota",
+                    exceeded.resource.advice_for(exceeded.cause),
+                );
             }
         };
         Error::new(code, fault, hint)

@@ -115,7 +115,7 @@ async fn advice_covers_a_teams_trash_and_failed_pushes() {
     lead.create("/namespaces/q/policy", json!({ "trash_ms": 86_400_000 })).await;
     lead.call(200, "DELETE /repositories/q%2Fapp/images/v1", Null).await;
     let image = Image::new(3, &[60_000]);
-    assert!(advice(&lead, "q/app", &image).await.contains("also purge"));
+    assert!(advice(&lead, "q/app", &image).await.contains("purge them"));
     fixture.cli.run("trash purge q/app:v1 --yes").await;
     lead.0.push_image("q/app", "new", &image).await.unwrap();
 }

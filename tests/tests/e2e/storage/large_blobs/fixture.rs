@@ -26,6 +26,8 @@ const UNSENT_BYTES_MAX: u64 = 24 * MIB;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stores {
     Disks,
+    /// The last region has a file system of [`SMALL_DISK_BYTES`].
+    DisksWithOneSmall,
     Buckets,
     /// Each node stages on a file system of [`SMALL_DISK_BYTES`].
     BucketsWithSmallDisks,
@@ -55,8 +57,11 @@ impl Fixture {
     pub(super) async fn start(regions: usize, stores: Stores) -> Option<Fixture> {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let names = &NAMES[..regions];
-        let minio =
-            if stores == Stores::Disks { None } else { Some(MinioServer::start_or_skip(directory.path(), names)?) };
+        let minio = if matches!(stores, Stores::Disks | Stores::DisksWithOneSmall) {
+            None
+        } else {
+            Some(MinioServer::start_or_skip(directory.path(), names)?)
+        };
         let mut options = Options { profile: "auto", ..Options::meshed() };
         let mut bucket_links = Vec::new();
         let mut disks = Vec::new();
@@ -72,7 +77,9 @@ impl Fixture {
                 settings.extend(minio.settings_via(link.address(), name, ""));
                 bucket_links.push(link);
             }
-            if stores == Stores::BucketsWithSmallDisks {
+            if stores == Stores::BucketsWithSmallDisks
+                || stores == Stores::DisksWithOneSmall && names.last() == Some(name)
+            {
                 let disk = Disk::mount(&path.with_extension("image"), &path, SMALL_DISK_BYTES / MIB);
                 disks.push(disk.inspect_err(|reason| skip(Requirement::Mounts, reason)).ok()?);
                 settings.push(("storage.reserve_bytes", quoted("1MiB")));
@@ -150,7 +157,7 @@ impl Fixture {
         assert!(largest * MIB <= bytes_max, "{when}, a region handled {largest} MiB");
     }
 
-    fn staging_files(&self, region: &str) -> Vec<PathBuf> {
+    pub(super) fn staging_files(&self, region: &str) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.directory.path().join(region).join("blobs/staging"));
         entries.expect("the store has a staging directory").flatten().map(|entry| entry.path()).collect()
     }

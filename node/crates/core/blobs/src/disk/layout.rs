@@ -9,7 +9,8 @@
 //! staging/<session uuid>.record              its acknowledged state
 //! staging/fetch-<algorithm>-<hex>            the data of a verified transfer
 //! staging/download-<owner>-<algorithm>-<hex> unverified data of a resumable download from another registry
-//! staging/stream-<uuid>                      unverified data of another member's upload, or of a cache's download
+//! staging/stream-<session uuid>              unverified data of another member's upload
+//! staging/stream-cache-<uuid>                unverified data of a cache's download
 //! staging/replica-<random id>                unverified data that cannot be resumed
 //! staging/….journal                          the checkpoints of any such data above 16 MiB
 //! staging/moved-<session uuid>               empty marker: the upload was handed to another node
@@ -173,6 +174,10 @@ impl Layout {
 
     pub(crate) fn stream(&self, key: SessionKey) -> PathBuf {
         self.staging().join(format!("{STREAM_PREFIX}{key}"))
+    }
+
+    pub(crate) fn cache_stream(&self, key: SessionKey) -> PathBuf {
+        self.staging().join(format!("{STREAM_PREFIX}cache-{key}"))
     }
 
     /// The files of one kind in `staging/`. Blocks.
@@ -343,6 +348,11 @@ pub(crate) fn parse_data(algorithm: Algorithm, name: &str) -> DataName {
         Some((digest, copy)) => DataName::Blob(digest, copy),
         None => DataName::Foreign,
     }
+}
+
+/// The upload of which a file in `staging/` is a copy.
+pub(crate) fn parse_stream(name: &str) -> Option<SessionKey> {
+    parse_uuid(name.strip_prefix(STREAM_PREFIX)?).map(SessionKey)
 }
 
 /// Parses a file name in `staging/`.

@@ -136,8 +136,7 @@ impl DiskMonitor {
 
     /// The free space outside the reserve at the last measurement. Does not block.
     pub(crate) fn headroom(&self) -> u64 {
-        let space = self.state.lock().space();
-        space.free.saturating_sub(space.reserve)
+        self.state.lock().space().headroom()
     }
 
     /// Returns the cached reclaimable bytes per category, with a refresh permit as in [`DiskMonitor::space`]. Refreshes
@@ -231,6 +230,11 @@ impl State {
 }
 
 impl DiskSpace {
+    /// The free space outside the reserve.
+    pub fn headroom(&self) -> u64 {
+        self.free.saturating_sub(self.reserve)
+    }
+
     /// The bytes to free before `bytes` fit outside the reserve.
     fn shortfall(&self, bytes: u64) -> u64 {
         self.reserve.saturating_add(bytes).saturating_sub(self.free)

@@ -96,7 +96,7 @@ impl Handle {
 
     fn source_spool_path(&self, source: &str, digest: Digest) -> PathBuf {
         let hash = blake3::hash(format!("{digest} {source}").as_bytes());
-        self.0.store.layout.stream(SessionKey(std::array::from_fn(|index| hash.as_bytes()[index])))
+        self.0.store.layout.cache_stream(SessionKey(std::array::from_fn(|index| hash.as_bytes()[index])))
     }
 
     /// A spool that continues at the last checkpoint of an interrupted download from the same source.

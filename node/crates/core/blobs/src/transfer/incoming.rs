@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use boxed::boxed;
 use bytes::Bytes;
@@ -43,6 +43,8 @@ pub struct IncomingBlob {
     writer: Box<StagingWriter>,
     /// A write has failed, so the writer must not be used again.
     is_poisoned: bool,
+    /// See [`Transfers::reserve`].
+    reservation: Option<Arc<AtomicU64>>,
 }
 
 /// Starts or resumes a transfer. See [`crate::Handle::receive_blob`].
@@ -74,13 +76,15 @@ pub(crate) async fn begin(
         let progress = resume(store, &claimed.path, &file, parked, digest, &hashes)?;
         let missing = size - progress.length();
         store.disk.admit(if is_whole { missing } else { missing.min(WINDOW_BYTES_MIN) })?;
-        Ok::<_, UploadError>((hashes, claimed, file, progress))
+        let reservation =
+            (is_whole && missing > CHUNK_BYTES).then(|| claimed.transfers.reserve(missing)).transpose()?;
+        Ok::<_, UploadError>((hashes, claimed, file, progress, reservation))
     });
-    let (hashes, claimed, file, progress) = opened.await??;
+    let (hashes, claimed, file, progress, reservation) = opened.await??;
     let written = progress.chunks.matching_bytes(&hashes);
     let writer = Box::new(StagingWriter::new(store, claimed.clone(), file.into(), progress, purpose, Some(size)));
     let staged = Arc::new(StagingFile::new(store, digest, &writer, hashes, written));
-    Ok(IncomingBlob { digest, file: claimed, staged, writer, is_poisoned: false })
+    Ok(IncomingBlob { digest, file: claimed, staged, writer, is_poisoned: false, reservation })
 }
 
 /// Cuts the file at its first chunk that differs from the blob's. Blocks.
@@ -151,6 +155,9 @@ impl IncomingBlob {
         self.file.check(written.await).map_err(ReadError::storage)?;
         self.is_poisoned = false;
         self.staged.written.store(self.writer.length(), Ordering::Release);
+        if let Some(reservation) = &self.reservation {
+            reservation.store(self.staged.hashes.size() - self.writer.length(), Ordering::Relaxed);
+        }
         Ok(())
     }
 
@@ -225,15 +232,31 @@ mod tests {
     use crate::disk::format::format;
     use crate::store::Config;
 
+    fn open_store(directory: &Path, threads: &ThreadPool) -> Arc<Store> {
+        let cluster = domain::ClusterId([7; 16]);
+        let mut config = Config::new(directory.join("blobs"), cluster, directory.join("index"));
+        config.reserve = Reserve::Bytes(0);
+        format(&config.root, cluster, false).unwrap();
+        Arc::new(Store::open(&config, Tasks::new(), threads.clone()).unwrap())
+    }
+
+    #[tokio::test]
+    async fn fetch_is_refused_while_another_needs_the_space() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = open_store(directory.path(), &ThreadPool::new("test", 1));
+        let transfers = Transfers::new(&store);
+        let bytes = store.disk.headroom() / 3 * 2;
+        let first = transfers.reserve(bytes).unwrap();
+        assert!(matches!(transfers.reserve(bytes), Err(WriteError::Full { .. })));
+        drop(first);
+        assert!(transfers.reserve(bytes).is_ok());
+    }
+
     #[tokio::test]
     async fn failed_staging_is_deleted_in_background_before_resume() {
         let directory = tempfile::tempdir().unwrap();
-        let cluster = domain::ClusterId([7; 16]);
-        let mut config = Config::new(directory.path().join("blobs"), cluster, directory.path().join("index"));
-        config.reserve = Reserve::Bytes(0);
-        format(&config.root, cluster, false).unwrap();
         let threads = ThreadPool::new("test", 1);
-        let store = Arc::new(Store::open(&config, Tasks::new(), threads.clone()).unwrap());
+        let store = open_store(directory.path(), &threads);
         let transfers = Arc::new(Transfers::new(&store));
         let (digest, root) = (Digest::Sha256([1; 32]), Blake3Root(*blake3::hash(b"some").as_bytes()));
         let result =

@@ -2,14 +2,15 @@
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::{fs, io};
 
 use domain::Digest;
 use parking_lot::Mutex;
 use runtime::threads::report_responsive;
 
-use crate::disk::{Reclaimable, StagingName, allocated_bytes, if_exists, parse_download, parse_staged};
+use crate::disk::{Reclaimable, StagingName, WriteError, allocated_bytes, if_exists, parse_download, parse_staged};
 use crate::hash::ChunkHashes;
 use crate::model::PartialDownload;
 use crate::staging::{Progress, journal};
@@ -28,6 +29,8 @@ pub(crate) struct Transfers {
     active: Arc<ClaimedPaths>,
     /// The progress of files that wait for their fetch.
     parked: Mutex<HashMap<PathBuf, Progress>>,
+    /// The bytes that each running fetch has yet to write.
+    reservations: Mutex<Vec<Weak<AtomicU64>>>,
 }
 
 /// The staging files that are being written or deleted. The lock is never held during I/O.
@@ -35,7 +38,24 @@ type ClaimedPaths = Mutex<HashSet<PathBuf>>;
 
 impl Transfers {
     pub(crate) fn new(store: &Arc<Store>) -> Self {
-        Transfers { store: Arc::clone(store), active: Arc::default(), parked: Mutex::default() }
+        Transfers {
+            store: Arc::clone(store),
+            active: Arc::default(),
+            parked: Mutex::default(),
+            reservations: Mutex::default(),
+        }
+    }
+
+    /// Fails unless `bytes` fit beside the earlier reservations, so that concurrent fetches do not fill the disk and
+    /// then fail together. Uploads ignore reservations. The holder lowers its own as it writes. Blocks.
+    pub(super) fn reserve(&self, bytes: u64) -> Result<Arc<AtomicU64>, WriteError> {
+        let own = Arc::new(AtomicU64::new(bytes));
+        let mut reservations = self.reservations.lock();
+        reservations.retain(|other| other.strong_count() > 0);
+        reservations.push(Arc::downgrade(&own));
+        let total = reservations.iter().filter_map(Weak::upgrade).map(|left| left.load(Ordering::Relaxed)).sum();
+        drop(reservations);
+        self.store.disk.admit(total).map(|()| own)
     }
 
     /// Claims a digest's staging file, or returns None if it is in use.

@@ -136,7 +136,7 @@ impl Manifests {
                 other => matches!(other, Refusal::NotYetDurable { .. }),
             };
             if !may_pass {
-                return Err(put_error(refusal, repository, &unavailable));
+                return Err(put_error(refusal, repository, &self.metadata));
             }
         }
         Ok(self.metadata.revisions().applied)

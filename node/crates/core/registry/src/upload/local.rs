@@ -1,6 +1,7 @@
 //! Upload sessions owned by this node.
 
 mod handover;
+mod meter;
 mod quota;
 
 use std::time::Duration;
@@ -69,6 +70,7 @@ pub(super) struct LocalSessions {
     replication: replication::Handle,
     eager: EagerUploads,
     handover: handover::Handover,
+    running: quota::RunningUploads,
 }
 
 impl LocalSessions {
@@ -78,9 +80,9 @@ impl LocalSessions {
         replication: replication::Handle,
         tasks: Tasks,
     ) -> Self {
-        let (pins, locks, outcomes, handover) = Default::default();
+        let (pins, locks, outcomes, handover, running) = Default::default();
         let eager = replication.eager_uploads();
-        LocalSessions { metadata, blobs, tasks, pins, locks, outcomes, eager, replication, handover }
+        LocalSessions { metadata, blobs, tasks, pins, locks, outcomes, eager, replication, handover, running }
     }
 
     pub(super) fn node(&self) -> NodeId {
@@ -280,11 +282,16 @@ impl LocalSessions {
             return Err(Error::Offset { offset: status.offset });
         }
         self.announce_size(id.key, &status, length, None).await?;
+        let meter = self.meter(id.key, &status, None);
         let request =
             UploadRequest { session: id.key, repository, offset: status.offset, length, digest: None, budget };
-        let body = self.eager.begin(request).await.throttle(body);
+        let body = self.eager.begin(request).await.throttle(meter.wrap(body));
         let (offset, length) = (chunk.map(|chunk| chunk.offset), chunk.map(|chunk| chunk.length));
         let appended = self.blobs.append(id.key, offset, length, body).await;
+        if let Some(refusal) = meter.take_refusal() {
+            self.end_refused(id, &status.repository).await;
+            return Err(refusal);
+        }
         appended.map_err(|error| map_upload_error(error, &self.metadata.member()))
     }
 
@@ -309,12 +316,13 @@ impl LocalSessions {
             budget,
         };
         let replication = self.eager.begin(request).await;
+        let meter = self.meter(id.key, &status, Some(digest));
         let completed = match (status.committed, body) {
             (Some(committed), _) if committed.digest != digest => {
                 return Err(Error::Digest(Box::new(DigestMismatch { expected: digest, actual: committed.digest })));
             }
             (None, Some(body)) => {
-                let body = replication.throttle(body);
+                let body = replication.throttle(meter.wrap(body));
                 let (offset, length) = (chunk.map(|chunk| chunk.offset), chunk.map(|chunk| chunk.length));
                 self.blobs.append_and_complete(id.key, offset, length, body, digest).await
             }
@@ -324,6 +332,7 @@ impl LocalSessions {
                 completed.ok_or_else(store_busy_error)?
             }
         };
+        meter.take_refusal().map_or(Ok(()), Err)?;
         let (committed, pin) = completed.map_err(|error| map_upload_error(error, &self.metadata.member()))?;
         let meta = self.metadata.reads.local_view().and_then(|view| view.meta()).map_err(ReadFault::from)?;
         self.pins.hold(id.key, pin, meta.map_or(0, |meta| meta.cluster_time_ms));
@@ -368,7 +377,7 @@ impl LocalSessions {
                     ProposeError::Busy | ProposeError::Unavailable { .. } => {}
                 }
                 let refusal = fault::extract_refusal(error, &self.metadata.unavailable(""))?;
-                Err(WriteFault::from_refusal(&refusal, &self.metadata.unavailable("")).into())
+                Err(self.metadata.explain(&refusal).into())
             }
         }
     }

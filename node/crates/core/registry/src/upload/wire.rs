@@ -4,7 +4,7 @@ use blobs::handle::{SessionKey, TenantId};
 use domain::content_range::Chunk;
 use domain::{Digest, MemberName, RepositoryName, Revision};
 use proto::sessions::{self as wire, failure::Failure as Kind, session_reply::Reply};
-use state::outcome::QuotaResource;
+use state::outcome::{QuotaCause, QuotaResource};
 
 use super::model::{BlobCommit, DigestMismatch, Error};
 use crate::fault::{QuotaExceeded, ReadFault, Unavailable, WriteFault};
@@ -219,18 +219,32 @@ fn read_failure(kind: Kind) -> Result<Error, MalformedMessage> {
 }
 
 fn write_exceeded(exceeded: QuotaExceeded) -> wire::Exceeded {
-    let QuotaExceeded { prefix, resource, used, requested, allowed } = exceeded;
+    let QuotaExceeded { prefix, resource, used, requested, allowed, cause } = exceeded;
     let resource = match resource {
         QuotaResource::Bytes => wire::Bounded::Bytes,
         QuotaResource::Manifests => wire::Bounded::Manifests,
         QuotaResource::Tags => wire::Bounded::Tags,
         QuotaResource::Repositories => wire::Bounded::Repositories,
     };
-    wire::Exceeded { prefix, what: resource.into(), used, asked: requested, allowed }
+    let cause = match cause {
+        QuotaCause::Images => wire::QuotaCause::Images,
+        QuotaCause::TooLarge => wire::QuotaCause::TooLarge,
+        QuotaCause::Trash => wire::QuotaCause::Trash,
+        QuotaCause::UnreferencedLayers => wire::QuotaCause::UnreferencedLayers,
+        QuotaCause::Uploads => wire::QuotaCause::Uploads,
+    };
+    wire::Exceeded { prefix, what: resource.into(), used, asked: requested, allowed, cause: cause.into() }
 }
 
 fn read_exceeded(exceeded: wire::Exceeded) -> Result<QuotaExceeded, MalformedMessage> {
-    let wire::Exceeded { prefix, what: resource, used, asked: requested, allowed } = exceeded;
+    let cause = match exceeded.cause() {
+        wire::QuotaCause::Images => QuotaCause::Images,
+        wire::QuotaCause::TooLarge => QuotaCause::TooLarge,
+        wire::QuotaCause::Trash => QuotaCause::Trash,
+        wire::QuotaCause::UnreferencedLayers => QuotaCause::UnreferencedLayers,
+        wire::QuotaCause::Uploads => QuotaCause::Uploads,
+    };
+    let wire::Exceeded { prefix, what: resource, used, asked: requested, allowed, .. } = exceeded;
     let resource = match wire::Bounded::try_from(resource) {
         Ok(wire::Bounded::Bytes) => QuotaResource::Bytes,
         Ok(wire::Bounded::Manifests) => QuotaResource::Manifests,
@@ -238,7 +252,7 @@ fn read_exceeded(exceeded: wire::Exceeded) -> Result<QuotaExceeded, MalformedMes
         Ok(wire::Bounded::Repositories) => QuotaResource::Repositories,
         Ok(wire::Bounded::Unspecified) | Err(_) => return Err(malformed("quota resource")),
     };
-    Ok(QuotaExceeded { prefix, resource, used, requested, allowed })
+    Ok(QuotaExceeded { prefix, resource, used, requested, allowed, cause })
 }
 
 fn write_cause(cause: Unavailable) -> wire::Cause {
@@ -303,7 +317,14 @@ mod tests {
             Just(WriteFault::OutcomeUnknown.into()),
             cause().prop_map(|cause| WriteFault::Unavailable(cause).into()),
             (".{0,20}", any::<(u64, u64, u64)>()).prop_map(|(prefix, (used, requested, allowed))| {
-                let exceeded = QuotaExceeded { prefix, resource: QuotaResource::Tags, used, requested, allowed };
+                let exceeded = QuotaExceeded {
+                    prefix,
+                    resource: QuotaResource::Tags,
+                    used,
+                    requested,
+                    allowed,
+                    cause: QuotaCause::Uploads,
+                };
                 WriteFault::Quota(Box::new(exceeded)).into()
             }),
             cause().prop_map(|cause| ReadFault::Unavailable(cause).into()),

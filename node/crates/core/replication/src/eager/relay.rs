@@ -5,6 +5,7 @@ use std::sync::Arc;
 use blobs::handle::{SessionKey, UploadReader};
 use domain::{Digest, NodeId};
 use parking_lot::Mutex;
+use proto::blobs::StageOptions;
 use runtime::{TaskKind, clock};
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
@@ -27,15 +28,16 @@ impl UploadRelay {
         session: SessionKey,
         file: UploadReader,
         length: u64,
-        size: Option<u64>,
+        options: &StageOptions,
     ) -> Self {
+        let StageOptions { size, size_min, .. } = *options;
         let sender = Sender {
             context: context.clone(),
             file,
             session,
             origin: None,
             chain: Mutex::default(),
-            input: watch::Sender::new(Input { length, size, digest: None, changed: clock::now() }),
+            input: watch::Sender::new(Input { length, size, size_min, digest: None, changed: clock::now() }),
             receivers: watch::Sender::new(Receivers::background()),
         };
         UploadRelay { sender: Arc::new(sender), resumed_at: length, running: None }

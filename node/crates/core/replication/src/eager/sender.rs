@@ -43,6 +43,8 @@ pub(super) struct Input {
     pub(super) length: u64,
     /// The blob's size, if the client has announced it.
     pub(super) size: Option<u64>,
+    /// The length that the client has announced for the end of its current request.
+    pub(super) size_min: u64,
     pub(super) digest: Option<Digest>,
     pub(super) changed: Instant,
 }
@@ -160,13 +162,19 @@ impl Sender {
 
     /// Succeeds if the node needs no more bytes.
     async fn stream_to(&self, node: NodeId, resume_max: u64) -> Result<(), BoxError> {
-        let Input { length, size, .. } = *self.input.borrow();
+        let Input { length, size, size_min, .. } = *self.input.borrow();
         let kind = self.receivers.borrow().kind(node);
         // A relay may be behind its receiver.
         let resume_max = if self.origin.is_some() { resume_max.min(length) } else { resume_max };
         let algorithm = self.file.algorithm.name().to_owned();
-        let options =
-            StageOptions { session: self.session.0.to_vec().into(), resume_max, size, algorithm, kind: kind.into() };
+        let options = StageOptions {
+            session: self.session.0.to_vec().into(),
+            resume_max,
+            size,
+            algorithm,
+            kind: kind.into(),
+            size_min: size_min.max(length),
+        };
         let priority = Priority::urgent_if(kind != StageKind::Background);
         let transfer = network::transfer(&self.context, node, CallKind::Upload, priority)?;
         let window = Mutex::new(transfer.upload_window());

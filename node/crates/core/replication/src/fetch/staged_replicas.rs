@@ -17,6 +17,8 @@ use crate::model::config::RELAYED_BYTES_MIN;
 
 /// How long a fetch lets an open stream deliver its last bytes. Taking over would discard those in flight.
 const STREAM_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long an upload waits for the space of the streams that it has ended.
+const SPACE_WAIT_MAX: Duration = Duration::from_secs(3);
 const STREAM_POLL: Duration = Duration::from_millis(20);
 
 /// The staged data of one incoming stream.
@@ -31,7 +33,7 @@ pub(crate) struct SharedReplica {
     pub(crate) has_ended: AtomicBool,
     /// The stream is open, and a client depends on it.
     pub(crate) is_awaited: AtomicBool,
-    /// Cancelled by a newer stream of the same upload.
+    /// Cancelled by a newer stream of the same upload, or by a local upload that needs the space.
     pub(crate) replaced: CancellationToken,
 }
 
@@ -54,6 +56,31 @@ impl StagedReplicas {
         let previous = self.by_session.lock().insert(session, Arc::downgrade(replica))?.upgrade()?;
         previous.replaced.cancel();
         previous.data.lock().await.take()
+    }
+
+    /// See [`crate::Handle::make_room`]. A size that cannot fit anyway ends nothing.
+    pub(crate) async fn make_room(&self, blobs: &blobs::Handle, bytes: u64) {
+        let shortfall = || bytes.min(blobs.window_bytes()).saturating_sub(blobs.space().headroom());
+        if shortfall() == 0 {
+            return;
+        }
+        let mut streams = Vec::from_iter(self.by_session.lock().values().filter_map(Weak::upgrade));
+        streams.retain(|stream| !stream.is_awaited.load(Ordering::Relaxed));
+        let staged: u64 = streams.iter().map(|stream| stream.length.load(Ordering::Relaxed)).sum();
+        if staged + blobs.reclaimable().iter().map(|(_, bytes)| bytes).sum::<u64>() < shortfall() || staged == 0 {
+            return;
+        }
+        let expected = shortfall().saturating_sub(staged);
+        let freeing = async {
+            for stream in streams {
+                stream.replaced.cancel();
+                stream.data.lock().await.take().into_iter().for_each(StagedReplica::discard);
+            }
+            while shortfall() > expected {
+                tokio::time::sleep(STREAM_POLL).await;
+            }
+        };
+        let _timed_out = tokio::time::timeout(SPACE_WAIT_MAX, freeing).await;
     }
 
     /// Registers a staged replica for `digest`, unless one is already registered.

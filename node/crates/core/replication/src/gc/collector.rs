@@ -107,7 +107,8 @@ pub(crate) async fn run(context: Context, metadata: Metadata, schedule: Arc<GcSc
             };
             let retained = retention::run(&metadata, is_requested).await;
             let evicted = if is_requested { eviction::enforce_all(&metadata).await.map(drop) } else { Ok(()) };
-            collected.and(retained).and(evicted)
+            let surplus = eviction::collect_surplus(&metadata, is_requested).await.map(drop);
+            collected.and(retained).and(evicted).and(surplus)
         };
         // A run can take hours. Meanwhile, new uploads still need the current time.
         let result = tokio::select! {

@@ -1,5 +1,6 @@
-//! The leader evicts images from caches and from prefixes with a size limit, purges removed caches, and deletes the
-//! records of ended imports. Every node also shrinks the caches before they fill its disk.
+//! The leader evicts images from caches and from prefixes with a size limit, and deleted blobs that violate a quota or
+//! residency. It purges removed caches, and deletes the records of ended imports. Every node also shrinks the caches
+//! before they fill its disk.
 
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ use crate::model::error::BoxError;
 
 /// Plans per rule and run. The rest waits for the next run.
 const PLANS_MAX: usize = 100;
+/// Surplus blobs per command.
+const SURPLUS_BATCH_SIZE: usize = 64;
 /// Time for the pulls that preceded a plan to reach the log, where they protect their images. Nodes report each second.
 const REPORT_DELAY: Duration = Duration::from_millis(1_500);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -31,19 +34,24 @@ const HEADROOM_BYTES_MAX: u64 = 4 << 30;
 
 /// Runs until shutdown.
 pub(crate) async fn run(context: Context, metadata: Metadata) {
-    let mut changes = metadata.reads.watch(WatchTopic::Applied);
-    let work = async {
-        loop {
-            let scan_time = run_round(&metadata).await;
-            let scan_time = scan_time.inspect_err(|error| debug!(%error, "eviction or cleanup failed; will retry"));
-            tokio::time::sleep(PAUSE_MIN.max(scan_time.unwrap_or_default() * PAUSE_PER_SCAN)).await;
-            tokio::time::timeout(IDLE_WAIT_MAX, changes.changed()).await.ok();
-        }
-    };
     tokio::select! {
         () = context.tasks.cancelled() => {}
-        () = work => {}
+        () = repeat_after_changes(&metadata, || run_round(&metadata)) => {}
+        () = repeat_after_changes(&metadata, || collect_surplus(&metadata, false)) => {}
         () = keep_room_for_pushes(&context, &metadata) => {}
+    }
+}
+
+/// `round` returns the time that its scan took.
+async fn repeat_after_changes<F>(metadata: &Metadata, round: impl Fn() -> F)
+where
+    F: Future<Output = Result<Duration, BoxError>>,
+{
+    let mut changes = metadata.reads.watch(WatchTopic::Applied);
+    loop {
+        let scan_time = round().await.inspect_err(|error| debug!(%error, "eviction or cleanup failed; will retry"));
+        tokio::time::sleep(PAUSE_MIN.max(scan_time.unwrap_or_default() * PAUSE_PER_SCAN)).await;
+        tokio::time::timeout(IDLE_WAIT_MAX, changes.changed()).await.ok();
     }
 }
 
@@ -108,6 +116,25 @@ async fn run_round(metadata: &Metadata) -> Result<Duration, BoxError> {
         let Some(step) = step else { return enforce_all(metadata).await };
         metadata.writes.propose(Origin::system(), Command::Remote(step)).await?;
         tokio::time::sleep(STEP_PAUSE).await;
+    }
+    Ok(Duration::ZERO)
+}
+
+/// Collects the deleted blobs that violate a quota or residency. Returns the time that the last scan took.
+pub(super) async fn collect_surplus(metadata: &Metadata, is_requested: bool) -> Result<Duration, BoxError> {
+    if !is_requested && !metadata.reads.quorum().is_leader {
+        return Ok(Duration::ZERO);
+    }
+    let mut previous = Vec::new();
+    for _ in 0..PLANS_MAX {
+        let (started, reads) = (clock::now(), metadata.reads.clone());
+        let blobs = blocking(move || reads.local_view()?.surplus_blobs(SURPLUS_BATCH_SIZE)).await?;
+        if blobs.is_empty() || blobs == previous {
+            return Ok(started.elapsed());
+        }
+        previous.clone_from(&blobs);
+        metadata.writes.propose(Origin::system(), Command::CollectGarbage { links: Vec::new(), blobs }).await?;
+        info!(blobs = previous.len(), "early garbage collection proposed for a quota or residency");
     }
     Ok(Duration::ZERO)
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use blobs::handle::{SessionKey, UploadError};
 use blobs::sketch::Cell;
 use bytes::{Bytes, BytesMut};
 use consensus::{ChannelClass, CorrelatedChannel, RequestIdInterceptor};
@@ -27,6 +28,7 @@ const DEEP_CHECK_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// The slowest rate, in bytes per second, at which a store may verify contents.
 pub(crate) const READ_RATE_MIN: u64 = 2 << 20;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+const FIND_TIMEOUT: Duration = Duration::from_secs(2);
 const COUNTED_DIGESTS_MAX: usize = 500;
 /// Maximum size of a sketch response.
 const SKETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -262,6 +264,25 @@ pub(crate) async fn active_uploads(context: &Context, node: NodeId) -> Result<Ve
     let request = wire::ProgressRequest { digests: Vec::new(), with_uploads: true };
     let mut client = client(context, node, ChannelClass::Forward)?;
     Ok(within(COUNT_TIMEOUT, "upload query", client.progress(request)).await?.into_inner().uploads)
+}
+
+/// The repository of each of these sessions that is open at a node, which may be this one. Empty for the others.
+pub(crate) async fn find_uploads(context: &Context, node: NodeId, sessions: &[SessionKey]) -> Result<Vec<String>> {
+    if node != context.cluster.node() {
+        let request = wire::FindUploadsRequest { sessions: sessions.iter().map(|key| key.0.to_vec().into()).collect() };
+        let mut client = client(context, node, ChannelClass::Forward)?;
+        let reply = within(FIND_TIMEOUT, "upload query", client.find_uploads(request)).await?;
+        return Ok(reply.into_inner().repositories);
+    }
+    let mut repositories = Vec::new();
+    for session in sessions {
+        repositories.push(match context.blobs.upload_status(*session).await {
+            Ok(status) => status.repository.to_string(),
+            Err(UploadError::Unknown) => String::new(),
+            Err(error) => return Err(SourceError::Busy(error.to_string())),
+        });
+    }
+    Ok(repositories)
 }
 
 /// A sibling's answer to [`locate`].

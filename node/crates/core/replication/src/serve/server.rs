@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor};
+use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor, SessionKey};
 use boxed::boxed;
 use bytes::{Bytes, BytesMut};
 use consensus::CallerIdentity;
@@ -374,6 +374,18 @@ impl Blobs for Server {
                 crate::peers::network::active_uploads(context, context.cluster.node()).await.map_err(unavailable)?;
         }
         Ok(Response::new(reply))
+    }
+
+    async fn find_uploads(
+        &self,
+        request: Request<wire::FindUploadsRequest>,
+    ) -> Result<Response<wire::FindUploadsReply>, Status> {
+        let sessions = request.get_ref().sessions.iter().map(|raw| raw[..].try_into().ok().map(SessionKey));
+        let sessions = sessions.collect::<Option<Vec<_>>>().filter(|all| all.len() <= limits::REPORT_DIGESTS_MAX);
+        let sessions = sessions.ok_or_else(|| Status::invalid_argument("too many sessions, or a malformed one"))?;
+        let context = &self.shared.context;
+        let found = crate::peers::network::find_uploads(context, context.cluster.node(), &sessions).await;
+        Ok(Response::new(wire::FindUploadsReply { repositories: found.map_err(unavailable)? }))
     }
 
     async fn sketch(&self, request: Request<wire::SketchRequest>) -> Result<Response<wire::SketchReply>, Status> {

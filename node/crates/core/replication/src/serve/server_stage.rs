@@ -27,6 +27,9 @@ const QUEUED_REPLIES: usize = 16;
 /// How long a replica is kept after its stream has ended. This node may apply the blob's record later than the sender.
 const LINGER: Duration = Duration::from_secs(5);
 const LINGER_POLL: Duration = Duration::from_millis(100);
+/// The most space that a stream leaves to local pushes. With a bucket, it holds only a window of its blob.
+const SPARE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+const SPARE_BYTES_MAX_WITH_BUCKET: u64 = 8 * 1024 * 1024;
 
 type Replies = mpsc::Sender<Result<StageReply, Status>>;
 
@@ -71,7 +74,22 @@ struct Receiver {
 }
 
 fn replaced() -> Status {
-    Status::aborted("another stream has taken the upload over")
+    Status::aborted("another stream has taken the upload over, or a local upload needs its space")
+}
+
+/// Streaming only saves time, so a stream leaves half of its size free for local pushes, and evicts nothing. If it does
+/// not fit, its bytes are deleted, and a fetch tries again once the blob is recorded.
+fn keep_if_fits(blobs: &blobs::Handle, staged: StagedReplica, size_min: u64) -> Result<StagedReplica, Status> {
+    let needed = if blobs.is_on_disk() {
+        size_min.saturating_sub(staged.length()).saturating_add(SPARE_BYTES_MAX.min(size_min / 2))
+    } else {
+        SPARE_BYTES_MAX_WITH_BUCKET.min(size_min / 2)
+    };
+    if needed <= blobs.space().headroom() {
+        return Ok(staged);
+    }
+    staged.discard();
+    Err(Status::resource_exhausted("this node keeps the rest of its disk for local pushes"))
 }
 
 impl Receiver {
@@ -100,18 +118,20 @@ impl Receiver {
         let mut previous = fetcher.replicas.replace(session, &replica).await;
         previous.take_if(|_| options.resume_max == 0).into_iter().for_each(StagedReplica::discard);
         let algorithm = Algorithm::parse(&options.algorithm).unwrap_or(Algorithm::Sha256);
-        let mut staged = match previous.filter(|previous| previous.length() <= options.resume_max) {
+        let staged = match previous.filter(|previous| previous.length() <= options.resume_max) {
             Some(previous) => previous,
             None => {
                 shared.context.blobs.stage_replica(session, algorithm, options.resume_max).await.map_err(unavailable)?
             }
         };
+        let size_min = options.size.unwrap_or(options.size_min);
+        let mut staged = keep_if_fits(&shared.context.blobs, staged, size_min)?;
         if let Some(size) = options.size {
             staged.admit(size).await.map_err(unavailable)?;
         }
         let staged_bytes = staged.length();
         let reader = replica.reader.get_or_init(|| staged.reader()).clone();
-        let relay = UploadRelay::new(&shared.context, session, reader, staged_bytes, options.size);
+        let relay = UploadRelay::new(&shared.context, session, reader, staged_bytes, options);
         *data = Some(staged);
         drop(data);
         Ok(Receiver { shared: shared.clone(), replica, kind, staged_bytes, digest: None, relay })
@@ -155,9 +175,10 @@ impl Receiver {
         }
         let mut shared = self.replica.data.lock().await;
         // Move the replica out of the mutex, so that a failed or cancelled write drops it.
-        let Some(mut replica) = shared.take() else {
+        let Some(replica) = shared.take() else {
             return if self.replica.replaced.is_cancelled() { Err(replaced()) } else { Ok(false) };
         };
+        let mut replica = keep_if_fits(&self.shared.context.blobs, replica, self.staged_bytes + data.len() as u64)?;
         self.staged_bytes = replica.append(data).await.map_err(unavailable)?;
         *shared = Some(replica);
         Ok(true)

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use domain::injected::{Bug, is_active};
 use domain::{Digest, RepositoryName};
 
-use super::{ApplyContext, ApplyResult};
+use super::{ApplyContext, ApplyResult, deleted_blobs};
 use crate::outcome::Outcome;
 use crate::rows::RemovedItem;
 use crate::table::content::DeletedTagRow;
@@ -15,8 +15,8 @@ use crate::table::space::{self, KeyBuilder, Space};
 use crate::table::{Batch, Error};
 
 impl ApplyContext<'_> {
-    /// Rechecks each candidate and deletes it if it is still unreferenced and past the grace period. Candidates beyond
-    /// the per-command row limit are left for the next command.
+    /// Rechecks each candidate and deletes it if it is still unreferenced, and surplus or past the grace period.
+    /// Candidates beyond the per-command row limit are left for the next command.
     pub(super) fn collect_garbage(&mut self, links: &[(RepositoryName, Digest)], blobs: &[Digest]) -> ApplyResult {
         let changes_before = self.state.changes();
         let mut removed = Vec::new();
@@ -47,13 +47,19 @@ impl ApplyContext<'_> {
             if self.state.changes() - changes_before >= self.rules.command_rows_max as u64 {
                 break;
             }
-            if let Some(blob) = self.state.blob(digest)?
-                && blob.references == 0
-                && is_past_grace(blob.unreferenced_since_ms)
-            {
-                self.condemn(digest, &blob)?;
-                removed.push(RemovedItem::Blob(*digest, blob.size));
+            let Some(blob) = self.state.blob(digest)?.filter(|blob| blob.references == 0) else { continue };
+            if !is_past_grace(blob.unreferenced_since_ms) {
+                if !deleted_blobs::is_surplus(self.state, digest)? {
+                    continue;
+                }
+                // These links would keep running pushes from using the blobs that remain.
+                for repository in deleted_blobs::hidden_in(self.state, digest)? {
+                    let link = self.state.link(&repository, digest)?;
+                    self.write_link(&repository, digest, link.as_ref(), None)?;
+                }
             }
+            self.condemn(digest, &blob)?;
+            removed.push(RemovedItem::Blob(*digest, blob.size));
         }
         self.record_removals(removed)?;
         self.prune_deleted_tags(changes_before)?;

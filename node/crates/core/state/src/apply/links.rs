@@ -5,7 +5,7 @@ use domain::injected::{Bug, is_active};
 use domain::{Digest, RepositoryName};
 
 use super::{ApplyContext, ApplyResult};
-use crate::level::NAMESPACES_LEVEL;
+use crate::level::{NAMESPACES_LEVEL, OWNERSHIP_LEVEL};
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{EventData, Link, Policy, Repository};
 use crate::table::cluster::Marker;
@@ -103,6 +103,10 @@ impl ApplyContext<'_> {
             None => self.state.blob(digest)?.map_or(0, |blob| blob.size),
         };
         self.state.set(key, is_added.then_some(&CountRow(size)))?;
+        if self.meta.format_level >= OWNERSHIP_LEVEL {
+            let key = TeamTrash::HiddenIn.blob_key(digest).repository(repository).build();
+            self.state.set(key, is_added.then_some(&Marker))?;
+        }
         for prefix in Policy::prefixes(repository.as_str()) {
             self.change_count(TeamTrash::hidden_bytes_key(prefix), size, is_added)?;
         }
@@ -124,6 +128,9 @@ impl ApplyContext<'_> {
         self.update_link_placement(repository, digest, &old, &blob)?;
         if old.references == 0 {
             self.rewind_decommission(digest)?;
+            self.clear_blob_owner(digest, blob.size)?;
+        } else if blob.references == 0 {
+            self.set_blob_owner(digest, blob.size, repository)?;
         }
         Ok(old.size)
     }

@@ -210,6 +210,7 @@ impl ApplyContext<'_> {
         if self.meta.format_level >= PLACEMENT_LEVEL {
             self.state.delete(space::blob_placement(digest))?;
         }
+        self.clear_blob_owner(digest, blob.size)?;
         self.write_blob(digest, Some(blob), None)
     }
 

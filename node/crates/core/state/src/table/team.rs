@@ -38,6 +38,13 @@ pub(crate) struct Tombstone {
     pub(crate) deleted: Revision,
 }
 
+/// A blob without links, which waits for garbage collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DeletedBlobRow {
+    /// The repository that had its last link.
+    pub(crate) owner: RepositoryName,
+}
+
 /// The second byte of the keys in `Space::TeamTrash`.
 #[derive(Clone, Copy)]
 pub(crate) enum TeamTrash {
@@ -51,11 +58,25 @@ pub(crate) enum TeamTrash {
     HiddenBytes = 4,
     /// `repository ‖ digest` → the size of a hidden link, which can outlive its blob.
     HiddenLinks = 5,
+    /// `digest ‖ repository` → empty, for each link that was hidden at format level 18 or later.
+    HiddenIn = 6,
+    /// `digest` → [`DeletedBlobRow`].
+    DeletedBlobs = 7,
+    /// `prefix` → the size of the deleted blobs whose owner is below.
+    DeletedBytes = 8,
 }
 
 impl TeamTrash {
     pub(crate) fn key(self, repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
         KeyBuilder::new(Space::TeamTrash).raw(&[self as u8]).repository(repository).digest(digest).build()
+    }
+
+    pub(crate) fn blob_key(self, digest: &Digest) -> KeyBuilder {
+        KeyBuilder::new(Space::TeamTrash).raw(&[self as u8]).digest(digest)
+    }
+
+    pub(crate) fn deleted_bytes_key(prefix: &str) -> Vec<u8> {
+        KeyBuilder::new(Space::TeamTrash).raw(&[Self::DeletedBytes as u8]).raw(prefix.as_bytes()).build()
     }
 
     pub(crate) fn hidden_bytes_key(prefix: &str) -> Vec<u8> {
@@ -67,6 +88,7 @@ impl TeamTrash {
     }
 }
 
+impl_row!(DeletedBlobRow { owner });
 impl_row!(OwnerRow { is_team, changed });
 impl_row!(Tombstone { setting, deleted });
 impl_row!(NamespaceRow { exists, removed });

@@ -1,12 +1,14 @@
 //! Admin operations that list and cancel upload sessions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use blobs::handle::OpenUpload;
+use blobs::handle::{OpenUpload, SessionKey};
 use boxed::boxed;
 use consensus::Origin;
 use domain::upload_id::uuid;
 use health::units;
+use replication::handle::CopyOwner;
 
 use crate::activity::audit::record_action;
 use crate::error::Error;
@@ -17,16 +19,26 @@ use crate::types::{
     CancelUploadsRequest, CancelUploadsResponse, ListUploadsRequest, ListUploadsResponse, Problem, Upload,
 };
 
+fn to_api(session: SessionKey, bytes: u64, idle: Duration) -> Upload {
+    let silent_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
+    Upload { uuid: uuid(&session.0), bytes, silent_ms, ..Upload::default() }
+}
+
 #[boxed]
 pub async fn list(services: &Services, request: ListUploadsRequest) -> ListUploadsResponse {
-    let to_api = |OpenUpload { session, status, client, idle }: OpenUpload| Upload {
-        uuid: uuid(&session.0),
-        repository: status.repository.to_string(),
-        bytes: status.offset,
-        client: client.map(|client| client.as_str().to_owned()).unwrap_or_default(),
-        silent_ms: u64::try_from(idle.as_millis()).unwrap_or(u64::MAX),
-    };
-    let mut uploads: Vec<Upload> = services.registry.uploads().list_local().await.into_iter().map(to_api).collect();
+    let mut uploads = Vec::new();
+    for OpenUpload { session, status, client, idle } in services.registry.uploads().list_local().await {
+        // The offset omits the running request.
+        let bytes = status.offset.max(services.blobs.staged_upload_bytes(session).await);
+        let client = client.map(|client| client.as_str().to_owned()).unwrap_or_default();
+        uploads.push(Upload { repository: status.repository.to_string(), client, ..to_api(session, bytes, idle) });
+    }
+    // `status` reports a disk that cannot be read.
+    for (copy, owner) in services.replication.staged_copies().await.unwrap_or_default() {
+        let repository = if let CopyOwner::Upload(name) = owner { name.to_string() } else { String::new() };
+        uploads.push(Upload { repository, is_copy: true, ..to_api(copy.session, copy.bytes, copy.idle) });
+    }
+    uploads.sort_by_key(|upload| upload.silent_ms);
     let next = keep_page(&mut uploads, request.from.as_deref(), |upload| &upload.uuid);
     let identity = services.metadata.identity();
     ListUploadsResponse {
@@ -49,6 +61,7 @@ pub async fn cancel(
     for uuid in uuids {
         match services.registry.uploads().cancel_local(&uuid).await {
             Ok(true) => cancelled.push(uuid),
+            Ok(false) if discard_copy(services, &uuid).await? => cancelled.push(uuid),
             Ok(false) => unknown.push(uuid),
             Err(error) => return Err(Error::unavailable(format!("{uuid}: {error}"), "retry")),
         }
@@ -59,12 +72,23 @@ pub async fn cancel(
     Ok(CancelUploadsResponse { unknown })
 }
 
+/// Returns false if this node has no copy of the upload.
+async fn discard_copy(services: &Services, id: &str) -> Result<bool, Error> {
+    let failed = |error| Error::unavailable(format!("{id}: {error}"), "retry");
+    let copies = services.blobs.staged_copies().await.map_err(failed)?;
+    let Some(copy) = copies.into_iter().find(|copy| uuid(&copy.session.0) == id) else { return Ok(false) };
+    if services.blobs.discard_staged_copy(copy.session).await.map_err(failed)? {
+        return Ok(true);
+    }
+    let message = format!("{id} is the copy of an upload that is running on another node");
+    Err(Error::precondition(message, "cancel the upload on that node"))
+}
+
 /// Set if idle uploads take more of this node's disk than is left for pushes.
 pub(crate) fn disk_warning(services: &Services) -> Option<Problem> {
     let idle = services.blobs.idle_uploads();
     let total: u64 = idle.iter().map(|upload| upload.disk_bytes).sum();
-    let space = services.blobs.space();
-    let left = space.free.saturating_sub(space.reserve);
+    let left = services.blobs.space().headroom();
     if total <= left {
         return None;
     }

@@ -322,7 +322,14 @@ mod tests {
     #[test]
     fn quota_refusal_is_recognised_by_its_reason() {
         let resource = QuotaResource::Tags;
-        let exceeded = QuotaExceeded { prefix: "org".to_owned(), resource, used: 1, requested: 1, allowed: 1 };
+        let exceeded = QuotaExceeded {
+            prefix: "org".to_owned(),
+            resource,
+            used: 1,
+            requested: 1,
+            allowed: 1,
+            cause: state::outcome::QuotaCause::Images,
+        };
         assert!(is_about_quota(&exceeded.to_string()));
         assert!(!is_about_quota("`ada` may not push to `quota`"));
     }

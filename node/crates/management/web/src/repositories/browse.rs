@@ -73,6 +73,9 @@ fn figures(summary: &PrefixUsage) -> Markup {
                 @for quota in &summary.quotas { (parts::quota_meter(quota)) }
                 @if summary.quotas.is_empty() { "A layer counts once per repository" }
                 @if summary.trash_bytes > 0 { span.sub { (ui::size(summary.trash_bytes)) " in the trash" } }
+                @if summary.deleted_bytes > 0 {
+                    span.sub { (ui::size(summary.deleted_bytes)) " deleted, until garbage collection" }
+                }
             },
         ),
     ];

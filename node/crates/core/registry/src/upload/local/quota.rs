@@ -1,15 +1,18 @@
 //! Counts this node's unfinished uploads against byte quotas, so that a team cannot fill the disk with them. The state
 //! machine checks the quota again when a blob is recorded.
 
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{SessionKey, SessionStatus};
+use blobs::handle::{IdleUpload, SessionKey, SessionStatus};
 use consensus::ReadConsistency;
 use domain::limits::UPLOAD_ABANDONED_MS;
 use domain::{Digest, RepositoryName};
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use state::access::covers;
-use state::outcome::QuotaResource;
+use state::outcome::{QuotaCause, QuotaResource};
 use state::scope::ReadTarget;
 
 use super::LocalSessions;
@@ -24,24 +27,54 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Bounds the work of one request.
 const EVICTIONS_MAX: usize = 256;
 
+/// The repository and length of each upload that has data, and is receiving more.
+pub(super) type RunningUploads = Arc<Mutex<HashMap<SessionKey, (RepositoryName, u64)>>>;
+
 /// An upload that needs `size` bytes in total.
-struct Demand<'a> {
-    key: SessionKey,
-    repository: &'a RepositoryName,
+#[derive(Clone)]
+pub(super) struct Demand {
+    pub(super) key: SessionKey,
+    pub(super) repository: RepositoryName,
+    pub(super) size: u64,
+    pub(super) digest: Option<Digest>,
+}
+
+/// What competes for one quota, in bytes.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    allowed: u64,
+    stored: u64,
+    /// The size of the upload in question.
     size: u64,
-    digest: Option<Digest>,
-    /// Only uploads that were idle by then count, so that two uploads do not refuse each other.
-    at: Instant,
+    /// Its blob may be one that `stored` includes.
+    may_be_stored: bool,
+    /// The other uploads.
+    idle: u64,
+    running: u64,
+}
+
+impl Load {
+    /// Running uploads may take the quota once more. Two pushes can send the same layer, and a retry can begin before
+    /// the node notices that the first attempt has broken.
+    fn fits(&self) -> bool {
+        let free = self.allowed.saturating_sub(self.stored);
+        let added = self.idle.saturating_add(if self.may_be_stored { 0 } else { self.size });
+        added <= free.max(IGNORED_BYTES_MAX)
+            && (self.running == 0
+                || self.size <= IGNORED_BYTES_MAX
+                || self.size.saturating_add(self.running) <= free.saturating_add(self.allowed))
+    }
 }
 
 struct Excess {
-    exceeded: QuotaExceeded,
-    /// Of the other uploads under the quota.
-    longest_idle: Option<blobs::handle::IdleUpload>,
+    prefix: String,
+    load: Load,
+    /// The next upload to evict, if evictions can make the demand fit.
+    victim: Option<IdleUpload>,
 }
 
 impl LocalSessions {
-    /// Refuses a body that would exceed a quota, before it is sent.
+    /// Refuses a body that would exceed a quota before it is sent, and otherwise makes room for it.
     pub(super) async fn announce_size(
         &self,
         key: SessionKey,
@@ -54,7 +87,9 @@ impl LocalSessions {
         if size == status.offset || status.committed.is_some() {
             return Ok(());
         }
-        self.check_quotas(Demand { key, repository: &status.repository, size, digest, at: clock::now() }).await
+        self.check_quotas(&Demand { key, repository: status.repository.clone(), size, digest }).await?;
+        self.replication.make_room(size - status.offset).await;
+        Ok(())
     }
 
     /// Checks a session that stays open after a body, whose length may have been unknown. Needs the session lock.
@@ -64,62 +99,101 @@ impl LocalSessions {
         else {
             return Ok(());
         };
-        let result = self
-            .check_quotas(Demand { key: id.key, repository: &repository, size, digest: None, at: clock::now() })
-            .await;
+        let demand = Demand { key: id.key, repository, size, digest: None };
+        let result = self.check_quotas(&demand).await;
         if result.is_err() {
-            Box::pin(self.abandon(id, &repository)).await;
-            self.outcomes.insert(id.key, None);
+            self.end_refused(id, &demand.repository).await;
         }
         result
     }
 
-    async fn check_quotas(&self, demand: Demand<'_>) -> Result<(), Error> {
-        let Some(excess) = self.find_excess(&demand) else { return Ok(()) };
-        if excess.longest_idle.is_some() {
+    pub(super) async fn end_refused(&self, id: SessionId, repository: &RepositoryName) {
+        Box::pin(self.abandon(id, repository)).await;
+        self.outcomes.insert(id.key, None);
+    }
+
+    pub(super) async fn check_quotas(&self, demand: &Demand) -> Result<(), Error> {
+        let started = clock::now();
+        let Some(excess) = self.find_excess(demand, started) else { return Ok(()) };
+        if excess.load.idle > 0 {
             tokio::time::sleep(SETTLE_TIME).await;
         }
         // The local state may lack a change that was already acknowledged.
-        if self.metadata.view_of(ReadTarget::Everything, ReadConsistency::Linearizable, None).await.is_err() {
-            return Ok(());
-        }
-        // A client that starts a push again must not be refused because of its earlier attempt.
+        drop(self.metadata.view_of(ReadTarget::Everything, ReadConsistency::Linearizable, None).await);
         for _ in 0..EVICTIONS_MAX {
-            let idle = self.find_excess(&demand).and_then(|excess| excess.longest_idle);
-            let Some(idle) = idle.filter(|idle| clock::elapsed_ms(idle.last_used) >= UPLOAD_ABANDONED_MS) else {
-                break;
-            };
+            let Some(idle) = self.find_excess(demand, started).and_then(|excess| excess.victim) else { break };
             let id = SessionId { key: idle.session, node: self.node() };
             if Box::pin(self.cancel(id, &idle.repository)).await.is_ok_and(|existed| existed) {
                 tracing::info!(upload_id = id.uuid(), bytes = idle.bytes, "evicted an idle upload to free its quota");
             }
         }
-        self.find_excess(&demand).map_or(Ok(()), |excess| Err(WriteFault::Quota(Box::new(excess.exceeded)).into()))
+        let Some(excess) = self.find_excess(demand, started) else { return Ok(()) };
+        // Its competitors may go on before its bytes are deleted.
+        self.running.lock().remove(&demand.key);
+        Err(WriteFault::Quota(Box::new(self.describe(excess))).into())
     }
 
-    fn find_excess(&self, demand: &Demand<'_>) -> Option<Excess> {
-        let Demand { key, repository, size, digest, at } = *demand;
+    fn describe(&self, Excess { prefix, load, .. }: Excess) -> QuotaExceeded {
+        let Load { allowed, stored, size: requested, .. } = load;
+        let (used, cause) = if (Load { idle: 0, running: 0, ..load }).fits() {
+            (stored + load.idle + load.running, QuotaCause::Uploads)
+        } else {
+            let view = self.metadata.reads.local_view();
+            (stored, view.map_or(QuotaCause::Images, |view| view.quota_cause(&prefix, stored, requested, allowed)))
+        };
+        QuotaExceeded { prefix, resource: QuotaResource::Bytes, used, requested, allowed, cause }
+    }
+
+    /// Only uploads that were idle by `idle_by` count as idle, so that two uploads do not refuse each other.
+    fn find_excess(&self, demand: &Demand, idle_by: Instant) -> Option<Excess> {
+        let Demand { key, ref repository, size, digest } = *demand;
         let view = self.metadata.reads.local_view().ok()?;
         view.quotas_of(repository).ok()?.into_iter().find_map(|(prefix, quota)| {
-            let allowed = quota.allowed.bytes?;
-            if digest.is_some_and(|digest| view.is_linked(repository, &digest).unwrap_or(true)) {
-                return None;
-            }
-            let mut others = self.blobs.idle_uploads();
-            others.retain(|idle| {
-                idle.session != key && idle.last_used <= at && covers(&prefix, idle.repository.as_str())
+            let (allowed, stored) = (quota.allowed.bytes?, quota.used.bytes);
+            let competes = |session, name: &RepositoryName| session != key && covers(&prefix, name.as_str());
+            let linked = digest.and_then(|digest| crate::blob::find_linked(&view, repository, &digest).ok()?);
+            let is_linked = linked.is_some_and(|blob| size <= blob.size);
+            let mut idle = if is_linked { Vec::new() } else { self.blobs.idle_uploads() };
+            idle.retain(|idle| competes(idle.session, &idle.repository) && idle.last_used <= idle_by);
+            let running = self.running.lock();
+            let running = running.iter().filter(|(session, (name, _))| competes(**session, name));
+            let load = Load {
+                allowed,
+                stored,
+                size,
+                may_be_stored: is_linked || digest.is_none() && size <= stored,
+                idle: idle.iter().map(|idle| idle.bytes).sum(),
+                running: running.map(|(_, (_, bytes))| bytes).sum(),
+            };
+            // A client that retries a layer opens a new session, and must not be refused because of its earlier one.
+            idle.retain(|idle| {
+                idle.repository == *repository || clock::elapsed_ms(idle.last_used) >= UPLOAD_ABANDONED_MS
             });
-            let idle_bytes: u64 = others.iter().map(|idle| idle.bytes).sum();
-            let stored = quota.used.bytes;
-            // Without a digest, the blob may be one that is already counted.
-            let own_bytes = if digest.is_some() || size > stored { size } else { 0 };
-            let is_excess = |added: u64| added > IGNORED_BYTES_MAX && stored.saturating_add(added) > allowed;
-            let used = stored + idle_bytes;
-            is_excess(own_bytes.saturating_add(idle_bytes)).then(|| Excess {
-                exceeded: QuotaExceeded { prefix, resource: QuotaResource::Bytes, used, requested: size, allowed },
-                // Evictions do not help an upload that is too large by itself.
-                longest_idle: others.into_iter().next().filter(|_| !is_excess(own_bytes)),
-            })
+            let evictable: u64 = idle.iter().map(|idle| idle.bytes).sum();
+            let victim = idle.into_iter().next().filter(|_| Load { idle: load.idle - evictable, ..load }.fits());
+            (!load.fits()).then_some(Excess { prefix, load, victim })
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1024 * 1024;
+
+    #[test]
+    fn running_uploads_may_take_the_quota_once_more() {
+        let load = Load { allowed: 100 * MIB, size: 64 * MIB, ..Load::default() };
+        assert!(Load { running: 136 * MIB, ..load }.fits());
+        assert!(!Load { running: 137 * MIB, ..load }.fits());
+        assert!(!Load { idle: 37 * MIB, ..load }.fits());
+    }
+
+    #[test]
+    fn stored_layer_can_be_sent_again_into_a_full_quota() {
+        let load = Load { allowed: 50 * MIB, stored: 100 * MIB, size: 64 * MIB, ..Load::default() };
+        assert!(!load.fits());
+        assert!(Load { may_be_stored: true, ..load }.fits());
     }
 }

@@ -126,7 +126,9 @@ impl ApplyContext<'_> {
     ) -> Result<(), Error> {
         if self.state.blob(digest)?.is_some_and(|blob| blob.references == 0) {
             self.count_link(repository, digest, true)?;
-            self.count_link(repository, digest, false)?;
+            let size = self.count_link(repository, digest, false)?;
+            // The document waits for its report, so it needs the whole grace period.
+            self.clear_blob_owner(digest, size)?;
         }
         Ok(())
     }

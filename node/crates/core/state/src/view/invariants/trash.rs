@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::{Digest, RepositoryName};
 
 use super::Rows;
-use crate::rows::{Link, Policy, TrashUsage};
+use crate::rows::{Blob, Link, Policy, TrashUsage};
 use crate::table::read::ReadState;
 use crate::table::space::Space;
-use crate::table::team::TeamTrash;
+use crate::table::team::{DeletedBlobRow, TeamTrash};
 use crate::table::trash::{CountRow, EntryRow, Index, Item, TrashedManifest, blob_key};
 
 pub(super) fn check(rows: &Rows<'_>) {
@@ -93,6 +93,19 @@ fn check_team_trash(rows: &Rows<'_>, manifests: &BTreeMap<(RepositoryName, Diges
         let CountRow(size) = row.expect("a hidden link has a size");
         for prefix in Policy::prefixes(name.as_str()).filter(|_| size > 0) {
             *counts.entry(TeamTrash::hidden_bytes_key(prefix)).or_default() += size;
+        }
+    }
+    let is_indexed = |(name, digest): &&(RepositoryName, Digest)| {
+        rows.0.contains_key(&TeamTrash::HiddenIn.blob_key(digest).repository(name).build()).unwrap()
+    };
+    markers += links.iter().filter(|(key, link)| link.is_hidden() && is_indexed(key)).count();
+    let blobs: BTreeMap<Digest, Blob> = rows.map(Space::Blobs);
+    for (digest, blob) in blobs.iter().filter(|(_, blob)| blob.references == 0) {
+        let row = rows.0.row(&TeamTrash::DeletedBlobs.blob_key(digest).build()).unwrap();
+        let Some(DeletedBlobRow { owner }) = row else { continue };
+        markers += 1;
+        for prefix in Policy::prefixes(owner.as_str()).filter(|_| blob.size > 0) {
+            *counts.entry(TeamTrash::deleted_bytes_key(prefix)).or_default() += blob.size;
         }
     }
     assert_eq!(rows.in_space(Space::TeamTrash).len(), markers + counts.len(), "rows of the team trash");

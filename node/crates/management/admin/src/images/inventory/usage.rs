@@ -49,6 +49,7 @@ pub async fn usage(
         let mut summary = Some(describe(&prefix));
         for usage in items.iter_mut().chain(&mut summary).filter(|usage| visibility.covers(&usage.prefix)) {
             usage.quota_bytes += view.team_trash_bytes(&usage.prefix)?;
+            usage.deleted_bytes = view.deleted_bytes(&usage.prefix)?;
         }
         Ok(ShowUsageResponse { revision: view.revision().0, summary, items, total, next })
     })

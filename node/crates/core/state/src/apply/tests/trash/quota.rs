@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::apply::tests::fixture::size;
-use crate::level::NAMESPACES_LEVEL;
+use crate::level::{NAMESPACES_LEVEL, OWNERSHIP_LEVEL};
 use crate::outcome::Refusal;
-use crate::rows::Quota;
+use crate::rows::{Placement, Quota};
 
 fn limit(bytes: u64) -> SetPolicy {
     SetPolicy { quota: Some(Quota { bytes: Some(bytes), ..Quota::default() }), ..policy("r") }
@@ -106,4 +106,94 @@ fn running_pushes_are_protected_again_after_garbage_collection() {
     fixture.age(GRACE_MS);
     fixture.run_ok(delete_manifest(101));
     fixture.put_ok(put("r", 104, &[1], &[]));
+}
+
+/// Proposes every stored blob, as a leader with an outdated view might.
+fn collect_early(fixture: &mut Fixture) {
+    let mut blobs = fixture.view().surplus_blobs(99).unwrap();
+    blobs.extend(fixture.stored_blobs().into_iter().map(digest));
+    fixture.run_ok(Command::CollectGarbage { links: Vec::new(), blobs });
+    fixture.assert_invariants();
+}
+
+/// Pushes and deletes the blobs 1 to 5, under a quota that fits two.
+fn after_churn(level: u32, delete: impl Fn(&mut Fixture, u8)) -> Fixture {
+    let mut fixture = Fixture::initialized_at(level);
+    fixture.open(1, 1, 1);
+    fixture.set_grace(GRACE_MS);
+    fixture.set(limit(2_500));
+    for blob in 1..=5 {
+        fixture.record("r", blob, 1);
+        fixture.put_ok(put("r", 100 + blob, &[blob], &[]));
+        delete(&mut fixture, blob);
+    }
+    fixture
+}
+
+fn delete_image(fixture: &mut Fixture, blob: u8) {
+    fixture.run_ok(delete_manifest(100 + blob));
+}
+
+#[test]
+fn deleted_blobs_stay_within_the_quota_however_they_are_deleted() {
+    let deletions: [fn(&mut Fixture, u8); 3] = [
+        delete_image,
+        |fixture, _| drop(fixture.trash_report(whole(TrashAction::Delete))),
+        |fixture, blob| {
+            delete_image(fixture, blob);
+            fixture.run_ok(Command::UnlinkBlob { repository: repo("r"), digest: digest(blob) });
+        },
+    ];
+    for delete in deletions {
+        let mut fixture = after_churn(OWNERSHIP_LEVEL, delete);
+        assert_eq!(fixture.view().deleted_bytes("r").unwrap(), 5_015);
+        collect_early(&mut fixture);
+        assert_eq!(fixture.stored_blobs(), [4, 5]);
+        assert_eq!(fixture.view().deleted_bytes("").unwrap(), 2_009);
+    }
+}
+
+#[test]
+fn deleted_blobs_keep_their_grace_period_below_level_18() {
+    let mut fixture = after_churn(OWNERSHIP_LEVEL - 1, delete_image);
+    collect_early(&mut fixture);
+    assert_eq!(fixture.stored_blobs(), [1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn running_push_can_use_the_deleted_blobs_that_remain() {
+    let mut fixture = after_churn(OWNERSHIP_LEVEL, delete_image);
+    collect_early(&mut fixture);
+    fixture.put_ok(put("r", 110, &[4], &[]));
+    assert_eq!(fixture.view().deleted_bytes("r").unwrap(), size(&digest(5)));
+}
+
+#[test]
+fn deleted_blob_stays_for_the_running_push_of_another_team() {
+    let mut fixture = after_churn(OWNERSHIP_LEVEL, |fixture, blob| {
+        if blob == 1 {
+            fixture.set(SetPolicy { quota: limit(1_000_000).quota, ..policy("other") });
+            fixture.record("other", 1, 1);
+            fixture.put_ok(put("other", 101, &[1], &[]));
+            fixture.run_ok(Command::DeleteManifest { repository: repo("other"), digest: digest(101) });
+        }
+        delete_image(fixture, blob);
+    });
+    collect_early(&mut fixture);
+    assert_eq!(fixture.stored_blobs(), [1, 5]);
+    fixture.put_ok(put("other", 110, &[1], &[]));
+}
+
+#[test]
+fn deleted_blob_outside_a_strict_placement_is_collected_at_once() {
+    for (region, expected) in [(1, vec![1]), (2, vec![])] {
+        let mut fixture = Fixture::three_regions();
+        fixture.record("r", 1, 1);
+        fixture.run_ok(Command::UnlinkBlob { repository: repo("r"), digest: digest(1) });
+        let placement = Some(Placement::Regions([domain::RegionId(region)].into()));
+        fixture.set(SetPolicy { placement, strict_residency: Some(true), ..policy("r") });
+        assert_eq!(fixture.view().surplus_blobs(9).unwrap().is_empty(), region == 1);
+        collect_early(&mut fixture);
+        assert_eq!(fixture.stored_blobs(), expected);
+    }
 }

@@ -1,0 +1,109 @@
+//! The copies of an upload in other regions end with it, obey residency, and yield to local pushes.
+
+use serde_json::Value;
+use tests::binaries;
+use tests::cluster::WAIT_TIMEOUT;
+use tests::content::Content;
+use tests::operator::Operator;
+use tests::upload::{Style, Upload};
+use tests::wait;
+
+use super::fixture::{Fixture, MIB, SMALL_DISK_BYTES, Stores};
+
+const SENT_BYTES: u64 = 36 * MIB;
+
+/// The size of the copies in a region.
+fn copied_bytes(fixture: &Fixture, region: usize) -> u64 {
+    let files = fixture.staging_files(fixture.cluster.regions[region].name).into_iter();
+    let copies = files.filter(|file| file.to_string_lossy().contains("/stream-"));
+    copies.flat_map(std::fs::metadata).map(|file| file.len()).sum()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn copies_of_a_broken_upload_are_listed_and_obey_residency() {
+    let Some(mut fixture) = Fixture::start(3, Stores::Buckets).await else { return };
+    let registry = fixture.cluster.at(0);
+    let layer = Content::new(1, SENT_BYTES + MIB);
+    let start = fixture.counters();
+    let mut broken = Upload::open(&registry, "eu/app", &layer).await.expect("an upload opens");
+    broken.patch(0..SENT_BYTES).await.expect("the chunk is accepted");
+    fixture.await_received(&start, SENT_BYTES).await;
+    for region in &fixture.cluster.regions[1..] {
+        let output = binaries::cli().args(["uploads", "list", "--json", "--node", &region.endpoint()]).output();
+        let listed: Value = serde_json::from_slice(&output.expect("the CLI runs").stdout).expect("one row of JSON");
+        assert!(listed["is_copy"] == true && listed["repository"] == "eu/app", "{listed}");
+    }
+    broken.interrupt(SENT_BYTES..SENT_BYTES + 1, async {}).await;
+    fixture.push("eu/app", &layer, Style::StreamedPatch, async {}).await;
+    fixture.await_complete("eu/app").await;
+
+    fixture.cluster.kill(2);
+    let inside = fixture.cluster.regions[0].name;
+    let command = format!("policy set eu --placement {inside} --residency strict --durability local");
+    Operator(fixture.cluster.regions[0].endpoint()).run(&command).await;
+    fixture.cluster.restart(2);
+    wait::until("the regions outside to delete their copies and parts", WAIT_TIMEOUT, || async {
+        let parts = fixture.minio.as_ref().expect("the regions have buckets").uploads();
+        let copied = copied_bytes(&fixture, 1) + copied_bytes(&fixture, 2);
+        if copied == 0 && parts.len() <= 1 { Ok(()) } else { Err(format!("{copied} bytes, and {parts:?}")) }
+    })
+    .await;
+    broken.cancel().await.expect("the upload is still open");
+    fixture.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn copy_ends_with_an_upload_that_was_cancelled_while_its_region_was_down() {
+    let Some(mut fixture) = Fixture::start(3, Stores::Disks).await else { return };
+    let registry = fixture.cluster.at(0);
+    let start = fixture.counters();
+    let mut upload = Upload::open(&registry, "app", &Content::new(1, SENT_BYTES)).await.expect("an upload opens");
+    upload.patch(0..SENT_BYTES).await.expect("the chunk is accepted");
+    fixture.await_received(&start, SENT_BYTES).await;
+    fixture.cluster.kill(2);
+    upload.cancel().await.expect("the upload is cancelled");
+    // The request to discard the copy must have failed before the region returns.
+    tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+    assert!(copied_bytes(&fixture, 2) > 0);
+    fixture.cluster.restart(2);
+    fixture.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn copy_that_cannot_fit_leaves_the_disk_to_local_pushes() {
+    let Some(fixture) = Fixture::start(2, Stores::DisksWithOneSmall).await else { return };
+    fixture.run("policy set / --durability local").await;
+    let registry = fixture.cluster.at(0);
+    let layer = Content::new(1, SMALL_DISK_BYTES + 8 * MIB);
+    let upload = Upload::open(&registry, "app", &layer).await.expect("an upload opens");
+    let push_locally = async {
+        // The other region may be far behind, so this samples its disk for a while.
+        for _ in 0..50 {
+            assert_eq!(copied_bytes(&fixture, 1), 0, "the announced length cannot fit");
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+        fixture.cluster.at(1).push_chunks("small", &Content::new(2, MIB), MIB).await.expect("the disk has space");
+    };
+    upload.interrupt(0..SENT_BYTES, push_locally).await;
+    upload.cancel().await.expect("the upload is cancelled");
+    fixture.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn local_push_takes_the_space_of_a_background_copy() {
+    let Some(fixture) = Fixture::start(2, Stores::DisksWithOneSmall).await else { return };
+    fixture.run("policy set / --durability local").await;
+    let (remote, local) = (fixture.cluster.at(0), fixture.cluster.at(1));
+    let start = fixture.counters();
+    let mut copied = Upload::open(&remote, "app", &Content::new(1, 64 * MIB)).await.expect("an upload opens");
+    copied.patch(0..64 * MIB).await.expect("the chunk is accepted");
+    fixture.await_received(&start, 64 * MIB).await;
+    let mut pushed = Upload::open(&local, "other", &Content::new(2, 80 * MIB)).await.expect("an upload opens");
+    pushed.finish(Style::SinglePut, 0, async {}).await.expect("the layer fits without the copy");
+    copied.cancel().await.expect("the upload is cancelled");
+    fixture.finish().await;
+}
