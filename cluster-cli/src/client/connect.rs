@@ -92,9 +92,9 @@ pub(crate) fn tcp_endpoint(endpoint: &str) -> Result<Endpoint, String> {
 /// Marks a status that comes from [`ConnectError::Untrusted`].
 const UNTRUSTED_KEY: &str = "untrusted-node";
 pub(super) const LOGIN_HINT: &str = "to use your registry account, run `cluster-cli login https://REGISTRY`. \
-    As an operator, get a token from an owner (`cluster-cli operator invite NAME --role own`) \
-     or on a node's machine (`cluster-cli recover-admin NAME --socket DATA/admin.sock`), \
-     then run `cluster-cli login NODE TOKEN`. A login can also end when the cluster returns to a backup";
+    As an operator, run `cluster-cli login NODE TOKEN` with a token from an owner. An owner without a key gets one \
+    on a node's machine (`cluster-cli recover-admin NAME --socket DATA/admin.sock`). \
+    A login can also end when the cluster returns to a backup";
 
 /// Converts a connection error into an `Unavailable` status. Adds the login hint if the node is untrusted.
 pub(crate) fn unavailable_status(error: &ConnectError) -> Status {

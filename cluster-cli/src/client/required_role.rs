@@ -14,8 +14,6 @@ use crate::failure::Failure;
 enum Requirement {
     /// An account with the role `operate`.
     Operate,
-    /// That role, or `admin` on some namespace.
-    Team,
     Key(Role),
 }
 
@@ -32,7 +30,6 @@ fn requirement(command: &str, subcommand: &str) -> Option<Requirement> {
             Requirement::Key(Role::Own)
         }
         ("user" | "upstream" | "import" | "mirror" | "signer" | "namespace", _) => Requirement::Operate,
-        ("apply", _) | ("policy" | "gate", "set" | "remove") => Requirement::Team,
         _ => return None,
     })
 }
@@ -60,13 +57,6 @@ pub(crate) async fn check() -> Result<(), Failure> {
         Some((Requirement::Operate, endpoints)) if endpoints.lacks_role().await? => {
             Err(Failure::failed("this needs the role `operate`", "ask an operator"))
         }
-        Some((Requirement::Team, endpoints)) => match endpoints.get("/whoami").await? {
-            account if account["role"].is_null() && account["administers"][0].is_null() => Err(Failure::failed(
-                "this needs a user with `admin` on the namespace, or the role `operate`",
-                "ask an admin of the namespace or an operator",
-            )),
-            _ => Ok(()),
-        },
         _ => Ok(()),
     }
 }

@@ -70,12 +70,15 @@ async fn set_grant(
     change: AccountChange<'_>,
     entry: GrantEntry,
 ) -> Result<Response<Body>, auth::Error> {
-    let administered = shared.registry.access()?.administered_prefixes(user.client().name().unwrap_or_default());
+    let access = shared.registry.access()?;
+    let name = user.client().name().unwrap_or_default();
+    let administered = access.administered_prefixes(name);
     let mut warnings = Vec::new();
     if administered.iter().any(|prefix| covers(prefix, &entry.below)) {
         let metadata = shared.registry.metadata().consensus();
         let grant = entry.parse()?;
-        warnings = grants::warnings(&metadata, &entry.below, &entry.to, &grant, true).await.unwrap_or_default();
+        let may_look_up = access.may_look_up(name, &entry.to);
+        warnings = grants::warnings(&metadata, &entry.below, &entry.to, &grant, may_look_up).await.unwrap_or_default();
     }
     let mut response = no_content(change.set_grant(entry).await?);
     for warning in warnings {

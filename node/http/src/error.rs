@@ -13,6 +13,7 @@ use replication::handle::FetchError;
 use serde_json::{Value, json};
 use state::access::{AccessControl, covers};
 use state::outcome::{GateCause, GateDenial};
+use state::rows::PushRefusalCause;
 
 use super::header_names::{self, OUTCOME, REVISION};
 
@@ -79,6 +80,7 @@ pub enum Overload {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
     DeniedByApply,
+    Immutable,
     NoGrant,
     NotStarted,
 }
@@ -239,6 +241,14 @@ impl ApiError {
             status => status.is_client_error(),
         };
         is_refusal.then_some((self.status, self.code))
+    }
+
+    pub(super) fn refusal_cause(&self) -> Option<PushRefusalCause> {
+        match self.cause {
+            Some(Cause::DeniedByApply | Cause::NoGrant) => Some(PushRefusalCause::Permission),
+            Some(Cause::Immutable) => Some(PushRefusalCause::Immutable),
+            Some(Cause::NotStarted) | None => self.quota.as_ref().map(|_| PushRefusalCause::Quota),
+        }
     }
 
     pub(super) fn or_without_cli(self, message: Option<String>) -> Self {
@@ -487,7 +497,8 @@ impl From<PutError> for ApiError {
                 ApiError::bad_request(Code::ManifestInvalid, &error).with_detail(detail)
             }
             PutError::Precondition { current } => ApiError::precondition(&error, current),
-            PutError::Immutable { .. } | PutError::TooManyTags { .. } => ApiError::denied(&error),
+            PutError::Immutable { .. } => ApiError { cause: Some(Cause::Immutable), ..ApiError::denied(&error) },
+            PutError::TooManyTags { .. } => ApiError::denied(&error),
             PutError::Gated(denial) => ApiError::gated(&denial),
             PutError::NotDurable(_) => ApiError::unavailable(&error).retry_after(RETRY_AFTER_REPLICATION_S),
             PutError::Replicating(_) => ApiError::too_many(Overload::Replication, &error),

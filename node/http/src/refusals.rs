@@ -77,8 +77,7 @@ fn record(shared: &HttpState, account: &str, repository: RepositoryName, referen
         repository,
         reference,
         account: account.to_owned(),
-        // Only the access log and the audit log keep addresses.
-        address: String::new(),
+        cause_name: error.refusal_cause().map(|cause| cause.to_string()).unwrap_or_default(),
         region: shared.registry.region().to_string(),
         status: status.as_u16().into(),
         code: code.to_string(),

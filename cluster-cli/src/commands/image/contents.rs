@@ -32,7 +32,7 @@ pub(super) fn facts(response: &ShowImageResponse) -> String {
     let is_own = response.image.as_ref().is_some_and(|image| image.digest == contents.manifest);
     let state = match contents.state.as_str() {
         "ready" if !is_own => format!("of {} {}", config.platform, contents.manifest),
-        "denied" => "hidden: they need the role `operate`".to_owned(),
+        "denied" => "hidden: an account needs `pull` for them, and an operator's key the role `operate`".to_owned(),
         "loading" => format!("loading: {}; repeat the command", contents.reason),
         "unavailable" | "unreadable" => format!("not shown: {}", contents.reason),
         _ => String::new(),

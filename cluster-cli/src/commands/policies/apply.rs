@@ -27,6 +27,7 @@ use serde::Serialize;
 
 use self::effects::Effect;
 use self::file::SettingsFile;
+use self::kinds::Names;
 use self::plan::{Plan, Status};
 use self::review::{Reviewed, Reviewer};
 use self::values::Environment;
@@ -103,14 +104,15 @@ struct Report {
 pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
     let Some(path) = &options.file else { return print_export(&options).await };
     let file = read_file(path)?;
-    let mut cluster = rpc::read_cluster(&options.endpoints, |section| file.sections.contains(section.name)).await?;
+    let is_needed = |section: &Section| file.sections.contains(section.name);
+    let mut cluster = rpc::read_cluster(&options.endpoints, &file.teams, is_needed).await?;
     let endpoints = options.endpoints.clone().quiet();
-    rpc::read_owners(&endpoints, &mut cluster.settings).await?;
+    rpc::read_owners(&endpoints, &file.teams, &mut cluster.settings).await?;
+    let problems = team::problems(&file, &cluster.settings);
+    if !problems.is_empty() {
+        return Err(invalid_file(path, problems));
+    }
     if cluster.settings.is_team {
-        let problems = team::problems(&file);
-        if !problems.is_empty() {
-            return Err(invalid_file(path, problems));
-        }
         team::confine(&mut cluster.settings, Some(&file));
     }
     if options.take_over {
@@ -143,8 +145,8 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
 }
 
 async fn print_export(options: &Apply) -> Result<(), Failure> {
-    let mut settings = rpc::read_cluster(&options.endpoints, |_| true).await?.settings;
-    rpc::read_owners(&options.endpoints, &mut settings).await?;
+    let mut settings = rpc::read_cluster(&options.endpoints, &Names::new(), |_| true).await?.settings;
+    rpc::read_owners(&options.endpoints, &Names::new(), &mut settings).await?;
     if settings.is_team {
         team::confine(&mut settings, None);
     }

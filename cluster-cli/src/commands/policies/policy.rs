@@ -18,7 +18,7 @@ use self::placement::{placement_report, render_scan};
 use self::rpc::{Policy, PolicyList, acts_for_team, fetch_policies, set_policy, set_policy_in_turn};
 use crate::commands::policies::gc::describe_next_run;
 use crate::commands::policies::gc::retention::{preview_retention, render_preview};
-use crate::commands::policies::preview::Review;
+use crate::commands::policies::preview::{self, Review};
 use crate::output::{self, Cell, errln, out, outln, print_json, table, units};
 use crate::{CommonArgs, Endpoints, Failure};
 
@@ -47,7 +47,7 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
         scan: options.scan.map(|mode| mode.eq_ignore_ascii_case("on")),
         gc_grace_ms: options.gc_grace,
     };
-    let team = options.team || acts_for_team(&common.endpoints).await?;
+    let team = options.team || means_team(&common.endpoints).await?;
     let request = SetPolicyRequest { inherit: options.inherit, team, ..named.into_request(&prefix) };
     if team && recursive {
         return Err(Failure::usage("--recursive needs the role `operate`", "set each team policy separately"));
@@ -67,18 +67,25 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
     Ok(())
 }
 
+/// An account without a role can only mean a team's policy. The node then names what it lacks for that.
+async fn means_team(endpoints: &Endpoints) -> Result<bool, Failure> {
+    Ok(endpoints.lacks_role().await? || acts_for_team(endpoints).await?)
+}
+
 async fn remove(PolicyRemove { prefix, team, review, common }: PolicyRemove) -> Result<(), Failure> {
+    let team = team || means_team(&common.endpoints).await?;
     change(&common, review, &[SetPolicyRequest { prefix, remove: true, team, ..Default::default() }]).await
 }
 
 /// Previews the requests together, and then sends them in order.
 async fn change(common: &CommonArgs, review: Review, requests: &[SetPolicyRequest]) -> Result<(), Failure> {
     let CommonArgs { endpoints, output } = common;
+    let all = PreviewChangeRequest { policies: requests.to_vec(), ..Default::default() };
+    let preview = preview::fetch(endpoints, &all).await?;
     for request in requests.iter().filter(|_| review.dry_run && !output.json) {
-        outln!("{} would change to: {}", describe_target(request), describe_change(request));
+        outln!("{} would change to: {}", describe_target(request), describe_result(request, &preview));
     }
-    let preview =
-        review.run(common, PreviewChangeRequest { policies: requests.to_vec(), ..Default::default() }).await?;
+    review.present(common, &preview)?;
     if review.dry_run {
         return if output.json { Ok(()) } else { print_surveys(endpoints, requests, preview).await };
     }
@@ -87,12 +94,13 @@ async fn change(common: &CommonArgs, review: Review, requests: &[SetPolicyReques
             [_] => set_policy(endpoints, request).await?,
             _ => set_policy_in_turn(endpoints, request).await?,
         };
-        let summary = if request.remove { "policy removed".to_owned() } else { describe_change(request) + "," };
+        let summary =
+            if request.remove { "policy removed".to_owned() } else { describe_result(request, &preview) + "," };
         let text = format!("{}: {summary} as of revision {}\n", describe_target(request), units::thousands(revision));
-        output
-            .print(&json!({ "prefix": request.prefix, "revision": revision, "warnings": preview.warnings }), |_| {
-                text
-            })?;
+        let effective = preview.effective.iter().find(|effective| effective.prefix == request.prefix);
+        let mut result = json!({ "prefix": request.prefix, "revision": revision, "warnings": preview.warnings });
+        result["effective"] = json!(effective);
+        output.print(&result, |_| text)?;
     }
     if requests.iter().any(|request| request.placement.is_some()) && !output.json {
         outln!("existing blobs are moved in the background; run `cluster-cli status` to see the backlog");
@@ -143,6 +151,23 @@ async fn explain(PolicyExplain { repository, endpoints, output }: PolicyExplain)
 
 fn describe_target(change: &SetPolicyRequest) -> String {
     format!("{}{}", describe_prefix(&change.prefix), if change.team { " (team policy)" } else { "" })
+}
+
+/// Like [`describe_change`], with the values that are in effect where other policies or gates add to the request's.
+fn describe_result(change: &SetPolicyRequest, preview: &PreviewChangeResponse) -> String {
+    let asked = describe_change(change);
+    let Some(effective) = preview.effective.iter().find(|effective| effective.prefix == change.prefix) else {
+        return asked;
+    };
+    let mut result = change.clone();
+    result.scan = change.scan.and(Some(effective.scan));
+    result.trash_ms = change.trash_ms.and(effective.trash_ms);
+    result.retention = result.retention.and(effective.retention.clone());
+    result.immutable_tags.iter_mut().for_each(|list| list.globs.clone_from(&effective.immutable_tags));
+    match describe_change(&result) {
+        actual if actual == asked => asked,
+        actual => format!("{actual} (other policies or gates decide this too)"),
+    }
 }
 
 fn describe_change(change: &SetPolicyRequest) -> String {
@@ -294,8 +319,19 @@ fn teams_table(policies: &[Policy], colour: bool) -> String {
     if rows.is_empty() { String::new() } else { format!("\n{}", table::render(&["SET BY TEAMS", ""], rows, colour)) }
 }
 
+fn effective_table(TeamPolicy { immutable_tags, trash_ms, retention, scan, .. }: &TeamPolicy, colour: bool) -> String {
+    let immutable = if immutable_tags.is_empty() { units::DASH.to_owned() } else { immutable_tags.join(" ") };
+    let mut rows = vec![("immutable tags", immutable), ("trash", describe_trash(trash_ms.unwrap_or(0)))];
+    // An earlier release reports neither of these.
+    if let Some(retention) = retention {
+        rows.extend([("retention", describe_retention(retention)), ("scanning", describe_scanning(*scan))]);
+    }
+    let rows = rows.into_iter().map(|(setting, value)| vec![Cell::from(setting), Cell::from(value)]);
+    format!("\n{}", table::render(&["IN EFFECT", ""], rows, colour))
+}
+
 async fn show(PolicyShow { repository, endpoints, output }: PolicyShow) -> Result<(), Failure> {
-    let PolicyList { policies, moving_prefix, next_run_ms, effective, .. } =
+    let PolicyList { policies, moving_prefix, next_run_ms, .. } =
         fetch_policies(&endpoints, repository.as_ref()).await?;
     if output.json {
         return policies.iter().try_for_each(print_json);
@@ -307,11 +343,8 @@ async fn show(PolicyShow { repository, endpoints, output }: PolicyShow) -> Resul
     out!("{}", switch_table(&policies, "SCANNING", |policy| policy.scan, describe_scanning, colour));
     out!("{}", trash_table(&policies, colour));
     out!("{}", teams_table(&policies, colour));
-    if let Some(TeamPolicy { immutable_tags, trash_ms, .. }) = effective {
-        let immutable = if immutable_tags.is_empty() { "–".to_owned() } else { immutable_tags.join(" ") };
-        let rows = [("immutable tags", immutable), ("trash", describe_trash(trash_ms.unwrap_or(0)))];
-        let rows = rows.map(|(setting, value)| vec![Cell::from(setting), Cell::from(value)]);
-        out!("\n{}", table::render(&["IN EFFECT", ""], rows, colour));
+    for effective in policies.iter().flat_map(|policy| &policy.effective) {
+        out!("{}", effective_table(effective, colour));
     }
     if repository.is_some() {
         out!("{}", sources_table(&policies, colour));

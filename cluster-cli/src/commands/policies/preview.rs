@@ -35,28 +35,32 @@ impl Review {
         require_answer(|answer| matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
     }
 
-    /// Prints the preview and has it confirmed. It is the output of a dry run, and otherwise goes to standard error.
     pub(crate) async fn run(
         self,
         common: &CommonArgs,
         request: PreviewChangeRequest,
     ) -> Result<PreviewChangeResponse, Failure> {
         let preview = fetch(&common.endpoints, &request).await?;
+        self.present(common, &preview)?;
+        Ok(preview)
+    }
+
+    /// Prints the preview and has it confirmed. It is the output of a dry run, and otherwise goes to standard error.
+    pub(crate) fn present(self, common: &CommonArgs, preview: &PreviewChangeResponse) -> Result<(), Failure> {
         if !self.dry_run {
             let details =
                 preview.details.iter().filter(|_| !preview.deletions.is_empty() || !preview.effects.is_empty());
             details.for_each(|line| errln!("{line}"));
         } else if common.output.json {
-            print_json(&preview)?;
+            print_json(preview)?;
         } else {
-            out!("{}", render(&preview));
+            out!("{}", render(preview));
         }
         warn(&preview.warnings);
         if self.dry_run {
             errln!("dry run: nothing was changed");
         }
-        self.confirm(&preview)?;
-        Ok(preview)
+        self.confirm(preview)
     }
 }
 

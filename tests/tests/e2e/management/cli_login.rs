@@ -1,5 +1,7 @@
 //! `cluster-cli` with the login of a registry account. The Keycloak suite covers single sign-on.
 
+mod teams;
+
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
@@ -158,8 +160,8 @@ async fn account_gets_the_output_of_an_operator_or_the_role_that_it_lacks() {
     for (line, role) in [
         ("cordon paris", "`operate`"),
         ("user create ada", "`operate`"),
-        ("revoke tests web", "`operate`"),
-        ("policy set web --trash 1d", "`operate`"),
+        ("revoke tests web", "`admin` on `web`"),
+        ("policy set web --trash 1d", "`admin` on `web`"),
         ("policy set / --trash 1d", "`operate`"),
         ("policy explain web/api", "needs the role `view`"),
         ("gc run", "key with the role `operate`"),
@@ -205,9 +207,12 @@ async fn file_of_a_team_converges_and_prunes_only_its_own_namespace() {
     api.get("/robots/payments-dev+ci").await;
     lead.write("export.toml", &lead.run("apply --export").await);
     lead.run("apply -f export.toml --prune --check").await;
-    for text in ["policy = [{ prefix = 'payments', durability = 'all' }]", "robot = [{ name = 'web/ci' }]"] {
+    for (text, needed) in [
+        ("policy = [{ prefix = 'payments', durability = 'all' }]", "`operate`"),
+        ("robot = [{ name = 'web/ci' }]", "`admin` on `web`"),
+    ] {
         lead.write("team.toml", text);
-        lead.fails(2, "apply -f team.toml", "`operate`").await;
+        lead.fails(2, "apply -f team.toml", needed).await;
     }
 }
 

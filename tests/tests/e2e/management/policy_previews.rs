@@ -220,6 +220,7 @@ async fn changes_of_imports_and_caches_name_the_images_that_go() {
         let preview = preview(&fixture, command).await;
         assert!(preview["warnings"].to_string().contains("cache/app:v1"), "{preview}");
     }
+    assert!(preview(&fixture, "upstream remove x").await["warnings"].to_string().contains("delete 1 manifest"));
 }
 
 #[tokio::test]

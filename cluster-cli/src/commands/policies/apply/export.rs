@@ -6,15 +6,17 @@ use domain::text::escape;
 use toml::Value;
 
 use super::fields::{self, Fields};
+use super::file::{TEAM_COMMENT, TEAM_SECTION};
 use super::kinds::{KINDS, Settings};
 use super::resource::ResourceId;
+use super::team;
 
 /// What no export contains.
 const SCOPE: &str =
     "Secrets, users, imports, gate overrides, the allowlist, and what users and teams manage are not exported.";
 
 fn scope(settings: &Settings) -> &'static str {
-    if settings.is_team { "Secrets and what operators manage are not exported." } else { SCOPE }
+    if settings.is_team { TEAM_COMMENT } else { SCOPE }
 }
 
 struct Entry {
@@ -40,6 +42,9 @@ fn entries(settings: &Settings) -> Vec<Entry> {
 pub(crate) fn to_toml(settings: &Settings) -> String {
     let mut text =
         format!("# Longshore settings. Apply them with `cluster-cli apply -f FILE`.\n# {}\n", scope(settings));
+    for namespace in team::namespaces(settings) {
+        text += &format!("\n[[{TEAM_SECTION}]]\nnamespace = {}\n", fields::inline(&namespace.into()));
+    }
     for entry in entries(settings) {
         text += &format!("\n[[{}]]\n", entry.id.section);
         for (key, value) in &entry.fields {
@@ -54,6 +59,10 @@ pub(crate) fn to_toml(settings: &Settings) -> String {
 
 pub(crate) fn to_json(settings: &Settings) -> BTreeMap<&'static str, Vec<Value>> {
     let mut sections = BTreeMap::from(KINDS.map(|(section, _)| (section.name, Vec::new())));
+    if settings.is_team {
+        let entry = |namespace: String| fields::table(vec![("namespace", namespace.into())]);
+        sections.insert(TEAM_SECTION, team::namespaces(settings).into_iter().filter_map(entry).collect());
+    }
     for entry in entries(settings) {
         sections.entry(entry.id.section).or_default().extend(fields::table(entry.fields));
     }

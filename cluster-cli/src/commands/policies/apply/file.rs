@@ -3,13 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::document::{self, Problem, Table};
-use super::kinds::{KINDS, Settings};
+use super::kinds::{KINDS, Names, Settings};
 use super::resource::{Entries, ResourceId};
 use super::values::Environment;
+use crate::commands::namespace::parse_name;
+
+pub(crate) const TEAM_SECTION: &str = "team";
+pub(crate) const TEAM_COMMENT: &str = "Secrets and what operators manage are not exported.";
 
 #[derive(Default)]
 pub(crate) struct SettingsFile {
     pub(crate) settings: Settings,
+    /// The namespaces of the `[[team]]` entries. With any, the file has the settings of teams, whoever applies it.
+    pub(crate) teams: Names,
+    /// The line that shows the file to be a team's. The exports of release 988fad1d had only a comment for that.
+    pub(crate) team_line: Option<usize>,
     /// The top-level keys that the file has, even with an empty list.
     pub(crate) sections: BTreeSet<&'static str>,
     /// The first line of each entry, and the line of each of its keys.
@@ -33,8 +41,18 @@ pub(crate) fn parse(text: &str, environment: &Environment<'_>) -> Result<Setting
     let mut file = SettingsFile::default();
     let mut problems = Vec::new();
     let names = KINDS.map(|(section, _)| section.name);
-    let sections = Table::open(&root, &names, &mut problems).map(|root| names.map(|name| root.get(name)));
-    for (entries, (section, kind)) in sections.into_iter().flatten().zip(KINDS) {
+    let keys = [&names[..], &[TEAM_SECTION]].concat();
+    let Some(top) = Table::open(&root, &keys, &mut problems) else { return Err(problems) };
+    let teams = top.get(TEAM_SECTION);
+    let sections = names.map(|name| top.get(name));
+    for entry in teams.iter().flat_map(|teams| teams.items()) {
+        let Some(mut table) = Table::open(entry, &["namespace"], &mut problems) else { continue };
+        table.require(&["namespace"]);
+        file.teams.extend(table.value("namespace", parse_name));
+    }
+    let comment = || text.lines().position(|line| line.contains(TEAM_COMMENT)).map(|index| index + 1);
+    file.team_line = teams.map(|teams| teams.line).or_else(comment);
+    for (entries, (section, kind)) in sections.into_iter().zip(KINDS) {
         let Some(entries) = entries else { continue };
         file.sections.insert(section.name);
         for entry in entries.items() {
@@ -46,7 +64,7 @@ pub(crate) fn parse(text: &str, environment: &Environment<'_>) -> Result<Setting
             }
         }
     }
-    if file.sections.is_empty() && problems.is_empty() {
+    if file.sections.is_empty() && file.teams.is_empty() && problems.is_empty() {
         problems.push(root.problem(format!("the file declares nothing; add a [[{}]]", names.join("]] or [["))));
     }
     if problems.is_empty() { Ok(file) } else { Err(problems) }

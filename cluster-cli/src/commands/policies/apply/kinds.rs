@@ -79,7 +79,7 @@ pub(crate) struct Settings {
     pub(crate) users: Names,
     /// True if these are the settings of a team, as its admin sees them.
     pub(crate) is_team: bool,
-    /// The prefixes on which that admin has `admin`.
+    /// The namespaces that the file names as teams, or else the prefixes on which that admin has `admin`.
     pub(crate) administered: Names,
     /// What the other party changed or deleted last: the operators for a team, and otherwise a team.
     pub(crate) foreign: BTreeSet<ResourceId>,

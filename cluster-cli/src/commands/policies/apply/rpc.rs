@@ -12,7 +12,7 @@ use proto::admin::{
 use tonic::Code;
 
 use super::kinds::{
-    KINDS, Settings, Snapshot, gates, grants, groups, limits, mirrors, namespaces, robots, roles, scan_database,
+    KINDS, Names, Settings, Snapshot, gates, grants, groups, limits, mirrors, namespaces, robots, roles, scan_database,
     scan_exceptions, signers, upstreams, webhooks,
 };
 use super::resource::Section;
@@ -40,10 +40,11 @@ const SLOW_READ: CallOptions = CallOptions { deadline: Duration::from_secs(60), 
 /// The kinds on which no other kind depends are read only if they are `is_needed`.
 pub(crate) async fn read_cluster(
     endpoints: &Endpoints,
+    teams: &Names,
     is_needed: impl Fn(&Section) -> bool,
 ) -> Result<Snapshot, Failure> {
-    if acts_for_team(endpoints).await? {
-        return read_team(endpoints).await;
+    if acts_for_team(endpoints).await? || !teams.is_empty() {
+        return read_team(endpoints, teams.clone()).await;
     }
     let cluster = endpoints.cluster().await?;
     if cluster.format_level < FORMAT_LEVEL_MIN {
@@ -107,9 +108,11 @@ pub(crate) async fn read_cluster(
 }
 
 /// The team's policies, gates and groups take the place of the operators'.
-async fn read_team(endpoints: &Endpoints) -> Result<Snapshot, Failure> {
-    let mut identity = endpoints.get("/whoami").await?;
-    let administered = serde_json::from_value(identity["administers"].take()).unwrap_or_default();
+async fn read_team(endpoints: &Endpoints, mut administered: Names) -> Result<Snapshot, Failure> {
+    if administered.is_empty() {
+        let mut identity = endpoints.get("/whoami").await?;
+        administered = serde_json::from_value(identity["administers"].take()).unwrap_or_default();
+    }
     let mut settings = Settings { is_team: true, administered, ..Settings::default() };
     let listed = fetch_policies(endpoints, None).await?;
     for team in listed.policies.into_iter().flat_map(|nearest| nearest.teams) {
@@ -131,7 +134,7 @@ async fn read_webhooks(endpoints: &Endpoints, settings: &mut Settings) -> Result
 }
 
 /// Call this after [`read_cluster`], so that it covers every change that the settings show.
-pub(crate) async fn read_owners(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
+pub(crate) async fn read_owners(endpoints: &Endpoints, teams: &Names, settings: &mut Settings) -> Result<(), Failure> {
     let list = async |client: &Client, request: ListForeignSettingsRequest| match client
         .list_foreign_settings(request)
         .await
@@ -140,8 +143,12 @@ pub(crate) async fn read_owners(endpoints: &Endpoints, settings: &mut Settings) 
         Err(status) if status.code() == Code::Unimplemented => Ok(ListForeignSettingsResponse::default()),
         listed => listed,
     };
-    let listed = fetch_pages(endpoints, None, |after, limit| ListForeignSettingsRequest { after, limit }, list).await?;
-    settings.is_team = listed.acts_for_team;
+    let request = |after, limit| ListForeignSettingsRequest { after, limit, teams: Vec::from_iter(teams.clone()) };
+    let listed = fetch_pages(endpoints, None, request, list).await?;
+    if settings.is_team != listed.acts_for_team {
+        let message = "this node runs an earlier release, in which only a namespace's admin can apply a team's file";
+        return Err(Failure::refused(message, "upgrade the node, or let an admin of the namespace apply the file"));
+    }
     for ForeignSetting { kind, prefix, name } in listed.items {
         let id = KINDS.iter().find(|(section, _)| section.name == kind).map(|(section, _)| section.id(&name));
         settings.foreign.extend(id.map(|id| if kind == grants::SECTION.name { id.with_prefix(&prefix) } else { id }));

@@ -1,13 +1,13 @@
-//! Limits a run by a namespace's admin to what the team manages. Performs no I/O.
+//! Limits a run by a namespace's admin, or of a team's file, to what the team manages. Performs no I/O.
 
 use std::collections::BTreeSet;
 
-use domain::role::team_name;
+use domain::role::{is_user_robot_name, team_name};
 use policy::{Setting, TeamSettings, ancestors, is_within};
 
 use super::document::Problem;
 use super::file::SettingsFile;
-use super::kinds::{KINDS, Settings, policies};
+use super::kinds::{KINDS, Names, Settings, policies};
 use super::resource::ResourceId;
 
 const SECTIONS: [&str; 6] = ["policy", "gate", "grant", "robot", "group", "webhook"];
@@ -27,11 +27,31 @@ fn namespace_of(id: &ResourceId, cluster: &Settings) -> Option<String> {
     ancestors(prefix).take_while(is_own).last().map(str::to_owned)
 }
 
-/// The entries and keys that only operators can apply.
-pub(super) fn problems(file: &SettingsFile) -> Vec<Problem> {
-    let reason = "this needs the role `operate`; remove it, or ask an operator";
-    let reserved = ids(&file.settings).into_iter().filter(|id| !SECTIONS.contains(&id.section));
-    let mut problems = Vec::from_iter(reserved.map(|id| file.problem(&id, "", reason)));
+/// The namespaces that an export names. An admin of all repositories has those in which something is set.
+pub(super) fn namespaces(cluster: &Settings) -> Names {
+    let mut all = Names::from_iter(ids(cluster).iter().filter_map(|id| namespace_of(id, cluster)));
+    all.extend(cluster.administered.iter().filter(|prefix| !prefix.is_empty()).cloned());
+    all
+}
+
+/// The entries and keys that are not the team's. If the operators' settings are the target, a file that is a team's.
+pub(super) fn problems(file: &SettingsFile, cluster: &Settings) -> Vec<Problem> {
+    if !cluster.is_team {
+        let message = "this is a team's export, which would replace the operators' settings; add a [[team]] with its \
+                       `namespace`, or remove this line if the file is the operators'";
+        return Vec::from_iter(file.team_line.map(|line| Problem { line, message: message.to_owned() }));
+    }
+    let reason = "only the operators' file can have this, and applying that needs the role `operate`; remove it here";
+    let mut problems = Vec::new();
+    for id in ids(&file.settings) {
+        // Users also manage their own robots, and the grants of those.
+        let is_outside = namespace_of(&id, cluster).is_none() && !is_user_robot_name(&id.name);
+        if !SECTIONS.contains(&id.section) {
+            problems.push(file.problem(&id, "", reason));
+        } else if is_outside && !file.teams.is_empty() {
+            problems.push(file.problem(&id, "", "it is outside the namespace of each [[team]]; add one, or remove it"));
+        }
+    }
     for (prefix, own) in &file.settings.policies.own {
         for setting in Setting::ALL.into_iter().filter(|it| own.has(*it) && !TeamSettings::SETTINGS.contains(it)) {
             problems.push(file.problem(&policies::SECTION.id(prefix), &setting.name().replace('-', "_"), reason));

@@ -52,6 +52,9 @@ pub(crate) struct Policy {
     /// The team policies for which this is the nearest policy or, if the request named a repository, all that apply.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) teams: Vec<TeamPolicy>,
+    /// What applies to the named repository, if team policies or gates add to this policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) effective: Option<TeamPolicy>,
 }
 
 fn policy_from_wire(policy: WirePolicy) -> Policy {
@@ -72,6 +75,7 @@ fn policy_from_wire(policy: WirePolicy) -> Policy {
         scan: policy.scan,
         sources: policy.sources,
         teams: Vec::new(),
+        effective: None,
     }
 }
 
@@ -116,7 +120,7 @@ pub(crate) async fn set_policy(endpoints: &Endpoints, request: &SetPolicyRequest
 /// True for a namespace's admin without the role `operate`. Fails on an older node, which would ignore `team` in a
 /// request and change the operators' settings.
 pub(crate) async fn probe_team(client: &Client) -> Result<bool, tonic::Status> {
-    let request = ListForeignSettingsRequest { after: String::new(), limit: 1 };
+    let request = ListForeignSettingsRequest { limit: 1, ..Default::default() };
     Ok(client.list_foreign_settings(request).await?.acts_for_team)
 }
 
@@ -132,8 +136,6 @@ pub(crate) struct PolicyList {
     /// The prefix whose placement change is still in progress, if any.
     pub(crate) moving_prefix: Option<String>,
     pub(crate) next_run_ms: Option<u64>,
-    /// The resulting immutable tags and trash period, if the named repository has team policies.
-    pub(crate) effective: Option<TeamPolicy>,
 }
 
 /// Returns all policies, or the effective policy of a repository.
@@ -154,13 +156,10 @@ pub(crate) async fn fetch_policies(
     let model = Policies::from_listing(&all);
     let mut policies: Vec<Policy> = all.policies.into_iter().map(policy_from_wire).collect();
     attach_teams(&mut policies, all.teams);
-    Ok(PolicyList {
-        policies,
-        model,
-        moving_prefix: all.moving,
-        next_run_ms: all.next_retention_ms,
-        effective: all.effective,
-    })
+    if let Some(policy) = policies.first_mut() {
+        policy.effective = all.effective;
+    }
+    Ok(PolicyList { policies, model, moving_prefix: all.moving, next_run_ms: all.next_retention_ms })
 }
 
 /// Like [`set_policy`], for one of several requests.

@@ -37,7 +37,7 @@ pub struct GrantEntry {
     /// Tag globs. An empty list allows all tags.
     #[serde(default)]
     pub tags: Vec<String>,
-    /// True if no account or group has the name in `to`. Ignored in a request.
+    /// True if no account or group has the name in `to`, and the user may know that. Ignored in a request.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unclaimed: bool,
 }
@@ -222,7 +222,7 @@ pub fn describe<'a>(access: &'a AccessControl, user: &'a User, last: Option<(&st
             below: below.to_owned(),
             rights: actions.names().map(str::to_owned).collect(),
             tags: grant.tags.clone(),
-            unclaimed: access.is_unclaimed(to),
+            unclaimed: access.is_unclaimed(to) && access.may_look_up(name, to),
         })
     };
     let remaining = access.grants().into_iter().filter(|&(below, to, _)| Some((below, to)) > last);

@@ -68,7 +68,8 @@ pub const NAMESPACES_LEVEL: u32 = 16;
 /// Keeps the tokens of clients valid after a decommission.
 pub const CONTINUITY_LEVEL: u32 = 17;
 
-/// Gives deleted blobs an owner, and applies its quota and residency to them.
+/// Gives deleted blobs an owner, and applies its quota and residency to them. Accepts a user's grant to the robot or
+/// group of a removed namespace, like one to any other unknown name.
 pub(crate) const OWNERSHIP_LEVEL: u32 = 18;
 
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different

@@ -72,7 +72,7 @@ pub use scan_database::{
 pub use scan_exceptions::{ExceptionKey, ScanException};
 pub use shared_bucket::ReplicaAccess;
 pub use sites::{SITE_KINDS, Site, SiteContact, SiteCounts};
-pub use team::{ApprovedIssuer, Authority, Description, RefusedPush, TeamPolicy, TeamPolicyRow};
+pub use team::{ApprovedIssuer, Authority, Description, PushRefusalCause, RefusedPush, TeamPolicy, TeamPolicyRow};
 pub use trash::{Deletion, TagSample, TrashAction, TrashReport, TrashUsage};
 
 /// Cluster-wide metadata.

@@ -254,7 +254,7 @@ impl View {
     pub fn tag_history(&self, repository: &RepositoryName, tag: &Tag, limit: usize) -> Result<Vec<TagMove>, Error> {
         let mut moves = self.full_tag_history(repository, tag, limit)?;
         while let Some(oldest) = moves.last()
-            && self.audience(repository.as_str(), oldest.revision)? != repository.as_str()
+            && self.is_before_removal(repository.as_str(), oldest.revision)?
         {
             moves.pop();
         }

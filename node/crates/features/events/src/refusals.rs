@@ -92,7 +92,7 @@ mod tests {
             repository: RepositoryName::parse("payments/api").expect("a valid name"),
             reference: tag.to_owned(),
             account: account.to_owned(),
-            address: String::new(),
+            cause_name: String::new(),
             region: "paris".to_owned(),
             status: 429,
             code: "TOOMANYREQUESTS".to_owned(),

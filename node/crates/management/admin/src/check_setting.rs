@@ -1,6 +1,6 @@
 //! Dry runs of changes to settings, so that `cluster-cli apply` can validate a whole file before it changes anything.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
 use state::outcome::{GateError, InvalidCommand};
@@ -81,10 +81,12 @@ pub async fn list_foreign(
     request: ListForeignSettingsRequest,
 ) -> Result<ListForeignSettingsResponse, Error> {
     let scan = move |context: &Context| {
-        let acts_for_team = context.acts_for_team();
+        let acts_for_team = context.acts_for_team() || !request.teams.is_empty();
         let mut owners = BTreeMap::new();
         if acts_for_team {
-            for prefix in context.administered_prefixes() {
+            let named = BTreeSet::from_iter(request.teams);
+            named.iter().try_for_each(|team| context.authorize_namespace(team, Operation::ListForeignSettings))?;
+            for prefix in if named.is_empty() { context.administered_prefixes() } else { &named } {
                 owners.extend(context.view().setting_owners(prefix)?);
             }
         } else {
@@ -110,7 +112,7 @@ async fn check_gate(context: &Context, request: &SetGateRequest) -> Result<Chang
             change.warn(WarningCode::Gate, failing.map(|preview| preview.summary));
             Ok(change.map(drop))
         }
-        Err(error) if context.acts_for_team() => Err(error),
+        Err(error) if request.team || context.acts_for_team() => Err(error),
         // `apply` checks the signers after all other settings.
         Err(error)
             if matches!(error.invalid_command(), Some(InvalidCommand::Gate(GateError::MissingSigner { .. }))) =>

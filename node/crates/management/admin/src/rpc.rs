@@ -98,8 +98,8 @@ queries! {
     ListGateOverrides(ListGateOverridesRequest) for Role => gates::overrides::list(context.services(), request).await;
     ListSigners(ListSignersRequest) for Role => signers::list(context.services(), request).await;
 
-    ShowPolicies(ShowPoliciesRequest) for RoleOrTeam => scoped::policies(&context, request).await;
-    PreviewChange(PreviewChangeRequest) for RoleOrTeam => preview::current(&context, request).await;
+    ShowPolicies(ShowPoliciesRequest) for Account => scoped::policies(&context, request).await;
+    PreviewChange(PreviewChangeRequest) for Account => preview::current(&context, request).await;
     ListForeignSettings(ListForeignSettingsRequest) for RoleOrTeam =>
         crate::check_setting::list_foreign(&current(context).await?, request).await;
     SurveyPolicy(SurveyPolicyRequest) for Role => policy::dry_run(context.services(), request).await;

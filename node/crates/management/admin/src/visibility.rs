@@ -7,9 +7,14 @@ use domain::RepositoryName;
 use state::access::{AccessControl, covers};
 use state::rows::Policy;
 
-/// A set of repository prefixes, none of which is under another. Cheap to clone.
+/// Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Visibility(Arc<BTreeSet<String>>);
+pub struct Visibility {
+    /// None of these is under another.
+    prefixes: Arc<BTreeSet<String>>,
+    /// The namespaces that are hidden, although they may be under one of `prefixes`.
+    removed: Arc<BTreeSet<String>>,
+}
 
 impl Visibility {
     pub fn all() -> Self {
@@ -25,20 +30,31 @@ impl Visibility {
     /// The repositories under any of `prefixes`.
     pub fn under(prefixes: &BTreeSet<String>) -> Self {
         let is_outermost = |prefix: &&String| !Policy::prefixes(prefix).skip(1).any(|above| prefixes.contains(above));
-        Visibility(Arc::new(prefixes.iter().filter(is_outermost).cloned().collect()))
+        let prefixes = Arc::new(prefixes.iter().filter(is_outermost).cloned().collect());
+        Visibility { prefixes, removed: Arc::default() }
+    }
+
+    /// Hides what is left of removed namespaces, such as their trash, unless everything is visible.
+    pub fn without(self, removed: BTreeSet<String>) -> Self {
+        if self.is_all() { self } else { Visibility { removed: Arc::new(removed), ..self } }
     }
 
     pub fn is_all(&self) -> bool {
-        self.0.contains("")
+        self.prefixes.contains("")
     }
 
     pub fn includes(&self, repository: &RepositoryName) -> bool {
         self.covers(repository.as_str())
     }
 
-    /// True if everything under `prefix` is visible.
+    /// True if everything under `prefix` is visible, except for removed namespaces.
     pub fn covers(&self, prefix: &str) -> bool {
-        Policy::prefixes(prefix).any(|above| self.0.contains(above))
+        Policy::prefixes(prefix).any(|above| self.prefixes.contains(above)) && !self.is_removed(prefix)
+    }
+
+    /// True for a name in a removed namespace that is hidden.
+    pub fn is_removed(&self, name: &str) -> bool {
+        Policy::prefixes(name).any(|above| self.removed.contains(above))
     }
 
     /// The sorted, disjoint prefixes that make up the visible part of `prefix`.
@@ -46,7 +62,7 @@ impl Visibility {
         if self.covers(prefix) {
             return vec![prefix];
         }
-        self.0.iter().map(String::as_str).filter(|visible| covers(prefix, visible)).collect()
+        self.prefixes.iter().map(String::as_str).filter(|visible| covers(prefix, visible)).collect()
     }
 }
 

@@ -2,9 +2,10 @@
 
 use serde_json::Value::Null;
 use serde_json::json;
-use tests::client::HttpRequest;
+use tests::client::{HttpRequest, Payload};
 use tests::image::Image;
 
+use super::hooks::{add_user, await_items, browser, refused_push};
 use crate::access::access_control::PASSWORD;
 use crate::management::management_api::fixture::{Api, Fixture};
 
@@ -48,6 +49,111 @@ async fn next_team_inherits_nothing() {
     next.0.push_image("pay/api", "v1", &Image::new(10, &[10])).await.expect("a push");
     for former in [robot, holder, lead] {
         assert!(former.0.tags("pay/api").await.is_err());
+    }
+}
+
+#[tokio::test]
+async fn new_parent_sees_nothing_of_a_removed_namespace() {
+    let fixture = Fixture::start(1).await;
+    let cli = &fixture.cli;
+    let earlier = add_user(&fixture, "earlier", "admin", "old").await;
+    for name in ["old/web", "org/web"] {
+        cli.run(&format!("namespace create {name}")).await;
+        cli.run(&format!("policy set {name} --placement paris")).await;
+        fixture.operator.0.push_image(&format!("{name}/app"), "v1", &Image::new(1, &[10])).await.expect("a push");
+    }
+    refused_push(&earlier, "org/web/app", "v2").await;
+    await_items(&fixture.operator, "/namespaces/org/refusals", |items| items.len() == 1).await;
+    for name in ["old/web", "org/web"] {
+        cli.run(&format!("namespace remove {name} --yes")).await;
+    }
+    fixture.operator.create("/users/next", json!({ "password": PASSWORD })).await;
+    cli.run("namespace create org --admin next --quota 1GB").await;
+    let next = fixture.login("next", PASSWORD);
+    next.call(404, "POST /trash/org%2Fweb%2Fapp/purge", json!({})).await;
+    next.call(404, "GET /repositories/org%2Fweb%2Fapp/tags/v1/history", Null).await;
+    assert_eq!(next.get("/namespaces/org").await["trash_bytes"], 0);
+    assert_eq!(next.get("/namespaces/org/policy").await["storage"]["quotas"][0]["usage"]["trash_bytes"], 0);
+    assert_eq!(next.get("/namespaces/org%2Fweb").await["state"], "none");
+    for page in ["activity", "trash"] {
+        assert!(!browser(&fixture, "next").open(&format!("namespace/{page}?name=org")).await.contains("org/web"));
+    }
+    let assert_hidden = async |paths: &[&str]| {
+        let feed = next.expect(200, HttpRequest::new(http::Method::GET, "/v2/_events")).await;
+        assert!(!feed.to_string().contains("org/web"), "{feed}");
+        for path in paths {
+            assert!(fixture.operator.get(path).await.to_string().contains("org/web"), "{path}");
+            let page = next.get(path).await;
+            assert!(!page.to_string().contains("org/web"), "{path}: {page}");
+        }
+        assert!(earlier.get("/events").await.to_string().contains("old/web/app"));
+    };
+    assert_hidden(&["/events", "/trash", "/namespaces", "/namespaces/org/policy"]).await;
+    for name in ["old/web", "org/web"] {
+        cli.run(&format!("namespace remove {name} --purge --yes")).await;
+    }
+    assert_hidden(&["/events"]).await;
+    for path in ["/namespaces/org/activity?action=manifest", "/namespaces/org/refusals"] {
+        assert_eq!(next.get(path).await["items"], json!([]), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn hidden_removed_and_missing_grantees_get_the_same_answer() {
+    let fixture = Fixture::start(1).await;
+    let lead = add_user(&fixture, "lead", "admin", "pay").await;
+    add_user(&fixture, "bob", "pull", "pay").await.create("/robots/bob+a", json!({})).await;
+    fixture.operator.0.push_image("c/app", "v1", &Image::new(1, &[10])).await.expect("a push");
+    for line in ["robot create a/ci", "group add a/devs bob", "namespace remove c --yes"] {
+        fixture.cli.run(line).await;
+    }
+    for pattern in ["NAME%2Fci", "@NAME%2Fdevs", "bob+NAME"] {
+        let mut answers = Vec::new();
+        for name in ["a", "b", "c"] {
+            let path = format!("/grants/pay/{}", pattern.replace("NAME", name));
+            let warnings = lead.create(&path, json!({ "permissions": ["push"] })).await["warnings"].to_string();
+            answers.push((warnings.replace(&format!("`{name}`"), ""), lead.get(&path).await["unclaimed"].take()));
+        }
+        assert!(answers.iter().all(|answer| *answer == answers[0]), "{answers:?}");
+    }
+    let account = lead.expect(200, HttpRequest::new(http::Method::GET, "/account")).await;
+    assert!(account.to_string().contains("b/ci") && !account.to_string().contains("unclaimed"), "{account}");
+    assert_eq!(fixture.operator.get("/grants/pay/b%2Fci").await["unclaimed"], true);
+    lead.create("/grants/pay/pay%2Fci", json!({ "permissions": ["pull"] })).await;
+    assert_eq!(lead.get("/grants/pay/pay%2Fci").await["unclaimed"], true);
+}
+
+#[tokio::test]
+async fn cause_of_a_refusal_decides_who_reads_it() {
+    let fixture = Fixture::start(1).await;
+    let lead = add_user(&fixture, "lead", "admin", "pay").await;
+    let created = lead.create("/robots/pay%2Fci", json!({})).await;
+    let robot = fixture.login("pay/ci", created["result"]["secret"].as_str().expect("a secret"));
+    fixture.cli.run("grant pay/ci push base").await;
+    // The message repeats the media type, and so reads like the denial of a permission.
+    let body = json!({ "schemaVersion": 2, "mediaType": "no permission to push" }).to_string();
+    let request = HttpRequest::new(http::Method::PUT, "/v2/base/app/manifests/v1")
+        .header("content-type", "application/vnd.oci.image.manifest.v1+json")
+        .payload(Payload::Literal(body.into()));
+    let told = robot.expect(400, request).await;
+    assert!(told.to_string().contains(" permission to "), "{told}");
+    let denied = refused_push(&robot, "web/app", "v1").await;
+    let seen = await_items(&lead, "/namespaces/pay/refusals", |items| items.len() == 2).await;
+    assert_eq!(seen[0]["reason"], denied);
+    assert!(seen[1]["reason"].to_string().contains("shown only to"), "{seen:?}");
+}
+
+#[tokio::test]
+async fn purge_counts_what_is_in_the_trash() {
+    let fixture = Fixture::start(1).await;
+    fixture.add_tenant("pay").await;
+    let purge = async || fixture.operator.call(200, "DELETE /namespaces/pay?purge=true&dry_run=true", Null).await;
+    let total = "2 tags and 3 manifests are deleted permanently, including";
+    for in_trash in ["1 tag and 1 manifest", "2 tags and 3 manifests"] {
+        let plan = purge().await;
+        assert!(plan["warnings"].to_string().contains(&format!("{total} {in_trash} in the trash")), "{plan}");
+        assert_eq!(plan["deletions"], json!(["pay/api:v1", "pay/api:old"]));
+        fixture.cli.run("namespace remove pay --yes").await;
     }
 }
 

@@ -65,7 +65,8 @@ impl Kind for GateKind {
     fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
         let request = |id: &ResourceId, settings: Option<GateSettings>| {
             let remove = settings.is_none();
-            Request::Gate(SetGateRequest { prefix: id.name.clone(), settings, remove, ..Default::default() })
+            let team = transition.target.is_team;
+            Request::Gate(SetGateRequest { prefix: id.name.clone(), settings, remove, team, ..Default::default() })
         };
         let mut steps = Vec::new();
         for (id, _, new) in transition.writes(|all| &all.gates) {

@@ -83,8 +83,11 @@ impl Kind for GrantKind {
             }
             steps.push(step);
         }
-        for (id, _) in transition.removals(|all| &all.grants) {
-            steps.push(Grant::default().step(id, Phase::RevokeGrants));
+        let revoked = transition.removals(|all| &all.grants);
+        for (id, _) in &revoked {
+            // The grants that keep its permissions may be revoked too.
+            let obsolete_warnings: &[_] = if revoked.len() > 1 { &[WarningCode::NoEffect] } else { &[] };
+            steps.push(Step { obsolete_warnings, ..Grant::default().step(id, Phase::RevokeGrants) });
         }
         steps
     }

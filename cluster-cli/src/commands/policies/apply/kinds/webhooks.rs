@@ -52,11 +52,16 @@ impl Webhook {
     /// Leaves out the defaults. Only the diff shows `receiver`, which is not a key of the file.
     fn fields(&self) -> Fields {
         let settings = &self.settings;
-        let defaults = default_names(settings);
+        // A team's webhook may list kinds that never reach it.
+        let delivered = |kinds: &[String]| {
+            fields::list(
+                kinds.iter().filter(|name| !self.belongs_to_team || name.parse().is_ok_and(is_repository_kind)),
+            )
+        };
         fields::present([
             ("receiver", fields::text(&self.receiver)),
             ("format", fields::text(&settings.format)),
-            ("kinds", Some(fields::list(&settings.kinds)).filter(|kinds| *kinds != fields::list(&defaults))),
+            ("kinds", Some(delivered(&settings.kinds)).filter(|kinds| *kinds != delivered(&default_names(settings)))),
             ("prefix", fields::text(&settings.prefix)),
             ("tags", fields::items(&settings.tags)),
             ("region", fields::text(&settings.region)),
@@ -70,12 +75,12 @@ impl Webhook {
     fn request(&self, id: &ResourceId) -> Request {
         let Destination { url, headers, ca_bundle: authorities } = self.destination.clone();
         let settings = Some(self.settings.clone());
-        let add = AddWebhook { url, headers, authorities, settings, replace: true, for_team: false };
+        let add = AddWebhook { url, headers, authorities, settings, replace: true, for_team: self.belongs_to_team };
         Request::Webhook(ChangeWebhookRequest { name: id.name.clone(), change: Some(Change::Add(add)) })
     }
 }
 
-fn default_names(settings: &WebhookSettings) -> Names {
+fn default_names(settings: &WebhookSettings) -> Vec<String> {
     let defaults = settings.format.parse().map(|format| default_kinds(format, !settings.region.is_empty()));
     defaults.iter().flatten().map(|kind| kind.name().to_owned()).collect()
 }
@@ -126,15 +131,13 @@ impl Kind for WebhookKind {
             },
         );
         // A node completes a team's webhook in the same way, so the next run finds no difference.
-        for (id, Webhook { settings, .. }) in &mut target.webhooks {
+        for (id, Webhook { settings, belongs_to_team, .. }) in &mut target.webhooks {
             let is_declared = target.is_team && merge.file.webhooks.contains_key(id) && !merge.skipped.contains(id);
             let Some((namespace, _)) = domain::role::team_name(&id.name).filter(|_| is_declared) else { continue };
             if settings.prefix.is_empty() {
                 namespace.clone_into(&mut settings.prefix);
             }
-            if settings.kinds.iter().cloned().collect::<Names>() == default_names(settings) {
-                settings.kinds.retain(|name| name.parse().is_ok_and(is_repository_kind));
-            }
+            *belongs_to_team = true;
         }
     }
 

@@ -50,8 +50,23 @@ impl AccessControl {
         }
     }
 
+    /// True if `reader` may learn whether a grantee exists. Only a role shows the robots and groups of other teams, and
+    /// the robots of other users.
+    pub fn may_look_up(&self, reader: &str, grantee: &str) -> bool {
+        let is_admin = |namespace: &str| self.actions_on(Some(reader), namespace).admin;
+        // Security control: foreign-grantee-hidden
+        let is_own = self.namespace_of(grantee).is_none_or(is_admin)
+            && self.owner_of(grantee).is_none_or(|owner| owner == reader);
+        is_own || self.role(reader).is_some()
+    }
+
+    /// The grantees with a grant on exactly this prefix.
+    pub(crate) fn grantees_on(&self, prefix: &str) -> impl Iterator<Item = &str> {
+        self.grants.get(prefix).into_iter().flatten().map(|(grantee, _)| grantee.as_str())
+    }
+
     /// The grants on a prefix and on its parents, as (prefix, grantee, grant).
-    fn grants_covering<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a str, &'a Grant)> {
+    pub fn grants_covering<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a str, &'a Grant)> {
         Policy::prefixes(prefix).flat_map(move |above| {
             let grants = self.grants.get(above).into_iter().flatten();
             grants.map(move |(grantee, grant)| (above, grantee.as_str(), grant))

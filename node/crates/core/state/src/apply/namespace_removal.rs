@@ -14,6 +14,7 @@ use crate::access::covers;
 use crate::command::{
     AuthChange, Command, EventsChange, GateChange, RemoteChange, ScanChange, TeamChange, TrashChange, WebhookChange,
 };
+use crate::level::OWNERSHIP_LEVEL;
 use crate::outcome::{InvalidCommand, Outcome, TeamRefusal};
 use crate::rows::{Gate, NamespaceRemoval, NamespaceRow, TrashAction};
 use crate::table::Error;
@@ -48,7 +49,9 @@ impl ApplyContext<'_> {
     pub(super) fn check_settings_not_removed(&self, command: &Command) -> Result<(), ApplyError> {
         let names: Vec<&str> = match command {
             Command::Auth(AuthChange::Grant { prefix, grantee, grant: Some(_) }) => {
-                self.namespace_of(grantee)?.into_iter().chain([prefix.as_str()]).collect()
+                // A refusal would tell another team that the grantee's namespace once existed.
+                let is_hidden = self.client().is_some() && self.meta.format_level >= OWNERSHIP_LEVEL;
+                self.namespace_of(grantee)?.filter(|_| !is_hidden).into_iter().chain([prefix.as_str()]).collect()
             }
             Command::Auth(AuthChange::SetPrincipal(set)) => Vec::from_iter(self.namespace_of(&set.name)?),
             Command::SetPolicy(set) if !self.state.contains_key(&space::policy(&set.prefix))? => {

@@ -78,8 +78,8 @@ pub struct RefusedPush {
     pub reference: String,
     /// Empty for an anonymous client.
     pub account: String,
-    /// The client's address.
-    pub address: String,
+    /// The name of a [`PushRefusalCause`]. `apply` only stores it, so a new cause needs no format level.
+    pub cause_name: String,
     /// The name of the region that received the push.
     pub region: String,
     /// The HTTP status.
@@ -97,4 +97,19 @@ pub struct RefusedPush {
 impl RefusedPush {
     /// Part of format level 14.
     pub const REASON_BYTES_MAX: usize = 1024;
+
+    /// `None` for any other cause, and for a push that an earlier release refused.
+    pub fn cause(&self) -> Option<PushRefusalCause> {
+        let known = [PushRefusalCause::Permission, PushRefusalCause::Quota, PushRefusalCause::Immutable];
+        known.into_iter().find(|cause| cause.to_string() == self.cause_name)
+    }
+}
+
+/// The causes that decide who may read a refusal, and which advice they get. It is displayed as its stored name.
+#[derive(Clone, Copy, Debug, derive_more::Display, PartialEq, Eq)]
+#[display(rename_all = "lowercase")]
+pub enum PushRefusalCause {
+    Permission,
+    Quota,
+    Immutable,
 }

@@ -485,7 +485,7 @@ fn team_activity_rows(lines: &mut GoldenLines) {
         repository: RepositoryName::parse("a").unwrap(),
         reference: "t".to_owned(),
         account: "u".to_owned(),
-        address: String::new(),
+        cause_name: String::new(),
         region: "r".to_owned(),
         status: 403,
         code: "c".to_owned(),

@@ -98,7 +98,7 @@ impl_row!(TeamPolicyRow { policy, pulls_tracked_since_ms, authority });
 impl_row!(Authority { trash, retention });
 impl_row!(Description { text, at_ms, actor });
 impl_row!(TrashedDescription { description, created, deleted });
-impl_row!(RefusedPush { repository, reference, account, address, region, status, code, reason, at_ms, count });
+impl_row!(RefusedPush { repository, reference, account, cause_name, region, status, code, reason, at_ms, count });
 
 /// The size limit follows the retention, whose own encoding omits it.
 impl Row for TeamPolicy {

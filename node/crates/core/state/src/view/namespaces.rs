@@ -12,7 +12,8 @@ use crate::rows::{NamespaceRemoval, NamespaceRow, Policy};
 use crate::table::access_control::ReadAccess as _;
 use crate::table::identity::named;
 use crate::table::read::{ReadState, parse_key};
-use crate::table::space::Space;
+use crate::table::space::{Space, root};
+use crate::table::team::{OwnerRow, owner_key};
 use crate::table::trash::job_key;
 
 /// The repositories of one namespace that are deleted at a time.
@@ -54,17 +55,59 @@ impl View {
         Ok(belongings(&self.rows, namespace)?)
     }
 
+    /// The namespaces whose removal has not ended.
+    pub fn removed_namespaces(&self) -> Result<BTreeSet<String>, Error> {
+        Ok(self.rows.keys(&root(Space::NamespaceRemovals), None, usize::MAX)?.into_iter().collect())
+    }
+
+    fn removal_end(&self, namespace: &str) -> Result<Option<Revision>, Error> {
+        Ok(self.rows.row::<NamespaceRow>(&named(Space::Namespaces, namespace))?.and_then(|row| row.removed))
+    }
+
+    /// True if a namespace that covers `name` has been removed completely since the revision.
+    pub(super) fn is_before_removal(&self, name: &str, revision: Revision) -> Result<bool, Error> {
+        for prefix in Policy::prefixes(name) {
+            if self.removal_end(prefix)? >= Some(revision) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// The prefix whose readers may learn what happened to `name` at a revision. That is `name` itself, unless its
-    /// namespace has been removed since: the next team must not see the history of the last one.
+    /// namespace has been removed since. It is then the nearest parent that already had its team, because a later
+    /// team must not see the history of an earlier one.
     pub fn audience<'a>(&self, name: &'a str, revision: Revision) -> Result<&'a str, Error> {
         let mut audience = name;
         for (prefix, parent) in Policy::prefixes(name).zip(Policy::prefixes(name).skip(1)) {
-            let row: NamespaceRow = self.rows.row(&named(Space::Namespaces, prefix))?.unwrap_or_default();
-            if row.removed >= Some(revision) {
+            let is_removed = self.removal_end(prefix)? >= Some(revision)
+                || self.rows.contains_key(&named(Space::NamespaceRemovals, prefix))?;
+            // Security control: history-starts-with-team
+            let is_too_new = audience != name && audience == prefix && !self.had_team(prefix, revision)?;
+            if is_removed || is_too_new {
                 audience = parent;
             }
         }
         Ok(audience)
+    }
+
+    /// True if an admin of the prefix has had its grant since before the revision. Without admins, any grant counts.
+    fn had_team(&self, prefix: &str, revision: Revision) -> Result<bool, Error> {
+        let access = self.rows.access()?;
+        let mut grantees = access.admin_grantees(prefix);
+        grantees.retain(|grantee| access.can_be_admin(grantee));
+        if grantees.is_empty() {
+            // Any user can grant anything to their own robot.
+            grantees.extend(access.grantees_on(prefix).filter(|grantee| access.owner_of(grantee).is_none()));
+        }
+        for grantee in grantees {
+            // A grant without this row is older than any removal.
+            let owner: Option<OwnerRow> = self.rows.row(&owner_key(&format!("{prefix}\0grant {grantee}")))?;
+            if owner.is_none_or(|owner| owner.changed < revision) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The next commands of all removals, each with the actor who started it.

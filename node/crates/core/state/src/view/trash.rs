@@ -203,7 +203,7 @@ impl View {
 
     /// The running or recently finished job that started at a revision.
     pub fn trash_job(&self, repository: &RepositoryName, started: Revision) -> Result<Option<TrashJob>, Error> {
-        if self.audience(repository.as_str(), started)? != repository.as_str() {
+        if self.is_before_removal(repository.as_str(), started)? {
             return Ok(None);
         }
         let running = self.rows.row::<TrashJob>(&trash::job_key(repository))?;

@@ -76,16 +76,16 @@ pub(super) fn read_change(message: log::TeamChange) -> Result<TeamChange, Error>
 }
 
 fn push(value: RefusedPush) -> log::RefusedPush {
-    let RefusedPush { repository, reference, account, address, region, status, code, reason, at_ms, count } = value;
+    let RefusedPush { repository, reference, account, cause_name, region, status, code, reason, at_ms, count } = value;
     let repository = repository.to_string();
-    log::RefusedPush { repository, reference, account, address, region, status, code, reason, at_ms, count }
+    log::RefusedPush { repository, reference, account, address: cause_name, region, status, code, reason, at_ms, count }
 }
 
 fn read_push(message: log::RefusedPush) -> Result<RefusedPush, Error> {
     let log::RefusedPush { repository, reference, account, address, region, status, code, reason, at_ms, count } =
         message;
     let repository = read_repository(&repository)?;
-    Ok(RefusedPush { repository, reference, account, address, region, status, code, reason, at_ms, count })
+    Ok(RefusedPush { repository, reference, account, cause_name: address, region, status, code, reason, at_ms, count })
 }
 
 pub(super) fn refusal(value: &TeamRefusal) -> log::TeamRefusal {

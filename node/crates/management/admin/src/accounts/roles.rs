@@ -2,10 +2,11 @@
 
 use boxed::boxed;
 use domain::Role;
-use state::access::{ALL_CLIENTS, AccessControl};
+use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX};
 use state::command::{AuthChange, Command, IdentityChange};
+use state::rows::Principal;
 
-use crate::types::{ListRolesResponse, RoleAssignment, SetRoleRequest};
+use crate::types::{ListRolesResponse, RoleAssignment, SetRoleRequest, WarningCode};
 use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Services, Settings};
 
 #[boxed]
@@ -47,6 +48,12 @@ impl Mutation for SetRoleRequest {
                 return Err(Error::new(ErrorKind::UnknownTarget, format!("no role is assigned to `{grantee}`"), hint));
             }
         };
+        let groups = access.account(&grantee).into_iter().flat_map(Principal::all_groups);
+        let kept =
+            groups.filter_map(|group| Some((*access.roles.get(&format!("{GROUP_PREFIX}{group}"))?, group))).max();
+        let kept = kept.filter(|(kept, _)| Some(*kept) > role);
+        let warning = kept.map(|(kept, group)| format!("`{grantee}` keeps the role `{kept}` through `@{group}`"));
+        let plan = plan.warn(WarningCode::NoEffect, warning);
         Ok(plan.proposing(Command::Auth(AuthChange::Identity(IdentityChange::SetRole { grantee, role }))))
     }
 }

@@ -119,9 +119,10 @@ fn complete(
     add.for_team = before.as_ref().map_or(add.for_team || !is_operator, |hook| !hook.namespace.is_empty());
     let before = before.and_then(|hook| hook.settings);
     let settings = add.settings.get_or_insert_default();
-    if settings.kinds.is_empty() {
-        let kinds = default_kinds(settings.format.parse().map_err(invalid_argument)?, !settings.region.is_empty());
-        let kinds = kinds.into_iter().filter(|kind| !add.for_team || is_repository_kind(*kind));
+    let defaults = default_kinds(settings.format.parse().map_err(invalid_argument)?, !settings.region.is_empty());
+    // The CLI spells the defaults out.
+    if settings.kinds.is_empty() || settings.kinds.iter().map(String::as_str).eq(defaults.iter().map(|it| it.name())) {
+        let kinds = defaults.into_iter().filter(|kind| !add.for_team || is_repository_kind(*kind));
         settings.kinds = kinds.map(|kind| kind.name().to_owned()).collect();
     }
     let Some((namespace, _)) = team_name(name).filter(|_| add.for_team) else { return Ok((add, before)) };

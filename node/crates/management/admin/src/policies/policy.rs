@@ -10,7 +10,7 @@ use boxed::boxed;
 use consensus::{ProposeError, ReadConsistency};
 use domain::repository::prefix_argument;
 use domain::{RegionId, RepositoryName};
-use policy::Setting;
+use policy::{Setting, TeamSettings};
 use state::command::SetPolicy;
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows::{Placement, PolicyLayer, Region};
@@ -165,7 +165,7 @@ pub fn policies(
         next_retention_ms: None,
         caches: all.caches.iter().cloned().collect(),
         inherits_all: !all.stores_copies,
-        effective: name.filter(|_| !teams.is_empty()).map(|name| effective_to_api(view, name)).transpose()?,
+        effective: name.map(|name| effective_if_other(view, name.as_str(), &teams)).transpose()?.flatten(),
         teams: teams.into_iter().map(team_to_api).collect(),
     })
 }
@@ -180,10 +180,16 @@ fn keep_common_page(prefixes: &mut Vec<String>, teams: &mut Vec<PolicyLayer>, fr
     next
 }
 
-fn effective_to_api(view: &View, name: &RepositoryName) -> Result<TeamPolicy, StateError> {
-    let rules = view.deletion_rules(name.as_str())?;
-    let immutable_tags = rules.immutable.to_vec();
-    Ok(TeamPolicy { prefix: name.to_string(), immutable_tags, trash_ms: Some(rules.trash_ms), ..TeamPolicy::default() })
+/// `None` if the operators' policy alone says what applies.
+fn effective_if_other(view: &View, name: &str, teams: &[PolicyLayer]) -> Result<Option<TeamPolicy>, StateError> {
+    let is_other = !teams.is_empty() || view.is_scanning(name)? != view.scan_setting(name)?.1;
+    is_other.then(|| effective_to_api(view, name)).transpose()
+}
+
+/// What applies on a prefix, from all policies and gates together.
+pub(crate) fn effective_to_api(view: &View, prefix: &str) -> Result<TeamPolicy, StateError> {
+    let TeamSettings { immutable_tags, trash_ms, retention, scan } = team::effective(view, prefix)?;
+    Ok(TeamPolicy { prefix: prefix.to_owned(), immutable_tags, trash_ms, retention: retention.map(Into::into), scan })
 }
 
 fn team_to_api(PolicyLayer { prefix, settings, .. }: PolicyLayer) -> TeamPolicy {

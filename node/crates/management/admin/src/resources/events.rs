@@ -3,7 +3,7 @@
 use boxed::boxed;
 use consensus::ReadConsistency;
 use domain::event::Kind;
-use domain::{ClusterId, Revision};
+use domain::{ClusterId, RepositoryName, Revision};
 use events::{FeedError, FeedStart, Notice};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -61,9 +61,13 @@ pub async fn list(context: &Context, input: ListEvents) -> Result<Page<Event>, E
         return Ok(Page { items: Vec::new(), next: None });
     }
     let is_wanted = |event: &EventData| {
-        event.repository.as_ref().map_or(visibility.is_all(), |name| visibility.includes(name))
-            && event.is_under(input.prefix.as_deref().unwrap_or_default())
+        event.is_under(input.prefix.as_deref().unwrap_or_default())
             && (input.kind.is_empty() || input.kind.iter().any(|kind| kind == event.kind.name()))
+    };
+    let is_visible = |notice: &Notice| {
+        let Some(event) = notice.fact() else { return true };
+        let repository = event.repository.as_ref().map_or("", RepositoryName::as_str);
+        visibility.covers(notice.restricted_to().unwrap_or(repository))
     };
     // Later events may postdate a revocation of the caller's permissions.
     let is_in_view = |notice: &Notice| notice.position().revision <= context.view().revision();
@@ -76,7 +80,7 @@ pub async fn list(context: &Context, input: ListEvents) -> Result<Page<Event>, E
             FeedError::Read(error) => error.into(),
         })?;
         let has_more = page.has_more && page.notices.last().is_some_and(is_in_view);
-        page.notices.retain(|notice| notice.restricted_to().is_none_or(|parent| visibility.covers(parent)));
+        page.notices.retain(is_visible);
         found.extend(
             page.notices.into_iter().filter(|notice| is_in_view(notice) && notice.fact().is_none_or(is_wanted)),
         );

@@ -28,7 +28,8 @@ pub struct Grant {
     pub tags: Vec<String>,
     /// Whether the caller may change this grant.
     pub editable: bool,
-    /// True if no account or group has the grantee's name. The first one to get that name gets the grant.
+    /// True if no account or group has the grantee's name. The first one to get that name gets the grant. Without a
+    /// role, always false for the robots and groups of others.
     pub unclaimed: bool,
     /// True if the grant lets clients on the internet pull without a login.
     pub public: bool,
@@ -129,7 +130,7 @@ impl Scope<'_> {
             permissions: actions.names().map(str::to_owned).collect(),
             tags: tags.to_vec(),
             editable: is_editable(self.context, prefix, grantee),
-            unclaimed: self.context.viewer().access().is_unclaimed(grantee),
+            unclaimed: self.context.access().is_unclaimed(grantee) && self.context.may_look_up(grantee),
             public: actions.pull && is_public_grantee(grantee),
             limited_by_owner: self.context.viewer().access().is_limited_by_owner(prefix, grantee, actions),
             inherited: false,
@@ -185,6 +186,7 @@ pub(crate) fn retain_visible(context: &Context, grants: &mut Vec<crate::types::G
         let name = GrantName { prefix: grant.prefix.clone(), grantee: grant.grantee.clone() };
         let row = name.find(context).and_then(|row| scope.visible(row));
         grant.actions = row.map(|row| crate::accounts::access::actions_to_api(row.actions));
+        grant.unclaimed &= context.may_look_up(&grant.grantee);
         row.is_some()
     });
     Ok(())

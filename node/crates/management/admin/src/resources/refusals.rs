@@ -11,9 +11,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::access::{GROUP_PREFIX, client_actor, covers};
 use state::outcome::QuotaResource;
-use state::rows::{Policy, RefusedPush};
+use state::rows::{Policy, PushRefusalCause, RefusedPush};
 
-use self::stored_reason::{is_about_grants, is_about_immutability, is_about_quota};
 use crate::error::Error;
 use crate::resources::paging::{Page, page_size};
 use crate::runner::{Context, Operation};
@@ -106,27 +105,20 @@ pub(super) fn visible_account<'a>(context: &Context, namespace: &str, name: &'a 
     if is_foreign { FOREIGN_ROBOT } else { name }
 }
 
-/// Classifies stored refusals, whose rows have a message but no typed cause.
-mod stored_reason {
-    pub(super) fn is_about_grants(reason: &str) -> bool {
-        reason.contains(" permission to ") || reason.contains(" only tags that match ")
-    }
-
-    pub(super) fn is_about_quota(reason: &str) -> bool {
-        reason.starts_with("the quota of ")
-    }
-
-    pub(super) fn is_about_immutability(reason: &str) -> bool {
-        reason.contains("` is immutable ")
-    }
+/// Hides why a push failed where the caller has no access. A team's robot can have access where the team's members have
+/// none, and a gate's reason describes the image.
+fn redact(context: &Context, push: RefusedPush) -> RefusedPush {
+    // Security control: refusal-reason-hidden
+    let is_readable = context.visibility().includes(&push.repository)
+        || is_own(context, &push.account)
+        || push.cause() == Some(PushRefusalCause::Permission);
+    let reason = "the reason is shown only to those who may pull there".to_owned();
+    if is_readable { push } else { RefusedPush { reason, cause_name: String::new(), ..push } }
 }
 
 fn describe(context: &Context, position: Position, push: RefusedPush) -> Refusal {
-    let RefusedPush { repository, reference, account, address: _, region, status, code, reason, at_ms, count } = push;
-    // A team's robot can have access where the team's members have none, and a gate's reason describes the image.
-    let is_readable =
-        context.visibility().includes(&repository) || is_own(context, &account) || is_about_grants(&reason);
-    let reason = if is_readable { reason } else { "the reason is shown only to those who may pull there".to_owned() };
+    let RefusedPush { repository, reference, account, cause_name: _, region, status, code, reason, at_ms, count } =
+        redact(context, push);
     Refusal {
         id: position.to_string(),
         repository: repository.to_string(),
@@ -242,18 +234,18 @@ fn hint(context: &Context, push: &RefusedPush, admins: &[String]) -> String {
         [] => "ask an admin of the namespace or an operator".to_owned(),
         _ => format!("ask an admin of `{}`: {}", push.repository, admins.join(", ")),
     };
-    match push.reason.split_once("; ") {
+    match (push.cause(), push.reason.split_once("; ")) {
         _ if push.status == 429 => "wait and push again, or ask an operator for a higher rate limit".to_owned(),
-        _ if is_about_immutability(&push.reason) => "push the image under a new tag".to_owned(),
-        _ if is_about_grants(&push.reason) => {
+        (Some(PushRefusalCause::Immutable), _) => "push the image under a new tag".to_owned(),
+        (Some(PushRefusalCause::Permission), _) => {
             format!("{}if this push should work, {contacts}", describe_writable(context, push))
         }
-        _ if is_about_quota(&push.reason) && !context.viewer().permissions(&push.repository).actions.delete => {
+        (Some(PushRefusalCause::Quota), _) if !context.viewer().permissions(&push.repository).actions.delete => {
             format!("you may not delete there, so {contacts}")
         }
-        Some((_, remedy)) => remedy.to_owned(),
-        None if push.status == 403 => contacts,
-        None => "correct the image or the client, and push again".to_owned(),
+        (_, Some((_, remedy))) => remedy.to_owned(),
+        (_, None) if push.status == 403 => contacts,
+        (_, None) => "correct the image or the client, and push again".to_owned(),
     }
 }
 
@@ -269,9 +261,8 @@ fn describe_writable(context: &Context, push: &RefusedPush) -> String {
 
 fn describe_own(context: &Context, position: Position, push: RefusedPush) -> OwnRefusal {
     let admins = if is_member(context, &push.repository) { admins_of(context, &push.repository) } else { Vec::new() };
-    let refusal = describe(context, position, push.clone());
-    let shown = RefusedPush { reason: refusal.reason.clone(), ..push };
-    OwnRefusal { hint: hint(context, &shown, &admins), admins, refusal }
+    let hint = hint(context, &redact(context, push.clone()), &admins);
+    OwnRefusal { hint, admins, refusal: describe(context, position, push) }
 }
 
 /// A user also sees the refused pushes of their own robots, and of their teams' robots.
@@ -311,26 +302,4 @@ pub async fn latest_unresolved(context: &Context, repository: Option<&str>) -> R
         Ok(Some(describe_own(context, position, push)))
     };
     context.blocking(scan).await
-}
-
-#[cfg(test)]
-mod tests {
-    use registry::QuotaExceeded;
-
-    use super::*;
-
-    #[test]
-    fn quota_refusal_is_recognised_by_its_reason() {
-        let resource = QuotaResource::Tags;
-        let exceeded = QuotaExceeded {
-            prefix: "org".to_owned(),
-            resource,
-            used: 1,
-            requested: 1,
-            allowed: 1,
-            cause: state::outcome::QuotaCause::Images,
-        };
-        assert!(is_about_quota(&exceeded.to_string()));
-        assert!(!is_about_quota("`ada` may not push to `quota`"));
-    }
 }

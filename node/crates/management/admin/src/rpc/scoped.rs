@@ -51,25 +51,45 @@ pub(super) fn issuers(context: &Context) -> ListApprovedIssuersResponse {
     approved
 }
 
-/// A team gets a single page, because a cursor would name another team's prefix.
+/// A team gets a single page, because a cursor would name another team's prefix. Whoever may pull from a repository
+/// may see the policies that apply to it.
 pub(super) async fn policies(context: &Context, request: ShowPoliciesRequest) -> Result<ShowPoliciesResponse, Error> {
     if context.may(Operation::ShowPolicies) {
         return policy::show(context.services(), request).await;
     }
     let name = non_empty(&request.repository).map(crate::parse::parse_repository).transpose()?;
-    if name.is_some() {
-        context.authorize_namespace(&request.repository, Operation::ShowPolicies)?;
+    match &name {
+        // Security control: policy-needs-pull
+        Some(name) if !context.viewer().permissions(name).actions.pull => {
+            let message = format!("this needs the `pull` permission on `{name}`");
+            return Err(context.denied(message, "check the name, or ask an admin of the namespace for access"));
+        }
+        None if context.administered_prefixes().is_empty() => {
+            let hint = "name a repository that you may pull from, as in `cluster-cli policy show REPOSITORY`";
+            return Err(context.denied("listing policies needs a user with `admin` on a namespace", hint));
+        }
+        _ => {}
     }
-    let mut page = context.blocking(move |context| Ok(policy::policies(context.view(), name.as_ref(), None)?)).await?;
-    page.policies.retain(|row| reaches_caller(context, &row.prefix));
-    for row in &mut page.policies {
-        row.quotas.retain(|quota| context.visibility().covers(&quota.prefix));
-    }
-    page.teams.retain(|team| reaches_caller(context, &team.prefix));
-    page.caches.retain(|prefix| reaches_caller(context, prefix));
-    page.moving.take_if(|prefix| !reaches_caller(context, prefix));
-    page.next_retention_ms = retention::next_run_ms(context.services()).await;
-    Ok(page)
+    let read = move |context: &Context| {
+        let is_shown = |prefix: &str| {
+            let is_related = reaches_caller(context, prefix) || name.iter().any(|name| covers(prefix, name.as_str()));
+            is_related && !context.visibility().is_removed(prefix)
+        };
+        let mut page = policy::policies(context.view(), name.as_ref(), None)?;
+        page.policies.retain(|row| is_shown(&row.prefix));
+        for row in &mut page.policies {
+            row.quotas.retain(|quota| context.visibility().covers(&quota.prefix));
+            for quota in &mut row.quotas {
+                quota.trash_bytes = context.visible_trash_bytes(&quota.prefix)?;
+            }
+        }
+        page.teams.retain(|team| is_shown(&team.prefix));
+        page.caches.retain(|prefix| is_shown(prefix));
+        page.moving.take_if(|prefix| !is_shown(prefix));
+        Ok(page)
+    };
+    let page = context.blocking(read).await?;
+    Ok(ShowPoliciesResponse { next_retention_ms: retention::next_run_ms(context.services()).await, ..page })
 }
 
 /// Without a role, a caller sees itself, the robots that it manages, and who is in the groups of its teams.

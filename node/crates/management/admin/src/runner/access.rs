@@ -25,10 +25,11 @@ impl Access {
             Access::Anyone => Ok(()),
             Access::AccountOrOpen | Access::RoleOrOpen(_) if caller.viewer().is_registry_open() => Ok(()),
             Access::RoleOrTeam(_) if !caller.administered_prefixes().is_empty() => Ok(()),
-            Access::Account | Access::AccountOrOpen => caller.require_account().map(drop),
-            Access::Role(operation) | Access::RoleOrOpen(operation) | Access::RoleOrTeam(operation) => {
-                caller.authorize(operation)
+            Access::RoleOrTeam(operation) => {
+                caller.authorize(operation).map_err(|_| caller.needs_admin("the namespace", operation))
             }
+            Access::Account | Access::AccountOrOpen => caller.require_account().map(drop),
+            Access::Role(operation) | Access::RoleOrOpen(operation) => caller.authorize(operation),
         }
     }
 }

@@ -65,7 +65,7 @@ impl Context {
         let visibility = if viewer.role().is_some() || viewer.is_registry_open() {
             Visibility::all()
         } else {
-            Visibility::of(Arc::clone(viewer.access()), viewer.name())
+            Visibility::of(Arc::clone(viewer.access()), viewer.name()).without(view.removed_namespaces()?)
         };
         let administered = viewer.name().map(|name| viewer.access().administered_prefixes(name)).unwrap_or_default();
         Ok(Context {
@@ -181,12 +181,14 @@ impl Context {
         if self.has_role(role) {
             return Ok(());
         }
-        // A role exposes every namespace, so a team's admin is sent to their own.
-        let hint = if self.viewer.role().is_none() && !self.administered.is_empty() {
+        // A role exposes every namespace, so only those who have one are advised to ask for another.
+        let hint = if self.viewer.role().is_some() {
+            "ask an owner of the cluster for the role"
+        } else if self.administered.is_empty() {
+            "ask an operator to do this for you"
+        } else {
             "manage your team under Namespaces in the console, or at /api/v1/namespaces; its groups, robots and \
              webhooks are named NAMESPACE/NAME; for anything else, ask an operator"
-        } else {
-            "ask an owner of the cluster for the role"
         };
         Err(self.denied(format!("this needs the role `{role}`"), hint))
     }
@@ -223,8 +225,24 @@ impl Context {
         if self.may_in_namespace(prefix, operation) {
             return Ok(());
         }
-        let message = format!("this needs `admin` on `{prefix}`, or the role `{}`", operation.role());
-        Err(self.denied(message, "ask an admin of the namespace or an operator"))
+        Err(self.needs_admin(&format!("`{prefix}`"), operation))
+    }
+
+    /// The error for an operation that `admin` on `scope` allows. A role would too, but it applies to every namespace.
+    pub(crate) fn needs_admin(&self, scope: &str, operation: Operation) -> Error {
+        let message = if self.viewer.is_operator() {
+            return self.denied(format!("this needs the role `{}`", operation.role()), "ask an owner of the cluster");
+        } else if self.viewer.name().is_some() && !self.viewer.is_user() {
+            format!("this needs a user with `admin` on {scope}, because a robot cannot manage a namespace")
+        } else {
+            format!("this needs `admin` on {scope}")
+        };
+        self.denied(message, "ask an admin of the namespace or an operator")
+    }
+
+    /// True if the caller may learn whether a user, robot or `@GROUP` exists.
+    pub(crate) fn may_look_up(&self, grantee: &str) -> bool {
+        self.viewer.is_operator() || self.viewer.name().is_some_and(|name| self.access().may_look_up(name, grantee))
     }
 
     /// The name of the calling user or robot.
@@ -261,8 +279,11 @@ impl Context {
         if self.may(operation) || self.viewer.permissions(&name).actions.includes(needed) {
             return Ok(());
         }
+        if self.viewer.is_operator() {
+            return self.authorize(operation);
+        }
         let needed = needed.names().last().unwrap_or_default();
-        let message = format!("this needs the `{needed}` permission on `{name}`, or the role `{}`", operation.role());
+        let message = format!("this needs the `{needed}` permission on `{name}`");
         Err(self.denied(message, "ask an admin of the namespace or an operator for access"))
     }
 
@@ -324,6 +345,11 @@ impl Context {
     pub fn visible_repository(&self, name: &str) -> Result<RepositoryName, Error> {
         let name = crate::parse::parse_repository(name)?;
         if self.visibility.includes(&name) { Ok(name) } else { Err(Error::unknown_repository(name)) }
+    }
+
+    pub(crate) fn visible_trash_bytes(&self, prefix: &str) -> Result<u64, Error> {
+        let all = self.view.trash_usage_under(prefix)?;
+        Ok(all.iter().filter(|(name, _)| self.visibility.includes(name)).map(|(_, usage)| usage.bytes).sum())
     }
 
     /// Runs a scan off the async threads.

@@ -170,7 +170,7 @@ fn refusal(account: &str, repository: &str, tag: &str) -> RefusedPush {
         repository: repo(repository),
         reference: tag.to_owned(),
         account: account.to_owned(),
-        address: String::new(),
+        cause_name: String::new(),
         region: "a".to_owned(),
         status: 403,
         code: "DENIED".to_owned(),

@@ -17,7 +17,7 @@ fn changes() -> [(&'static str, TeamChange); 10] {
         repository: repository.clone(),
         reference: text("t"),
         account: text("u"),
-        address: text("d"),
+        cause_name: text("d"),
         region: text("eu"),
         status: 403,
         code: text("C"),

@@ -5,7 +5,7 @@ use domain::Role;
 use domain::role::{is_operator_name, is_user_name, is_user_robot_name};
 use itertools::Itertools;
 use state::access::{
-    AccessControl, GROUP_PREFIX, NETWORK_PREFIX, allows_anonymous_writes, covers, is_anonymous_grantee,
+    ALL_CLIENTS, AccessControl, GROUP_PREFIX, NETWORK_PREFIX, allows_anonymous_writes, covers, is_anonymous_grantee,
 };
 use state::command::{AuthChange, Command};
 use state::rows::{Actions, Grant};
@@ -16,6 +16,8 @@ use crate::runner::{Warning, WarningCode};
 use crate::syntax::describe_prefix;
 use crate::types::{Actions as ApiActions, SetGrantRequest};
 use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Settings};
+
+const REMAINING_NAMED_MAX: usize = 5;
 
 /// Operators change all grants. A user changes those in their namespaces, and those of their own robots.
 pub(crate) fn is_editable(caller: &Context, prefix: &str, grantee: &str) -> bool {
@@ -36,8 +38,10 @@ fn to_row(request: &SetGrantRequest) -> Grant {
 impl Mutation for SetGrantRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
         if !is_editable(caller, &self.prefix, &self.grantee) {
-            let message = format!("this needs the role `operate`, or `admin` on {}", describe_prefix(&self.prefix));
-            return Err(caller.denied(message, "ask an operator or an admin of the prefix"));
+            if !to_row(self).actions.reserved().is_empty() {
+                return caller.authorize(Operation::SetGrant);
+            }
+            return Err(caller.needs_admin(&policy::describe_prefix(&self.prefix), Operation::SetGrant));
         }
         let old = caller.access().grant(&self.prefix, &self.grantee).map_or(Actions::NONE, |old| old.actions);
         if old.reserved() != to_row(self).actions.reserved() && !caller.may(Operation::SetGrant) {
@@ -73,6 +77,8 @@ impl Mutation for SetGrantRequest {
             let metadata = &context.services().metadata;
             plan.change.warnings =
                 warnings(metadata, &prefix, &grantee, &grant, may_look_up(context, &grantee)).await?;
+            let taken = old.and_then(|old| describe_remaining(context, self, old.actions));
+            plan = plan.warn(WarningCode::NoEffect, taken);
         }
         Ok(plan.proposing(Command::Auth(AuthChange::Grant { prefix, grantee, grant: Some(grant) })).rate_limited())
     }
@@ -156,16 +162,33 @@ pub async fn warnings(
         let orphaned = warnings::last_admin(access, [prefix], |on, to, _| on == prefix && to == grantee);
         plan = plan.warn(WarningCode::LastAdmin, orphaned);
     }
-    if grant.actions.is_empty() || !may_look_up {
+    if grant.actions.is_empty() {
         return Ok(plan.change.warnings);
     }
-    if access.is_unclaimed(grantee) {
+    if may_look_up && access.is_unclaimed(grantee) {
         return Ok(plan.warn(WarningCode::Unclaimed, [describe_unclaimed(access, grantee)]).change.warnings);
     }
     let owner = access.owner_of(grantee).filter(|_| access.is_limited_by_owner(prefix, grantee, grant.actions));
     let limited =
         |owner| format!("the grant counts only where `{owner}`, who owns the robot, has the same permissions");
     Ok(plan.warn(WarningCode::NoEffect, owner.map(limited)).change.warnings)
+}
+
+/// Names other grants that still give the grantee some of the permissions that the request takes away.
+fn describe_remaining(context: &Context, request: &SetGrantRequest, old: Actions) -> Option<String> {
+    let SetGrantRequest { prefix, grantee, .. } = request;
+    let access = context.access();
+    let new = to_row(request).actions.with_implied();
+    let groups = access.account(grantee).into_iter().flat_map(super::groups_of);
+    let mut groups = Vec::from_iter(groups.map(|group| format!("{GROUP_PREFIX}{group}")));
+    // Without a role, the caller may know only who is in the groups of their own teams.
+    groups.retain(|group| context.may_read_namespace(access.namespace_of(group).unwrap_or_default()));
+    let others = access.grants_covering(prefix).filter(|&(on, to, grant)| {
+        let applies = if to == grantee { on != prefix } else { to == ALL_CLIENTS || groups.iter().any(|it| it == to) };
+        applies && !new.includes(grant.actions.intersection(old))
+    });
+    let others = others.take(REMAINING_NAMED_MAX).map(|(on, to, _)| subject(on, to)).join(", ");
+    (!others.is_empty()).then(|| format!("`{grantee}` keeps some of these permissions through {others}"))
 }
 
 fn describe_unclaimed(access: &AccessControl, grantee: &str) -> String {
@@ -182,8 +205,6 @@ fn describe_unclaimed(access: &AccessControl, grantee: &str) -> String {
 /// True if the response may tell whether the grantee exists. A dry run is neither audited nor rate limited, so it tells
 /// a user without a role only about their own robots and those of their namespaces.
 fn may_look_up(caller: &Context, grantee: &str) -> bool {
-    !caller.is_dry_run()
-        || caller.has_role(Role::View)
-        || caller.owns(grantee)
-        || caller.namespace_of(grantee).is_some_and(|namespace| caller.administers(namespace))
+    let is_global = caller.namespace_of(grantee).is_none() && caller.owner_of(grantee).is_none();
+    caller.may_look_up(grantee) && !(is_global && caller.is_dry_run() && !caller.has_role(Role::View))
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use boxed::boxed;
 use domain::role::{TEAM_NAME_RULE, is_operator_name, team_name};
+use health::units::count;
 use state::Resource;
 use state::access::{AccessControl, GROUP_PREFIX};
 use state::command::{AuthChange, Command, IdentityChange, TeamChange};
@@ -53,6 +54,10 @@ pub(crate) fn members(access: &AccessControl, group: &str) -> (BTreeSet<String>,
     (assigned.map(|account| account.name.clone()).collect(), mapped.map(|account| account.name.clone()).collect())
 }
 
+fn describe_revoked(grants: usize) -> String {
+    format!("the group ends with its last account, which revokes its {}", count(grants as u64, "grant"))
+}
+
 /// Members that an issuer gives are not affected.
 #[boxed]
 impl Mutation for SetGroupRequest {
@@ -84,7 +89,7 @@ impl Mutation for SetGroupRequest {
         } else if is_team_group {
             Plan::new(Action::Delete, subject, command)
                 .details(details)
-                .effects((grants > 0).then(|| format!("Grants to revoke: {grants}")))
+                .warn(WarningCode::DataLoss, (grants > 0).then(|| describe_revoked(grants)))
         } else {
             let warning = (grants > 0).then_some("grants to the group remain, and apply to anyone who is added later");
             Plan::new(Action::Remove, format!("all accounts from {subject}"), command)

@@ -158,18 +158,24 @@ pub(crate) fn is_target(context: &Context, request: &SetPolicyRequest) -> bool {
     request.team || context.acts_for_team()
 }
 
+/// The operators' settings are checked first, because `admin` would not suffice for them.
 pub(crate) fn authorize(context: &Context, request: &SetPolicyRequest, operation: Operation) -> Result<(), Error> {
     if request.prefix.is_empty() {
         context.authorize(operation)?;
     }
-    context.authorize_namespace(&request.prefix, operation)?;
     let named = PolicySettings::from_request(request);
     let is_reserved = |setting: &Setting| {
         !TeamSettings::SETTINGS.contains(setting) && (named.has(*setting) || setting.is_inherited_by(request))
     };
-    let Some(setting) = Setting::ALL.into_iter().find(is_reserved) else { return Ok(()) };
-    let message = format!("`{}` belongs to the operators' policy, which needs the role `operate`", setting.name());
-    Err(context.denied(message, "a team's policy has only immutable tags, retention, a trash period and scanning"))
+    let Some(setting) = Setting::ALL.into_iter().find(is_reserved) else {
+        return context.authorize_namespace(&request.prefix, operation);
+    };
+    let message = format!("`{}` belongs to the operators' policy", setting.name());
+    if context.may(Operation::SetPolicy) {
+        return Err(Error::invalid(message, "set it without --team"));
+    }
+    let hint = "a team's policy has only immutable tags, retention, a trash period and scanning";
+    Err(context.denied(format!("{message}, which needs the role `operate`"), hint))
 }
 
 /// One sentence for each place where the namespace's team policy does not take effect.

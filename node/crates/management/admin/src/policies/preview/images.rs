@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use domain::{RepositoryName, Tag};
+use health::units::count;
 use itertools::Itertools as _;
 use proto::admin::PlannedDeletion;
 use state::rows::TagRow;
@@ -112,10 +113,13 @@ pub(super) fn add_unprotected(findings: &mut Findings, before: &View, after: &Vi
     Ok(())
 }
 
-/// Adds the tags that the removal of a cache deletes.
+/// Adds the tags that the removal of a cache deletes, and counts its manifests. An image that was pulled by digest has
+/// no tag.
 pub(super) fn add_purged(findings: &mut Findings, view: &View, prefix: &str) -> Result<(), Error> {
     let mut last = None;
+    let mut manifests = 0;
     while let Some(repository) = findings.next_repository(view, prefix, last.as_ref())? {
+        manifests += view.repository(&repository)?.map_or(0, |row| row.manifests);
         visit_tags(findings, view, &repository, |findings, tag, row| {
             if findings.may_continue(findings.deletions.len() < ITEMS_MAX) {
                 findings.deletions.push(PlannedDeletion {
@@ -130,6 +134,10 @@ pub(super) fn add_purged(findings: &mut Findings, view: &View, prefix: &str) -> 
             }
         })?;
         last = Some(repository);
+    }
+    if manifests > 0 {
+        findings.warnings.push(format!("removing the cache would permanently delete {}", count(manifests, "manifest")));
+        findings.ends_protection = true;
     }
     Ok(())
 }

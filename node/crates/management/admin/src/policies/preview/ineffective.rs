@@ -32,6 +32,25 @@ pub(super) fn warnings(
     Ok(found.iter().map(|text| format!("{}: {text}", describe_prefix(prefix))).collect())
 }
 
+/// The settings of operators that a team policy on the same prefix or on a parent exceeds.
+pub(super) fn under_teams(view: &View, prefix: &str, named: &PolicySettings) -> Result<Vec<String>, Error> {
+    let rules = view.deletion_rules(prefix)?;
+    let mut found = Vec::new();
+    for team in view.policy_layers(prefix)?.iter().filter(|layer| layer.is_team) {
+        let own = &team.settings;
+        for (setting, is_exceeded) in [
+            ("trash", named.trash_ms.is_some_and(|ms| ms < rules.trash_ms) && own.trash_ms == Some(rules.trash_ms)),
+            ("immutable-tags", named.immutable_tags.is_some() && !own.immutable_tags.is_empty()),
+            ("retention", named.retention.is_some() && own.retention.is_some()),
+        ] {
+            found.extend(
+                is_exceeded.then(|| format!("`{setting}` of the team policy for `{}` applies too", team.prefix)),
+            );
+        }
+    }
+    Ok(found)
+}
+
 fn under_quotas(
     view: &View,
     prefix: &str,

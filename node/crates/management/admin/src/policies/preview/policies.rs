@@ -10,6 +10,7 @@ use state::outcome::{InvalidCommand, Refusal};
 use super::scan::{Findings, outermost};
 use super::{images, ineffective, replicas, team};
 use crate::error::Error;
+use crate::policies::policy::effective_to_api;
 use crate::policies::policy::model::{read, storage_regions, to_command};
 use crate::types::SetPolicyRequest;
 use crate::visibility::Visibility;
@@ -26,6 +27,7 @@ pub(super) fn preview(view: &View, requests: &[SetPolicyRequest]) -> Result<Resu
     let after = match view.after(&commands)? {
         Ok(after) => {
             new = read(&after, &prefixes)?;
+            findings.effective = prefixes.iter().map(|it| effective_to_api(&after, it)).collect::<Result<_, _>>()?;
             Ok(after)
         }
         // The real requests can wait for the move.
@@ -48,6 +50,7 @@ pub(super) fn preview(view: &View, requests: &[SetPolicyRequest]) -> Result<Resu
         let named = PolicySettings::from_request(request);
         findings.warnings.extend(ineffective::in_caches(&after, &request.prefix, &named)?);
         findings.warnings.extend(ineffective::warnings(&after, &request.prefix, &named, &Visibility::all())?);
+        findings.warnings.extend(ineffective::under_teams(&after, &request.prefix, &named)?);
     }
     if old.stores_copies
         && requests.iter().any(|request| Setting::COPIED.iter().any(|setting| setting.is_inherited_by(request)))

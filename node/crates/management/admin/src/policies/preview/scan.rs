@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use domain::RepositoryName;
-use proto::admin::{PlannedDeletion, PrefixEffect};
+use proto::admin::{PlannedDeletion, PrefixEffect, TeamPolicy};
 use runtime::clock::{self, Instant};
 use state::view::{Error, View};
 
@@ -26,6 +26,8 @@ pub(super) struct Findings {
     pub(super) keeping_untagged: BTreeSet<String>,
     pub(super) unprotected: Vec<String>,
     pub(super) effects: Vec<PrefixEffect>,
+    /// What applies on each changed prefix afterwards.
+    pub(super) effective: Vec<TeamPolicy>,
     /// The regions that changed placements list.
     pub(super) targets: BTreeSet<String>,
     pub(super) is_complete: bool,
@@ -44,6 +46,7 @@ impl Findings {
             keeping_untagged: BTreeSet::new(),
             unprotected: Vec::new(),
             effects: Vec::new(),
+            effective: Vec::new(),
             targets: BTreeSet::new(),
             is_complete: true,
             deadline: clock::now() + DURATION_MAX,

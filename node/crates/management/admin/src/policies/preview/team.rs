@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use policy::{TeamSettings, is_within};
+use policy::{PolicySettings, Setting, TeamSettings, is_within};
 use state::View;
 
 use super::scan::{Findings, outermost};
 use super::{images, ineffective};
 use crate::error::Error;
-use crate::policies::policy::team;
+use crate::policies::policy::{effective_to_api, team};
 use crate::visibility::Visibility;
 
 const WARNINGS_MAX: usize = 20;
@@ -22,9 +22,11 @@ pub(super) fn preview(
     let commands = changes.iter().map(|(namespace, settings)| team::to_command(namespace, settings.clone()));
     let after = view.after(&Vec::from_iter(commands))??;
     for (namespace, settings) in changes {
-        let named = policy::PolicySettings::from(settings.clone());
+        let named = PolicySettings::from(settings.clone());
         findings.warnings.extend(team::overruled(&after, namespace)?);
         findings.warnings.extend(ineffective::warnings(&after, namespace, &named, visibility)?);
+        findings.warnings.extend(still_applying(&team::own(view, namespace)?, settings, &after, namespace)?);
+        findings.effective.push(effective_to_api(&after, namespace)?);
         let new_trash_ms = after.deletion_rules(namespace)?.trash_ms;
         if new_trash_ms < view.deletion_rules(namespace)?.trash_ms {
             findings.warnings.push(format!("`{namespace}`: {}", policy::describe_shorter_trash(new_trash_ms)));
@@ -39,6 +41,19 @@ pub(super) fn preview(
     // Security control: team-preview-confined
     findings.retain_repositories(|repository| visibility.covers(repository));
     Ok(findings)
+}
+
+/// Names the settings that a team drops, and that another policy or a gate keeps in effect.
+fn still_applying(old: &TeamSettings, new: &TeamSettings, after: &View, namespace: &str) -> Result<Vec<String>, Error> {
+    let [old, new, effective] =
+        [old.clone(), new.clone(), team::effective(after, namespace)?].map(PolicySettings::from);
+    let dropped = TeamSettings::SETTINGS.into_iter().filter(|setting| old.has(*setting) && !new.has(*setting));
+    let describe = |setting: Setting| {
+        let value = effective.values(setting).join(",");
+        let is_on = effective.has(setting) && !matches!(value.as_str(), "off" | "none");
+        is_on.then(|| format!("`{namespace}`: `{}` is then `{value}`, which is not set by this team", setting.name()))
+    };
+    Ok(dropped.filter_map(describe).collect())
 }
 
 /// Names the places where a change by the operators turns off the trash of a team.

@@ -20,8 +20,17 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
     let summary = if findings.is_complete && findings.deletions.is_empty() { Vec::new() } else { summary };
     let details = [summary, deletion_lines(&findings), replica_lines(&findings)].concat();
     let [freed_bytes, freed_later_bytes] = [true, false].map(|is_due| findings.freed_bytes(is_due));
-    let Findings { revision, mut warnings, deletions, unprotected, effects, is_complete, ends_protection, .. } =
-        findings;
+    let Findings {
+        revision,
+        mut warnings,
+        deletions,
+        unprotected,
+        effects,
+        effective,
+        is_complete,
+        ends_protection,
+        ..
+    } = findings;
     if !unprotected.is_empty() {
         warnings.push(format!(
             "{} would no longer be immutable: {}",
@@ -45,6 +54,7 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
         totals,
         freed_bytes,
         freed_later_bytes,
+        effective,
     }
 }
 

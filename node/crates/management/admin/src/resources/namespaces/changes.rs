@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use boxed::boxed;
 use consensus::Origin;
 use domain::units::exact_duration;
-use domain::{RepositoryName, Tag};
+use domain::{RepositoryName, Revision, Tag};
 use health::units::{count, thousands};
 use itertools::Itertools as _;
 use policy::{PolicySettings, QuotaLimits};
@@ -28,6 +28,8 @@ use crate::{Action, Change, CliCommand, Context, Detail, Error, Mutation, Operat
 const DEFAULT_TRASH_MS: u64 = 7 * 86_400_000;
 /// As in other previews.
 const DELETIONS_MAX: usize = 3_000;
+/// The list of trashed tags ends after about this many rows. Their count is exact regardless.
+const TRASH_COST_MAX: usize = 100_000;
 const PAGE_TAGS: usize = 1_000;
 const PROTECTIONS_LISTED_MAX: usize = 5;
 
@@ -94,8 +96,10 @@ fn check_unused(context: &Context, request: &CreateNamespaceRequest) -> Result<O
         return Err(Error::precondition(format!("the namespace `{name}` already exists"), hint));
     }
     let mut kinds = Vec::from_iter(settings(context, name)?.into_iter().map(|found| found.kind));
-    kinds.extend(view.next_repository_under(name, None)?.map(|_| "repositories".to_owned()));
-    kinds.extend(view.next_trash_under(name, None)?.map(|_| "trash".to_owned()));
+    kinds.extend(view.next_repository_under(name, None)?.map(|_| "repositories and their history".to_owned()));
+    let removed = view.removed_namespaces()?;
+    let is_kept = |repository: &RepositoryName| !removed.iter().any(|other| covers(other, repository.as_str()));
+    kinds.extend(view.trash_usage_under(name)?.iter().any(|(it, _)| is_kept(it)).then(|| "trash".to_owned()));
     Ok((!kinds.is_empty()).then(|| format!("the namespace keeps what `{name}` already has: {}", kinds.join(", "))))
 }
 
@@ -149,12 +153,33 @@ impl Mutation for CreateNamespaceRequest {
     }
 }
 
-/// The live images of a namespace.
+#[derive(Clone, Copy, Default)]
+struct Count {
+    tags: u64,
+    manifests: u64,
+}
+
+impl Count {
+    fn add(&mut self, tags: u64, manifests: u64) {
+        self.tags += tags;
+        self.manifests += manifests;
+    }
+
+    /// `None` if there is nothing.
+    fn describe(self, fate: &str) -> Option<String> {
+        let Count { tags, manifests } = self;
+        (tags + manifests > 0).then(|| format!("{} and {} {fate}", count(tags, "tag"), count(manifests, "manifest")))
+    }
+}
+
+/// The images of a namespace.
 #[derive(Default)]
 struct Images {
     repositories: Vec<String>,
-    manifests: u64,
-    tags: u64,
+    repositories_in_trash: Vec<RepositoryName>,
+    pushed: Count,
+    cached: Count,
+    trashed: Count,
     listed: Vec<String>,
     /// The holds, and the first immutable tag of each repository.
     protections: BTreeSet<String>,
@@ -165,16 +190,51 @@ struct Images {
 impl Images {
     fn read(view: &View, namespace: &str) -> Result<Images, Error> {
         let mut images = Images::default();
+        let caches = view.upstreams()?;
         let nearby = view.repositories_starting_with(namespace)?;
         for (name, row) in nearby.iter().filter(|(name, _)| covers(namespace, name.as_str())) {
             images.repositories.push(name.to_string());
-            images.manifests += row.manifests;
-            images.tags += row.tags;
+            let is_cached = caches.iter().any(|cache| covers(&cache.prefix, name.as_str()));
+            let total = if is_cached { &mut images.cached } else { &mut images.pushed };
+            total.add(row.tags, row.manifests);
             let holds = view.policy_layers(name.as_str())?.into_iter().filter(PolicyLayer::is_hold);
             images.protections.extend(holds.map(|layer| format!("the retention hold on `{}`", layer.prefix)));
             images.add_tags(view, name)?;
         }
+        for (name, usage) in view.trash_usage_under(namespace)? {
+            images.trashed.add(usage.tags, usage.manifests);
+            images.repositories_in_trash.push(name);
+        }
         Ok(images)
+    }
+
+    fn describe_losses(&self, trash_ms: u64) -> Vec<String> {
+        if trash_ms > 0 {
+            let fate = format!("go to the trash for {}; the name is reserved meanwhile", exact_duration(trash_ms));
+            let cached = self.cached.describe("in caches are deleted permanently");
+            return self.pushed.describe(&fate).into_iter().chain(cached).collect();
+        }
+        let mut all = self.trashed;
+        all.add(self.pushed.tags + self.cached.tags, self.pushed.manifests + self.cached.manifests);
+        let in_trash = self.trashed.describe("in the trash").map(|part| format!(", including {part}"));
+        Vec::from_iter(all.describe(&format!("are deleted permanently{}", in_trash.unwrap_or_default())))
+    }
+
+    fn list_trashed_tags(&mut self, view: &View) -> Result<(), Error> {
+        let mut cost = 0;
+        for name in &self.repositories_in_trash {
+            let mut position = Vec::new();
+            while cost < TRASH_COST_MAX
+                && let Some(step) = view.scan_trash(name, Revision(0), &position)?
+            {
+                let tags = step.image.iter().flat_map(|image| &image.tags.names);
+                self.listed.extend(tags.map(|tag| format!("{name}:{tag}")));
+                cost += step.cost;
+                position = step.position;
+            }
+        }
+        self.listed.truncate(DELETIONS_MAX);
+        Ok(())
     }
 
     fn add_tags(&mut self, view: &View, name: &RepositoryName) -> Result<(), Error> {
@@ -224,9 +284,9 @@ fn listing(kind: &str, total: u64, names: &[String]) -> Option<String> {
 fn plan_removal(context: &Context, request: &RemoveNamespaceRequest) -> Result<Plan, Error> {
     let view = context.view();
     let name = request.namespace.as_str();
-    let images = Images::read(view, name)?;
+    let mut images = Images::read(view, name)?;
     let namespaces = Vec::from_iter(view.namespaces()?.into_keys().filter(|other| covers(name, other)));
-    let trashed = Vec::from_iter(view.trash_usage_under(name)?.iter().map(|(name, _)| name.to_string()));
+    let trashed = Vec::from_iter(images.repositories_in_trash.iter().map(ToString::to_string));
     let lists = [("namespaces", &namespaces), ("repositories", &images.repositories), ("trash", &trashed)];
     let mut lines = Vec::from_iter(lists.iter().filter_map(|(kind, names)| listing(kind, names.len() as u64, names)));
     let settings = settings(context, name)?;
@@ -249,12 +309,9 @@ fn plan_removal(context: &Context, request: &RemoveNamespaceRequest) -> Result<P
         losses.push(format!("this overrides all protections, including {protections}"));
     }
     let trash_ms = if request.purge { 0 } else { running.or(images.trash_ms).unwrap_or(DEFAULT_TRASH_MS) };
-    let content = format!("{} and {}", count(images.tags, "tag"), count(images.manifests, "manifest"));
+    losses.extend(images.describe_losses(trash_ms));
     if trash_ms == 0 {
-        losses.push(format!("{content} are deleted permanently, and so is the trash"));
-    } else if images.manifests > 0 {
-        let period = exact_duration(trash_ms);
-        losses.push(format!("{content} go to the trash for {period}, unless cached; the name is reserved meanwhile"));
+        images.list_trashed_tags(view)?;
     }
     let kinds = settings.iter().map(|found| &found.kind).join(", ");
     losses.extend((!kinds.is_empty()).then(|| format!("these cannot be restored: {kinds}")));

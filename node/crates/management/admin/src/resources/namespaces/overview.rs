@@ -19,6 +19,7 @@ pub(super) const NAMES_MAX: usize = 100;
 fn summary(context: &Context, name: String, is_created: Option<bool>) -> Result<NamespaceSummary, Error> {
     let access = context.access();
     let state = match context.view().namespace_removal(&name)? {
+        _ if context.visibility().is_removed(&name) => "none",
         Some((_, removal)) if removal.is_waiting() => "removed",
         Some(_) => "removing",
         None if is_created.is_some() => "active",
@@ -40,7 +41,8 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<NamespaceSum
         context.require_account()?;
     }
     let scan = move |context: &Context| {
-        let readable = context.view().namespaces()?.into_iter().filter(|(name, _)| context.may_read_namespace(name));
+        let mut readable = context.view().namespaces()?;
+        readable.retain(|name, _| context.may_read_namespace(name) && !context.visibility().is_removed(name));
         let page = input.page(readable, |(name, _)| name.clone());
         page.try_map(|(name, is_created)| summary(context, name, Some(is_created)))
     };

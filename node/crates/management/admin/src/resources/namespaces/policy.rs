@@ -62,10 +62,12 @@ pub async fn get(context: &Context, NamespaceName { namespace }: NamespaceName) 
 fn describe(context: &Context, namespace: String) -> Result<TeamPolicy, Error> {
     let view = context.view();
     let settings = team::own(view, &namespace)?;
+    let mut below = team::below(view, &namespace)?;
+    below.retain(|layer| !context.visibility().is_removed(&layer.prefix));
     Ok(TeamPolicy {
         effective: team::effective(view, &namespace)?,
         inherited: team::inherited(view, &namespace)?.into_iter().map(PolicyLayer::from).collect(),
-        below: team::below(view, &namespace)?.into_iter().map(PolicyLayer::from).collect(),
+        below: below.into_iter().map(PolicyLayer::from).collect(),
         warnings: team::overruled(view, &namespace)?,
         storage: storage(context, &namespace)?,
         etag: context.etag(&Resource::TeamPolicy(namespace.clone()))?,
@@ -97,7 +99,7 @@ fn applied_quota(context: &Context, prefix: String, row: &QuotaRow) -> Result<Ap
     }
     let Quota { bytes, manifests, tags, repositories } = row.allowed;
     let limits = QuotaLimits { bytes, manifests, tags, repositories };
-    Ok(AppliedQuota { limits: Some(limits), usage: Some(PolicyUsage::read(context.view(), &prefix, row)?), prefix })
+    Ok(AppliedQuota { limits: Some(limits), usage: Some(PolicyUsage::read(context, &prefix, row)?), prefix })
 }
 
 #[boxed]

@@ -46,9 +46,9 @@ pub struct PolicyUsage {
 }
 
 impl PolicyUsage {
-    pub(crate) fn read(view: &View, prefix: &str, row: &rows::QuotaRow) -> Result<Self, Error> {
+    pub(crate) fn read(context: &Context, prefix: &str, row: &rows::QuotaRow) -> Result<Self, Error> {
         let rows::Usage { bytes, manifests, tags, repositories } = row.used;
-        let trash_bytes = view.trash_bytes_under(prefix)?;
+        let trash_bytes = context.visible_trash_bytes(prefix)?;
         Ok(PolicyUsage { bytes, manifests, tags, repositories, counting: row.cursor.is_some(), trash_bytes })
     }
 }
@@ -144,7 +144,7 @@ impl PolicyRows {
                 .view()
                 .stored_policy(prefix)?
                 .and_then(|stored| stored.quota)
-                .map(|row| PolicyUsage::read(context.view(), prefix, &row))
+                .map(|row| PolicyUsage::read(context, prefix, &row))
                 .transpose()?,
             moving: context.view().placement_move()?.is_some_and(|moving| moving.prefix == prefix),
             teams: self.teams.get(prefix).cloned().unwrap_or_default(),

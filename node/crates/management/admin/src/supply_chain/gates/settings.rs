@@ -110,7 +110,7 @@ fn target(context: &Context, request: &SetGateRequest) -> Result<String, Error> 
 impl Mutation<SetGateResponse> for SetGateRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
         let prefix = parse_prefix(&self.prefix)?;
-        if self.team || caller.acts_for_team() && !prefix.is_empty() {
+        if self.team || !caller.may(Operation::SetGate) && !prefix.is_empty() {
             return caller.authorize_namespace(&prefix, Operation::SetGate);
         }
         caller.authorize(Operation::SetGate)
@@ -195,6 +195,13 @@ fn warnings(view: &View, id: &str, gate: Option<&rows::Gate>) -> Result<Vec<Stri
         gate.is_none_or(|gate| gate.deny.is_none()) && view.gate(id)?.is_some_and(|row| row.gate.deny.is_some());
     if stops_denying && !view.scan_setting(prefix)?.1 {
         warnings.push(format!("scan results in {scope} are deleted, except where a policy or another gate scans"));
+    }
+    if gate.is_none_or(|gate| gate.observe) {
+        let others = view.gates()?.into_iter().filter(|(other, row)| other != id && !row.gate.observe);
+        for (other, _) in others.filter(|(other, _)| covers(rows::Gate::prefix_of(other), prefix)) {
+            let kind = if rows::Gate::is_team(&other) { "the team gate" } else { "the operators' gate" };
+            warnings.push(format!("{kind} for {} still applies", describe_prefix(rows::Gate::prefix_of(&other))));
+        }
     }
     let Some(gate) = gate else { return Ok(warnings) };
     if !prefix.is_empty() && view.next_repository_under(prefix, None)?.is_none() {

@@ -68,7 +68,7 @@ impl CommandGenerator {
             repository: repo(self.rng.name()),
             reference: TAGS[self.rng.below(4)].to_owned(),
             account: ACCOUNTS[self.rng.below(4)].to_owned(),
-            address: "192.0.2.1".to_owned(),
+            cause_name: "quota".to_owned(),
             region: "a".to_owned(),
             status: 403,
             code: "DENIED".to_owned(),

@@ -182,6 +182,30 @@ fn next_team_starts_without_history() {
 }
 
 #[test]
+fn history_passes_only_to_a_parent_that_already_had_its_team() {
+    let mut fixture = setup();
+    fixture.run_ok(grant("old", "dev", "admin", &[]));
+    fixture.run_ok(grant("new", "mirror", "pull", &[]));
+    let names = ["old/web/app", "new/web/app"];
+    for name in names {
+        fixture.record(name, 1, 1);
+    }
+    let pushed = fixture.put_ok(put("new/web/app", 100, &[1], &["v1"]));
+    let audiences = |fixture: &Fixture| names.map(|name| fixture.view().audience(name, pushed).unwrap());
+    for namespace in ["old/web", "new/web"] {
+        fixture.run_ok(removal(namespace, TRASH_MS));
+    }
+    settle(&mut fixture);
+    assert_eq!(audiences(&fixture), ["old", "new"]);
+    fixture.run_ok(grant("new", "lead", "admin", &[]));
+    assert_eq!(audiences(&fixture), ["old", ""]);
+    for namespace in ["old/web", "new/web"] {
+        remove_completely(&mut fixture, namespace);
+    }
+    assert_eq!(audiences(&fixture), ["old", ""]);
+}
+
+#[test]
 fn large_namespace_is_removed_in_several_steps() {
     let mut fixture = setup();
     for number in 0..1_100 {
