@@ -92,37 +92,24 @@ impl Swarm {
         let is_on = |feature: Feature, is_default: bool| {
             !unsupported.contains(&feature) && (chosen.contains(&feature) || chosen.is_empty() && is_default)
         };
-        if is_on(Feature::Promotions, seed % 7 < 4) {
-            weights.insert(Feature::Promotions, 2);
+        let by_seed = [
+            (Feature::Promotions, seed % 7 < 4, 2),
+            (Feature::Teams, seed % 11 < 5, 2),
+            (Feature::Scans, seed % 13 < 4, 2),
+            (Feature::LargeLayers, seed % 17 < 2, 2),
+            (Feature::Distance, seed % 19 < 6, 0),
+            (Feature::Uploads, seed % 23 < 8, 1),
+            (Feature::Dns, seed % 29 < 15, 1),
+        ];
+        for (feature, is_default, weight) in by_seed {
+            weights.extend(is_on(feature, is_default).then_some((feature, weight)));
         }
-        if is_on(Feature::Teams, seed % 11 < 5) {
-            weights.insert(Feature::Teams, 2);
-        }
-        if is_on(Feature::Scans, seed % 13 < 4) {
-            weights.insert(Feature::Scans, 2);
-        }
-        if is_on(Feature::LargeLayers, seed % 17 < 2) {
-            weights.insert(Feature::LargeLayers, 2);
-        }
-        weights.extend(is_on(Feature::Distance, seed % 19 < 6).then_some((Feature::Distance, 0)));
-        weights.extend(is_on(Feature::Dns, seed % 29 < 15).then_some((Feature::Dns, 1)));
-        weights.extend(is_on(Feature::Uploads, seed % 23 < 8).then_some((Feature::Uploads, 1)));
         let has_siblings = is_on(Feature::Siblings, seed % 5 < 2);
         if has_siblings {
             weights.insert(Feature::Siblings, 2);
         }
-        let decided = [
-            Feature::Limits,
-            Feature::Dns,
-            Feature::Siblings,
-            Feature::Promotions,
-            Feature::Teams,
-            Feature::Scans,
-            Feature::LargeLayers,
-            Feature::Accidents,
-            Feature::Distance,
-            Feature::Uploads,
-        ];
+        let mut decided = vec![Feature::Limits, Feature::Siblings, Feature::Accidents];
+        decided.extend(by_seed.map(|(feature, ..)| feature));
         for feature in Feature::value_variants().iter().filter(|feature| !decided.contains(feature)) {
             let is_drawn = random.below(if *feature == Feature::Buckets { 6 } else { rarity }) == 0;
             let weight = 1 + random.below(3);
