@@ -15,7 +15,8 @@ fn alias_and_its_variable_set_the_key_without_a_warning() {
         let expected = parse(&format!("{} = {new}", key.path)).unwrap();
         assert!(expected.warnings.is_empty() && expected != parse("").unwrap(), "{alias}");
         assert_eq!(parse(&format!("{alias} = {old}")).unwrap(), expected);
-        assert_eq!(parse_with("", &[(&variable(alias), old.trim_matches('"'))]).unwrap(), expected);
+        let from_variable = parse_with("", &[(&variable(alias), old.trim_matches('"'))]).unwrap();
+        assert_eq!((from_variable.config, from_variable.warnings), (expected.config, expected.warnings));
     }
     assert!(parse("[operator]").is_ok());
 }

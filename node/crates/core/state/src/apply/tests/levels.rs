@@ -30,7 +30,7 @@ macro_rules! recording {
     };
 }
 
-const RECORDINGS: [Recording; 16] = [
+const RECORDINGS: [Recording; 17] = [
     recording!(1..=2, "level-1-2"),
     recording!(3..=3, "level-3"),
     recording!(4..=4, "level-4"),
@@ -46,7 +46,8 @@ const RECORDINGS: [Recording; 16] = [
     recording!(14..=14, "level-14"),
     recording!(15..=15, "level-15"),
     recording!(16..=16, "level-16"),
-    recording!(17..=FORMAT_LEVEL, "level-17"),
+    recording!(17..=17, "level-17"),
+    recording!(18..=FORMAT_LEVEL, "level-18"),
 ];
 
 const RELEASED_LEVELS: [u32; 5] = [1, 9, 13, 14, 16];
