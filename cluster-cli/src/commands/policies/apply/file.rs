@@ -14,7 +14,7 @@ pub(crate) const TEAM_COMMENT: &str = "Secrets and what operators manage are not
 #[derive(Default)]
 pub(crate) struct SettingsFile {
     pub(crate) settings: Settings,
-    /// The namespaces of the `[[team]]` entries. With any, the file has the settings of teams, whoever applies it.
+    /// The namespaces of the `[[team]]` entries. With any, the file has the settings of teams, for any caller.
     pub(crate) teams: Names,
     /// The line that shows the file to be a team's. The exports of release 988fad1d had only a comment for that.
     pub(crate) team_line: Option<usize>,

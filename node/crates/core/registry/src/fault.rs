@@ -93,7 +93,7 @@ pub enum WriteFault {
 #[error(
     "the quota of {} on {} would be exceeded (this needs {} more); {}",
     describe_scope(.prefix), .resource, format_amount(*.resource, *.requested),
-    QuotaResource::advice_for(*.resource, *.cause)
+    QuotaResource::advice(*.resource)
 )]
 pub struct QuotaExceeded {
     /// The repository prefix that the quota applies to.

@@ -286,8 +286,8 @@ impl Handle {
 
     /// Ends the copies that no client waits for, if a local upload needs their disk space for its next `bytes`.
     #[boxed]
-    pub async fn make_room(&self, bytes: u64) {
-        self.services.fetcher.replicas.make_room(&self.services.context.blobs, bytes).await;
+    pub async fn free_space_for(&self, bytes: u64) {
+        self.services.fetcher.replicas.free_space_for(&self.services.context.blobs, bytes).await;
     }
 
     pub fn residency_report(&self) -> ResidencyReport {

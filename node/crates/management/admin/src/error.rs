@@ -489,10 +489,7 @@ impl From<WriteFault> for Error {
             WriteFault::Internal { .. } => (ErrorKind::Internal, LOG_HINT),
             // The figures of a quota may include other tenants' repositories.
             WriteFault::Quota(exceeded) => {
-                return Error::precondition(
-                    "the change would exceed a quota",
-                    exceeded.resource.advice_for(exceeded.cause),
-                );
+                return Error::precondition("the change would exceed a quota", exceeded.resource.advice());
             }
         };
         Error::new(code, fault, hint)

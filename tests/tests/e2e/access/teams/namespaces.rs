@@ -88,7 +88,8 @@ async fn new_parent_sees_nothing_of_a_removed_namespace() {
         }
         assert!(earlier.get("/events").await.to_string().contains("old/web/app"));
     };
-    assert_hidden(&["/events", "/trash", "/namespaces", "/namespaces/org/policy"]).await;
+    assert_hidden(&["/events", "/trash", "/namespaces"]).await;
+    assert!(!next.get("/namespaces/org/policy").await.to_string().contains("org/web"));
     for name in ["old/web", "org/web"] {
         cli.run(&format!("namespace remove {name} --purge --yes")).await;
     }

@@ -111,7 +111,7 @@ async fn shared_quota_shows_no_figures_to_a_tenant() {
 
     cli.run("policy set org --quota tags=0").await;
     assert_eq!(refusal(&lead).await["message"], hidden["message"], "the advice reveals the limit");
-    assert!(refusal(operator).await.to_string().contains("no deletion"));
+    assert!(refusal(operator).await.to_string().contains("alone exceeds"));
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ const UNSENT_BYTES_MAX: u64 = 24 * MIB;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stores {
     Disks,
-    /// The last region has a file system of [`SMALL_DISK_BYTES`].
+    /// The last region has a file system of [`SMALL_DISK_BYTES`], and gets only background copies.
     DisksWithOneSmall,
     Buckets,
     /// Each node stages on a file system of [`SMALL_DISK_BYTES`].
@@ -83,6 +83,8 @@ impl Fixture {
                 let disk = Disk::mount(&path.with_extension("image"), &path, SMALL_DISK_BYTES / MIB);
                 disks.push(disk.inspect_err(|reason| skip(Requirement::Mounts, reason)).ok()?);
                 settings.push(("storage.reserve_bytes", quoted("1MiB")));
+                // A region with a bandwidth limit is the last choice for durability.
+                settings.extend(minio.is_none().then(|| ("replication.bandwidth", quoted("10GB/s"))));
             }
         }
         let cluster = Cluster::start(regions, options).await;

@@ -74,18 +74,17 @@ async fn copy_ends_with_an_upload_that_was_cancelled_while_its_region_was_down()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn copy_that_cannot_fit_leaves_the_disk_to_local_pushes() {
-    let Some(fixture) = Fixture::start(2, Stores::DisksWithOneSmall).await else { return };
-    fixture.run("policy set / --durability local").await;
+    let Some(fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
     let registry = fixture.cluster.at(0);
     let layer = Content::new(1, SMALL_DISK_BYTES + 8 * MIB);
     let upload = Upload::open(&registry, "app", &layer).await.expect("an upload opens");
     let push_locally = async {
-        // The other region may be far behind, so this samples its disk for a while.
+        // The third region may be far behind, so this samples its disk for a while.
         for _ in 0..50 {
-            assert_eq!(copied_bytes(&fixture, 1), 0, "the announced length cannot fit");
+            assert_eq!(copied_bytes(&fixture, 2), 0, "the announced length cannot fit");
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
-        fixture.cluster.at(1).push_chunks("small", &Content::new(2, MIB), MIB).await.expect("the disk has space");
+        fixture.cluster.at(2).push_chunks("small", &Content::new(2, MIB), MIB).await.expect("the disk has space");
     };
     upload.interrupt(0..SENT_BYTES, push_locally).await;
     upload.cancel().await.expect("the upload is cancelled");
@@ -95,9 +94,8 @@ async fn copy_that_cannot_fit_leaves_the_disk_to_local_pushes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn local_push_takes_the_space_of_a_background_copy() {
-    let Some(fixture) = Fixture::start(2, Stores::DisksWithOneSmall).await else { return };
-    fixture.run("policy set / --durability local").await;
-    let (remote, local) = (fixture.cluster.at(0), fixture.cluster.at(1));
+    let Some(fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
+    let (remote, local) = (fixture.cluster.at(0), fixture.cluster.at(2));
     let start = fixture.counters();
     let mut copied = Upload::open(&remote, "app", &Content::new(1, 64 * MIB)).await.expect("an upload opens");
     copied.patch(0..64 * MIB).await.expect("the chunk is accepted");

@@ -58,8 +58,8 @@ impl StagedReplicas {
         previous.data.lock().await.take()
     }
 
-    /// See [`crate::Handle::make_room`]. A size that cannot fit anyway ends nothing.
-    pub(crate) async fn make_room(&self, blobs: &blobs::Handle, bytes: u64) {
+    /// See [`crate::Handle::free_space_for`]. A size that cannot fit anyway ends nothing.
+    pub(crate) async fn free_space_for(&self, blobs: &blobs::Handle, bytes: u64) {
         let shortfall = || bytes.min(blobs.window_bytes()).saturating_sub(blobs.space().headroom());
         if shortfall() == 0 {
             return;

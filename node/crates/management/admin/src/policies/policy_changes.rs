@@ -26,7 +26,7 @@ pub(crate) fn authorize(context: &Context, prefix: &str, operation: Operation) -
 #[boxed]
 impl Mutation for SetPolicyRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
-        // The CLI changes the team's policy for whoever lacks the role.
+        // The CLI changes the team's policy for a caller without the role.
         if team::is_target(caller, self) || (caller.is_rpc && !caller.may(Operation::SetPolicy)) {
             return team::authorize(caller, self, Operation::SetPolicy);
         }

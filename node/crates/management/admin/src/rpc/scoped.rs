@@ -51,7 +51,7 @@ pub(super) fn issuers(context: &Context) -> ListApprovedIssuersResponse {
     approved
 }
 
-/// A team gets a single page, because a cursor would name another team's prefix. Whoever may pull from a repository
+/// A team gets a single page, because a cursor would name another team's prefix. A user who may pull from a repository
 /// may see the policies that apply to it.
 pub(super) async fn policies(context: &Context, request: ShowPoliciesRequest) -> Result<ShowPoliciesResponse, Error> {
     if context.may(Operation::ShowPolicies) {

@@ -45,7 +45,7 @@ impl Meter {
                     *refusal.lock() = Some(error);
                     body = Box::pin(stream::iter([Err(BodyError::from_peer("the quota is exceeded"))]));
                 } else {
-                    local.replication.make_room(AHEAD_BYTES).await;
+                    local.replication.free_space_for(AHEAD_BYTES).await;
                 }
             }
             let piece = body.next().await?;

@@ -74,7 +74,7 @@ struct Excess {
 }
 
 impl LocalSessions {
-    /// Refuses a body that would exceed a quota before it is sent, and otherwise makes room for it.
+    /// Refuses a body that would exceed a quota before it is sent, and otherwise frees disk space for it.
     pub(super) async fn announce_size(
         &self,
         key: SessionKey,
@@ -88,7 +88,7 @@ impl LocalSessions {
             return Ok(());
         }
         self.check_quotas(&Demand { key, repository: status.repository.clone(), size, digest }).await?;
-        self.replication.make_room(size - status.offset).await;
+        self.replication.free_space_for(size - status.offset).await;
         Ok(())
     }
 
@@ -128,7 +128,7 @@ impl LocalSessions {
             }
         }
         let Some(excess) = self.find_excess(demand, started) else { return Ok(()) };
-        // Its competitors may go on before its bytes are deleted.
+        // Its competitors may continue before its bytes are deleted.
         self.running.lock().remove(&demand.key);
         Err(WriteFault::Quota(Box::new(self.describe(excess))).into())
     }

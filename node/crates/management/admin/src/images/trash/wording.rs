@@ -129,9 +129,9 @@ impl Target {
                 )),
             ),
             // The quota's usage may include repositories that the caller cannot see.
-            Refusal::QuotaExceeded { prefix, resource: QuotaResource::Bytes, used, requested, allowed } => conflict(
+            Refusal::QuotaExceeded { prefix, resource: QuotaResource::Bytes, requested, .. } => conflict(
                 format!("{} more would exceed the quota of `{prefix}`", bytes(*requested)),
-                QuotaResource::Bytes.advice_for(view.quota_cause(prefix, *used, *requested, *allowed)).into(),
+                QuotaResource::Bytes.advice().into(),
             ),
             Refusal::QuotaExceeded { prefix, resource, requested, .. } => conflict(
                 format!("{requested} more {resource} would exceed the quota of `{prefix}`"),
