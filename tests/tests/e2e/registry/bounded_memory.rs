@@ -7,6 +7,7 @@ use tests::client::{Client, HttpRequest, Payload};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::content::{Content, PIECE_BYTES};
 use tests::image::Blob;
+use tests::operator::Operator;
 use tests::registry::{Registry, RegistryError};
 use tests::scale;
 use tokio::task::JoinSet;
@@ -172,6 +173,8 @@ async fn uploads_forwarded_over_slow_link() {
     let settings = vec![("writes.response_max", tests::config::quoted("5min"))];
     // `lan` discards a heartbeat after 100 ms, which a busy machine exceeds. `auto` is the product's default.
     let mut cluster = Cluster::start(3, Options { profile: "auto", settings, ..Options::meshed() }).await;
+    // Streams to other regions have windows of their own, which `concurrent_uploads_on_wan` checks.
+    Operator(cluster.regions[0].endpoint()).run("policy set team --durability local").await;
     for region in 0..2 {
         let first = Blob::Generated(Content::new(seed + region as u64, PIECE_BYTES));
         cluster.at(region).push_blob("team/app", &first).await.expect("the blob is accepted");
