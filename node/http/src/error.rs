@@ -231,6 +231,14 @@ impl ApiError {
         self.entries.first().map_or("", |entry| &entry.message)
     }
 
+    /// The message for the list of refused pushes. Others read that list too, so it never has a quota's figures.
+    pub(super) fn refusal_reason(&self) -> String {
+        match &self.quota {
+            Some(exceeded) if self.shows_quota_usage => exceeded.describe_with_cause(),
+            _ => self.message().to_owned(),
+        }
+    }
+
     /// The status and code, if the error refuses a push. A challenge, a broken connection, a lost race and overload do
     /// not: the client tries again.
     pub(super) fn as_refusal(&self) -> Option<(StatusCode, Code)> {

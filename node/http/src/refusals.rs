@@ -81,7 +81,7 @@ fn record(shared: &HttpState, account: &str, repository: RepositoryName, referen
         region: shared.registry.region().to_string(),
         status: status.as_u16().into(),
         code: code.to_string(),
-        reason: error.message().to_owned(),
+        reason: error.refusal_reason(),
         at_ms: runtime::clock::wall_ms(),
         count: 1,
     });

@@ -90,11 +90,7 @@ pub enum WriteFault {
 
 /// The message leaves out the usage and the limit, which may cover repositories that its reader cannot see.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "the quota of {} on {} would be exceeded (this needs {} more); {}",
-    describe_scope(.prefix), .resource, format_amount(*.resource, *.requested),
-    QuotaResource::advice(*.resource)
-)]
+#[error("{}", self.describe(self.resource.advice()))]
 pub struct QuotaExceeded {
     /// The repository prefix that the quota applies to.
     pub prefix: String,
@@ -107,6 +103,17 @@ pub struct QuotaExceeded {
 }
 
 impl QuotaExceeded {
+    fn describe(&self, advice: &str) -> String {
+        let scope = describe_scope(&self.prefix);
+        let requested = format_amount(self.resource, self.requested);
+        format!("the quota of {scope} on {} would be exceeded (this needs {requested} more); {advice}", self.resource)
+    }
+
+    /// The message with the advice for its cause, and without figures.
+    pub fn describe_with_cause(&self) -> String {
+        self.describe(self.resource.advice_for(self.cause))
+    }
+
     /// The message for a reader who may see everything under the prefix.
     pub fn describe_with_usage(&self) -> String {
         let scope = describe_scope(&self.prefix);
