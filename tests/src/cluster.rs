@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -58,7 +58,7 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// How a cluster is started.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// `auto`, `lan` or `wan`. `LONGSHORE_TEST_PROFILE` replaces the default.
+    /// `auto`, `lan` or `wan`. The default is `wan`, whose long timeouts tolerate a busy machine.
     pub profile: &'static str,
     /// Durability of all repositories.
     pub durability: &'static str,
@@ -86,7 +86,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Options {
         Options {
-            profile: std::env::var("LONGSHORE_TEST_PROFILE").map_or("lan", |name| name.leak()),
+            profile: "wan",
             durability: "majority",
             transport: HttpTransport::Plain,
             login: false,
@@ -103,12 +103,17 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Default options with proxies between the regions.
-    pub fn meshed() -> Options {
-        Options { meshed: true, ..Options::default() }
+    /// For a test that waits for nodes to detect a failure.
+    pub fn short_timeouts() -> Options {
+        Options { profile: "lan", ..Options::default() }
     }
 
-    /// For a test that takes the quorum away: requests then fail after one second, instead of three or more.
+    /// For a test of network faults: proxies between the regions, and short timeouts.
+    pub fn meshed() -> Options {
+        Options { meshed: true, ..Options::short_timeouts() }
+    }
+
+    /// For a test that takes the quorum away: requests then fail after one second, instead of three or ten.
     #[must_use]
     pub fn with_short_failover_wait(mut self) -> Options {
         self.settings.push(("reads.failover_wait_max", config::quoted("1s")));
@@ -129,7 +134,7 @@ impl Options {
     }
 }
 
-/// A local cluster. A test process runs at most four at a time.
+/// A local cluster. A test process runs at most two per core at a time.
 pub struct Cluster {
     /// The nodes, in the order of the layout. Without a layout, each is a region.
     pub regions: Vec<Region>,
@@ -599,8 +604,9 @@ pub(crate) fn raise_open_file_limit() {
 
 /// Limits the concurrent tests with clusters. The clusters of one test share a slot, so that tests cannot deadlock.
 async fn test_slot() -> Arc<SemaphorePermit<'static>> {
-    // Clusters are mostly idle, so two cores can run four.
-    static SLOTS: Semaphore = Semaphore::const_new(4);
+    // Clusters are mostly idle, so a core can run two.
+    static SLOTS: LazyLock<Semaphore> =
+        LazyLock::new(|| Semaphore::new(2 * std::thread::available_parallelism().map_or(1, usize::from)));
     thread_local!(static HELD: RefCell<Weak<SemaphorePermit<'static>>> = RefCell::default());
     if let Some(slot) = HELD.with_borrow(Weak::upgrade) {
         return slot;

@@ -98,12 +98,6 @@ fn scan_documents_follow_the_trash_and_stay_inside_a_residency() {
 
 #[test]
 #[ignore = "long"]
-fn routine_release_does_not_stop_the_pruning_of_a_site() {
-    run_with(&["--accident", "routine-release", "--steps", "0", "--features", "core"]);
-}
-
-#[test]
-#[ignore = "long"]
 fn reverted_follower_catches_up_with_pushes_and_promotions() {
     run_with(&["--accident", "reverted-follower", "--steps", "0", "--features", "promotions"]);
 }
@@ -118,4 +112,51 @@ fn broken_link_takes_no_region_out() {
 #[ignore = "long"]
 fn deleted_oversized_and_broken_uploads_stay_within_their_quota() {
     run(9, 4, "uploads,placement");
+}
+
+/// Generates a test for each accident, and one that fails if the program has another.
+macro_rules! accidents {
+    ($($name:ident),* $(,)?) => {
+        mod accident {
+            $(
+                #[test]
+                #[ignore = "long"]
+                fn $name() {
+                    let name = stringify!($name).replace('_', "-");
+                    super::run_with(&["--accident", &name, "--steps", "0", "--features", "core"]);
+                }
+            )*
+        }
+
+        #[test]
+        fn every_accident_has_a_test() {
+            let output = Command::new(env!("CARGO_BIN_EXE_model-test")).args(["--accident", "?"]).output().unwrap();
+            let error = String::from_utf8_lossy(&output.stderr).replace([' ', '\n'], "").replace('-', "_");
+            assert!(error.contains(&format!(":{}]", [$(stringify!($name)),*].join(","))), "{error}");
+        }
+    };
+}
+
+accidents! {
+    reverted_data,
+    reverted_blobs,
+    reverted_follower,
+    reverted_majority,
+    unknown_files,
+    clone,
+    returning_machine,
+    missing_volume,
+    read_only_volume,
+    changed_addresses,
+    wrong_clock,
+    future_clock,
+    partition,
+    cordoned_cluster,
+    lost_blobs,
+    trash_expiry,
+    restored_centre,
+    reverted_centre,
+    drained_centre,
+    routine_release,
+    broken_link,
 }

@@ -20,7 +20,7 @@ const UNREADY: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
 
 fn options() -> Options {
     let allowed = vec!["inventory_step_failed", "reconciliation_failed"];
-    Options { allowed, ..Options::default() }
+    Options { allowed, ..Options::short_timeouts() }
 }
 
 fn siblings() -> Options {

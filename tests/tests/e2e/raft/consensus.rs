@@ -45,7 +45,7 @@ async fn partitioned_region_does_not_raise_term() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn paused_leader_serves_no_unmarked_stale_read() {
-    let cluster = Cluster::start(3, Options::default()).await;
+    let cluster = Cluster::start(3, Options::short_timeouts()).await;
     let leader = cluster.leader().await;
     let other = (leader + 1) % 3;
     let image = |number| tests::image::Image::new(number, &[10]);
@@ -142,7 +142,7 @@ async fn check_delete_durability(cluster: &Cluster, [leader, other]: [usize; 2],
 /// Any region accepts a transfer request, and success means that the transfer is complete.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_forwards_leadership_transfer() {
-    let cluster = Cluster::start(3, Options::default()).await;
+    let cluster = Cluster::start(3, Options::short_timeouts()).await;
     let leader = cluster.leader().await;
     let (follower, target) = ((leader + 1) % 3, (leader + 2) % 3);
     wait::until("the leadership transfer", WAIT_TIMEOUT, || async {

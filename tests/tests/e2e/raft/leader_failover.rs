@@ -124,7 +124,7 @@ async fn check_leader_failover(options: Options) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_pushes_survive_failover_on_lan() {
-    check_leader_failover(Options::default()).await;
+    check_leader_failover(Options::short_timeouts()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

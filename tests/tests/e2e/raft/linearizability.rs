@@ -52,7 +52,7 @@ const REQUIRED_OUTCOMES: &[(&str, &str)] = &[
 /// region.
 fn options() -> Options {
     let settings = vec![("reads.strict_wait_ms_max", "\"30s\"".to_owned())];
-    Options { settings, last_region_settings: vec![("reads.lease", "\"off\"".to_owned())], ..Options::default() }
+    Options { settings, last_region_settings: vec![("reads.lease", "\"off\"".to_owned())], ..Options::short_timeouts() }
 }
 
 fn single_endpoint(address: &str) -> Vec<RegionClient> {

@@ -8,7 +8,7 @@ use tests::volume::Volume;
 use tests::{binaries, logs, wait};
 
 fn options() -> Options {
-    Options { allowed: vec!["state_outdated"], ..Options::default() }
+    Options { allowed: vec!["state_outdated"], ..Options::short_timeouts() }
 }
 
 fn image(number: u64) -> Image {
@@ -135,7 +135,7 @@ async fn clone_is_refused_even_while_the_original_restarts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copied_blob_disk_is_refused_before_it_joins() {
-    let mut cluster = Cluster::start_with_spare(1, 1, Options::default()).await;
+    let mut cluster = Cluster::start_with_spare(1, 1, Options::short_timeouts()).await;
     cluster.regions[1].revert(&cluster.regions[0].snapshot(), Volume::Blobs);
     cluster.restart(1);
     let [original, copy] = &cluster.regions[..] else { panic!("there are two nodes") };
@@ -152,7 +152,7 @@ async fn copied_blob_disk_is_refused_before_it_joins() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn two_moved_nodes_find_each_other_through_the_third() {
-    let mut cluster = Cluster::start(3, Options::default()).await;
+    let mut cluster = Cluster::start(3, Options::short_timeouts()).await;
     let ports = Ports::reserve(2);
     cluster.kill(0);
     cluster.kill(1);

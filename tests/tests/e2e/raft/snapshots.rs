@@ -195,7 +195,7 @@ async fn snapshot_transfer_resumes_after_crash() {
 async fn long_log_replay_uses_bounded_memory() {
     let seed = scale::seed("snapshots log");
     let mebibytes = scale::scaled(100, 511);
-    let mut cluster = Cluster::start(1, Options::default()).await;
+    let mut cluster = Cluster::start(1, Options::short_timeouts()).await;
     cluster
         .at(0)
         .put_manifest("bulk/app", "first", &incompressible_manifest(seed, 1000))
