@@ -239,6 +239,11 @@ class Templates(unittest.TestCase):
             self.assertEqual(annotations[f"alb.ingress.kubernetes.io/{purpose}-protocol"], "HTTPS")
         with self.assertRaisesRegex(CommandFailed, "Traefik speaks plain HTTP"):
             behind("traefik", "--set=tls.secretName=tls")
+        nginx = behind("traefik", "--set=tls.secretName=tls,ingress.className=nginx")["Ingress"]
+        self.assertEqual(nginx["metadata"]["annotations"]["nginx.ingress.kubernetes.io/backend-protocol"], "HTTPS")
+        with self.assertRaisesRegex(CommandFailed, "Gateway speaks plain HTTP"):
+            behind("gateway", "--set=tls.secretName=tls")
+        self.assertIn("HTTPRoute", behind("gateway", "--set=tls.secretName=tls,httpRoute.backendTls=true"))
 
     def test_route_can_omit_its_filter(self) -> None:
         for is_on in (True, False):

@@ -189,6 +189,8 @@ httpRoute:
   timeout: 0s
   # Remove the forwarding headers that clients send. AWS's controller refuses that filter.
   removeHeaders: true
+  # The Gateway speaks TLS to the pods, for example because of your BackendTLSPolicy.
+  backendTls: false
 
 # The built-in GeoDNS server.
 dns:

@@ -5,6 +5,8 @@
   {{- if eq $ingress.className "alb" }}
     {{- $https := dict "alb.ingress.kubernetes.io/backend-protocol" "HTTPS" "alb.ingress.kubernetes.io/healthcheck-protocol" "HTTPS" }}
     {{- $_ := merge $ingress (dict "annotations" $https) }}
+  {{- else if eq $ingress.className "nginx" }}
+    {{- $_ := merge $ingress (dict "annotations" (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS")) }}
   {{- else if and (eq $ingress.className "traefik") (not $hasScheme) }}
     {{- fail "Traefik speaks plain HTTP to the pods, which accept only TLS: move the certificate to ingress.tlsSecretName and remove the tls and service values, or set tls.allowPlain=true" }}
   {{- end }}
