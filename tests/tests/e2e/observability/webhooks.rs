@@ -319,11 +319,12 @@ async fn pause_replace_discard_and_retry_after_503() {
             Reaction::Respond(if request.json()["data"]["tag"] == tag { status } else { 200 })
         });
     };
-    let secret = secret(&operator, &add("old")).await;
+    let secret = secret(&operator, &format!("{} --header X-Team:shop", add("old"))).await;
     operator.run("webhook pause ci").await;
     push_tag(&cluster, "a").await;
     operator.try_run(&add("new")).await.expect_err("the name is already in use");
-    operator.run(&format!("{} --replace", add("new"))).await;
+    let (code, errors) = operator.exit_code_and_errors(&format!("{} --replace", add("new"))).await;
+    assert!(code == Some(0) && errors.contains("headers: set -> not set"), "{errors}");
     assert_eq!(operator.json("webhook list").await.expect("a list")[0]["state"], "paused");
     assert_eq!(receiver.connections(), 0);
     operator.run("webhook resume ci").await;

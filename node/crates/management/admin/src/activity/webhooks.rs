@@ -180,7 +180,13 @@ fn describe_settings(context: &Context, name: &str, given: &AddWebhook) -> Resul
     let warning = describe_empty_filter(&settings);
     let mut details = options(&settings).diff(before.as_ref().map(options).as_ref());
     let encrypted = context.services().events.compare_destination(name, &url, &headers, &authorities)?;
-    details.extend(encrypted.into_iter().map(|part| Detail::Value(part, "changed".to_owned())));
+    details.extend(encrypted.into_iter().map(|part| {
+        if (part == "headers" && headers.is_empty()) || (part == "ca_file" && authorities.is_empty()) {
+            Detail::Difference { setting: part, before: "set".to_owned(), after: "not set".to_owned() }
+        } else {
+            Detail::Value(part, "changed".to_owned())
+        }
+    }));
     if !for_team {
         // The command has the same defaults.
         settings = given.settings.clone().unwrap_or_default();

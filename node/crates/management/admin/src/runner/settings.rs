@@ -53,6 +53,13 @@ impl Settings {
         self.0.iter().filter_map(line).collect()
     }
 
+    /// The lines of [`Settings::diff`] for the settings that are no longer set.
+    pub(crate) fn dropped(&self, before: &Settings) -> Vec<Detail> {
+        let mut differences = self.diff(Some(before));
+        differences.retain(|detail| matches!(detail, Detail::Difference { after, .. } if after == NOT_SET));
+        differences
+    }
+
     pub(crate) fn append_to(&self, command: CliCommand) -> CliCommand {
         self.0.iter().fold(command, |command, (name, values, spelling)| match spelling {
             Spelling::WithValue => command.options(&format!("--{name}"), values),

@@ -6,7 +6,7 @@ use state::rows::RemoteKind;
 
 use super::allowlist;
 use crate::runner::{WarningCode, non_empty};
-use crate::types::{ChangeRemoteResponse, PreviewChangeRequest, RemoteConnection};
+use crate::types::{ChangeRemoteResponse, PreviewChangeRequest, RemoteConnection, RemoteSummary};
 use crate::{CliCommand, Context, Detail, Error, ErrorKind, Plan, Services, Settings};
 
 type Outcome = Result<ChangeRemoteResponse, OperationError>;
@@ -42,19 +42,21 @@ pub(super) fn check_address(context: &Context, connection: &Option<RemoteConnect
     }
 }
 
-/// Describes new settings. `before` are those that they replace.
+/// Describes new settings. `before` are those that they replace, and `stored` is the earlier connection.
 pub(super) fn put(
     subject: &str,
     command: CliCommand,
     connection: &Option<RemoteConnection>,
     settings: &Settings,
     before: Option<Settings>,
+    stored: Option<RemoteSummary>,
 ) -> Plan {
     let mut details = Vec::from_iter(url(connection).map(|url| Detail::Value("address", url.to_owned())));
     details.extend(settings.diff(before.as_ref()));
     if connection.is_some() && details.is_empty() {
         details.push(Detail::Value("connection", "changed".to_owned()));
     }
+    details.extend(dropped_options(connection, stored));
     let access = connection.as_ref().map(connection_options).unwrap_or_default();
     let command = access.append_to(settings.append_to(command)).flag_if(before.is_some(), "--replace");
     Plan::put(before.is_some(), subject, details, command)
@@ -73,6 +75,21 @@ pub(super) fn report(plan: &mut Plan, context: &Context, command: &str, result: 
     let response = result.map_err(|error| explain(context.services(), command, error))?;
     plan.change.warn(WarningCode::Remote, response.warnings);
     Ok(response.revision)
+}
+
+/// A new connection replaces the whole stored one, also the options that it omits.
+fn dropped_options(connection: &Option<RemoteConnection>, stored: Option<RemoteSummary>) -> Vec<Detail> {
+    let (Some(connection), Some(stored)) = (connection, stored) else { return Vec::new() };
+    let RemoteSummary { username, credential_helper, allow_networks, allow_ports, plain, .. } = stored;
+    let before = RemoteConnection {
+        username,
+        credential_helper,
+        allow_networks,
+        allow_ports,
+        plain,
+        ..RemoteConnection::default()
+    };
+    connection_options(connection).dropped(&connection_options(&before))
 }
 
 fn connection_options(connection: &RemoteConnection) -> Settings {
@@ -98,5 +115,19 @@ pub(super) async fn add_next_pass(plan: &mut Plan, preview: impl Future<Output =
     match tokio::time::timeout(WAIT, preview).await {
         Ok(Ok(found)) => plan.change.details.extend(found.warnings.into_iter().map(Detail::Effect)),
         _ => plan.change.warn(WarningCode::Remote, ["cannot preview what the next pass moves or deletes"]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_connection_names_the_options_that_it_drops() {
+        let stored = RemoteSummary { username: "ci".into(), allow_ports: vec![5000], ..RemoteSummary::default() };
+        let connection = RemoteConnection { allow_ports: vec![5000], plain: true, ..RemoteConnection::default() };
+        let dropped = dropped_options(&Some(connection), Some(stored.clone()));
+        assert_eq!(Vec::from_iter(dropped.iter().map(Detail::to_string)), ["username: ci -> not set"]);
+        assert!(dropped_options(&None, Some(stored)).is_empty());
     }
 }

@@ -94,7 +94,7 @@ impl Mutation for StartImportRequest {
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         authorize_import(context, self)?;
         let before = find(context, &self.name)?.filter(|status| self.replace && status.state != "finished");
-        let before = before.and_then(|status| status.settings);
+        let (before, remote) = before.map_or((None, None), |status| (status.settings, status.remote));
         let command = CliCommand::new("import start").arg(&self.name).options("--from", url(&self.connection));
         let settings = options(&self.settings.clone().unwrap_or_default());
         Ok(put(
@@ -103,6 +103,7 @@ impl Mutation for StartImportRequest {
             &self.connection,
             &settings,
             before.as_ref().map(options),
+            remote,
         ))
     }
 

@@ -37,12 +37,13 @@ impl Mutation for AddMirrorRequest {
 
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         check_address(context, &self.connection)?;
-        let before = find(context, &self.name)?.and_then(|status| status.settings).filter(|_| self.replace);
+        let status = find(context, &self.name)?.filter(|_| self.replace);
+        let (before, remote) = status.map_or((None, None), |status| (status.settings, status.remote));
         let settings = self.settings.clone().unwrap_or_default();
         let command = CliCommand::new("mirror create").prefix(&settings.prefix);
         let command = url(&self.connection).into_iter().fold(command, CliCommand::arg).option("--name", &self.name);
         let subject = format!("the mirror {}", self.name);
-        Ok(put(&subject, command, &self.connection, &options(&settings), before.as_ref().map(options)))
+        Ok(put(&subject, command, &self.connection, &options(&settings), before.as_ref().map(options), remote))
     }
 
     async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {

@@ -49,7 +49,8 @@ impl Mutation for AddUpstreamRequest {
 
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         check_address(context, &self.connection)?;
-        let before = stored(context, &self.name)?.and_then(|status| status.settings).filter(|_| self.replace);
+        let status = stored(context, &self.name)?.filter(|_| self.replace);
+        let (before, remote) = status.map_or((None, None), |status| (status.settings, status.remote));
         let command = CliCommand::new("upstream create").arg(&self.name).options("--url", url(&self.connection));
         let settings = options(&self.settings.clone().unwrap_or_default());
         let plan = put(
@@ -58,6 +59,7 @@ impl Mutation for AddUpstreamRequest {
             &self.connection,
             &settings,
             before.as_ref().map(options),
+            remote,
         );
         let change = PreviewChangeRequest { add_upstream: Some(self.clone()), ..Default::default() };
         Ok(with_preview(plan, context, change).await)
