@@ -11,7 +11,7 @@ use crate::{Client, Failure, Output};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UploadsCommand {
-    /// List a node's upload sessions and its copies of other nodes' uploads, most recently active first
+    /// List a node's upload sessions and other unfinished transfers, most recently active first
     List(UploadsList),
     /// Cancel upload sessions and free their disk space
     Cancel(UploadsCancel),
@@ -69,9 +69,11 @@ async fn cancel(UploadsCancel { uuids, node }: UploadsCancel) -> Result<(), Fail
 }
 
 fn uploads_table(uploads: &[UploadSession], colour: bool) -> String {
-    let row = |UploadSession { uuid, repository, bytes, client, silent_ms: idle_ms, is_copy }: &UploadSession| {
+    let row = |upload: &UploadSession| {
+        let UploadSession { uuid, repository, bytes, client, silent_ms: idle_ms, is_copy, owner, .. } = upload;
         let idle = Cell::number(units::duration_ms(*idle_ms));
-        let client = client.as_deref().unwrap_or(if *is_copy { "(copy)" } else { "–" });
+        let absent = if *is_copy { format!("({})", owner.as_deref().unwrap_or("copy")) } else { "–".to_owned() };
+        let client = client.clone().unwrap_or(absent);
         let repository = if repository.is_empty() { "–" } else { repository };
         vec![uuid.clone().into(), Cell::number(units::bytes(*bytes)), idle, client.into(), repository.into()]
     };
@@ -88,19 +90,25 @@ pub(crate) struct UploadSession {
     /// `None` if the node has restarted since the client's last request.
     client: Option<String>,
     silent_ms: u64,
-    /// The session is on another node.
+    /// The bytes belong to no session on this node.
     is_copy: bool,
+    /// Set for a transfer that is no upload, such as `import old`.
+    owner: Option<String>,
+    /// The blob of that transfer.
+    digest: Option<String>,
 }
 
 /// Lists a node's upload sessions, most recently active first.
 async fn fetch_uploads(endpoint: &str) -> Result<Vec<UploadSession>, Failure> {
-    let from_wire = |Upload { uuid, repository, bytes, client, silent_ms, is_copy }| UploadSession {
+    let from_wire = |Upload { uuid, repository, bytes, client, silent_ms, is_copy, owner, digest }| UploadSession {
         uuid,
         repository,
         bytes,
         client: (!client.is_empty()).then_some(client),
         silent_ms,
         is_copy,
+        owner: (!owner.is_empty()).then_some(owner),
+        digest: (!digest.is_empty()).then_some(digest),
     };
     let (mut all, mut from) = (Vec::new(), String::new());
     loop {
@@ -129,6 +137,8 @@ mod tests {
             client: client.map(str::to_owned),
             silent_ms: idle_ms,
             is_copy: false,
+            owner: None,
+            digest: None,
         };
         let table = uploads_table(&[upload(1, Some("10.0.0.7"), 300_000), upload(61_400_000, None, 0)], false);
         let lines: Vec<&str> = table.lines().collect();

@@ -27,7 +27,7 @@ pub(crate) use identity::{StoreMarker, encode_identity, parse_identity, read_ide
 pub(crate) use layout::{
     ALGORITHMS, DataName, JOURNAL_EXTENSION, Layout, MIGRATION_PREFIX, PREFIXES, StagingName, blob_key,
     chunk_hashes_key, parse_data, parse_download, parse_fetch, parse_prefix, parse_staged, parse_stream, parse_suspect,
-    prefix_number,
+    parse_transfer, prefix_number,
 };
 pub(crate) use local::LocalBackend;
 pub(crate) use open_file::OpenFile;

@@ -21,7 +21,7 @@ use crate::hash::ChunkHashes;
 pub use crate::model::{
     BodyFault, BucketSection, ByteStream, CachedBlob, CommittedBlob, DiskSpace, DownloadKey, IdleUpload, LoadError,
     OpenUpload, PartialDownload, ReadError, ReplicaDescriptor, SectionContents, SessionKey, SessionStatus, StagedCopy,
-    TenantId, UploadError, Uploader,
+    StagedTransfer, TenantId, TransferOwner, UploadError, Uploader,
 };
 pub use crate::pins::{Pin, RemovalClaim};
 use crate::read::{Audience, Queue, Readers};

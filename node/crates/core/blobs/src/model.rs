@@ -1,6 +1,7 @@
 //! Types and errors shared by the crate's modules and its callers.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -93,6 +94,30 @@ pub struct StagedCopy {
     pub bytes: u64,
     /// Time since the last write.
     pub idle: Duration,
+}
+
+/// A running or interrupted transfer in `staging/` that belongs to no upload.
+#[derive(Clone, Debug)]
+pub struct StagedTransfer {
+    /// Derived from the file's name.
+    pub id: SessionKey,
+    pub owner: TransferOwner,
+    /// Includes the parts in the bucket.
+    pub bytes: u64,
+    /// Time since the last write.
+    pub idle: Duration,
+    pub(crate) path: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransferOwner {
+    Replication(Digest),
+    Import(DownloadKey),
+    Cache(DownloadKey),
+    /// A download that cannot be resumed.
+    Unnamed,
+    /// A store migration, or a rebuild of chunk hashes.
+    Maintenance,
 }
 
 /// A replica that is durable in the store, but not yet recorded in the replicated state.

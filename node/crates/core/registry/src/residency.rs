@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use boxed::boxed;
 use domain::{Digest, RegionId, RepositoryName};
 use parking_lot::Mutex;
 use state::rows::{MemberState, Region};
 use state::view::{self, Error, Zone};
+
+/// How often a running download checks its residency.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Strict residency keeps a repository's blobs out of this region.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -93,6 +97,17 @@ impl Residency {
         let own = self.reads.region_name();
         let reason = format!("strict residency keeps the layers of `{name}` in {names}, and this is {own}");
         Ok(Some(Outside { reason, advice, urls, has_no_region: inside.is_empty() }))
+    }
+
+    /// Returns once this region may no longer handle a repository's blobs.
+    #[boxed]
+    pub async fn wait_until_outside(&self, repository: &RepositoryName) -> Outside {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if let Ok(Some(outside)) = self.outside(repository.as_str()) {
+                return outside;
+            }
+        }
     }
 
     /// See [`state::View::may_link`].

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use blobs::handle::{ReadError, SessionKey, StagedCopy};
+use blobs::handle::{ReadError, SessionKey, StagedCopy, TransferOwner};
 use domain::{Digest, RepositoryName, limits};
 use futures_util::future::join_all;
 
@@ -71,17 +71,18 @@ pub(crate) async fn run(context: Context) {
 async fn sweep(context: &Context, previous: &Orphans) -> Result<Orphans, BoxError> {
     let ended = list(context).await?.into_iter().filter(|(_, owner)| *owner == CopyOwner::Ended);
     let mut found = Orphans { copies: ended.map(|(copy, _)| copy.session).collect(), fetches: BTreeSet::new() };
-    for digest in context.blobs.partial_fetches().await? {
+    for transfer in context.blobs.staged_transfers().await? {
+        let TransferOwner::Replication(digest) = transfer.owner else { continue };
         let info = context.cluster.blob_info(&digest)?;
         if info.blob.is_none() || info.is_local() {
             found.fetches.insert(digest);
+            if previous.fetches.contains(&digest) {
+                context.blobs.discard_transfer(transfer).await?;
+            }
         }
     }
     for session in found.copies.intersection(&previous.copies) {
         context.blobs.discard_staged_copy(*session).await?;
-    }
-    for digest in found.fetches.intersection(&previous.fetches) {
-        context.blobs.discard_fetch(*digest).await?;
     }
     Ok(found)
 }

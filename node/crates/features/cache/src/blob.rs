@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! cold, service    serving a flight to clients; serving it, and leases, to other nodes
+//! cleanup          deletes interrupted downloads that have lost their source
 //! fetch            runs a flight
 //! stored, reader   reuse of blobs that the cluster holds; following a growing file
 //! catch_up         serves readers that are too far behind a download to a bucket
@@ -14,6 +15,7 @@
 //! ```
 
 mod catch_up;
+mod cleanup;
 mod cold;
 mod context;
 mod error;
@@ -72,6 +74,11 @@ impl Blobs {
         let lingering = Semaphore::new(LINGERING_MAX);
         let relays = Arc::new(Semaphore::new(RELAYS_MAX));
         Blobs(Arc::new(Context { sources, registry, store, reads, peers, tasks, flights, leases, lingering, relays }))
+    }
+
+    pub(crate) fn start_cleanup(&self) {
+        let context = self.0.clone();
+        self.0.tasks.supervise("cache downloads", move || cleanup::run(context.clone()));
     }
 
     pub fn add_services(&self, routes: &mut tonic::service::RoutesBuilder) {

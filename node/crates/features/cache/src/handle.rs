@@ -109,6 +109,7 @@ impl Handle {
         let (reads, writes, peers) = (metadata.reads.clone(), metadata.writes.clone(), metadata.peers.clone());
         let sources = Sources::new(reads.clone(), remotes.clone(), tasks.clone());
         let blobs = Blobs::new(sources.clone(), registry.clone(), store, reads.clone(), peers, tasks.clone());
+        blobs.start_cleanup();
         let lookups = Arc::new(Lookups::new(metadata, registry.clone(), blobs.clone(), tasks.clone()));
         let (usage, measured) = (Arc::default(), Arc::default());
         let names = Arc::new(Names::new(reads.clone()));

@@ -2,6 +2,7 @@
 
 use http::{Method, StatusCode};
 use tests::cluster::WAIT_TIMEOUT;
+use tests::operator::Operator;
 use tests::source_registry::{Auth, Fault, Match};
 use tests::wait;
 
@@ -144,6 +145,48 @@ async fn blob_beyond_the_quota_is_served_without_being_kept() {
     })
     .await;
     assert_eq!(fixture.cluster.regions[0].files("blobs/data").len(), 0);
+}
+
+/// Waits until the regions together have this many downloads in their staging directories.
+async fn await_spools(fixture: &Fixture, expected: usize) {
+    wait::until("the number of staged downloads", WAIT_TIMEOUT, || async {
+        let files = fixture.cluster.regions.iter().flat_map(|region| region.files("staging/stream-cache-"));
+        let spools = Vec::from_iter(files.filter(|file| file.extension().is_none()));
+        if spools.len() == expected { Ok(()) } else { Err(format!("{spools:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn interrupted_download_is_listed_and_ends_with_its_upstream() {
+    let mut fixture = Fixture::start(1).await;
+    let _gate = fixture.hold();
+    drop(fixture.begin_pull(0, "hub/app").await);
+    fixture.cluster.kill(0);
+    fixture.cluster.restart(0);
+    let cli = Operator(fixture.cluster.regions[0].endpoint());
+    wait::until("the download to be listed", WAIT_TIMEOUT, || async {
+        let listed = cli.try_run_with("--node", "uploads list").await?;
+        if listed.contains("(upstream hub)") { Ok(()) } else { Err(listed) }
+    })
+    .await;
+    fixture.cluster.leader().await;
+    fixture.run("upstream remove hub").await;
+    await_spools(&fixture, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn running_download_ends_when_residency_bars_its_region() {
+    let fixture = Fixture::start(2).await;
+    let gate = fixture.hold();
+    let pull = fixture.begin_pull(1, "hub/app").await;
+    let inside = fixture.cluster.regions[0].name;
+    fixture.run(&format!("policy set hub --placement {inside} --residency strict --durability local")).await;
+    await_spools(&fixture, 0).await;
+    drop(gate);
+    assert!(pull.finish().await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -62,6 +62,8 @@ async fn partial_download_survives_a_crash_but_not_its_import() {
     let _gate = test.source.hold(downloads, 100_000);
     test.cli.run("import sync old").await;
     test.await_partial_downloads(&[100_000]).await;
+    let listed = test.cli.try_run_with("--node", "uploads list --json").await.unwrap();
+    assert!(listed.contains(r#""owner":"import old""#) && listed.contains(r#""bytes":100000"#), "{listed}");
     test.cli.run("import cancel old").await;
     test.await_partial_downloads(&[]).await;
     test.cluster.finish().await;

@@ -10,7 +10,7 @@
 //! staging/fetch-<algorithm>-<hex>            the data of a verified transfer
 //! staging/download-<owner>-<algorithm>-<hex> unverified data of a resumable download from another registry
 //! staging/stream-<session uuid>              unverified data of another member's upload
-//! staging/stream-cache-<uuid>                unverified data of a cache's download
+//! staging/stream-cache-<source>-<owner>-…    unverified data of a cache's download; ends with its digest
 //! staging/replica-<random id>                unverified data that cannot be resumed
 //! staging/….journal                          the checkpoints of any such data above 16 MiB
 //! staging/moved-<session uuid>               empty marker: the upload was handed to another node
@@ -36,7 +36,7 @@ use domain::{Algorithm, Digest, ReplicaId};
 use parking_lot::Mutex;
 
 use super::files::{make_directory, spread_subdirectories, sync_directory};
-use crate::model::{CachedBlob, DownloadKey, SessionKey};
+use crate::model::{CachedBlob, DownloadKey, SessionKey, TransferOwner};
 
 pub(crate) const CHUNK_HASHES_SUFFIX: &str = ".groups";
 pub(crate) const RECORD_SUFFIX: &str = ".record";
@@ -50,6 +50,7 @@ const DOWNLOAD_PREFIX: &str = "download-";
 const REPLICA_PREFIX: &str = "replica-";
 const MOVED_PREFIX: &str = "moved-";
 const STREAM_PREFIX: &str = "stream-";
+const CACHE_STREAM_PREFIX: &str = "stream-cache-";
 pub(crate) const JOURNAL_EXTENSION: &str = "journal";
 /// The algorithms, in key order.
 pub(crate) const ALGORITHMS: [Algorithm; 2] = [Algorithm::Sha256, Algorithm::Sha512];
@@ -164,8 +165,8 @@ impl Layout {
         self.staging().join(format!("{FETCH_PREFIX}{}-{}", digest.algorithm().name(), digest.hex()))
     }
 
-    pub(crate) fn download(&self, DownloadKey { owner, digest }: &DownloadKey) -> PathBuf {
-        self.staging().join(format!("{DOWNLOAD_PREFIX}{owner}-{}-{}", digest.algorithm().name(), digest.hex()))
+    pub(crate) fn download(&self, key: &DownloadKey) -> PathBuf {
+        self.staging().join(format!("{DOWNLOAD_PREFIX}{}", download_name(key)))
     }
 
     pub(crate) fn replica(&self, id: ReplicaId) -> PathBuf {
@@ -176,8 +177,9 @@ impl Layout {
         self.staging().join(format!("{STREAM_PREFIX}{key}"))
     }
 
-    pub(crate) fn cache_stream(&self, key: SessionKey) -> PathBuf {
-        self.staging().join(format!("{STREAM_PREFIX}cache-{key}"))
+    pub(crate) fn cache_stream(&self, source: &str, key: &DownloadKey) -> PathBuf {
+        let source = blake3::hash(source.as_bytes()).to_hex();
+        self.staging().join(format!("{CACHE_STREAM_PREFIX}{}-{}", &source.as_str()[..32], download_name(key)))
     }
 
     /// The files of one kind in `staging/`. Blocks.
@@ -296,6 +298,10 @@ fn flat_name(digest: &Digest, copy: ReplicaId) -> String {
     format!("{}-{}", digest.algorithm().name(), file_name(digest, copy))
 }
 
+fn download_name(DownloadKey { owner, digest }: &DownloadKey) -> String {
+    format!("{owner}-{}-{}", digest.algorithm().name(), digest.hex())
+}
+
 /// Splits `<algorithm>-<rest>`.
 fn parse_flat(name: &str) -> Option<(Algorithm, &str)> {
     let (algorithm, rest) = name.split_once('-')?;
@@ -324,7 +330,11 @@ pub(crate) fn parse_fetch(name: &str) -> Option<Digest> {
 
 /// Parses the name of a download's file in `staging/`.
 pub(crate) fn parse_download(name: &str) -> Option<DownloadKey> {
-    let (owner, name) = name.strip_prefix(DOWNLOAD_PREFIX)?.split_once('-')?;
+    parse_download_name(name.strip_prefix(DOWNLOAD_PREFIX)?)
+}
+
+fn parse_download_name(name: &str) -> Option<DownloadKey> {
+    let (owner, name) = name.split_once('-')?;
     let (algorithm, hex) = parse_flat(name)?;
     Some(DownloadKey { owner: owner.parse().ok()?, digest: parse_digest(algorithm, hex)? })
 }
@@ -353,6 +363,20 @@ pub(crate) fn parse_data(algorithm: Algorithm, name: &str) -> DataName {
 /// The upload of which a file in `staging/` is a copy.
 pub(crate) fn parse_stream(name: &str) -> Option<SessionKey> {
     parse_uuid(name.strip_prefix(STREAM_PREFIX)?).map(SessionKey)
+}
+
+/// The owner of a file in `staging/`. None for an upload, for its copy, and for files without blob data.
+pub(crate) fn parse_transfer(name: &str) -> Option<TransferOwner> {
+    let cache_key = || parse_download_name(name.strip_prefix(CACHE_STREAM_PREFIX)?.split_once('-')?.1);
+    let owner = match parse_staged(name) {
+        StagingName::Fetch => parse_fetch(name).map(TransferOwner::Replication),
+        StagingName::Download => parse_download(name).map(TransferOwner::Import),
+        StagingName::Stream if parse_stream(name).is_none() => cache_key().map(TransferOwner::Cache),
+        StagingName::Temporary => Some(TransferOwner::Maintenance),
+        StagingName::Replica => None,
+        _ => return None,
+    };
+    Some(owner.unwrap_or(TransferOwner::Unnamed))
 }
 
 /// Parses a file name in `staging/`.
@@ -454,6 +478,24 @@ mod tests {
         assert_eq!(parse_staged("fetch-sha256-00"), StagingName::Fetch);
         for foreign in ["", "x", "5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a", ".record"] {
             assert_eq!(parse_staged(foreign), StagingName::Foreign, "{foreign}");
+        }
+    }
+
+    #[test]
+    fn every_transfer_names_its_owner() {
+        let layout = Layout::new(Path::new("/r"));
+        let key = DownloadKey { owner: 7, digest: Digest::Sha256([1; 32]) };
+        for (path, owner) in [
+            (layout.fetch(&key.digest), Some(TransferOwner::Replication(key.digest))),
+            (layout.download(&key), Some(TransferOwner::Import(key))),
+            (layout.cache_stream("hub/app", &key), Some(TransferOwner::Cache(key))),
+            (layout.replica(ReplicaId([2; 16])), Some(TransferOwner::Unnamed)),
+            (layout.rebuilt_hashes(ReplicaId([2; 16])), Some(TransferOwner::Maintenance)),
+            (layout.download(&key).with_extension(JOURNAL_EXTENSION), None),
+            (layout.stream(SessionKey([3; 16])), None),
+            (layout.upload(SessionKey([3; 16])), None),
+        ] {
+            assert_eq!(parse_transfer(path.file_name().unwrap().to_str().unwrap()), owner, "{path:?}");
         }
     }
 }

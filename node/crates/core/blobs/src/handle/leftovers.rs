@@ -1,6 +1,6 @@
 //! Finds and deletes staged copies of uploads, partial transfers and quarantined replicas.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
@@ -9,8 +9,8 @@ use boxed::boxed;
 use domain::Digest;
 
 use super::Handle;
-use crate::disk::{StagingName, if_exists, parse_fetch, parse_stream, parse_suspect};
-use crate::model::{ReadError, SessionKey, StagedCopy};
+use crate::disk::{StagingName, if_exists, parse_fetch, parse_stream, parse_suspect, parse_transfer};
+use crate::model::{ReadError, SessionKey, StagedCopy, StagedTransfer, TransferOwner};
 use crate::store::Store;
 
 fn list<K>(directory: PathBuf, parse: fn(&str) -> Option<K>) -> io::Result<Vec<(K, PathBuf)>> {
@@ -27,13 +27,27 @@ fn quarantined(store: &Store) -> io::Result<Vec<(Digest, PathBuf)>> {
     list(store.layout.quarantine(), |name| Some(parse_suspect(name)?.0))
 }
 
-fn staged_copies(store: &Store) -> io::Result<Vec<StagedCopy>> {
+/// A file's length and the time since its last write. None if it is gone.
+fn measure(path: &Path) -> io::Result<Option<(u64, Duration)>> {
     let now = UNIX_EPOCH + Duration::from_millis(runtime::clock::wall_ms());
+    let Some(file) = if_exists(fs::metadata(path))? else { return Ok(None) };
+    Ok(Some((file.len(), now.duration_since(file.modified()?).unwrap_or_default())))
+}
+
+fn staged_transfers(store: &Store) -> io::Result<Vec<StagedTransfer>> {
+    let mut transfers = Vec::new();
+    let files = list(store.layout.staging(), |name| Some((parse_transfer(name)?, blake3::hash(name.as_bytes()))))?;
+    for ((owner, hash), path) in files {
+        let id = SessionKey(std::array::from_fn(|index| hash.as_bytes()[index]));
+        transfers.extend(measure(&path)?.map(|(bytes, idle)| StagedTransfer { id, owner, bytes, idle, path }));
+    }
+    Ok(transfers)
+}
+
+fn staged_copies(store: &Store) -> io::Result<Vec<StagedCopy>> {
     let mut copies = Vec::new();
     for (session, path) in list(store.layout.staging(), parse_stream)? {
-        let Some(file) = if_exists(fs::metadata(path))? else { continue };
-        let idle = now.duration_since(file.modified()?).unwrap_or_default();
-        copies.push(StagedCopy { session, bytes: file.len(), idle });
+        copies.extend(measure(&path)?.map(|(bytes, idle)| StagedCopy { session, bytes, idle }));
     }
     Ok(copies)
 }
@@ -52,18 +66,21 @@ impl Handle {
         Ok(self.0.store.run_io(move |store| transfers.discard_path(store.layout.stream(session))).await?)
     }
 
-    /// The blobs that have a running or interrupted fetch.
+    /// All staged blob data that belongs neither to an upload nor to its copy.
     #[boxed]
-    pub async fn partial_fetches(&self) -> Result<Vec<Digest>, ReadError> {
-        let files = self.0.store.run_io(|store| list(store.layout.staging(), parse_fetch)).await?;
-        Ok(files.into_iter().map(|(digest, _)| digest).collect())
+    pub async fn staged_transfers(&self) -> Result<Vec<StagedTransfer>, ReadError> {
+        Ok(self.0.store.run_io(staged_transfers).await?)
     }
 
-    /// Returns false if the fetch is still running.
+    /// Returns false if the transfer is still running.
     #[boxed]
-    pub async fn discard_fetch(&self, digest: Digest) -> Result<bool, ReadError> {
+    pub async fn discard_transfer(&self, transfer: StagedTransfer) -> Result<bool, ReadError> {
+        // Maintenance does not claim its files.
+        if transfer.owner == TransferOwner::Maintenance {
+            return Ok(false);
+        }
         let transfers = Arc::clone(&self.0.transfers);
-        Ok(self.0.store.run_io(move |_| transfers.discard(&digest)).await?)
+        Ok(self.0.store.run_io(move |_| transfers.discard_path(transfer.path)).await?)
     }
 
     /// Deletes the bytes of interrupted streams, whose blobs and repositories are not known.

@@ -1,6 +1,5 @@
 //! Receives blobs from other members and registries, and resumes interrupted transfers.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use boxed::boxed;
@@ -94,23 +93,18 @@ impl Handle {
         Ok(spool)
     }
 
-    fn source_spool_path(&self, source: &str, digest: Digest) -> PathBuf {
-        let hash = blake3::hash(format!("{digest} {source}").as_bytes());
-        self.0.store.layout.cache_stream(SessionKey(std::array::from_fn(|index| hash.as_bytes()[index])))
-    }
-
     /// A spool that continues at the last checkpoint of an interrupted download from the same source.
     #[boxed]
-    pub async fn source_spool(&self, source: &str, digest: Digest) -> Result<Spool, UploadError> {
-        let path = self.source_spool_path(source, digest);
-        let opened = Spool::open(&self.0.transfers, path, Resume::FromCheckpoint(u64::MAX), digest).await;
+    pub async fn source_spool(&self, source: &str, key: DownloadKey) -> Result<Spool, UploadError> {
+        let path = self.0.store.layout.cache_stream(source, &key);
+        let opened = Spool::open(&self.0.transfers, path, Resume::FromCheckpoint(u64::MAX), key.digest).await;
         opened.map_err(|error| self.with_space_details(error))
     }
 
     /// Whether [`Handle::source_spool`] has a checkpoint.
     #[boxed]
-    pub async fn has_source_spool(&self, source: &str, digest: Digest) -> bool {
-        let path = self.source_spool_path(source, digest);
+    pub async fn has_source_spool(&self, source: &str, key: DownloadKey) -> bool {
+        let path = self.0.store.layout.cache_stream(source, &key);
         self.0.store.run(move |_| journal::exists(&path)).await.unwrap_or(false)
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use blobs::handle::{Spool, VerifiedSpool};
+use blobs::handle::{DownloadKey, Spool, VerifiedSpool};
 use bytes::Bytes;
 use consensus::ReadConsistency;
 use domain::{ByteRange, Digest, NodeId, ReplicaId, RepositoryName};
@@ -113,11 +113,15 @@ impl Fetch {
     }
 
     async fn run(mut self, guard: FlightGuard) {
-        let outcome = timeout(FLIGHT_TIMEOUT, self.fetch_and_keep()).await;
-        let outcome = outcome.unwrap_or_else(|_| Err(Error::unavailable("the download took more than 30 hours")));
         let (context, flight) = (self.context.clone(), &guard.flight);
-        drop(self);
         let (repo, digest) = (&flight.source.repository, flight.digest);
+        let outcome = tokio::select! {
+            outcome = timeout(FLIGHT_TIMEOUT, self.fetch_and_keep()) => {
+                outcome.unwrap_or_else(|_| Err(Error::unavailable("the download took more than 30 hours")))
+            }
+            outside = context.registry.residency().wait_until_outside(repo) => Err(Error::unavailable(outside)),
+        };
+        drop(self);
         let mut lingering = None;
         match &outcome {
             Ok(()) => limit_open_spools(&context, flight),
@@ -143,7 +147,7 @@ impl Fetch {
     }
 
     async fn fetch_and_keep(&mut self) -> Result<(), Error> {
-        if self.context.store.has_source_spool(&self.spool_owner(), self.flight.digest).await {
+        if self.context.store.has_source_spool(self.flight.source.repository.as_str(), self.spool_key()).await {
             self.spool = Some(self.open_spool().await?);
         }
         let supplier = self.fill().await?;
@@ -168,12 +172,12 @@ impl Fetch {
     }
 
     /// The bytes of one source and repository prove nothing about another.
-    fn spool_owner(&self) -> String {
-        format!("{} {}", self.flight.source_key, self.flight.source.repository)
+    fn spool_key(&self) -> DownloadKey {
+        DownloadKey { owner: self.flight.source.remote.changed.0, digest: self.flight.digest }
     }
 
     async fn open_spool(&mut self) -> Result<Spool, Error> {
-        Ok(self.context.store.source_spool(&self.spool_owner(), self.flight.digest).await?)
+        Ok(self.context.store.source_spool(self.flight.source.repository.as_str(), self.spool_key()).await?)
     }
 
     async fn fill(&mut self) -> Result<Supplier, Error> {

@@ -9,6 +9,7 @@ use domain::manifest::{Child, UNKNOWN_SIZE};
 use futures_util::{StreamExt as _, TryFutureExt as _, stream};
 use parking_lot::Mutex;
 use registry::ingest;
+use registry::residency::Outside;
 
 use super::listing::Repository;
 use super::{Pass, SMALL_BYTES_MAX};
@@ -48,13 +49,14 @@ impl Attempt {
     }
 }
 
+fn barred(outside: &Outside) -> Failure {
+    Failure::Permanent(format!("{}; import this repository with a job of its own", outside.reason))
+}
+
 impl Pass {
     pub(super) async fn download(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {
         if let Some(outside) = self.services.residency.outside(repository.target.as_str())? {
-            return Err(Failure::Permanent(format!(
-                "{}; import this repository with a job of its own",
-                outside.reason
-            )));
+            return Err(barred(&outside));
         }
         if self.bandwidth.is_paused() && self.job.open_check() == Some(Check::ForceFinish) {
             return Err(Failure::Outage("the bandwidth limit is 0".to_owned()));
@@ -65,7 +67,11 @@ impl Pass {
         loop {
             self.bandwidth.consume(0).await;
             let attempt: Arc<Mutex<Attempt>> = Arc::default();
-            let Err(failure) = Box::pin(self.try_download(repository, child, &attempt)).await else { return Ok(()) };
+            let result = tokio::select! {
+                result = Box::pin(self.try_download(repository, child, &attempt)) => result,
+                outside = self.services.residency.wait_until_outside(&repository.target) => Err(barred(&outside)),
+            };
+            let Err(failure) = result else { return Ok(()) };
             let attempt = std::mem::take(&mut *attempt.lock());
             first_offset = first_offset.or(attempt.offset);
             // A crash may have torn the bytes that were kept. They are deleted now.

@@ -1,14 +1,15 @@
-//! Admin operations that list and cancel upload sessions.
+//! Admin operations that list and cancel upload sessions and other unfinished transfers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use blobs::handle::{OpenUpload, SessionKey};
+use blobs::handle::{OpenUpload, SessionKey, StagedTransfer, TransferOwner};
 use boxed::boxed;
 use consensus::Origin;
 use domain::upload_id::uuid;
 use health::units;
 use replication::handle::CopyOwner;
+use state::rows::{ImportJob, Upstream};
 
 use crate::activity::audit::record_action;
 use crate::error::Error;
@@ -22,6 +23,29 @@ use crate::types::{
 fn to_api(session: SessionKey, bytes: u64, idle: Duration) -> Upload {
     let silent_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
     Upload { uuid: uuid(&session.0), bytes, silent_ms, ..Upload::default() }
+}
+
+fn transfer_to_api(transfer: &StagedTransfer, upstreams: &[Upstream], imports: &[ImportJob]) -> Upload {
+    let name_import = |job: &ImportJob| format!("import {}", job.name);
+    let (owner, digest) = match transfer.owner {
+        TransferOwner::Replication(digest) => (Some("replication".to_owned()), Some(digest)),
+        TransferOwner::Import(key) => {
+            (imports.iter().find(|job| job.created.0 == key.owner).map(name_import), Some(key.digest))
+        }
+        TransferOwner::Cache(key) => {
+            let upstream = upstreams.iter().find(|row| row.changed.0 == key.owner);
+            let cutover = imports.iter().find(|job| job.changed.0 == key.owner).map(name_import);
+            (upstream.map(|row| format!("upstream {}", row.name)).or(cutover), Some(key.digest))
+        }
+        TransferOwner::Maintenance => (Some("maintenance".to_owned()), None),
+        TransferOwner::Unnamed => (None, None),
+    };
+    Upload {
+        is_copy: true,
+        owner: owner.unwrap_or_else(|| "download".to_owned()),
+        digest: digest.map(|digest| digest.to_string()).unwrap_or_default(),
+        ..to_api(transfer.id, transfer.bytes, transfer.idle)
+    }
 }
 
 #[boxed]
@@ -38,6 +62,10 @@ pub async fn list(services: &Services, request: ListUploadsRequest) -> ListUploa
         let repository = if let CopyOwner::Upload(name) = owner { name.to_string() } else { String::new() };
         uploads.push(Upload { repository, is_copy: true, ..to_api(copy.session, copy.bytes, copy.idle) });
     }
+    let transfers = services.blobs.staged_transfers().await.unwrap_or_default();
+    let remotes = services.metadata.local_view().and_then(|view| Ok((view.upstreams()?, view.imports()?)));
+    let (upstreams, imports) = remotes.unwrap_or_default();
+    uploads.extend(transfers.iter().map(|transfer| transfer_to_api(transfer, &upstreams, &imports)));
     uploads.sort_by_key(|upload| upload.silent_ms);
     let next = keep_page(&mut uploads, request.from.as_deref(), |upload| &upload.uuid);
     let identity = services.metadata.identity();
@@ -62,6 +90,7 @@ pub async fn cancel(
         match services.registry.uploads().cancel_local(&uuid).await {
             Ok(true) => cancelled.push(uuid),
             Ok(false) if discard_copy(services, &uuid).await? => cancelled.push(uuid),
+            Ok(false) if discard_transfer(services, &uuid).await? => cancelled.push(uuid),
             Ok(false) => unknown.push(uuid),
             Err(error) => return Err(Error::unavailable(format!("{uuid}: {error}"), "retry")),
         }
@@ -82,6 +111,18 @@ async fn discard_copy(services: &Services, id: &str) -> Result<bool, Error> {
     }
     let message = format!("{id} is the copy of an upload that is running on another node");
     Err(Error::precondition(message, "cancel the upload on that node"))
+}
+
+/// Returns false if this node has no such transfer.
+async fn discard_transfer(services: &Services, id: &str) -> Result<bool, Error> {
+    let failed = |error| Error::unavailable(format!("{id}: {error}"), "retry");
+    let transfers = services.blobs.staged_transfers().await.map_err(failed)?;
+    let Some(transfer) = transfers.into_iter().find(|transfer| uuid(&transfer.id.0) == id) else { return Ok(false) };
+    if services.blobs.discard_transfer(transfer).await.map_err(failed)? {
+        return Ok(true);
+    }
+    let message = format!("{id} is a transfer that is still running");
+    Err(Error::precondition(message, "wait for its end, or stop the owner that `cluster-cli uploads list` shows"))
 }
 
 /// Set if idle uploads take more of this node's disk than is left for pushes.
