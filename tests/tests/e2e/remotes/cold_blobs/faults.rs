@@ -147,6 +147,17 @@ async fn blob_beyond_the_quota_is_served_without_being_kept() {
     assert_eq!(fixture.cluster.regions[0].files("blobs/data").len(), 0);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blob_larger_than_the_quota_is_served_without_using_the_disk() {
+    let fixture = Fixture::start(1).await;
+    fixture.run("policy set hub --quota 100kB").await;
+    let gate = fixture.hold();
+    let pull = fixture.begin_pull(0, "hub/app").await;
+    await_spools(&fixture, 0).await;
+    drop(gate);
+    pull.finish().await.unwrap();
+}
+
 /// Waits until the regions together have this many downloads in their staging directories.
 async fn await_spools(fixture: &Fixture, expected: usize) {
     wait::until("the number of staged downloads", WAIT_TIMEOUT, || async {

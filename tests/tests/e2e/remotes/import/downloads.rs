@@ -70,6 +70,19 @@ async fn partial_download_survives_a_crash_but_not_its_import() {
 }
 
 #[tokio::test]
+async fn layer_beyond_the_quota_fails_before_its_bytes_arrive() {
+    let test = Migration::new().await;
+    test.cli.run("policy set app --quota 100kB").await;
+    let image = Image::new(1, &[2_000_000]);
+    test.source.push_image("app", "v1", &image).await;
+    // The download never ends, so only a check before its end can finish the pass.
+    let _gate = test.source.hold(Match::blobs().get().reference(&image.blobs[1].digest()), 200_000);
+    let problems = test.import("").await["problems"].to_string();
+    assert!(problems.contains("quota"), "{problems}");
+    test.await_partial_downloads(&[]).await;
+}
+
+#[tokio::test]
 async fn attempts_that_make_progress_never_fail_an_image() {
     let test = Migration::new().await;
     let (image, downloads) = test.seed_large("v1", 1).await;

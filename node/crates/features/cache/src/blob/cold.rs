@@ -27,7 +27,7 @@ pub struct ColdBlob {
     context: Arc<Context>,
     flight: Arc<Flight>,
     size: u64,
-    /// Set if the disk has no space, so that the blob passes through memory for this client alone.
+    /// Set if the disk or a quota has no space, so that the blob passes through memory for this client alone.
     relayed: Option<ByteStream<Error>>,
     respond_by: Instant,
     is_multipart: bool,
@@ -45,7 +45,9 @@ impl ColdBlob {
         let flight = fetch::join(context, source, digest, unreadable)?;
         let opening = async {
             match flight.content().await {
-                Err(error @ Error::Storage { .. }) => Box::pin(relay_whole(context, source, digest, error)).await,
+                Err(error @ (Error::Storage { .. } | Error::NotKept { .. })) => {
+                    Box::pin(relay_whole(context, source, digest, error)).await
+                }
                 content => content.map(|(_, size)| (size, None)),
             }
         };
@@ -83,7 +85,7 @@ impl ColdBlob {
             && peers::via_nodes(&context, &flight.source).into_iter().all(is_in_own_region)
             && !flight.progress.borrow().is_verified;
         let mut body = match relayed {
-            Some(_) if is_partial => return Err(Error::storage("the disk has no space to verify it")),
+            Some(_) if is_partial => return Err(Error::storage("the disk or a quota has no space to verify it")),
             Some(body) => body,
             None if is_partial && should_relay => {
                 timeout_at(respond_by, Box::pin(relay_range(&context, &flight, size, range)))

@@ -25,7 +25,7 @@ pub enum Error {
     #[error("cannot store the blob; retry, or use another region ({detail})")]
     Storage { detail: String },
     /// A quota is exceeded, or there is no quorum. Clients still get the blob.
-    #[error("the blob was downloaded but not stored: {detail}")]
+    #[error("the blob was not stored: {detail}")]
     NotKept { detail: String },
 }
 

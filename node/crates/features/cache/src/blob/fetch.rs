@@ -36,6 +36,8 @@ const FLIGHT_TIMEOUT: Duration = Duration::from_hours(30);
 const ATTEMPTS_MAX: usize = 8;
 /// The limit for a blob whose size the source reports neither for GET nor for HEAD.
 const UNSIZED_BYTES_MAX: u64 = 1 << 30;
+/// Up to this size, a blob is checked against its quotas only when it is recorded.
+const UNRESERVED_BYTES_MAX: u64 = 1 << 20;
 /// How long a stored blob may take to yield its first bytes before the source is asked.
 const STORED_WAIT: Duration = Duration::from_secs(5);
 /// How long an unrecorded blob is kept for further range requests.
@@ -126,6 +128,8 @@ impl Fetch {
         match &outcome {
             Ok(()) => limit_open_spools(&context, flight),
             Err(Error::NotFound) => {}
+            // Its clients get downloads of their own, which are counted.
+            Err(Error::NotKept { .. }) if !flight.progress.borrow().is_verified => {}
             Err(error @ Error::NotKept { .. }) => {
                 increment(&flight.source.remote.stats.not_stored);
                 tracing::info!(%repo, %digest, %error, "blob served without being cached");
@@ -343,6 +347,10 @@ impl Fetch {
             None => self.open_spool().await?,
         };
         if self.size.is_none() {
+            if let Err(error) = self.reserve_quota(size.unwrap_or(0)) {
+                spool.discard();
+                return Err(error.into());
+            }
             spool.admit(size.unwrap_or(0)).await.map_err(Error::from)?;
             self.size = size;
             let content = size.map(|size| (Content::Spool(spool.reader()), size));
@@ -350,6 +358,21 @@ impl Fetch {
         }
         let spool = self.spool.insert(spool);
         spool.append(body, self.size.unwrap_or(UNSIZED_BYTES_MAX)).await.map_err(Error::from)?
+    }
+
+    /// Fails if a quota keeps the blob off the disk.
+    fn reserve_quota(&self, size: u64) -> Result<(), Error> {
+        let (source, view) = (&self.flight.source, self.context.reads.local_view()?);
+        // Without a spool, each node needs its own route to the source. A linked blob already counts for its quota.
+        if size <= UNRESERVED_BYTES_MAX
+            || source.via().is_some()
+            || view.is_linked(&source.repository, &self.flight.digest)?
+        {
+            return Ok(());
+        }
+        let quotas = view.quotas_of(&source.repository)?.into_iter();
+        let quotas = Vec::from_iter(quotas.filter_map(|(prefix, row)| Some((prefix, row.allowed.bytes?))));
+        self.context.flights.reserve(&self.flight, size, &quotas)
     }
 
     /// Records the blob, unless its supplier has done so.

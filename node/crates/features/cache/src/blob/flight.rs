@@ -1,13 +1,14 @@
 //! The blobs that this node is fetching, and how far each has come.
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use blobs::handle::SpoolReader;
 use bytes::Bytes;
 use domain::{Digest, RepositoryName};
 use parking_lot::Mutex;
+use state::access::covers;
 use state::rows;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -42,6 +43,8 @@ pub(super) struct Flight {
     pub(super) late_readers: Mutex<Option<Arc<Mutex<LateReaders>>>>,
     /// The first bytes of the spool, which outlast their release.
     head: OnceLock<Bytes>,
+    /// See [`FlightTable::reserve`].
+    reserved_bytes: AtomicU64,
 }
 
 #[derive(Clone, Default)]
@@ -182,6 +185,23 @@ impl FlightTable {
         flights.any(|flight| flight.source.repository == *repository && flight.progress.borrow().is_following)
     }
 
+    /// Counts a flight's `size` against `quotas`, which are prefixes with their limits. Together, the downloads under a
+    /// quota may take as much space as it allows, so a full cache still shares them between its clients.
+    pub(super) fn reserve(&self, flight: &Flight, size: u64, quotas: &[(String, u64)]) -> Result<(), Error> {
+        let listed = self.listed.lock();
+        for (prefix, allowed) in quotas {
+            let others = listed.flights.values().flatten().filter(|other| other.digest != flight.digest);
+            let competing = others.filter(|other| covers(prefix, other.source.repository.as_str()));
+            let running: u64 = competing.map(|other| other.reserved_bytes.load(Ordering::Relaxed)).sum();
+            if running.saturating_add(size) > *allowed {
+                let detail = format!("its {size} bytes do not fit in the quota of `{prefix}`; raise the quota");
+                return Err(Error::NotKept { detail });
+            }
+        }
+        flight.reserved_bytes.store(size, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// Finds or adds a flight. A caller that gets a guard must run the flight. None if the source's queue is full.
     pub(super) fn join(&self, source: &Source, digest: Digest) -> Option<(Arc<Flight>, Option<FlightGuard>)> {
         let source_key = source_key(source);
@@ -202,6 +222,7 @@ impl FlightTable {
             has_range_readers,
             late_readers,
             head,
+            reserved_bytes: AtomicU64::new(0),
         });
         listed.flights.entry(digest).or_default().push(flight.clone());
         Some((flight.clone(), Some(FlightGuard { table: self.clone(), flight, source_slots })))
