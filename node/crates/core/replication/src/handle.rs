@@ -284,10 +284,11 @@ impl Handle {
         staged_copies::list(&self.services.context).await
     }
 
-    /// Ends the copies that no client waits for, if a local upload needs their disk space for its next `bytes`.
+    /// Ends the streams and fetches that no client waits for, if a local upload needs their space for its next `bytes`.
     #[boxed]
     pub async fn free_space_for(&self, bytes: u64) {
-        self.services.fetcher.replicas.free_space_for(&self.services.context.blobs, bytes).await;
+        let fetcher = &self.services.fetcher;
+        fetcher.replicas.free_space_for(&self.services.context.blobs, &fetcher.inflight, bytes).await;
     }
 
     pub fn residency_report(&self) -> ResidencyReport {

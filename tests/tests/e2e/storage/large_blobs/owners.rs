@@ -3,6 +3,7 @@
 use serde_json::Value;
 use tests::binaries;
 use tests::cluster::WAIT_TIMEOUT;
+use tests::config::quoted;
 use tests::content::Content;
 use tests::operator::Operator;
 use tests::upload::{Style, Upload};
@@ -104,4 +105,26 @@ async fn local_push_takes_the_space_of_a_background_copy() {
     pushed.finish(Style::SinglePut, 0, async {}).await.expect("the layer fits without the copy");
     copied.cancel().await.expect("the upload is cancelled");
     fixture.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn local_push_takes_the_space_of_a_background_fetch() {
+    let Some(mut fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
+    fixture.cluster.stop(2).await;
+    fixture.push("app", &Content::new(1, 104 * MIB), Style::SinglePut, async {}).await;
+    // The limit keeps the fetch running until the local push begins.
+    fixture.cluster.configure(2, &[("replication.bandwidth", quoted("2MB/s"))]);
+    fixture.cluster.restart(2);
+    let cli = Operator(fixture.cluster.regions[2].endpoint());
+    wait::until("the fetch to take a part of the disk", WAIT_TIMEOUT, || async {
+        let listed = cli.try_run_with("--node", "uploads list --json").await?;
+        let mut rows = listed.lines().flat_map(serde_json::from_str::<Value>);
+        let is_large = rows.any(|row| row["owner"] == "replication" && row["bytes"].as_u64() > Some(48 * MIB));
+        if is_large { Ok(()) } else { Err(listed.clone()) }
+    })
+    .await;
+    let local = fixture.cluster.at(2);
+    let mut pushed = Upload::open(&local, "other", &Content::new(2, 96 * MIB)).await.expect("an upload opens");
+    pushed.finish(Style::SinglePut, 0, async {}).await.expect("the layer fits without the fetch");
 }

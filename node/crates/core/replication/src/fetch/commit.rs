@@ -26,7 +26,7 @@ pub(super) enum AttemptError {
     Local(String),
     /// The transfer should continue from this node.
     FasterHolder(NodeId),
-    /// Neither this member nor a client needs the blob any more.
+    /// Neither this member nor a client needs the blob any more, or a local upload needs its space.
     Unwanted,
 }
 
@@ -126,6 +126,10 @@ pub(super) async fn finish_fetch(fetcher: &Fetcher, guard: &FetchGuard, result: 
                 report_replica(fetcher, fetch, &stored, pin).await;
             }
             drop(uncommitted);
+        }
+        Err(error) if fetch.preempted.is_cancelled() => {
+            fetcher.retries.lock().postpone(&fetch.digest, fetcher.context.now_ms());
+            fetch.finish(FetchOutcome::Failed(error));
         }
         Err(error) if should_pause(fetcher, fetch) => fetch.finish(FetchOutcome::Failed(error)),
         Err(error) => {

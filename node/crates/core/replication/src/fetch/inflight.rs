@@ -17,6 +17,7 @@ use runtime::clock::{self, Instant};
 use runtime::trace::{Span, SpanKind};
 use state::rows;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::priorities::PRIORITY_TTL_MS;
 use crate::model::error::FetchError;
@@ -81,6 +82,8 @@ pub(crate) struct InflightFetch {
     pub(crate) blob: rows::Blob,
     /// The corrupt local replica that this fetch replaces. Any other local replica means that an upload finished first.
     pub(crate) replaces: Option<ReplicaId>,
+    /// Cancelled by a local upload that needs the disk space.
+    pub(super) preempted: CancellationToken,
     started: Instant,
     state: watch::Sender<FetchState>,
     /// The number of clients reading from this fetch.
@@ -105,6 +108,7 @@ impl InflightFetch {
             digest,
             blob,
             replaces,
+            preempted: CancellationToken::new(),
             started: clock::now(),
             state: watch::Sender::new(FetchState::default()),
             clients: AtomicUsize::new(0),
@@ -389,6 +393,16 @@ impl InflightFetches {
         has_urgent && !is_oldest
     }
 
+    /// The unfinished fetches that take disk space, and for which no client waits. Those with the most bytes come first.
+    pub(super) fn preemptible(&self) -> Vec<Arc<InflightFetch>> {
+        let mut fetches = Vec::from_iter(self.map.lock().values().cloned());
+        fetches.retain(|fetch| {
+            fetch.is_running() && !fetch.is_urgent() && (1..fetch.blob.size).contains(&fetch.written())
+        });
+        fetches.sort_by_cached_key(|fetch| std::cmp::Reverse(fetch.written()));
+        fetches
+    }
+
     /// True if a fetch has all its bytes, and is moving them into the store. With a bucket, that can take minutes.
     pub(super) fn is_storing(&self) -> bool {
         self.map.lock().values().any(|fetch| fetch.is_running() && fetch.written() == fetch.blob.size)
@@ -479,6 +493,19 @@ mod tests {
         assert_eq!(yielding(), [false, true, true]);
         urgent.finish(FetchOutcome::Complete);
         assert_eq!(yielding(), [false; 3], "the urgent fetch finished");
+    }
+
+    #[test]
+    fn only_unfinished_background_fetches_are_preemptible() {
+        let inflight = Arc::new(InflightFetches::default());
+        let guards = [0, 10, 50, 60, 100].map(|written| {
+            let mut fetch = fetch_with_age(written, Duration::ZERO);
+            Arc::get_mut(&mut fetch).unwrap().blob.size = 100;
+            fetch.state.send_modify(|state| state.written = u64::from(written));
+            inflight.register(fetch).unwrap()
+        });
+        guards[3].fetch.prioritize();
+        assert_eq!(Vec::from_iter(inflight.preemptible().iter().map(|fetch| fetch.written())), [50, 10]);
     }
 
     #[test]

@@ -8,6 +8,8 @@ use crate::model::config::TRACKED_DIGESTS_MAX;
 
 /// The delay after the first failure. It doubles with each further failure.
 const DELAY_MS: u64 = 250;
+/// How long a preempted fetch leaves the disk to the local upload.
+const POSTPONE_MS: u64 = 30_000;
 /// Minimum interval between evictions from a full table.
 const SWEEP_MS: u64 = 1_000;
 
@@ -71,6 +73,13 @@ impl Retries {
         }
         retry.at_ms = now_ms + DEFER_POLL_MS;
         true
+    }
+
+    /// Delays a preempted fetch. Like a deferral, that ends when the blob becomes urgent.
+    pub(crate) fn postpone(&mut self, digest: &Digest, now_ms: u64) {
+        if let Some(retry) = self.entry(digest, now_ms) {
+            *retry = Retry { at_ms: now_ms + POSTPONE_MS, deferred_since_ms: Some(now_ms), ..Retry::default() };
+        }
     }
 
     /// How long the fetch has waited for a sibling.
@@ -186,6 +195,16 @@ mod tests {
         assert_eq!(eligible_holders(&mut retries, 1), [A, B], "skipping every holder resets the list");
         retries.skip_holder(&digest(1), B);
         assert_eq!(eligible_holders(&mut retries, 1), [A]);
+    }
+
+    #[test]
+    fn preempted_fetch_waits_unless_it_becomes_urgent() {
+        let mut retries = Retries::default();
+        retries.record_failure(&digest(1), 60_000, 0);
+        retries.postpone(&digest(1), 50);
+        assert_eq!(retries.retry_at_ms(&digest(1)), 50 + POSTPONE_MS);
+        retries.cancel_deferral(&digest(1));
+        assert_eq!(retries.retry_at_ms(&digest(1)), 0);
     }
 
     #[test]

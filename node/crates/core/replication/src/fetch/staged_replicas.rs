@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use runtime::clock;
 use tokio_util::sync::CancellationToken;
 
-use super::inflight::InflightFetch;
+use super::inflight::{InflightFetch, InflightFetches};
 use crate::model::config::RELAYED_BYTES_MIN;
 
 /// How long a fetch lets an open stream deliver its last bytes. Taking over would discard those in flight.
 const STREAM_WAIT_MAX: Duration = Duration::from_secs(3);
-/// How long an upload waits for the space of the streams that it has ended.
+/// How long an upload waits for the space of the transfers that it has ended.
 const SPACE_WAIT_MAX: Duration = Duration::from_secs(3);
 const STREAM_POLL: Duration = Duration::from_millis(20);
 
@@ -59,17 +59,26 @@ impl StagedReplicas {
     }
 
     /// See [`crate::Handle::free_space_for`]. A size that cannot fit anyway ends nothing.
-    pub(crate) async fn free_space_for(&self, blobs: &blobs::Handle, bytes: u64) {
+    pub(crate) async fn free_space_for(&self, blobs: &blobs::Handle, inflight: &InflightFetches, bytes: u64) {
         let shortfall = || bytes.min(blobs.window_bytes()).saturating_sub(blobs.space().headroom());
         if shortfall() == 0 {
             return;
         }
         let mut streams = Vec::from_iter(self.by_session.lock().values().filter_map(Weak::upgrade));
         streams.retain(|stream| !stream.is_awaited.load(Ordering::Relaxed));
-        let staged: u64 = streams.iter().map(|stream| stream.length.load(Ordering::Relaxed)).sum();
-        if staged + blobs.reclaimable().iter().map(|(_, bytes)| bytes).sum::<u64>() < shortfall() || staged == 0 {
+        let mut staged: u64 = streams.iter().map(|stream| stream.length.load(Ordering::Relaxed)).sum();
+        let needed = shortfall().saturating_sub(blobs.reclaimable().iter().map(|(_, bytes)| bytes).sum());
+        let mut fetches = Vec::new();
+        for fetch in inflight.preemptible() {
+            if staged < needed {
+                staged += fetch.written().min(blobs.window_bytes());
+                fetches.push(fetch);
+            }
+        }
+        if staged < needed || staged == 0 {
             return;
         }
+        fetches.iter().for_each(|fetch| fetch.preempted.cancel());
         let expected = shortfall().saturating_sub(staged);
         let freeing = async {
             for stream in streams {

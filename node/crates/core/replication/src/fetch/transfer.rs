@@ -90,7 +90,9 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
         let before = fetch.written();
         let relay = !info.holders.contains(&source.node);
         fetch.set_path(source.path);
-        match fetch_from(fetcher, fetch, &mut incoming, source, relay, resumes).await {
+        let attempt = fetch_from(fetcher, fetch, &mut incoming, source, relay, resumes);
+        let result = fetch.preempted.run_until_cancelled(attempt).await;
+        match result.unwrap_or(Err(AttemptError::Unwanted)) {
             Ok(()) => break source,
             Err(AttemptError::FasterHolder(node)) => preferred = Some(node),
             Err(AttemptError::Source(error)) => {
@@ -111,7 +113,8 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
                 if let Some(incoming) = incoming {
                     incoming.discard().await;
                 }
-                return Ok(None);
+                let error = local_error(fetch, "a local push needs the disk space");
+                return if fetch.preempted.is_cancelled() { Err(error) } else { Ok(None) };
             }
         }
     };
