@@ -18,7 +18,7 @@ use http::{Method, StatusCode};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::client::{HttpRequestBody, HttpService as _};
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorageBuilder};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::signer::{SignedUrlOptions, Signer, Url};
@@ -75,10 +75,17 @@ pub(super) struct BucketClients {
     pub(super) can_stream_files: bool,
 }
 
-/// S3 queries that `object_store` lacks, sent as presigned requests. Empty for other providers: Azure
-/// expires incomplete uploads by itself, and Google needs a lifecycle rule.
+/// Queries that `object_store` lacks. Empty for Azure, which expires incomplete uploads by itself.
 #[derive(Clone, Default)]
-pub(super) struct AdminClient(Option<(Arc<dyn Signer>, Connector)>);
+pub(super) struct AdminClient(Option<(AdminAccess, Connector)>);
+
+#[derive(Clone)]
+enum AdminAccess {
+    /// Sends presigned requests.
+    S3(Arc<dyn Signer>),
+    /// Only lists parts. It sends a token, because not all credentials can sign.
+    Google { bucket_url: String, credentials: GcpCredentialProvider },
+}
 
 impl AdminClient {
     /// The incomplete multipart uploads for a key. None if they cannot be listed.
@@ -123,16 +130,27 @@ impl AdminClient {
     }
 
     async fn query_bucket(&self, query: &[(&str, &str)]) -> object_store::Result<Option<String>> {
+        let Some((AdminAccess::S3(_), _)) = &self.0 else { return Ok(None) };
         self.query(&Path::default(), query).await
     }
 
     /// Sends a GET. None if the server does not implement the query or the credentials lack permission.
     async fn query(&self, key: &Path, query: &[(&str, &str)]) -> object_store::Result<Option<String>> {
-        let Some((signer, connector)) = &self.0 else { return Ok(None) };
-        let failed = |source| object_store::Error::Generic { store: "S3", source };
-        let options = SignedUrlOptions::new().with_query(query.iter().copied());
-        let url = signer.signed_url_opts(Method::GET, key, REQUEST_MAX, &options).await?;
-        let request = http::Request::get(url.as_str()).body(HttpRequestBody::empty());
+        let Some((access, connector)) = &self.0 else { return Ok(None) };
+        let store = if matches!(access, AdminAccess::S3(_)) { "S3" } else { "GCS" };
+        let failed = |source: SetupError| object_store::Error::Generic { store, source };
+        let request = match access {
+            AdminAccess::S3(signer) => {
+                let options = SignedUrlOptions::new().with_query(query.iter().copied());
+                let url = signer.signed_url_opts(Method::GET, key, REQUEST_MAX, &options).await?;
+                http::Request::get(url.as_str())
+            }
+            AdminAccess::Google { bucket_url, credentials } => {
+                let credential = credentials.get_credential().await?;
+                google::get_request(bucket_url, key, query, &credential.bearer).map_err(failed)?
+            }
+        };
+        let request = request.body(HttpRequestBody::empty());
         let response = connector.call(request.map_err(|error| failed(error.into()))?).await;
         let (head, body) = response.map_err(|error| failed(error.into()))?.into_parts();
         let text = body.bytes().await.map_err(|error| failed(error.into()))?;

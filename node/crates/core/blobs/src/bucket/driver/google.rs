@@ -4,16 +4,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use object_store::gcp::{GcpSigningCredential, GoogleCloudStorageBuilder as Builder, GoogleConfigKey};
-use object_store::signer::Signer;
+use object_store::signer::{Signer, Url};
 use object_store::{ClientOptions, StaticCredentialProvider};
 use serde_json::Value;
 
 use super::connector::{Connector, add_content_md5};
 use super::federation::Federation;
 use super::{
-    AdminClient, BucketClients, BucketConfig, IntegrityClients, IntegrityMode, SetupError, is_enabled, retry_config,
+    AdminAccess, AdminClient, BucketClients, BucketConfig, IntegrityClients, IntegrityMode, SetupError, is_enabled,
+    retry_config,
 };
 use crate::bucket::credentials::read_file;
+
+const DEFAULT_ENDPOINT: &str = "https://storage.googleapis.com";
 
 /// `builder` has the settings of the environment, which `config` overrides.
 pub(super) fn connect(
@@ -33,12 +36,27 @@ pub(super) fn connect(
         builder = builder.with_base_url(endpoint);
     }
     let credentials = super::refresh::in_background(builder.clone().build()?.credentials());
-    let builder = builder.with_credentials(credentials);
+    let builder = builder.with_credentials(Arc::clone(&credentials));
+    let bucket_url = format!("{}/{name}", endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT).trim_end_matches('/'));
+    let admin = AdminClient(Some((AdminAccess::Google { bucket_url, credentials }, connector.clone())));
     let objects = Arc::new(builder.clone().build()?);
     let checksummed = builder.with_http_connector(connector.with_hook(add_content_md5)).build()?;
     let integrity_clients = IntegrityClients::from([(IntegrityMode::Checksum, Arc::new(checksummed) as _)]);
     let signer = can_sign.then(|| objects.clone() as Arc<dyn Signer>);
-    Ok(BucketClients { objects, integrity_clients, admin: AdminClient::default(), signer, can_stream_files: true })
+    Ok(BucketClients { objects, integrity_clients, admin, signer, can_stream_files: true })
+}
+
+/// A GET for the XML API. `token` is empty for an emulator.
+pub(super) fn get_request(
+    bucket_url: &str,
+    key: &object_store::path::Path,
+    query: &[(&str, &str)],
+    token: &str,
+) -> Result<http::request::Builder, SetupError> {
+    let mut url = Url::parse_with_params(bucket_url, query)?;
+    url.path_segments_mut().map_err(|()| "the endpoint is not an HTTP URL")?.extend(key.as_ref().split('/'));
+    let request = http::Request::get(url.as_str());
+    Ok(if token.is_empty() { request } else { request.header(http::header::AUTHORIZATION, format!("Bearer {token}")) })
 }
 
 /// Chooses the credentials, and says whether URLs can be signed with them.

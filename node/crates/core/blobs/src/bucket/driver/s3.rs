@@ -12,7 +12,9 @@ use object_store::aws::{
 use object_store::client::HttpRequest;
 
 use super::connector::{Connector, add_content_md5};
-use super::{AdminClient, BucketClients, BucketConfig, IntegrityClients, IntegrityMode, SetupError, retry_config};
+use super::{
+    AdminAccess, AdminClient, BucketClients, BucketConfig, IntegrityClients, IntegrityMode, SetupError, retry_config,
+};
 use crate::bucket::credentials::FileCredentials;
 use crate::bucket::file_part::FilePart;
 use crate::bucket::profile::{Profile, ProfileChoice};
@@ -78,7 +80,7 @@ pub(super) fn connect(
         integrity_clients.insert(IntegrityMode::Checksum, Arc::new(checksummed));
         integrity_clients.insert(IntegrityMode::Signature, Arc::new(builder.with_unsigned_payload(false).build()?));
     }
-    let admin = AdminClient(Some((objects.clone(), connector)));
+    let admin = AdminClient(Some((AdminAccess::S3(objects.clone()), connector)));
     Ok(BucketClients { signer: Some(objects.clone()), objects, integrity_clients, admin, can_stream_files })
 }
 

@@ -273,6 +273,20 @@ async fn versioned_bucket_needs_an_enabled_expiry_rule() {
     }
 }
 
+#[tokio::test]
+async fn google_lists_the_parts_of_an_upload() {
+    let mock = Mock::start(|_| (200, "<R><Part><PartNumber>2</PartNumber><ETag>late</ETag></Part></R>".to_owned()));
+    let (clients, _) = connect(&mock.config("gs", GOOGLE_KEY), None).unwrap();
+    let parts = clients.admin.list_parts(&"large/blob".into(), "a+b").await.unwrap();
+    assert_eq!(parts, BTreeMap::from([(1, "late".to_owned())]));
+    assert_eq!(clients.admin.expires_uploads().await.unwrap(), None);
+    let requests = mock.requests();
+    let expected = "GET /registry/large/blob?uploadId=a%2Bb&part-number-marker=0 ";
+    assert!(matches!(&requests[..], [request] if request.starts_with(expected)), "{requests:?}");
+    let request = google::get_request("http://127.0.0.1/registry", &"blob".into(), &[], "token").unwrap();
+    assert_eq!(request.headers_ref().unwrap()["authorization"], "Bearer token");
+}
+
 #[test]
 fn upload_ids_are_parsed_for_exact_key() {
     let upload =
