@@ -6,6 +6,7 @@ use tests::cluster::WAIT_TIMEOUT;
 use tests::config::quoted;
 use tests::content::Content;
 use tests::operator::Operator;
+use tests::registry::RegistryError;
 use tests::upload::{Style, Upload};
 use tests::wait;
 
@@ -18,6 +19,17 @@ fn copied_bytes(fixture: &Fixture, region: usize) -> u64 {
     let files = fixture.staging_files(fixture.cluster.regions[region].name).into_iter();
     let copies = files.filter(|file| file.to_string_lossy().contains("/stream-"));
     copies.flat_map(std::fs::metadata).map(|file| file.len()).sum()
+}
+
+/// A broken request keeps its session until its bytes are synced. Until then, a DELETE gets 503 with `Retry-After`.
+async fn cancel_broken(upload: &Upload<'_>) {
+    let cancelled = wait::until("the broken request to end", WAIT_TIMEOUT, || async {
+        match upload.cancel().await {
+            Err(RegistryError::Unavailable(reason)) => Err(reason),
+            other => Ok(other),
+        }
+    });
+    cancelled.await.expect("the upload is cancelled");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,7 +100,7 @@ async fn copy_that_cannot_fit_leaves_the_disk_to_local_pushes() {
         fixture.cluster.at(2).push_chunks("small", &Content::new(2, MIB), MIB).await.expect("the disk has space");
     };
     upload.interrupt(0..SENT_BYTES, push_locally).await;
-    upload.cancel().await.expect("the upload is cancelled");
+    cancel_broken(&upload).await;
     fixture.finish().await;
 }
 

@@ -184,7 +184,11 @@ impl Stream for PreemptibleBody {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         let Some(body) = this.body.as_mut() else { return Poll::Ready(None) };
-        let item = body.as_mut().poll_next(context);
+        let item = match body.as_mut().poll_next(context) {
+            // A body with a backlog is never pending, and a slow receiver can make that backlog last long.
+            Poll::Ready(Some(Ok(_))) if this.holder.preempted.is_cancelled() => Poll::Pending,
+            item => item,
+        };
         let mut body_state = this.holder.body_state.lock();
         match item {
             Poll::Ready(Some(Ok(bytes))) => {
@@ -243,6 +247,16 @@ mod tests {
     /// A body that yields one byte and then stalls.
     fn stalled_body() -> Body {
         Box::pin(stream::iter([Ok(Bytes::from_static(b"a"))]).chain(stream::pending()))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cancellation_preempts_a_body_that_always_has_data() {
+        let locks = SessionLocks::default();
+        let guard = locks.acquire(SESSION, RequestKind::Chunk, LONG).await.expect("lock is free");
+        let mut body = guard.wrap_body(Box::pin(stream::repeat_with(|| Ok(Bytes::from_static(b"a")))));
+        assert!(matches!(body.next().await, Some(Ok(_))));
+        assert!(locks.acquire(SESSION, RequestKind::Cancellation, Duration::ZERO).await.is_err());
+        assert!(matches!(body.next().await, Some(Err(_))));
     }
 
     #[tokio::test(start_paused = true)]
