@@ -27,7 +27,8 @@ impl Operator {
         cli.stdin(Stdio::null()).output().await.map_err(|error| error.to_string())
     }
 
-    async fn try_run_with(&self, option: &str, command: &str) -> Result<String, String> {
+    /// Like [`Operator::try_run`], with the option that takes the address, such as `--node`.
+    pub async fn try_run_with(&self, option: &str, command: &str) -> Result<String, String> {
         let output = self.output(option, command).await?;
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }

@@ -393,7 +393,7 @@ impl InflightFetches {
         has_urgent && !is_oldest
     }
 
-    /// The unfinished fetches that take disk space, and for which no client waits. Those with the most bytes come first.
+    /// The unfinished fetches that take disk space, and for which no client waits. The largest come first.
     pub(super) fn preemptible(&self) -> Vec<Arc<InflightFetch>> {
         let mut fetches = Vec::from_iter(self.map.lock().values().cloned());
         fetches.retain(|fetch| {

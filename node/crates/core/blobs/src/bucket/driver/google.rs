@@ -54,7 +54,7 @@ pub(super) fn get_request(
     token: &str,
 ) -> Result<http::request::Builder, SetupError> {
     let mut url = Url::parse_with_params(bucket_url, query)?;
-    url.path_segments_mut().map_err(|()| "the endpoint is not an HTTP URL")?.extend(key.as_ref().split('/'));
+    url.path_segments_mut().map_err(|()| "the endpoint is not an HTTP URL")?.extend(key.parts());
     let request = http::Request::get(url.as_str());
     Ok(if token.is_empty() { request } else { request.header(http::header::AUTHORIZATION, format!("Bearer {token}")) })
 }
