@@ -62,9 +62,24 @@ async fn partial_download_survives_a_crash_but_not_its_import() {
     let _gate = test.source.hold(downloads, 100_000);
     test.cli.run("import sync old").await;
     test.await_partial_downloads(&[100_000]).await;
+    let listed = test.cli.try_run_with("--node", "uploads list --json").await.unwrap();
+    assert!(listed.contains(r#""owner":"import old""#) && listed.contains(r#""bytes":100000"#), "{listed}");
     test.cli.run("import cancel old").await;
     test.await_partial_downloads(&[]).await;
     test.cluster.finish().await;
+}
+
+#[tokio::test]
+async fn layer_beyond_the_quota_fails_before_its_bytes_arrive() {
+    let test = Migration::new().await;
+    test.cli.run("policy set app --quota 100kB").await;
+    let image = Image::new(1, &[2_000_000]);
+    test.source.push_image("app", "v1", &image).await;
+    // The download never ends, so only a check before its end can finish the pass.
+    let _gate = test.source.hold(Match::blobs().get().reference(&image.blobs[1].digest()), 200_000);
+    let problems = test.import("").await["problems"].to_string();
+    assert!(problems.contains("quota"), "{problems}");
+    test.await_partial_downloads(&[]).await;
 }
 
 #[tokio::test]

@@ -3,8 +3,10 @@
 use serde_json::Value;
 use tests::binaries;
 use tests::cluster::WAIT_TIMEOUT;
+use tests::config::quoted;
 use tests::content::Content;
 use tests::operator::Operator;
+use tests::registry::RegistryError;
 use tests::upload::{Style, Upload};
 use tests::wait;
 
@@ -17,6 +19,17 @@ fn copied_bytes(fixture: &Fixture, region: usize) -> u64 {
     let files = fixture.staging_files(fixture.cluster.regions[region].name).into_iter();
     let copies = files.filter(|file| file.to_string_lossy().contains("/stream-"));
     copies.flat_map(std::fs::metadata).map(|file| file.len()).sum()
+}
+
+/// A broken request keeps its session until its bytes are synced. Until then, a DELETE gets 503 with `Retry-After`.
+async fn cancel_broken(upload: &Upload<'_>) {
+    let cancelled = wait::until("the broken request to end", WAIT_TIMEOUT, || async {
+        match upload.cancel().await {
+            Err(RegistryError::Unavailable(reason)) => Err(reason),
+            other => Ok(other),
+        }
+    });
+    cancelled.await.expect("the upload is cancelled");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,7 +100,7 @@ async fn copy_that_cannot_fit_leaves_the_disk_to_local_pushes() {
         fixture.cluster.at(2).push_chunks("small", &Content::new(2, MIB), MIB).await.expect("the disk has space");
     };
     upload.interrupt(0..SENT_BYTES, push_locally).await;
-    upload.cancel().await.expect("the upload is cancelled");
+    cancel_broken(&upload).await;
     fixture.finish().await;
 }
 
@@ -104,4 +117,26 @@ async fn local_push_takes_the_space_of_a_background_copy() {
     pushed.finish(Style::SinglePut, 0, async {}).await.expect("the layer fits without the copy");
     copied.cancel().await.expect("the upload is cancelled");
     fixture.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn local_push_takes_the_space_of_a_background_fetch() {
+    let Some(mut fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
+    fixture.cluster.stop(2).await;
+    fixture.push("app", &Content::new(1, 104 * MIB), Style::SinglePut, async {}).await;
+    // The limit keeps the fetch running until the local push begins.
+    fixture.cluster.configure(2, &[("replication.bandwidth", quoted("2MB/s"))]);
+    fixture.cluster.restart(2);
+    let cli = Operator(fixture.cluster.regions[2].endpoint());
+    wait::until("the fetch to take a part of the disk", WAIT_TIMEOUT, || async {
+        let listed = cli.try_run_with("--node", "uploads list --json").await?;
+        let mut rows = listed.lines().flat_map(serde_json::from_str::<Value>);
+        let is_large = rows.any(|row| row["owner"] == "replication" && row["bytes"].as_u64() > Some(48 * MIB));
+        if is_large { Ok(()) } else { Err(listed.clone()) }
+    })
+    .await;
+    let local = fixture.cluster.at(2);
+    let mut pushed = Upload::open(&local, "other", &Content::new(2, 96 * MIB)).await.expect("an upload opens");
+    pushed.finish(Style::SinglePut, 0, async {}).await.expect("the layer fits without the fetch");
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use blobs::handle::{Spool, VerifiedSpool};
+use blobs::handle::{DownloadKey, Spool, VerifiedSpool};
 use bytes::Bytes;
 use consensus::ReadConsistency;
 use domain::{ByteRange, Digest, NodeId, ReplicaId, RepositoryName};
@@ -36,6 +36,8 @@ const FLIGHT_TIMEOUT: Duration = Duration::from_hours(30);
 const ATTEMPTS_MAX: usize = 8;
 /// The limit for a blob whose size the source reports neither for GET nor for HEAD.
 const UNSIZED_BYTES_MAX: u64 = 1 << 30;
+/// Up to this size, a blob is checked against its quotas only when it is recorded.
+const UNRESERVED_BYTES_MAX: u64 = 1 << 20;
 /// How long a stored blob may take to yield its first bytes before the source is asked.
 const STORED_WAIT: Duration = Duration::from_secs(5);
 /// How long an unrecorded blob is kept for further range requests.
@@ -113,15 +115,21 @@ impl Fetch {
     }
 
     async fn run(mut self, guard: FlightGuard) {
-        let outcome = timeout(FLIGHT_TIMEOUT, self.fetch_and_keep()).await;
-        let outcome = outcome.unwrap_or_else(|_| Err(Error::unavailable("the download took more than 30 hours")));
         let (context, flight) = (self.context.clone(), &guard.flight);
-        drop(self);
         let (repo, digest) = (&flight.source.repository, flight.digest);
+        let outcome = tokio::select! {
+            outcome = timeout(FLIGHT_TIMEOUT, self.fetch_and_keep()) => {
+                outcome.unwrap_or_else(|_| Err(Error::unavailable("the download took more than 30 hours")))
+            }
+            outside = context.registry.residency().wait_until_outside(repo) => Err(Error::unavailable(outside)),
+        };
+        drop(self);
         let mut lingering = None;
         match &outcome {
             Ok(()) => limit_open_spools(&context, flight),
             Err(Error::NotFound) => {}
+            // Its clients get downloads of their own, which are counted.
+            Err(Error::NotKept { .. }) if !flight.progress.borrow().is_verified => {}
             Err(error @ Error::NotKept { .. }) => {
                 increment(&flight.source.remote.stats.not_stored);
                 tracing::info!(%repo, %digest, %error, "blob served without being cached");
@@ -143,7 +151,7 @@ impl Fetch {
     }
 
     async fn fetch_and_keep(&mut self) -> Result<(), Error> {
-        if self.context.store.has_source_spool(&self.spool_owner(), self.flight.digest).await {
+        if self.context.store.has_source_spool(self.flight.source.repository.as_str(), self.spool_key()).await {
             self.spool = Some(self.open_spool().await?);
         }
         let supplier = self.fill().await?;
@@ -168,12 +176,12 @@ impl Fetch {
     }
 
     /// The bytes of one source and repository prove nothing about another.
-    fn spool_owner(&self) -> String {
-        format!("{} {}", self.flight.source_key, self.flight.source.repository)
+    fn spool_key(&self) -> DownloadKey {
+        DownloadKey { owner: self.flight.source.remote.changed.0, digest: self.flight.digest }
     }
 
     async fn open_spool(&mut self) -> Result<Spool, Error> {
-        Ok(self.context.store.source_spool(&self.spool_owner(), self.flight.digest).await?)
+        Ok(self.context.store.source_spool(self.flight.source.repository.as_str(), self.spool_key()).await?)
     }
 
     async fn fill(&mut self) -> Result<Supplier, Error> {
@@ -339,6 +347,10 @@ impl Fetch {
             None => self.open_spool().await?,
         };
         if self.size.is_none() {
+            if let Err(error) = self.reserve_quota(size.unwrap_or(0)) {
+                spool.discard();
+                return Err(error.into());
+            }
             spool.admit(size.unwrap_or(0)).await.map_err(Error::from)?;
             self.size = size;
             let content = size.map(|size| (Content::Spool(spool.reader()), size));
@@ -346,6 +358,21 @@ impl Fetch {
         }
         let spool = self.spool.insert(spool);
         spool.append(body, self.size.unwrap_or(UNSIZED_BYTES_MAX)).await.map_err(Error::from)?
+    }
+
+    /// Fails if a quota keeps the blob off the disk.
+    fn reserve_quota(&self, size: u64) -> Result<(), Error> {
+        let (source, view) = (&self.flight.source, self.context.reads.local_view()?);
+        // Without a spool, each node needs its own route to the source. A linked blob already counts for its quota.
+        if size <= UNRESERVED_BYTES_MAX
+            || source.via().is_some()
+            || view.is_linked(&source.repository, &self.flight.digest)?
+        {
+            return Ok(());
+        }
+        let quotas = view.quotas_of(&source.repository)?.into_iter();
+        let quotas = Vec::from_iter(quotas.filter_map(|(prefix, row)| Some((prefix, row.allowed.bytes?))));
+        self.context.flights.reserve(&self.flight, size, &quotas)
     }
 
     /// Records the blob, unless its supplier has done so.
