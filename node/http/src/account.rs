@@ -77,8 +77,8 @@ async fn set_grant(
     if administered.iter().any(|prefix| covers(prefix, &entry.below)) {
         let metadata = shared.registry.metadata().consensus();
         let grant = entry.parse()?;
-        let may_look_up = access.may_look_up(name, &entry.to);
-        warnings = grants::warnings(&metadata, &entry.below, &entry.to, &grant, may_look_up).await.unwrap_or_default();
+        let is_unclaimed = access.appears_unclaimed(name, &entry.to);
+        warnings = grants::warnings(&metadata, &entry.below, &entry.to, &grant, is_unclaimed).await.unwrap_or_default();
     }
     let mut response = no_content(change.set_grant(entry).await?);
     for warning in warnings {

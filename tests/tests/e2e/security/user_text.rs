@@ -4,6 +4,7 @@ use std::fs;
 
 use domain::text::is_unprintable;
 use http::{Method, StatusCode};
+use serde_json::json;
 use tests::client::{Client, HttpRequest};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 use tests::operator::Operator;
@@ -11,6 +12,7 @@ use tests::{binaries, wait};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::access::access_control::basic;
+use crate::management::management_api::fixture::{Fixture, source_with_image};
 
 fn assert_escaped(printed: &str) {
     assert!(printed.contains("202e"), "{printed:?}");
@@ -88,6 +90,21 @@ async fn password_ignores_blank_lines_and_warns_about_spaces() {
         assert_eq!(Client::new(region.http.to_string()).send(request).await.unwrap().status, StatusCode::OK, "{name}");
     }
     cluster.finish().await;
+}
+
+#[tokio::test]
+async fn api_warns_about_a_no_break_space_in_the_password_of_another_registry() {
+    let fixture = Fixture::start(1).await;
+    let source = source_with_image().await;
+    for (name, password, is_doubtful) in [("pasted", "a\u{a0}b", true), ("typed", "a b", false)] {
+        let connection = json!({
+            "url": source.url(), "plain": true, "allow_networks": ["127.0.0.1"], "skip_check": true,
+            "username": "ada", "password": password,
+        });
+        let body = json!({ "connection": connection, "settings": { "prefix": name } });
+        let change = fixture.operator.create(&format!("/upstreams/{name}"), body).await;
+        assert_eq!(change["warnings"].to_string().contains("no-break space"), is_doubtful, "{change}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

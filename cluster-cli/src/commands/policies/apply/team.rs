@@ -11,6 +11,8 @@ use super::kinds::{KINDS, Names, Settings, policies};
 use super::resource::ResourceId;
 
 const SECTIONS: [&str; 6] = ["policy", "gate", "grant", "robot", "group", "webhook"];
+/// An export in JSON has every section, even an empty one. Release 988fad1d had this many.
+const EXPORTED_SECTIONS_MIN: usize = 14;
 
 fn ids(settings: &Settings) -> Vec<ResourceId> {
     KINDS.iter().flat_map(|(_, kind)| kind.entries(settings).into_keys()).collect()
@@ -36,11 +38,26 @@ pub(super) fn namespaces(cluster: &Settings) -> Names {
 
 /// The entries and keys that are not the team's. If the operators' settings are the target, a file that is a team's.
 pub(super) fn problems(file: &SettingsFile, cluster: &Settings) -> Vec<Problem> {
-    if !cluster.is_team {
-        let message = "this is a team's export, which would replace the operators' settings; add a [[team]] with its \
-                       `namespace`, or remove this line if the file is the operators'";
-        return Vec::from_iter(file.team_line.map(|line| Problem { line, message: message.to_owned() }));
+    let outside = outside_team(file, cluster);
+    if cluster.is_team {
+        return outside;
     }
+    // In release 988fad1d, a team's JSON differed from the operators' only in its entries.
+    let is_old_json =
+        file.sections.len() >= EXPORTED_SECTIONS_MIN && outside.is_empty() && !file.declares(&policies::SECTION.id(""));
+    let (line, alternative) = match file.team_line {
+        Some(line) => (line, "remove this line"),
+        None if is_old_json => (1, "remove an empty section"),
+        None => return Vec::new(),
+    };
+    let message = format!(
+        "this is a team's export, which would replace the operators' settings; add a [[team]] with its `namespace`, \
+         or {alternative} if the file is the operators'"
+    );
+    vec![Problem { line, message }]
+}
+
+fn outside_team(file: &SettingsFile, cluster: &Settings) -> Vec<Problem> {
     let reason = "only the operators' file can have this, and applying that needs the role `operate`; remove it here";
     let mut problems = Vec::new();
     for id in ids(&file.settings) {

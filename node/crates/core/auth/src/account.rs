@@ -222,7 +222,7 @@ pub fn describe<'a>(access: &'a AccessControl, user: &'a User, last: Option<(&st
             below: below.to_owned(),
             rights: actions.names().map(str::to_owned).collect(),
             tags: grant.tags.clone(),
-            unclaimed: access.is_unclaimed(to) && access.may_look_up(name, to),
+            unclaimed: access.appears_unclaimed(name, to),
         })
     };
     let remaining = access.grants().into_iter().filter(|&(below, to, _)| Some((below, to)) > last);

@@ -93,7 +93,7 @@ pub enum WriteFault {
 #[error(
     "the quota of {} on {} would be exceeded (this needs {} more); {}",
     describe_scope(.prefix), .resource, format_amount(*.resource, *.requested),
-    QuotaResource::advice(*.resource)
+    public_advice(*.resource, *.cause)
 )]
 pub struct QuotaExceeded {
     /// The repository prefix that the quota applies to.
@@ -115,6 +115,11 @@ impl QuotaExceeded {
         let advice = self.resource.advice_for(self.cause);
         format!("the quota of {scope} is {limit}: {used} are in use, and this needs {requested} more; {advice}")
     }
+}
+
+/// Most causes reveal the limit. A full disk is named to everyone, because deleting images would not help.
+fn public_advice(resource: QuotaResource, cause: QuotaCause) -> &'static str {
+    if cause == QuotaCause::Disk { resource.advice_for(cause) } else { resource.advice() }
 }
 
 fn describe_scope(prefix: &str) -> String {

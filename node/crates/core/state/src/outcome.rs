@@ -441,6 +441,9 @@ impl QuotaResource {
                 "layers of this or failed pushes take the space, so delete their repository or ask for a larger quota"
             }
             (Self::Bytes, QuotaCause::Uploads) => "other unfinished uploads take the space, so retry in a minute",
+            (Self::Bytes, QuotaCause::Disk) => {
+                "the trash counts because it is filling the disk, so purge deleted images from it"
+            }
             (Self::Manifests, _) => "delete images and not only their tags, or ask an operator for a larger quota",
             (Self::Tags, _) => "delete tags, or ask an operator for a larger quota",
             (Self::Repositories, _) => {
@@ -461,6 +464,8 @@ pub enum QuotaCause {
     UnreferencedLayers,
     /// It would fit without the other open uploads.
     Uploads,
+    /// It would fit, but the trash that counts for no quota is filling the node's disk.
+    Disk,
 }
 
 impl Refusal {

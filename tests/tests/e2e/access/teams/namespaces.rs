@@ -100,6 +100,46 @@ async fn new_parent_sees_nothing_of_a_removed_namespace() {
 }
 
 #[tokio::test]
+async fn new_namespace_sees_nothing_of_deleted_repositories() {
+    let fixture = Fixture::start(1).await;
+    fixture.cli.run("policy set / --trash 7d").await;
+    for name in ["pay/live", "pay/gone"] {
+        fixture.operator.0.push_image(name, "v1", &Image::new(1, &[10])).await.expect("a push");
+    }
+    fixture.operator.call(200, "DELETE /repositories/pay%2Fgone", Null).await;
+    fixture.operator.create("/users/next", json!({ "password": PASSWORD })).await;
+    fixture.cli.run("namespace create pay --admin next").await;
+    let next = fixture.login("next", PASSWORD);
+    for path in ["/events", "/trash", "/namespaces/pay/activity"] {
+        let page = next.get(path).await;
+        assert!(!page.to_string().contains("pay/gone"), "{path}: {page}");
+    }
+    assert!(next.get("/events").await.to_string().contains("pay/live"));
+    assert!(fixture.operator.get("/trash").await.to_string().contains("pay/gone"));
+    next.call(404, "POST /trash/pay%2Fgone/restore", json!({})).await;
+    next.call(200, "DELETE /repositories/pay%2Flive", Null).await;
+    next.call(200, "POST /trash/pay%2Flive/restore", json!({})).await;
+}
+
+#[tokio::test]
+async fn operators_robot_looks_like_a_missing_name() {
+    let fixture = Fixture::start(1).await;
+    let lead = add_user(&fixture, "lead", "admin", "pay").await;
+    for line in ["robot create hidden", "robot create shown", "grant shown pull pay"] {
+        fixture.cli.run(line).await;
+    }
+    let mut answers = Vec::new();
+    for name in ["hidden", "missing"] {
+        let path = format!("/grants/pay/{name}");
+        let warnings = lead.create(&path, json!({ "permissions": ["push"] })).await["warnings"].to_string();
+        answers.push((warnings.replace(name, ""), lead.get(&path).await["unclaimed"].take()));
+    }
+    assert_eq!(answers[0], answers[1]);
+    assert_eq!(lead.get("/grants/pay/shown").await["unclaimed"], false);
+    assert_eq!(fixture.operator.get("/grants/pay/hidden").await["unclaimed"], false);
+}
+
+#[tokio::test]
 async fn hidden_removed_and_missing_grantees_get_the_same_answer() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "pay").await;

@@ -115,6 +115,26 @@ async fn shared_quota_shows_no_figures_to_a_tenant() {
 }
 
 #[tokio::test]
+async fn promotion_and_restore_name_the_cause_to_those_who_see_the_quota() {
+    let (fixture, lead) = start().await;
+    fixture.cli.run("policy set org --trash 7d").await;
+    push(&lead, "org/shop/app", &[(1, "v1")]).await;
+    push(&lead, "org/shop/old", &[(2, "v1")]).await;
+    lead.call(200, "DELETE /repositories/org%2Fshop%2Fold", Null).await;
+    fixture.cli.run("policy set org --quota tags=0").await;
+    let promotion = json!({ "tag": "v1", "target_repository": "org/shop/prod" });
+    for (line, body) in [
+        ("POST /repositories/org%2Fshop%2Fapp/images/v1/retag", promotion),
+        ("POST /trash/org%2Fshop%2Fold/restore", json!({})),
+    ] {
+        let hidden = lead.call(409, line, body.clone()).await.to_string();
+        assert!(hidden.contains("delete tags"), "{hidden}");
+        let shown = fixture.operator.call(409, line, body).await.to_string();
+        assert!(shown.contains("alone exceeds"), "{shown}");
+    }
+}
+
+#[tokio::test]
 async fn new_size_limit_names_the_command_that_enforces_it() {
     let (fixture, lead) = start().await;
     lead.create(POLICY, json!({ "trash_ms": 365 * 86_400_000_u64, "immutable_tags": ["*"] })).await;

@@ -36,7 +36,11 @@ async fn export_changes_nothing_whoever_applies_it() {
     lead.write("export", &operators);
     lead.exits_with(2, "apply -f export --prune").await;
     let of_earlier_release = export.replace("[[team]]\nnamespace = \"payments\"", "");
-    for text in [of_earlier_release, format!("{export}\n[[policy]]\nprefix = 'web'\ntrash = '9d'")] {
+    let mut old_json: serde_json::Value = serde_json::from_str(&lead.run("apply --export --json").await).unwrap();
+    old_json.as_object_mut().unwrap().remove("team").expect("the export names its namespaces");
+    for text in
+        [of_earlier_release, old_json.to_string(), format!("{export}\n[[policy]]\nprefix = 'web'\ntrash = '9d'")]
+    {
         let (code, printed) = apply(cli, &text, "").await;
         assert!(code == 2 && printed.contains("[[team]]"), "{printed}");
     }

@@ -4,6 +4,7 @@ use serde_json::Value;
 use tests::binaries;
 use tests::cluster::WAIT_TIMEOUT;
 use tests::content::Content;
+use tests::image::Image;
 use tests::operator::Operator;
 use tests::upload::{Style, Upload};
 use tests::wait;
@@ -103,5 +104,27 @@ async fn local_push_takes_the_space_of_a_background_copy() {
     let mut pushed = Upload::open(&local, "other", &Content::new(2, 80 * MIB)).await.expect("an upload opens");
     pushed.finish(Style::SinglePut, 0, async {}).await.expect("the layer fits without the copy");
     copied.cancel().await.expect("the upload is cancelled");
+    fixture.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn operators_trash_cannot_fill_the_disk() {
+    let Some(fixture) = Fixture::start(1, Stores::DisksWithOneSmall).await else { return };
+    fixture.run("policy set team --quota 12MiB --trash 7d").await;
+    let registry = fixture.cluster.at(0);
+    let mut refused = None;
+    for seed in 0..SMALL_DISK_BYTES / (10 * MIB) {
+        if let Err(error) = registry.push_image("team/app", "v1", &Image::new(seed, &[10 * MIB])).await {
+            refused = Some((seed, format!("{error:?}")));
+            break;
+        }
+        fixture.run("repo delete team/app --yes").await;
+    }
+    let (pushed, error) = refused.expect("the loop is stopped");
+    assert!(pushed > 4 && error.contains("filling the disk"), "{pushed}: {error}");
+    registry.push_image("other/app", "v1", &Image::new(100, &[10 * MIB])).await.expect("the disk has space");
+    fixture.run("trash purge team/app --yes").await;
+    registry.push_image("team/app", "v1", &Image::new(101, &[MIB])).await.expect("the purge ends the refusal");
     fixture.finish().await;
 }

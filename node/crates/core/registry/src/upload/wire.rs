@@ -232,6 +232,7 @@ fn write_exceeded(exceeded: QuotaExceeded) -> wire::Exceeded {
         QuotaCause::Trash => wire::QuotaCause::Trash,
         QuotaCause::UnreferencedLayers => wire::QuotaCause::UnreferencedLayers,
         QuotaCause::Uploads => wire::QuotaCause::Uploads,
+        QuotaCause::Disk => wire::QuotaCause::Disk,
     };
     wire::Exceeded { prefix, what: resource.into(), used, asked: requested, allowed, cause: cause.into() }
 }
@@ -243,6 +244,7 @@ fn read_exceeded(exceeded: wire::Exceeded) -> Result<QuotaExceeded, MalformedMes
         wire::QuotaCause::Trash => QuotaCause::Trash,
         wire::QuotaCause::UnreferencedLayers => QuotaCause::UnreferencedLayers,
         wire::QuotaCause::Uploads => QuotaCause::Uploads,
+        wire::QuotaCause::Disk => QuotaCause::Disk,
     };
     let wire::Exceeded { prefix, what: resource, used, asked: requested, allowed, .. } = exceeded;
     let resource = match wire::Bounded::try_from(resource) {

@@ -52,12 +52,29 @@ impl AccessControl {
 
     /// True if `reader` may learn whether a grantee exists. Only a role shows the robots and groups of other teams, and
     /// the robots of other users.
-    pub fn may_look_up(&self, reader: &str, grantee: &str) -> bool {
+    fn may_look_up(&self, reader: &str, grantee: &str) -> bool {
         let is_admin = |namespace: &str| self.actions_on(Some(reader), namespace).admin;
         // Security control: foreign-grantee-hidden
         let is_own = self.namespace_of(grantee).is_none_or(is_admin)
             && self.owner_of(grantee).is_none_or(|owner| owner == reader);
         is_own || self.role(reader).is_some()
+    }
+
+    /// True if `reader` is told that nobody has this name. A robot that is hidden from them looks like a missing user.
+    pub fn appears_unclaimed(&self, reader: &str, grantee: &str) -> bool {
+        self.may_look_up(reader, grantee) && (self.is_unclaimed(grantee) || self.is_hidden_robot(reader, grantee))
+    }
+
+    /// True for a robot of the operators, unless `reader` has a role, or operators gave it access to their namespaces.
+    pub fn is_hidden_robot(&self, reader: &str, name: &str) -> bool {
+        let Some(account) = self.account(name) else { return false };
+        let is_of_operators = !account.is_user() && account.owner().is_none() && account.namespace().is_none();
+        if !is_of_operators || name == reader || self.role(reader).is_some() {
+            return false;
+        }
+        let administered = self.administered_prefixes(reader);
+        let is_shown = |on: &str| administered.iter().any(|own| covers(own, on) || covers(on, own));
+        !self.grants_of(name).any(|(on, _)| is_shown(on) && !self.authors.contains_key(&format!("{on}\0{name}")))
     }
 
     /// The grantees with a grant on exactly this prefix.

@@ -85,7 +85,9 @@ impl ApplyContext<'_> {
         }
         let key = named(Space::Namespaces, name);
         let row: NamespaceRow = self.state.row(&key)?.unwrap_or_default();
-        Ok(self.state.put(key, &NamespaceRow { exists: true, ..row })?)
+        let starts_history = !keeps_trash && self.meta.format_level >= OWNERSHIP_LEVEL;
+        let created = if row.exists { row.created } else { starts_history.then_some(self.index) };
+        Ok(self.state.put(key, &NamespaceRow { exists: true, created, ..row })?)
     }
 
     pub(super) fn remove_namespace(&mut self, name: &str, trash_ms: u64) -> Result<(), ApplyError> {
@@ -141,7 +143,8 @@ impl ApplyContext<'_> {
             return self.state.put(key, &NamespaceRemoval { stage, ..removal });
         }
         self.state.delete(key)?;
-        self.state.put(named(Space::Namespaces, name), &NamespaceRow { exists: false, removed: Some(self.index) })
+        let row = NamespaceRow { exists: false, removed: Some(self.index), created: None };
+        self.state.put(named(Space::Namespaces, name), &row)
     }
 
     /// Starts to delete or purge a repository, if its namespace is still being removed.

@@ -7,6 +7,8 @@ pub(crate) struct NamespaceRow {
     pub(crate) exists: bool,
     /// The end of the last removal. Everything up to here is the history of an earlier team.
     pub(crate) removed: Option<Revision>,
+    /// Repositories that were deleted before this are not the team's. Since format level 18.
+    pub(crate) created: Option<Revision>,
 }
 
 /// Reserves the name of a removed namespace until nothing of it is left, so that the next team inherits nothing.

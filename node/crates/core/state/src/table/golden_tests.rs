@@ -472,7 +472,7 @@ fn team_rows(lines: &mut GoldenLines) {
     lines.row("description", &team::description_key(&name), &description);
     let trashed = TrashedDescription { description, created: Revision(4), deleted: Revision(6) };
     lines.row("trashed-description", &team::trashed_description_key(&name), &trashed);
-    let namespace = crate::rows::NamespaceRow { exists: true, removed: Some(Revision(4)) };
+    let namespace = crate::rows::NamespaceRow { exists: true, removed: Some(Revision(4)), created: None };
     lines.row("namespace", &named(Space::Namespaces, "a"), &namespace);
     let removal = crate::rows::NamespaceRemoval { actor: "u".to_owned(), trash_ms: 5, stage: 2 };
     lines.row("namespace-removal", &named(Space::NamespaceRemovals, "a"), &removal);

@@ -91,7 +91,6 @@ impl TeamTrash {
 impl_row!(DeletedBlobRow { owner });
 impl_row!(OwnerRow { is_team, changed });
 impl_row!(Tombstone { setting, deleted });
-impl_row!(NamespaceRow { exists, removed });
 impl_row!(NamespaceRemoval { actor, trash_ms, stage });
 impl_row!(TeamGroupRow(_));
 impl_row!(TeamPolicyRow { policy, pulls_tracked_since_ms, authority });
@@ -99,6 +98,24 @@ impl_row!(Authority { trash, retention });
 impl_row!(Description { text, at_ms, actor });
 impl_row!(TrashedDescription { description, created, deleted });
 impl_row!(RefusedPush { repository, reference, account, cause_name, region, status, code, reason, at_ms, count });
+
+impl Row for NamespaceRow {
+    fn write(&self, writer: &mut Writer) {
+        let NamespaceRow { exists, removed, created } = self;
+        writer.flag_pair([*exists, created.is_some()]);
+        removed.write_field(writer);
+        if let Some(revision) = created {
+            writer.u64(revision.0);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let [exists, has_created] = reader.flag_pair()?;
+        let removed = Field::read_field(reader)?;
+        let created = has_created.then(|| reader.revision()).transpose()?;
+        Ok(NamespaceRow { exists, removed, created })
+    }
+}
 
 /// The size limit follows the retention, whose own encoding omits it.
 impl Row for TeamPolicy {

@@ -74,9 +74,19 @@ impl View {
         Ok(false)
     }
 
+    /// True if the namespace `prefix` got its team after the revision, and no repository `name` has existed since then.
+    fn is_before_creation(&self, prefix: &str, name: &str, revision: Revision) -> Result<bool, Error> {
+        let created = self.rows.row::<NamespaceRow>(&named(Space::Namespaces, prefix))?.and_then(|row| row.created);
+        if created <= Some(revision) || self.had_team(prefix, revision)? {
+            return Ok(false);
+        }
+        let Ok(repository) = RepositoryName::parse(name) else { return Ok(true) };
+        Ok(self.repository(&repository)?.is_none_or(|row| row.created > revision))
+    }
+
     /// The prefix whose readers may learn what happened to `name` at a revision. That is `name` itself, unless its
-    /// namespace has been removed since. It is then the nearest parent that already had its team, because a later
-    /// team must not see the history of an earlier one.
+    /// namespace has been removed since, or was created without it. It is then the nearest parent that already had its
+    /// team, because a later team must not see the history of an earlier one.
     pub fn audience<'a>(&self, name: &'a str, revision: Revision) -> Result<&'a str, Error> {
         let mut audience = name;
         for (prefix, parent) in Policy::prefixes(name).zip(Policy::prefixes(name).skip(1)) {
@@ -84,7 +94,7 @@ impl View {
                 || self.rows.contains_key(&named(Space::NamespaceRemovals, prefix))?;
             // Security control: history-starts-with-team
             let is_too_new = audience != name && audience == prefix && !self.had_team(prefix, revision)?;
-            if is_removed || is_too_new {
+            if is_removed || is_too_new || self.is_before_creation(prefix, name, revision)? {
                 audience = parent;
             }
         }

@@ -76,7 +76,7 @@ impl Mutation<RetagImageResponse> for RetagImageRequest {
         // Security control: promotion-uses-grants
         let uses_role = origin.uses_role && request.source == request.target;
         let report = context.services().registry.manifests().retag(&request, &Origin { uses_role, ..origin }).await;
-        let report = report.map_err(|error| match explain(&request, &error) {
+        let report = report.map_err(|error| match explain(context, &request, &error) {
             // A retry would undo the push that the request lost against.
             error if context.should_retry(&error) => Error { kind: ErrorKind::FailedPrecondition, ..error },
             error => context.explain_denial(&request.target, Actions::PUSH, error),
@@ -154,13 +154,13 @@ fn describe(request: &Request, report: &Report, is_dry_run: bool) -> RetagImageR
     }
 }
 
-fn explain(request: &Request, error: &retag::Error) -> Error {
+fn explain(context: &Context, request: &Request, error: &retag::Error) -> Error {
     let cause = match error {
         retag::Error::UnknownImage => Error::new(ErrorKind::NotFound, error, "check the repository's list of tags"),
         retag::Error::ReservedTag => Error::precondition(error, "promote the signed image, which copies such tags"),
         retag::Error::TooLarge { .. } | retag::Error::Confined => Error::precondition(error, CLIENT_HINT),
         retag::Error::Corrupt(_) | retag::Error::Read(_) => Error::unavailable(error, "retry, or use another region"),
-        retag::Error::Refused { refusal, tag } => explain_refusal(request, refusal, tag.as_ref()),
+        retag::Error::Refused { refusal, tag } => explain_refusal(context, request, refusal, tag.as_ref()),
         retag::Error::Put(PutError::Write(WriteFault::OutcomeUnknown | WriteFault::NotYetDurable { .. })) => {
             return Error::new(ErrorKind::OutcomeUnknown, error, "repeat the request, which is safe");
         }
@@ -174,7 +174,7 @@ fn explain(request: &Request, error: &retag::Error) -> Error {
     Error { message: describe(&cause.message), ..cause }.or_without_cli(without_cli)
 }
 
-fn explain_refusal(request: &Request, refusal: &Refusal, tag: Option<&Tag>) -> Error {
+fn explain_refusal(context: &Context, request: &Request, refusal: &Refusal, tag: Option<&Tag>) -> Error {
     let Request { source, target, .. } = request;
     match (refusal, tag) {
         (Refusal::Denied, Some(tag)) => {
@@ -195,7 +195,8 @@ fn explain_refusal(request: &Request, refusal: &Refusal, tag: Option<&Tag>) -> E
         }
         // The quota's usage may include repositories that the caller cannot see.
         (Refusal::QuotaExceeded { prefix, resource, .. }, _) => {
-            Error::precondition(format!("it would exceed the quota for {resource} of `{prefix}`"), resource.advice())
+            let advice = context.visibility().quota_advice(context.view(), refusal);
+            Error::precondition(format!("it would exceed the quota for {resource} of `{prefix}`"), advice)
         }
         (Refusal::UnknownDigests { digests }, _) => Error::precondition(
             format!("it is incomplete, and lacks {}", count(digests.len() as u64, "part")),

@@ -86,6 +86,7 @@ impl Mutation<TrashOperation> for TrashRequest {
 
     async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan<TrashOperation>) -> Result<u64, Error> {
         let (target, change) = self.target()?;
+        let target = Target { visibility: context.visibility().clone(), ..target };
         let needed = if target.action == TrashAction::Restore { Actions::PUSH } else { Actions::DELETE };
         let done = commit(context.services(), origin, &target, change).await;
         let mut done = done.map_err(|error| context.explain_denial(&target.repository, needed, error))?;

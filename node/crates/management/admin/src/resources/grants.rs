@@ -130,7 +130,7 @@ impl Scope<'_> {
             permissions: actions.names().map(str::to_owned).collect(),
             tags: tags.to_vec(),
             editable: is_editable(self.context, prefix, grantee),
-            unclaimed: self.context.access().is_unclaimed(grantee) && self.context.may_look_up(grantee),
+            unclaimed: self.context.appears_unclaimed(grantee),
             public: actions.pull && is_public_grantee(grantee),
             limited_by_owner: self.context.viewer().access().is_limited_by_owner(prefix, grantee, actions),
             inherited: false,
@@ -186,7 +186,7 @@ pub(crate) fn retain_visible(context: &Context, grants: &mut Vec<crate::types::G
         let name = GrantName { prefix: grant.prefix.clone(), grantee: grant.grantee.clone() };
         let row = name.find(context).and_then(|row| scope.visible(row));
         grant.actions = row.map(|row| crate::accounts::access::actions_to_api(row.actions));
-        grant.unclaimed &= context.may_look_up(&grant.grantee);
+        grant.unclaimed = context.appears_unclaimed(&grant.grantee);
         row.is_some()
     });
     Ok(())

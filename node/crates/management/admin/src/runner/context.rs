@@ -65,7 +65,8 @@ impl Context {
         let visibility = if viewer.role().is_some() || viewer.is_registry_open() {
             Visibility::all()
         } else {
-            Visibility::of(Arc::clone(viewer.access()), viewer.name()).without(view.removed_namespaces()?)
+            let granted = Visibility::of(Arc::clone(viewer.access()), viewer.name());
+            granted.without(view.removed_namespaces()?).without_earlier_trash(&view)?
         };
         let administered = viewer.name().map(|name| viewer.access().administered_prefixes(name)).unwrap_or_default();
         Ok(Context {
@@ -240,9 +241,12 @@ impl Context {
         self.denied(message, "ask an admin of the namespace or an operator")
     }
 
-    /// True if the caller may learn whether a user, robot or `@GROUP` exists.
-    pub(crate) fn may_look_up(&self, grantee: &str) -> bool {
-        self.viewer.is_operator() || self.viewer.name().is_some_and(|name| self.access().may_look_up(name, grantee))
+    /// True if the caller is told that no user, robot or `@GROUP` has this name.
+    pub(crate) fn appears_unclaimed(&self, grantee: &str) -> bool {
+        if self.viewer.is_operator() {
+            return self.access().is_unclaimed(grantee);
+        }
+        self.viewer.name().is_some_and(|name| self.access().appears_unclaimed(name, grantee))
     }
 
     /// The name of the calling user or robot.

@@ -39,7 +39,7 @@ fn grantee_notes(grant: &Grant) -> Markup {
         @if grant.public { " " (ui::badge(Tone::Warning, "Public")) }
         @if grant.unclaimed {
             " " (ui::badge(Tone::Warning, "Unclaimed"))
-            span.sub { "No account or group has this name" }
+            span.sub { "No account or group that you can see has this name" }
         }
         @if grant.limited_by_owner { span.sub { "Counts only where the robot's user has the same permissions" } }
     }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{IdleUpload, SessionKey, SessionStatus};
+use blobs::handle::{DiskSpace, IdleUpload, SessionKey, SessionStatus};
 use consensus::ReadConsistency;
 use domain::limits::UPLOAD_ABANDONED_MS;
 use domain::{Digest, RepositoryName};
@@ -26,6 +26,8 @@ const IGNORED_BYTES_MAX: u64 = 1024 * 1024;
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Bounds the work of one request.
 const EVICTIONS_MAX: usize = 256;
+/// The operators' trash may always hold this multiple of a quota. Its size includes layers that live images share.
+const TRASH_QUOTAS: u64 = 2;
 
 /// The repository and length of each upload that has data, and is receiving more.
 pub(super) type RunningUploads = Arc<Mutex<HashMap<SessionKey, (RepositoryName, u64)>>>;
@@ -66,6 +68,17 @@ impl Load {
     }
 }
 
+/// The space that `pending` bytes would leave, if that is less than a quarter of what blobs may use.
+fn scarce_space(space: DiskSpace, pending: u64) -> Option<u64> {
+    let left = space.headroom().saturating_sub(pending);
+    (left < space.total.saturating_sub(space.reserve) / 4).then_some(left)
+}
+
+/// A trash that is smaller than the space left is not what fills the disk.
+fn is_trash_excessive(trash: u64, allowed: u64, left: u64) -> bool {
+    trash > allowed.saturating_mul(TRASH_QUOTAS).max(left)
+}
+
 struct Excess {
     prefix: String,
     load: Load,
@@ -87,7 +100,9 @@ impl LocalSessions {
         if size == status.offset || status.committed.is_some() {
             return Ok(());
         }
-        self.check_quotas(&Demand { key, repository: status.repository.clone(), size, digest }).await?;
+        let demand = Demand { key, repository: status.repository.clone(), size, digest };
+        self.check_trash(&demand, size - status.offset).await?;
+        self.check_quotas(&demand).await?;
         self.replication.free_space_for(size - status.offset).await;
         Ok(())
     }
@@ -112,7 +127,38 @@ impl LocalSessions {
         self.outcomes.insert(id.key, None);
     }
 
+    /// Keeps the operators' trash, which counts for no quota, from filling the disk. `pending` bytes are yet to arrive.
+    async fn check_trash(&self, demand: &Demand, pending: u64) -> Result<(), Error> {
+        if self.find_trash_excess(demand, pending).is_none() {
+            return Ok(());
+        }
+        // The local state may lack a purge that was already acknowledged.
+        drop(self.metadata.view_of(ReadTarget::Everything, ReadConsistency::Linearizable, None).await);
+        let Some(exceeded) = self.find_trash_excess(demand, pending) else { return Ok(()) };
+        Err(WriteFault::Quota(Box::new(exceeded)).into())
+    }
+
+    /// Only the nearest byte quota applies, because the trash under a parent's quota includes that of other teams.
+    fn find_trash_excess(&self, demand: &Demand, pending: u64) -> Option<QuotaExceeded> {
+        let left = scarce_space(self.blobs.space(), pending).filter(|_| self.blobs.is_on_disk())?;
+        let view = self.metadata.reads.local_view().ok()?;
+        let quotas = view.quotas_of(&demand.repository).ok()?;
+        let (prefix, allowed, stored) =
+            quotas.into_iter().find_map(|(prefix, row)| Some((prefix, row.allowed.bytes?, row.used.bytes)))?;
+        let all: u64 = view.trash_usage_under(&prefix).ok()?.iter().map(|(_, usage)| usage.bytes).sum();
+        let trash = all.saturating_sub(view.team_trash_bytes(&prefix).ok()?);
+        is_trash_excessive(trash, allowed, left).then_some(QuotaExceeded {
+            prefix,
+            resource: QuotaResource::Bytes,
+            used: stored + trash,
+            requested: demand.size,
+            allowed,
+            cause: QuotaCause::Disk,
+        })
+    }
+
     pub(super) async fn check_quotas(&self, demand: &Demand) -> Result<(), Error> {
+        self.check_trash(demand, 0).await?;
         let started = clock::now();
         let Some(excess) = self.find_excess(demand, started) else { return Ok(()) };
         if excess.load.idle > 0 {
@@ -188,6 +234,19 @@ mod tests {
         assert!(Load { running: 136 * MIB, ..load }.fits());
         assert!(!Load { running: 137 * MIB, ..load }.fits());
         assert!(!Load { idle: 37 * MIB, ..load }.fits());
+    }
+
+    #[test]
+    fn space_is_scarce_in_the_last_quarter_outside_the_reserve() {
+        let space = DiskSpace { total: 500, free: 220, reserve: 100 };
+        assert_eq!([0, 20, 21, 999].map(|pending| scarce_space(space, pending)), [None, None, Some(99), Some(0)]);
+    }
+
+    #[test]
+    fn trash_is_excessive_beyond_twice_the_quota_and_the_space_left() {
+        assert!(is_trash_excessive(51, 25, 50));
+        assert!(!is_trash_excessive(50, 25, 0));
+        assert!(!is_trash_excessive(51, 25, 51));
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl Mutation for SetGrantRequest {
             validate(context, &prefix, &grantee, &grant)?;
             let metadata = &context.services().metadata;
             plan.change.warnings =
-                warnings(metadata, &prefix, &grantee, &grant, may_look_up(context, &grantee)).await?;
+                warnings(metadata, &prefix, &grantee, &grant, appears_unclaimed(context, &grantee)).await?;
             let taken = old.and_then(|old| describe_remaining(context, self, old.actions));
             plan = plan.warn(WarningCode::NoEffect, taken);
         }
@@ -125,7 +125,7 @@ pub async fn warnings(
     prefix: &str,
     grantee: &str,
     grant: &Grant,
-    may_look_up: bool,
+    is_unclaimed: bool,
 ) -> Result<Vec<Warning>, Error> {
     let access = &*metadata.access()?;
     let mut plan = Plan::default();
@@ -165,7 +165,7 @@ pub async fn warnings(
     if grant.actions.is_empty() {
         return Ok(plan.change.warnings);
     }
-    if may_look_up && access.is_unclaimed(grantee) {
+    if is_unclaimed {
         return Ok(plan.warn(WarningCode::Unclaimed, [describe_unclaimed(access, grantee)]).change.warnings);
     }
     let owner = access.owner_of(grantee).filter(|_| access.is_limited_by_owner(prefix, grantee, grant.actions));
@@ -195,16 +195,16 @@ fn describe_unclaimed(access: &AccessControl, grantee: &str) -> String {
     let reason = match grantee.strip_prefix(GROUP_PREFIX) {
         Some(group) => format!("the group `{group}` is empty; anyone who is added to it gets this grant"),
         None if access.has_group(grantee) => {
-            format!("there is no user or robot `{grantee}`; for the group, write `@{grantee}`")
+            format!("you see no user or robot `{grantee}`; for the group, write `@{grantee}`")
         }
-        None => format!("there is no user or robot `{grantee}`; anyone who gets that name gets this grant"),
+        None => format!("you see no user or robot `{grantee}`; anyone who has or gets that name gets this grant"),
     };
     format!("the grant is unclaimed: {reason}")
 }
 
-/// True if the response may tell whether the grantee exists. A dry run is neither audited nor rate limited, so it tells
+/// True if the response says that the grantee is unknown. A dry run is neither audited nor rate limited, so it tells
 /// a user without a role only about their own robots and those of their namespaces.
-fn may_look_up(caller: &Context, grantee: &str) -> bool {
+fn appears_unclaimed(caller: &Context, grantee: &str) -> bool {
     let is_global = caller.namespace_of(grantee).is_none() && caller.owner_of(grantee).is_none();
-    caller.may_look_up(grantee) && !(is_global && caller.is_dry_run() && !caller.has_role(Role::View))
+    caller.appears_unclaimed(grantee) && !(is_global && caller.is_dry_run() && !caller.has_role(Role::View))
 }

@@ -10,6 +10,7 @@ use super::wording::Target;
 use crate::error::Error;
 use crate::parse::{parse_repository, parse_tag};
 use crate::runner::CliCommand;
+use crate::visibility::Visibility;
 
 /// Tags in one deletion.
 pub const TAGS_MAX: usize = 100;
@@ -92,5 +93,11 @@ pub(super) fn parse_target(action: TrashAction, repository: &str, reference: Opt
         Some(text) => Some(Reference::Tag(parse_tag(text)?)),
         None => None,
     };
-    Ok(Target { action, repository: parse_repository(repository)?, reference, tags: Vec::new() })
+    Ok(Target {
+        action,
+        repository: parse_repository(repository)?,
+        reference,
+        tags: Vec::new(),
+        visibility: Visibility::none(),
+    })
 }

@@ -15,6 +15,7 @@ use state::rows::{TrashAction, TrashReport};
 use state::view::TrashJob;
 
 use crate::error::{Error, ErrorKind, Remedy, Step};
+use crate::visibility::Visibility;
 
 /// An action on an image, on some tags, or else on a whole repository.
 pub(super) struct Target {
@@ -22,6 +23,8 @@ pub(super) struct Target {
     pub(super) repository: RepositoryName,
     pub(super) reference: Option<Reference>,
     pub(super) tags: Vec<Tag>,
+    /// What the reader of an error may see.
+    pub(super) visibility: Visibility,
 }
 
 impl fmt::Display for Target {
@@ -41,7 +44,9 @@ fn content(report: &TrashReport) -> String {
 }
 
 pub(super) fn describe_job(view: &View, job: TrashJob) -> TrashOperation {
-    let target = Target { action: job.action, repository: job.repository, reference: None, tags: Vec::new() };
+    let visibility = Visibility::none();
+    let target =
+        Target { action: job.action, repository: job.repository, reference: None, tags: Vec::new(), visibility };
     let report = TrashReport { job: job.report.job.filter(|_| job.is_running), ..job.report };
     let progress = content(&report);
     let operation = target.describe(job.start.revision, report, false);
@@ -131,11 +136,11 @@ impl Target {
             // The quota's usage may include repositories that the caller cannot see.
             Refusal::QuotaExceeded { prefix, resource: QuotaResource::Bytes, requested, .. } => conflict(
                 format!("{} more would exceed the quota of `{prefix}`", bytes(*requested)),
-                QuotaResource::Bytes.advice().into(),
+                self.visibility.quota_advice(view, &refusal).into(),
             ),
             Refusal::QuotaExceeded { prefix, resource, requested, .. } => conflict(
                 format!("{requested} more {resource} would exceed the quota of `{prefix}`"),
-                resource.advice().into(),
+                self.visibility.quota_advice(view, &refusal).into(),
             ),
             Refusal::Referenced => conflict("it is part of an index".to_owned(), "delete the index instead".into()),
             Refusal::Invalid(InvalidCommand::RepositoryBusy) => conflict(

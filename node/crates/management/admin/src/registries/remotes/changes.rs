@@ -1,6 +1,7 @@
 //! What the changes of upstreams, imports and mirrors share.
 
 use domain::Role;
+use domain::text::secret_warning;
 use remotes::OperationError;
 use state::rows::RemoteKind;
 
@@ -44,6 +45,7 @@ pub(super) fn check_address(context: &Context, connection: &Option<RemoteConnect
 
 /// Describes new settings. `before` are those that they replace.
 pub(super) fn put(
+    context: &Context,
     subject: &str,
     command: CliCommand,
     connection: &Option<RemoteConnection>,
@@ -57,7 +59,10 @@ pub(super) fn put(
     }
     let access = connection.as_ref().map(connection_options).unwrap_or_default();
     let command = access.append_to(settings.append_to(command)).flag_if(before.is_some(), "--replace");
+    // The CLI warns when it reads the password.
+    let doubt = connection.as_ref().filter(|_| !context.is_rpc).and_then(|given| secret_warning(&given.password));
     Plan::put(before.is_some(), subject, details, command)
+        .warn(WarningCode::Remote, doubt.map(|problem| format!("the password for the other registry {problem}")))
 }
 
 /// A failed preview is only a warning, because the change itself explains an invalid request best.

@@ -98,6 +98,7 @@ impl Mutation for StartImportRequest {
         let command = CliCommand::new("import start").arg(&self.name).options("--from", url(&self.connection));
         let settings = options(&self.settings.clone().unwrap_or_default());
         Ok(put(
+            context,
             &format!("the import {}", self.name),
             command,
             &self.connection,

@@ -42,7 +42,7 @@ impl Mutation for AddMirrorRequest {
         let command = CliCommand::new("mirror create").prefix(&settings.prefix);
         let command = url(&self.connection).into_iter().fold(command, CliCommand::arg).option("--name", &self.name);
         let subject = format!("the mirror {}", self.name);
-        Ok(put(&subject, command, &self.connection, &options(&settings), before.as_ref().map(options)))
+        Ok(put(context, &subject, command, &self.connection, &options(&settings), before.as_ref().map(options)))
     }
 
     async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {

@@ -53,6 +53,7 @@ impl Mutation for AddUpstreamRequest {
         let command = CliCommand::new("upstream create").arg(&self.name).options("--url", url(&self.connection));
         let settings = options(&self.settings.clone().unwrap_or_default());
         let plan = put(
+            context,
             &format!("the upstream {}", self.name),
             command,
             &self.connection,

@@ -97,8 +97,7 @@ fn check_unused(context: &Context, request: &CreateNamespaceRequest) -> Result<O
     }
     let mut kinds = Vec::from_iter(settings(context, name)?.into_iter().map(|found| found.kind));
     kinds.extend(view.next_repository_under(name, None)?.map(|_| "repositories and their history".to_owned()));
-    let removed = view.removed_namespaces()?;
-    let is_kept = |repository: &RepositoryName| !removed.iter().any(|other| covers(other, repository.as_str()));
+    let is_kept = |repository: &RepositoryName| matches!(view.repository(repository), Ok(Some(_)));
     kinds.extend(view.trash_usage_under(name)?.iter().any(|(it, _)| is_kept(it)).then(|| "trash".to_owned()));
     Ok((!kinds.is_empty()).then(|| format!("the namespace keeps what `{name}` already has: {}", kinds.join(", "))))
 }

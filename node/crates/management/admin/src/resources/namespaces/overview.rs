@@ -25,7 +25,11 @@ fn summary(context: &Context, name: String, is_created: Option<bool>) -> Result<
         None if is_created.is_some() => "active",
         None => "none",
     };
-    let admins = access.admin_grantees(&name).into_iter().filter(|grantee| access.can_be_admin(grantee));
+    let is_listed = |grantee: &&str| {
+        access.can_be_admin(grantee)
+            || context.viewer().name().is_some_and(|reader| access.is_hidden_robot(reader, grantee))
+    };
+    let admins = access.admin_grantees(&name).into_iter().filter(is_listed);
     Ok(NamespaceSummary {
         admins: admins.map(str::to_owned).collect(),
         public: access.is_public(&name),

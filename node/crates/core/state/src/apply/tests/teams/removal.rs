@@ -206,6 +206,23 @@ fn history_passes_only_to_a_parent_that_already_had_its_team() {
 }
 
 #[test]
+fn new_namespace_gets_only_the_history_of_its_live_repositories() {
+    for (keeps_trash, expected) in [(false, ""), (true, "new/gone")] {
+        let mut fixture = setup();
+        fixture.record("new/live", 1, 1);
+        fixture.record("new/gone", 1, 1);
+        let pushed = fixture.put_ok(put("new/gone", 100, &[1], &["v1"]));
+        let (action, repository) = (TrashAction::Delete, repo("new/gone"));
+        fixture.run_ok(Command::Trash(TrashChange::Repository { action, repository, since: None }));
+        settle(&mut fixture);
+        fixture.run_ok(grant("new", "lead", "admin", &[]));
+        fixture.run_ok(Command::Team(TeamChange::CreateNamespace { name: repo("new"), keeps_trash }));
+        let view = fixture.view();
+        assert_eq!(["new/live", "new/gone"].map(|name| view.audience(name, pushed).unwrap()), ["new/live", expected]);
+    }
+}
+
+#[test]
 fn large_namespace_is_removed_in_several_steps() {
     let mut fixture = setup();
     for number in 0..1_100 {
