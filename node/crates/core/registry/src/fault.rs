@@ -90,7 +90,7 @@ pub enum WriteFault {
 
 /// The message leaves out the usage and the limit, which may cover repositories that its reader cannot see.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", self.describe(self.resource.advice()))]
+#[error("{}", self.describe(public_advice(self.resource, self.cause)))]
 pub struct QuotaExceeded {
     /// The repository prefix that the quota applies to.
     pub prefix: String,
@@ -122,6 +122,11 @@ impl QuotaExceeded {
         let advice = self.resource.advice_for(self.cause);
         format!("the quota of {scope} is {limit}: {used} are in use, and this needs {requested} more; {advice}")
     }
+}
+
+/// Most causes reveal the limit. A full disk is named to everyone, because deleting images would not help.
+fn public_advice(resource: QuotaResource, cause: QuotaCause) -> &'static str {
+    if cause == QuotaCause::Disk { resource.advice_for(cause) } else { resource.advice() }
 }
 
 fn describe_scope(prefix: &str) -> String {
