@@ -1,7 +1,5 @@
 //! Derives the default limits from the memory and the file descriptors that this process may use.
 
-mod memory;
-
 use crate::fd_limit;
 
 const KIB: u64 = 1024;
@@ -31,7 +29,7 @@ pub(crate) struct Capacity {
 impl Capacity {
     /// Assumes 1 GiB if the system does not tell.
     pub(crate) fn detect() -> Capacity {
-        Capacity { memory_bytes: memory::limit("/".as_ref()).unwrap_or(GIB), descriptors: fd_limit::soft_limit() }
+        Capacity { memory_bytes: platform::memory::limit().unwrap_or(GIB), descriptors: fd_limit::soft_limit() }
     }
 
     /// The descriptors for connections and for the files of uploads.

@@ -6,10 +6,16 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// A quarter of the limit, up to this many descriptors, is reserved for work in progress and the databases.
 const RESERVED_MAX: u64 = 1024;
 
+/// `OPEN_MAX` of macOS, where the hard limit is infinite by default, but the soft limit may not be.
+const OPEN_MAX: u64 = 10_240;
+
 /// Raises the soft limit to the hard limit.
 pub(crate) fn raise() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum && setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_err() {
+    let wanted = maximum.unwrap_or(OPEN_MAX);
+    if current.is_some_and(|current| current < wanted)
+        && setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).is_err()
+    {
         tracing::warn!(code = "file_limit_raise_failed", limit = current, "failed to raise the open file limit");
     }
 }
@@ -28,13 +34,6 @@ pub(crate) fn for_peers() -> u64 {
 
 pub(crate) fn soft_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
-}
-
-/// The number of open descriptors, if the OS exposes it.
-pub(crate) fn open_count() -> Option<u64> {
-    let listed = std::fs::read_dir("/proc/self/fd").ok()?.count();
-    // Exclude the descriptor used to list the directory.
-    Some(listed.saturating_sub(1) as u64)
 }
 
 #[cfg(test)]

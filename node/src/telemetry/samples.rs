@@ -238,10 +238,10 @@ fn http_samples(limits: &Limits) -> Vec<(Metric, Value)> {
 
 fn process_samples() -> Vec<(Metric, Value)> {
     let mut list = vec![(names::PROCESS_FILES_MAX, fd_limit::soft_limit().into())];
-    list.extend(fd_limit::open_count().map(|open| (names::PROCESS_FILES, open.into())));
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    list.extend(platform::process::open_descriptors().map(|open| (names::PROCESS_FILES, open.into())));
+    let status = platform::process::read_proc("self/status").unwrap_or_default();
     list.extend(resident_kib(&status).map(|kib| (names::PROCESS_MEMORY, (kib * 1024).into())));
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let stat = platform::process::read_proc("self/stat").unwrap_or_default();
     list.extend(cpu_seconds(&stat).map(|seconds| (names::PROCESS_CPU, Value::Single(Number::Float(seconds)))));
     list
 }
@@ -265,10 +265,8 @@ mod tests {
     fn reports_process_metrics() {
         assert_eq!(resident_kib("Name:\tnode\nVmRSS:\t   81920 kB\nThreads:\t9\n"), Some(81_920));
         let names: Vec<&str> = process_samples().into_iter().map(|(metric, _)| metric.name).collect();
-        assert_eq!(
-            names,
-            ["process_max_fds", "process_open_fds", "process_resident_memory_bytes", "process_cpu_seconds"]
-        );
+        let all = ["process_max_fds", "process_open_fds", "process_resident_memory_bytes", "process_cpu_seconds"];
+        assert_eq!(names, all[..if platform::uses_linux_calls() { 4 } else { 2 }]);
     }
 
     #[test]

@@ -21,6 +21,8 @@ pub enum Requirement {
     DiskStatistics,
     /// The libfaketime library.
     Faketime,
+    /// The calls that only Linux has, which `LONGSHORE_TEST_PORTABLE` replaces with their fallbacks.
+    LinuxCalls,
     /// The `minio` server.
     Minio,
     /// Permission to mount file systems and loop devices.
@@ -47,6 +49,7 @@ impl Requirement {
             Requirement::Descriptors => "descriptors",
             Requirement::DiskStatistics => "disk-statistics",
             Requirement::Faketime => "faketime",
+            Requirement::LinuxCalls => "linux-calls",
             Requirement::Minio => "minio",
             Requirement::Mounts => "mounts",
             Requirement::Namespaces => "namespaces",
@@ -56,6 +59,15 @@ impl Requirement {
             Requirement::UnreadableFile => "unreadable-file",
         }
     }
+}
+
+/// True if the portable fallbacks are forced. It then reports that the current test is skipped.
+pub fn skip_if_portable(reason: &str) -> bool {
+    let is_portable = !platform::uses_linux_calls();
+    if is_portable {
+        skip(Requirement::LinuxCalls, reason);
+    }
+    is_portable
 }
 
 /// Reports that the current test is skipped, on standard error and in the file that `LONGSHORE_TEST_SKIPS` names.

@@ -128,6 +128,9 @@ pub(crate) async fn assert_same_interface(interface: &Interface, cluster: &Clust
     for route in &interface.routes {
         assert_eq!(route.replay(&registry).await, Ok(()));
     }
+    if test_support::skip::skip_if_portable("a release's metrics include some that are read from /proc") {
+        return;
+    }
     let operator = Client::new(cluster.regions[0].operator.to_string());
     wait::until("the metrics", WAIT_TIMEOUT, || async {
         let metrics = operator.send(HttpRequest::new(Method::GET, "/metrics")).await.expect("a response").text();

@@ -17,6 +17,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("domain", 0),
     ("atomic-file", 0),
     ("boxed", 0),
+    ("platform", 0),
     ("runtime", 1),
     ("kv", 1),
     ("tls", 1),
@@ -60,14 +61,26 @@ const PURE_CRATES: &[&str] = &["state"];
 
 /// Dependencies that pure crates must not have.
 const IMPURE_DEPENDENCIES: &[&str] =
-    &["tokio", "tokio-stream", "tokio-util", "futures-util", "tracing", "rustix", "runtime"];
+    &["tokio", "tokio-stream", "tokio-util", "futures-util", "tracing", "rustix", "platform", "runtime"];
 
 /// Crates outside the layers, and the workspace crates that each may import.
 const UNLAYERED_CRATES: &[(&str, &[&str])] = &[
     ("proto", &["boxed"]),
     (
         "cluster-cli",
-        &["proto", "health", "policy", "domain", "tls", "credentials", "archive", "scans", "atomic-file", "version"],
+        &[
+            "proto",
+            "health",
+            "policy",
+            "domain",
+            "tls",
+            "credentials",
+            "archive",
+            "scans",
+            "atomic-file",
+            "platform",
+            "version",
+        ],
     ),
     (
         "tests",
@@ -87,7 +100,7 @@ const UNLAYERED_CRATES: &[(&str, &[&str])] = &[
     ),
     ("jepsen", &["proto", "domain", "tests", TEST_SUPPORT]),
     ("test-tools", &["domain", "scans", "tests", TEST_SUPPORT]),
-    (TEST_SUPPORT, &[]),
+    (TEST_SUPPORT, &["platform"]),
 ];
 
 /// The crate that every crate may have as a dev-dependency.

@@ -123,10 +123,10 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("shlex", &["admin", "web"]),
     ("sigstore-verify", &["signatures"]),
     ("sled", &["kv"]),
-    ("socket2", &["tls", "node-http", "tests"]),
+    ("socket2", &["platform", "tls", "node-http", "tests"]),
     ("syn", &["boxed"]),
     ("tar", &["archive", "cluster-cli", "tests"]),
-    ("thread-priority", &["runtime"]),
+    ("thread-priority", &["platform"]),
     ("tokio-rustls", &["tls"]),
     ("toml", &["cluster-cli", "node", "tests"]),
     (

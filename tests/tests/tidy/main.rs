@@ -14,6 +14,7 @@ mod layers;
 mod libraries;
 mod links;
 mod module_graph;
+mod portability;
 mod workspace;
 
 /// Git-ignored directories created by builds and by `cluster-cli dev`.

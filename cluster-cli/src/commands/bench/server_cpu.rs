@@ -9,12 +9,12 @@ const TICKS_PER_SECOND: f64 = 100.0;
 pub(crate) fn seconds(pids: &[u32]) -> Result<f64, Failure> {
     let mut ticks = 0;
     for pid in pids {
-        let path = format!("/proc/{pid}/stat");
+        let path = format!("{pid}/stat");
         let failure = |reason: &str| {
             let hint = "pass the id of a running process on this Linux machine with --server-pid";
-            Failure::failed(format!("cannot read the CPU time of process {pid}: {path}: {reason}"), hint)
+            Failure::failed(format!("cannot read the CPU time of process {pid}: /proc/{path}: {reason}"), hint)
         };
-        let stat = std::fs::read_to_string(&path).map_err(|error| failure(&error.to_string()))?;
+        let stat = platform::process::read_proc(&path).map_err(|error| failure(&error.to_string()))?;
         ticks += parse_ticks(&stat).ok_or_else(|| failure("unknown format"))?;
     }
     Ok(ticks as f64 / TICKS_PER_SECOND)

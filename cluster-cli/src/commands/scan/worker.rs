@@ -229,7 +229,7 @@ async fn check_candidate(tools: Arc<Tools>, registry: Arc<Registry>, candidate: 
 }
 
 fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "worker".to_owned());
+    let name = platform::process::read_proc("sys/kernel/hostname").unwrap_or_else(|_| "worker".to_owned());
     // This leaves space for the number of the registry.
     scans::document::printable(name.trim(), NAME_BYTES_MAX - 4)
 }

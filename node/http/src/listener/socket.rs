@@ -59,7 +59,7 @@ impl ClientSocket {
 
     pub(super) fn limit_unsent_bytes(&self, is_crowded: bool) {
         let bytes = if is_crowded { UNSENT_BYTES_CROWDED_MAX } else { UNSENT_BYTES_MAX };
-        if let Err(error) = socket2::SockRef::from(&self.stream).set_tcp_notsent_lowat(bytes) {
+        if let Err(error) = platform::socket::limit_unsent_bytes(&self.stream, bytes) {
             tracing::debug!(%error, "failed to limit a socket's unsent bytes");
         }
     }

@@ -183,6 +183,11 @@ async fn demo_pushes_to_each_region_and_pulls_from_the_others() {
     assert!(output.contains(&format!("http://127.0.0.1:{}/console", dev.http)), "{output}");
     assert!(!output.contains("has no effect"), "{output}");
     assert_eq!(output.contains("trial build"), cfg!(debug_assertions), "{output}");
+    let portable = "LONGSHORE_TEST_PORTABLE";
+    for pid in dev.node_pids() {
+        let variables = std::fs::read(format!("/proc/{pid}/environ")).expect("the node is running");
+        assert_eq!(String::from_utf8_lossy(&variables).contains(portable), std::env::var_os(portable).is_some());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

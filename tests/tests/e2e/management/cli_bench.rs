@@ -1,6 +1,7 @@
 //! `cluster-cli bench` against a running region.
 
 use serde_json::Value;
+use test_support::skip::skip_if_portable;
 use tests::cluster::{Cluster, Options};
 use tokio::process::Command;
 
@@ -23,6 +24,9 @@ async fn time_limit_ends_pushes_early_and_only_pushed_tags_are_read() {
 
 #[tokio::test]
 async fn server_cpu_time_is_reported_only_with_a_process_id() {
+    if skip_if_portable("the CPU time of a process is read from /proc") {
+        return;
+    }
     let cluster = Cluster::start(1, Options::default()).await;
     let (heads, pid) = ("pull --head --size 1KiB --distinct 1 --count 4", cluster.regions[0].process().id());
     assert_eq!(bench(&cluster, heads).await[0].get("server_cpu_ms"), None);

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use http::Method;
+use test_support::skip::skip_if_portable;
 use tests::client::{Client, HttpRequest};
 use tests::cluster::{Cluster, HttpTransport, Options, WAIT_TIMEOUT};
 use tests::image::Image;
@@ -72,6 +73,11 @@ async fn node_exports_every_metric_of_the_dashboards_and_alerts() {
             _ => &[""],
         };
         exported.extend(suffixes.iter().map(|suffix| format!("{name}{suffix}")));
+    }
+    if skip_if_portable("the metrics of the process's memory and CPU time are read from /proc") {
+        for name in ["process_resident_memory_bytes", "process_cpu_seconds_total"] {
+            assert!(exported.insert(name.to_owned()), "the node exports {name}, so it does not use the fallbacks");
+        }
     }
     let dashboards =
         ["overview", "replication", "node"].map(|name| format!("config/monitoring/dashboards/{name}.json"));

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::process::{Output, Stdio};
 
+use test_support::skip::skip_if_portable;
 use tests::binaries;
 use tests::client::{Client, HttpRequest};
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
@@ -283,6 +284,9 @@ async fn clients_resolve_by_country() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn regions_share_client_round_trip_times() {
+    if skip_if_portable("the fallback has no TCP statistics") {
+        return;
+    }
     let cluster = start(Options::default(), |_, index| vec![("dns.round_trips", (index != 2).to_string())]).await;
     cli(&cluster, 0, &["dns", "set", NAME]);
     await_resolves_to(&cluster, &[0], [192, 0, 2, 1].into(), 0).await;

@@ -90,8 +90,10 @@ impl Sandbox {
     pub(super) async fn run(&self, mut command: Command, directory: &Path) -> Result<(), Error> {
         let spawn_error = |error| Error::Failed(format!("cannot start the scanner: {}", describe_io_error(&error)));
         let mut group = ProcessGroup(command.spawn().map_err(spawn_error)?);
-        #[cfg(target_os = "linux")]
-        self.limit_memory(&group);
+        // In namespaces, the setup script limits the memory.
+        if let Some(leader) = group.leader().filter(|_| self.isolation.is_none()) {
+            platform::process::limit_memory(leader, self.memory_bytes);
+        }
         let errors = group.0.stderr.take();
         let finish = async { tokio::join!(group.0.wait(), read_errors(errors)) };
         let (status, errors) = tokio::select! {
@@ -113,17 +115,6 @@ impl Sandbox {
         let message = format!("the scanner failed ({status}): {}", quote(&errors));
         // A signal comes from outside, for example from the kernel when the machine has no memory left.
         Err(if status.code().is_some() { Error::Invalid(message) } else { Error::Failed(message) })
-    }
-
-    /// In namespaces, the setup script does this.
-    #[cfg(target_os = "linux")]
-    fn limit_memory(&self, group: &ProcessGroup) {
-        use rustix::process::{Resource, Rlimit, prlimit};
-        if let Some(leader) = group.leader().filter(|_| self.isolation.is_none()) {
-            let limit = Rlimit { current: Some(self.memory_bytes), maximum: Some(self.memory_bytes) };
-            // This fails only if the process has exited, or has a lower limit already.
-            let _ignored = prlimit(Some(leader), Resource::Data, limit);
-        }
     }
 }
 

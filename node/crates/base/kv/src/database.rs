@@ -398,8 +398,7 @@ fn drop_page_cache(path: &Path) -> std::io::Result<()> {
     let file = std::fs::File::options().read(true).write(true).open(path)?;
     // Only clean pages can be dropped. If this sync fails, the node does not start.
     file.sync_data()?;
-    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
-    Ok(())
+    platform::file::drop_cache(&file, 0, None)
 }
 
 /// Loads up to `bytes_max` of a file into the page cache, and blocks until that is done. Otherwise a newly opened
@@ -413,10 +412,8 @@ pub fn read_ahead(path: &Path, bytes_max: u64) -> std::io::Result<()> {
         let end = seek_if_any(&file, SeekFrom::Hole(begin))?.unwrap_or(begin).min(begin.saturating_add(remaining));
         offset = begin;
         while let Some(length) = NonZeroU64::new(READ_AHEAD_BYTES.min(end - offset)) {
-            rustix::fs::fadvise(&file, offset, Some(length), rustix::fs::Advice::WillNeed)?;
+            platform::file::load_into_cache(&file, offset, length)?;
             offset += length.get();
-            // Wait for this range before requesting the next.
-            file.read_exact_at(&mut [0], offset - 1)?;
         }
         remaining = if offset == begin { 0 } else { remaining - (offset - begin) };
     }

@@ -86,24 +86,6 @@ pub fn spawn_dedicated(name: &str, work: impl Future<Output = ()> + Send + 'stat
     std::thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
 }
 
-/// Switches this thread to `SCHED_BATCH`, unless the operator has set a niceness or scheduling policy.
-fn use_batch_scheduling() {
-    #[cfg(target_os = "linux")]
-    {
-        use thread_priority::NormalThreadSchedulePolicy::{Batch, Other};
-        use thread_priority::ThreadSchedulePolicy::Normal;
-        use thread_priority::{
-            ThreadPriority, set_thread_priority_and_policy, thread_native_id, thread_schedule_policy,
-        };
-
-        if rustix::process::getpriority_process(None) == Ok(0) && thread_schedule_policy() == Ok(Normal(Other)) {
-            // Keep niceness 0. A sandbox may deny the call, which only affects performance.
-            let _best_effort =
-                set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Os(<_>::default()), Normal(Batch));
-        }
-    }
-}
-
 /// A point between blocking steps at which a simulation may delay or crash the node. A no-op in production.
 pub async fn between_steps() {
     #[cfg(feature = "simulated")]
@@ -202,7 +184,7 @@ impl ThreadPool {
     /// A pool for many short I/O waits. Its threads use `SCHED_BATCH` (see sched(7)): they get the same CPU share, but
     /// do not preempt other threads when they wake.
     pub fn batched(name: &'static str, threads_max: usize) -> Self {
-        ThreadPool::with_init(name, threads_max, use_batch_scheduling)
+        ThreadPool::with_init(name, threads_max, platform::process::use_batch_scheduling)
     }
 
     fn with_init(name: &'static str, threads_max: usize, init: fn()) -> Self {
@@ -398,7 +380,7 @@ mod tests {
             let fields: Vec<_> = stat.rsplit(") ").next().unwrap().split(' ').collect();
             [16, 38].map(|at| fields[at].parse::<i32>().unwrap())
         };
-        let expected = if scheduled() == [0, 0] { [0, 3] } else { scheduled() };
+        let expected = if platform::uses_linux_calls() && scheduled() == [0, 0] { [0, 3] } else { scheduled() };
         assert_eq!(ThreadPool::batched("test", 1).start(scheduled).await.unwrap(), expected);
         let nice = ThreadPool::new("test", 1).start(move || {
             rustix::process::setpriority_process(None, 19).unwrap();

@@ -21,10 +21,10 @@ pub fn is_bbr_enabled() -> bool {
 
 /// Call this after connecting or accepting, because the choice of a route overrides an earlier one.
 pub fn select(stream: &TcpStream) {
-    if is_bbr_enabled() && tcp_info::round_trip(stream).is_some_and(|round_trip| round_trip >= DISTANT_ROUND_TRIP) {
-        #[cfg(target_os = "linux")]
-        if let Err(error) = rustix::net::sockopt::set_tcp_congestion(stream, "bbr") {
-            tracing::debug!(%error, "cannot select BBR; keeping the default congestion control");
-        }
+    if is_bbr_enabled()
+        && tcp_info::round_trip(stream).is_some_and(|round_trip| round_trip >= DISTANT_ROUND_TRIP)
+        && let Err(error) = platform::socket::set_congestion_control(stream, "bbr")
+    {
+        tracing::debug!(%error, "cannot select BBR; keeping the default congestion control");
     }
 }

@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -93,20 +92,9 @@ impl SocketGroup {
     }
 }
 
-#[cfg(target_os = "linux")]
-fn open_netlink() -> io::Result<OwnedFd> {
-    use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
-    Ok(socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG))?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn open_netlink() -> io::Result<OwnedFd> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
 /// Passes on the description of one connection or, without `remote`, of each on the local port.
 fn query(local: SocketAddr, remote: Option<SocketAddr>, visit: &mut dyn FnMut(&[u8])) -> io::Result<()> {
-    let socket = open_netlink()?;
+    let socket = platform::socket::open_diagnostics()?;
     send(&socket, &encode_request(local, remote), SendFlags::empty())?;
     let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
     loop {
@@ -212,6 +200,10 @@ mod tests {
         }
         open[1..].iter().for_each(|stream| group.insert(stream));
         let stats = group.stats();
+        if !platform::uses_linux_calls() {
+            assert_eq!((stats, round_trip(&open[0])), (TcpStats::default(), None));
+            return;
+        }
         assert_eq!(stats.sent_bytes - stats.retransmitted_bytes, 320);
         assert_eq!(stats.congestion_control, rustix::net::sockopt::tcp_congestion(&open[2]).unwrap());
         assert!(round_trip(&open[0]).is_some());
@@ -221,6 +213,10 @@ mod tests {
     async fn measures_only_clients_that_sent_data() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let local = listener.local_addr().unwrap();
+        if !platform::uses_linux_calls() {
+            assert_eq!(clients(local).unwrap_err().kind(), io::ErrorKind::Unsupported);
+            return;
+        }
         let (mut open, mut expected) = (Vec::new(), Vec::new());
         // Enough connections for the dump to span several datagrams.
         for number in 0..120 {

@@ -17,11 +17,6 @@ use crate::tarball::{self, Member};
 const NOT_REGULAR: &str = "it is not a regular file";
 /// With `NONBLOCK`, opening does not hang if a file was just replaced by a named pipe.
 const READ: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
-/// Needs no permission to list the directory.
-#[cfg(target_os = "linux")]
-const TRAVERSE: OFlags = OFlags::DIRECTORY.union(OFlags::PATH);
-#[cfg(not(target_os = "linux"))]
-const TRAVERSE: OFlags = OFlags::DIRECTORY;
 
 /// Every method blocks.
 pub enum Tree {
@@ -126,11 +121,12 @@ fn resolve(root: &Path, path: &str) -> io::Result<PathBuf> {
 
 /// Follows no symbolic link, so that one created after [`resolve`] cannot redirect the path.
 fn open_canonical(path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+    let traverse = platform::file::traverse_flags();
     let common = OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut current = openat(CWD, "/", TRAVERSE | common, Mode::empty())?;
+    let mut current = openat(CWD, "/", traverse | common, Mode::empty())?;
     let mut names = path.iter().peekable();
     while let Some(name) = names.next() {
-        let flags = if names.peek().is_some() { TRAVERSE } else { flags };
+        let flags = if names.peek().is_some() { traverse } else { flags };
         current = openat(&current, name, flags | common, Mode::empty())?;
     }
     Ok(current)

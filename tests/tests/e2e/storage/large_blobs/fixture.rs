@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
-use test_support::skip::{Requirement, skip};
+use test_support::skip::{Requirement, skip, skip_if_portable};
 use tests::bucket::MinioServer;
 use tests::cluster::{Cluster, NAMES, Options, WAIT_TIMEOUT};
 use tests::config::quoted;
@@ -55,6 +55,9 @@ pub(super) struct Fixture {
 impl Fixture {
     /// Returns `None`, and reports a skip, if the machine cannot provide the stores.
     pub(super) async fn start(regions: usize, stores: Stores) -> Option<Fixture> {
+        if stores == Stores::BucketsWithSmallDisks && skip_if_portable("the fallback stages a whole blob on disk") {
+            return None;
+        }
         let directory = tempfile::tempdir().expect("a temporary directory");
         let names = &NAMES[..regions];
         let minio = if matches!(stores, Stores::Disks | Stores::DisksWithOneSmall) {

@@ -4,7 +4,7 @@ use std::io::{Seek as _, Write as _};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use test_support::skip::{Requirement, skip};
+use test_support::skip::{Requirement, skip, skip_if_portable};
 
 use super::*;
 
@@ -191,6 +191,9 @@ fn read_from_disks() -> Option<u64> {
 /// After a failed sync, the page cache can hold clean pages that never reached the disk.
 #[test]
 fn reopen_bypasses_page_cache() {
+    if skip_if_portable("the fallback cannot drop the page cache") {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let other = folder.path().join("other");
     std::fs::write(&other, [7; 1 << 20]).unwrap();

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use domain::injected::{Bug, is_active};
 use runtime::threads::{expect_long_step, report_responsive};
-use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 /// The lowest write throughput that is expected of a working disk.
 const BYTES_PER_SECOND_MIN: u64 = 8 * 1024 * 1024;
@@ -19,16 +18,6 @@ pub(crate) fn make_directory(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
         other => other,
     }
-}
-
-/// Asks the file system to spread this directory's subdirectories over the whole disk, like `chattr +T`. Best effort.
-///
-/// When ext4 without a journal allocates an inode, it scans past every recently deleted inode of the block group. With
-/// all blobs in a few block groups, pushes are slow for minutes after garbage collection. Other file systems neither
-/// support nor need the flag.
-pub(crate) fn spread_subdirectories(directory: &Path) {
-    let spread = |opened: File| Ok(ioctl_setflags(&opened, ioctl_getflags(&opened)? | IFlags::TOPDIR)?);
-    let _best_effort = File::open(directory).and_then(spread);
 }
 
 /// Creates or overwrites a file, and syncs it.

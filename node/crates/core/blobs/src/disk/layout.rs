@@ -35,7 +35,7 @@ use domain::upload_id::parse_uuid;
 use domain::{Algorithm, Digest, ReplicaId};
 use parking_lot::Mutex;
 
-use super::files::{make_directory, spread_subdirectories, sync_directory};
+use super::files::{make_directory, sync_directory};
 use crate::model::{CachedBlob, DownloadKey, SessionKey};
 
 pub(crate) const CHUNK_HASHES_SUFFIX: &str = ".groups";
@@ -211,7 +211,7 @@ impl Layout {
     /// Precreates SHA-256 prefix directories while `should_continue` returns true, then syncs once. Blocks.
     pub(crate) fn make_prefixes(&self, mut should_continue: impl FnMut() -> bool) -> io::Result<()> {
         let parent = self.data().join(Algorithm::Sha256.name());
-        spread_subdirectories(&parent);
+        platform::file::spread_subdirectories(&parent);
         for prefix in (0..PREFIXES).take_while(|_| should_continue()) {
             make_directory(&self.prefix(Algorithm::Sha256, prefix))?;
         }
@@ -235,7 +235,7 @@ impl Layout {
             self.durable.lock().range((algorithm, first)..(algorithm, first + PREFIX_BATCH)).count() >= BATCH_THRESHOLD;
         let mut existing: Vec<u16> = if is_busy { (first..first + PREFIX_BATCH).collect() } else { vec![prefix] };
         let parent = self.data().join(algorithm.name());
-        spread_subdirectories(&parent);
+        platform::file::spread_subdirectories(&parent);
         for prefix in &existing {
             make_directory(&self.prefix(algorithm, *prefix))?;
         }

@@ -2,7 +2,7 @@
 //!
 //! Reads and writes are probed separately, because a read-only or frozen file system still serves pulls.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,8 +10,6 @@ use std::time::Duration;
 use boxed::boxed;
 use parking_lot::Mutex;
 use runtime::ThreadPool;
-use rustix::fs::{Mode, OFlags};
-use rustix::io::Errno;
 
 use super::errors::is_transient;
 use super::source::Source as _;
@@ -130,7 +128,7 @@ fn check_read(marker: &Path, id: &str) -> Option<VolumeFault> {
 
 /// Blocks.
 fn check_write(directory: &Path, should_sync: bool) -> Option<VolumeFault> {
-    let written = create_unnamed(directory).and_then(|mut file| {
+    let written = platform::file::create_unnamed(directory, "probe").and_then(|mut file| {
         file.write_all(b"probe")?;
         if should_sync { file.sync_data() } else { Ok(()) }
     });
@@ -141,20 +139,10 @@ fn check_write(directory: &Path, should_sync: bool) -> Option<VolumeFault> {
     }
 }
 
-fn create_unnamed(directory: &Path) -> io::Result<File> {
-    match rustix::fs::open(directory, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::WUSR) {
-        // NFS and some FUSE file systems lack O_TMPFILE.
-        Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::INVAL | Errno::NOSYS) => {
-            let path = directory.join("probe");
-            let file = File::create(&path)?;
-            fs::remove_file(path).map(|()| file)
-        }
-        opened => Ok(opened?.into()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -9,7 +9,6 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
-use rustix::fs::{Advice, fadvise};
 
 /// A multiple of the page size.
 const PAGE_BYTES: u64 = 64 * 1024;
@@ -52,7 +51,7 @@ impl Source for File {
         let start = range.start / PAGE_BYTES * PAGE_BYTES;
         let length = std::num::NonZeroU64::new(range.end.next_multiple_of(PAGE_BYTES) - start);
         // If the file system ignores this, the retry sees the same bytes and reports corruption.
-        let _advised = fadvise(self, start, length, Advice::DontNeed);
+        let _advised = platform::file::drop_cache(self, start, length);
     }
 }
 

@@ -59,7 +59,7 @@ impl Watermark {
 
 /// Identifies a lock file within one boot of one machine.
 pub(crate) fn host_id(lock: &File) -> io::Result<u64> {
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let boot = platform::process::boot_id().unwrap_or_default();
     let file = lock.metadata()?;
     let hash = blake3::hash(format!("{boot} {} {}", file.dev(), file.ino()).as_bytes());
     Ok(u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index])))

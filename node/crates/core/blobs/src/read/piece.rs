@@ -1,13 +1,12 @@
 //! Reads a few slices of a local file, and verifies them by their checksums. Replicas, cache files, staging files,
 //! spools and spill files are all read this way.
 
-use std::io::{self, ErrorKind, IoSliceMut};
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use domain::limits::HASH_CHUNK_BYTES;
-use rustix::io::{ReadWriteFlags, preadv2};
 
 use super::context::{Queue, ReadContext};
 use super::file::SharedFile;
@@ -41,7 +40,7 @@ impl Piece {
         let file = file.held()?.as_file()?;
         let read = self.read_with(context, &context.piece_buffers, |buffer, offset| {
             let length = buffer.len();
-            let read = preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT)?;
+            let read = platform::file::read_cached_at(file, buffer, offset)?;
             if read == length { Ok(()) } else { Err(ErrorKind::WouldBlock.into()) }
         });
         read.ok().flatten()

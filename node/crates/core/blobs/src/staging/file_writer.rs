@@ -5,7 +5,8 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use rustix::io::{Errno, ReadWriteFlags};
+use platform::file::write_uncached_at;
+use rustix::io::{Errno, pwritev};
 
 use crate::disk::{OpenFile, WriteError};
 use crate::hash::ChunkHasher;
@@ -15,8 +16,6 @@ use crate::store::Store;
 const IOV_MAX: usize = 1024;
 /// The size at which an upload counts as large.
 const LARGE_BYTES: u64 = 16 * 1024 * 1024;
-/// `RWF_DONTCACHE` of Linux 6.14, which drops pages from the page cache after writeback.
-const UNCACHED: ReadWriteFlags = ReadWriteFlags::from_bits_retain(0x80);
 
 /// Counts the running large uploads, to decide whether writes bypass the page cache.
 #[derive(Debug)]
@@ -91,8 +90,9 @@ fn write_all_at(file: &File, blocks: &[impl AsRef<[u8]>], mut offset: u64, large
         let mut remaining = slices.as_mut_slice();
         while !remaining.is_empty() {
             let is_uncached = large.should_bypass_page_cache();
-            let flags = if is_uncached { UNCACHED } else { ReadWriteFlags::empty() };
-            match rustix::io::pwritev2(file, remaining, offset, flags) {
+            let result =
+                if is_uncached { write_uncached_at(file, remaining, offset) } else { pwritev(file, remaining, offset) };
+            match result {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     offset += written as u64;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use domain::limits::{BLOB_BYTES_MAX, HASH_CHUNK_BYTES};
 use parking_lot::Mutex;
-use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
+use rustix::fs::{SeekFrom, seek};
 
 use crate::disk::{Source as _, WriteError};
 use crate::hash::{ChunkHashes, HASH_BYTES, chunk_hash, chunk_range};
@@ -78,8 +78,7 @@ impl Window {
     pub(super) fn release(&self, file: &File, end: u64, kept: &Range<u64>) {
         self.start.fetch_max(end, Ordering::SeqCst);
         for hole in [0..end.min(kept.start), kept.end..end].into_iter().filter(|hole| !hole.is_empty()) {
-            let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            if let Err(error) = fallocate(file, flags, hole.start, hole.end - hole.start) {
+            if let Err(error) = platform::file::punch_hole(file, &hole) {
                 tracing::debug!(%error, "cannot free a part of a staging file; it stays until its commit");
             }
         }

@@ -7,10 +7,11 @@
 //! ```
 //!
 //! Numbers are little-endian, and slots are 512 bytes apart. A slot is free if its version is 0 or its checksum is
-//! wrong. The file is never synced, because an empty session has no acknowledged data to lose. A power failure could
-//! thus revive ended sessions, so the boot id invalidates all slots after a reboot.
+//! wrong. The file needs no sync, because an empty session has no acknowledged data to lose. A power failure could
+//! thus revive ended sessions, so the boot id invalidates all slots after a reboot. On a system without a boot id,
+//! freeing a slot syncs the file instead.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -25,8 +26,6 @@ use crate::model::SessionKey;
 const SLOT_BYTES: usize = 512;
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 16;
-/// Changes with every reboot.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Debug, Default)]
 struct SlotAllocator {
@@ -40,6 +39,7 @@ struct SlotAllocator {
 pub(super) struct EmptySessions {
     path: Arc<Path>,
     file: Arc<OnceLock<File>>,
+    /// Empty if the system has none.
     boot_id: Arc<[u8]>,
     slots: Arc<Mutex<SlotAllocator>>,
 }
@@ -57,9 +57,7 @@ impl EmptySessions {
     /// Loads the recorded sessions. On an unwritable disk it finds none, and creating a session reports the error.
     /// Blocks.
     pub(super) fn open(path: &Path) -> (Self, Vec<RecoveredSession>) {
-        // Without a boot id, a random one invalidates all existing slots.
-        let boot_id = fs::read(BOOT_ID).unwrap_or_else(|_| runtime::random::bytes::<16>().to_vec());
-        EmptySessions::open_with_boot_id(path, &boot_id)
+        EmptySessions::open_with_boot_id(path, platform::process::boot_id().unwrap_or_default().as_bytes())
     }
 
     /// Loads the sessions that were recorded under this boot id.
@@ -118,7 +116,9 @@ impl EmptySlot {
 
     /// Marks this slot as free in the file. Blocks.
     pub(super) fn clear(&self) -> io::Result<()> {
-        self.sessions.file()?.write_all_at(&[0], self.offset())
+        let file = self.sessions.file()?;
+        file.write_all_at(&[0], self.offset())?;
+        if self.sessions.boot_id.is_empty() { file.sync_data() } else { Ok(()) }
     }
 }
 
@@ -201,5 +201,19 @@ mod tests {
         drop(slots);
         // After a power failure the file may be stale, so it is ignored.
         assert!(EmptySessions::open_with_boot_id(&path, b"another start").1.is_empty());
+    }
+
+    #[test]
+    fn restart_without_a_boot_id_recovers_only_open_sessions() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("OPENED");
+        let (sessions, _) = EmptySessions::open_with_boot_id(&path, b"");
+        let slots = [sessions.allocate(), sessions.allocate()];
+        for (number, slot) in (1..).zip(&slots) {
+            slot.write(SessionKey([number; 16]), &record("a")).unwrap();
+        }
+        slots[0].clear().unwrap();
+        let (_, recovered) = EmptySessions::open_with_boot_id(&path, b"");
+        assert_eq!(recovered.iter().map(|(session, ..)| session.0[0]).collect::<Vec<_>>(), [2]);
     }
 }

@@ -75,6 +75,9 @@ async fn failed_chunk_is_undone_although_the_bucket_has_its_bytes() {
 
 #[tokio::test]
 async fn upload_survives_a_restart_without_its_first_bytes() {
+    if test_support::skip::skip_if_portable("the fallback keeps the first bytes") {
+        return;
+    }
     let mut fixture = Fixture::at(69 * MIB).await;
     fixture.restart();
     // As on a file system that does not report holes. The hole's size depends on how far the bucket was behind.

@@ -3,8 +3,13 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
-/// `root` is the root of the file system. `None` if neither `/proc` nor a cgroup has a figure.
-pub(super) fn limit(root: &Path) -> Option<u64> {
+/// `None` if neither `/proc` nor a cgroup has a figure. The fallback has none.
+pub fn limit() -> Option<u64> {
+    if crate::uses_linux_calls() { limit_below(Path::new("/")) } else { None }
+}
+
+/// `root` is the root of the file system.
+fn limit_below(root: &Path) -> Option<u64> {
     let memberships = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let limits = memberships.lines().filter_map(|line| cgroup_limit(&root.join("sys/fs/cgroup"), line));
     limits.chain(physical(root)).min()
@@ -49,7 +54,7 @@ mod tests {
         write("proc/meminfo", "MemTotal:        4000 kB\nMemFree:  1 kB\n");
         write("proc/self/cgroup", membership);
         cgroup_files.iter().for_each(|(path, text)| write(&format!("sys/fs/cgroup/{path}"), text));
-        limit(root.path())
+        limit_below(root.path())
     }
 
     #[test]
