@@ -19,6 +19,7 @@ const LINUX_ONLY: &[&str] = &[
     "ioctl_",
     "OFlags::PATH",
     "OFlags::TMPFILE",
+    "Errno::UCLEAN",
     "prlimit",
     "thread_priority",
     "netlink::",

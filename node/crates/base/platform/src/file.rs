@@ -1,4 +1,4 @@
-//! Controls the page cache, frees parts of files, and creates unnamed files. Unless noted, every function blocks.
+//! Controls the page cache, frees parts of files, creates unnamed files, and recognises disk errors. The I/O blocks.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IoSlice};
@@ -87,6 +87,16 @@ pub fn create_unnamed(directory: &Path, name: &str) -> io::Result<File> {
     let path = directory.join(name);
     let file = File::create(&path)?;
     fs::remove_file(path).map(|()| file)
+}
+
+/// Whether the medium failed or the file system is corrupt: `EIO`, `EBADMSG`, and on Linux `EUCLEAN`.
+pub fn is_unreadable(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    #[cfg(target_os = "linux")]
+    if crate::uses_linux_calls() && errno == Some(Errno::UCLEAN) {
+        return true;
+    }
+    matches!(errno, Some(Errno::IO | Errno::BADMSG))
 }
 
 /// The flags that open a directory only to pass through it. The fallback also needs permission to list it.

@@ -1,7 +1,7 @@
 //! Layer 0: the calls that only Linux has, each with a fallback for macOS. Linux compiles the fallbacks too.
 //!
 //! ```text
-//! file      the page cache, holes, and unnamed files
+//! file      the page cache, holes, unnamed files, and disk errors
 //! memory    the memory limit of the machine and its cgroups
 //! process   /proc, scheduling, and the limits of a child
 //! socket    TCP options and statistics

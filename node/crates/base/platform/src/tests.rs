@@ -6,6 +6,8 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt as _;
 use std::process::Command;
 
+use rustix::io::Errno;
+
 use crate::{PORTABLE_VARIABLE, file, memory, process, socket, uses_linux_calls};
 
 #[test]
@@ -46,6 +48,12 @@ fn unnamed_file_is_writable_and_leaves_no_name() {
     let mut file = file::create_unnamed(directory.path(), "probe").unwrap();
     file.write_all(b"data").unwrap();
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn only_disk_errors_make_a_file_unreadable() {
+    let errors = [Errno::IO, Errno::BADMSG, Errno::UCLEAN, Errno::NOENT];
+    assert_eq!(errors.map(|errno| file::is_unreadable(&errno.into())), [true, true, uses_linux_calls(), false]);
 }
 
 #[test]

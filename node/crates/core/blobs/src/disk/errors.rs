@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 
+pub(crate) use platform::file::is_unreadable;
 use runtime::threads::JobError;
 use rustix::io::Errno;
 
@@ -73,12 +74,6 @@ pub(crate) fn is_transient(error: &io::Error) -> bool {
         || error.raw_os_error().is_some_and(|code| CODES.iter().any(|errno| errno.raw_os_error() == code))
         || error.get_ref().is_some_and(|inner| matches!(inner.downcast_ref(), Some(JobError::NoThread)))
         || is_bucket_unavailable(error)
-}
-
-/// Whether the medium failed or the file system is corrupt (EIO, EUCLEAN, EBADMSG).
-pub(crate) fn is_unreadable(error: &io::Error) -> bool {
-    const CODES: [Errno; 3] = [Errno::IO, Errno::UCLEAN, Errno::BADMSG];
-    error.raw_os_error().is_some_and(|code| CODES.iter().any(|unreadable| unreadable.raw_os_error() == code))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! Reads and writes are probed separately, because a read-only or frozen file system still serves pulls.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
