@@ -14,6 +14,7 @@ mod layers;
 mod libraries;
 mod links;
 mod module_graph;
+mod portability;
 mod tiers;
 mod workspace;
 
