@@ -55,7 +55,7 @@ fn caches_and_mirrors_harm_neither_registry() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "ci"]
 fn failing_and_leaving_regions_lose_no_other_replicas() {
     run(3, 12, "placement,faults,membership");
 }

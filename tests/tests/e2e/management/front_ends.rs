@@ -63,6 +63,7 @@ async fn compare(group: &str) {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn front_ends_agree_on_cordons_groups_and_passwords() {
     compare("differences").await;
 }

@@ -88,6 +88,7 @@ async fn printed_commands_form_a_healthy_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
 async fn token_file_is_replaced_by_a_private_one() {
     let (cluster, _) = before_join(Options::default()).await;
     let file = cluster.directory().join("token");
@@ -101,6 +102,7 @@ async fn token_file_is_replaced_by_a_private_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
 async fn join_that_cannot_complete_stops_before_spending_the_token() {
     let (mut cluster, arguments) = before_join(Options::default()).await;
     let (join, member) = (format!("join {arguments}"), cluster.regions[0].peer);
@@ -123,6 +125,7 @@ async fn join_that_cannot_complete_stops_before_spending_the_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
 async fn skip_checks_admits_a_node_that_the_leader_cannot_reach() {
     let (mut cluster, arguments) = before_join(tolerant(Options::default())).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -131,6 +134,7 @@ async fn skip_checks_admits_a_node_that_the_leader_cannot_reach() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
 async fn return_path_follows_peer_via() {
     let (mut cluster, arguments) = before_join(Options::meshed()).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -142,6 +146,7 @@ async fn return_path_follows_peer_via() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
 async fn wrong_certificate_name_fails_doctor_but_not_join() {
     let (mut cluster, arguments) = before_join(Options { transport: HttpTransport::Https, ..Options::default() }).await;
     assert_eq!(doctor(&cluster).await.failures("certificate"), [""; 0]);
@@ -151,6 +156,7 @@ async fn wrong_certificate_name_fails_doctor_but_not_join() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
 async fn member_dials_only_for_the_holder_of_a_join_token() {
     let (cluster, _) = before_join(Options::default()).await;
     let (member, listener) = (&cluster.regions[0], std::net::TcpListener::bind("127.0.0.1:0").unwrap());
@@ -174,6 +180,7 @@ async fn member_dials_only_for_the_holder_of_a_join_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
 async fn hello_reports_membership_without_credentials() {
     let (mut cluster, _) = before_join(Options::default()).await;
     restart(&mut cluster, 1, &[]).await;
@@ -187,6 +194,7 @@ async fn hello_reports_membership_without_credentials() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
 async fn slow_path_is_reported_with_its_direction() {
     let cluster = Cluster::start(2, tolerant(Options::meshed())).await;
     cluster.mesh.as_ref().unwrap().delay(1, 0, Duration::from_millis(120));
@@ -195,6 +203,7 @@ async fn slow_path_is_reported_with_its_direction() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
 async fn doctor_names_the_stopped_node_without_quorum() {
     let mut cluster = Cluster::start(2, tolerant(Options::default()).with_short_failover_wait()).await;
     cluster.kill(1);

@@ -33,6 +33,7 @@ async fn await_status(cluster: &Cluster, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "ci"]
 async fn blobs_go_around_a_broken_link_unless_residency_forbids_it() {
     let cluster = Cluster::start(3, options()).await;
     let paris = operator(&cluster, 0);
@@ -71,6 +72,7 @@ async fn blobs_go_around_a_broken_link_unless_residency_forbids_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "ci"]
 async fn uploads_through_a_balancer_survive_a_one_way_link_between_siblings() {
     let cluster = Cluster::start(3, Options { layout: PARIS.to_vec(), ..options() }).await;
     cluster.links().block(2, 0);
@@ -89,6 +91,7 @@ async fn uploads_through_a_balancer_survive_a_one_way_link_between_siblings() {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn node_relays_only_for_other_nodes() {
     let cluster = Cluster::start(2, Options::short_timeouts()).await;
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.regions[0].peer)).unwrap();

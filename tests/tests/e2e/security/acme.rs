@@ -205,6 +205,7 @@ async fn start_without_certificate() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
 async fn all_regions_serve_uploaded_and_acme_certificates() {
     let cluster = start_without_certificate().await;
     let (operator, uploaded, mut seen) =

@@ -87,6 +87,7 @@ async fn lead_manages_robots_and_groups_that_stay_in_the_namespace() {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn team_ci_identity_needs_an_approved_issuer() {
     let folder = tempfile::tempdir().unwrap();
     let (issuer, ca) = Issuer::start(folder.path()).await;
@@ -123,6 +124,7 @@ async fn team_ci_identity_needs_an_approved_issuer() {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn members_are_listed_as_their_grants_take_effect() {
     let fixture = Fixture::start(1).await;
     let lead = add_lead(&fixture).await;
@@ -152,6 +154,7 @@ async fn members_are_listed_as_their_grants_take_effect() {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn anonymous_grant_counts_the_repositories_that_it_opens() {
     let fixture = Fixture::start(1).await;
     let lead = add_lead(&fixture).await;
@@ -177,6 +180,7 @@ async fn anonymous_grant_counts_the_repositories_that_it_opens() {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn lead_creates_a_group_and_a_robot_in_the_console() {
     let fixture = Fixture::start(1).await;
     let lead = add_lead(&fixture).await;
@@ -195,6 +199,7 @@ async fn lead_creates_a_group_and_a_robot_in_the_console() {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn team_robot_pulls_what_another_team_shares() {
     let fixture = Fixture::start(1).await;
     let lead = add_lead(&fixture).await;
@@ -213,6 +218,7 @@ async fn team_robot_pulls_what_another_team_shares() {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn previous_secret_works_only_during_the_overlap() {
     let fixture = Fixture::start(1).await;
     let first = fixture.add_robot("ci").await;

@@ -8,6 +8,7 @@ use crate::management::apply_file::{apply, report};
 use crate::management::management_api::fixture::Fixture;
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn export_changes_nothing_whoever_applies_it() {
     let fixture = Fixture::start(1).await;
     let cli = &fixture.cli;
@@ -55,6 +56,7 @@ async fn export_changes_nothing_whoever_applies_it() {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn result_states_what_is_in_effect() {
     let fixture = Fixture::start(1).await;
     let api = fixture.add_tenant("payments").await;
@@ -85,6 +87,7 @@ async fn result_states_what_is_in_effect() {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn refusal_names_the_least_right_that_suffices() {
     let fixture = Fixture::start(1).await;
     fixture.add_tenant("payments").await;

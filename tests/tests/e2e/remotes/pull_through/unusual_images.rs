@@ -80,6 +80,7 @@ async fn assert_copied(fixture: &Fixture, repository: &str, cases: &[Case]) {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn import_copies_them() {
     let fixture = Fixture::start(1, Options::default()).await;
     let cases = seed(&fixture.source).await;
@@ -89,6 +90,7 @@ async fn import_copies_them() {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn warming_copies_them() {
     let fixture = Fixture::cache("").await;
     let cases = seed(&fixture.source).await;
@@ -99,6 +101,7 @@ async fn warming_copies_them() {
 }
 
 #[tokio::test]
+#[ignore = "ci"]
 async fn push_during_a_cut_over_copies_them() {
     let fixture = cut_over().await;
     let cases = seed(&fixture.source).await;

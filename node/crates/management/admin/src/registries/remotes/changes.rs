@@ -2,12 +2,12 @@
 
 use domain::Role;
 use domain::text::secret_warning;
-use remotes::OperationError;
+use remotes::{OperationError, RemoteSpec};
 use state::rows::RemoteKind;
 
-use super::allowlist;
+use super::{allowlist, stored};
 use crate::runner::{WarningCode, non_empty};
-use crate::types::{ChangeRemoteResponse, PreviewChangeRequest, RemoteConnection, RemoteSummary};
+use crate::types::{ChangeRemoteResponse, PreviewChangeRequest, RemoteConnection};
 use crate::{CliCommand, Context, Detail, Error, ErrorKind, Plan, Services, Settings};
 
 type Outcome = Result<ChangeRemoteResponse, OperationError>;
@@ -43,7 +43,7 @@ pub(super) fn check_address(context: &Context, connection: &Option<RemoteConnect
     }
 }
 
-/// Describes new settings. `before` are those that they replace, and `stored` is the earlier connection.
+/// Describes new settings. `before` are those that they replace, in the row of this kind and name.
 pub(super) fn put(
     context: &Context,
     subject: &str,
@@ -51,13 +51,14 @@ pub(super) fn put(
     connection: &Option<RemoteConnection>,
     settings: &Settings,
     before: Option<Settings>,
-    stored: Option<RemoteSummary>,
+    (kind, name): (RemoteKind, &str),
 ) -> Plan {
     let mut details = Vec::from_iter(url(connection).map(|url| Detail::Value("address", url.to_owned())));
     details.extend(settings.diff(before.as_ref()));
     if connection.is_some() && details.is_empty() {
         details.push(Detail::Value("connection", "changed".to_owned()));
     }
+    let stored = before.as_ref().and_then(|_| stored::read(context.services(), context.view(), kind, name));
     details.extend(dropped_options(connection, stored));
     let access = connection.as_ref().map(connection_options).unwrap_or_default();
     let command = access.append_to(settings.append_to(command)).flag_if(before.is_some(), "--replace");
@@ -83,15 +84,18 @@ pub(super) fn report(plan: &mut Plan, context: &Context, command: &str, result: 
 }
 
 /// A new connection replaces the whole stored one, also the options that it omits.
-fn dropped_options(connection: &Option<RemoteConnection>, stored: Option<RemoteSummary>) -> Vec<Detail> {
+fn dropped_options(connection: &Option<RemoteConnection>, stored: Option<RemoteSpec>) -> Vec<Detail> {
     let (Some(connection), Some(stored)) = (connection, stored) else { return Vec::new() };
-    let RemoteSummary { username, credential_helper, allow_networks, allow_ports, plain, .. } = stored;
+    let RemoteSpec { username, credential_helper, ca_bundle, realm, allow_networks, allow_ports, .. } = stored;
     let before = RemoteConnection {
         username,
         credential_helper,
+        ca_bundle,
+        // The check of a new connection records the realm again.
+        realm: if connection.skip_check { realm } else { String::new() },
         allow_networks,
         allow_ports,
-        plain,
+        plain: stored.allow_http,
         ..RemoteConnection::default()
     };
     connection_options(connection).dropped(&connection_options(&before))
@@ -129,10 +133,18 @@ mod tests {
 
     #[test]
     fn new_connection_names_the_options_that_it_drops() {
-        let stored = RemoteSummary { username: "ci".into(), allow_ports: vec![5000], ..RemoteSummary::default() };
+        let stored = || RemoteSpec {
+            username: "ci".into(),
+            ca_bundle: "PEM".into(),
+            allow_ports: vec![5000],
+            ..RemoteSpec::default()
+        };
         let connection = RemoteConnection { allow_ports: vec![5000], plain: true, ..RemoteConnection::default() };
-        let dropped = dropped_options(&Some(connection), Some(stored.clone()));
-        assert_eq!(Vec::from_iter(dropped.iter().map(Detail::to_string)), ["username: ci -> not set"]);
-        assert!(dropped_options(&None, Some(stored)).is_empty());
+        let dropped = dropped_options(&Some(connection), Some(stored()));
+        assert_eq!(
+            Vec::from_iter(dropped.iter().map(Detail::to_string)),
+            ["username: ci -> not set", "ca-file: ca.pem -> not set"]
+        );
+        assert!(dropped_options(&None, Some(stored())).is_empty());
     }
 }

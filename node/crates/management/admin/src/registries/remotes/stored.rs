@@ -47,7 +47,7 @@ pub(crate) async fn compare(
 }
 
 /// `None` if the row is missing or cannot be decrypted.
-fn read(services: &Services, view: &View, kind: RemoteKind, name: &str) -> Option<RemoteSpec> {
+pub(super) fn read(services: &Services, view: &View, kind: RemoteKind, name: &str) -> Option<RemoteSpec> {
     let row = match kind {
         RemoteKind::Upstream => view.upstream(name).ok()??.remote,
         RemoteKind::Import => view.import(name).ok()??.remote,

@@ -50,7 +50,7 @@ impl Mutation for AddUpstreamRequest {
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         check_address(context, &self.connection)?;
         let status = stored(context, &self.name)?.filter(|_| self.replace);
-        let (before, remote) = status.map_or((None, None), |status| (status.settings, status.remote));
+        let before = status.and_then(|status| status.settings);
         let command = CliCommand::new("upstream create").arg(&self.name).options("--url", url(&self.connection));
         let settings = options(&self.settings.clone().unwrap_or_default());
         let plan = put(
@@ -60,7 +60,7 @@ impl Mutation for AddUpstreamRequest {
             &self.connection,
             &settings,
             before.as_ref().map(options),
-            remote,
+            (Upstream, &self.name),
         );
         let change = PreviewChangeRequest { add_upstream: Some(self.clone()), ..Default::default() };
         Ok(with_preview(plan, context, change).await)
