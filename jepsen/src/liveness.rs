@@ -216,6 +216,13 @@ async fn check(regions: &Regions, fault: Fault) -> Result<(), String> {
     if status.contains("writes ok") != has_path {
         return Err(format!("the readiness of the nodes is {readiness:?}, but `status` prints:\n{status}"));
     }
+    if fault == Fault::Link {
+        let report = print(regions, "doctor").await?;
+        let is_named = |link| report.lines().any(|line| line.contains(link) && line.contains("is unreachable"));
+        if !is_named("paris -> tokyo") || is_named("paris -> virginia") {
+            return Err(format!("`doctor` does not name the broken link:\n{report}"));
+        }
+    }
     let (command, expected) = fault.diagnosis();
     let text = print(regions, command).await?;
     if text.contains(expected) { Ok(()) } else { Err(format!("`{command}` lacks `{expected}`:\n{text}")) }

@@ -105,13 +105,12 @@ impl ActivePush {
         is_worth_waiting && self.tracker.overtime_max.is_some()
     }
 
-    /// True if a manifest may still wait for replication, although that wait was `due` to end. An unknown client may
-    /// never retry, and on a slow link the end of its last layer is still replicating. In a burst, a client with a
-    /// short timeout could run out of retries.
+    /// True if a manifest may still wait for replication, although that wait was `due` to end. On a slow link, the end
+    /// of its last layer is still replicating. An unknown client may never retry, and containerd 1.6 sends a manifest
+    /// at most five times, including redirects.
     pub fn claim_grace(&self, due: Instant) -> bool {
         let grace = self.overtime_max().min(SHORT_OVERTIME_MAX);
-        let is_eligible = self.client == ClientTimeout::Unknown || self.is_in_burst(&self.tracker.load.lock());
-        let is_granted = is_eligible && (due..due + grace).contains(&clock::now());
+        let is_granted = (due..due + grace).contains(&clock::now());
         if is_granted {
             self.grace.get_or_init(|| grace);
         }
@@ -171,12 +170,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unknown_client_gets_a_short_grace_for_replication() {
+    async fn every_client_gets_a_short_grace_for_replication() {
         let tracker = PushTracker::new(Duration::ZERO, Some(OVERTIME_MAX));
         let pushes = CLIENTS.map(|client| tracker.begin(PushKind::Manifest, client));
         let due = clock::now();
-        assert_eq!(pushes.each_ref().map(|push| push.claim_grace(due)), [false, false, true]);
-        assert_eq!(pushes.each_ref().map(|push| push.grace().as_secs()), [0, 0, 8]);
+        assert_eq!(pushes.each_ref().map(|push| push.claim_grace(due)), [true; 3]);
+        assert_eq!(pushes.each_ref().map(|push| push.grace().as_secs()), [8; 3]);
         advance(SHORT_OVERTIME_MAX).await;
         assert!(!pushes[2].claim_grace(due));
     }
@@ -210,12 +209,5 @@ mod tests {
         others[0].record_upload();
         assert_eq!([PushKind::Blob, PushKind::Manifest].map(|kind| may_wait_longer(&tracker, kind)), [[false; 3]; 2]);
         assert!(!tracker.begin(PushKind::Blob, ClientTimeout::Never).is_patient());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn client_with_a_short_timeout_gets_the_grace_in_a_burst() {
-        let tracker = PushTracker::new(Duration::ZERO, Some(OVERTIME_MAX));
-        let _others = burst(&tracker);
-        assert!(tracker.begin(PushKind::Manifest, ClientTimeout::Short).claim_grace(clock::now()));
     }
 }
