@@ -9,7 +9,7 @@ use crate::management::management_api::fixture::Fixture;
 
 #[tokio::test]
 #[ignore = "ci"]
-async fn export_changes_nothing_whoever_applies_it() {
+async fn export_changes_nothing_for_any_caller() {
     let fixture = Fixture::start(1).await;
     let cli = &fixture.cli;
     let api = fixture.add_tenant("payments").await;

@@ -64,7 +64,7 @@ async fn cache_does_not_bypass_rate_limit() {
 }
 
 #[tokio::test]
-async fn retries_with_an_outdated_password_lock_nobody_out() {
+async fn retries_with_an_outdated_password_do_not_lock_the_account() {
     let fixture = Fixture::new();
     assert_eq!(fixture.login("ben", "outdated", 1).await, LoginOutcome::Wrong);
     for _ in 0..200 {

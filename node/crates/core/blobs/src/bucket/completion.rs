@@ -1,4 +1,4 @@
-//! Completes a multipart upload, although any request that the node has given up may still take effect.
+//! Completes a multipart upload, although any request that the node has abandoned may still take effect.
 //!
 //! - A completion whose response is lost may be running. A second one beside it can destroy the object (minio/minio
 //!   issue 17858), so the node watches for the object before it sends another.

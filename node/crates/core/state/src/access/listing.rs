@@ -60,7 +60,7 @@ impl AccessControl {
         is_own || self.role(reader).is_some()
     }
 
-    /// True if `reader` is told that nobody has this name. A robot that is hidden from them looks like a missing user.
+    /// True if `reader` is told that this name is unused. A robot that is hidden from them looks like a missing user.
     pub fn appears_unclaimed(&self, reader: &str, grantee: &str) -> bool {
         self.may_look_up(reader, grantee) && (self.is_unclaimed(grantee) || self.is_hidden_robot(reader, grantee))
     }

@@ -474,6 +474,8 @@ fn team_rows(lines: &mut GoldenLines) {
     lines.row("trashed-description", &team::trashed_description_key(&name), &trashed);
     let namespace = crate::rows::NamespaceRow { exists: true, removed: Some(Revision(4)), created: None };
     lines.row("namespace", &named(Space::Namespaces, "a"), &namespace);
+    let created = crate::rows::NamespaceRow { created: Some(Revision(6)), ..namespace };
+    lines.row("namespace-created", &named(Space::Namespaces, "a"), &created);
     let removal = crate::rows::NamespaceRemoval { actor: "u".to_owned(), trash_ms: 5, stage: 2 };
     lines.row("namespace-removal", &named(Space::NamespaceRemovals, "a"), &removal);
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, iter};
 
-use consensus::Reads;
+use consensus::{ReadConsistency, Reads};
 use domain::{Algorithm, RepositoryName, Tag};
 use parking_lot::Mutex;
 use runtime::{Tasks, clock};
@@ -103,6 +103,11 @@ impl SavedTags {
             let Ok(upstreams) = sources.upstreams() else { continue };
             let revisions = Some(Vec::from_iter(upstreams.iter().map(|remote| remote.changed)));
             if revisions != swept || clock::now() >= due {
+                // After a crash, the local state lacks the latest upstreams and repositories until it has caught up.
+                let current = tasks.token().run_until_cancelled(reads.view(ReadConsistency::Linearizable, None)).await;
+                if current.is_none_or(|view| view.is_err()) {
+                    continue;
+                }
                 swept = revisions;
                 due = clock::now() + SWEEP_INTERVAL;
                 let owned = (self.clone(), reads.clone(), sources.clone());

@@ -77,7 +77,7 @@ pub(super) fn is_completion(request: &HttpRequest) -> bool {
         || (request.method() == Method::POST && has_parameter(request, "uploadId="))
 }
 
-/// True if a gateway has given up waiting, while the server behind it may continue.
+/// True if a gateway has timed out, while the server behind it may continue.
 pub(super) fn is_gateway_failure(status: StatusCode) -> bool {
     matches!(status.as_u16(), 502 | 504 | 520..=599)
 }

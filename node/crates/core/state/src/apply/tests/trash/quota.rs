@@ -185,7 +185,7 @@ fn deleted_blob_stays_for_the_running_push_of_another_team() {
 }
 
 #[test]
-fn deleted_blob_outside_a_strict_placement_is_collected_at_once() {
+fn deleted_blob_outside_a_strict_placement_is_collected_immediately() {
     for (region, expected) in [(1, vec![1]), (2, vec![])] {
         let mut fixture = Fixture::three_regions();
         fixture.record("r", 1, 1);
