@@ -4,12 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use domain::RepositoryName;
-use state::View;
 use state::access::{AccessControl, covers};
 use state::outcome::Refusal;
 use state::rows::Policy;
-
-use crate::Error;
+use state::view::{Error, View};
 
 /// Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
