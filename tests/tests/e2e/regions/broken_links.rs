@@ -16,7 +16,7 @@ fn operator(cluster: &Cluster, index: usize) -> Operator {
 }
 
 fn options() -> Options {
-    Options { meshed: true, allowed: vec!["unreachable_leader_stepping_down"], ..Options::short_timeouts() }
+    Options { meshed: true, allowed: vec!["unreachable_leader_stepping_down"], ..Options::default() }
 }
 
 /// Waits until the second node leads, and every node has its quorum and prints `text`.
@@ -93,7 +93,7 @@ async fn uploads_through_a_balancer_survive_a_one_way_link_between_siblings() {
 #[tokio::test]
 #[ignore = "ci"]
 async fn node_relays_only_for_other_nodes() {
-    let cluster = Cluster::start(2, Options::short_timeouts()).await;
+    let cluster = Cluster::start(2, Options::default()).await;
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.regions[0].peer)).unwrap();
     let hello = async |host: &str| {
         let channel = endpoint.clone().origin(format!("http://{host}").parse().unwrap()).connect_lazy();
