@@ -241,9 +241,14 @@ class Templates(unittest.TestCase):
             behind("traefik", "--set=tls.secretName=tls")
         nginx = behind("traefik", "--set=tls.secretName=tls,ingress.className=nginx")["Ingress"]
         self.assertEqual(nginx["metadata"]["annotations"]["nginx.ingress.kubernetes.io/backend-protocol"], "HTTPS")
-        with self.assertRaisesRegex(CommandFailed, "Gateway speaks plain HTTP"):
-            behind("gateway", "--set=tls.secretName=tls")
-        self.assertIn("HTTPRoute", behind("gateway", "--set=tls.secretName=tls,httpRoute.backendTls=true"))
+
+    def test_gateway_before_pods_with_a_certificate_causes_a_warning(self) -> None:
+        flags = ("--dry-run=client", f"--values={BALANCERS}/gateway.yaml", "--set", BALANCER_SETTINGS["gateway"])
+        for has_policy in (False, True):
+            settings = f"--set=tls.secretName=tls,httpRoute.backendTls={json.dumps(has_policy)}"
+            text = output(HELMS[0], "install", "paris", CHART, *flags, settings)
+            self.assertIn("kind: HTTPRoute", text)
+            self.assertEqual("a Gateway speaks plain HTTP" in text, not has_policy)
 
     def test_route_can_omit_its_filter(self) -> None:
         for is_on in (True, False):

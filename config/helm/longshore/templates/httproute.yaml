@@ -1,8 +1,5 @@
 {{- $route := .Values.httpRoute | default dict }}
 {{- if $route.enabled }}
-{{- if and (eq (include "longshore.scheme" .) "https") (not .Values.tls.allowPlain) (not $route.backendTls) }}
-  {{- fail "a Gateway speaks plain HTTP to the pods, which accept only TLS: remove the tls and service values, or give the Service a BackendTLSPolicy and set httpRoute.backendTls=true" }}
-{{- end }}
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 {{ include "longshore.metadata" (list . "" $route) }}
