@@ -38,7 +38,8 @@ const KILLS_MAX: u64 = 100;
 async fn invariants_hold_while_nodes_are_killed() {
     let seed = scale::seed("clients and checkers");
     let allowed = vec![tests::logs::ANY_CODE];
-    let mut cluster = Cluster::start(3, Options { allowed, ..Options::default() }).await;
+    // A node dies every three seconds. With longer elections, few writes would have a known outcome.
+    let mut cluster = Cluster::start(3, Options { allowed, ..Options::short_timeouts() }).await;
     let clock = Clock::start();
     let endpoint = |member: &tests::cluster::Region| MemberEndpoints {
         name: member.name.to_owned(),
