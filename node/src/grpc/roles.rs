@@ -48,7 +48,7 @@ pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
     if let Some(method) = method_of(BLOBS) {
         return match method {
             "Read" | "ReadMany" | "Urge" | "Sketch" | "Check" | "CountCached" | "Stage" | "Push" | "Locate"
-            | "Presign" | "Progress" | "FindUploads" => Some(RequiredAccess::Node),
+            | "Presign" | "Progress" | "FindUploads" | "Space" => Some(RequiredAccess::Node),
             _ => None,
         };
     }

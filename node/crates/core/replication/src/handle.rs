@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor, StagedCopy, TenantId};
+use blobs::handle::{ByteStream, DiskSpace, ReadError, ReplicaDescriptor, StagedCopy, TenantId};
 use boxed::boxed;
 use domain::{ByteRange, Digest, MemberId, NodeId};
 use parking_lot::Mutex;
@@ -40,6 +40,7 @@ pub use crate::model::findings::{
 };
 pub use crate::model::metadata::{DurabilityRequirement, DurabilityStatus};
 pub use crate::model::time_budget::TimeBudget;
+use crate::peers::disks::Disks;
 use crate::peers::sources::PeerStats;
 use crate::peers::{Peers, network};
 use crate::reconcile::Reconciler;
@@ -107,6 +108,7 @@ pub(crate) struct Services {
     residency_report: Arc<Mutex<ResidencyReport>>,
     backlog_stats: Arc<BacklogStats>,
     former_parts: Arc<Mutex<FormerParts>>,
+    disks: Arc<Disks>,
 }
 
 impl Services {
@@ -124,6 +126,7 @@ impl Services {
         Services {
             scrubber,
             eager: EagerUploads::new(context.clone()),
+            disks: Disks::new(context.clone()),
             context,
             reporter,
             peers,
@@ -289,6 +292,18 @@ impl Handle {
     pub async fn free_space_for(&self, bytes: u64) {
         let fetcher = &self.services.fetcher;
         fetcher.replicas.free_space_for(&self.services.context.blobs, &fetcher.inflight, bytes).await;
+    }
+
+    /// The last known space on each disk that holds replicas, including this node's. Asks the peers again in the
+    /// background, at most once a second.
+    pub fn disks(&self) -> Vec<(NodeId, DiskSpace)> {
+        self.services.disks.last_known()
+    }
+
+    /// Brings [`Handle::disks`] up to date. Waits at most a second.
+    #[boxed]
+    pub async fn refresh_disks(&self) {
+        self.services.disks.refresh().await;
     }
 
     pub fn residency_report(&self) -> ResidencyReport {

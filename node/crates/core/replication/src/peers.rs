@@ -12,6 +12,7 @@ use runtime::clock;
 use crate::context::Context;
 use crate::model::order::chain_position;
 
+pub(crate) mod disks;
 pub(crate) mod failover;
 pub(crate) mod network;
 pub(crate) mod relays;

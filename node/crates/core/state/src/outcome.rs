@@ -464,7 +464,7 @@ pub enum QuotaCause {
     UnreferencedLayers,
     /// It would fit without the other open uploads.
     Uploads,
-    /// It would fit, but the trash that counts for no quota is filling the node's disk.
+    /// It would fit, but the trash that counts for no quota is filling the disk of a member.
     Disk,
 }
 

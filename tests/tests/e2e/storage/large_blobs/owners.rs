@@ -142,24 +142,61 @@ async fn local_push_takes_the_space_of_a_background_fetch() {
     pushed.finish(Style::SinglePut, 0, async {}).await.expect("the layer fits without the fetch");
 }
 
+/// Pushes and deletes up to `bytes` through the first region. Returns how many were accepted before a refusal.
+async fn fill_trash(fixture: &Fixture, repository: &str, bytes: u64, first_seed: u64) -> Option<u64> {
+    const LAYER_BYTES: u64 = 4 * MIB;
+    let registry = fixture.cluster.at(0);
+    for round in 0..bytes / LAYER_BYTES {
+        if let Err(error) = registry.push_image(repository, "v1", &Image::new(first_seed + round, &[LAYER_BYTES])).await
+        {
+            assert!(format!("{error:?}").contains("filling the disk"), "{round}: {error:?}");
+            return Some(round * LAYER_BYTES);
+        }
+        fixture.run(&format!("repo delete {repository} --yes")).await;
+    }
+    None
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn operators_trash_cannot_fill_the_disk() {
     let Some(fixture) = Fixture::start(1, Stores::DisksWithOneSmall).await else { return };
     fixture.run("policy set team --quota 12MiB --trash 7d").await;
+    let accepted = fill_trash(&fixture, "team/app", SMALL_DISK_BYTES, 0).await.expect("the loop is stopped");
+    assert!(accepted > 40 * MIB, "{accepted}");
     let registry = fixture.cluster.at(0);
-    let mut refused = None;
-    for seed in 0..SMALL_DISK_BYTES / (10 * MIB) {
-        if let Err(error) = registry.push_image("team/app", "v1", &Image::new(seed, &[10 * MIB])).await {
-            refused = Some((seed, format!("{error:?}")));
-            break;
-        }
-        fixture.run("repo delete team/app --yes").await;
-    }
-    let (pushed, error) = refused.expect("the loop is stopped");
-    assert!(pushed > 4 && error.contains("filling the disk"), "{pushed}: {error}");
     registry.push_image("other/app", "v1", &Image::new(100, &[10 * MIB])).await.expect("the disk has space");
     fixture.run("trash purge team/app --yes").await;
     registry.push_image("team/app", "v1", &Image::new(101, &[MIB])).await.expect("the purge ends the refusal");
+    fixture.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn operators_trash_cannot_fill_the_disk_of_another_region() {
+    let Some(fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
+    fixture.run("policy set team --quota 12MiB --trash 7d").await;
+    let accepted = fill_trash(&fixture, "team/app", SMALL_DISK_BYTES, 0).await.expect("the loop is stopped");
+    assert!(accepted > 40 * MIB, "{accepted}");
+    let small = fixture.cluster.at(2);
+    small.push_image("other/app", "v1", &Image::new(100, &[MIB])).await.expect("the small disk has space");
+
+    fixture.run("policy set routine --quota 12MiB --trash 7d").await;
+    assert_eq!(fill_trash(&fixture, "routine/app", 8 * MIB, 200).await, None, "a small trash is harmless");
+    let large = fixture.cluster.regions[0].name;
+    fixture.run(&format!("policy set near --quota 12MiB --trash 7d --placement {large} --durability local")).await;
+    assert_eq!(fill_trash(&fixture, "near/app", 48 * MIB, 300).await, None, "this trash is not on the small disk");
+    fixture.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn operators_trash_cannot_fill_the_backlog_of_another_region() {
+    let Some(fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
+    fixture.run("policy set team --quota 12MiB --trash 7d").await;
+    let small = fixture.cluster.regions[2].name;
+    fixture.run(&format!("pause {small}")).await;
+    fill_trash(&fixture, "team/app", SMALL_DISK_BYTES, 0).await.expect("the loop is stopped");
+    fixture.run(&format!("resume {small}")).await;
     fixture.finish().await;
 }

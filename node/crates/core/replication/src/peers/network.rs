@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blobs::handle::{SessionKey, UploadError};
+use blobs::handle::{DiskSpace, SessionKey, UploadError};
 use blobs::sketch::Cell;
 use bytes::{Bytes, BytesMut};
 use consensus::{ChannelClass, CorrelatedChannel, RequestIdInterceptor};
@@ -252,6 +252,14 @@ pub(crate) async fn progress(context: &Context, node: NodeId, digests: &[Digest]
     let request = wire::ProgressRequest { digests: digests.iter().map(digest_to_wire).collect(), with_uploads: false };
     let mut client = client(context, node, ChannelClass::Forward)?;
     Ok(within(COUNT_TIMEOUT, "progress query", client.progress(request)).await?.into_inner())
+}
+
+/// The disk that holds a peer's replicas, or `None` if it has a bucket. Fails if its release lacks this call.
+pub(crate) async fn disk_space(context: &Context, node: NodeId) -> Result<Option<DiskSpace>> {
+    let mut client = client(context, node, ChannelClass::Forward)?;
+    let reply = within(COUNT_TIMEOUT, "space query", client.space(wire::SpaceRequest {})).await?;
+    let wire::SpaceReply { total, free, reserve } = reply.into_inner();
+    Ok((total > 0).then_some(DiskSpace { total, free, reserve }))
 }
 
 /// Opaque ids of the uploads that clients are using at a node, which may be this one.

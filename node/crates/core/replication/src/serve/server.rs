@@ -388,6 +388,14 @@ impl Blobs for Server {
         Ok(Response::new(wire::FindUploadsReply { repositories: found.map_err(unavailable)? }))
     }
 
+    async fn space(&self, _request: Request<wire::SpaceRequest>) -> Result<Response<wire::SpaceReply>, Status> {
+        let blobs = &self.shared.context.blobs;
+        let space = blobs.is_on_disk().then(|| blobs.space());
+        let reply =
+            space.map(|space| wire::SpaceReply { total: space.total, free: space.free, reserve: space.reserve });
+        Ok(Response::new(reply.unwrap_or_default()))
+    }
+
     async fn sketch(&self, request: Request<wire::SketchRequest>) -> Result<Response<wire::SketchReply>, Status> {
         let wire::SketchRequest { session, from, to } = request.into_inner();
         let to_index = |cell: u32| usize::try_from(cell).unwrap_or(usize::MAX);

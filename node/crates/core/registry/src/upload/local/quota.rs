@@ -127,12 +127,13 @@ impl LocalSessions {
         self.outcomes.insert(id.key, None);
     }
 
-    /// Keeps the operators' trash, which counts for no quota, from filling the disk. `pending` bytes are yet to arrive.
+    /// Keeps the operators' trash, which counts for no quota, from filling a disk. `pending` bytes are yet to arrive.
     async fn check_trash(&self, demand: &Demand, pending: u64) -> Result<(), Error> {
         if self.find_trash_excess(demand, pending).is_none() {
             return Ok(());
         }
-        // The local state may lack a purge that was already acknowledged.
+        // A peer may have gained space since, and the local state may lack a purge that was already acknowledged.
+        self.replication.refresh_disks().await;
         drop(self.metadata.view_of(ReadTarget::Everything, ReadConsistency::Linearizable, None).await);
         let Some(exceeded) = self.find_trash_excess(demand, pending) else { return Ok(()) };
         Err(WriteFault::Quota(Box::new(exceeded)).into())
@@ -140,14 +141,25 @@ impl LocalSessions {
 
     /// Only the nearest byte quota applies, because the trash under a parent's quota includes that of other teams.
     fn find_trash_excess(&self, demand: &Demand, pending: u64) -> Option<QuotaExceeded> {
-        let left = scarce_space(self.blobs.space(), pending).filter(|_| self.blobs.is_on_disk())?;
         let view = self.metadata.reads.local_view().ok()?;
         let quotas = view.quotas_of(&demand.repository).ok()?;
         let (prefix, allowed, stored) =
             quotas.into_iter().find_map(|(prefix, row)| Some((prefix, row.allowed.bytes?, row.used.bytes)))?;
-        let all: u64 = view.trash_usage_under(&prefix).ok()?.iter().map(|(_, usage)| usage.bytes).sum();
-        let trash = all.saturating_sub(view.team_trash_bytes(&prefix).ok()?);
-        is_trash_excessive(trash, allowed, left).then_some(QuotaExceeded {
+        let zones = self.metadata.reads.zones().ok()?;
+        let trash = self.replication.disks().into_iter().find_map(|(node, space)| {
+            let member = view.node(node).ok()??.member;
+            let region = view.region_of(member).ok()?;
+            let is_placed = |name: &RepositoryName| zones.of(name.as_str()).placement.includes(region);
+            // A member that lags behind will still fetch its backlog, even from the trash.
+            let backlog = view.member(member).ok()??.wanted_bytes;
+            let left =
+                scarce_space(space, pending.saturating_add(backlog)).filter(|_| is_placed(&demand.repository))?;
+            let usage = view.trash_usage_under(&prefix).ok()?;
+            let placed: u64 = usage.iter().filter(|(name, _)| is_placed(name)).map(|(_, usage)| usage.bytes).sum();
+            let trash = placed.saturating_sub(view.team_trash_bytes(&prefix).ok()?);
+            is_trash_excessive(trash, allowed, left).then_some(trash)
+        })?;
+        Some(QuotaExceeded {
             prefix,
             resource: QuotaResource::Bytes,
             used: stored + trash,
