@@ -1,5 +1,7 @@
 //! The list of namespaces, and the overview of one.
 
+use std::collections::BTreeMap;
+
 use boxed::boxed;
 use state::view::Belonging;
 
@@ -15,6 +17,23 @@ use crate::types::{
 /// Names that are listed for one kind of thing.
 pub(super) const NAMES_MAX: usize = 100;
 
+/// A robot that is hidden from the caller must look like a missing user, whose `admin` makes a prefix a namespace.
+fn is_hidden_robot(context: &Context, grantee: &str) -> bool {
+    context.viewer().name().is_some_and(|reader| context.access().is_hidden_robot(reader, grantee))
+}
+
+/// All namespaces as they appear to the caller, and whether each was created as such. This is a scan.
+fn namespaces(context: &Context) -> Result<BTreeMap<String, bool>, Error> {
+    let mut all = context.view().namespaces()?;
+    for (prefix, grantee, grant) in context.access().grants() {
+        if grant.actions.admin && !prefix.is_empty() && context.administers(prefix) && is_hidden_robot(context, grantee)
+        {
+            all.entry(prefix.to_owned()).or_insert(false);
+        }
+    }
+    Ok(all)
+}
+
 /// `is_created` is `None` for a prefix that is not a namespace.
 fn summary(context: &Context, name: String, is_created: Option<bool>) -> Result<NamespaceSummary, Error> {
     let access = context.access();
@@ -25,10 +44,7 @@ fn summary(context: &Context, name: String, is_created: Option<bool>) -> Result<
         None if is_created.is_some() => "active",
         None => "none",
     };
-    let is_listed = |grantee: &&str| {
-        access.can_be_admin(grantee)
-            || context.viewer().name().is_some_and(|reader| access.is_hidden_robot(reader, grantee))
-    };
+    let is_listed = |grantee: &&str| access.can_be_admin(grantee) || is_hidden_robot(context, grantee);
     let admins = access.admin_grantees(&name).into_iter().filter(is_listed);
     Ok(NamespaceSummary {
         admins: admins.map(str::to_owned).collect(),
@@ -45,7 +61,7 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<NamespaceSum
         context.require_account()?;
     }
     let scan = move |context: &Context| {
-        let mut readable = context.view().namespaces()?;
+        let mut readable = namespaces(context)?;
         readable.retain(|name, _| context.may_read_namespace(name) && !context.visibility().is_removed(name));
         let page = input.page(readable, |(name, _)| name.clone());
         page.try_map(|(name, is_created)| summary(context, name, Some(is_created)))
@@ -83,7 +99,7 @@ pub async fn get(context: &Context, NamespaceName { namespace }: NamespaceName) 
         let effective = policies.effective(&namespace);
         let has_quota = |prefix: &str| policies.own.get(prefix).is_some_and(|own| own.quota.is_some());
         let NamespaceSummary { name, admins, public, state, .. } =
-            summary(context, namespace.clone(), view.namespaces()?.get(&namespace).copied())?;
+            summary(context, namespace.clone(), namespaces(context)?.get(&namespace).copied())?;
         Ok(Namespace {
             name,
             admins,
