@@ -266,7 +266,12 @@ impl Clients<'_> {
         let action = TrashAction::Restore;
         match self.rng.in_range(0..10) {
             0..3 => Command::DeleteTag { repository, tag: GUARDED.tag(), precondition: None },
-            3..5 => Command::Trash(TrashChange::Image { action, repository, reference: Reference::Tag(GUARDED.tag()) }),
+            3..5 => Command::Trash(TrashChange::Image {
+                action,
+                repository,
+                reference: Reference::Tag(GUARDED.tag()),
+                since: None,
+            }),
             5 => Command::Trash(TrashChange::Repository { action, repository, since: None }),
             _ => push(PutManifest { tags: vec![GUARDED.tag()], ..manifest(*self.rng.pick(&IMAGES)) }),
         }

@@ -69,7 +69,8 @@ pub const NAMESPACES_LEVEL: u32 = 16;
 pub const CONTINUITY_LEVEL: u32 = 17;
 
 /// Gives deleted blobs an owner, and applies its quota and residency to them. Accepts a user's grant to the robot or
-/// group of a removed namespace, like one to any other unknown name. Records when a namespace is created.
+/// group of a removed namespace, like one to any other unknown name. Records when a namespace is created, and
+/// keeps its team from restoring or purging what was deleted before.
 pub(crate) const OWNERSHIP_LEVEL: u32 = 18;
 
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different

@@ -81,10 +81,10 @@ queries! {
     ListUnused(ListUnusedRequest) for Anyone => inventory::unused(&current(context).await?, request).await;
     ImageStatus(ImageStatusRequest) for Anyone => image::status(&context, request).await;
     TagHistory(TagHistoryRequest) for Anyone =>
-        if_visible(&context, &request.repository, tags::history(context.services(), request.clone())).await;
+        if_visible(&context, &request.repository, tags::history(&context, request.clone())).await;
     ListTrash(ListTrashRequest) for Anyone => resources::trash::list(&current(context).await?, request).await;
     ShowTrashOperation(ShowTrashOperationRequest) for Anyone =>
-        if_visible(&context, &request.repository, trash::show_operation(context.services(), request.clone())).await;
+        if_visible(&context, &request.repository, trash::show_operation(&context, request.clone())).await;
 
     ShowScan(ShowScanRequest) for Anyone => resources::scan::report::get(&current(context).await?, request).await;
     ReadScanSbom(ReadScanSbomRequest) for Anyone => scoped::sbom_part(&current(context).await?, request).await;

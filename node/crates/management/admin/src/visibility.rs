@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use domain::RepositoryName;
+use domain::{RepositoryName, Revision};
 use state::access::{AccessControl, covers};
 use state::outcome::Refusal;
-use state::rows::Policy;
+use state::rows::{Policy, TagMove, TrashUsage};
 use state::view::{Error, View};
 
 /// Cheap to clone.
@@ -16,8 +16,6 @@ pub struct Visibility {
     prefixes: Arc<BTreeSet<String>>,
     /// The namespaces that are hidden, although they may be under one of `prefixes`.
     removed: Arc<BTreeSet<String>>,
-    /// Hidden repositories, which were deleted before their namespace was created.
-    earlier: Arc<BTreeSet<String>>,
 }
 
 impl Visibility {
@@ -39,7 +37,7 @@ impl Visibility {
     pub fn under(prefixes: &BTreeSet<String>) -> Self {
         let is_outermost = |prefix: &&String| !Policy::prefixes(prefix).skip(1).any(|above| prefixes.contains(above));
         let prefixes = Arc::new(prefixes.iter().filter(is_outermost).cloned().collect());
-        Visibility { prefixes, removed: Arc::default(), earlier: Arc::default() }
+        Visibility { prefixes, removed: Arc::default() }
     }
 
     /// Hides what is left of removed namespaces, such as their trash, unless everything is visible.
@@ -47,28 +45,81 @@ impl Visibility {
         if self.is_all() { self } else { Visibility { removed: Arc::new(removed), ..self } }
     }
 
-    /// Hides the deleted repositories whose history belongs to a parent that is not visible.
-    pub(crate) fn without_earlier_trash(self, view: &View) -> Result<Self, Error> {
-        let mut earlier = BTreeSet::new();
-        for prefix in self.prefixes.iter().filter(|prefix| !prefix.is_empty()) {
-            for (name, _) in view.trash_usage_under(prefix)? {
-                if view.repository(&name)?.is_none()
-                    && let Some(deletion) = view.last_deletion(&name)?
-                    && !self.covers(view.audience(name.as_str(), deletion.revision)?)
-                {
-                    earlier.insert(name.to_string());
-                }
-            }
-        }
-        Ok(Visibility { earlier: Arc::new(earlier), ..self })
-    }
-
     pub fn is_all(&self) -> bool {
         self.prefixes.contains("")
     }
 
     pub fn includes(&self, repository: &RepositoryName) -> bool {
-        self.covers(repository.as_str()) && !self.earlier.contains(repository.as_str())
+        self.covers(repository.as_str())
+    }
+
+    /// False for what happened to an earlier repository of this name, which was deleted before its namespace began.
+    pub(crate) fn includes_at(&self, view: &View, name: &RepositoryName, revision: Revision) -> Result<bool, Error> {
+        // Security control: earlier-repository-hidden
+        let is_visible = self.is_all() || self.covers(view.audience(name.as_str(), revision)?);
+        Ok(is_visible)
+    }
+
+    /// The first revision whose deletions are visible. `None` if the repository's whole trash is.
+    pub(crate) fn trash_start(&self, view: &View, name: &RepositoryName) -> Result<Option<Revision>, Error> {
+        let Some(Revision(mut hidden)) = view.first_deletion(name)? else { return Ok(None) };
+        if self.includes_at(view, name, Revision(hidden))? {
+            return Ok(None);
+        }
+        // Every hidden revision precedes every visible one.
+        let mut visible = view.revision().0 + 1;
+        while hidden + 1 < visible {
+            let middle = hidden.midpoint(visible);
+            if self.includes_at(view, name, Revision(middle))? {
+                visible = middle;
+            } else {
+                hidden = middle;
+            }
+        }
+        Ok(Some(Revision(visible)))
+    }
+
+    /// The visible part of [`View::trash_usage`].
+    pub(crate) fn trash_usage(&self, view: &View, name: &RepositoryName) -> Result<TrashUsage, Error> {
+        match self.trash_start(view, name)? {
+            Some(start) => view.trash_usage_since(name, start),
+            None => view.trash_usage(name),
+        }
+    }
+
+    /// The visible part of [`View::trash_usage_under`].
+    pub(crate) fn trash_usage_under(
+        &self,
+        view: &View,
+        prefix: &str,
+    ) -> Result<Vec<(RepositoryName, TrashUsage)>, Error> {
+        let mut all = view.trash_usage_under(prefix)?;
+        if !self.is_all() {
+            all.retain(|(name, _)| self.includes(name));
+            for (name, usage) in &mut all {
+                *usage = self.trash_usage(view, name)?;
+            }
+            all.retain(|(_, usage)| usage.manifests + usage.tags > 0);
+        }
+        Ok(all)
+    }
+
+    /// How many of a tag's moves are visible, newest first. They end at a hidden deletion, so a tag that a team took
+    /// over keeps its history even if its repository is deleted and restored.
+    pub(crate) fn count_moves<'a>(
+        &self,
+        view: &View,
+        name: &RepositoryName,
+        moves: impl IntoIterator<Item = &'a TagMove>,
+    ) -> Result<usize, Error> {
+        let mut count = 0;
+        for change in moves {
+            if change.digest.is_none() && !self.includes_at(view, name, change.revision)? {
+                break;
+            }
+            count += 1;
+        }
+        Ok(count)
     }
 
     /// True if everything under `prefix` is visible, except for removed namespaces.

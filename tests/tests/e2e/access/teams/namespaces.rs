@@ -126,6 +126,82 @@ async fn new_namespace_sees_nothing_of_deleted_repositories() {
 
 #[tokio::test]
 #[ignore = "ci"]
+async fn deleted_repository_stays_hidden_when_its_name_is_used_again() {
+    let fixture = Fixture::start(1).await;
+    let operator = &fixture.operator;
+    let [old, shared, own] = [1, 2, 3].map(|number| Image::new(number, &[10]));
+    fixture.cli.run("policy set / --trash 7d").await;
+    for (tag, image) in [("v1", &old), ("secret", &shared)] {
+        operator.0.push_image("pay/gone", tag, image).await.expect("a push");
+    }
+    let pushed = operator.get("/repositories/pay%2Fgone/tags/v1/history").await["revision"].take();
+    operator.call(200, "DELETE /repositories/pay%2Fgone", Null).await;
+    operator.create("/users/next", json!({ "password": PASSWORD })).await;
+    fixture.cli.run("namespace create pay --admin next").await;
+    let next = fixture.login("next", PASSWORD);
+    for name in ["pay/gone", "pay/fresh"] {
+        for (tag, image) in [("v1", &own), ("v2", &shared)] {
+            next.0.push_image(name, tag, image).await.expect("a push");
+        }
+    }
+
+    for (status, line, body) in [
+        (404, "GET /repositories/NAME/tags/secret/history", Null),
+        (404, "POST /repositories/NAME/tags/secret/rollback", json!({})),
+        (400, "POST /repositories/NAME/tags/v1/rollback", json!({})),
+        (400, "POST /repositories/NAME/tags/v1/rollback", json!({ "to": pushed })),
+        (404, "POST /trash/NAME/restore", json!({})),
+        (404, "POST /trash/NAME/restore", json!({ "since": 0 })),
+        (404, "POST /trash/NAME/restore", json!({ "reference": "secret" })),
+        (404, "POST /trash/NAME/restore", json!({ "reference": old.manifest.digest })),
+        (404, "POST /trash/NAME/restore", json!({ "reference": shared.manifest.digest })),
+        (404, "POST /trash/NAME/purge", json!({})),
+        (404, "POST /trash/NAME/purge", json!({ "reference": "v1" })),
+    ] {
+        let reused = next.call(status, &line.replace("NAME", "pay%2Fgone"), body.clone()).await;
+        let fresh = next.call(status, &line.replace("NAME", "pay%2Ffresh"), body).await;
+        assert_eq!(reused.to_string().replace("gone", "fresh"), fresh.to_string(), "{line}");
+    }
+    let history = next.get("/repositories/pay%2Fgone/tags/v1/history").await.to_string();
+    assert!(history.contains(&own.manifest.digest) && !history.contains(&old.manifest.digest), "{history}");
+    assert_eq!(next.get("/trash").await["items"], json!([]));
+    for path in ["/namespaces/pay", "/repositories/pay%2Fgone"] {
+        assert_eq!(next.get(path).await["trash_bytes"], 0, "{path}");
+    }
+    assert!(!browser(&fixture, "next").open("namespace/trash?name=pay").await.contains("pay/gone"));
+
+    next.call(200, "DELETE /repositories/pay%2Fgone", Null).await;
+    let trash = next.get("/trash?prefix=pay/gone").await;
+    assert!(trash["total_tags"] == 2 && !trash.to_string().contains("secret"), "{trash}");
+    next.call(200, "POST /trash/pay%2Fgone/restore", json!({ "since": 0 })).await;
+    assert_eq!(next.0.tags("pay/gone").await.expect("the tags"), ["v1", "v2"]);
+    next.call(200, "DELETE /repositories/pay%2Fgone/tags/v1", Null).await;
+    next.call(200, "POST /trash/pay%2Fgone/purge", json!({})).await;
+    assert!(operator.get("/trash").await.to_string().contains(&old.manifest.digest));
+}
+
+#[tokio::test]
+#[ignore = "ci"]
+async fn team_keeps_the_past_of_a_live_repository() {
+    let fixture = Fixture::start(1).await;
+    let operator = &fixture.operator;
+    fixture.cli.run("policy set / --trash 7d").await;
+    for (number, tag) in [(1, "v1"), (2, "v1"), (3, "old")] {
+        operator.0.push_image("pay/live", tag, &Image::new(number, &[10])).await.expect("a push");
+    }
+    operator.call(200, "DELETE /repositories/pay%2Flive/tags/old", Null).await;
+    operator.create("/users/next", json!({ "password": PASSWORD })).await;
+    fixture.cli.run("namespace create pay --admin next").await;
+    let next = fixture.login("next", PASSWORD);
+    next.get("/repositories/pay%2Flive/tags/old/history").await;
+    next.call(200, "POST /trash/pay%2Flive/restore", json!({ "reference": "old" })).await;
+    next.call(200, "DELETE /repositories/pay%2Flive", Null).await;
+    next.call(200, "POST /trash/pay%2Flive/restore", json!({})).await;
+    next.call(200, "POST /repositories/pay%2Flive/tags/v1/rollback", json!({})).await;
+}
+
+#[tokio::test]
+#[ignore = "ci"]
 async fn operators_robot_looks_like_a_missing_name() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "pay").await;
@@ -139,6 +215,13 @@ async fn operators_robot_looks_like_a_missing_name() {
         answers.push((warnings.replace(name, ""), lead.get(&path).await["unclaimed"].take()));
     }
     assert_eq!(answers[0], answers[1]);
+    for name in ["hidden", "missing"] {
+        lead.create(&format!("/grants/pay%2F{name}/{name}"), json!({ "permissions": ["admin"] })).await;
+        let listed = lead.get("/namespaces").await;
+        assert!(listed.to_string().contains(&format!("pay/{name}")), "{listed}");
+        let shown = lead.get(&format!("/namespaces/pay%2F{name}")).await;
+        assert!(shown["state"] == "active" && shown["admins"] == json!([name]), "{shown}");
+    }
     assert_eq!(lead.get("/grants/pay/shown").await["unclaimed"], false);
     assert_eq!(fixture.operator.get("/grants/pay/hidden").await["unclaimed"], false);
 }

@@ -1,6 +1,7 @@
 //! What the CLI tells teams: their exports, the settings in effect, and the rights that they lack.
 
 use serde_json::json;
+use tests::image::Image;
 
 use super::{Machine, TEAM_FILE};
 use crate::access::access_control::PASSWORD;
@@ -53,6 +54,25 @@ async fn export_changes_nothing_for_any_caller() {
     assert_eq!(api.get("/namespaces/payments/gate").await["deny"], "high");
     api.get("/webhooks/payments%2Fnew").await;
     assert_eq!(cli.run("apply --export").await, operators);
+}
+
+#[tokio::test]
+#[ignore = "ci"]
+async fn cli_shows_a_new_team_nothing_of_a_deleted_repository() {
+    let fixture = Fixture::start(1).await;
+    let old = Image::new(1, &[10]);
+    fixture.cli.run("policy set / --trash 7d").await;
+    fixture.operator.0.push_image("pay/api", "v1", &old).await.expect("a push");
+    fixture.operator.create("/users/next", json!({ "password": PASSWORD })).await;
+    for line in ["repo delete pay/api --yes", "namespace create pay --admin next"] {
+        fixture.cli.run(line).await;
+    }
+    fixture.login("next", PASSWORD).0.push_image("pay/api", "v1", &Image::new(2, &[10])).await.expect("a push");
+    let lead = Machine::logged_in(&fixture, "next", PASSWORD).await;
+    for line in ["tags history pay/api:v1 --json", "trash list pay/api --json"] {
+        assert!(fixture.cli.run(line).await.contains(&old.manifest.digest), "{line}");
+        assert!(!lead.run(line).await.contains(&old.manifest.digest), "{line}");
+    }
 }
 
 #[tokio::test]

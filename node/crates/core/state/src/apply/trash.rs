@@ -58,11 +58,11 @@ impl ApplyContext<'_> {
     pub(super) fn change_trash(&mut self, change: &TrashChange) -> ApplyResult {
         let report = match change {
             TrashChange::DeleteTags { repository, tags } => self.delete_tags(repository, tags)?,
-            TrashChange::Image { action, repository, reference } => match action {
+            TrashChange::Image { action, repository, reference, since } => match action {
                 TrashAction::Delete => self.delete_image(repository, reference)?,
                 _ if self.running_job(repository)?.is_some() => return Err(InvalidCommand::RepositoryBusy.into()),
-                TrashAction::Restore => self.restore_image(repository, reference)?,
-                TrashAction::Purge => self.purge_image(repository, reference)?,
+                TrashAction::Restore => self.restore_image(repository, reference, since.unwrap_or_default())?,
+                TrashAction::Purge => self.purge_image(repository, reference, since.unwrap_or_default())?,
             },
             TrashChange::Repository { action, repository, since } => self.start_job(*action, repository, *since)?,
             TrashChange::Advance(repository) => return Ok(self.advance_job(repository).map(|()| Outcome::Done)?),
@@ -167,25 +167,39 @@ impl ApplyContext<'_> {
         &self,
         repository: &RepositoryName,
         reference: &Reference,
+        since: Revision,
     ) -> Result<(Digest, Vec<Tag>), ApplyError> {
         let graph = self.graph(repository);
         Ok(match reference {
-            Reference::Digest(digest) => (*digest, graph.trashed_tags(digest)?),
+            Reference::Digest(digest) if graph.is_deleted_before(&Item::manifest(digest), since)? => {
+                return Err(Refusal::UnknownManifest.into());
+            }
+            Reference::Digest(digest) => {
+                let mut tags = Vec::new();
+                for tag in graph.trashed_tags(digest)? {
+                    if !graph.is_deleted_before(&Item::tag(digest, &tag), since)? {
+                        tags.push(tag);
+                    }
+                }
+                (*digest, tags)
+            }
             Reference::Tag(tag) => match graph.trashed_target(tag)? {
-                Some(digest) => (digest, vec![tag.clone()]),
-                None => (self.live_target(repository, reference)?, Vec::new()),
+                Some(digest) if !graph.is_deleted_before(&Item::tag(&digest, tag), since)? => {
+                    (digest, vec![tag.clone()])
+                }
+                _ => (self.live_target(repository, reference)?, Vec::new()),
             },
         })
     }
 
-    fn restore_image(&mut self, repository: &RepositoryName, reference: &Reference) -> ReportResult {
-        let ((digest, tags), graph) = (self.trashed_target(repository, reference)?, self.graph(repository));
+    fn restore_image(&mut self, repository: &RepositoryName, reference: &Reference, since: Revision) -> ReportResult {
+        let ((digest, tags), graph) = (self.trashed_target(repository, reference, since)?, self.graph(repository));
         let mut plan = RestorePlan::new(self.rules, IMAGE_COST_MAX);
         let named = match reference {
             Reference::Tag(tag) => Item::tag(&digest, tag),
             Reference::Digest(_) => Item::manifest(&digest),
         };
-        plan.start_at(&graph, &named)?;
+        plan.start_at(&graph, &named, since)?;
         let mut hold_ms = None;
         for item in tags.iter().map(|tag| Item::tag(&digest, tag)).chain([Item::manifest(&digest)]) {
             if graph.is_deleted_before(&item, plan.tags_since)? {
@@ -216,8 +230,8 @@ impl ApplyContext<'_> {
         Ok(report)
     }
 
-    fn purge_image(&mut self, repository: &RepositoryName, reference: &Reference) -> ReportResult {
-        let ((digest, tags), graph) = (self.trashed_target(repository, reference)?, self.graph(repository));
+    fn purge_image(&mut self, repository: &RepositoryName, reference: &Reference, since: Revision) -> ReportResult {
+        let ((digest, tags), graph) = (self.trashed_target(repository, reference, since)?, self.graph(repository));
         let mut plan = RemovalPlan::for_purge(&graph, IMAGE_COST_MAX)?;
         plan.add_item(&graph, Item::manifest(&digest))?;
         tags.iter().try_for_each(|tag| plan.add_item(&graph, Item::tag(&digest, tag)))?;

@@ -10,12 +10,19 @@ pub enum TrashChange {
     /// Deletes all of these tags, or none. Their manifests stay.
     DeleteTags { repository: RepositoryName, tags: Vec<Tag> },
     /// Acts atomically on an image with its tags, children, referrers and signature tags.
-    Image { action: TrashAction, repository: RepositoryName, reference: Reference },
+    Image {
+        action: TrashAction,
+        repository: RepositoryName,
+        reference: Reference,
+        /// A restore or purge does not find earlier deletions. Since format level 18.
+        since: Option<Revision>,
+    },
     /// Acts on a whole repository, and starts a job if one step is not enough.
     Repository {
         action: TrashAction,
         repository: RepositoryName,
         /// For a restore, the oldest deletion to undo. The default is the last deletion of the repository, or else 0.
+        /// Since format level 18, a purge leaves earlier deletions too.
         since: Option<Revision>,
     },
     /// Performs the next step of the repository's job, if it has one.
@@ -38,7 +45,7 @@ impl TrashChange {
                 let targets: Vec<String> = tags.iter().map(Tag::to_string).collect();
                 ("tag.delete".to_owned(), format!("{repository}:{}", targets.join(",")))
             }
-            TrashChange::Image { action, repository, reference } => {
+            TrashChange::Image { action, repository, reference, .. } => {
                 let separator = if matches!(reference, Reference::Tag(_)) { ':' } else { '@' };
                 (name(*action, "image"), format!("{repository}{separator}{reference}"))
             }

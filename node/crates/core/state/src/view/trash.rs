@@ -1,5 +1,7 @@
 //! Reads the trash, its periods and its jobs.
 
+use std::collections::BTreeSet;
+
 use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use kv::database::Snapshot;
 
@@ -64,6 +66,24 @@ impl View {
 
     pub fn trash_usage(&self, repository: &RepositoryName) -> Result<TrashUsage, Error> {
         Ok(self.graph(repository).usage()?)
+    }
+
+    /// The part of [`View::trash_usage`] that was deleted at or after `since`. This reads every entry of that part.
+    pub fn trash_usage_since(&self, repository: &RepositoryName, since: Revision) -> Result<TrashUsage, Error> {
+        let graph = self.graph(repository);
+        let mut blobs: BTreeSet<Digest> = BTreeSet::new();
+        let mut bytes = 0;
+        let counted = count_entries(&graph, since, |digest| {
+            if let Some(node) = graph.node(digest)? {
+                bytes += node.row.size;
+                blobs.extend(node.trashed_blobs.into_iter().flatten());
+            }
+            Ok(())
+        })?;
+        for blob in &blobs {
+            bytes += self.rows.blob(blob)?.map_or(0, |row| row.size);
+        }
+        Ok(TrashUsage { manifests: counted.manifests, tags: counted.tags.count, bytes, ..graph.usage()? })
     }
 
     pub fn trash_bytes_under(&self, prefix: &str) -> Result<u64, Error> {
@@ -135,6 +155,14 @@ impl View {
         Ok(graph.entry(&item)?.map(|entry| (item.digest, entry.deletion)))
     }
 
+    /// The revision of the oldest deletion in a repository's trash.
+    pub fn first_deletion(&self, repository: &RepositoryName) -> Result<Option<Revision>, Error> {
+        let prefix = Index::Timeline.key().repository(repository).build();
+        let Some((key, _)) = self.rows.entries_descending(&prefix, None, 1)?.pop() else { return Ok(None) };
+        let (inverted, _): (u64, Item) = super::parse_key(&key, prefix.len())?;
+        Ok(Some(Revision(!inverted)))
+    }
+
     /// The most recent deletion in a repository's trash.
     pub fn last_deletion(&self, repository: &RepositoryName) -> Result<Option<Deletion>, Error> {
         let graph = self.graph(repository);
@@ -187,8 +215,7 @@ impl View {
     ) -> Result<Result<TrashReport, Refusal>, Error> {
         let graph = self.graph(repository);
         if action != TrashAction::Delete {
-            let oldest = since.or(graph.usage()?.repository_deleted).filter(|_| action == TrashAction::Restore);
-            let counted = count_entries(&graph, oldest.unwrap_or(Revision(0)))?;
+            let counted = count_entries(&graph, jobs::oldest_deletion(&graph, action, since)?, |_| Ok(()))?;
             if counted.manifests + counted.tags.count > PLANNED_ITEMS_MAX {
                 return Ok(Ok(counted));
             }
@@ -224,13 +251,20 @@ impl View {
     }
 }
 
-/// Counts the manifests and tags that were deleted at or after `since`.
-fn count_entries(graph: &Graph<'_, Snapshot>, since: Revision) -> Result<TrashReport, Error> {
+/// Counts the manifests and tags that were deleted at or after `since`, and passes each manifest to `visit`.
+fn count_entries(
+    graph: &Graph<'_, Snapshot>,
+    since: Revision,
+    mut visit: impl FnMut(&Digest) -> Result<(), Error>,
+) -> Result<TrashReport, Error> {
     let mut report = TrashReport::default();
     let mut page = graph.timeline(since, None, PAGE_ROWS)?;
     while let Some((deleted, last)) = page.last() {
         for (_, item) in &page {
-            report.manifests += u64::from(item.tag.is_none());
+            if item.tag.is_none() {
+                report.manifests += 1;
+                visit(&item.digest)?;
+            }
             report.tags.add(&item.tag);
         }
         page = graph.timeline(since, Some(last.timeline_key(graph.repository, *deleted)), PAGE_ROWS)?;

@@ -14,13 +14,14 @@ pub(super) fn change(value: &TrashChange) -> log::Trash {
             repository: repository.to_string(),
             tags: tags.iter().map(Tag::to_string).collect(),
         }),
-        TrashChange::Image { action, repository, reference } => Change::Image(log::TrashImage {
+        TrashChange::Image { action, repository, reference, since } => Change::Image(log::TrashImage {
             action: *action as u32,
             repository: repository.to_string(),
             reference: Some(match reference {
                 Reference::Tag(tag) => trash_image::Reference::Tag(tag.to_string()),
                 Reference::Digest(image) => trash_image::Reference::Digest(digest(image)),
             }),
+            since: since.map(|since| since.0),
         }),
         TrashChange::Repository { action, repository, since } => Change::Repository(log::TrashRepository {
             action: *action as u32,
@@ -41,13 +42,14 @@ pub(super) fn read_change(message: log::Trash) -> Result<TrashChange, Error> {
             repository: read_repository(&repository)?,
             tags: tags.iter().map(|tag| read_tag(tag)).collect::<Result<_, _>>()?,
         },
-        Change::Image(log::TrashImage { action, repository, reference }) => TrashChange::Image {
+        Change::Image(log::TrashImage { action, repository, reference, since }) => TrashChange::Image {
             action: read_action(action)?,
             repository: read_repository(&repository)?,
             reference: match required(reference, "reference")? {
                 trash_image::Reference::Tag(tag) => Reference::Tag(read_tag(&tag)?),
                 trash_image::Reference::Digest(image) => Reference::Digest(read_digest(&image)?),
             },
+            since: since.map(Revision),
         },
         Change::Repository(log::TrashRepository { action, repository, since }) => TrashChange::Repository {
             action: read_action(action)?,

@@ -115,7 +115,8 @@ impl Pass {
             return Ok(());
         }
         for reference in lost.into_iter().map(Reference::Digest) {
-            let purge = TrashChange::Image { action: TrashAction::Purge, repository: name.clone(), reference };
+            let purge =
+                TrashChange::Image { action: TrashAction::Purge, repository: name.clone(), reference, since: None };
             self.forget(Command::Trash(purge)).await?;
         }
         let scanned = name.clone();

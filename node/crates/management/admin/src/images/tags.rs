@@ -9,7 +9,7 @@ use domain::limits::TAG_HISTORY_MAX;
 use domain::{Digest, Reference, RegionId, RepositoryName, Revision, Tag};
 use health::images::image_name;
 use registry::WriteFault;
-use registry::history::{self, HistoryEntry, Rollback};
+use registry::history::{self, HistoryEntry, NoTarget, Rollback};
 use registry::manifest::PutError;
 use state::rows::Actions;
 use state::view::TagExpiry;
@@ -17,7 +17,6 @@ use state::{Resource, View};
 
 use crate::error::{Error, ErrorKind};
 use crate::parse::{parse_repository, parse_tag};
-use crate::phase::Services;
 use crate::policies::preview;
 use crate::runner::{Action, CliCommand, Context, Mutation, Operation, Plan};
 use crate::types::{RollbackTagRequest, RollbackTagResponse, TagChange, TagHistoryRequest, TagHistoryResponse};
@@ -39,22 +38,32 @@ fn history_limit(requested: u32) -> usize {
 }
 
 #[boxed]
-pub async fn history(services: &Services, request: TagHistoryRequest) -> Result<TagHistoryResponse, Error> {
+pub async fn history(context: &Context, request: TagHistoryRequest) -> Result<TagHistoryResponse, Error> {
+    let services = context.services();
     let TagHistoryRequest { repository, tag, limit } = request;
     let (repository, tag) = (parse_repository(&repository)?, parse_tag(&tag)?);
-    let (moves, as_of) = services.registry.metadata().tag_history(&repository, &tag, history_limit(limit)).await?;
-    Ok(TagHistoryResponse { revision: as_of.revision.0, moves: describe(&services.metadata.local_view()?, moves)? })
+    let (mut moves, as_of) = services.registry.metadata().tag_history(&repository, &tag, history_limit(limit)).await?;
+    let view = services.metadata.local_view()?;
+    let visible = context.visibility().count_moves(&view, &repository, moves.iter().map(|entry| &entry.change))?;
+    if visible == 0 {
+        return Err(history::Error::Unknown { repository, tag }.into());
+    }
+    moves.truncate(visible);
+    Ok(TagHistoryResponse { revision: as_of.revision.0, moves: describe(&view, moves)? })
 }
 
-/// The history as `view` has it. It is empty for an unknown tag.
+/// The history that the caller sees in the local state. It is empty for an unknown tag.
 pub fn history_in(
-    view: &View,
+    context: &Context,
     repository: &RepositoryName,
     tag: &Tag,
     limit: u32,
 ) -> Result<TagHistoryResponse, Error> {
+    let view = context.view();
+    let all = view.tag_history(repository, tag, history_limit(limit))?;
+    let visible = context.visibility().count_moves(view, repository, &all)?;
     let mut moves = Vec::new();
-    for change in view.tag_history(repository, tag, history_limit(limit))? {
+    for change in all.into_iter().take(visible) {
         let stored = change.digest.map(|digest| view.manifest(repository, &digest)).transpose()?.flatten();
         moves.push(HistoryEntry { change, is_stored: stored.is_some() });
     }
@@ -143,9 +152,33 @@ fn to_response(from: Option<Digest>, to: Digest, revision: Revision) -> Rollback
     RollbackTagResponse { revision: revision.0, from, to: to.to_string() }
 }
 
+/// Answers a rollback into the hidden part of a history as if that part did not exist.
+fn check_target_visible(
+    context: &Context,
+    repository: &RepositoryName,
+    tag: &Tag,
+    to: Option<u64>,
+) -> Result<(), Error> {
+    let all = context.view().tag_history(repository, tag, TAG_HISTORY_MAX)?;
+    let (visible, hidden) = all.split_at(context.visibility().count_moves(context.view(), repository, &all)?);
+    if hidden.is_empty() {
+        return Ok(());
+    }
+    let current = visible.first().ok_or_else(|| unknown_tag(context, repository, tag))?.digest;
+    let cause = match to.map(Revision) {
+        Some(at) if visible.iter().all(|change| change.revision > at) => NoTarget::TooOld(at),
+        None if visible.iter().all(|change| change.digest.is_none() || change.digest == current) => {
+            NoTarget::NoOtherManifest
+        }
+        _ => return Ok(()),
+    };
+    Err(history::Error::NoTarget(cause).into())
+}
+
 async fn roll_back(context: &Context, request: &RollbackTagRequest, origin: Origin) -> Result<Rollback, Error> {
     let repository = parse_repository(&request.repository)?;
     let tag = parse_tag(&request.tag)?;
+    check_target_visible(context, &repository, &tag, request.to)?;
     let manifests = context.services().registry.manifests();
     manifests.roll_back_tag(&repository, &tag, request.to.map(Revision), origin).await.map_err(|error| match error {
         // The rest keeps hidden repositories and the usage of quotas from an account.

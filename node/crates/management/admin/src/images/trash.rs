@@ -23,6 +23,7 @@ use crate::parse::{parse_repository, parse_tag};
 use crate::phase::Services;
 use crate::policies::preview;
 use crate::runner::{Context, Mutation, Operation, Plan};
+use crate::visibility::Visibility;
 pub use proto::admin::{ListTrashRequest, ListTrashResponse, ShowTrashOperationRequest, TrashItem, TrashOperation};
 
 pub use self::listing::{find, page};
@@ -71,10 +72,15 @@ impl Mutation<TrashOperation> for TrashRequest {
                 ));
             }
             Scope::Restore { since, earlier, .. } => {
-                let restore =
-                    |name: &String| Ok(parse_target(TrashAction::Restore, name, None)?.change(since.map(Revision)));
+                let restore = |name: &String| -> Result<TrashChange, Error> {
+                    Ok(parse_target(TrashAction::Restore, name, None)?.change(since.map(Revision)))
+                };
                 let earlier = earlier.iter().filter(|name| context.is_dry_run() && context.visibility().covers(name));
-                earlier.map(restore).chain([Ok(change)]).collect::<Result<_, Error>>()?
+                earlier
+                    .map(restore)
+                    .chain([Ok(change)])
+                    .map(|change| confine(context, change?))
+                    .collect::<Result<_, Error>>()?
             }
             Scope::Tag(_) | Scope::Tags(_) => vec![change],
             _ => Vec::new(),
@@ -88,7 +94,7 @@ impl Mutation<TrashOperation> for TrashRequest {
         let (target, change) = self.target()?;
         let target = Target { visibility: context.visibility().clone(), ..target };
         let needed = if target.action == TrashAction::Restore { Actions::PUSH } else { Actions::DELETE };
-        let done = commit(context.services(), origin, &target, change).await;
+        let done = commit(context.services(), origin, &target, confine(context, change)?).await;
         let mut done = done.map_err(|error| context.explain_denial(&target.repository, needed, error))?;
         let change = &mut plan.change;
         // Clients of these operations read the warnings in the summary.
@@ -98,6 +104,24 @@ impl Mutation<TrashOperation> for TrashRequest {
         change.result = done;
         Ok(change.result.revision)
     }
+}
+
+/// Limits a restore or purge to the deletions that the caller may see.
+fn confine(context: &Context, mut change: TrashChange) -> Result<TrashChange, Error> {
+    let view = context.view();
+    let is_whole = matches!(change, TrashChange::Repository { .. });
+    let (TrashChange::Image { action, repository, since, .. } | TrashChange::Repository { action, repository, since }) =
+        &mut change
+    else {
+        return Ok(change);
+    };
+    if *action != TrashAction::Delete
+        && let Some(start) = context.visibility().trash_start(view, repository)?
+    {
+        let default = view.trash_usage(repository)?.repository_deleted;
+        *since = since.or(default.filter(|_| is_whole && *action == TrashAction::Restore)).max(Some(start));
+    }
+    Ok(change)
 }
 
 /// `apply` stops at the first tag that cannot be deleted. This tries each tag, so that the error names them all.
@@ -145,14 +169,15 @@ async fn commit(services: &Services, origin: Origin, target: &Target, change: Tr
 }
 
 #[boxed]
-pub async fn show_operation(services: &Services, request: ShowTrashOperationRequest) -> OperationResult {
-    let view = services.metadata.view(ReadConsistency::Linearizable, None).await?;
-    operation(&view, &parse_repository(&request.repository)?, request.revision)
+pub async fn show_operation(context: &Context, request: ShowTrashOperationRequest) -> OperationResult {
+    let view = context.services().metadata.view(ReadConsistency::Linearizable, None).await?;
+    operation(&view, context.visibility(), &parse_repository(&request.repository)?, request.revision)
 }
 
 /// The progress or result of an operation that continued in the background.
-pub fn operation(view: &View, repository: &RepositoryName, revision: u64) -> OperationResult {
-    let job = view.trash_job(repository, Revision(revision))?.ok_or_else(|| {
+pub fn operation(view: &View, visibility: &Visibility, repository: &RepositoryName, revision: u64) -> OperationResult {
+    let is_visible = visibility.includes_at(view, repository, Revision(revision))?;
+    let job = view.trash_job(repository, Revision(revision))?.filter(|_| is_visible).ok_or_else(|| {
         let message = format!("no operation on `{repository}` started at revision {revision}");
         Error::new(
             ErrorKind::NotFound,
@@ -186,7 +211,8 @@ async fn run(services: &Services, origin: Origin, target: &Target, change: Trash
     let (mut revision, mut report) = propose(services, attested, target, change).await?;
     if !is_dry_run {
         if target.action == TrashAction::Restore {
-            let retry = Box::pin(gated::restore_skipped(services, &origin, &target.repository, &mut report));
+            let since = target.visibility.trash_start(&services.metadata.local_view()?, &target.repository)?;
+            let retry = Box::pin(gated::restore_skipped(services, &origin, &target.repository, since, &mut report));
             revision = retry.await?.unwrap_or(revision);
         }
         await_durability(services, &target.repository, revision).await?;

@@ -42,12 +42,18 @@ pub async fn list(context: &Context, input: ListTrashRequest) -> Result<ListTras
 pub fn find(context: &Context, repository: &str, reference: &str) -> Result<Option<TrashItem>, Error> {
     let Ok(repository) = context.visible_repository(repository) else { return Ok(None) };
     let Ok(reference) = Reference::parse(reference) else { return Ok(None) };
-    trash::find(context.view(), &repository, &reference)
+    let oldest = context.visibility().trash_start(context.view(), &repository)?.unwrap_or_default();
+    Ok(trash::find(context.view(), &repository, &reference)?.filter(|item| item.deleted_revision >= oldest.0))
 }
 
 #[boxed]
 pub async fn operation(context: &Context, input: OperationInput) -> Result<TrashOperation, Error> {
-    trash::operation(context.view(), &context.visible_repository(&input.repository)?, input.revision)
+    trash::operation(
+        context.view(),
+        context.visibility(),
+        &context.visible_repository(&input.repository)?,
+        input.revision,
+    )
 }
 
 #[boxed]

@@ -66,7 +66,7 @@ impl Context {
             Visibility::all()
         } else {
             let granted = Visibility::of(Arc::clone(viewer.access()), viewer.name());
-            granted.without(view.removed_namespaces()?).without_earlier_trash(&view)?
+            granted.without(view.removed_namespaces()?)
         };
         let administered = viewer.name().map(|name| viewer.access().administered_prefixes(name)).unwrap_or_default();
         Ok(Context {
@@ -352,8 +352,7 @@ impl Context {
     }
 
     pub(crate) fn visible_trash_bytes(&self, prefix: &str) -> Result<u64, Error> {
-        let all = self.view.trash_usage_under(prefix)?;
-        Ok(all.iter().filter(|(name, _)| self.visibility.includes(name)).map(|(_, usage)| usage.bytes).sum())
+        Ok(self.visibility.trash_usage_under(&self.view, prefix)?.iter().map(|(_, usage)| usage.bytes).sum())
     }
 
     /// Runs a scan off the async threads.

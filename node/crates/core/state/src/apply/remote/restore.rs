@@ -54,6 +54,7 @@ impl ApplyContext<'_> {
                 action: TrashAction::Purge,
                 repository,
                 reference: Reference::Digest(digest),
+                ..
             }) => {
                 if self.is_in_trash(repository, digest)? {
                     self.forget_manifest(repository, digest)?;

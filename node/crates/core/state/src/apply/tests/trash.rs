@@ -48,7 +48,12 @@ fn signed_image() -> Fixture {
 }
 
 fn image(action: TrashAction, name: &str) -> Command {
-    Command::Trash(TrashChange::Image { action, repository: repo("r"), reference: Reference::Tag(tag(name)) })
+    Command::Trash(TrashChange::Image {
+        action,
+        repository: repo("r"),
+        reference: Reference::Tag(tag(name)),
+        since: None,
+    })
 }
 
 fn whole(action: TrashAction) -> Command {

@@ -12,7 +12,7 @@ use crate::apply::immutability::Immutability;
 use crate::apply::retention::last_push;
 use crate::apply::{ApplyContext, ApplyError};
 use crate::command::{Evidence, PutManifest};
-use crate::level::Rules;
+use crate::level::{OWNERSHIP_LEVEL, Rules};
 use crate::outcome::{InvalidCommand, Refusal};
 use crate::rows::{Link, Manifest, TagRow, TrashAction, TrashReport};
 use crate::table::Error;
@@ -69,13 +69,17 @@ pub(crate) fn preview(
     }
 }
 
-fn oldest_deletion(
+pub(crate) fn oldest_deletion(
     graph: &Graph<'_, impl ReadState>,
     action: TrashAction,
     requested: Option<Revision>,
 ) -> Result<Revision, Error> {
-    let since = requested.or(graph.usage()?.repository_deleted);
-    Ok(since.filter(|_| action == TrashAction::Restore).unwrap_or(Revision(0)))
+    let since = match action {
+        TrashAction::Restore => requested.or(graph.usage()?.repository_deleted),
+        TrashAction::Purge if graph.state.is_level_active(OWNERSHIP_LEVEL)? => requested,
+        _ => None,
+    };
+    Ok(since.unwrap_or_default())
 }
 
 fn first_tags(graph: &Graph<'_, impl ReadState>, limit: usize) -> Result<Vec<Tag>, Error> {

@@ -55,10 +55,17 @@ impl RestorePlan {
     }
 
     /// Limits the plan to undoing the deletion of `item` and later ones. Retention and registry clients delete an image
-    /// in several steps, so their earlier deletions may belong to it.
-    pub(super) fn start_at(&mut self, graph: &Graph<'_, impl ReadState>, item: &Item) -> Result<(), Error> {
+    /// in several steps, so their earlier deletions may belong to it. Those before `since` never do.
+    pub(super) fn start_at(
+        &mut self,
+        graph: &Graph<'_, impl ReadState>,
+        item: &Item,
+        since: Revision,
+    ) -> Result<(), Error> {
+        self.tags_since = since;
+        self.attachments_since = since;
         let Some((entry, undo)) = graph.entry(item)?.zip(graph.undo(item)?) else { return Ok(()) };
-        let deleted = entry.deletion.revision;
+        let deleted = entry.deletion.revision.max(since);
         if undo.is_whole {
             self.attachments_since = deleted;
         }

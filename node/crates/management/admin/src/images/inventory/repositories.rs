@@ -88,7 +88,7 @@ pub async fn repository(
             immutable_tags: view.deletion_rules(name.as_str())?.immutable.to_vec(),
             daily_pulls: daily_pulls(view, &name)?,
             counting_since_ms: view.pulls_counted_since()?.unwrap_or(0),
-            trash_bytes: view.trash_usage(&name)?.bytes,
+            trash_bytes: visibility.trash_usage(view, &name)?.bytes,
             etag: view.resource_version(&Resource::Repository(name))?.map(|version| version.to_string()),
         })
     })

@@ -34,7 +34,7 @@ pub async fn usage(
         }));
         let quotas: HashMap<_, _> = view.quotas()?.into_iter().collect();
         let mut trash = HashMap::<String, u64>::new();
-        for (name, usage) in view.trash_usage_under(&prefix)?.iter().filter(|(name, _)| visibility.includes(name)) {
+        for (name, usage) in visibility.trash_usage_under(view, &prefix)? {
             for above in policy::ancestors(name.as_str()) {
                 *trash.entry(above.to_owned()).or_default() += usage.bytes;
             }

@@ -24,7 +24,8 @@ fn restorable_target(services: &Services, repository: &RepositoryName, tag: &Tag
 
 /// Adds the evidence that the restore of a single tag needs.
 pub(super) async fn with_evidence(services: &Services, origin: Origin, change: &TrashChange) -> Result<Origin, Error> {
-    let TrashChange::Image { action: TrashAction::Restore, repository, reference: Reference::Tag(tag) } = change else {
+    let TrashChange::Image { action: TrashAction::Restore, repository, reference: Reference::Tag(tag), .. } = change
+    else {
         return Ok(origin);
     };
     let Some(digest) = restorable_target(services, repository, tag)? else { return Ok(origin) };
@@ -39,6 +40,7 @@ pub(super) async fn restore_skipped(
     services: &Services,
     origin: &Origin,
     repository: &RepositoryName,
+    since: Option<Revision>,
     report: &mut TrashReport,
 ) -> Result<Option<Revision>, Error> {
     if report.job.is_some() || report.skipped.count == 0 || !services.gates.covers(repository) {
@@ -53,7 +55,7 @@ pub(super) async fn restore_skipped(
         if report.digest.is_some_and(|image| image != digest) || clock::now() >= deadline {
             continue;
         }
-        if let Some(revision) = restore_tag(services, origin, repository, tag, digest, deadline).await {
+        if let Some(revision) = restore_tag(services, origin, repository, tag, digest, since, deadline).await {
             report.skipped.count -= 1;
             report.skipped.names.retain(|other| *other != name);
             report.tags.count += 1;
@@ -70,13 +72,14 @@ async fn restore_tag(
     repository: &RepositoryName,
     tag: Tag,
     digest: Digest,
+    since: Option<Revision>,
     deadline: Instant,
 ) -> Option<Revision> {
     let evidence = services.gates.evidence_for_tag(repository, &tag, digest, deadline).await;
     // The restore has already changed the version that the request was conditional on.
     let origin = Origin { evidence, condition: None, ..origin.clone() };
     let reference = Reference::Tag(tag);
-    let change = TrashChange::Image { action: TrashAction::Restore, repository: repository.clone(), reference };
+    let change = TrashChange::Image { action: TrashAction::Restore, repository: repository.clone(), reference, since };
     let applied = services.metadata.propose(origin, Command::Trash(change)).await.ok()?;
     matches!(applied.outcome, Outcome::Trash(report) if report.tags.count > 0).then_some(applied.revision)
 }

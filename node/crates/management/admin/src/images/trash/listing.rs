@@ -10,7 +10,7 @@ use state::view::TrashedImage;
 
 use super::wording::describe_job;
 use crate::error::Error;
-use crate::parse::parse_repository;
+use crate::parse::{parse_repository, parse_tag};
 use crate::visibility::Visibility;
 
 const ITEMS_DEFAULT: usize = 100;
@@ -25,10 +25,10 @@ pub fn page(view: &View, visibility: &Visibility, request: &ListTrashRequest) ->
     if !prefix.is_empty() {
         parse_repository(prefix)?;
     }
-    let mut repositories = view.trash_usage_under(prefix)?;
-    repositories.retain(|(name, _)| visibility.includes(name));
+    let repositories = visibility.trash_usage_under(view, prefix)?;
     let mut jobs = view.trash_jobs()?;
     jobs.retain(|job| visibility.includes(&job.repository) && state::access::covers(prefix, job.repository.as_str()));
+    jobs.retain(|job| matches!(visibility.includes_at(view, &job.repository, job.start.revision), Ok(true)));
     let mut response = ListTrashResponse {
         revision: view.revision().0,
         total_bytes: repositories.iter().map(|(_, usage)| usage.bytes).sum(),
@@ -39,8 +39,10 @@ pub fn page(view: &View, visibility: &Visibility, request: &ListTrashRequest) ->
     };
     let limit = if request.limit == 0 { ITEMS_DEFAULT } else { ITEMS_MAX.min(request.limit as usize) };
     let (first, start) = request.after.split_once(':').unwrap_or((&request.after, ""));
-    let (since, mut cost) = (Revision(request.since), 0);
+    let mut cost = 0;
     for (name, usage) in repositories.iter().filter(|(name, _)| name.as_str() >= first) {
+        let oldest = visibility.trash_start(view, name)?;
+        let since = Revision(request.since).max(oldest.unwrap_or_default());
         // A deleted repository is one item, unless the request names it.
         if request.by_repository || (name.as_str() != prefix && view.repository(name)?.is_none()) {
             let Some(deletion) = view.last_deletion(name)?.filter(|last| last.revision >= since) else { continue };
@@ -56,7 +58,7 @@ pub fn page(view: &View, visibility: &Visibility, request: &ListTrashRequest) ->
             if cost >= COST_MAX || (step.image.is_some() && response.items.len() == limit) {
                 return Ok(ListTrashResponse { next: Some(format!("{name}:{}", encode_hex(&position))), ..response });
             }
-            response.items.extend(step.image.map(|image| image_item(view, name, image)).transpose()?);
+            response.items.extend(step.image.map(|image| image_item(view, name, image, oldest)).transpose()?);
             (position, cost) = (step.position, cost + step.cost);
         }
     }
@@ -89,8 +91,22 @@ fn item(kind: &str, repository: &RepositoryName, deletion: Deletion) -> TrashIte
     }
 }
 
-fn image_item(view: &View, repository: &RepositoryName, image: TrashedImage) -> Result<TrashItem, Error> {
-    let TrashedImage { digest, deletion, manifests, tags, bytes } = image;
+fn image_item(
+    view: &View,
+    repository: &RepositoryName,
+    image: TrashedImage,
+    oldest: Option<Revision>,
+) -> Result<TrashItem, Error> {
+    let TrashedImage { digest, deletion, manifests, mut tags, bytes } = image;
+    if let Some(oldest) = oldest {
+        // An earlier repository of this name may have had the same image under other tags.
+        for name in std::mem::take(&mut tags.names) {
+            match view.deletion_of(repository, &Reference::Tag(parse_tag(&name)?))? {
+                Some((_, last)) if last.revision < oldest => tags.count -= 1,
+                _ => tags.names.push(name),
+            }
+        }
+    }
     // A tag name selects only its most recent deletion.
     let reference = match tags.names.first().and_then(|tag| Tag::parse(tag).ok()) {
         Some(tag) if manifests == 0 && view.trashed_tag(repository, &tag)? == Some(digest) => tag.to_string(),

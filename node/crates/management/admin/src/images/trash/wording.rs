@@ -60,7 +60,7 @@ impl Target {
     pub(super) fn change(&self, since: Option<Revision>) -> TrashChange {
         let (action, repository) = (self.action, self.repository.clone());
         match self.reference.clone() {
-            Some(reference) => TrashChange::Image { action, repository, reference },
+            Some(reference) => TrashChange::Image { action, repository, reference, since },
             None => TrashChange::Repository { action, repository, since },
         }
     }
@@ -198,7 +198,8 @@ impl Target {
                 Step::Tags.by(format!("run `cluster-cli tags list {repository}`")),
             );
         }
-        if self.reference.is_none() && matches!(view.last_deletion(repository), Ok(Some(_))) {
+        let has_trash = || self.visibility.trash_usage(view, repository).is_ok_and(|it| it.manifests + it.tags > 0);
+        if self.reference.is_none() && has_trash() {
             let hint =
                 Step::Restore.by(format!("restore them with `cluster-cli trash restore {repository} --since 0`"));
             return ("its trash holds only older deletions".to_owned(), hint);

@@ -59,7 +59,7 @@ pub async fn tag(context: &Context, input: TagInput) -> Result<TagTarget, Error>
 pub async fn history(context: &Context, request: TagHistoryRequest) -> Result<TagHistoryResponse, Error> {
     let (repository, tag) = parse(context, &request.repository, &request.tag)?;
     let read = move |context: &Context| {
-        let history = crate::images::tags::history_in(context.view(), &repository, &tag, request.limit)?;
+        let history = crate::images::tags::history_in(context, &repository, &tag, request.limit)?;
         if history.moves.is_empty() { Err(unknown_tag(context, &repository, &tag)) } else { Ok(history) }
     };
     context.blocking(read).await

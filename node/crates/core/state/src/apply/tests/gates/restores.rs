@@ -21,7 +21,12 @@ fn promoted() -> Fixture {
 }
 
 fn by_tag(action: TrashAction) -> Command {
-    Command::Trash(TrashChange::Image { action, repository: repo("r"), reference: Reference::Tag(tag("prod")) })
+    Command::Trash(TrashChange::Image {
+        action,
+        repository: repo("r"),
+        reference: Reference::Tag(tag("prod")),
+        since: None,
+    })
 }
 
 fn whole(action: TrashAction) -> Command {

@@ -111,11 +111,12 @@ impl CommandGenerator {
                 TrashChange::Expire { period_ms: period_ms.unwrap_or(1) }
             }
             2 | 3 => TrashChange::Repository { action, repository, since: self.rng.one_in(2).then_some(Revision(0)) },
-            4..=7 => TrashChange::Image { action, repository, reference: Reference::Tag(tag) },
+            4..=7 => TrashChange::Image { action, repository, reference: Reference::Tag(tag), since: None },
             _ => TrashChange::Image {
                 action,
                 repository,
                 reference: Reference::Digest(digest(100 + self.rng.below(21) as u8)),
+                since: None,
             },
         }
     }

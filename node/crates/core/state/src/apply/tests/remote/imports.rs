@@ -165,7 +165,7 @@ fn only_a_layout_job_moves_the_tags_of_earlier_imports() {
 fn locally_deleted_content_never_returns() {
     let (action, app, tag_deleted) =
         (TrashAction::Delete, || repo("app"), RemoteRefusal::TagDeleted { tag: "v1".into() });
-    let image = TrashChange::Image { action, repository: app(), reference: Reference::Tag(tag("v1")) };
+    let image = TrashChange::Image { action, repository: app(), reference: Reference::Tag(tag("v1")), since: None };
     for (deletion, refusal) in [
         (delete_v1(), tag_deleted.clone()),
         (Command::Trash(TrashChange::DeleteTags { repository: app(), tags: vec![tag("v1")] }), tag_deleted),
@@ -299,6 +299,7 @@ fn restored_tag_is_not_pruned_again() {
         action: TrashAction::Restore,
         repository: repo("app"),
         reference,
+        since: None,
     }));
     assert_eq!(fixture.write_as(Some(&worker), delete_v1()), conflict());
 }
@@ -320,7 +321,7 @@ fn pruned_manifest_stays_restorable_for_its_trashed_tag() {
     fixture.run_ok(Command::SetPolicy(SetPolicy { trash_ms: Some(0), ..policy("") }));
     fixture.write_as(Some(&worker), Command::DeleteManifest { repository: repo("app"), digest: digest(100) }).unwrap();
     let reference = Reference::Tag(tag("v1"));
-    let restore = TrashChange::Image { action: TrashAction::Restore, repository: repo("app"), reference };
+    let restore = TrashChange::Image { action: TrashAction::Restore, repository: repo("app"), reference, since: None };
     fixture.run_ok(Command::Trash(restore));
     assert!(fixture.view().manifest(&repo("app"), &digest(100)).unwrap().is_some());
     assert!(fixture.view().is_restored_from_trash(&repo("app"), &digest(100)).unwrap());

@@ -12,7 +12,7 @@ const DOCUMENTS: [u8; 3] = [SBOM, PACKAGES, FINDINGS];
 
 pub(super) fn trash(action: TrashAction, repository: &str, image: u8) -> Command {
     let reference = Reference::Tag(tag(&format!("v{image}")));
-    Command::Trash(TrashChange::Image { action, repository: repo(repository), reference })
+    Command::Trash(TrashChange::Image { action, repository: repo(repository), reference, since: None })
 }
 
 #[test]

@@ -88,7 +88,12 @@ fn new_repository_never_shows_the_description_of_an_earlier_one() {
     whole(&mut fixture, Restore);
     assert_eq!(text(&fixture), None, "only the new repository was restored");
     let reference = Reference::Tag(tag("v1"));
-    fixture.run_ok(Command::Trash(TrashChange::Image { action: Restore, repository: repo(APP), reference }));
+    fixture.run_ok(Command::Trash(TrashChange::Image {
+        action: Restore,
+        repository: repo(APP),
+        reference,
+        since: None,
+    }));
     assert_eq!(text(&fixture), None, "one old image was restored into it");
 }
 

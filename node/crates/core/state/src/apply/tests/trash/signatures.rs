@@ -73,7 +73,8 @@ fn signing_referrers_of_the_index_and_its_platforms_cannot_be_deleted() {
     ] {
         fixture.put_ok(referrer(number, image, kind));
         let reference = Reference::Digest(digest(number));
-        let by_operator = TrashChange::Image { action: TrashAction::Delete, repository: repo("r"), reference };
+        let by_operator =
+            TrashChange::Image { action: TrashAction::Delete, repository: repo("r"), reference, since: None };
         for command in [delete_manifest(number), Command::Trash(by_operator)] {
             assert!(matches!(fixture.run_refused(command), Refusal::Immutable { .. }), "{kind}");
         }

@@ -125,7 +125,12 @@ fn purge_keeps_a_platform_that_was_restored() {
     let mut fixture = signed_image();
     fixture.trash_report(image(Delete, "v1"));
     let reference = Reference::Digest(digest(101));
-    fixture.trash_report(Command::Trash(TrashChange::Image { action: Restore, repository: repo("r"), reference }));
+    fixture.trash_report(Command::Trash(TrashChange::Image {
+        action: Restore,
+        repository: repo("r"),
+        reference,
+        since: None,
+    }));
     fixture.trash_report(image(Purge, "v1"));
     assert_eq!(fixture.live_manifests(), [101]);
 }
