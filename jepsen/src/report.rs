@@ -16,6 +16,7 @@ use crate::checker::Verdict;
 use crate::journal::{self, Journal};
 use crate::observations::Observations;
 
+pub(crate) use self::plots::round_step;
 pub(crate) use self::published::RunSummary;
 
 pub(crate) const PAGE: &str = "report.html";

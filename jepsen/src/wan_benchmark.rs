@@ -3,11 +3,13 @@
 //! ```text
 //! throughput, sharing, latency, remotes, checks   the sections
 //! clients, reference                              images and real clients; plain TCP and Distribution
+//! plot                                            throughput against packet loss, as SVG
 //! ```
 
 mod checks;
 mod clients;
 mod latency;
+mod plot;
 mod reference;
 mod remotes;
 mod sharing;
@@ -57,13 +59,26 @@ pub(crate) struct Options {
     /// How long iperf3 runs. Each layer has as many bytes as it moved
     #[arg(long, value_name = "N", default_value_t = 12)]
     seconds: u64,
+    /// Draw the section `throughput` as SVG, for the links that differ from the first one only in their loss
+    #[arg(long, value_name = "FILE")]
+    plot: Option<PathBuf>,
 }
 
 pub(crate) async fn measure(host: &Host, options: &Options) -> Result<(), String> {
     let Options { sections, paths, seconds, .. } = options;
-    for section in if sections.is_empty() { Section::value_variants() } else { sections } {
+    let sections: &[Section] = if sections.is_empty() { Section::value_variants() } else { sections };
+    if options.plot.is_some() && !sections.contains(&Section::Throughput) {
+        return Err("--plot draws the section `throughput`, which is not selected; add it to the command".to_owned());
+    }
+    for section in sections {
         match section {
-            Section::Throughput => throughput::measure(host, paths, *seconds).await?,
+            Section::Throughput => {
+                let speeds = throughput::measure(host, paths, *seconds).await?;
+                if let Some(file) = &options.plot {
+                    let svg = plot::draw(&speeds)?;
+                    std::fs::write(file, svg).map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+                }
+            }
             Section::Latency => latency::measure(host).await?,
             Section::Sharing => sharing::measure(host).await?,
             Section::Twelve => sharing::twelve_regions(host).await?,

@@ -217,7 +217,7 @@ pub(super) fn throughput(journal: &Journal, points: &[Point], axis: &Axis) -> St
     }
     let rate = |count: usize| count as f64 / axis.bucket_seconds();
     let max = counts.iter().map(|counts| rate(counts[0].max(counts[1]))).fold(1.0, f64::max);
-    let step = round(max / 4.0);
+    let step = round_step(max / 4.0);
     let y = |rate: f64| top + PANEL_HEIGHT * (1.0 - rate / (step * 4.0).max(max));
     for line in 0..=4 {
         let value = step * f64::from(line);
@@ -237,7 +237,7 @@ pub(super) fn throughput(journal: &Journal, points: &[Point], axis: &Axis) -> St
 }
 
 /// Rounds up to a convenient axis step.
-fn round(number: f64) -> f64 {
+pub(crate) fn round_step(number: f64) -> f64 {
     let ten = 10_f64.powf(number.max(1.0).log10().floor());
     [1.0, 2.0, 2.5, 5.0, 10.0].into_iter().map(|factor| factor * ten).find(|round| *round >= number).unwrap_or(ten)
 }
@@ -246,6 +246,6 @@ fn round(number: f64) -> f64 {
 mod test {
     #[test]
     fn steps_of_an_axis_are_round() {
-        assert_eq!([0.3, 1.0, 3.0, 12.0, 26.0, 99.0].map(super::round), [1.0, 1.0, 5.0, 20.0, 50.0, 100.0]);
+        assert_eq!([0.3, 1.0, 3.0, 12.0, 26.0, 99.0].map(super::round_step), [1.0, 1.0, 5.0, 20.0, 50.0, 100.0]);
     }
 }

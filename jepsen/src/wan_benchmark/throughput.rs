@@ -1,14 +1,17 @@
 //! One large layer on each link: pushed, pulled in a region without a copy, and backfilled into a new region.
 
 use super::clients::Image;
+use super::plot::Speeds;
 use super::reference::{distribution, iperf};
 use crate::regions::{MIB, Path, Regions, TIMEOUT, mbit, time};
 use crate::testbed::Host;
 use crate::tool;
 
-pub(super) async fn measure(host: &Host, paths: &[Path], seconds: u64) -> Result<(), String> {
+/// Prints a table, and returns the speeds between the hosts with BBR.
+pub(super) async fn measure(host: &Host, paths: &[Path], seconds: u64) -> Result<Vec<Speeds>, String> {
     println!("| Link | Hosts | iperf3 | Distribution | Push | Cold pull | Backfill | Third region |");
     println!("| --- | --- | --: | --: | --: | --: | --: | --: |");
+    let mut with_bbr = Vec::new();
     for path in paths {
         let mut copy = None;
         for (hosts, connections, control) in [("With BBR", 8, "bbr"), ("Only CUBIC", 32, "cubic")] {
@@ -22,11 +25,15 @@ pub(super) async fn measure(host: &Host, paths: &[Path], seconds: u64) -> Result
                 regions.forbid_bbr()?;
             }
             regions.form_cluster(3).await?;
-            let cells = move_layers(&regions, layer_bytes(plain, seconds), plain).await?;
-            println!("| {path} | {hosts} | {plain:.0} | {copy:.1} | {cells} |");
+            let ([push, pull, backfill], lag) = move_layers(&regions, layer_bytes(plain, seconds)).await?;
+            let cells = [push, pull, backfill].map(|own| format!("{own:.0}; {:.2} ×", own / plain)).join(" | ");
+            println!("| {path} | {hosts} | {plain:.0} | {copy:.1} | {cells} | {lag:.1} s |");
+            if control == "bbr" {
+                with_bbr.push(Speeds { path: *path, mbit: [plain, copy, push, pull] });
+            }
         }
     }
-    Ok(())
+    Ok(with_bbr)
 }
 
 fn layer_bytes(mbit: f64, seconds: u64) -> u64 {
@@ -47,7 +54,8 @@ async fn copy_into_distribution(regions: &Regions, seconds: u64) -> Result<f64, 
     }
 }
 
-async fn move_layers(regions: &Regions, bytes: u64, plain: f64) -> Result<String, String> {
+/// Returns the Mbit/s of a push, a cold pull and a backfill, and the seconds from the push until all regions have it.
+async fn move_layers(regions: &Regions, bytes: u64) -> Result<([f64; 3], f64), String> {
     let push = Image::new(&[bytes])?.crane_push(&regions.reference(0, "pushed")).await?;
     let lag = time(async { tokio::try_join!(regions.await_blobs(1, 2), regions.await_blobs(2, 2)) }).await?;
 
@@ -73,7 +81,5 @@ async fn move_layers(regions: &Regions, bytes: u64, plain: f64) -> Result<String
         time(regions.await_blobs(3, 2)).await
     };
     let ((), backfill) = tokio::try_join!(joining, backfilling)?;
-    let cells =
-        [push, pull, backfill].map(|took| mbit(bytes, took)).map(|own| format!("{own:.0}; {:.2} ×", own / plain));
-    Ok(format!("{} | {:.1} s", cells.join(" | "), lag.as_secs_f64()))
+    Ok(([push, pull, backfill].map(|took| mbit(bytes, took)), lag.as_secs_f64()))
 }
