@@ -148,8 +148,8 @@ async fn deleted_repository_stays_hidden_when_its_name_is_used_again() {
     for (status, line, body) in [
         (404, "GET /repositories/NAME/tags/secret/history", Null),
         (404, "POST /repositories/NAME/tags/secret/rollback", json!({})),
-        (400, "POST /repositories/NAME/tags/v1/rollback", json!({})),
-        (400, "POST /repositories/NAME/tags/v1/rollback", json!({ "to": pushed })),
+        (409, "POST /repositories/NAME/tags/v1/rollback", json!({})),
+        (409, "POST /repositories/NAME/tags/v1/rollback", json!({ "to": pushed })),
         (404, "POST /trash/NAME/restore", json!({})),
         (404, "POST /trash/NAME/restore", json!({ "since": 0 })),
         (404, "POST /trash/NAME/restore", json!({ "reference": "secret" })),
