@@ -15,15 +15,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::parse_errors::ResponseTracker;
-use super::receive_buffer::UploadCount;
+use super::receive_buffer::{CROWDED_UPLOADS_MIN, UploadCount};
 use crate::scheduler::Scheduler;
 
 /// Never fills a buffer of 64 KiB.
 const READ_BYTES_MAX: usize = 63 * 1024;
 /// Never fills a buffer of 32 KiB.
 const CROWDED_READ_BYTES_MAX: usize = 31 * 1024;
-/// Fewer uploads use little memory even with large reads.
-const CROWDED_UPLOADS_MIN: usize = 32;
 
 pub(super) struct ReadLimit<S> {
     stream: S,

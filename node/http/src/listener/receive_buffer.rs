@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A connection that has sent this much is uploading.
 const UPLOAD_BYTES_MIN: usize = 64 * 1024;
+/// Fewer uploads use little memory even with large reads.
+pub(super) const CROWDED_UPLOADS_MIN: usize = 32;
 /// Fewer uploads keep the kernel's automatic sizing, which distant clients need.
 const BURST_UPLOADS_MIN: usize = 512;
 /// For `SO_RCVBUF`. The kernel doubles it for its own overhead.
@@ -37,6 +39,10 @@ impl ReceiveBuffer {
 
     fn is_upload(&self) -> bool {
         self.received >= UPLOAD_BYTES_MIN
+    }
+
+    pub(super) fn may_read_ahead(&self) -> bool {
+        self.is_upload() && self.uploads.get() < CROWDED_UPLOADS_MIN
     }
 
     /// Returns true once, when the buffer should be limited.
@@ -76,8 +82,10 @@ mod tests {
         assert!(last.record_read(UPLOAD_BYTES_MIN));
         assert!(!last.record_read(1), "it is limited only once");
         assert!(earlier[0].record_read(1));
+        assert!(!last.may_read_ahead());
         assert!(!connect().record_read(500), "a pull is not affected");
         drop(earlier);
+        assert!(last.may_read_ahead() && !connect().may_read_ahead());
         assert!(!connect().record_read(UPLOAD_BYTES_MIN));
     }
 }

@@ -2,13 +2,14 @@
 //! reading its response.
 
 use std::io::{self, ErrorKind};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::{Buf as _, BytesMut};
 use rustix::event::{PollFd, PollFlags, Timespec};
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
@@ -22,6 +23,10 @@ const UNSENT_BYTES_MAX: u32 = 512 * 1024;
 const UNSENT_BYTES_CROWDED_MAX: u32 = 64 * 1024;
 /// After this many written bytes, a flush waits until the socket is writable again.
 const CHECK_AFTER_BYTES: usize = 16 * 1024;
+/// rustls asks for at most one record of 16 KiB at a time. Reading ahead saves most of an upload's system calls.
+const READ_AHEAD_BYTES: usize = 128 * 1024;
+/// Larger reads, as with plain HTTP, gain less than the extra copy costs.
+const SMALL_READ_BYTES_MAX: usize = 20 * 1024;
 
 pub(super) struct ClientSocket {
     stream: TcpStream,
@@ -32,6 +37,8 @@ pub(super) struct ClientSocket {
     unchecked_bytes: usize,
     has_selected_congestion_control: bool,
     receive_buffer: ReceiveBuffer,
+    /// Bytes that were read ahead. Holds no memory while it is empty.
+    unread: BytesMut,
     backpressure: Arc<Backpressure>,
     flow: Arc<Flow>,
 }
@@ -52,6 +59,7 @@ impl ClientSocket {
             unchecked_bytes: 0,
             has_selected_congestion_control: false,
             receive_buffer,
+            unread: BytesMut::new(),
             backpressure,
             flow,
         }
@@ -68,6 +76,24 @@ impl ClientSocket {
     pub(super) async fn peek(&self) -> io::Result<Option<u8>> {
         let mut next = [0];
         Ok((self.stream.peek(&mut next).await? == 1).then_some(next[0]))
+    }
+
+    fn poll_read_buffered(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.unread.is_empty() {
+            if buffer.remaining() > SMALL_READ_BYTES_MAX || !self.receive_buffer.may_read_ahead() {
+                return Pin::new(&mut self.stream).poll_read(cx, buffer);
+            }
+            let mut unread = BytesMut::with_capacity(READ_AHEAD_BYTES);
+            ready!(pin!(self.stream.read_buf(&mut unread)).poll(cx))?;
+            self.unread = unread;
+        }
+        let bytes = self.unread.len().min(buffer.remaining());
+        buffer.put_slice(&self.unread[..bytes]);
+        self.unread.advance(bytes);
+        if self.unread.is_empty() {
+            self.unread = BytesMut::new();
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// tokio only knows that the last write succeeded, so this asks the kernel.
@@ -111,7 +137,7 @@ impl ClientSocket {
 impl AsyncRead for ClientSocket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        ready!(self.poll_read_buffered(cx, buffer))?;
         let bytes = buffer.filled().len() - before;
         self.flow.record(bytes);
         if self.receive_buffer.record_read(bytes)
@@ -163,7 +189,7 @@ impl AsyncWrite for ClientSocket {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::io::AsyncWriteExt as _;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -191,6 +217,35 @@ mod tests {
         socket.stream.writable().await.expect("the socket is writable again");
         socket.flush().await.expect("flushed");
         assert!(socket.stall.is_none() && !socket.backpressure.is_blocked());
+    }
+
+    #[tokio::test]
+    async fn upload_reads_ahead_without_losing_bytes() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+        let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
+        let (stream, _) = listener.accept().await.expect("accepted");
+        let buffer = ReceiveBuffer::new(UploadCount::default());
+        let mut socket = ClientSocket::new(stream, Duration::from_secs(60), buffer, Arc::default(), Arc::default());
+        let body: Vec<u8> = (0..300_000_u32).flat_map(u32::to_le_bytes).collect();
+        let send = async {
+            client.write_all(&body).await.expect("sent");
+            client.shutdown().await.expect("closed");
+        };
+        let (mut received, mut has_read_ahead) = (Vec::new(), false);
+        let receive = async {
+            let mut piece = vec![0; 2 * SMALL_READ_BYTES_MAX];
+            for size in [4096, 1, piece.len()].into_iter().cycle() {
+                let bytes = socket.read(&mut piece[..size]).await.expect("read");
+                if bytes == 0 {
+                    break;
+                }
+                received.extend_from_slice(&piece[..bytes]);
+                has_read_ahead |= !socket.unread.is_empty();
+            }
+        };
+        tokio::join!(send, receive);
+        assert!(has_read_ahead && received == body);
+        assert_eq!(socket.unread.capacity(), 0);
     }
 
     #[cfg(target_os = "linux")]
