@@ -98,6 +98,8 @@ impl Manifests {
         };
         let body = if is_head {
             Bytes::new()
+        } else if let Some(body) = self.verifier.cached(&digest) {
+            body
         } else {
             let read = read_body(view, repository.clone(), digest, size).await?;
             self.verify_body(digest, read).await?

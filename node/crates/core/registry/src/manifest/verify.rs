@@ -1,7 +1,6 @@
 //! Verifies a manifest's body against its digest before it is served.
 //!
-//! Hashing dominates the cost of a small read, so recently verified bodies are cached. Later reads are compared with
-//! the cached bytes, which is faster than hashing and still detects new disk corruption.
+//! Reading and hashing a small body dominate the cost of a GET, so recently verified bodies are served from a cache.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,12 +30,12 @@ struct BodyCache {
 }
 
 impl BodyVerifier {
+    pub(super) fn cached(&self, digest: &Digest) -> Option<Bytes> {
+        self.cache.lock().bodies.get(digest).cloned()
+    }
+
     /// Returns the body if it matches the digest.
     fn check(&self, digest: &Digest, body: Bytes) -> Option<Bytes> {
-        let cached = self.cache.lock().bodies.get(digest).cloned();
-        if let Some(cached) = cached.filter(|cached| *cached == body) {
-            return Some(cached);
-        }
         if digest_of(digest.algorithm(), &body) != *digest && !is_active(Bug::TrustState) {
             return None;
         }
@@ -87,17 +86,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn detects_corruption_with_and_without_cache() {
+    fn only_intact_bodies_are_returned_and_cached() {
         let verifier = BodyVerifier::default();
         for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
             let body = Bytes::from_static(b"a manifest");
             let digest = digest_of(algorithm, &body);
             let corrupt = Bytes::from_static(b"a manifesT");
-            assert_eq!(verifier.check(&digest, corrupt.clone()), None, "corruption detected on a cache miss");
-            for _ in 0..2 {
-                assert_eq!(verifier.check(&digest, body.clone()).as_ref(), Some(&body));
-                assert_eq!(verifier.check(&digest, corrupt.clone()), None, "corruption detected on a cache hit");
-            }
+            assert_eq!(verifier.check(&digest, corrupt.clone()), None);
+            assert_eq!(verifier.cached(&digest), None);
+            assert_eq!(verifier.check(&digest, body.clone()).as_ref(), Some(&body));
+            assert_eq!(verifier.check(&digest, corrupt), None);
+            assert_eq!(verifier.cached(&digest), Some(body));
         }
     }
 
