@@ -13,7 +13,7 @@ stop_node() { kill "$node" && wait "$node"; }
 make_debian_root "$root"
 mount -t proc proc "$root/proc"
 
-"${inside[@]}" dpkg --install /current.deb | grep 'systemctl enable --now longshore'
+"${inside[@]}" dpkg --install /current.deb | grep 'cluster-cli init --region'
 passed "installation prints the next command"
 
 [ "$("${inside[@]}" stat -c '%U %a' /var/lib/longshore)" = 'longshore 700' ]
