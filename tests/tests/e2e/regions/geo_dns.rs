@@ -401,7 +401,12 @@ async fn commands_say_what_changes_in_dns() {
         |command: &str| String::from_utf8(run(&cluster, 0, &Vec::from_iter(command.split(' '))).stderr).unwrap();
     cli(&cluster, 0, &["dns", "set", NAME, "--ttl", "1s", "--caa", "ca.example.com"]);
     cli(&cluster, 0, &["dns", "set", NAME, "--regions-per-answer", "2"]);
-    let page = cli(&cluster, 0, &["dns", "show"]);
+    // The other regions' addresses become known shortly after the name is set.
+    let page = wait::until("all regions to be in rotation", WAIT_TIMEOUT, || async {
+        let page = cli(&cluster, 0, &["dns", "show"]);
+        if page.matches("in rotation").count() == 3 { Ok(page) } else { Err(page) }
+    })
+    .await;
     assert!(
         ["2 regions per answer, TTL 1 s", "ca.example.com", "is a guess"].iter().all(|it| page.contains(it)),
         "{page}"
