@@ -36,6 +36,8 @@ const LARGE_EVERY: u64 = 4;
 const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
 /// Roughly the time needed to complete a large upload.
 const CLOSING_MS: u64 = 300;
+/// The default of `writes.response_max`.
+const RESPONSE_MAX: Duration = Duration::from_secs(19);
 const REPOSITORY: &str = "large";
 
 /// Each victim with its proxy and the object store.
@@ -166,9 +168,10 @@ pub(super) async fn fail_during_upload(context: &FaultContext<'_>, fault: Fault)
             Err(reason) => return Ok(Injection::Skipped(reason)),
         };
         proxy.set_faults(&[(fault, 1000)]);
+        let started = Instant::now();
         let result = match upload.finish().await {
             // On starved cores, the wait for replicas and the commit can exceed the response deadline with any store.
-            Err(RegistryError::Unknown(_)) => upload.finish().await,
+            Err(RegistryError::Unknown(_)) if started.elapsed() >= RESPONSE_MAX => upload.finish().await,
             result => result,
         };
         proxy.heal();
