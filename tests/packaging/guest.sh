@@ -75,7 +75,7 @@ dpkg --purge longshore
 has ActiveState inactive
 passed "removal stops the node cleanly"
 
-rm -r /etc/longshore
+[ ! -e /etc/longshore ]
 tar -xzf /longshore.tar.gz -C /usr/local --strip-components=1 --no-overwrite-dir
 systemd-sysusers
 install -D -m 644 -t /etc/longshore /usr/local/share/doc/longshore/config/systemd/node.toml

@@ -51,11 +51,10 @@ def assemble(name: str, root: Path, settings: dict[str, Any]) -> Path:
 
 
 def longshore_from(programs: Path, name: str) -> Path:
-    """Has the files and settings of a release's image, and the libraries that a debug build needs."""
+    """Has the files and settings of a release's image, with this machine's libraries."""
     root = new_directory()
     run("config/container/make-root", programs, "/dev/null", root)
     shutil.chown(root / "var/lib/longshore", 65532, 65532)
-    add_libraries(root, programs / "longshore-node")
     config = output(
         *("env", "SOURCE_DATE_EPOCH=0", "SOURCE_COMMIT=unknown", "jq", "-nf", "config/container/image-config.jq"),
         *("--arg", "architecture", ARCHITECTURE, "--arg", "version", VERSION, "--arg", "diff_id", ""),
@@ -72,7 +71,9 @@ def longshore() -> Path:
     def blob(descriptor: dict[str, str]) -> Path:
         return layout / "blobs" / descriptor["digest"].replace(":", "/")
 
-    [descriptor] = json.loads((layout / "index.json").read_text())["manifests"]
+    [index] = json.loads((layout / "index.json").read_text())["manifests"]
+    platforms = json.loads(blob(index).read_text())["manifests"]
+    [descriptor] = [each for each in platforms if each["platform"]["architecture"] == ARCHITECTURE]
     manifest = json.loads(blob(descriptor).read_text())
     [layer] = manifest["layers"]
     return save(LONGSHORE, blob(manifest["config"]), blob(layer))

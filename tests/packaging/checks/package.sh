@@ -13,8 +13,24 @@ stop_node() { kill "$node" && wait "$node"; }
 make_debian_root "$root"
 mount -t proc proc "$root/proc"
 
+# The root has no real modprobe, and this one fails, as it does on a kernel without BBR.
+install /dev/stdin "$root/usr/sbin/modprobe" <<'END'
+#!/bin/sh
+echo "$*" >>/modprobe.log
+exit 1
+END
+
 "${inside[@]}" dpkg --install /current.deb | grep 'cluster-cli init --region'
 passed "installation prints the next command"
+
+[ ! -e "$root/modprobe.log" ]
+passed "installation in a chroot loads no kernel module"
+
+mkdir -p "$root/run/systemd/system"
+"${inside[@]}" dpkg --install /current.deb
+rmdir "$root/run/systemd/system"
+grep -w tcp_bbr "$root/modprobe.log"
+passed "installation on a booted machine asks for BBR, and succeeds without it"
 
 [ "$("${inside[@]}" stat -c '%U %a' /var/lib/longshore)" = 'longshore 700' ]
 passed "the data directory is private to the node's user"
@@ -45,8 +61,12 @@ passed "an upgrade keeps the configuration and the images"
 grep -x '# edited' "$root/etc/longshore/node.toml"
 passed "removal keeps the configuration"
 
+install -D /dev/null "$root/etc/longshore/data/identity"
 "${inside[@]}" dpkg --purge longshore
-[ ! -e "$root/etc/longshore" ]
+[ "$(ls -A "$root/etc/longshore")" = data ]
+rm "$root/etc/longshore/data/identity"
+passed "purge keeps a data directory in /etc/longshore"
+
 "${inside[@]}" dpkg --install /current.deb
 start_node
 pull_image 5000

@@ -11,6 +11,8 @@ umask 077
 git clone --quiet . "$SCRATCH/clone"
 cd "$SCRATCH/clone"
 git checkout --quiet "$commit"
-env -u CARGO_TARGET_DIR TZ=JST-9 USER=other .ci/release "$SCRATCH/second"
+mapfile -t options < <(jq -r '.metadata.properties[] | select(.name == "longshore:unoptimised") | "--unoptimised", .value' \
+  "$OUT"/*.cdx.json)
+env -u CARGO_TARGET_DIR TZ=JST-9 USER=other .ci/release "${options[@]}" "$SCRATCH/second"
 diff "$OUT/SHA256SUMS" "$SCRATCH/second/SHA256SUMS"
 passed "a second build in another directory has the same checksums"

@@ -5,7 +5,7 @@
 root=$SCRATCH/root
 make_debian_root "$root"
 install -D -t "$root/tests/packaging" tests/packaging/{lib,guest}.sh
-cp "$OUT"/*.tar.gz "$root/longshore.tar.gz"
+cp "$OUT"/*-amd64.tar.gz "$root/longshore.tar.gz"
 cat >"$root/etc/systemd/system/check.service" <<'END'
 [Unit]
 SuccessAction=poweroff-force
