@@ -35,6 +35,10 @@ pub(crate) const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.
 const NO_NODE_HINT: &str = "log in with `cluster-cli login https://REGISTRY`, start the nodes (`cluster-cli dev` for a \
                             local cluster), or pass a running node with --endpoint host:port";
 
+const INSTALLED_SOCKET: &str = "unix:/var/lib/longshore/admin.sock";
+const START_HINT: &str = "start this machine's node with `sudo systemctl start longshore`";
+const SUDO_HINT: &str = "run this command with sudo, or log in with `cluster-cli login https://REGISTRY`";
+
 pub(crate) type Client = AdminClient;
 
 const WRITE_DEADLINE: Duration = Duration::from_secs(40);
@@ -173,8 +177,14 @@ impl Endpoints {
             return Err(endpoint_failure(endpoint, status));
         }
         let lines = failures.iter().map(|(endpoint, status)| format!("{endpoint}   {}", status.message())).collect();
-
-        Err(Failure::unavailable("no node is available", NO_NODE_HINT).with_details(lines))
+        let hint = match &failures[..] {
+            [(endpoint, _)] if *endpoint == INSTALLED_SOCKET && rustix::process::geteuid().is_root() => START_HINT,
+            [(endpoint, status)] if endpoint.starts_with("unix:") && status.message() == "permission denied" => {
+                SUDO_HINT
+            }
+            _ => NO_NODE_HINT,
+        };
+        Err(Failure::unavailable("no node is available", hint).with_details(lines))
     }
 
     /// True if a first request failed because this machine has no login, or was given the wrong port.
@@ -182,7 +192,7 @@ impl Endpoints {
         let is_wrong_port = |line: &String| line.ends_with(&connect::ConnectError::NotTls.to_string());
         let is_default = self.list.join(",") == DEFAULT_ENDPOINTS;
         let is_closed = |line: &String| line.ends_with(CONNECTION_CLOSED);
-        failure.hint == connect::LOGIN_HINT
+        [connect::LOGIN_HINT, SUDO_HINT].contains(&failure.hint.as_str())
             || (failure.hint == NO_NODE_HINT
                 && (is_default || failure.details.iter().all(|line| is_wrong_port(line) || is_closed(line))))
     }

@@ -81,6 +81,12 @@ pub(crate) fn coordinates(text: &str) -> Result<Coordinates, String> {
     parse().ok_or_else(|| "expected latitude and longitude in degrees, such as 48.86,2.35".to_owned())
 }
 
+/// Parses `IP` or `IP:PORT`. The default port is 53.
+pub(crate) fn name_server(text: &str) -> Result<std::net::SocketAddr, &'static str> {
+    let parsed = text.parse().or_else(|_| text.parse().map(|address| std::net::SocketAddr::new(address, 53)));
+    parsed.map_err(|_| "expected an IP address, such as 192.0.2.53 or 192.0.2.53:5353")
+}
+
 #[cfg(test)]
 mod tests {
 

@@ -49,7 +49,8 @@ pub struct Arguments {
 /// Options that select the configuration file.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ConfigFile {
-    /// Configuration file. Default: node.toml, which may be missing if LONGSHORE_* variables set the keys
+    /// Configuration file. Default: node.toml or else the LONGSHORE_* variables; for a subcommand, finally
+    /// /etc/longshore/node.toml
     #[arg(long, value_name = "FILE", env = "LONGSHORE_CONFIG")]
     pub config: Option<PathBuf>,
     /// Only warn about unknown keys, for example after a rollback to an older release
@@ -60,6 +61,12 @@ pub struct ConfigFile {
 impl ConfigFile {
     pub(crate) fn source(&self) -> Source {
         Source::select(self.config.as_deref(), self.allow_unknown_config)
+    }
+
+    /// The configuration of a subcommand.
+    pub(crate) fn source_or_installed(&self) -> Source {
+        let source = self.source();
+        source.installed_instead().filter(|_| self.config.is_none()).unwrap_or(source)
     }
 }
 

@@ -11,19 +11,20 @@ use crate::config::{self, Config, LoadMode, Source};
 use crate::output::{CommandResult, confirm, fail, print};
 use crate::server::consensus_config;
 use crate::telemetry::Traces;
-use crate::{backup, log_dump, recover, seal, store};
+use crate::{backup, installed, log_dump, recover, seal, store};
 
 pub(crate) fn run(command: NodeCommand) -> CommandResult {
-    let load = |file: &ConfigFile| load_config(&file.source(), LoadMode::Start);
+    let load = |file: &ConfigFile| open_node(file, file.config.is_none());
     match command {
         NodeCommand::Config(ConfigCommand::Example) => print(&config::render_example()),
         NodeCommand::Config(ConfigCommand::Check(file)) => {
-            let config = load_config(&file.source(), LoadMode::Check(|config| seal::read(config).map(drop)))?;
+            let config =
+                load_config(&file.source_or_installed(), LoadMode::Check(|config| seal::read(config).map(drop)))?;
             if let Err(error) = Traces::check(&config.tracing) {
                 fail(&error, error.hint);
                 return Err(ExitCode::from(config::EXIT_CODE));
             }
-            print(&format!("{} is valid\n", file.source()));
+            print(&format!("{} is valid\n", file.source_or_installed()));
         }
         NodeCommand::Store(StoreCommand::Check(file)) => store::check(&load(&file)?)?,
         NodeCommand::Store(StoreCommand::Move { file, to, finish, leave_unreadable }) => {
@@ -39,20 +40,20 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             }
         }
         NodeCommand::Recover { file, yes } => {
-            let config = load(&file)?;
+            let config = open_node(&file, true)?;
             confirm(yes, "--yes", RECOVER_WARNING)?;
             print(&recover::recover(&config)?);
         }
         NodeCommand::Reset { file, yes } => {
-            let config = load(&file)?;
+            let config = open_node(&file, true)?;
             confirm(yes, "--yes", RESET_WARNING)?;
-            print(&recover::reset(&config)?);
+            print(&recover::reset(&config, installed::is_service(&file.source_or_installed()))?);
         }
         NodeCommand::Backup(BackupCommand::List(file)) => {
-            backup::list(&load_config(&file.source(), LoadMode::Reload)?)?;
+            backup::list(&load_config(&file.source_or_installed(), LoadMode::Reload)?)?;
         }
         NodeCommand::Backup(BackupCommand::Fetch { output, name, file }) => {
-            backup::fetch(&load_config(&file.source(), LoadMode::Reload)?, name.as_deref(), &output)?;
+            backup::fetch(&load_config(&file.source_or_installed(), LoadMode::Reload)?, name.as_deref(), &output)?;
         }
         NodeCommand::Restore { backup, region, member, drill, keys, file } => {
             print(&recover::restore(load(&file)?, &backup, &region, member.as_ref(), &keys, drill)?);
@@ -77,7 +78,18 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
     Ok(())
 }
 
+/// Loads the configuration of a command that uses the node's files. With `--config`, other commands than `reset` and
+/// `recover` may read or write root's files, and keep its privileges.
+fn open_node(file: &ConfigFile, may_drop_privileges: bool) -> CommandResult<Config> {
+    let source = file.source_or_installed();
+    if may_drop_privileges && installed::is_installed(&source) {
+        installed::drop_privileges(&load_config(&source, LoadMode::Parse)?)?;
+    }
+    load_config(&source, LoadMode::Start)
+}
+
 pub(crate) fn load_config(source: &Source, mode: LoadMode) -> CommandResult<Config> {
+    installed::set_hints(source);
     let loaded = Config::load(source, mode).map_err(|errors| {
         eprintln!("error: {errors}");
         ExitCode::from(config::EXIT_CODE)

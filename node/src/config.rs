@@ -30,6 +30,7 @@ pub use example::render as render_example;
 pub use keys::{Config, Dns};
 pub use reader::Diagnostic;
 pub use reload::ConfigChanges;
+pub(crate) use source::INSTALLED_FILE;
 pub use source::Source;
 pub use value::{LogFormat, OtlpProtocol, ReadLease, StaleHead};
 

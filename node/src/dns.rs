@@ -3,13 +3,13 @@
 //! The zone is part of the replicated state, so every node serves the same records. The `dns` crate makes the routing
 //! decisions. This module owns the sockets and the health checks of other members.
 
-mod delegation;
 mod eligibility;
 mod findings;
 mod geoip;
 mod health;
 pub(crate) mod keys;
 mod listener;
+mod name_check;
 mod network;
 mod probe;
 mod round_trips;
@@ -54,7 +54,9 @@ use crate::telemetry::{DNS_ANSWERS, Metrics};
 
 pub(crate) use self::eligibility::Exclusion;
 pub(crate) use self::listener::Sockets;
+pub(crate) use self::name_check::{Outlook, is_public};
 pub(crate) use self::network::query_node;
+pub(crate) use self::probe::port as public_port;
 pub(crate) use self::status::{MemberStatus, RegionStatus};
 
 /// Interval between the starts of two health check rounds. A dead member is dropped after four to six rounds.
@@ -74,6 +76,7 @@ pub(crate) struct Settings {
     pub(crate) addresses: Vec<IpAddr>,
     /// Addresses of this member's name server.
     pub(crate) servers: Vec<IpAddr>,
+    pub(crate) public_url: String,
     /// Response rate limit, per network and second.
     pub(crate) rate_limit: u64,
     /// Path of the GeoIP country database.
@@ -102,7 +105,7 @@ struct Inner {
     countries: Swappable<Arc<PrefixMap>>,
     reports: Reports,
     resolvers: Arc<Resolvers>,
-    delegation: delegation::Watch,
+    name_checker: name_check::NameChecker,
     health: Mutex<Health>,
     /// The members to which the view sends clients. Meaningless without a view.
     advertised: Mutex<BTreeSet<MemberId>>,
@@ -130,7 +133,7 @@ impl DnsServer {
         let dns_server = DnsServer(Arc::new(Inner {
             protection: Swappable::new(Arc::new(new_protection(&settings, &secret))),
             resolvers: Arc::new(Resolvers::new(settings.measured_listener.is_some())),
-            delegation: delegation::Watch::default(),
+            name_checker: name_check::NameChecker::default(),
             settings,
             phase,
             certificate,
@@ -178,7 +181,10 @@ impl DnsServer {
         // DNS timestamps wrap around at 32 bits.
         let unix_time_s = (clock::wall_ms() / 1000) as u32;
         let request = Request { packet, client, transport, unix_time_s, now_ms: self.now_ms() };
-        self.0.delegation.observe(packet);
+        let source = client.to_canonical();
+        if transport == Transport::Udp && !source.is_loopback() && self.listen().is_some_and(|own| own.ip() != source) {
+            self.0.name_checker.record_query(source);
+        }
         let reply = dns::respond(self.0.view.get().as_deref(), &request, &self.0.protection.get(), buffer);
         if !reply.code.is_empty() {
             self.0.responses.get_or_create(&ResponseLabels { code: reply.code }).inc();
@@ -311,10 +317,16 @@ impl DnsServer {
         let countries = self.0.countries.get();
         let measured = dns::latency_overrides(&times, &regions, &countries);
         let prefix_maps = [Arc::new(PrefixMap::new(&mapped)), Arc::new(measured), countries];
-        let view = ZoneView::new(zone, regions, &prefix_maps, services.metadata.region()).inspect_err(|error| {
-            tracing::error!(code = "dns_server_failed", %error, "failed to build the DNS zone; refusing queries");
-        });
-        Ok(view.ok().map(|view| (view.with_resolvers(Arc::clone(&self.0.resolvers), own_times), advertised)))
+        let view_for = |name: String| {
+            let view =
+                ZoneView::new(Zone { name, ..zone.clone() }, regions.clone(), &prefix_maps, services.metadata.region());
+            let view = view.inspect_err(|error| {
+                tracing::error!(code = "dns_server_failed", %error, "failed to build the DNS zone; refusing queries");
+            });
+            Some(view.ok()?.with_resolvers(Arc::clone(&self.0.resolvers), own_times.clone()))
+        };
+        let mut views = state.dns_names()?.into_iter().filter_map(view_for);
+        Ok(views.next().map(|view| (view.with_former_names(views.collect()), advertised)))
     }
 
     /// Logs a region or member whose presence in DNS answers differs from the current view. The first view logs all.
@@ -365,6 +377,7 @@ impl DnsServer {
         let publishing = self.clone().publish_addresses(Arc::clone(services), tasks.clone());
         tasks.spawn(TaskKind::Worker, "dns: own addresses", publishing);
         spawn_until_shutdown(tasks, "dns: reseal keys", keys::reseal(Arc::clone(services)));
+        spawn_until_shutdown(tasks, "dns: name check", self.clone().watch_name(Arc::clone(services)));
         if !self.runs_health_checks() {
             return;
         }
@@ -429,26 +442,31 @@ impl DnsServer {
         }
     }
 
-    /// Proposes this member's configured addresses until the replicated state matches them.
+    /// Proposes this member's configured addresses and URL until the replicated state matches them.
     async fn publish_addresses(self, services: Arc<Services>, tasks: Tasks) {
-        let Settings { addresses, servers, .. } = &self.0.settings;
+        let Settings { addresses, servers, public_url, .. } = &self.0.settings;
         let configured = DnsMember { registry: addresses.clone(), servers: servers.clone() };
         let member = services.metadata.identity().member;
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
         while services.metadata.removal().is_none() {
             let row =
                 services.metadata.local_view().and_then(|view| Ok((view.member(member)?, view.dns_member(member)?)));
-            match row {
-                Ok((_, row)) if row == configured => return,
-                Ok((Some(_), _)) if services.metadata.format_level() >= state::DNS_LEVEL => {
+            let change = match row {
+                Ok((Some(_), row)) if row != configured => {
                     let DnsMember { registry, servers } = configured.clone();
-                    let change = Command::Dns(DnsChange::SetAddresses { member, registry, servers });
-                    if let Err(error) = services.metadata.propose(Origin::system(), change).await {
-                        tracing::debug!(%error, "failed to publish this member's addresses; will retry");
-                    }
+                    Some(DnsChange::SetAddresses { member, registry, servers })
                 }
-                // The member's row or the required format level is not there yet.
-                Ok(_) | Err(_) => {}
+                Ok((Some(row), _)) if row.public_url != *public_url => {
+                    Some(DnsChange::SetPublicUrl { member, url: public_url.clone() })
+                }
+                Ok((Some(_), _)) => return,
+                // The member's row is not there yet.
+                Ok(_) | Err(_) => None,
+            };
+            if let Some(change) = change.map(Command::Dns).filter(|it| it.level() <= services.metadata.format_level())
+                && let Err(error) = services.metadata.propose(Origin::system(), change).await
+            {
+                tracing::debug!(%error, "failed to publish this member's addresses; will retry");
             }
             tokio::select! {
                 () = tokio::time::sleep(backoff.next_delay()) => {}

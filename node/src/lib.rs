@@ -15,6 +15,7 @@
 //! server                           starts the services and bootstraps the node
 //! backup                           scheduled metadata backups
 //! rejoin                           the join commands that offline commands print
+//! installed                        hints and privileges on a machine with the package
 //! output                           terminal output of commands
 //! cluster_cert                     the cluster-managed TLS certificate and its ACME renewal
 //! dns                              the GeoDNS server and its health checks
@@ -45,6 +46,7 @@ mod handover;
 pub mod health;
 #[cfg(feature = "planted")]
 mod injected_bug;
+mod installed;
 mod log_dump;
 mod node_admin;
 mod output;

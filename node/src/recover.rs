@@ -14,7 +14,7 @@ use tls::ClusterKey;
 
 use crate::arguments::BackupKeys;
 use crate::config::Config;
-use crate::output::{CommandResult, fail};
+use crate::output::{CommandResult, fail, shell_quote};
 use crate::rejoin::{FormerNode, member_options};
 use crate::seal;
 use crate::server::{consensus_config, format_store, socket_path};
@@ -95,7 +95,7 @@ pub(crate) fn restore(
         |sealed| open_keys(keys, sealed),
         &mut |view, batch| findings.prepare(config, view, batch),
     );
-    let restored = restored.map_err(|error| fail(&error, restore_hint(&error, is_drill)))?;
+    let restored = restored.map_err(|error| fail(&error, &restore_hint(&error, is_drill)))?;
     if is_drill {
         return Ok(summary("restored", &restored, &findings) + &drill_steps(config));
     }
@@ -112,14 +112,16 @@ pub(crate) fn restore(
     Ok(text)
 }
 
-fn restore_hint(error: &bootstrap::Error, is_drill: bool) -> &'static str {
+fn restore_hint(error: &bootstrap::Error, is_drill: bool) -> String {
     match error {
-        bootstrap::Error::AlreadyMember { .. } if is_drill => "set storage.data to an empty directory for the drill",
-        bootstrap::Error::AlreadyMember { .. } => {
-            "to replace its metadata and keep its blobs, stop the node, run `longshore-node reset --yes` with its \
-             configuration, and retry"
+        bootstrap::Error::AlreadyMember { .. } if is_drill => {
+            "set storage.data to an empty directory for the drill".to_owned()
         }
-        _ => "fix the cause and retry; no other node was affected",
+        bootstrap::Error::AlreadyMember { .. } => {
+            let reset = consensus::node_command("reset --yes");
+            format!("to replace its metadata and keep its blobs, stop the node, run {reset}, and retry")
+        }
+        _ => "fix the cause and retry; no other node was affected".to_owned(),
     }
 }
 
@@ -138,8 +140,13 @@ fn open_keys(options: &BackupKeys, sealed: Option<&[u8]>) -> Result<Vec<ClusterK
     }
 }
 
-pub(crate) fn reset(config: &Config) -> CommandResult<String> {
-    let hint = "stop the node first, and pass its configuration with --config";
+pub(crate) fn reset(config: &Config, is_service: bool) -> CommandResult<String> {
+    let hint = if is_service {
+        "stop the node first with `sudo systemctl stop longshore`"
+    } else {
+        "stop the node first, and pass its configuration with --config"
+    };
+    let sudo = if is_service { "sudo " } else { "" };
     let reset = bootstrap::reset(&consensus_config(config, SealKeys::default())).map_err(|error| fail(error, hint))?;
     let FormerNode { region, options, node } = FormerNode::new(reset.former);
     let mut text = format!(
@@ -154,12 +161,18 @@ pub(crate) fn reset(config: &Config) -> CommandResult<String> {
     }
     text += if reset.was_alone { "If it does run elsewhere:" } else { "next:" };
     text += " start the node, then rejoin. ADDRESS is the peer address of a running member.\n";
+    if is_service {
+        text += &step("sudo systemctl start longshore", "on this machine");
+    }
     let has_certificates = !config.peer.insecure;
     if has_certificates {
-        let command = format!("cluster-cli token create --join --region {region} --endpoint ADDRESS");
+        let command = format!("{sudo}cluster-cli token create --join --region {region} --endpoint ADDRESS");
         text += &step(&command, "as an owner; prints TOKEN");
     }
-    text += &step(&join_command("ADDRESS", &config.peer_address(), &options, has_certificates), "on this machine");
+    // Behind NAT, the advertised address is not one of this machine.
+    let address = if is_service { config.peer.listen.to_string() } else { config.peer_address() };
+    text +=
+        &step(&(sudo.to_owned() + &join_command("ADDRESS", &address, &options, has_certificates)), "on this machine");
     Ok(text + &format!("If the cluster was not recovered and still lists this node, add --replace {node}.\n"))
 }
 
@@ -252,9 +265,4 @@ fn step(command: &str, comment: &str) -> String {
 fn socket(config: &Config) -> String {
     let path = socket_path(config);
     std::path::absolute(&path).unwrap_or(path).display().to_string()
-}
-
-fn shell_quote(text: &str) -> String {
-    let is_plain = text.chars().all(|char| char.is_ascii_alphanumeric() || "/.:_-".contains(char));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

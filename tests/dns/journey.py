@@ -14,6 +14,7 @@ from cities import ROOT_SERVER, Docker, Host, Internet, Resolver, faults
 from world import NAME, REGIONS, run, start, until
 
 PROGRAMS, DEBIAN, *CGROUPS = sys.argv[1:]
+IS_RELEASE = Path(PROGRAMS, "SHA256SUMS").exists()
 CONFIG = Path("config").absolute()
 PAGE = Path("docs/operating/deployment.md").read_text()
 ADDRESSES = REGIONS | {"sydney": "192.0.2.4"}
@@ -26,13 +27,17 @@ def build_package():
     run("sh", "-ec", f"""
         install -D -s -t package/usr/bin {PROGRAMS}/longshore-node {PROGRAMS}/cluster-cli
         install -D -m 644 -t package/lib/systemd/system {CONFIG}/systemd/*.service
-        install -D -m 644 -t package/etc/longshore {CONFIG}/systemd/node.toml
-        for name in postinst prerm postrm conffiles; do install -D -t package/DEBIAN {CONFIG}/debian/$name; done
+        install -D -m 644 -t package/usr/share/longshore {CONFIG}/systemd/node.toml
+        for name in postinst prerm postrm; do install -D -t package/DEBIAN {CONFIG}/debian/$name; done
         sed 's/@VERSION@/0.1.0/; s/@ARCHITECTURE@/all/; /@[A-Z]/d' {CONFIG}/debian/control >package/DEBIAN/control
         mkdir OUT
         dpkg-deb -Znone --build package OUT/longshore_0.1.0_amd64.deb
         cp {ROOT_SERVER}/acme.crt OUT
     """)
+
+
+def copy_release():
+    run("sh", "-ec", f"install -D -m 644 -t OUT {PROGRAMS}/*_amd64.deb {ROOT_SERVER}/acme.crt")
 
 
 class Machine(Host):
@@ -42,8 +47,10 @@ class Machine(Host):
         super().__init__(city, ADDRESSES[city], is_behind_nat=city in ("paris", "sydney"))
         root = self.directory / city
         run("cp", "-a", DEBIAN, root)
+        (root / "etc/resolv.conf").unlink(missing_ok=True)
         (root / "etc/resolv.conf").write_text(f"nameserver {resolvers[city][0].address}\n")
-        (root / "usr/bin/sudo").symlink_to("env")
+        if not (root / "usr/bin/sudo").exists():
+            (root / "usr/bin/sudo").symlink_to("env")
         groups = "".join(f"mkdir {group}/{city}; echo $$ >{group}/{city}/cgroup.procs; " for group in CGROUPS)
         container = start(city, "sh", "-ec", f"""{groups}
             exec systemd-nspawn --boot --directory {root} --register=no --keep-unit --link-journal=no --console=pipe \\
@@ -79,7 +86,7 @@ def follow(heading, commands_max):
 
 
 def records(printed):
-    return re.findall(r"^  (.* IN .*)$", printed.split("$ ")[-1], re.MULTILINE)
+    return re.findall(r"^(.* IN .*)$", printed.split("$ ")[-1], re.MULTILINE)
 
 
 def await_rotation(*cities):
@@ -192,6 +199,37 @@ def under_load(action):
     change.result()
 
 
+def join_again(internet):
+    """Takes every command after the installation from what was printed."""
+    paris, tokyo = machines["paris"], machines["tokyo"]
+
+    def paste(machine, printed, words):
+        [command] = re.findall(rf"(?:^ *|`)(sudo [^`\n]*{words}[^`\n]*)", printed, re.MULTILINE)
+        output = machine.shell(command.replace("NAME", "tokyo"))
+        print(f"{machine.city}$ {command}\n{output}")
+        return output
+
+    follow("Remove a region", 2)
+    tokyo.shell("sudo apt purge --yes longshore && test ! -e /etc/longshore")
+    installed = tokyo.shell("sudo apt install --yes ./OUT/*.deb")
+    paste(tokyo, installed, "reset")
+    joined = paste(tokyo, paste(paris, installed, "token create"), "cluster-cli join")
+    internet.publish(records(joined))
+    await_rotation(*REGIONS)
+    until("a healthy cluster", lambda: tokyo.shell("sudo cluster-cli status --check"))
+
+
+def check_release(internet):
+    assert "trixie" in machines["paris"].shell("cat /etc/os-release")
+    print("ok: after the eight commands on Debian 13, Docker pushes in each region, and pulls in paris")
+    join_again(internet)
+    assert_routed("tokyo", "tokyo", "joined again")
+    dockers["tokyo"].push()
+    dockers["paris"].pull(dockers["tokyo"])
+    dockers["tokyo"].pull(dockers["virginia"])
+    print("ok: a machine that has left is purged, installed and joined again with the printed commands")
+
+
 def main():
     assert os.getpid() == 1, "start it with tests/dns/journey"
     os.chdir(tempfile.mkdtemp(prefix="longshore-journey-"))
@@ -199,7 +237,7 @@ def main():
     os.environ.update(NO_PROXY="*", no_proxy="*")
     run("mount", "-t", "tmpfs", "none", "/run")
     internet = Internet()
-    build_package()
+    (copy_release if IS_RELEASE else build_package)()
     for number, city in enumerate(ADDRESSES, 1):
         programs = enumerate(["unbound", "named"])
         resolvers[city] = [Resolver(city, f"198.18.{number}{at}.1", program) for at, program in programs]
@@ -216,6 +254,10 @@ def main():
         assert f"NS tokyo.ns.{NAME}" in follow("Remove a region", 2)
 
     set_up(internet)
+    if IS_RELEASE:
+        check_release(internet)
+        shutil.rmtree(os.getcwd(), ignore_errors=True)
+        return
     resolvers_without_tcp()
     lose_tokyo()
     cut_virginia_off()
@@ -225,4 +267,5 @@ def main():
     shutil.rmtree(os.getcwd(), ignore_errors=True)
 
 
-main()
+if __name__ == "__main__":
+    main()

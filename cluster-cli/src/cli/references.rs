@@ -139,11 +139,11 @@ async fn is_own_address(endpoints: &Endpoints, pasted: Pasted<'_>) -> Result<boo
     }
     let zone = match endpoints.call(READ, &ShowDnsRequest::default(), Client::show_dns).await {
         Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
-        dns => dns.ok().and_then(|dns| dns.name),
+        dns => dns.unwrap_or_default(),
     };
-    let Some(zone) = zone else { return Ok(false) };
+    let names = Vec::from_iter(zone.name.map(|zone| zone.name).into_iter().chain(zone.former_names));
     let mut ports = urls.iter().filter_map(|url| url.rsplit_once(':')?.1.parse::<u16>().ok()).chain([443]);
-    Ok(ports.any(|port| pasted.is_at(&format!("{}:{port}", zone.name))))
+    Ok(ports.any(|port| names.iter().any(|name| pasted.is_at(&format!("{name}:{port}")))))
 }
 
 async fn has_content(endpoints: &Endpoints, prefix: &str) -> Result<bool, Failure> {

@@ -29,6 +29,7 @@ pub(crate) fn node(id: u64, region: &str) -> Node {
         unreachable_nodes: Vec::new(),
         broken_links: Vec::new(),
         dns_name: String::new(),
+        name_report: None,
         dns_exclusions: [].into(),
         term: 3,
         applied: 128_417,

@@ -5,7 +5,11 @@ pub(crate) mod self_signed;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::dns::name::served_names;
+use super::dns::rpc::dns_status;
+use crate::output::prompt::confirm_on_terminal;
 use clap::{Args, Subcommand};
+use itertools::Itertools as _;
 use proto::admin::set_cert_request::Source;
 use proto::admin::{AcmeAuthority, GivenCert, SetCertRequest, SetCertResponse, ShowCertRequest, ShowCertResponse};
 
@@ -42,6 +46,9 @@ registry's hostname: see `cluster-cli dns set`.")]
 pub(crate) struct CertSet {
     #[command(flatten)]
     source: CertSource,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -96,7 +103,13 @@ pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
         CertCommand::SelfSigned(options) => return self_signed::generate(options).await,
         CertCommand::Show(common) => return print(common.output, &fetch_cert(&common.endpoints).await?),
         CertCommand::Renew(common) => (common, None),
-        CertCommand::Set(CertSet { source, common }) => (common, source.read()?),
+        CertCommand::Set(CertSet { source, yes, common }) => {
+            let source = source.read()?;
+            if let Some(Source::Given(given)) = &source {
+                confirm_lost_names(&common.endpoints, given, yes).await?;
+            }
+            (common, source)
+        }
     };
     let is_order = !matches!(source, Some(Source::Given(_)));
     let SetCertResponse { revision, warnings } =
@@ -109,6 +122,18 @@ pub(crate) async fn run(command: CertCommand) -> Result<(), Failure> {
     let hint = "run `cluster-cli cert show` to check its status";
     let cert = cert.map_err(|_| Failure::unavailable("timed out waiting for the ACME order", hint))??;
     print(common.output, &cert)
+}
+
+/// Warns about the names that clients could no longer use with this certificate.
+async fn confirm_lost_names(endpoints: &Endpoints, given: &GivenCert, yes: bool) -> Result<(), Failure> {
+    let Ok(pair) = tls::CertificatePair::parse(&given.chain, &given.key) else { return Ok(()) };
+    let status = dns_status(endpoints, None).await?;
+    let lost = served_names(&status).filter(|name| !pair.covers(name)).join(", ");
+    if lost.is_empty() {
+        return Ok(());
+    }
+    errln!("warning: the certificate does not cover {lost}");
+    if yes { Ok(()) } else { confirm_on_terminal("Clients will reject it.") }
 }
 
 fn read_pem(file: &Path) -> Result<String, Failure> {

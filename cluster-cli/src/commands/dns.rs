@@ -2,28 +2,28 @@
 
 pub(crate) mod args;
 mod check;
-mod client;
 mod export;
+pub(super) mod name;
 mod nearest;
 mod push;
 pub(super) mod rpc;
 
+use dns_check::DELEGATION_TTL_S;
+pub(super) use dns_check::Record;
 use domain::text::escape;
 use proto::admin::set_dns_request::Change;
-use proto::admin::{DnsMapping, DnsMember, DnsName, DnsNewKey, DnsRegion, DnsTexts, DnsWay, DnsWhy};
+use proto::admin::{DnsMapping, DnsMember, DnsNewKey, DnsRegion, DnsTexts, DnsWay, DnsWhy};
 
-use self::args::{DnsCommand, DnsExplain, DnsMap, DnsRemoveKey, DnsSet, DnsTxt, DnsUnmap};
+use self::args::{DnsCommand, DnsExplain, DnsMap, DnsRemoveKey, DnsTxt, DnsUnmap};
 use self::rpc::{DnsStatus, change_dns, dns_status};
 use crate::output::{Cell, Style, outln, print_json, table, units};
 use crate::{CommonArgs, Endpoints, Failure};
 
-/// TTL of the NS, glue and DS records in the parent zone.
-const DELEGATION_TTL_S: u32 = 3600;
-
 pub(crate) async fn run(command: DnsCommand) -> Result<(), Failure> {
     match command {
-        DnsCommand::Set(options) => set(options).await,
-        DnsCommand::Stop(options) => stop(options).await,
+        DnsCommand::Set(options) => name::set(options).await,
+        DnsCommand::Stop(options) => name::stop(options).await,
+        DnsCommand::RemoveName(options) => name::remove(options).await,
         DnsCommand::Show(options) => show(options).await,
         DnsCommand::Explain(options) => explain_routing(options).await,
         DnsCommand::Map(options) => map(options).await,
@@ -37,44 +37,6 @@ pub(crate) async fn run(command: DnsCommand) -> Result<(), Failure> {
         DnsCommand::Export(options) => export::run(options).await,
         DnsCommand::Push(options) => push::run(options).await,
     }
-}
-
-/// The TTL is short, because it is how long the clients of a failed region keep failing.
-pub(super) fn new_zone(name: &str) -> DnsName {
-    DnsName { name: name.to_owned(), ttl_s: 5, regions_per_answer: 1, issuers: Vec::new() }
-}
-
-async fn set(DnsSet { name, ttl, regions_per_answer, issuers, endpoints }: DnsSet) -> Result<(), Failure> {
-    let name = name.trim_end_matches('.').to_owned();
-    if name.is_empty() {
-        return Err(Failure::usage("the domain name is empty", "specify a name such as registry.example.com"));
-    }
-    let old = dns_status(&endpoints, None).await?;
-    let mut zone = new_zone(&name);
-    if old.name.is_some() {
-        zone = DnsName { ttl_s: old.ttl_s, regions_per_answer: old.regions_per_answer, issuers: old.issuers, ..zone };
-    }
-    zone.ttl_s = ttl.map_or(zone.ttl_s, |ms| u32::try_from(ms / 1000).unwrap_or(u32::MAX));
-    zone.regions_per_answer = regions_per_answer.unwrap_or(zone.regions_per_answer);
-    if !issuers.is_empty() {
-        zone.issuers = issuers.into_iter().filter(|issuer| !issuer.is_empty()).collect();
-    }
-    let revision = change_dns(&endpoints, Change::Name(zone)).await?;
-    outln!("DNS enabled for {name} at revision {}", units::thousands(revision));
-    let status = dns_status(&endpoints, None).await?;
-    if status.regions.iter().all(|region| region.servers.is_empty()) {
-        outln!("no node has a DNS listener yet: set dns.listen and dns.addresses on the nodes and restart them");
-    } else {
-        outln!("run `cluster-cli dns delegation` to print the records for the parent zone");
-    }
-    Ok(())
-}
-
-async fn stop(endpoints: Endpoints) -> Result<(), Failure> {
-    // An empty name turns DNS off.
-    let revision = change_dns(&endpoints, Change::Name(DnsName::default())).await?;
-    outln!("DNS disabled at revision {}; its TTL, CAA and regions per answer are reset", units::thousands(revision));
-    Ok(())
 }
 
 async fn show(options: CommonArgs) -> Result<(), Failure> {
@@ -171,48 +133,17 @@ fn print_records(records: &[Record], as_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A DNS resource record, with its data in zone file syntax.
-#[derive(Clone, Debug, PartialEq, serde::Serialize)]
-pub(super) struct Record {
-    name: String,
-    ttl_s: u32,
-    #[serde(rename = "type")]
-    kind: String,
-    data: String,
-}
-
-impl std::fmt::Display for Record {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "{}. {} IN {} {}", self.name, self.ttl_s, self.kind, self.data)
-    }
-}
-
-impl Record {
-    fn new(name: &str, ttl_s: u32, kind: &str, data: &str) -> Record {
-        Record { name: name.to_owned(), ttl_s, kind: kind.to_owned(), data: data.to_owned() }
-    }
-
-    fn address(name: &str, ttl_s: u32, address: &str) -> Record {
-        Record::new(name, ttl_s, if address.contains(':') { "AAAA" } else { "A" }, address)
-    }
-}
-
-/// Returns the NS and glue records for the parent zone. Glue is required because the name servers are inside the
-/// delegated zone.
+/// Returns the NS and glue records for the parent zone.
 fn delegation_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
     let name = zone_name(status)?;
-    let (mut servers, mut addresses) = (Vec::new(), Vec::new());
-    for DnsRegion { region, servers: server_addresses, .. } in
-        status.regions.iter().filter(|region| !region.servers.is_empty())
-    {
-        let server = format!("{region}.ns.{name}");
-        servers.push(Record::new(&name, DELEGATION_TTL_S, "NS", &format!("{server}.")));
-        addresses.extend(server_addresses.iter().map(|address| Record::address(&server, DELEGATION_TTL_S, address)));
+    let mut servers = Vec::new();
+    for DnsRegion { region, servers: addresses, .. } in &status.regions {
+        servers.extend(addresses.iter().map(|address| (region.as_str(), address.clone())));
     }
     if servers.is_empty() {
         return Err(Failure::unavailable("no node has a DNS listener", "set dns.listen on the nodes and restart them"));
     }
-    Ok([servers, addresses].concat())
+    Ok(dns_check::delegation_records(&name, &servers))
 }
 
 /// What the parent zone needs: the delegation or, if no node serves DNS, the addresses of the registry.
@@ -239,6 +170,11 @@ fn render_status(status: &DnsStatus, colour: bool) -> String {
     };
     page +=
         &table::render(&["REGION", "REGISTRY", "NAME SERVER", "STATE"], status.regions.iter().flat_map(rows), colour);
+    for former in &status.former_names {
+        page += &format!(
+            "the former name {former} is still served; end that with `cluster-cli dns remove-name {former}`\n"
+        );
+    }
     for mapping in &status.mappings {
         page += &format!("clients in {} are routed to {}\n", mapping.networks.join(" "), mapping.region);
     }
@@ -273,7 +209,7 @@ fn rows(region: &DnsRegion) -> Vec<Vec<Cell>> {
     let obstacle = (!region.is_answered).then_some(&region.obstacle);
     let mut rows = vec![row(region.region.clone(), &region.addresses, &region.servers, obstacle)];
     if region.members.iter().any(|member| member.member != region.region) {
-        for DnsMember { member, addresses, servers, is_answered, obstacle } in &region.members {
+        for DnsMember { member, addresses, servers, is_answered, obstacle, .. } in &region.members {
             rows.push(row(format!("  {member}"), addresses, servers, (!is_answered).then_some(obstacle)));
         }
     }

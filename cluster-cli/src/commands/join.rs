@@ -130,7 +130,8 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
     }
     let watch = async {
         watch_join(&new_member, &address, new_node, &endpoints).await?;
-        if installed.is_some() { inherit::finish(&endpoints, &new_member).await } else { Ok(()) }
+        let Some(config) = &installed else { return Ok(()) };
+        inherit::finish(&endpoints, &new_member, config).await
     };
     tokio::select! {
         result = watch => result,

@@ -13,6 +13,7 @@ use proto::admin::{CallOffLeaveRequest, LeaveRequest};
 use self::rpc::{DecommissionReport, leave_request, preview_leave, send_leave};
 use crate::client::older_node::explain_older_node;
 use crate::cluster::Cluster;
+use crate::commands::dns::name::check_leave;
 use crate::commands::members::Scope;
 use crate::commands::policies::policy::rpc::{Policy, fetch_policies};
 use crate::output::prompt::require_answer;
@@ -39,7 +40,7 @@ current one continues to leave; run the command again to remove the others.")]
 pub(crate) struct Leave {
     #[command(flatten)]
     scope: Scope,
-    /// Remove it even if it holds the only replica of some blobs. Those blobs are lost
+    /// Remove it even if it holds the only replica of some blobs, which are lost, or the only delegated name server
     #[arg(long)]
     force: bool,
     /// Show what would happen without changing anything
@@ -65,7 +66,11 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     let impact = preview_leave(&endpoints, &scope, force, |count| progress.show(&scan_progress(&name, count))).await?;
     progress.clear();
     let cluster = endpoints.cluster().await?;
-    let warnings = leave_warnings(&endpoints, &cluster, &scope).await?;
+    let mut warnings = leave_warnings(&endpoints, &cluster, &scope).await?;
+    match check_leave(&cluster, |entry| scope.contains(entry)) {
+        Err(failure) if dry_run || force => warnings.push(format!("{}; {}", failure.message, failure.hint)),
+        checked => checked?,
+    }
     for warning in warnings.iter().chain(&impact.warnings).chain(&impact.uncounted) {
         if dry_run && !output.json {
             outln!("warning: {warning}");

@@ -62,19 +62,24 @@ impl SetupArgs {
     }
 }
 
-/// The admin socket of the installed node, if this user may open it and has not chosen a separate home.
+/// The admin socket of the installed node, if that node has ever run and the user has not chosen a separate home.
 pub(crate) fn installed_node() -> Option<String> {
     let text = std::fs::read_to_string(CONFIG_PATH).ok().filter(|_| env_path("LONGSHORE_HOME").is_none())?;
     let config = NodeConfig::parse(&text).ok()?;
-    config.socket().exists().then(|| config.endpoint())
+    // Only root can look into the data directory.
+    let may_exist = |path: PathBuf| path.try_exists().unwrap_or(true);
+    (may_exist(config.socket()) || may_exist(config.data().join("identity"))).then(|| config.endpoint())
 }
 
 fn plan(machine: &Machine, args: &SetupArgs, service: &Service, region: &str) -> Result<NodeConfig, Failure> {
     let local = address::choose(&address::interfaces()?, args.address, args.public_address)?;
-    if args.public_address.is_none() && address::is_private(local) {
+    if args.public_address.is_none() && dns_check::is_private(local) {
         let message = format!("{local} is a private address, so only its own network can reach this machine");
         if service.is_public {
-            return Err(Failure::usage(message, "add --public-address IP, which the CA's resolvers can reach"));
+            return Err(Failure::usage(
+                message,
+                "add --public-address IP, with the address at which the Internet reaches it",
+            ));
         }
         errln!("warning: {message}; behind NAT, add --public-address");
     }
@@ -111,12 +116,16 @@ async fn install(machine: &Machine, args: &SetupArgs, planned: &NodeConfig) -> R
     Ok(config)
 }
 
-/// The records for the parent zone, once the new member has published its addresses.
-async fn wait_for_records(endpoints: &Endpoints, member: &NewMemberArgs) -> Result<Vec<Record>, Failure> {
+/// The records for the parent zone, once the member has published the addresses of this configuration.
+async fn wait_for_records(
+    endpoints: &Endpoints,
+    member: &NewMemberArgs,
+    config: &NodeConfig,
+) -> Result<Vec<Record>, Failure> {
     for _ in 0..POLLS_MAX {
         let status = dns_status(endpoints, None).await?;
         let mut members = status.regions.iter().flat_map(|region| &region.members);
-        if members.any(|it| it.member == member.name() && !it.addresses.is_empty()) {
+        if members.any(|it| it.member == member.name() && config.has_addresses(&it.addresses)) {
             return parent_records(&status);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -124,7 +133,8 @@ async fn wait_for_records(endpoints: &Endpoints, member: &NewMemberArgs) -> Resu
     Err(Failure::unavailable("the node has not published its addresses yet", "run the same command again"))
 }
 
+/// The records are not indented, because a zone file would then give them the owner of the line before.
 fn print_records(records: &[Record]) {
     outln!("\nthe parent zone needs these records; add them once your last region has joined:");
-    records.iter().for_each(|record| outln!("  {record}"));
+    records.iter().for_each(|record| outln!("{record}"));
 }

@@ -37,7 +37,7 @@ pub(crate) struct Status {
     #[arg(long, short)]
     pub(crate) verbose: bool,
     /// Exit with code 3 if the cluster is degraded, for example if writes are unavailable, a member is down, a tagged
-    /// image cannot be pulled or a prefix cannot take pushes
+    /// image cannot be pulled, a prefix cannot take pushes, or clients cannot reach the registry by its name
     #[arg(long, conflicts_with = "watch")]
     pub(crate) check: bool,
     #[command(flatten)]
@@ -55,6 +55,7 @@ pub(super) struct StatusOutput<'a> {
     pushes: Pushes,
     broken_links: Vec<BrokenLink>,
     fault_tolerance: FaultTolerance,
+    name_checks: Vec<health::name::NameCheck>,
     problems: Vec<Problem>,
     warnings: Vec<Problem>,
 }
@@ -66,6 +67,7 @@ impl<'a> StatusOutput<'a> {
             pushes: Pushes::of(cluster),
             broken_links: broken_links(cluster),
             fault_tolerance: FaultTolerance::of(cluster),
+            name_checks: health::name::checks(cluster),
             problems: health_problems(cluster),
             warnings: warnings(cluster),
         }

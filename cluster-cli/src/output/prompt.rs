@@ -1,5 +1,8 @@
 //! Reads the answer to a request for confirmation.
 
+use std::io::IsTerminal as _;
+
+use super::errln;
 use crate::failure::Failure;
 
 /// Reads one line from standard input, and aborts the command unless `is_accepted` holds for it.
@@ -9,4 +12,13 @@ pub(crate) fn require_answer(is_accepted: impl FnOnce(&str) -> bool) -> Result<(
         return Ok(());
     }
     Err(Failure::failed("aborted; nothing was changed", ""))
+}
+
+/// On a terminal, asks before a command does what `effect` says. A script is not asked.
+pub(crate) fn confirm_on_terminal(effect: &str) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(());
+    }
+    errln!("{effect}\nContinue? [y/N]");
+    require_answer(|answer| matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
 }

@@ -10,11 +10,12 @@ use futures_util::future::BoxFuture;
 use http::{Request, Response, Uri};
 use http_body_util::Limited;
 use instant_acme::{
-    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error, HttpClient, Identifier, NewAccount,
-    NewOrder, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeType, Error, HttpClient,
+    Identifier, NewAccount, NewOrder, OrderStatus, RetryPolicy,
 };
 use serde::{Deserialize, Serialize};
-use tls::{Client, Protocol, SelfSignedCertificate, WebClient};
+use serde_json::Value;
+use tls::{CertificatePair, Client, Protocol, SelfSignedCertificate, WebClient};
 
 /// Timeout for the response headers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,6 +23,17 @@ const BODY_BYTES_MAX: usize = 48 * 1024;
 /// How an order's status is polled.
 const POLL_POLICY: RetryPolicy = RetryPolicy::new().timeout(Duration::from_mins(2));
 const NO_DNS_CHALLENGE: &str = "the ACME server does not offer the DNS-01 challenge";
+/// The type of the error with which a CA reports that a CAA record forbids the order. Source: RFC 8555 §6.7.
+pub(super) const CAA_PROBLEM: &str = "urn:ietf:params:acme:error:caa";
+
+/// When the CA wants a certificate to be renewed, in Unix seconds.
+#[derive(Clone, Copy)]
+pub(super) struct RenewalWindow {
+    pub(super) start: i64,
+    pub(super) end: i64,
+    /// When to ask again.
+    pub(super) retry_after: Option<Duration>,
+}
 
 /// The ACME settings and account, other than the directory URL.
 #[derive(Default, Serialize, Deserialize)]
@@ -79,11 +91,51 @@ impl AcmeClient {
         url.parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https"))
     }
 
-    async fn account(&mut self, directory: &str, retry_after: &RetryAfter) -> Result<Account, Error> {
+    async fn http(&self, retry_after: &RetryAfter) -> Result<Http, Error> {
         let ca_bundle = self.authorities.clone();
         let client = runtime::spawn_blocking(move || Client::trusting_or_system(&ca_bundle, Protocol::Http1)).await;
         let client = client.map_err(|error| Error::Other(error.into()))?.map_err(|error| Error::Other(error.into()))?;
-        let builder = Account::builder_with_http(Box::new(Http(WebClient::new(Some(client)), retry_after.clone())));
+        Ok(Http(WebClient::new(Some(client)), retry_after.clone()))
+    }
+
+    /// Reads a resource that needs no account. Also returns its `Retry-After`.
+    async fn get(&self, url: &str) -> Result<(Value, Option<Duration>), Error> {
+        let request = Request::get(url).header(http::header::USER_AGENT, "longshore").body(BodyWrapper::default())?;
+        let BytesResponse { parts, mut body } = self.http(&RetryAfter::default()).await?.request(request).await?;
+        if !parts.status.is_success() {
+            return Err(Error::Other(format!("the ACME server returned {}", parts.status).into()));
+        }
+        let body = tokio::time::timeout(RESPONSE_TIMEOUT, body.into_bytes()).await;
+        let body = body.map_err(|error| Error::Other(error.into()))?.map_err(Error::Other)?;
+        let retry_after = tls::retry_after_s(&parts.headers, runtime::clock::wall_ms() / 1000);
+        Ok((serde_json::from_slice(&body)?, retry_after.map(Duration::from_secs)))
+    }
+
+    /// The domain by which a CAA record allows this CA.
+    pub(super) async fn caa_identity(&self, directory: &str) -> Option<String> {
+        Some(self.get(directory).await.ok()?.0["meta"]["caaIdentities"][0].as_str()?.to_owned())
+    }
+
+    /// `None` if the CA gives no such advice.
+    pub(super) async fn renewal_window(
+        &self,
+        directory: &str,
+        pair: &CertificatePair,
+    ) -> Result<Option<RenewalWindow>, Error> {
+        let (directory, _) = self.get(directory).await?;
+        let id = pair.leaf().and_then(|leaf| CertificateIdentifier::try_from(leaf).ok());
+        let Some((url, id)) = directory["renewalInfo"].as_str().zip(id) else { return Ok(None) };
+        let (advice, retry_after) = self.get(&format!("{}/{id}", url.trim_end_matches('/'))).await?;
+        let time = |key: &str| {
+            let time = humantime::parse_rfc3339(advice["suggestedWindow"][key].as_str()?).ok()?;
+            i64::try_from(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs()).ok()
+        };
+        let (start, end) = time("start").zip(time("end")).ok_or("the renewal window is invalid")?;
+        Ok(Some(RenewalWindow { start, end, retry_after }))
+    }
+
+    async fn account(&mut self, directory: &str, retry_after: &RetryAfter) -> Result<Account, Error> {
+        let builder = Account::builder_with_http(Box::new(self.http(retry_after).await?));
         // If this version of the library cannot parse the credentials, register a new account.
         if let Some(stored) = self.account.as_ref().and_then(|stored| serde_json::from_str(&stored.to_string()).ok()) {
             return builder.from_credentials(stored).await;
@@ -96,15 +148,16 @@ impl AcmeClient {
         Ok(account)
     }
 
-    /// Starts an order for `name` and `*.name`. Returns the TXT values that the CA will validate.
+    /// Starts an order for each name and its wildcard. Returns the TXT values that the CA will validate.
     pub(super) async fn start_order(
         &mut self,
         directory: &str,
-        name: &str,
+        names: &[String],
         retry_after: &RetryAfter,
     ) -> Result<(Order, Vec<String>), String> {
         let started = async {
-            let names = [name.to_owned(), format!("*.{name}")].map(Identifier::Dns);
+            let names =
+                Vec::from_iter(names.iter().flat_map(|name| [name.clone(), format!("*.{name}")]).map(Identifier::Dns));
             let mut order = self.account(directory, retry_after).await?.new_order(&NewOrder::new(&names)).await?;
             let (mut authorizations, mut txt_values) = (order.authorizations(), Vec::new());
             while let Some(mut authorization) = authorizations.next().await.transpose()? {
@@ -172,7 +225,8 @@ mod tests {
         });
         let (mut client, retry_after) =
             (AcmeClient { authorities: certificate, ..AcmeClient::default() }, RetryAfter::default());
-        assert!(tokio::join!(client.start_order(&directory, "example.com", &retry_after), refuse).0.is_err());
+        let names = ["example.com".to_owned()];
+        assert!(tokio::join!(client.start_order(&directory, &names, &retry_after), refuse).0.is_err());
         assert_eq!(retry_after.seconds(), 7200);
     }
 }

@@ -57,11 +57,11 @@ impl Schedule {
         &self,
         row: &rows::Certificate,
         pair: Option<&CertificatePair>,
-        name: &str,
+        names: &[String],
         since: Duration,
         now: i64,
     ) -> bool {
-        let pair = pair.filter(|pair| pair.has_name(name));
+        let pair = pair.filter(|pair| names.iter().all(|name| pair.has_name(name)) && !names.is_empty());
         if row.failures > 0 {
             // The stored time keeps restarts and elections from starting a long pause again.
             let waited = since.max(seconds(self.failed_at.map_or(0, |at| now - at)));
@@ -100,7 +100,7 @@ mod tests {
 
     fn is_due(schedule: &Schedule, failures: u32, since_s: i64, now: i64) -> bool {
         let row = rows::Certificate { failures, ..rows::Certificate::default() };
-        schedule.is_due(&row, Some(&pair()), NAME, seconds(since_s), now)
+        schedule.is_due(&row, Some(&pair()), &[NAME.to_owned()], seconds(since_s), now)
     }
 
     #[test]
@@ -108,8 +108,8 @@ mod tests {
         let (schedule, row) = (Schedule::default(), rows::Certificate::default());
         let due = |since_s, day| is_due(&schedule, 0, since_s, day * DAY);
         assert_eq!([due(i64::MAX, 59), due(i64::MAX, 60), due(DAY, 400)], [false, true, false]);
-        assert!(schedule.is_due(&row, None, NAME, Duration::ZERO, 0));
-        assert!(schedule.is_due(&row, Some(&pair()), "example.com", Duration::ZERO, 0));
+        assert!(schedule.is_due(&row, None, &[NAME.to_owned()], Duration::ZERO, 0));
+        assert!(schedule.is_due(&row, Some(&pair()), &[NAME.to_owned(), "example.com".to_owned()], Duration::ZERO, 0));
     }
 
     #[test]

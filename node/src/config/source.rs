@@ -10,6 +10,8 @@ use super::reader::{Diagnostic, Reader};
 use super::{describe_io_error, keys};
 
 const DEFAULT_FILE: &str = "node.toml";
+/// The file of the node that the package runs.
+pub(crate) const INSTALLED_FILE: &str = "/etc/longshore/node.toml";
 const FILE_KIB_MAX: u64 = 1024;
 
 #[derive(Clone, Debug, Default, Display)]
@@ -29,6 +31,18 @@ impl Source {
             && !Reader::new(keys::SECTIONS, "", "", &environment()).is_empty();
         let file = (!is_environment_only).then(|| file.unwrap_or(Path::new(DEFAULT_FILE)).to_owned());
         Source { file, allow_unknown }
+    }
+
+    /// The installed node's file, for a command that was given no configuration at all.
+    pub(crate) fn installed_instead(&self) -> Option<Source> {
+        let is_missing =
+            self.file() == Some(Path::new(DEFAULT_FILE)) && std::fs::symlink_metadata(DEFAULT_FILE).is_err();
+        let installed = Source { file: Some(INSTALLED_FILE.into()), ..*self };
+        (is_missing && Path::new(INSTALLED_FILE).exists()).then_some(installed)
+    }
+
+    pub(crate) fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
     }
 
     /// The name of the source in messages.

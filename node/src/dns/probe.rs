@@ -25,6 +25,11 @@ fn probe_target(url: &str, name: Option<&str>, path: &str) -> Option<(Uri, u16)>
     Some((format!("{scheme}://{host}{port}{path}").parse().ok()?, url.port_u16().unwrap_or(default_port)))
 }
 
+/// The port of a public URL.
+pub(crate) fn port(url: &str) -> Option<u16> {
+    Some(probe_target(url, None, "/")?.1)
+}
+
 /// Whether the registry is healthy at `address`. `None` if this machine has no route to it.
 async fn probe_address(uri: &Uri, address: SocketAddr, time_limit: Duration) -> Option<bool> {
     let web = WebClient::pinned(CLIENT.clone(), address);

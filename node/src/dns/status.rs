@@ -14,7 +14,6 @@ use super::eligibility::{Exclusion, select_advertised};
 pub(crate) struct MemberStatus {
     pub(crate) id: MemberId,
     pub(crate) name: MemberName,
-    /// The public URL that the member had when its node joined.
     pub(crate) public_url: String,
     pub(crate) addresses: DnsMember,
     pub(crate) exclusion: Option<Exclusion>,

@@ -16,7 +16,7 @@ use domain::{Network, RegionId};
 use itertools::{Either, Itertools as _};
 use state::command::{Command, DnsChange, ZoneSettings};
 
-use crate::dns::{DnsServer, Exclusion, MemberStatus, RegionStatus, ZoneStatus, keys};
+use crate::dns::{DnsServer, Exclusion, MemberStatus, RegionStatus, ZoneStatus, keys, public_port};
 
 /// Reports this node's health and the members that it considers unhealthy.
 pub(crate) fn report_health(
@@ -74,7 +74,28 @@ fn parse_change(services: &Services, change: Change) -> Result<DnsChange, Error>
             DnsChange::AddKey(keys::generate(services)?.ok_or_else(no_key)?)
         }
         Change::RemoveKey(tag) => DnsChange::RemoveKey { tag },
+        Change::RemoveName(name) => DnsChange::RemoveFormerName(name),
     })
+}
+
+fn check_names(services: &Services, change: &DnsChange) -> Result<(), Error> {
+    let names = services.metadata.local_view()?.dns_names()?;
+    let position = |name: &str| names.iter().position(|served| served.eq_ignore_ascii_case(name));
+    match change {
+        DnsChange::SetZone(Some(zone))
+            if position(&zone.name).is_none() && services.metadata.format_level() < state::RENAME_LEVEL =>
+        {
+            let Some(current) = names.first() else { return Ok(()) };
+            let message = format!("nodes of an older release would stop answering for {current} at once");
+            let hint = "upgrade every node first, or give that name up with `cluster-cli dns stop`";
+            Err(Error::new(ErrorKind::FailedPrecondition, message, hint))
+        }
+        DnsChange::RemoveFormerName(name) if position(name) == Some(0) => {
+            let hint = "set another name with `cluster-cli dns set` first, or use `cluster-cli dns stop`";
+            Err(Error::new(ErrorKind::FailedPrecondition, format!("{name} is the registry's name"), hint))
+        }
+        _ => Ok(()),
+    }
 }
 
 pub(crate) async fn set(services: &Services, origin: Origin, request: SetDnsRequest) -> Result<SetDnsResponse, Error> {
@@ -82,6 +103,7 @@ pub(crate) async fn set(services: &Services, origin: Origin, request: SetDnsRequ
         .change
         .ok_or_else(|| Error::invalid("the request contains no change", "see `cluster-cli dns --help`"))?;
     let change = parse_change(services, requested)?;
+    check_names(services, &change)?;
     Ok(SetDnsResponse { revision: services.execute(origin, Command::Dns(change)).await? })
 }
 
@@ -135,6 +157,7 @@ pub(crate) fn show(
         mappings: by_region(mappings, name_of),
         texts: stored.into_iter().map(|(name, texts)| DnsTxtRecords { name, texts }).collect(),
         why: routing,
+        former_names: state.dns_names()?.into_iter().skip(1).collect(),
         warnings: server.warnings(services, &regions).into_iter().map(|warning| warning.message).collect(),
     })
 }
@@ -148,6 +171,7 @@ fn describe_region(region: &RegionStatus) -> DnsRegion {
         servers: texts(&member.addresses.servers),
         is_answered: member.exclusion.is_none(),
         obstacle: obstacle(member.exclusion),
+        port: public_port(&member.public_url).unwrap_or(0).into(),
     };
     DnsRegion {
         region: region.name.to_string(),

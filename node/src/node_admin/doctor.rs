@@ -39,7 +39,7 @@ pub(crate) async fn diagnose(server: &Server, request: DiagnoseRequest) -> Resul
         links.extend(peers.iter().map(|(node, member)| check_peer(&config, services, node, member)));
     }
     let (links, names, store) =
-        tokio::join!(join_all(links), names::check(server, dns_name.as_deref()), store::check(server, None));
+        tokio::join!(join_all(links), names::check_member(server, dns_name.as_deref()), store::check(server, None));
     Ok(DiagnoseResponse { findings: [vec![check_quorum(services.as_deref()), store], names, links.concat()].concat() })
 }
 

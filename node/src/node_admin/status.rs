@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use admin::Services;
 use admin::problem::ProblemCode;
-use admin::types::NodeStatusResponse;
+use admin::types::{CheckResult, Finding, NodeStatusResponse};
+use http::Uri;
 
 use crate::certificate::Certificate;
 use crate::cluster_cert;
@@ -39,6 +41,7 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
     }
     if let Some(services) = phase.services() {
         server.dns_server.describe(&services, &mut status);
+        describe_name(server, &services, &mut status);
         let renewal = cluster_cert::renewal_warning(&services);
         status.warnings.splice(..0, renewal.map(|text| ProblemCode::CertificateRenewalFailing.with(text)));
         status.warnings.extend(admin::policies::residency::warnings(&services).unwrap_or_default());
@@ -59,6 +62,35 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         status.warnings.push(ProblemCode::RestoreDrill.with(text.to_owned()));
     }
     admin::cluster::status::node_status(&phase, status)
+}
+
+/// Adds this node's check of the registry's name, and whether its certificate is valid for that name.
+fn describe_name(server: &Server, services: &Services, status: &mut NodeStatusResponse) {
+    status.name_report = server.dns_server.name_report();
+    let name = &status.dns_name;
+    let Some(certificate) = server.certificate.as_ref().filter(|_| !name.is_empty()) else { return };
+    let pair = certificate.current();
+    let covers = |host: &str| pair.as_ref().is_some_and(|pair| pair.covers(host));
+    // Otherwise clients probably get the certificate of a proxy.
+    let url: Uri = status.registry_url.parse().unwrap_or_default();
+    if !certificate.is_cluster_managed() && !url.host().is_some_and(covers) {
+        return;
+    }
+    if certificate.is_valid() && !covers(name) {
+        let cause =
+            if cluster_cert::is_ordered(services) { " yet: it is ordered once the name is delegated" } else { "" };
+        let message = format!("the registry's TLS certificate does not cover {name}{cause}");
+        status.problems.push(ProblemCode::CertificateInvalid.with(message));
+    }
+    let invalid = ProblemCode::CertificateInvalid.with("").code;
+    let (result, message) = match status.problems.iter().find(|problem| problem.code == invalid) {
+        Some(problem) => (CheckResult::Failed, problem.message.clone()),
+        None => (CheckResult::Ok, format!("valid for {name}")),
+    };
+    let check = health::name::CERTIFICATE.to_owned();
+    let peer_member = services.metadata.identity().member_name.to_string();
+    let finding = Finding { check, result: result.into(), message, peer_member, ..Finding::default() };
+    status.name_report.get_or_insert_default().findings.push(finding);
 }
 
 /// Tracks the regions that redirects and placed jobs can use, until shutdown.

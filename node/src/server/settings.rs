@@ -58,6 +58,7 @@ pub(super) fn dns_settings(node_config: &Config) -> dns::Settings {
         listen: *listen,
         addresses: addresses.0.clone(),
         servers,
+        public_url: node_config.public_url(),
         rate_limit: rate_limit.0,
         measured_listener: round_trips.then_some(node_config.http.listen),
         countries: countries.clone(),

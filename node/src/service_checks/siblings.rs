@@ -110,7 +110,10 @@ async fn query(
     };
     let paths = FuturesUnordered::new();
     paths.push(over_peer_port.boxed());
-    for url in registry_urls(config, target) {
+    // Before the first certificate, the names may not be delegated, and the resolver would remember that.
+    let has_certificate = || Some(!services.metadata.local_view().ok()?.certificate().ok()??.chain.is_empty());
+    let serves_tls = !config.http.cluster_certificate || has_certificate() == Some(true);
+    for url in registry_urls(config, target).into_iter().filter(|url| serves_tls || url.starts_with("http:")) {
         let over_registry_port = async move {
             tokio::time::sleep(PEER_HEAD_START).await;
             let body = fetch_readiness(&url).await?;
@@ -137,7 +140,7 @@ fn parse_level(name: &str, is_healthy: bool) -> ServiceLevel {
     ServiceLevel::parse(name).unwrap_or(if is_healthy { ServiceLevel::Full } else { ServiceLevel::None })
 }
 
-/// The member's URL when it joined, the URL that siblings may share, and this node's port on the member's host.
+/// The member's URL, the URL that siblings may share, and this node's port on the member's host.
 fn registry_urls(config: &Config, target: &Alternative) -> Vec<String> {
     let listen = config.http.listen;
     let scheme = if config.http.certificate.is_some() || config.http.cluster_certificate { "https" } else { "http" };

@@ -18,7 +18,7 @@ use tests::wait;
 
 use crate::fields::has_fields;
 use crate::interface::{assert_same_interface, cli_json};
-use crate::release::{self, FIFTH, FIRST, FOURTH, Interface, SECOND, THIRD, assert_serves};
+use crate::release::{self, FIFTH, FIRST, FOURTH, Interface, SECOND, SIXTH, THIRD, assert_serves};
 
 /// True if `new` equals `old`, apart from added fields. Quota usage is left out: from format level 10 on, it includes
 /// manifests.
@@ -82,6 +82,12 @@ async fn cluster_of_8b98c12d_keeps_its_data_and_interface() {
 #[ignore = "ci"]
 async fn cluster_of_988fad1d_keeps_its_data_and_interface() {
     opens_and_answers_as_before(FIFTH).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "ci"]
+async fn cluster_of_8f3784d4_keeps_its_data_and_interface() {
+    opens_and_answers_as_before(SIXTH).await;
 }
 
 /// The commands whose JSON has an entry for each region.
@@ -170,6 +176,12 @@ async fn backup_of_8b98c12d_restores() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_of_988fad1d_restores() {
     backup_restores(FIFTH).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "ci"]
+async fn backup_of_8f3784d4_restores() {
+    backup_restores(SIXTH).await;
 }
 
 /// The fourth region is new, so it applies the whole old log.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tests::client::HttpRequest;
 use tests::cluster::{Cluster, Options};
 
-use crate::release::{FIFTH, FOURTH, THIRD, directory};
+use crate::release::{FIFTH, FOURTH, SIXTH, THIRD, directory};
 
 /// Ends the expansion of recursive schemas.
 const REFERENCES_MAX: usize = 8;
@@ -94,7 +94,7 @@ async fn released_operations_and_schemas_are_kept() {
     let cluster = Cluster::start(1, Options::default()).await;
     let response = cluster.at(0).send(HttpRequest::new(Method::GET, "/api/v1/openapi.json")).await.unwrap();
     let current: Value = serde_json::from_slice(&response.body).unwrap();
-    for commit in [THIRD, FOURTH, FIFTH] {
+    for commit in [THIRD, FOURTH, FIFTH, SIXTH] {
         let found = breaks(&released(commit), &current);
         assert!(found.is_empty(), "{commit}: {found:#?}");
     }

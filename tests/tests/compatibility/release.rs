@@ -22,7 +22,8 @@ pub(crate) const SECOND: &str = "6ee22d1";
 pub(crate) const THIRD: &str = "36cb10a3";
 pub(crate) const FOURTH: &str = "8b98c12d";
 pub(crate) const FIFTH: &str = "988fad1d";
-pub(crate) const ALL: [&str; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
+pub(crate) const SIXTH: &str = "8f3784d4";
+pub(crate) const ALL: [&str; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH];
 
 /// The contents of `interface.json`.
 #[derive(Deserialize)]

@@ -4,6 +4,7 @@ pub(crate) mod availability;
 mod broken_links;
 pub(crate) mod deletion_guard;
 mod distant_links;
+mod dns_name;
 pub(crate) mod geo_dns;
 mod push_round_trips;
 mod replication;

@@ -16,7 +16,9 @@ pub(crate) enum DnsCommand {
     /// Set the hostname that the nodes serve DNS for
     Set(DnsSet),
     /// Stop serving DNS for the registry's hostname
-    Stop(Endpoints),
+    Stop(DnsStop),
+    /// Stop answering for a former hostname
+    RemoveName(DnsRemoveName),
     /// Show the DNS settings and which regions receive clients
     Show(CommonArgs),
     /// Explain how the region for a client IP address is chosen
@@ -38,7 +40,7 @@ pub(crate) enum DnsCommand {
     RemoveKey(DnsRemoveKey),
     /// Print the DNSSEC DS records to add to the parent zone
     Ds(CommonArgs),
-    /// Query the parent zone and every name server from this machine, and report problems
+    /// Check the parent zone, every name server and every registry port from this machine
     Check(DnsCheck),
     /// Print records for an external DNS service, optionally with nearest-region routing and health checks
     Export(DnsExport),
@@ -52,7 +54,7 @@ Examples:
   cluster-cli dns set registry.example.com
   cluster-cli dns set registry.example.com --ttl 30s --caa letsencrypt.org
 
-Settings that you omit are unchanged.
+Settings that you omit are unchanged. The nodes answer for a replaced name until `cluster-cli dns remove-name`.
 Only nodes with dns.listen configured serve DNS. `cluster-cli dns delegation` prints the records for the parent zone.")]
 pub(crate) struct DnsSet {
     /// Hostname of the registry
@@ -67,6 +69,30 @@ pub(crate) struct DnsSet {
     /// CA allowed to issue certificates for the hostname, published as a CAA record (repeatable). "" allows any
     #[arg(long = "caa", alias = "issuer", value_name = "DOMAIN")]
     pub(crate) issuers: Vec<String>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DnsStop {
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) endpoints: Endpoints,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DnsRemoveName {
+    /// Former hostname, as shown by `dns show`
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    /// Remove it even if nodes still use it, or if the current name does not work
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) endpoints: Endpoints,
 }

@@ -1,17 +1,18 @@
-//! `dns check`: queries the parent zone and every name server, and compares their responses with the cluster's DNS
-//! configuration.
+//! `dns check`: runs the checks of the registry's name from this machine. Unlike `status`, it reports every difference
+//! from the cluster's DNS configuration.
 
 use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
+use dns_check::{Delegation, NameServer, Server, Zone};
 use dns_wire::base::iana::Rtype;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use super::client::{NameServer, Response, name_server};
 use super::rpc::{DnsStatus, all_addresses, current_dns_status, dns_status};
-use super::{Record, delegation_records, zone_name};
+use super::{delegation_records, zone_name};
 use crate::output::{outln, print_json, warn};
+use crate::value_parsers::name_server;
 use crate::{Endpoints, Failure, Output};
 
 #[derive(Args, Clone, Debug)]
@@ -19,7 +20,7 @@ pub(crate) struct DnsCheck {
     /// Name server of the parent zone (repeatable). Default: look them up through the resolver
     #[arg(long = "parent", value_name = "ADDRESS", value_parser = name_server)]
     pub(crate) parents: Vec<SocketAddr>,
-    /// Resolver used to find the parent zone's name servers if --parent is omitted. Default: the first in
+    /// Resolver used to find the parent zone's name servers if --parent is omitted. Default: those in
     /// /etc/resolv.conf
     #[arg(long, value_name = "ADDRESS", value_parser = name_server)]
     pub(crate) resolver: Option<SocketAddr>,
@@ -47,18 +48,23 @@ impl ServerReport {
 
 /// The expected DNS data, read from the cluster.
 struct ExpectedZone {
-    name: String,
+    zone: Zone,
     status: DnsStatus,
-    delegation: Vec<Record>,
     /// One sample client address per static mapping, with the regions it should be routed to.
     mapped_clients: Vec<(IpAddr, Vec<String>)>,
 }
 
 pub(crate) async fn run(DnsCheck { parents, resolver, port, endpoints, output }: DnsCheck) -> Result<(), Failure> {
     let expected = &ExpectedZone::fetch(&endpoints).await?;
-    let parents = if parents.is_empty() { find_parents(&expected.name, resolver).await } else { Ok(parents) };
+    let name = &expected.zone.name;
+    let resolvers = &resolver.map_or_else(dns_check::system_resolvers, |resolver| vec![resolver]);
+    let parents = if parents.is_empty() {
+        dns_check::find_parents(name, resolvers, expected.zone.is_private()).await
+    } else {
+        Ok(parents)
+    };
     let parent = |address| async move {
-        ServerReport::new(format!("parent zone at {address}"), expected.check_parent(address).await)
+        ServerReport::new(format!("parent zone at {address}"), expected.check_parent(address, resolvers).await)
     };
     let mut reports = match parents {
         Ok(parents) => join_all(parents.into_iter().map(parent)).await,
@@ -78,7 +84,8 @@ pub(crate) async fn run(DnsCheck { parents, resolver, port, endpoints, output }:
             }));
         }
     }
-    reports.extend(join_all(nodes).await);
+    let (nodes, registries) = tokio::join!(join_all(nodes), check_registries(&expected.status));
+    reports.extend(nodes.into_iter().chain(registries));
     warn(&expected.status.warnings);
     if output.json {
         print_json(&reports)?;
@@ -90,36 +97,23 @@ pub(crate) async fn run(DnsCheck { parents, resolver, port, endpoints, output }:
     if reports.iter().all(|report| report.problems.is_empty()) {
         return Ok(());
     }
-    let hint = "compare the parent zone with `cluster-cli dns delegation` and `cluster-cli dns ds`, then retry";
-    Err(Failure::failed(format!("DNS check failed for {}", expected.name), hint))
+    let hint = "compare the parent zone with `cluster-cli dns delegation` and `cluster-cli dns ds`, and open the ports \
+                that do not answer";
+    Err(Failure::failed(format!("DNS check failed for {name}"), hint))
 }
 
-/// Finds the closest parent zone of `name` and returns one address for each of its name servers.
-async fn find_parents(name: &str, resolver: Option<SocketAddr>) -> Result<Vec<SocketAddr>, String> {
-    let system_resolver = || {
-        let settings = std::fs::read_to_string("/etc/resolv.conf").ok()?;
-        settings
-            .lines()
-            .find_map(|line| Some(SocketAddr::new(line.strip_prefix("nameserver")?.trim().parse().ok()?, 53)))
-    };
-    let address = resolver.or_else(system_resolver).ok_or("no resolver found in /etc/resolv.conf")?;
-    let resolve = async |name: &str, rtype| {
-        let response = NameServer { address, over_tcp: false, recursion_desired: true }.query(name, rtype, None).await;
-        response.map(|response| response.data(name, rtype)).map_err(|reason| format!("resolver {address}: {reason}"))
-    };
-    for parent_zone in name.match_indices('.').map(|(at, _)| &name[at + 1..]) {
-        let mut servers = Vec::new();
-        for server in resolve(parent_zone, Rtype::NS).await? {
-            let server = server.trim_end_matches('.');
-            let addresses = [resolve(server, Rtype::A).await?, resolve(server, Rtype::AAAA).await?].concat();
-            let first = addresses.first().and_then(|address| address.parse().ok());
-            servers.push(SocketAddr::new(first.ok_or_else(|| format!("{server} has no address"))?, 53));
-        }
-        if !servers.is_empty() {
-            return Ok(servers);
-        }
+/// Connects to each registry address that this machine has a route to.
+async fn check_registries(status: &DnsStatus) -> Vec<ServerReport> {
+    let mut checks = Vec::new();
+    for member in status.regions.iter().flat_map(|region| &region.members) {
+        let Ok(port @ 1..) = u16::try_from(member.port) else { continue };
+        let addresses = member.addresses.iter().flat_map(|address| address.parse()).map(|ip| SocketAddr::new(ip, port));
+        checks.extend(addresses.filter(|address| dns_check::has_route(*address)).map(|address| async move {
+            let result = dns_check::probe_registry(address).await.map(|()| Vec::new());
+            ServerReport::new(format!("registry of {} at {address}", member.member), result)
+        }));
     }
-    Err("no name servers found".to_owned())
+    join_all(checks).await
 }
 
 impl ExpectedZone {
@@ -132,29 +126,32 @@ impl ExpectedZone {
             let routing = dns_status(endpoints, Some(client)).await?.why.filter(|routing| routing.rule == "mapping");
             mapped_clients.extend(routing.map(|routing| (client, routing.answered)));
         }
-        Ok(ExpectedZone { name: zone_name(&status)?, delegation: delegation_records(&status)?, status, mapped_clients })
+        delegation_records(&status)?;
+        let mut zone = Zone { name: zone_name(&status)?, ..Zone::default() };
+        zone.ds = status.keys.iter().filter(|key| key.signs).map(|key| key.ds.clone()).collect();
+        for region in &status.regions {
+            let server = |address| Server { region: region.region.clone(), address, is_required: true };
+            zone.servers.extend(region.servers.iter().flat_map(|address| address.parse()).map(server));
+            zone.addresses.extend(all_addresses(region).flat_map(|address| address.parse::<IpAddr>()));
+        }
+        Ok(ExpectedZone { zone, status, mapped_clients })
     }
 
-    async fn check_parent(&self, address: SocketAddr) -> Result<Vec<String>, String> {
-        // Use TCP, because a server may omit glue records to fit a UDP response.
-        let server = NameServer { address, over_tcp: true, recursion_desired: false };
-        let mut problems = diff_referral(&self.delegation, &server.query(&self.name, Rtype::NS, None).await?);
-        let published = server.query(&self.name, Rtype::DS, None).await?.data(&self.name, Rtype::DS);
-        if published.is_empty() && !self.status.keys.is_empty() {
+    async fn check_parent(&self, address: SocketAddr, resolvers: &[SocketAddr]) -> Result<Vec<String>, String> {
+        let referral = dns_check::ask_parent(address, &self.zone.name, resolvers).await?;
+        let judgement = self.zone.judge(&referral);
+        let mut problems: Vec<String> = judgement.faults.into_iter().map(|fault| fault.message).collect();
+        if judgement.delegation == Delegation::External {
+            problems.push("another DNS service answers for the name".to_owned());
+        } else if referral.ds.is_empty() && !self.status.keys.is_empty() {
             problems.push("no DS record: resolvers do not validate the DNSSEC signatures".to_owned());
-        } else if !published.is_empty() && !self.status.keys.iter().any(|key| key.signs && published.contains(&key.ds))
-        {
-            problems.push("no DS record matches `cluster-cli dns ds`: validating resolvers will fail".to_owned());
         }
         Ok(problems)
     }
 
     async fn check_node(&self, server: NameServer) -> Result<Vec<String>, String> {
-        let ExpectedZone { name, status, .. } = self;
-        let soa = server.query(name, Rtype::SOA, None).await?;
-        if !soa.is_authoritative {
-            return Err("the server is not authoritative".to_owned());
-        }
+        let ExpectedZone { zone: Zone { name, .. }, status, .. } = self;
+        let soa = dns_check::probe_name_server(server, name).await?;
         let mut problems = Vec::new();
         // Every change to the cluster's DNS data changes the serial, so this detects a stale server.
         let (serial, expected) = (soa.data(name, Rtype::SOA).concat(), status.changed & u64::from(u32::MAX));
@@ -163,7 +160,11 @@ impl ExpectedZone {
         }
         let unused_keys = status.keys.iter().filter(|key| !soa.data(name, Rtype::RRSIG).contains(&key.tag.to_string()));
         problems.extend(unused_keys.map(|key| format!("no signature from DNSSEC key {}", key.tag)));
-        let healthy: Vec<_> = status.healthy_regions().map(|region| region.region.clone()).collect();
+        let mut healthy: Vec<_> = status.healthy_regions().map(|region| region.region.clone()).collect();
+        if healthy.is_empty() {
+            // For example before the first certificate. Any region is then better than none.
+            healthy.extend(status.regions.iter().map(|region| region.region.clone()));
+        }
         for (client, regions) in
             self.mapped_clients.iter().map(|(client, regions)| (Some(*client), regions)).chain([(None, &healthy)])
         {
@@ -181,37 +182,5 @@ impl ExpectedZone {
             }
         }
         Ok(problems)
-    }
-}
-
-/// Describes the NS and glue records that are missing or unexpected in a referral.
-fn diff_referral(delegation: &[Record], referral: &Response) -> Vec<String> {
-    let lines = |records: &[Record]| -> Vec<String> {
-        let relevant = records.iter().filter(|record| matches!(record.kind.as_str(), "NS" | "A" | "AAAA"));
-        relevant.map(|Record { name, kind, data, .. }| format!("{name}. {kind} {data}")).collect()
-    };
-    let (expected, actual) = (lines(delegation), lines(&referral.records));
-    let missing = expected.iter().filter(|line| !actual.contains(line)).map(|line| format!("missing record {line}"));
-    missing
-        .chain(actual.iter().filter(|line| !expected.contains(line)).map(|line| format!("unexpected record {line}")))
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-
-    use super::*;
-
-    #[test]
-    fn diff_reports_stale_glue_and_ignores_ttl() {
-        let delegation = delegation_records(&super::super::tests::test_status()).unwrap();
-        let mut referral = Response { records: delegation.clone(), ..Response::default() };
-        referral.records[0].ttl_s = 172_800;
-        referral.records[2].data = "192.0.2.54".to_owned();
-        let expected = [
-            "missing record paris.ns.registry.example.com. A 192.0.2.53",
-            "unexpected record paris.ns.registry.example.com. A 192.0.2.54",
-        ];
-        assert_eq!(diff_referral(&delegation, &referral), expected);
     }
 }

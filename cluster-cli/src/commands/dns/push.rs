@@ -7,17 +7,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use dns_check::{NameServer, Record, new_message, parse_name};
 use dns_wire::base::iana::{Class, Opcode, Rcode, Rtype};
 use dns_wire::base::message_builder::AdditionalBuilder;
 use dns_wire::base::{Ttl, UnknownRecordData};
 use dns_wire::rdata::tsig::Time48;
 use dns_wire::tsig::{ClientTransaction, Key};
 
-use super::client::{NameServer, name_server, new_message, parse_name};
+use super::export;
 use super::rpc::current_dns_status;
-use super::{Record, export};
 use crate::options::read_text;
 use crate::output::{errln, outln};
+use crate::value_parsers::name_server;
 use crate::{Endpoints, Failure};
 
 /// How often `--follow` polls the cluster.

@@ -18,6 +18,8 @@ pub(crate) struct DnsStatus {
     pub(crate) listen: String,
     /// The registry's hostname. `None` if no hostname is set.
     pub(crate) name: Option<String>,
+    /// Earlier names that are still served, oldest first.
+    pub(crate) former_names: Vec<String>,
     pub(crate) ttl_s: u32,
     pub(crate) regions_per_answer: u32,
     pub(crate) issuers: Vec<String>,
@@ -46,8 +48,19 @@ pub(crate) fn all_addresses(region: &DnsRegion) -> impl Iterator<Item = &String>
 }
 
 fn status_from_wire(response: ShowDnsResponse) -> DnsStatus {
-    let ShowDnsResponse { answered_by, listen, name, changed, regions, mappings, texts, keys, why, warnings } =
-        response;
+    let ShowDnsResponse {
+        answered_by,
+        listen,
+        name,
+        changed,
+        regions,
+        mappings,
+        texts,
+        keys,
+        why,
+        warnings,
+        former_names,
+    } = response;
     let has_hostname = name.is_some();
     let DnsName { name, ttl_s, regions_per_answer, issuers } = name.unwrap_or_default();
     let name = has_hostname.then_some(name);
@@ -55,6 +68,7 @@ fn status_from_wire(response: ShowDnsResponse) -> DnsStatus {
         answered_by,
         listen,
         name,
+        former_names,
         ttl_s,
         regions_per_answer,
         issuers,

@@ -2,23 +2,15 @@
 
 use domain::text::escape;
 use health::cluster::member_name;
+pub(super) use health::name::Outcome;
 use itertools::Itertools as _;
-use proto::admin::{CheckResult, Finding};
+use proto::admin::Finding;
 use serde::Serialize;
 
 use crate::Failure;
 use crate::client::wire::non_empty;
 use crate::output::table::{Cell, Style, render};
 use crate::output::units;
-
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Outcome {
-    Ok,
-    Skipped,
-    Warning,
-    Failed,
-}
 
 #[derive(Clone, Serialize)]
 pub(super) struct Row {
@@ -37,12 +29,7 @@ impl Row {
     /// `region` and `member` name the node that sent the finding. One that names a region itself is about the path from
     /// there.
     pub(super) fn new(region: &str, member: &str, finding: Finding) -> Row {
-        let result = match finding.result() {
-            CheckResult::Ok => Outcome::Ok,
-            CheckResult::Skipped => Outcome::Skipped,
-            CheckResult::Warning => Outcome::Warning,
-            CheckResult::Failed => Outcome::Failed,
-        };
+        let result = finding.result().into();
         let names = |region: &str, member: &str| (region.to_owned(), member_name(region, member).to_owned());
         let responder = names(region, member);
         let ((region, member), (peer, peer_member)) = match finding.region.as_str() {

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use domain::limits::VOTERS_MAX;
+use domain::text::escape;
 use health::cluster::member_options;
+use health::name::{CERTIFICATE, DELEGATION, NameCheck, Outcome};
 use tokio::time::Instant;
 
 use super::attach_command;
@@ -17,6 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the new node may apply no metadata.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longer than the other nodes wait for a port whose packets are dropped.
+const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Updates one line on a terminal, and otherwise prints a line per change.
 ///
@@ -60,7 +64,15 @@ pub(super) async fn watch_join(
         }
         if entry.member.is_some_and(|member| has_joined(&cluster, entry.region, member)) {
             progress.clear();
-            outln!("{}", ready_lines(entry, was_backfilling));
+            let failures = failed_name_checks(endpoints, entry).await;
+            if failures.is_empty() {
+                outln!("{}", ready_lines(entry, was_backfilling));
+            } else {
+                outln!("{} has joined, but clients cannot use it yet", entry.name);
+            }
+            for NameCheck { message, next_step, .. } in failures {
+                errln!("warning: {}\n         next: {}", escape(&message), escape(&next_step));
+            }
             return Ok(());
         }
         let line = entry.member.map_or("  no node has joined".to_owned(), |member| progress_line(member, &cluster));
@@ -77,6 +89,34 @@ pub(super) async fn watch_join(
         was_backfilling = entry.member.is_some_and(|member| member.state == RegionState::Backfilling);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Waits until the other nodes have connected to the member as clients would, and returns what failed.
+async fn failed_name_checks(endpoints: &Endpoints, entry: MemberEntry<'_>) -> Vec<NameCheck> {
+    let deadline = Instant::now() + NAME_CHECK_TIMEOUT;
+    let mut failures = Vec::new();
+    while Instant::now() < deadline
+        && let Ok(cluster) = endpoints.cluster().await
+        && is_checked(&cluster, entry)
+    {
+        let mut checks = health::name::checks(&cluster);
+        checks.retain(|check| check.member.as_deref() == Some(entry.name) && check.check != CERTIFICATE);
+        let has_results = !checks.is_empty();
+        failures = checks.into_iter().filter(|check| check.result == Outcome::Failed).collect();
+        if has_results && failures.is_empty() {
+            break;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    failures
+}
+
+/// True if some node checks the name, and the member has an address to check.
+fn is_checked(cluster: &Cluster, entry: MemberEntry<'_>) -> bool {
+    let node = cluster.members().find(|other| other.name == entry.name).and_then(|other| other.node());
+    !entry.region.witness
+        && health::name::checks(cluster).iter().any(|check| check.check == DELEGATION)
+        && node.is_some_and(|node| node.warnings.iter().all(|warning| warning.code != "not_in_dns"))
 }
 
 /// True once the member is ready, and the votes that its join adds are in place.

@@ -21,13 +21,6 @@ pub(super) fn interfaces() -> Result<Vec<(String, IpAddr)>, Failure> {
     Ok(found.collect())
 }
 
-pub(super) fn is_private(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => address.is_private() || matches!(address.octets(), [100, 64..128, ..] | [127, ..]),
-        IpAddr::V6(address) => address.is_unique_local() || address.is_loopback(),
-    }
-}
-
 fn is_usable(address: IpAddr) -> bool {
     let is_link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),

@@ -15,6 +15,9 @@ pub(super) const HEADER: &str =
     "# Written by cluster-cli. Edit it freely: `longshore-node config example` lists all keys. ";
 pub(super) const CREDENTIALS_FILE: &str = "bucket-credentials";
 const DATA_PATH: &str = "/var/lib/longshore";
+/// The keys that a member may change with `--address` and `--public-address`.
+const ADDRESS_KEYS: [&str; 6] =
+    ["http.listen", "peer.listen", "dns.listen", "peer.address", "dns.addresses", "dns.server_addresses"];
 pub(super) const HTTPS_PORT: u16 = 443;
 
 /// What all machines of a cluster have in common.
@@ -24,7 +27,7 @@ pub(super) struct Service {
     pub(super) serves_dns: bool,
     /// The certificate is also valid for the name of this machine's region.
     pub(super) covers_region: bool,
-    /// A public CA has to reach the name server.
+    /// Clients or a CA on the Internet have to reach the machine.
     pub(super) is_public: bool,
 }
 
@@ -39,6 +42,18 @@ pub(super) fn setting(text: &str) -> Result<(String, Value), &'static str> {
     let is_key = |key: &str| key.split_once('.').is_some_and(|(section, name)| is_word(section) && is_word(name));
     let (key, value) = text.split_once('=').filter(|(key, _)| is_key(key)).ok_or("expected SECTION.KEY=VALUE")?;
     Ok((key.to_owned(), value.parse().unwrap_or_else(|_| value.into())))
+}
+
+fn beside(path: &Path, name: &str) -> Value {
+    Value::from(path.with_file_name(name).display().to_string())
+}
+
+fn bucket_settings(path: &Path, args: &SetupArgs) -> [(&'static str, Option<Value>); 3] {
+    [
+        ("storage.bucket", args.bucket.clone().map(Value::from)),
+        ("storage.bucket_endpoint", args.bucket_endpoint.clone().map(Value::from)),
+        ("storage.bucket_credentials", args.bucket_credentials.as_ref().map(|_| beside(path, CREDENTIALS_FILE))),
+    ]
 }
 
 impl NodeConfig {
@@ -59,7 +74,6 @@ impl NodeConfig {
         let host = if service.covers_region { format!("{region}.{}", service.name) } else { service.name.clone() };
         let url = if port == HTTPS_PORT { format!("https://{host}") } else { format!("https://{host}:{port}") };
         let socket = |ip, port| Value::from(SocketAddr::new(ip, port).to_string());
-        let beside = |name| Value::from(path.with_file_name(name).display().to_string());
         let addresses = Value::from(vec![public.to_string()]);
         let defaults = [
             ("http.listen", Some(socket(local, port))),
@@ -70,15 +84,41 @@ impl NodeConfig {
             ("dns.listen", service.serves_dns.then(|| socket(local, 53))),
             ("dns.server_addresses", (service.serves_dns && public != local).then(|| addresses.clone())),
             ("dns.addresses", Some(addresses)),
-            ("storage.data", Some(if path == Path::new(CONFIG_PATH) { DATA_PATH.into() } else { beside("data") })),
-            ("storage.bucket", args.bucket.clone().map(Value::from)),
-            ("storage.bucket_endpoint", args.bucket_endpoint.clone().map(Value::from)),
-            ("storage.bucket_credentials", args.bucket_credentials.as_ref().map(|_| beside(CREDENTIALS_FILE))),
+            (
+                "storage.data",
+                Some(if path == Path::new(CONFIG_PATH) { DATA_PATH.into() } else { beside(path, "data") }),
+            ),
         ];
-        for (key, value) in defaults.into_iter().filter_map(|(key, value)| Some((key, value?))) {
+        for (key, value) in
+            defaults.into_iter().chain(bucket_settings(path, args)).filter_map(|(key, value)| Some((key, value?)))
+        {
             config.0.entry(key.to_owned()).or_insert(value);
         }
         config
+    }
+
+    /// This configuration with the options of a repeated command.
+    pub(super) fn with_options(mut self, path: &Path, args: &SetupArgs) -> NodeConfig {
+        let Some(listener) = self.listener("peer") else { return self };
+        let local = args.address.unwrap_or(listener.ip());
+        for section in ["http", "peer", "dns"] {
+            if let Some(own) = self.listener(section).filter(|_| local != listener.ip()) {
+                self.0.insert(format!("{section}.listen"), SocketAddr::new(local, own.port()).to_string().into());
+            }
+        }
+        let is_behind_nat = self.text("peer.address").is_some();
+        if let Some(public) = args.public_address.or((local != listener.ip() && !is_behind_nat).then_some(local)) {
+            let addresses = Value::from(vec![public.to_string()]);
+            if public != local || is_behind_nat {
+                self.0.insert("peer.address".to_owned(), SocketAddr::new(public, listener.port()).to_string().into());
+                self.0.extend(self.listener("dns").map(|_| ("dns.server_addresses".to_owned(), addresses.clone())));
+            }
+            self.0.insert("dns.addresses".to_owned(), addresses);
+        }
+        self.0
+            .extend(bucket_settings(path, args).into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))));
+        self.0.extend(args.settings.iter().cloned());
+        self
     }
 
     pub(super) fn text(&self, key: &str) -> Option<&str> {
@@ -87,6 +127,13 @@ impl NodeConfig {
 
     pub(super) fn listener(&self, section: &str) -> Option<SocketAddr> {
         self.text(&format!("{section}.listen"))?.parse().ok()
+    }
+
+    /// True if these are the addresses in `dns.addresses`. Without that key, any will do.
+    pub(super) fn has_addresses(&self, addresses: &[String]) -> bool {
+        let own = self.0.get("dns.addresses").and_then(Value::as_array).into_iter().flatten();
+        let mut own = own.filter_map(|address| address.as_str()?.parse::<IpAddr>().ok());
+        !addresses.is_empty() && own.all(|address| addresses.contains(&address.to_string()))
     }
 
     pub(super) fn data(&self) -> &Path {
@@ -124,16 +171,18 @@ impl NodeConfig {
 }
 
 /// Returns the text that the file should have, or the keys that prevent its use. Only the package's file is replaced,
-/// or that of an earlier attempt if it loses no key. Any other file stays, and must have the planned values.
+/// or that of an earlier attempt if it loses no key. A member can only change its addresses. Any other file stays, and
+/// must have the planned values.
 pub(super) fn reconcile(existing: Option<&str>, planned: &NodeConfig, has_joined: bool) -> Result<String, Vec<String>> {
     let Some(text) = existing else { return Ok(planned.render()) };
     let current = NodeConfig::parse(text).map_err(|error| vec![error])?;
     let differing = planned.0.iter().filter(|(key, value)| current.0.get(*key) != Some(value));
+    let is_allowed = !has_joined || differing.clone().all(|(key, _)| ADDRESS_KEYS.contains(&key.as_str()));
     let differing = differing.map(|(key, value)| format!("these options need {key} = {value}")).collect_vec();
     let dropped = current.0.keys().filter(|key| !planned.0.contains_key(*key)).collect_vec();
     if differing.is_empty() {
         Ok(text.to_owned())
-    } else if !has_joined && dropped.is_empty() && (text == PACKAGED || text == current.render()) {
+    } else if is_allowed && dropped.is_empty() && (text == PACKAGED || text == current.render()) {
         Ok(planned.render())
     } else {
         Err(differing)
@@ -158,6 +207,19 @@ mod tests {
             assert_eq!(line.starts_with("listen"), line.contains("10.0.0.1"), "{text}");
         }
         assert_eq!(text.matches("192.0.2.1").count(), 3, "{text}");
+    }
+
+    #[test]
+    fn member_can_change_its_addresses_and_nothing_else() {
+        let joined = plan(&SetupArgs::default(), "paris");
+        let repeat = |args: &SetupArgs| {
+            reconcile(Some(&joined.render()), &joined.clone().with_options(Path::new(CONFIG_PATH), args), true)
+        };
+        let behind_nat = SetupArgs { public_address: Some([192, 0, 2, 1].into()), ..SetupArgs::default() };
+        assert_eq!(repeat(&behind_nat), Ok(plan(&behind_nat, "paris").render()));
+        let moved = repeat(&SetupArgs { address: Some([10, 0, 0, 2].into()), ..SetupArgs::default() }).unwrap();
+        assert!(moved.matches("10.0.0.2").count() == 4 && !moved.contains("10.0.0.1"), "{moved}");
+        assert!(repeat(&SetupArgs { bucket: Some("s3://a/b".into()), ..behind_nat }).is_err());
     }
 
     #[test]

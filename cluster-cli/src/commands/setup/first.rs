@@ -17,7 +17,7 @@ use crate::cluster::{Node, short_cluster_id};
 use crate::commands::access::permissions::Permissions;
 use crate::commands::access::rpc::{find_account, set_principal};
 use crate::commands::cert::{CertSource, LETS_ENCRYPT, fetch_cert};
-use crate::commands::dns::new_zone;
+use crate::commands::dns::name::new_zone;
 use crate::commands::dns::rpc::{change_dns, dns_status};
 use crate::commands::grant::set_grant;
 use crate::commands::members::NewMemberArgs;
@@ -26,6 +26,7 @@ use crate::commands::token::new_secret;
 use crate::output::{outln, print_json};
 use crate::{Client, Endpoints, Failure, Output, READ, WRITE};
 
+const LETS_ENCRYPT_CAA: &str = "letsencrypt.org";
 const USER: &str = "admin";
 /// Exists beside `node.toml` until the password has been printed. Without it, a repeated command leaves users alone.
 const MARKER_FILE: &str = "init-unfinished";
@@ -147,9 +148,14 @@ impl Started {
         let Started { machine, config, name, certificate } = self;
         let endpoints = Endpoints::new(vec![config.endpoint()]).quiet();
         if dns_status(&endpoints, None).await?.name.is_none() {
-            change_dns(&endpoints, Change::Name(new_zone(&name))).await?;
+            let mut zone = new_zone(&name);
+            // Otherwise the CAA records of the parent zone apply, and may name another CA.
+            if matches!(&certificate, Source::Acme(acme) if acme.directory == LETS_ENCRYPT) {
+                zone.issuers.push(LETS_ENCRYPT_CAA.to_owned());
+            }
+            change_dns(&endpoints, Change::Name(zone)).await?;
         }
-        let records = wait_for_records(&endpoints, member).await?;
+        let records = wait_for_records(&endpoints, member, &config).await?;
         let lacks_certificate = fetch_cert(&endpoints).await?.chain.is_empty();
         let is_ordering = lacks_certificate && matches!(certificate, Source::Acme(_));
         if lacks_certificate {

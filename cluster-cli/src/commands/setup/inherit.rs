@@ -6,7 +6,7 @@ use tls::{Key, PeerClient, PeerCredentials, PeerTrust, sign_token_proof};
 
 use super::config::{HEADER, HTTPS_PORT, NodeConfig, PACKAGED, Service};
 use super::machine::Machine;
-use super::{SetupArgs, install, plan, print_records, wait_for_records};
+use super::{SetupArgs, address, install, plan, print_records, wait_for_records};
 use crate::client::connect::{ConnectError, connect_mtls, tcp_endpoint};
 use crate::client::{endpoint_failure, membership};
 use crate::commands::members::NewMemberArgs;
@@ -38,6 +38,13 @@ pub(in crate::commands) async fn start(
         machine.has_joined() || is_same_region && !args.is_given()
     };
     let planned = match machine.current().filter(is_kept) {
+        Some(config) if args.is_given() => {
+            if args.address.is_some() || args.public_address.is_some() {
+                let listener = config.listener("peer").map(|listener| listener.ip());
+                address::choose(&address::interfaces()?, args.address.or(listener), args.public_address)?;
+            }
+            config.with_options(&machine.path, args)
+        }
         Some(config) => {
             errln!("keeping {}; to change a setting, edit that file", machine.path.display());
             config
@@ -78,7 +85,8 @@ async fn probe(address: &str, token: &Token) -> Result<ProbeJoinResponse, Failur
 }
 
 fn inherit(cluster: ProbeJoinResponse, args: &SetupArgs, region: &str) -> Result<Service, Failure> {
-    let ProbeJoinResponse { dns_name, public_url, serves_dns, certificate_names, token_region, .. } = cluster;
+    let ProbeJoinResponse { dns_name, public_url, serves_dns, certificate_names, token_region, is_public, .. } =
+        cluster;
     let name = dns_name.to_ascii_lowercase();
     let has_own_certificate = args.settings.iter().any(|(key, _)| key == "http.certificate");
     let (problem, hint) = if !token_region.is_empty() && token_region != region {
@@ -97,7 +105,7 @@ fn inherit(cluster: ProbeJoinResponse, args: &SetupArgs, region: &str) -> Result
             |label: &str| certificate_names.iter().any(|it| it.eq_ignore_ascii_case(&format!("{label}.{name}")));
         let covers_region = has_own_certificate || covers("*") || covers(region);
         let port = public_url.parse::<http::Uri>().ok().and_then(|url| url.port_u16()).unwrap_or(HTTPS_PORT);
-        return Ok(Service { name, port, serves_dns, covers_region, is_public: false });
+        return Ok(Service { name, port, serves_dns, covers_region, is_public });
     };
     Err(Failure::refused(problem, hint))
 }
@@ -108,7 +116,11 @@ pub(in crate::commands) fn select(config: &NodeConfig, cluster: &str) -> Result<
     home.map_or(Ok(()), |home| membership::save_and_select_cluster(&home, cluster, &config.endpoint(), None))
 }
 
-pub(in crate::commands) async fn finish(endpoints: &Endpoints, member: &NewMemberArgs) -> Result<(), Failure> {
-    print_records(&wait_for_records(endpoints, member).await?);
+pub(in crate::commands) async fn finish(
+    endpoints: &Endpoints,
+    member: &NewMemberArgs,
+    config: &NodeConfig,
+) -> Result<(), Failure> {
+    print_records(&wait_for_records(endpoints, member, config).await?);
     Ok(())
 }

@@ -13,7 +13,7 @@ use nix::unistd::{Uid, User};
 use rustix::fs::{Access, access};
 use tokio::process::Command;
 
-use super::config::{CREDENTIALS_FILE, NodeConfig};
+use super::config::{CREDENTIALS_FILE, NodeConfig, PACKAGED};
 use super::{CONFIG_PATH, POLL_INTERVAL, POLLS_MAX, SetupArgs};
 use crate::Failure;
 use crate::failure::describe_io_error;
@@ -55,8 +55,10 @@ impl Machine {
         NodeConfig::parse(self.existing.as_ref()?).ok()
     }
 
+    /// False for the data that a purge has left behind, whose configuration has to be written again.
     pub(super) fn has_joined(&self) -> bool {
-        self.current().is_some_and(|config| config.data().join("identity").exists())
+        let is_in_use = |config: &NodeConfig| self.existing.as_deref() != Some(PACKAGED) || is_running(config);
+        self.current().filter(is_in_use).is_some_and(|config| config.data().join("identity").exists())
     }
 
     /// Changes nothing on the machine. Except in a dry run, it writes test objects to the bucket.
@@ -161,7 +163,7 @@ impl Machine {
         }
         let hint = "read the log with `journalctl -u longshore`, then run the same command again";
         // An unjoined node may be running with an earlier file.
-        let start = if self.has_joined() { "start longshore" } else { "restart longshore" };
+        let start = if self.has_joined() && !has_changed { "start longshore" } else { "restart longshore" };
         for arguments in ["daemon-reload", "enable longshore", start] {
             run(Command::new("systemctl").args(arguments.split(' ')), &format!("systemctl {arguments}"), hint).await?;
         }

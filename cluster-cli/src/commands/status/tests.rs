@@ -191,6 +191,7 @@ fn json_has_coded_problems_and_the_existing_fields() {
     expected["pushes_ok"] = json!(false);
     expected["no_pushes"] = json!("pushes fail: writes are unavailable");
     expected["broken_links"] = json!([]);
+    expected["name_checks"] = json!([]);
     expected["fault_tolerance"] = json!(FaultTolerance::of(&cluster));
     expected["problems"] = json!([
         { "code": "no_quorum", "region": null, "member": null, "message": "no writes: why" },

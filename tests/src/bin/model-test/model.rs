@@ -65,17 +65,20 @@ pub(crate) struct Zone {
     pub(crate) issuers: Vec<&'static str>,
     /// The region to which the network of [`Zone::CLIENT`] is mapped.
     pub(crate) mapped: Option<&'static str>,
+    /// [`Zone::OTHER_NAME`] is served beside [`Zone::NAME`], as the current or as a former name.
+    pub(crate) has_other_name: bool,
 }
 
 impl Zone {
     pub(crate) const NAME: &str = "registry.longshore.test";
+    pub(crate) const OTHER_NAME: &str = "images.longshore.test";
     /// Appears only as the client subnet of queries.
     pub(crate) const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 81, 0, 0);
 }
 
 impl Default for Zone {
     fn default() -> Self {
-        Zone { ttl_s: 5, issuers: Vec::new(), mapped: None }
+        Zone { ttl_s: 5, issuers: Vec::new(), mapped: None, has_other_name: false }
     }
 }
 

@@ -168,7 +168,8 @@ async fn restore_with_keys_keeps_logins_webhooks_and_dnssec() {
     drill.cluster.stop(1).await;
     let refused = drill.attempt("virginia", RESTORE).await.expect_err("the node still has metadata");
     assert!(refused.contains("longshore-node reset --yes"), "{refused}");
-    let printed = drill.run("virginia", "longshore-node reset --yes --config node.toml").await;
+    let hint = refused.split('`').find(|command| command.starts_with("longshore-node reset")).expect(&refused);
+    let printed = drill.run("virginia", &hint.replace("virginia/node.toml", "node.toml")).await;
     drill.start(1).await;
     drill.follow_printed(&printed.replace("ADDRESS", "10.1.0.4:7000"), "tokyo").await;
     drill.await_status("cluster-cli status --check", "virginia").await;

@@ -76,7 +76,7 @@ impl Machine {
 async fn second_machine_inherits_the_name_the_certificate_and_the_login() {
     let [mut paris, mut tokyo] = [Machine::new(), Machine::new()];
     let init = format!("{INIT} --external-dns");
-    assert!(paris.set_up(&init).await.contains("paris.localhost. 5 IN A 127.0.0.1"));
+    assert!(paris.set_up(&init).await.contains("\nparis.localhost. 5 IN A 127.0.0.1"));
     // As after an interruption just before the password was printed.
     std::fs::write(paris.file("init-unfinished"), "").unwrap();
     let printed = paris.attempt(&init, 0);
@@ -96,6 +96,7 @@ async fn second_machine_inherits_the_name_the_certificate_and_the_login() {
     assert!(tokyo.attempt(&join.replace("--region tokyo", "--region oslo"), 4).contains("another region"));
     assert!(tokyo.set_up(&join).await.contains("tokyo.localhost. 5 IN A 127.0.0.1"));
     tokyo.attempt(&join, 0);
+    assert!(tokyo.attempt(&format!("{join} --set log.level=debug"), 4).contains("log.level"));
     assert!(tokyo.run("status", 0).contains(" of 2 regions up"));
     let image = Image::new(1, &[1000]);
     tokyo.registry(&printed).push_image_with_retries("app", "v1", &image, WAIT_TIMEOUT).await.unwrap();

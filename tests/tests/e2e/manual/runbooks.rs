@@ -21,6 +21,16 @@ fn deployment() -> String {
         .replace("sudo ", "")
 }
 
+/// The same for the troubleshooting page. `tests/dns/journey --first-days` runs its commands unchanged.
+fn troubleshooting() -> String {
+    TROUBLESHOOTING
+        .replace("systemctl stop longshore && sudo longshore-node reset", "longshore-node reset --config node.toml")
+        .replace("systemctl start longshore", "longshore-node --config node.toml")
+        .replace("--join --region virginia", "--join --region virginia --endpoint 10.1.0.4:7000")
+        .replace("join 192.0.2.1:7000", "join 10.1.0.4:7000 --node 10.2.0.4:7000")
+        .replace("sudo ", "")
+}
+
 /// A cluster and its operators. Each machine name has its own `LONGSHORE_HOME`.
 pub(crate) struct Drill {
     pub(crate) cluster: Cluster,
@@ -103,7 +113,7 @@ async fn runbooks_deploy_replace_and_decommission_regions() {
     drill.follow_section(&for_tokyo, "Join the other regions").await;
     for (page, heading) in [
         (DEPLOYMENT, "Maintenance"),
-        (TROUBLESHOOTING, "Replace a node"),
+        (&troubleshooting(), "Replace a node"),
         (TROUBLESHOOTING, "Missing or corrupt blobs"),
         (MEMBERS, "Decommission a region"),
     ] {

@@ -24,7 +24,7 @@ pub(crate) fn server(cluster: &Cluster, region: usize) -> SocketAddr {
     SocketAddr::new(address(region), cluster.regions[0].operator.port())
 }
 
-fn settings(cluster: &Cluster, index: usize) -> Vec<(&'static str, String)> {
+pub(super) fn settings(cluster: &Cluster, index: usize) -> Vec<(&'static str, String)> {
     vec![
         ("http.plain", "true".to_owned()),
         ("http.public_url", quoted(format!("http://{}", cluster.regions[index].http))),

@@ -1,6 +1,8 @@
 //! The cluster obtains certificates from an ACME server (Pebble) using DNS-01 challenges served by its own name
 //! servers, and renews them under client load.
 
+mod front;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -24,6 +26,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
+use self::front::{CAA_IDENTITY, Front};
 use crate::regions::geo_dns::{NAME, server, start};
 
 /// The region whose name server Pebble queries, and how long the test makes that region lag.
@@ -48,6 +51,7 @@ async fn has_pebble() -> bool {
 struct Pebble {
     /// The `cluster-cli` command that points a cluster at this server.
     set_command: String,
+    url: String,
     /// The root CA certificate, in PEM.
     root: String,
     _process: Child,
@@ -82,7 +86,13 @@ impl Pebble {
         });
         let set_command =
             format!("cert set --acme https://127.0.0.1:{port}/dir --agree-terms --ca-file {}", pem.display());
-        Pebble { set_command, root: root.await, _process: process, _ports: ports }
+        Pebble {
+            set_command,
+            url: format!("https://127.0.0.1:{port}"),
+            root: root.await,
+            _process: process,
+            _ports: ports,
+        }
     }
 }
 
@@ -241,6 +251,50 @@ async fn all_regions_serve_uploaded_and_acme_certificates() {
     operator.run(&format!("dns set {NAME}")).await;
     println!("{}", operator.run("cert renew").await);
     await_new_certificate(&cluster, &format!("tokyo.{NAME}"), &pebble.root, &mut seen).await;
+
+    operator.run("dns set images.longshore.test").await;
+    operator.run("cert renew").await;
+    await_new_certificate(&cluster, "tokyo.images.longshore.test", &pebble.root, &mut seen).await;
+    server_certificate(cluster.regions[1].http, NAME, &pebble.root).await.expect("the former name is still covered");
+    let (_, warning) = operator.exit_code_and_errors(&format!("cert set --chain {chain} --key {key}")).await;
+    assert!(warning.contains("does not cover images.longshore.test"), "{warning}");
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
+async fn zone_allows_its_ca_and_a_revoked_certificate_is_replaced() {
+    if !has_pebble().await {
+        return;
+    }
+    let cluster = start_without_certificate().await;
+    let pebble = Pebble::start(&cluster, 86_400).await;
+    let front = Front::start(&pebble.url).await;
+    let operator = Operator(cluster.regions[0].endpoint());
+    operator.run(&format!("dns set {NAME}")).await;
+    front.policy.lock().unwrap().is_forbidden_by_caa = true;
+    let set_command = pebble.set_command.replace(&format!("{}/dir", pebble.url), &front.directory);
+    assert!(operator.try_run(&set_command).await.unwrap_err().contains("added a CAA record"));
+    assert_eq!(operator.json("dns show").await.unwrap()[0]["issuers"], json!([CAA_IDENTITY]));
+    let advice = format!("dns set {NAME} --caa {CAA_IDENTITY}");
+    assert!(operator.try_run("cert renew").await.unwrap_err().contains(&advice));
+
+    front.policy.lock().unwrap().is_forbidden_by_caa = false;
+    operator.run("cert renew").await;
+    let mut seen = BTreeSet::new();
+    await_new_certificate(&cluster, NAME, &pebble.root, &mut seen).await;
+    wait::until("the leader to ask for advice", WAIT_TIMEOUT, || async {
+        front
+            .policy
+            .lock()
+            .unwrap()
+            .certificates
+            .first_mut()
+            .map(|(_, is_revoked)| *is_revoked = true)
+            .ok_or_else(String::new)
+    })
+    .await;
+    await_new_certificate(&cluster, NAME, &pebble.root, &mut seen).await;
     cluster.finish().await;
 }
 

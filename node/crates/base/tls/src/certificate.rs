@@ -112,6 +112,10 @@ impl CertificatePair {
         &self.warnings
     }
 
+    pub fn leaf(&self) -> Option<&CertificateDer<'static>> {
+        self.certified.cert.first()
+    }
+
     /// The leaf's DNS subject alternative names.
     pub fn names(&self) -> &[String] {
         &self.names
@@ -124,7 +128,7 @@ impl CertificatePair {
 
     /// Whether a client accepts the leaf for `host`, a DNS name or an IP address. Expands wildcards.
     pub fn covers(&self, host: &str) -> bool {
-        let leaf = self.certified.cert.first().and_then(|leaf| rustls::server::ParsedCertificate::try_from(leaf).ok());
+        let leaf = self.leaf().and_then(|leaf| rustls::server::ParsedCertificate::try_from(leaf).ok());
         let name = rustls::pki_types::ServerName::try_from(host).ok();
         leaf.zip(name).is_some_and(|(leaf, name)| rustls::client::verify_server_name(&leaf, &name).is_ok())
     }

@@ -59,6 +59,6 @@ pub use model::{
     AppliedProposal, CallerIdentity, ChannelClass, Config, DiskFault, DivergenceStatus, Identity, LeaderLink,
     LeaseMode, LeaseState, LeaseStatus, MemberLease, Origin, Outdated, OwnMember, PathMtu, Profile, Progress,
     ProposeError, QuorumStatus, Reachability, ReadConsistency, ReadError, Removal, SnapshotStats, Timing,
-    TransferError, WatchTopic,
+    TransferError, WatchTopic, node_command, set_node_command,
 };
 pub use network::correlation::{CorrelatedChannel, RequestIdInterceptor};

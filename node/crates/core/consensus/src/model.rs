@@ -4,6 +4,7 @@ mod caller;
 mod disk;
 mod free_space;
 mod lease_status;
+mod node_command;
 mod node_status;
 mod outdated;
 mod proposal;
@@ -29,5 +30,7 @@ pub use traffic::{ChannelClass, PathMtu, SnapshotStats};
 
 pub(crate) use disk::{IoProgress, ignore_not_found};
 pub(crate) use free_space::FreeSpace;
-pub(crate) use node_status::{RESET_STEP, StateHash, format_nodes, rejoin_command, rejoin_hint};
+pub(crate) use node_command::reset_step;
+pub use node_command::{node_command, set_node_command};
+pub(crate) use node_status::{StateHash, format_nodes, rejoin_command, rejoin_hint};
 pub(crate) use reachability::is_majority;

@@ -5,7 +5,7 @@
 //! describes the levels and how to add one.
 
 /// Highest format level that this release supports.
-pub const FORMAT_LEVEL: u32 = 18;
+pub const FORMAT_LEVEL: u32 = 19;
 
 /// Adds placements, witnesses, and the handover of last replicas during a decommission.
 pub(crate) const PLACEMENT_LEVEL: u32 = 3;
@@ -72,6 +72,9 @@ pub const CONTINUITY_LEVEL: u32 = 17;
 /// group of a removed namespace, like one to any other unknown name. Records when a namespace is created, and
 /// keeps its team from restoring or purging what was deleted before.
 pub(crate) const OWNERSHIP_LEVEL: u32 = 18;
+
+/// Keeps serving a DNS name after it is replaced, and lets a member change its public URL.
+pub const RENAME_LEVEL: u32 = 19;
 
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different
 /// incarnations refuse each other, so the two releases never exchange entries that they would apply differently.
@@ -276,7 +279,7 @@ pub(crate) fn rules(level: u32) -> Option<&'static Rules> {
         IDENTITY_LEVEL..=SHARED_BUCKET_LEVEL => Some(&LEVEL_6),
         DNS_LEVEL..=WEBHOOK_GAPS_LEVEL => Some(&LEVEL_8),
         SAFEGUARDS_LEVEL..=REMOTE_LEVEL => Some(&LEVEL_10),
-        SAFETY_LEVEL..=OWNERSHIP_LEVEL => Some(&LEVEL_14),
+        SAFETY_LEVEL..=RENAME_LEVEL => Some(&LEVEL_14),
         _ => None,
     }
 }

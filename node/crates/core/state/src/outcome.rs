@@ -358,6 +358,8 @@ pub enum LimitKind {
     Egress,
     #[display("addresses for one region")]
     DnsAddresses,
+    #[display("former DNS names")]
+    DnsFormerNames,
     #[display("DNSSEC keys")]
     DnsKeys,
     #[display("networks mapped to regions")]

@@ -154,7 +154,7 @@ impl Names {
             return Ok(true);
         }
         let view = self.reads.local_view()?;
-        let zone = view.dns_zone()?.map(|zone| zone.settings.name);
+        let zones = view.dns_names()?;
         Ok(view.members()?.iter().any(|member| {
             let hosts = [ns, dialled, without_scheme(&member.public_url)];
             [member.region_name.as_str(), member.name.as_str()].into_iter().any(|label| {
@@ -162,7 +162,7 @@ impl Names {
                 let without_port = ns.split(':').next().unwrap_or_default();
                 is_same_host(ns, dialled)
                     || is_same_host(ns, public)
-                    || zone.as_ref().is_some_and(|zone| is_same_host(without_port, zone))
+                    || zones.iter().any(|zone| is_same_host(without_port, zone))
             })
         }))
     }

@@ -71,6 +71,7 @@ pub fn respond(
     buffer: Vec<u8>,
 ) -> DnsResponse {
     let Some(query) = query::parse(request.packet) else { return DnsResponse::default() };
+    let view = view.map(|view| query.question.as_ref().map_or(view, |question| view.for_name(question.qname())));
     let cookie = query.edns.and_then(|edns| edns.cookie);
     let is_source_verified = request.transport == Transport::Tcp
         || cookie.is_some_and(|cookie| protection.cookies.is_valid(&cookie, request.client, request.unix_time_s));

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use dns_wire::base::iana::Rtype;
+use dns_wire::base::name::ToName;
 use domain::network::address_bits;
 use domain::{Coordinates, Network, RegionId};
 
@@ -30,6 +31,8 @@ pub struct ZoneView {
     pub(crate) resolvers: Option<Arc<Resolvers>>,
     /// The networks that the local region has measured.
     measured: RttByNetwork,
+    /// The same zone under its former names.
+    former: Vec<ZoneView>,
 }
 
 /// The address records of the zone apex for one selection of regions.
@@ -113,6 +116,7 @@ impl ZoneView {
             default_answer,
             resolvers: None,
             measured: RttByNetwork::new(),
+            former: Vec::new(),
         })
     }
 
@@ -121,6 +125,18 @@ impl ZoneView {
     pub fn with_resolvers(self, resolvers: Arc<Resolvers>, measured: RttByNetwork) -> ZoneView {
         let has_choice = self.regions.iter().filter(|region| !region.addresses.is_empty()).count() > 1;
         ZoneView { resolvers: has_choice.then_some(resolvers), measured, ..self }
+    }
+
+    /// Also answers for the names of these views.
+    #[must_use]
+    pub fn with_former_names(self, former: Vec<ZoneView>) -> ZoneView {
+        ZoneView { former, ..self }
+    }
+
+    /// The view with the closest apex above `name`, or else this one.
+    pub(crate) fn for_name(&self, name: &impl ToName) -> &ZoneView {
+        let enclosing = self.former.iter().chain([self]).filter(|view| name.ends_with(&view.records.apex));
+        enclosing.max_by_key(|view| view.records.apex.len()).unwrap_or(self)
     }
 
     /// Queries from loopback come through a proxy, which hides the resolver.

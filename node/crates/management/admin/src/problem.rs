@@ -60,7 +60,7 @@ problem_codes! {
         ObjectsUnreadable = "objects_unreadable": "The bucket works, but does not return some objects.",
         ImagesUnavailable = "images_unavailable": "Tagged images cannot be pulled.",
         PushesBlocked = "pushes_blocked": "A prefix cannot take pushes. If it is the root, no node is ready for them.",
-        CertificateInvalid = "certificate_invalid": "The TLS certificate is missing, expired or not valid yet.",
+        CertificateInvalid = "certificate_invalid": "The TLS certificate is missing, out of date or for another name.",
         SecretLost = "secret_lost": "A secret or key was not restored from a backup.",
         BackupFailing = "backup_failing": "The node's last scheduled backup failed.",
     }

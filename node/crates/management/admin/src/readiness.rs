@@ -367,8 +367,8 @@ impl HealthSnapshot {
             return Some(ProblemCode::NodeRemoved.with(format!("not serving: {message}")));
         }
         if self.lifecycle == Lifecycle::Member && self.has_left() {
-            let message =
-                "not serving: this node left the cluster; stop it. To rejoin, run `longshore-node reset --yes`";
+            let reset = consensus::node_command("reset --yes");
+            let message = format!("not serving: this node left the cluster; stop it. To rejoin, run {reset}");
             return Some(ProblemCode::NodeRemoved.with(message));
         }
         // This loss of quorum is permanent, so a rollout must not look successful.

@@ -266,6 +266,9 @@ pub struct Node {
     pub dns_name: String,
     /// The regions that the node leaves out of its DNS answers, each with the reason.
     pub dns_exclusions: std::collections::BTreeMap<String, String>,
+    /// The status shows these combined, as `name_checks`.
+    #[serde(skip)]
+    pub name_report: Option<proto::admin::NameReport>,
     pub term: u64,
     pub applied: u64,
     pub committed: u64,

@@ -8,6 +8,7 @@
 //! problems, wire, places           problems and warnings; conversion from gRPC; locations by name
 //! remotes, fault_tolerance         wording for upstreams, imports and mirrors; which failures would stop writes
 //! links, pushes, rotation          broken links; what a client gets for a push; where DNS sends clients
+//! name                             combines the nodes' checks of the registry's DNS name
 //! cluster, images                  status types; the name of an image, and whether it can be pulled
 //! leases, units, cloud_regions     read lease states; formatting of figures; locations of cloud regions
 //! aggregate                        derives a region's status from its members
@@ -23,6 +24,7 @@ mod fixtures;
 pub mod images;
 pub mod leases;
 pub mod links;
+pub mod name;
 pub mod places;
 pub mod problems;
 pub mod pushes;

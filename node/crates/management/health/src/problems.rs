@@ -6,6 +6,7 @@ use serde::Serialize;
 use crate::cluster::{Cluster, Member, MemberEntry, Node, NodeProblem, Region, RegionState};
 use crate::fault_tolerance::FaultTolerance;
 use crate::links::broken_links;
+use crate::name::{self, NameCheck, Outcome};
 use crate::units;
 
 /// Under-replicated blobs are reported once any region lags by this much.
@@ -39,6 +40,12 @@ codes! {
     ClockSkew = "clock_skew": "Problem: a node's clock differs from the others by at least 30 seconds",
     BlobsLost = "blobs_lost": "Problem: images need blobs that have no replica in any active region",
     StateHashMismatch = "state_hash_mismatch": "Problem: two nodes have different metadata at the same revision",
+    DelegationBroken = "delegation_broken":
+        "Problem: the parent zone delegates the registry's name to wrong servers, to only one region, or not at all",
+    NameServerUnreachable = "name_server_unreachable": "Problem: a running member's name server does not answer",
+    RegistryUnreachable = "registry_unreachable": "Problem: a running member's registry does not answer at its address",
+    PrivateAddress = "private_address": "Problem: a member of a public cluster has only a private address",
+    DelegationIncomplete = "delegation_incomplete": "Warning: the parent zone's records differ from `dns delegation`",
     UnderReplicated = "under_replicated": "Warning: replication lags, and some blobs exist in only one region",
     QuorumContactLost = "quorum_contact_lost":
         "Warning: a node has no contact with a quorum, so its permissions may be out of date",
@@ -124,6 +131,7 @@ pub fn footer_lines(cluster: &Cluster) -> Vec<String> {
 /// Findings that do not make `status --check` fail.
 pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
     let mut warnings = under_replication_warnings(cluster);
+    warnings.extend(name_problems(cluster, Outcome::Warning));
     for entry in cluster.members() {
         let Some(node) = entry.node() else { continue };
         if let Some(duration) = node.quorum_lost_ms.map(units::duration_ms) {
@@ -211,15 +219,42 @@ fn region_problems(cluster: &Cluster) -> Vec<Problem> {
             let message = if region.has_named_members() { none_votes } else { NOT_A_VOTER };
             problems.push(Problem::in_region(Code::RegionWithoutVoter, &region.name, message));
         }
-        problems.extend(region.members().flat_map(member_problems));
+        problems.extend(region.members().flat_map(|entry| member_problems(cluster, entry)));
         problems.extend(sibling_link_problems(region));
     }
     problems.extend(broken_links(cluster).iter().map(|link| Problem::new(Code::LinkBroken, link.to_string())));
+    problems.extend(name_problems(cluster, Outcome::Failed));
     problems.extend(cordon_problem(cluster));
     problems.extend(clock_problems(cluster));
     problems.extend(availability_problems(cluster));
     problems.extend(divergence_warning(cluster).map(|message| Problem::new(Code::StateHashMismatch, message)));
     problems
+}
+
+fn name_problems(cluster: &Cluster, outcome: Outcome) -> Vec<Problem> {
+    let problem = |NameCheck { check, member, message, next_step, .. }| {
+        let code = match check.as_str() {
+            name::DELEGATION if outcome == Outcome::Warning => Code::DelegationIncomplete,
+            name::DELEGATION => Code::DelegationBroken,
+            name::NAME_SERVER => Code::NameServerUnreachable,
+            name::REGISTRY_PORT => Code::RegistryUnreachable,
+            name::ADDRESS => Code::PrivateAddress,
+            // A node reports its own certificate.
+            _ => return None,
+        };
+        let message = format!("{message}; {next_step}");
+        Some(match cluster.members().find(|entry| Some(entry.name) == member.as_deref()) {
+            Some(entry) => Problem::in_member(code, entry, message),
+            None => Problem::new(code, message),
+        })
+    };
+    name::checks(cluster).into_iter().filter(|check| check.result == outcome).filter_map(problem).collect()
+}
+
+/// True while a joining node has not answered yet, and no other node finds that overdue.
+pub(crate) fn is_starting(cluster: &Cluster, member: &Member) -> bool {
+    member.state == RegionState::Joining
+        && cluster.reachable_nodes().all(|node| !node.unreachable_nodes.contains(&member.node))
 }
 
 /// Behind a load balancer, siblings forward most upload requests to each other.
@@ -278,13 +313,16 @@ fn clock_problems(cluster: &Cluster) -> Vec<Problem> {
     cluster.members().filter_map(describe).collect()
 }
 
-fn member_problems(entry: MemberEntry<'_>) -> Vec<Problem> {
+fn member_problems(cluster: &Cluster, entry: MemberEntry<'_>) -> Vec<Problem> {
     let Some(Member { node, peer_address, awaits_vote, state, status, unreachable, .. }) = entry.member else {
         let problem = Problem::in_member(Code::MemberWithoutNode, entry, "the member has no node");
         return Vec::from_iter(entry.region.has_named_members().then_some(problem));
     };
     let mut problems = Vec::new();
-    if let Some(reason) = unreachable {
+    if unreachable.is_some() && entry.member.is_some_and(|member| is_starting(cluster, member)) {
+        let joining = Problem::in_member(Code::Unclassified, entry, format!("joining: node {node} is starting"));
+        problems.push(Problem { code: "region_joining".to_owned(), ..joining });
+    } else if let Some(reason) = unreachable {
         let message = format!("node {node} at {peer_address}: {reason}");
         problems.push(Problem::in_member(Code::NodeUnreachable, entry, message));
     } else if *awaits_vote && *state == RegionState::Ready && entry.region.has_voter() {
@@ -352,6 +390,21 @@ mod tests {
             response.members.remove(1);
         });
         assert_eq!(found, ["paris-4: node 4 at paris-4:7000: connection refused", "paris-2: the member has no node"]);
+    }
+
+    #[test]
+    fn joining_node_is_unreachable_only_once_a_peer_finds_it_overdue() {
+        let mut response = response("paris: paris*; sydney: sydney");
+        stop(&mut response, "sydney");
+        response.regions[1].members[0].state = proto::admin::RegionState::Joining.into();
+        let is_unreachable = |response: &ClusterStatusResponse| {
+            let cluster = received(response.clone());
+            let has_code = health_problems(&cluster).iter().any(|problem| problem.code == "node_unreachable");
+            [has_code, crate::verdict::assess(&cluster).1.contains("unreachable")]
+        };
+        assert_eq!(is_unreachable(&response), [false; 2]);
+        node_of(&mut response, "paris").status.as_mut().unwrap().unreachable_nodes = vec![2];
+        assert_eq!(is_unreachable(&response), [true; 2]);
     }
 
     #[test]

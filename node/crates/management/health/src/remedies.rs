@@ -152,6 +152,12 @@ fn readiness_remedy(code: &str) -> Option<(&'static str, &'static str)> {
         }
         "link_broken" => ("A link is broken", "Check the route and the firewalls with `cluster-cli doctor`."),
         "log_stalled" => ("Metadata has stopped arriving", "Check the link to the leader with `cluster-cli doctor`."),
+        "delegation_broken" | "delegation_incomplete" => {
+            ("The parent zone's records differ", "Run `cluster-cli dns check` to list every difference.")
+        }
+        "name_server_unreachable" => ("A name server does not answer", "Confirm the repair with `cluster-cli doctor`."),
+        "registry_unreachable" => ("Clients cannot connect", "Confirm the repair with `cluster-cli doctor`."),
+        "private_address" => ("The address is private", "Cordon the member until it has a public address."),
         "not_in_dns" => ("Missing from DNS", "Set `dns.addresses` on the node, and restart it."),
         "dns_routing_guess" => (
             "DNS routing is a guess",

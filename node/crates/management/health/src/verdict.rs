@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::cluster::{Cluster, Member, MemberEntry, Region, RegionState};
 use crate::links::broken_links;
-use crate::problems::{PUSHES_BLOCKED, Problem, health_problems};
+use crate::problems::{PUSHES_BLOCKED, Problem, health_problems, is_starting};
 use crate::pushes::Pushes;
 use crate::rotation::is_in_rotation;
 
@@ -25,7 +25,10 @@ pub enum Verdict {
 
 pub fn assess(cluster: &Cluster) -> (Verdict, String) {
     let problems = health_problems(cluster);
-    let unreachable = clauses(cluster, "unreachable", |region| region.node().is_none(), |entry| entry.node().is_none());
+    let is_down =
+        |entry: MemberEntry<'_>| entry.node().is_none() && !entry.member.is_some_and(|it| is_starting(cluster, it));
+    let is_region_down = |region: &Region| region.members().all(is_down);
+    let unreachable = clauses(cluster, "unreachable", is_region_down, is_down);
     if !cluster.writes_ok {
         let cause = if unreachable.is_empty() { String::new() } else { format!(": {}", enumerate(&unreachable)) };
         return (Verdict::ReadOnly, format!("Pushes are unavailable here{cause}."));
@@ -44,8 +47,8 @@ pub fn assess(cluster: &Cluster) -> (Verdict, String) {
         clauses(
             cluster,
             state,
-            |region| region.node().is_some() && is_match(region, None),
-            |entry| entry.node().is_some() && is_match(entry.region, Some(entry.name)),
+            |region| !is_region_down(region) && is_match(region, None),
+            |entry| !is_down(entry) && is_match(entry.region, Some(entry.name)),
         )
     };
     let cluster_wide = problems.iter().filter(|problem| problem.region.is_none());
@@ -54,6 +57,7 @@ pub fn assess(cluster: &Cluster) -> (Verdict, String) {
         "link_broken" if broken_links(cluster).len() > 1 => "several links are broken".to_owned(),
         "link_broken" => problem.message.clone(),
         "no_ready_node" => "no node is ready for clients".to_owned(),
+        "delegation_broken" => "its name is not delegated correctly".to_owned(),
         "clock_skew" => "the clocks of its nodes differ".to_owned(),
         "images_unavailable" => "some images cannot be pulled".to_owned(),
         _ => "some of its data needs repair".to_owned(),

@@ -181,7 +181,7 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         fetched_bytes, fetched_blobs, fetch_failures, copies_damaged, fetch_bytes_per_second,
         confirm_loss, scrub, last_log_term, last_log_index, impaired, links, remarks, quorum_lost_ms, keys_in_clear,
         problems, warnings, next_retention_ms: _, commit, format_level_max, wall_ms: _, leases, timing, member, zone,
-        service: _, clock_offset_ms, unreachable_nodes, broken_links, dns_name, dns_exclusions,
+        service: _, clock_offset_ms, unreachable_nodes, broken_links, dns_name, dns_exclusions, name_report,
     } = response;
     let member = member_name(&region, &member).to_owned();
     let timeouts = timing.zip(leases).map(|(timing, leases)| Timeouts {
@@ -201,7 +201,7 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         last_log_index, impaired, links, remarks, quorum_lost_ms, keys_in_clear, problems, warnings,
         commit: non_empty(commit), format_level_max: (format_level_max != 0).then_some(format_level_max), timeouts,
         member, zone: non_empty(zone),
-        clock_offset_ms, unreachable_nodes, broken_links, dns_name,
+        clock_offset_ms, unreachable_nodes, broken_links, dns_name, name_report,
         dns_exclusions: dns_exclusions.into_iter().collect(),
         backups: backup_interval_ms.map(|interval_ms| BackupSchedule { interval_ms, last_ago_ms: last_backup_ago_ms }),
     };

@@ -10,6 +10,7 @@ mod leases;
 mod maintenance;
 mod map;
 mod members;
+mod name;
 
 use api::Access;
 
@@ -20,6 +21,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::page("/console", Access::Anyone, front_page::page),
         Route::page("/console/regions", Access::Anyone, front_page::page),
         Route::page("/console/region", Access::Anyone, detail::page),
+        Route::page(name::PATH, Access::Anyone, name::page),
         Route::page(add::PATH, Access::Anyone, add::page),
     ];
     routes.extend(maintenance::routes());

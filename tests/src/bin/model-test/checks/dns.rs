@@ -20,7 +20,9 @@ async fn compare(world: &World) -> Result<(), String> {
     let zone = world.model.metadata.zone.clone().unwrap_or_default();
     let output = world.query("dns show --json").await;
     let shown = output.json();
-    let is_equal = shown["ttl_s"] == zone.ttl_s && shown["issuers"] == json!(zone.issuers);
+    let is_equal = shown["former_names"][0].is_string() == zone.has_other_name
+        && shown["ttl_s"] == zone.ttl_s
+        && shown["issuers"] == json!(zone.issuers);
     if is_equal { Ok(()) } else { Err(output.text) }
 }
 

@@ -51,6 +51,7 @@ const ROUTES: &[(Needs, &str, &str)] = &[
     (Needs::ViewOrAdmin, "/repository", "name=payments/api"),
     (Needs::ViewOrAdmin, "/image /tag/history", "repository=payments/api&reference=1&tag=1"),
     (Needs::View, "/admin/policies /admin/people /admin/webhooks /admin/audit /admin/regions /admin/regions/add", ""),
+    (Needs::View, "/admin/regions/name", ""),
     (Needs::Login, "/region", "name=paris"),
     (Needs::View, "/admin/user", "name=payments-dev"),
     (Needs::View, "/robot /admin/webhook", "name=payments-ci"),

@@ -19,7 +19,7 @@ use super::Error;
 use super::files::{open_state, state_path};
 use super::identity_file::IdentityFile;
 use crate::log;
-use crate::model::{ChannelClass, Config};
+use crate::model::{ChannelClass, Config, node_command};
 use crate::network::peers::Peers;
 use crate::network::{address_book, calls};
 use crate::state_machine::{self, TABLES, TempStateFile, quarantine, write_identity_header};
@@ -55,8 +55,9 @@ pub(super) async fn replace_from_peers(
     if others.is_empty() {
         let detail = format!(
             "{} is corrupt ({corruption}), and this node knows no peer that could supply its state; run \
-             `longshore-node reset --yes`, and then restore a backup or join the other regions again",
-            path.display()
+             {}, and then restore a backup or join the other regions again",
+            path.display(),
+            node_command("reset --yes")
         );
         return Err(Error::Unavailable { detail });
     }

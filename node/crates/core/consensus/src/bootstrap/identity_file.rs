@@ -7,7 +7,7 @@ use std::path::Path;
 use domain::{ClusterId, Incarnation, MemberId, MemberName, NodeId, RegionId, RegionName, StoreId};
 
 use super::Error;
-use crate::model::{OwnMember, RESET_STEP, rejoin_hint};
+use crate::model::{OwnMember, rejoin_hint, reset_step};
 
 const FILE_NAME: &str = "identity";
 const HEADER: &str = "longshore identity 1";
@@ -92,7 +92,11 @@ pub(crate) fn read(data: &Path) -> Result<Option<IdentityFile>, Error> {
         Err(error) => return Err(io_error(&path, &error)),
     };
     IdentityFile::decode(&text).map(Some).ok_or_else(|| Error::Identity {
-        detail: format!("{} is corrupt; restore that file, or {RESET_STEP} and prints the next steps", path.display()),
+        detail: format!(
+            "{} is corrupt; restore that file, or {} and prints the next steps",
+            path.display(),
+            reset_step()
+        ),
     })
 }
 

@@ -16,7 +16,7 @@ use state::command::NewNode;
 use tls::Key;
 
 use super::{Error, identity_file};
-use crate::model::{RESET_STEP, ignore_not_found};
+use crate::model::{ignore_not_found, reset_step};
 
 const INIT_FILE: &str = "birth";
 const JOIN_FILE: &str = "join";
@@ -49,7 +49,8 @@ pub(super) fn cluster_id(
                 return Err(Error::Identity {
                     detail: format!(
                         "an interrupted init created cluster {cluster} with {saved_settings}; retry with the same \
-                         settings, or stop the node and {RESET_STEP}"
+                         settings, or stop the node and {}",
+                        reset_step()
                     ),
                 });
             }
@@ -106,7 +107,7 @@ pub(super) fn join_key(files: &SecretFiles) -> Result<Key, Error> {
 }
 
 fn corrupt(path: &Path, status: &str) -> Error {
-    let detail = format!("{} is corrupt; this node {status}, so stop it, {RESET_STEP}, and retry", path.display());
+    let detail = format!("{} is corrupt; this node {status}, so stop it, {}, and retry", path.display(), reset_step());
     Error::Identity { detail }
 }
 

@@ -12,7 +12,7 @@ use super::files::{log_path, open_log, open_state, read_identity_header, state_p
 use super::identity_file::IdentityFile;
 use super::{Error, intent};
 use crate::log::layout::{METADATA, has_raft_data};
-use crate::model::{Config, RESET_STEP, rejoin_hint};
+use crate::model::{Config, rejoin_hint, reset_step};
 
 /// A log or state file that already has an identity header.
 #[derive(Debug)]
@@ -101,7 +101,8 @@ impl LeftoverFiles {
         let owner = self.describe_owner();
         Error::Identity {
             detail: format!(
-                "the data directory holds an unfinished init or join as {owner}; stop the node, and {RESET_STEP}"
+                "the data directory holds an unfinished init or join as {owner}; stop the node, and {}",
+                reset_step()
             ),
         }
     }

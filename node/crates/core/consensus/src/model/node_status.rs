@@ -7,6 +7,8 @@ use domain::{AvailabilityZone, MemberId, MemberName, NodeId, RegionId, RegionNam
 use itertools::Itertools as _;
 use runtime::clock::Instant;
 
+use super::node_command::{node_command, reset_step};
+
 pub(crate) type StateHash = [u8; 32];
 
 /// What never changes about a node. Its region can change: see [`OwnMember`].
@@ -63,13 +65,11 @@ pub(crate) fn rejoin_command(node: impl fmt::Display, member: Option<&MemberName
     format!("`cluster-cli join --replace {node} {target} --token TOKEN`")
 }
 
-/// Unlike emptying the data directory, this destroys nothing.
-pub(crate) const RESET_STEP: &str = "run `longshore-node reset --yes` with its configuration, which keeps the blobs";
-
 /// The remedy for a node whose metadata is unusable.
 pub(crate) fn rejoin_hint(node: impl fmt::Display, member: Option<&MemberName>) -> String {
     format!(
-        "{RESET_STEP}. Then restore a backup if it was the only node, or rejoin with {}",
+        "{}. Then restore a backup if it was the only node, or rejoin with {}",
+        reset_step(),
         rejoin_command(node, member)
     )
 }
@@ -145,8 +145,8 @@ impl Removal {
         if self.is_superseded() {
             return format!(
                 "the cluster was recovered without node {me} (reported by node {reported_by}), so its data is out of \
-                 date; stop it and run `longshore-node reset --yes` with its configuration, which prints how to \
-                 rejoin"
+                 date; stop it and run {}, which prints how to rejoin",
+                node_command("reset --yes")
             );
         }
         let summary = match successor {
@@ -155,7 +155,8 @@ impl Removal {
         };
         format!(
             "{summary} (reported by node {reported_by} at revision {revision}); stop it. To bring it back, \
-             {RESET_STEP}, and rejoin"
+             {}, and rejoin",
+            reset_step()
         )
     }
 }

@@ -38,16 +38,20 @@ impl Outdated {
 
     /// The cause and the remedy. `member` is [`super::OwnMember::member_option`].
     pub(crate) fn describe(&self, me: NodeId, member: Option<&MemberName>, has_peers: bool) -> String {
+        let [reset, recover] = ["reset --yes", "recover --yes"].map(super::node_command);
         let remedy = if has_peers {
             "start all other nodes, and it catches up by itself. If it still does not, restore the newest backup, or \
              stop all nodes and run `longshore-node recover --yes` on the one with the highest revision"
+                .to_owned()
         } else {
-            "to get the newer images back, stop the node, run `longshore-node reset --yes`, and restore the newest \
-             backup with `longshore-node restore`. Without a newer backup, stop it and run `longshore-node recover \
-             --yes`, which accepts the older metadata. Both keep every blob"
+            format!(
+                "to get the newer images back, stop the node, run {reset}, and restore the newest backup with \
+                 `longshore-node restore`. Without a newer backup, stop it and run {recover}, which accepts the older \
+                 metadata. Both keep every blob"
+            )
         };
         let join = rejoin_command(me, member);
-        let rejoin = format!("stop it, run `longshore-node reset --yes`, start it, and rejoin with {join}");
+        let rejoin = format!("stop it, run {reset}, start it, and rejoin with {join}");
         let rolled_back = "this node's metadata was rolled back, for example to a snapshot";
         match self {
             Outdated::BehindStore { seen } => {
@@ -62,12 +66,12 @@ impl Outdated {
             }
             Outdated::Superseded { incarnation } => format!(
                 "the cluster was restored or recovered without this node, and incarnation {incarnation} uses its blob \
-                 store; copy any images that only this node serves, then stop it and run `longshore-node reset --yes`"
+                 store; copy any images that only this node serves, then stop it and run {reset}"
             ),
             Outdated::StoreTaken => format!(
                 "another copy of this node has written to its blob store; if that copy is in use, stop this node. \
                  Otherwise, {}",
-                if has_peers { &rejoin } else { remedy }
+                if has_peers { rejoin } else { remedy }
             ),
             Outdated::Duplicate { address } => format!(
                 "node {me} is already running at {address}, so this process is refused as a clone; stop it. To move \

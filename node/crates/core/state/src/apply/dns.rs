@@ -6,10 +6,12 @@ use domain::{MemberId, Network, RegionId};
 
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
 use crate::command::{DnsChange, DnsKey, ZoneSettings};
+use crate::level::RENAME_LEVEL;
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{DnsMember, DnsZone};
 use crate::table::Error;
-use crate::table::dns::{KeysRow, NetworkRow, TxtRow};
+use crate::table::cluster::MemberRow;
+use crate::table::dns::{FormerNamesRow, KeysRow, NetworkRow, TxtRow};
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
 
@@ -20,6 +22,8 @@ const LABEL_CHARS_MAX: usize = 63;
 const TTL_S_MAX: u32 = 86_400;
 /// Allows the old and the new DNSSEC key during a rollover. Each key adds a signature to every response.
 const KEYS_MAX: usize = 2;
+/// An ACME order has two challenges for each name, and they must all fit into the TXT records of one name.
+const FORMER_NAMES_MAX: usize = 8;
 
 /// True for dot-separated labels of letters, digits, `-` and `_`, within the DNS length limits.
 fn is_valid_name(name: &str) -> bool {
@@ -41,6 +45,14 @@ impl ApplyContext<'_> {
                 self.set_zone(settings.as_ref())?;
                 return Ok(Outcome::Done);
             }
+            DnsChange::RemoveFormerName(name) => {
+                self.change_former_names(|names| names.retain(|former| !former.eq_ignore_ascii_case(name)))?
+            }
+            DnsChange::SetPublicUrl { member, url } => {
+                let row = MemberRow { public_url: url.clone(), ..self.require_member(*member)? };
+                self.state.put(space::member(*member), &row)?;
+                return Ok(Outcome::Done);
+            }
             DnsChange::SetAddresses { member, registry, servers } => {
                 self.set_dns_addresses(*member, registry, servers)?
             }
@@ -58,12 +70,31 @@ impl ApplyContext<'_> {
 
     fn set_zone(&mut self, settings: Option<&ZoneSettings>) -> Result<(), ApplyError> {
         let key = space::root(Space::DnsZone);
-        let Some(settings) = settings else { return Ok(self.state.delete(key)?) };
+        let Some(settings) = settings else {
+            self.change_former_names(Vec::clear)?;
+            return Ok(self.state.delete(key)?);
+        };
         check_name(&settings.name)?;
         settings.issuers.iter().try_for_each(|issuer| check_name(issuer))?;
         check_limit(LimitKind::DnsTxtRecords, settings.issuers.len(), self.rules.dns_txt_records_max)?;
+        let replaced = self.state.row::<DnsZone>(&key)?.map(|zone| zone.settings.name.to_ascii_lowercase());
+        self.change_former_names(|names| {
+            names.extend(replaced);
+            names.retain(|former| !former.eq_ignore_ascii_case(&settings.name));
+        })?;
         let settings = ZoneSettings { ttl_s: settings.ttl_s.min(TTL_S_MAX), ..settings.clone() };
         Ok(self.state.put(key, &DnsZone { settings, changed: self.index })?)
+    }
+
+    fn change_former_names(&mut self, change: impl FnOnce(&mut Vec<String>)) -> Result<(), ApplyError> {
+        if self.meta.format_level < RENAME_LEVEL {
+            return Ok(());
+        }
+        let key = space::root(Space::DnsFormerNames);
+        let FormerNamesRow(mut names) = self.state.row(&key)?.unwrap_or_default();
+        change(&mut names);
+        check_limit(LimitKind::DnsFormerNames, names.len(), FORMER_NAMES_MAX)?;
+        Ok(self.state.set(key, (!names.is_empty()).then_some(&FormerNamesRow(names)))?)
     }
 
     fn set_dns_addresses(

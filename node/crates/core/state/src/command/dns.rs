@@ -9,8 +9,12 @@ pub use crate::rows::{DnsKey, ZoneSettings};
 /// A change to the DNS zone that the nodes serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DnsChange {
-    /// Sets the zone. `None` stops serving DNS.
+    /// Sets the zone. A name that it replaces becomes a former name. `None` stops serving DNS.
     SetZone(Option<ZoneSettings>),
+    /// Stops serving a former name.
+    RemoveFormerName(String),
+    /// Sets a member's public URL, as reported by its node.
+    SetPublicUrl { member: MemberId, url: String },
     /// Sets a member's public addresses, as reported by its node.
     SetAddresses {
         member: MemberId,

@@ -3,13 +3,13 @@
 use domain::event::Kind;
 
 use super::{
-    AuthChange, Command, EventsChange, GateChange, IdentityChange, NO_EXPIRY, ScanChange, SetPolicy, TeamChange,
-    TrashChange, WebhookChange,
+    AuthChange, Command, DnsChange, EventsChange, GateChange, IdentityChange, NO_EXPIRY, ScanChange, SetPolicy,
+    TeamChange, TrashChange, WebhookChange,
 };
 use crate::level::{
     AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, GATES_LEVEL, IDENTITY_LEVEL, LEASE_LEVEL, MANAGEMENT_LEVEL,
-    MEMBERS_LEVEL, NAMESPACES_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, REMOTE_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL,
-    SHARED_BUCKET_LEVEL, TEAMS_LEVEL, VERDICTS_LEVEL, WEBHOOK_GAPS_LEVEL,
+    MEMBERS_LEVEL, NAMESPACES_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, REMOTE_LEVEL, RENAME_LEVEL, SAFEGUARDS_LEVEL,
+    SAFETY_LEVEL, SHARED_BUCKET_LEVEL, TEAMS_LEVEL, VERDICTS_LEVEL, WEBHOOK_GAPS_LEVEL,
 };
 use crate::rows::{Gate, Principal, TokenPurpose};
 
@@ -151,6 +151,7 @@ impl Command {
                 | AuthChange::AuditOnly { .. },
             ) => AUDIT_LEVEL,
             Command::OpenStore { bucket: Some(_), .. } => SHARED_BUCKET_LEVEL,
+            Command::Dns(DnsChange::RemoveFormerName(_) | DnsChange::SetPublicUrl { .. }) => RENAME_LEVEL,
             Command::Dns(_) | Command::SetCertificate(_) => DNS_LEVEL,
             Command::ReleaseReplicas { .. }
             | Command::Auth(AuthChange::Identity(IdentityChange::SetRateLimit { .. })) => SAFETY_LEVEL,

@@ -173,6 +173,8 @@ fn dns(change: &DnsChange) -> (&'static str, Fields) {
                 fields![name: name, ttl_s: ttl_s, regions_per_answer: regions_per_answer, issuers: list(issuers)];
             ("dns_serve", fields)
         }
+        DnsChange::RemoveFormerName(name) => ("dns_remove_name", fields![name: name]),
+        DnsChange::SetPublicUrl { member, url } => ("dns_public_url", fields![region_id: member, url: url]),
         DnsChange::SetAddresses { member, registry, servers } => {
             ("dns_reach", fields![region_id: member, registry: list(registry), servers: list(servers)])
         }

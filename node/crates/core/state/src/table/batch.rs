@@ -59,6 +59,7 @@ pub(super) const CLUSTER_SPACES: &[Space] = &[
     Space::SigningKey,
     Space::Consensus,
     Space::DnsZone,
+    Space::DnsFormerNames,
     Space::DnsKeys,
     Space::DnsMembers,
     Space::DnsNetworks,

@@ -48,6 +48,12 @@ pub(crate) struct TxtRow(pub(crate) Vec<String>);
 
 impl_row!(TxtRow(_));
 
+/// In lower case, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FormerNamesRow(pub(crate) Vec<String>);
+
+impl_row!(FormerNamesRow(_));
+
 /// The DNSSEC keys, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeysRow(pub(crate) Vec<DnsKey>);

@@ -315,6 +315,8 @@ fn dns_rows(lines: &mut GoldenLines) {
     lines.row("dns-network", &space::dns_network("10.0.0.0/8".parse().unwrap()), &NetworkRow(RegionId(3)));
     let key = crate::command::DnsKey { tag: 7, public: vec![1, 2], sealed: vec![3] };
     lines.row("dns-keys", &space::root(Space::DnsKeys), &KeysRow(vec![key]));
+    let former = crate::table::dns::FormerNamesRow(vec!["old.example.com".to_owned()]);
+    lines.row("dns-former-names", &space::root(Space::DnsFormerNames), &former);
     lines.row("dns-text", &space::dns_txt("_acme-challenge"), &TxtRow(vec!["token".to_owned()]));
 }
 

@@ -143,6 +143,8 @@ pub(crate) enum Space {
     DnsKeys = 0x57,
     /// `prefix ‖ 0 ‖ grantee` → user who created the grant.
     GrantAuthors = 0x58,
+    /// `{}` → earlier names of the zone that are still served.
+    DnsFormerNames = 0x59,
     /// `revision` → events of that log entry.
     Events = 0x60,
     /// `{}` → event log settings and counters. `prefix` → the kinds that team webhooks subscribe to.

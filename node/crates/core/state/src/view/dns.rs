@@ -4,7 +4,7 @@ use domain::{MemberId, Network, RegionId};
 
 use super::{Error, View};
 use crate::rows::{DnsKey, DnsMember, DnsZone};
-use crate::table::dns::{KeysRow, NetworkRow, TxtRow};
+use crate::table::dns::{FormerNamesRow, KeysRow, NetworkRow, TxtRow};
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
 
@@ -12,6 +12,12 @@ impl View {
     /// Returns the zone, or `None` if DNS is not configured.
     pub fn dns_zone(&self) -> Result<Option<DnsZone>, Error> {
         Ok(self.rows.row(&space::root(Space::DnsZone))?)
+    }
+
+    /// Returns every name that is served, in lower case: the zone's name, and then its former names, oldest first.
+    pub fn dns_names(&self) -> Result<Vec<String>, Error> {
+        let FormerNamesRow(former) = self.rows.row(&space::root(Space::DnsFormerNames))?.unwrap_or_default();
+        Ok(self.dns_zone()?.map(|zone| zone.settings.name.to_ascii_lowercase()).into_iter().chain(former).collect())
     }
 
     /// Returns the DNSSEC keys, oldest first.

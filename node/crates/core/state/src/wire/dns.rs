@@ -16,6 +16,10 @@ pub(super) fn dns(value: &DnsChange) -> log::Dns {
             let ZoneSettings { name, ttl_s, regions_per_answer, issuers } = settings.clone().unwrap_or_default();
             Kind::Serve(log::DnsServe { name, ttl_s, regions_per_answer, issuers })
         }
+        DnsChange::RemoveFormerName(name) => Kind::RemoveFormerName(name.clone()),
+        DnsChange::SetPublicUrl { member, url } => {
+            Kind::PublicUrl(log::DnsPublicUrl { member: member.0, url: url.clone() })
+        }
         DnsChange::SetAddresses { member, registry, servers } => {
             let addresses = |items: &[IpAddr]| items.iter().map(address).collect();
             let (registry, servers) = (addresses(registry), addresses(servers));
@@ -70,6 +74,8 @@ pub(super) fn read_dns(log::Dns { kind }: log::Dns) -> Result<DnsChange, Error> 
             let has_zone = !name.is_empty();
             DnsChange::SetZone(has_zone.then_some(ZoneSettings { name, ttl_s, regions_per_answer, issuers }))
         }
+        Kind::RemoveFormerName(name) => DnsChange::RemoveFormerName(name),
+        Kind::PublicUrl(log::DnsPublicUrl { member, url }) => DnsChange::SetPublicUrl { member: MemberId(member), url },
         Kind::Reach(log::DnsReach { region, registry, servers }) => {
             let addresses = |items: &[Bytes]| items.iter().map(read_address).collect::<Result<Vec<_>, _>>();
             DnsChange::SetAddresses {

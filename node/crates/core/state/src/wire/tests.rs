@@ -309,6 +309,8 @@ fn dns() -> impl Strategy<Value = Command> {
             any::<(String, Vec<String>)>().prop_map(|(name, records)| DnsChange::SetTxt { name, records }),
             any::<(u32, Vec<u8>, Vec<u8>)>()
                 .prop_map(|(tag, public, sealed)| DnsChange::AddKey(crate::command::DnsKey { tag, public, sealed })),
+            any::<String>().prop_map(DnsChange::RemoveFormerName),
+            (member(), any::<String>()).prop_map(|(member, url)| DnsChange::SetPublicUrl { member, url }),
             any::<u32>().prop_map(|tag| DnsChange::RemoveKey { tag }),
             any::<(Vec<u8>, Vec<u8>)>().prop_map(|(before, sealed)| DnsChange::ResealKey { before, sealed }),
         ];

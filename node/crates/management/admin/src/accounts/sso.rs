@@ -162,15 +162,16 @@ fn parse_issuer(request: &AddSsoIssuerRequest) -> Result<(String, rows::SsoIssue
     Ok((name, row, settings))
 }
 
-/// The URLs under which clients reach the cluster: those of its members, and its DNS name on the same ports.
+/// The URLs under which clients reach the cluster: those of its members, and its DNS names on the same ports.
 pub fn registry_urls(services: &Services) -> Result<BTreeSet<String>, Error> {
     let view = services.metadata.local_view()?;
-    let (zone, mut urls) = (view.dns_zone()?, BTreeSet::new());
+    let names = view.dns_names()?;
+    let mut urls = BTreeSet::new();
     for member in view.members()? {
         let Some((scheme, host)) = member.public_url.trim_end_matches('/').split_once("://") else { continue };
         let port = host.rfind(':').map(|at| &host[at..]).filter(|port| !port.ends_with(']')).unwrap_or_default();
         urls.insert(format!("{scheme}://{host}"));
-        urls.extend(zone.as_ref().map(|zone| format!("{scheme}://{}{port}", zone.settings.name)));
+        urls.extend(names.iter().map(|name| format!("{scheme}://{name}{port}")));
     }
     Ok(urls)
 }

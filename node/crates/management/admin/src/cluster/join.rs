@@ -31,7 +31,7 @@ fn check_identity(identity: &Identity, has_left: bool, member: &MemberName) -> R
     if has_left {
         let message =
             format!("this node left cluster {} and cannot rejoin as node {}", identity.cluster, identity.node);
-        let hint = "stop it, run `longshore-node reset --yes`, start it, and run the join again";
+        let hint = format!("stop it, run {}, start it, and run the join again", consensus::node_command("reset --yes"));
         return Err(Error::precondition(message, hint));
     }
     if identity.member_name == *member { Ok(()) } else { Err(already_member(identity)) }

@@ -99,7 +99,7 @@ impl Monitor {
                 let report = self.local_status.lock().clone();
                 Ok(report.map_or_else(|| node_status(&phase, NodeStatusResponse::default()), |report| report()))
             } else if let Some(poll) = self.poller.latest(node.id) {
-                checks.insert(node.id.0, Check { at: poll.at, outage: poll.outage });
+                checks.insert(node.id.0, Check { at: poll.at, outage: poll.reported_outage() });
                 poll.answer
             } else {
                 Err("not checked yet".to_owned())

@@ -7,6 +7,7 @@ use domain::NodeId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
+use state::rows::{self, MemberState};
 
 use super::demand::Demand;
 use crate::Services;
@@ -21,6 +22,8 @@ const AGE_MAX: Duration = Duration::from_secs(12);
 
 /// A shorter outage may be a restart or a burst of load.
 const LASTING_OUTAGE_MS: u64 = 5_000;
+/// A new node is listed before it has its keys and its metadata, and cannot answer until then.
+const JOIN_SILENCE_MS_MAX: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outage {
@@ -34,14 +37,21 @@ pub struct Outage {
 pub(crate) struct Poll {
     pub(crate) at: Instant,
     pub(crate) answer: Result<NodeStatusResponse, String>,
-    pub(crate) outage: Option<Outage>,
+    outage: Option<Outage>,
+    is_joining: bool,
 }
 
 impl Poll {
+    /// `None` also while a joining node is still expected to be silent.
+    pub(crate) fn reported_outage(&self) -> Option<Outage> {
+        self.outage
+            .filter(|outage| !self.is_joining || clock::wall_ms().abs_diff(outage.since_ms) >= JOIN_SILENCE_MS_MAX)
+    }
+
     fn after(previous: Option<&Poll>, answer: Result<NodeStatusResponse, String>, asked_ms: u64) -> Poll {
         let new_outage = Outage { since_ms: asked_ms, is_start_known: previous.is_some() };
         let outage = answer.is_err().then(|| previous.and_then(|poll| poll.outage).unwrap_or(new_outage));
-        Poll { at: clock::now(), answer, outage }
+        Poll { at: clock::now(), answer, outage, is_joining: false }
     }
 
     fn is_due_when_idle(&self) -> bool {
@@ -67,7 +77,12 @@ impl Poller {
 
     pub(crate) fn lasting_outages(&self) -> Vec<u64> {
         let is_lasting = |outage: Outage| clock::wall_ms().abs_diff(outage.since_ms) >= LASTING_OUTAGE_MS;
-        self.polls.lock().iter().filter(|(_, poll)| poll.outage.is_some_and(is_lasting)).map(|(id, _)| id.0).collect()
+        self.polls
+            .lock()
+            .iter()
+            .filter(|(_, poll)| poll.reported_outage().is_some_and(is_lasting))
+            .map(|(id, _)| id.0)
+            .collect()
     }
 
     pub(crate) async fn run(&self, services: &Services) {
@@ -84,16 +99,18 @@ impl Poller {
             {
                 peers.retain(|node| self.polls.lock().get(&node.id).is_none_or(Poll::is_due_when_idle));
             }
-            join_all(peers.into_iter().map(|node| self.poll(services, node.id))).await;
+            join_all(peers.iter().map(|node| self.poll(services, node))).await;
             drop(tokio::time::timeout_at(next_round, self.demand.resumed()).await);
         }
     }
 
-    async fn poll(&self, services: &Services, node: NodeId) {
+    async fn poll(&self, services: &Services, node: &rows::Node) {
+        let member = services.metadata.local_view().and_then(|view| view.member(node.member)).ok().flatten();
+        let is_joining = member.is_some_and(|member| member.state == MemberState::Joining);
         let asked_ms = clock::wall_ms();
-        let answer = fetch_status(services, node).await;
-        let poll = Poll::after(self.latest(node).as_ref(), answer, asked_ms);
-        self.polls.lock().insert(node, poll);
+        let answer = fetch_status(services, node.id).await;
+        let poll = Poll::after(self.latest(node.id).as_ref(), answer, asked_ms);
+        self.polls.lock().insert(node.id, Poll { is_joining, ..poll });
     }
 }
 
@@ -114,6 +131,15 @@ mod tests {
     fn outage_lasts_from_the_first_failure_to_the_next_answer() {
         assert_eq!(outage_after(&[false, true, false, false]), Some(Outage { since_ms: 2, is_start_known: true }));
         assert_eq!(outage_after(&[true, false, true]), None);
+    }
+
+    #[test]
+    fn silence_of_a_joining_node_is_reported_only_if_it_lasts() {
+        let is_reported = |is_joining, age_ms| {
+            let poll = Poll::after(None, Err(String::new()), clock::wall_ms() - age_ms);
+            Poll { is_joining, ..poll }.reported_outage().is_some()
+        };
+        assert_eq!([is_reported(true, 0), is_reported(true, 61_000), is_reported(false, 0)], [false, true, true]);
     }
 
     #[test]

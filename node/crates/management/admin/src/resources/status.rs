@@ -92,6 +92,7 @@ pub async fn get(context: &Context, _: NoInput) -> Result<Status, Error> {
         no_quorum_cause: problems::no_quorum_cause(cluster),
         regions,
         availability: cluster.availability.as_ref().filter(|_| context.has_role(Role::View)).cloned(),
+        name_checks: context.has_role(Role::View).then(|| health::name::checks(cluster)),
         problems: explain(problems),
         warnings: explain(problems::warnings(cluster)),
     })

@@ -7,7 +7,7 @@ use health::cluster::Member;
 use health::verdict::{Verdict, is_join_progress};
 use maud::{Markup, html};
 
-use super::{add, figures, findings, labels, leases, map, members};
+use super::{add, figures, findings, labels, leases, map, members, name};
 use crate::{Nav, Page, PageRequest, Tone, ui};
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
@@ -31,7 +31,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let verdict = html! { @if status.verdict == Verdict::ReadOnly { (status.pulls) " " } (status.summary) };
     let heading = html! { span.verdict.(tone.class()) { (tone.icon()) span { (verdict) } } };
     let page = Page::new(Nav::Regions, "Regions", body).heading(heading).subtitle(subtitle(&status));
-    Ok(page.actions(add::button(&request)).without_outage_notice())
+    Ok(page.actions(html! { (name::button(&status)) (add::button(&request)) }).without_outage_notice())
 }
 
 fn tone(status: &Status) -> Tone {

@@ -89,6 +89,7 @@ fn describe_dns<E>(
 ) -> Result<Option<AuditRecord>, E> {
     Ok(Some(match change {
         DnsChange::SetZone(Some(zone)) => AuditRecord::new("dns.serve", &zone.name).with("ttl-s", zone.ttl_s),
+        DnsChange::RemoveFormerName(name) => AuditRecord::new("dns.name.remove", name),
         DnsChange::SetZone(None) => AuditRecord::new("dns.stop", "*"),
         DnsChange::MapNetworks { networks, region: Some(to) } => {
             AuditRecord::new("dns.map", region(*to)?).with_list("networks", networks)
@@ -100,7 +101,9 @@ fn describe_dns<E>(
         DnsChange::AddKey(key) => AuditRecord::new("dns.key.add", key.tag),
         DnsChange::RemoveKey { tag } => AuditRecord::new("dns.key.remove", tag),
         // Nodes issue these commands automatically.
-        DnsChange::SetAddresses { .. } | DnsChange::ResealKey { .. } => return Ok(None),
+        DnsChange::SetAddresses { .. } | DnsChange::SetPublicUrl { .. } | DnsChange::ResealKey { .. } => {
+            return Ok(None);
+        }
     }))
 }
 

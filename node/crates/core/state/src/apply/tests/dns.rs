@@ -56,6 +56,42 @@ fn every_record_change_bumps_serial() {
 }
 
 #[test]
+fn replaced_name_is_served_until_it_is_removed() {
+    let mut fixture = Fixture::one_region();
+    let mut names_after = |command| {
+        fixture.run_ok(command);
+        fixture.view().dns_names().unwrap()
+    };
+    let remove = |name: &str| Command::Dns(DnsChange::RemoveFormerName(name.to_owned()));
+    assert_eq!(names_after(set_zone("A.test")), ["a.test"]);
+    assert_eq!(names_after(set_zone("a.test")), ["a.test"]);
+    assert_eq!(names_after(set_zone("b.test")), ["b.test", "a.test"]);
+    assert_eq!(names_after(set_zone("c.test")), ["c.test", "a.test", "b.test"]);
+    assert_eq!(names_after(set_zone("a.test")), ["a.test", "b.test", "c.test"]);
+    assert_eq!(names_after(remove("a.test")), ["a.test", "b.test", "c.test"]);
+    assert_eq!(names_after(remove("B.test")), ["a.test", "c.test"]);
+    assert_eq!(names_after(Command::Dns(DnsChange::SetZone(None))), [""; 0]);
+}
+
+#[test]
+fn rename_is_refused_instead_of_dropping_a_former_name() {
+    let mut fixture = Fixture::one_region();
+    for number in 0..9 {
+        fixture.run_ok(set_zone(&format!("{number}.test")));
+    }
+    let too_many = InvalidCommand::TooMany { kind: LimitKind::DnsFormerNames, given: 9, allowed: 8 };
+    assert_eq!(fixture.run_refused(set_zone("9.test")), Refusal::Invalid(too_many));
+}
+
+#[test]
+fn level_18_keeps_no_former_name() {
+    let mut fixture = Fixture::initialized_at(18);
+    fixture.run_ok(set_zone("a.test"));
+    fixture.run_ok(set_zone("b.test"));
+    assert_eq!(fixture.view().dns_names().unwrap(), ["b.test"]);
+}
+
+#[test]
 fn mappings_and_txt_records_can_be_set_and_removed() {
     let mut fixture = Fixture::one_region();
     fixture.run_ok(map_networks(&["10.0.0.0/8", "2001:db8::/32"], Some(1)));

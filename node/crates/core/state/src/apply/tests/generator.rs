@@ -392,9 +392,11 @@ impl CommandGenerator {
 
     fn dns(&mut self, view: &View) -> DnsChange {
         let (member, address) = (self.member(view), std::net::IpAddr::from([192, 0, 2, self.rng.number()]));
-        let name = "registry.example.com".to_owned();
         let key = self.rng.number() % 3;
-        match self.rng.below(7) {
+        let name = format!("registry-{key}.example.com");
+        match self.rng.below(9) {
+            7 => DnsChange::RemoveFormerName(name),
+            8 => DnsChange::SetPublicUrl { member, url: format!("https://{name}") },
             4 => DnsChange::AddKey(DnsKey { tag: key.into(), public: vec![key; 68], sealed: vec![key] }),
             5 => DnsChange::RemoveKey { tag: key.into() },
             6 => DnsChange::ResealKey { before: vec![key], sealed: vec![key + 1] },

@@ -30,7 +30,7 @@ macro_rules! recording {
     };
 }
 
-const RECORDINGS: [Recording; 17] = [
+const RECORDINGS: [Recording; 18] = [
     recording!(1..=2, "level-1-2"),
     recording!(3..=3, "level-3"),
     recording!(4..=4, "level-4"),
@@ -47,10 +47,11 @@ const RECORDINGS: [Recording; 17] = [
     recording!(15..=15, "level-15"),
     recording!(16..=16, "level-16"),
     recording!(17..=17, "level-17"),
-    recording!(18..=FORMAT_LEVEL, "level-18"),
+    recording!(18..=18, "level-18"),
+    recording!(19..=FORMAT_LEVEL, "level-19"),
 ];
 
-const RELEASED_LEVELS: [u32; 5] = [1, 9, 13, 14, 16];
+const RELEASED_LEVELS: [u32; 6] = [1, 9, 13, 14, 16, 18];
 
 /// Decodes a sequence of length-prefixed proposals.
 fn read_log(mut raw: Bytes) -> Vec<Proposal> {

@@ -247,6 +247,8 @@ fn dns() -> Vec<(&'static str, Command)> {
         ("dns-add-key", DnsChange::AddKey(crate::command::DnsKey { tag: 7, public: vec![1, 2], sealed: vec![3] })),
         ("dns-remove-key", DnsChange::RemoveKey { tag: 7 }),
         ("dns-reseal-key", DnsChange::ResealKey { before: vec![3], sealed: vec![4] }),
+        ("dns-remove-name", DnsChange::RemoveFormerName("a.test".to_owned())),
+        ("dns-public-url", DnsChange::SetPublicUrl { member, url: "https://a.test".to_owned() }),
         ("dns-text", DnsChange::SetTxt { name: "_acme-challenge".to_owned(), records: vec!["token".to_owned()] }),
     ];
     changes.into_iter().map(|(name, change)| (name, Command::Dns(change))).collect()

@@ -34,6 +34,9 @@ pub struct Status {
     /// Needs the role `view`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub availability: Option<cluster::Availability>,
+    /// How clients meet the registry's DNS name. Needs the role `view`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name_checks: Option<Vec<health::name::NameCheck>>,
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -2,16 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use health::cluster::{MemberEntry, Region};
+use health::cluster::{Member, MemberEntry, Region, RegionState};
 
 use crate::monitor::{Check, Outage};
 
 /// By node id.
 type Checks = BTreeMap<u64, Check>;
 
-/// `None` until the first check. A member without a node is unreachable.
+/// `None` until the first check, and while a joining node is starting. A member without a node is unreachable.
 pub(super) fn of_member(checks: &Checks, entry: MemberEntry<'_>) -> Option<bool> {
-    entry.member.is_none_or(|member| checks.contains_key(&member.node)).then(|| entry.node().is_some())
+    let is_known = |member: &Member| {
+        let is_starting = member.state == RegionState::Joining && entry.node().is_none();
+        checks.get(&member.node).is_some_and(|check| !is_starting || check.outage.is_some())
+    };
+    entry.member.is_none_or(is_known).then(|| entry.node().is_some())
 }
 
 /// A region is reachable if any member is.

@@ -4,19 +4,21 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use boxed::boxed;
 use dns_wire::base::iana::{Rcode, Rtype};
+use dns_wire::base::message::Section;
 use dns_wire::base::message_builder::QuestionBuilder;
 use dns_wire::base::{Message, MessageBuilder, Name};
 use dns_wire::rdata::AllRecordData;
 use domain::digest::encode_hex;
+use domain::text::describe_io_error;
 use itertools::Itertools as _;
 use ring::rand::{SystemRandom, generate};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::Record;
-use crate::failure::describe_io_error;
+use crate::record::Record;
 
 /// Covers the entire exchange, including UDP retransmissions.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -24,44 +26,48 @@ const RETRANSMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// The UDP payload size advertised through EDNS.
 const UDP_PAYLOAD_BYTES: u16 = 1232;
 
-/// Parses `IP` or `IP:PORT`. The default port is 53.
-pub(crate) fn name_server(text: &str) -> Result<SocketAddr, &'static str> {
-    let parsed = text.parse().or_else(|_| text.parse().map(|address| SocketAddr::new(address, 53)));
-    parsed.map_err(|_| "expected an IP address, such as 192.0.2.53 or 192.0.2.53:5353")
-}
-
 /// A name server's address and the options for querying it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct NameServer {
-    pub(super) address: SocketAddr,
-    pub(super) over_tcp: bool,
+pub struct NameServer {
+    pub address: SocketAddr,
+    pub over_tcp: bool,
     /// Sets the RD flag, for queries to a recursive resolver.
-    pub(super) recursion_desired: bool,
+    pub recursion_desired: bool,
 }
 
 /// A parsed DNS response.
 #[derive(Debug, Default)]
-pub(crate) struct Response {
-    pub(super) is_authoritative: bool,
+pub struct Response {
+    pub(crate) is_authoritative: bool,
+    /// The response code is NXDOMAIN.
+    pub(crate) is_name_missing: bool,
     /// Records from all sections, with names and data in lower case. SOA data is reduced to the serial, and RRSIG data
     /// to the key tag.
-    pub(super) records: Vec<Record>,
+    pub(crate) records: Vec<Record>,
+    /// The addresses in the answer section, including those behind a CNAME.
+    pub(crate) addresses: Vec<IpAddr>,
 }
 
 impl Response {
     /// Returns the sorted data of all records with this name and type.
-    pub(super) fn data(&self, name: &str, rtype: Rtype) -> Vec<String> {
+    pub fn data(&self, name: &str, rtype: Rtype) -> Vec<String> {
         let matching = self.records.iter().filter(|record| record.name == name && record.kind == rtype.to_string());
         matching.map(|record| record.data.clone()).sorted().collect()
     }
+
+    /// The A and AAAA records of a host.
+    pub(crate) fn glue<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a Record> {
+        let addresses = self.records.iter().filter(|record| matches!(record.kind.as_str(), "A" | "AAAA"));
+        addresses.filter(move |record| record.name == host.trim_end_matches('.'))
+    }
 }
 
-pub(crate) fn parse_name(name: &str) -> Result<Name<Vec<u8>>, String> {
+pub fn parse_name(name: &str) -> Result<Name<Vec<u8>>, String> {
     Name::vec_from_str(name).map_err(|_| format!("`{name}` is not a valid DNS name"))
 }
 
 /// Starts a message with one question and a random id.
-pub(crate) fn new_message(name: &str, rtype: Rtype) -> Result<QuestionBuilder<Vec<u8>>, String> {
+pub fn new_message(name: &str, rtype: Rtype) -> Result<QuestionBuilder<Vec<u8>>, String> {
     let [high, low, ..]: [u8; 4] = generate(&SystemRandom::new()).expect("the system RNG is available").expose();
     let mut message = MessageBuilder::new_vec().question();
     message.header_mut().set_id(u16::from_be_bytes([high, low]));
@@ -70,8 +76,17 @@ pub(crate) fn new_message(name: &str, rtype: Rtype) -> Result<QuestionBuilder<Ve
 }
 
 impl NameServer {
+    pub fn authoritative(address: SocketAddr) -> NameServer {
+        NameServer { address, over_tcp: false, recursion_desired: false }
+    }
+
+    pub(crate) fn resolver(address: SocketAddr) -> NameServer {
+        NameServer { recursion_desired: true, ..NameServer::authoritative(address) }
+    }
+
     /// Sends a query, with `client` as the EDNS Client Subnet if given. NXDOMAIN is not an error.
-    pub(super) async fn query(self, name: &str, rtype: Rtype, client: Option<IpAddr>) -> Result<Response, String> {
+    #[boxed]
+    pub async fn query(self, name: &str, rtype: Rtype, client: Option<IpAddr>) -> Result<Response, String> {
         let mut message = new_message(name, rtype)?.additional();
         message.header_mut().set_rd(self.recursion_desired);
         let written = message.opt(|opt| {
@@ -92,7 +107,8 @@ impl NameServer {
         }
     }
 
-    pub(super) async fn send(self, packet: &[u8]) -> Result<Message<Vec<u8>>, String> {
+    #[boxed]
+    pub async fn send(self, packet: &[u8]) -> Result<Message<Vec<u8>>, String> {
         let exchange = async {
             if self.over_tcp { send_tcp(self.address, packet).await } else { send_udp(self.address, packet).await }
         };
@@ -134,8 +150,9 @@ async fn send_udp(server: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
 
 fn parse_response(message: &Message<Vec<u8>>) -> Option<Response> {
     let mut records = Vec::new();
+    let mut addresses = Vec::new();
     for record in message.iter() {
-        let (record, _section) = record.ok()?;
+        let (record, section) = record.ok()?;
         let record = record.to_any_record::<AllRecordData<_, _>>().ok()?;
         let data = match record.data() {
             AllRecordData::Opt(_) => continue,
@@ -150,8 +167,12 @@ fn parse_response(message: &Message<Vec<u8>>) -> Option<Response> {
             ),
             other => other.to_string().to_ascii_lowercase(),
         };
+        if section == Section::Answer {
+            addresses.extend(data.parse::<IpAddr>());
+        }
         let name = record.owner().to_string().to_ascii_lowercase();
         records.push(Record { name, ttl_s: record.ttl().as_secs(), kind: record.rtype().to_string(), data });
     }
-    Some(Response { is_authoritative: message.header().aa(), records })
+    let is_name_missing = message.header().rcode() == Rcode::NXDOMAIN;
+    Some(Response { is_authoritative: message.header().aa(), is_name_missing, records, addresses })
 }

@@ -1,0 +1,24 @@
+//! Layer 1: checks the registry's name as a client meets it: the delegation, the name servers and the registry's port.
+//!
+//! `cluster-cli dns check` runs these checks from the operator's machine. The nodes run them for `status`, `doctor` and
+//! the console, and before they order a certificate.
+//!
+//! ```text
+//! delegation       compares what the parent zone says with the cluster's name servers
+//! parent           finds the parent zone's servers, and asks them
+//! probe            connects to a member's name server and registry
+//! client           a minimal DNS client
+//! record           the records that the parent zone needs
+//! ```
+
+mod client;
+mod delegation;
+mod parent;
+mod probe;
+mod record;
+
+pub use client::{NameServer, Response, new_message, parse_name};
+pub use delegation::{Delegation, Fault, Judgement, Server, Zone, is_private};
+pub use parent::{Referral, ask_parent, find_parents, is_within, system_resolvers};
+pub use probe::{has_route, probe_name_server, probe_registry, probe_through_resolver};
+pub use record::{DELEGATION_TTL_S, Record, delegation_records};

@@ -1,0 +1,191 @@
+//! Checks the registry's name as a client meets it. A few nodes do so in the background, for the status and for
+//! certificate orders, and every node does for `doctor`.
+
+mod findings;
+mod survey;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin::Services;
+use admin::types::{CheckResult, NameReport};
+use itertools::Itertools as _;
+use parking_lot::Mutex;
+use runtime::Backoff;
+use runtime::clock::{self, Instant};
+use state::view::Error;
+
+use self::findings::{Member, Subject};
+pub(crate) use self::findings::{Outlook, is_public};
+use super::eligibility::{Cause, Exclusion};
+use super::{DnsServer, keys, probe};
+
+/// Besides the leader, this many members check. Then each is checked by others, and the load on the parent zone does
+/// not grow with the cluster.
+const OBSERVERS: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// While something is wrong, so that a repair is noticed soon.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// What the checks have found out about one name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NameState {
+    pub(crate) outlook: Outlook,
+    pub(crate) since: Instant,
+    /// The name was confirmed after a check had found an obstacle.
+    pub(crate) is_repaired: bool,
+}
+
+/// The result of one check.
+#[derive(Clone)]
+pub(crate) struct Checked {
+    pub(crate) report: NameReport,
+    /// A lookup of the registry's name would fail, and the resolver would remember that.
+    pub(crate) is_unresolvable: bool,
+    began: Instant,
+}
+
+#[derive(Default)]
+pub(super) struct NameChecker {
+    latest: Mutex<Option<Checked>>,
+    states: Mutex<BTreeMap<String, NameState>>,
+    queries: Mutex<QuerySources>,
+}
+
+/// What the arriving queries show.
+#[derive(Clone, Default)]
+struct QuerySources {
+    /// When another machine last sent one.
+    last_at: Option<Instant>,
+    /// The resolvers of this machine.
+    resolvers: Vec<IpAddr>,
+    /// One of them has sent a query.
+    is_resolver_asking: bool,
+    /// A check has found a delegation, which resolvers may still have in their caches.
+    was_delegated: bool,
+}
+
+impl NameChecker {
+    pub(super) fn record_query(&self, source: IpAddr) {
+        let mut queries = self.queries.lock();
+        queries.last_at = Some(clock::now());
+        queries.is_resolver_asking |= queries.resolvers.contains(&source);
+    }
+
+    fn record_outlooks(&self, outlooks: Vec<(String, Outlook)>) {
+        let mut states = self.states.lock();
+        let next = |(name, outlook): (String, Outlook)| {
+            let before = states.get(&name).copied();
+            let is_repaired = outlook == Outlook::Confirmed && before.is_some_and(|it| it.outlook != Outlook::Unknown);
+            let new = NameState { outlook, since: clock::now(), is_repaired };
+            (name, before.filter(|before| before.outlook == outlook).unwrap_or(new))
+        };
+        *states = outlooks.into_iter().map(next).collect();
+    }
+}
+
+impl DnsServer {
+    /// `None` if this node does not check the name.
+    pub(crate) fn name_report(&self) -> Option<NameReport> {
+        let Checked { report, began, .. } = self.0.name_checker.latest.lock().clone()?;
+        Some(NameReport { age_ms: clock::elapsed_ms(began), ..report })
+    }
+
+    /// `None` until the name has been checked.
+    pub(crate) fn name_state(&self, name: &str) -> Option<NameState> {
+        self.0.name_checker.states.lock().get(name).copied()
+    }
+
+    /// Checks the name now. `None` if the registry has none.
+    pub(crate) async fn check_name(&self, services: &Services) -> Option<Checked> {
+        Some(self.check_subject(&self.read_subject(services).ok()??).await)
+    }
+
+    async fn check_subject(&self, subject: &Subject) -> Checked {
+        let checker = &self.0.name_checker;
+        let began = clock::now();
+        let survey = survey::run(subject, &checker.queries).await;
+        checker.record_outlooks(findings::outlooks(subject, &survey));
+        let checked = Checked {
+            report: findings::report(subject, &survey),
+            is_unresolvable: findings::is_unresolvable(subject, &survey),
+            began,
+        };
+        let mut latest = checker.latest.lock();
+        if latest.as_ref().is_none_or(|latest| latest.began <= began) {
+            *latest = Some(checked.clone());
+        }
+        checked
+    }
+
+    fn read_subject(&self, services: &Services) -> Result<Option<Subject>, Error> {
+        let view = services.metadata.local_view()?;
+        let names = view.dns_names()?;
+        if names.is_empty() || tls::drill::is_active() || services.metadata.removal().is_some() {
+            return Ok(None);
+        }
+        let mapped = view.dns_networks()?;
+        let mut members = Vec::new();
+        for region in self.zone_status(services)?.regions {
+            members.extend(region.members.into_iter().map(|member| Member {
+                id: member.id,
+                region: region.name.to_string(),
+                name: member.name.to_string(),
+                // Below that level, the URL may have changed since the member joined.
+                port:
+                    probe::port(&member.public_url).filter(|_| services.metadata.format_level() >= state::RENAME_LEVEL),
+                addresses: member.addresses,
+                is_mapped: mapped.iter().any(|(_, to)| *to == region.id),
+                is_settled: !matches!(member.exclusion, Some(Exclusion::NotReady | Exclusion::Leaving)),
+                is_withdrawn: matches!(member.exclusion, Some(Exclusion::Cordoned | Exclusion::Leaving)),
+                fails_probes: member.exclusion == Some(Exclusion::Unhealthy(Cause::ProbeFailed)),
+            }));
+        }
+        members.sort_by_key(|member| member.id);
+        let keys = keys::open(services)?;
+        let ds = |name: &str| keys.iter().filter_map(|key| key.ds_record(name)).collect();
+        Ok(Some(Subject {
+            zones: names.into_iter().map(|name| findings::zone(ds(&name), name, &members)).collect(),
+            members,
+            local: services.metadata.identity().member,
+            listen_port: self.listen().map(|address| address.port()),
+        }))
+    }
+
+    /// Checks whenever the names or the members change, and periodically.
+    pub(super) async fn watch_name(self, services: Arc<Services>) {
+        let new_backoff = || Backoff::new(POLL_INTERVAL, RETRY_INTERVAL_MAX);
+        let mut backoff = new_backoff();
+        let mut previous = None;
+        let mut due = clock::now();
+        loop {
+            let is_observer = |subject: &Subject| {
+                let candidates = subject.members.iter().filter(|member| !member.addresses.registry.is_empty());
+                services.metadata.quorum().is_leader
+                    || candidates.take(OBSERVERS).map(|member| member.id).contains(&subject.local)
+            };
+            let subject = self.read_subject(&services).ok().flatten().filter(is_observer);
+            if subject != previous {
+                backoff = new_backoff();
+                due = clock::now();
+            }
+            match &subject {
+                Some(subject) if clock::now() >= due => {
+                    let findings = self.check_subject(subject).await.report.findings;
+                    let has_fault = findings.iter().any(|finding| finding.result() > CheckResult::Ok);
+                    due = clock::now() + if has_fault { backoff.next_delay() } else { CHECK_INTERVAL };
+                }
+                Some(_) => {}
+                None => {
+                    self.0.name_checker.latest.lock().take();
+                    self.0.name_checker.states.lock().clear();
+                }
+            }
+            previous = subject;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,347 @@
+//! Decides what the parent zone's answers and the probes mean for clients and for a CA. Does no I/O.
+
+use std::net::{IpAddr, SocketAddr};
+
+use admin::types::{CheckResult, Finding, NameReport};
+use dns_check::{Delegation, Judgement, Server, Zone, is_private};
+use domain::MemberId;
+use health::name::{ADDRESS, DELEGATION, NAME_SERVER, REGISTRY_PORT};
+use itertools::Itertools as _;
+use state::rows::DnsMember;
+
+pub(super) const DNS_PORT: u16 = 53;
+/// `cluster-cli dns check` lists the others.
+const FAULTS_SHOWN_MAX: usize = 5;
+const RECORDS_HINT: &str = "make the parent zone's records match `cluster-cli dns delegation`";
+
+/// What is checked.
+#[derive(PartialEq)]
+pub(super) struct Subject {
+    /// Under the registry's name, and then under each former name.
+    pub(super) zones: Vec<Zone>,
+    /// Oldest first.
+    pub(super) members: Vec<Member>,
+    pub(super) local: MemberId,
+    /// Of this node's name server.
+    pub(super) listen_port: Option<u16>,
+}
+
+#[derive(PartialEq)]
+pub(super) struct Member {
+    pub(super) id: MemberId,
+    pub(super) region: String,
+    pub(super) name: String,
+    pub(super) addresses: DnsMember,
+    /// Of its registry.
+    pub(super) port: Option<u16>,
+    /// The operator has mapped networks to its region.
+    pub(super) is_mapped: bool,
+    /// It neither joins nor leaves.
+    pub(super) is_settled: bool,
+    /// It is cordoned or leaves, and so gets no clients.
+    pub(super) is_withdrawn: bool,
+    /// It is out of rotation, because it is healthy but `/healthz` fails at its address.
+    pub(super) fails_probes: bool,
+}
+
+/// What was found.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// One for each zone.
+    pub(super) parents: Vec<Parent>,
+    pub(super) servers: Vec<Probe>,
+    pub(super) registries: Vec<Probe>,
+    /// Why the machine's resolver gets no answer from this node's name server.
+    pub(super) own_failure: Option<String>,
+    /// The machine's resolver finds the name servers without a delegation.
+    pub(super) is_forwarded: bool,
+}
+
+pub(super) enum Parent {
+    NotNeeded(&'static str),
+    NotFound(String),
+    /// None of its servers answered, so a firewall may stop this machine's queries.
+    Silent,
+    Answered(Judgement),
+}
+
+#[derive(Clone)]
+pub(super) struct Probe {
+    pub(super) member: MemberId,
+    pub(super) address: SocketAddr,
+    pub(super) over_tcp: bool,
+    pub(super) failure: Option<String>,
+}
+
+/// Whether a CA can validate a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outlook {
+    Confirmed,
+    /// The parent zone cannot be asked from here.
+    Unknown,
+    /// This node sees an obstacle that the CA may not have.
+    Unlikely,
+    /// The parent zone does not delegate the name to the cluster.
+    Impossible,
+}
+
+/// A cluster is public if its oldest member is. `addresses` are those of each member's registry, oldest first.
+pub(crate) fn is_public<'a>(mut addresses: impl Iterator<Item = &'a [IpAddr]>) -> bool {
+    addresses.find(|all| !all.is_empty()).is_some_and(|all| !all.iter().copied().all(is_private))
+}
+
+pub(super) fn zone(ds: Vec<String>, name: String, members: &[Member]) -> Zone {
+    let mut zone = Zone { name, ds, ..Zone::default() };
+    for Member { region, addresses, is_settled, .. } in members {
+        let server = |address: &IpAddr| Server { region: region.clone(), address: *address, is_required: *is_settled };
+        zone.servers.extend(addresses.servers.iter().map(server));
+        zone.addresses.extend(&addresses.registry);
+    }
+    zone
+}
+
+impl Subject {
+    /// False in a trial on one machine, where no resolver could use the name servers.
+    pub(super) fn has_public_dns_port(&self) -> bool {
+        self.listen_port == Some(DNS_PORT) || self.zones[0].servers.iter().any(|server| !server.address.is_loopback())
+    }
+}
+
+impl Parent {
+    pub(super) fn delegated(&self) -> &[IpAddr] {
+        match self {
+            Parent::Answered(Judgement { delegation: Delegation::Cluster(addresses), .. }) => addresses,
+            _ => &[],
+        }
+    }
+}
+
+impl Member {
+    fn is_delegated(&self, parent: &Parent) -> bool {
+        self.addresses.servers.iter().any(|address| parent.delegated().contains(address))
+    }
+
+    fn finding(&self, check: &str, result: CheckResult, message: String, hint: &str) -> Finding {
+        Finding { peer: self.region.clone(), peer_member: self.name.clone(), ..finding(check, result, message, hint) }
+    }
+}
+
+impl Survey {
+    fn has_other_server(&self, parent: &Parent) -> bool {
+        let answers = |probe: &Probe| probe.failure.is_none() && !probe.over_tcp;
+        self.servers.iter().any(|probe| answers(probe) && parent.delegated().contains(&probe.address.ip()))
+    }
+
+    /// A zone that is delegated to this node, and to no other that answers.
+    pub(super) fn zone_that_needs_this_node<'a>(&self, subject: &'a Subject) -> Option<&'a Zone> {
+        let local = subject.members.iter().find(|member| member.id == subject.local)?;
+        let mut zones = subject.zones.iter().zip(&self.parents);
+        Some(zones.find(|(_, parent)| local.is_delegated(parent) && !self.has_other_server(parent))?.0)
+    }
+
+    fn is_served(&self, subject: &Subject, parent: &Parent) -> bool {
+        let is_own = |member: &Member| member.id == subject.local && member.is_delegated(parent);
+        self.has_other_server(parent) || (self.own_failure.is_none() && subject.members.iter().any(is_own))
+    }
+}
+
+pub(super) fn outlooks(subject: &Subject, survey: &Survey) -> Vec<(String, Outlook)> {
+    let outlook = |zone: &Zone, parent: &Parent| match parent {
+        Parent::Answered(Judgement { delegation, .. }) => match delegation {
+            Delegation::Cluster(_) if survey.is_served(subject, parent) => Outlook::Confirmed,
+            Delegation::Missing if survey.is_forwarded => Outlook::Confirmed,
+            Delegation::Cluster(_) => Outlook::Unlikely,
+            Delegation::Missing if zone.is_private() => Outlook::Unlikely,
+            Delegation::Missing | Delegation::Broken | Delegation::External => Outlook::Impossible,
+        },
+        Parent::NotNeeded(_) | Parent::NotFound(_) | Parent::Silent => Outlook::Unknown,
+    };
+    subject.zones.iter().zip(&survey.parents).map(|(zone, it)| (zone.name.clone(), outlook(zone, it))).collect()
+}
+
+pub(super) fn is_unresolvable(subject: &Subject, survey: &Survey) -> bool {
+    let parent @ Parent::Answered(Judgement { delegation, .. }) = &survey.parents[0] else { return false };
+    match delegation {
+        Delegation::Cluster(_) => !survey.is_served(subject, parent),
+        Delegation::Missing => !survey.is_forwarded && !subject.zones[0].is_private(),
+        Delegation::Broken => true,
+        Delegation::External => false,
+    }
+}
+
+/// The findings about the registry's name. Former names are on their way out, and raise none.
+pub(super) fn report(subject: &Subject, survey: &Survey) -> NameReport {
+    let is_public = is_public(subject.members.iter().map(|member| &member.addresses.registry[..]));
+    let mut report = NameReport { findings: vec![delegation(subject, survey)], ..NameReport::default() };
+    for member in &subject.members {
+        report.findings.extend(name_server(subject, survey, member));
+        report.findings.extend(private_address(member).filter(|_| is_public));
+        report.findings.extend(registry_port(survey, member));
+        report.delegated_members.extend(member.is_delegated(&survey.parents[0]).then(|| member.name.clone()));
+    }
+    report
+}
+
+fn finding(check: &str, result: CheckResult, message: String, hint: &str) -> Finding {
+    Finding { check: check.to_owned(), result: result.into(), message, hint: hint.to_owned(), ..Finding::default() }
+}
+
+fn delegation(subject: &Subject, survey: &Survey) -> Finding {
+    let zone @ Zone { name, .. } = &subject.zones[0];
+    let skipped = |reason: &str| finding(DELEGATION, CheckResult::Skipped, format!("{name}: {reason}"), "");
+    let passed = |text: &str| finding(DELEGATION, CheckResult::Ok, format!("{name} {text}"), "");
+    let Judgement { delegation, faults } = match &survey.parents[0] {
+        Parent::NotNeeded(reason) => return skipped(reason),
+        Parent::NotFound(reason) => return skipped(&format!("cannot find the parent zone: {reason}")),
+        Parent::Silent => return skipped("no server of the parent zone answers this machine"),
+        Parent::Answered(judgement) => judgement,
+    };
+    match (delegation, faults.first()) {
+        (Delegation::Missing, _) if survey.is_forwarded => passed("is not delegated, but the resolver forwards it"),
+        (Delegation::Missing, _) if zone.is_private() => {
+            skipped("not delegated, which a private registry may not need")
+        }
+        (Delegation::Cluster(addresses), None) => passed(&format!("is delegated to {}", addresses.iter().join(", "))),
+        (_, None) => passed("is served by another DNS service"),
+        (_, Some(worst)) => {
+            let shown = if *delegation == Delegation::Missing { 1 } else { FAULTS_SHOWN_MAX };
+            let message = faults.iter().take(shown).map(|fault| &fault.message).join("; ");
+            let result = if worst.is_serious { CheckResult::Failed } else { CheckResult::Warning };
+            finding(DELEGATION, result, message, RECORDS_HINT)
+        }
+    }
+}
+
+fn name_server(subject: &Subject, survey: &Survey, member: &Member) -> Option<Finding> {
+    let hint = "open port 53 of that machine to everyone, for UDP and TCP";
+    let parent = &survey.parents[0];
+    if member.id == subject.local {
+        let message =
+            format!("its name server gets no queries, and the resolver fails ({})", survey.own_failure.as_ref()?);
+        return Some(member.finding(NAME_SERVER, CheckResult::Failed, message, hint));
+    }
+    let probes = survey.servers.iter().filter(|probe| probe.member == member.id).collect_vec();
+    let Some((probe, failure)) = probes.iter().find_map(|probe| Some((probe, probe.failure.as_ref()?))) else {
+        let addresses = probes.iter().map(|probe| probe.address).unique().join(", ");
+        let message = format!("{addresses} answers over UDP and TCP");
+        return (!probes.is_empty()).then(|| member.finding(NAME_SERVER, CheckResult::Ok, message, ""));
+    };
+    let transport = if probe.over_tcp { "TCP" } else { "UDP" };
+    let message = format!("its name server at {} fails over {transport}: {failure}", probe.address);
+    let is_unused = match parent {
+        Parent::Answered(Judgement { delegation: Delegation::External, .. }) => true,
+        _ => subject.listen_port != Some(DNS_PORT) && !member.is_delegated(parent),
+    };
+    let may_be_blocked_here = matches!(parent, Parent::Silent) && !is_private(probe.address.ip());
+    Some(if is_unused || may_be_blocked_here {
+        member.finding(NAME_SERVER, CheckResult::Skipped, message, "")
+    } else {
+        member.finding(NAME_SERVER, CheckResult::Failed, message, hint)
+    })
+}
+
+fn private_address(member: &Member) -> Option<Finding> {
+    let addresses = &member.addresses.registry;
+    let message = format!("{} is a private address, which clients on the Internet cannot reach", addresses.first()?);
+    let hint = "repeat `cluster-cli join` there with --public-address, or set its dns.addresses. If the region serves \
+                a private network, declare that with `cluster-cli dns map`";
+    let is_mistake = addresses.iter().copied().all(is_private) && !member.is_mapped && !member.is_withdrawn;
+    is_mistake.then(|| member.finding(ADDRESS, CheckResult::Failed, message, hint))
+}
+
+fn registry_port(survey: &Survey, member: &Member) -> Option<Finding> {
+    let probes = survey.registries.iter().filter(|probe| probe.member == member.id).collect_vec();
+    let failed = |message, hint: &str| Some(member.finding(REGISTRY_PORT, CheckResult::Failed, message, hint));
+    if let Some((address, failure)) = probes.iter().find_map(|probe| Some((probe.address, probe.failure.as_ref()?))) {
+        let hint = format!("open TCP port {} of that machine to clients and the other regions", address.port());
+        return failed(format!("clients cannot connect to {address}: {failure}"), &hint);
+    }
+    if member.fails_probes {
+        let message = format!("/healthz fails at {}", member.addresses.registry.iter().join(", "));
+        return failed(message, "check the firewall or proxy in front of it, and its dns.addresses");
+    }
+    let message = format!("{} accepts connections", probes.iter().map(|probe| probe.address).join(", "));
+    (!probes.is_empty()).then(|| member.finding(REGISTRY_PORT, CheckResult::Ok, message, ""))
+}
+
+#[cfg(test)]
+mod tests {
+    use dns_check::Fault;
+
+    use super::*;
+
+    const PUBLIC: [[u8; 4]; 2] = [[192, 0, 2, 1], [192, 0, 2, 2]];
+    const PRIVATE: [[u8; 4]; 2] = [[10, 0, 0, 1], [10, 0, 0, 2]];
+
+    /// The members m1 and m2. The first one checks.
+    fn subject(addresses: [[u8; 4]; 2]) -> Subject {
+        let member = |(id, address): (u32, [u8; 4])| Member {
+            id: MemberId(id),
+            region: format!("m{id}"),
+            name: format!("m{id}"),
+            addresses: DnsMember { registry: vec![address.into()], servers: vec![address.into()] },
+            port: Some(443),
+            is_mapped: false,
+            is_settled: true,
+            is_withdrawn: false,
+            fails_probes: false,
+        };
+        let members: Vec<Member> = (1..).zip(addresses).map(member).collect();
+        let zones = vec![zone(Vec::new(), "r.test".to_owned(), &members)];
+        Subject { zones, members, local: MemberId(1), listen_port: Some(DNS_PORT) }
+    }
+
+    fn answered(delegation: Delegation) -> Survey {
+        let is_faulty = matches!(delegation, Delegation::Missing | Delegation::Broken);
+        let faults = Vec::from_iter(is_faulty.then(|| Fault { is_serious: true, message: String::new() }));
+        Survey { parents: vec![Parent::Answered(Judgement { delegation, faults })], ..Survey::default() }
+    }
+
+    fn second_server(failure: Option<&str>) -> Vec<Probe> {
+        let failure = failure.map(str::to_owned);
+        vec![Probe { member: MemberId(2), address: (PUBLIC[1], DNS_PORT).into(), over_tcp: false, failure }]
+    }
+
+    fn failed(subject: &Subject, survey: &Survey) -> Vec<String> {
+        let found = report(subject, survey).findings.into_iter().filter(|it| it.result() > CheckResult::Ok);
+        found.map(|finding| format!("{} {}", finding.check, finding.peer_member)).collect()
+    }
+
+    #[test]
+    fn missing_delegation_fails_unless_the_registry_is_private_or_forwarded() {
+        let missing = || answered(Delegation::Missing);
+        assert_eq!(failed(&subject(PUBLIC), &missing()), ["delegation "]);
+        assert_eq!(failed(&subject(PRIVATE), &missing()), [""; 0]);
+        assert_eq!(failed(&subject(PUBLIC), &Survey { is_forwarded: true, ..missing() }), [""; 0]);
+    }
+
+    #[test]
+    fn silent_name_server_fails_unless_this_machine_reaches_no_server_at_all() {
+        let servers = second_server(Some("timed out"));
+        let closed = Survey { servers: servers.clone(), ..answered(Delegation::Cluster(vec![PUBLIC[1].into()])) };
+        assert_eq!(failed(&subject(PUBLIC), &closed), ["name_server m2"]);
+        let firewalled = Survey { parents: vec![Parent::Silent], servers, ..Survey::default() };
+        assert_eq!(failed(&subject(PUBLIC), &firewalled), [""; 0]);
+    }
+
+    #[test]
+    fn private_address_fails_in_a_public_cluster_unless_networks_are_mapped_to_it() {
+        let survey = answered(Delegation::External);
+        let mut mixed = subject([PUBLIC[0], PRIVATE[1]]);
+        assert_eq!(failed(&mixed, &survey), ["address m2"]);
+        mixed.members[1].is_mapped = true;
+        assert_eq!(failed(&mixed, &survey), [""; 0]);
+        assert_eq!(failed(&subject([PRIVATE[0], PUBLIC[1]]), &survey), [""; 0]);
+    }
+
+    #[test]
+    fn name_is_confirmed_once_a_delegated_server_answers() {
+        let outlook = |survey: Survey| outlooks(&subject(PUBLIC), &survey)[0].1;
+        let delegated_to = |index: usize| answered(Delegation::Cluster(vec![PUBLIC[index].into()]));
+        assert_eq!(outlook(answered(Delegation::Broken)), Outlook::Impossible);
+        assert_eq!(outlook(Survey { servers: second_server(None), ..delegated_to(1) }), Outlook::Confirmed);
+        assert_eq!(outlook(Survey { servers: second_server(Some("refused")), ..delegated_to(1) }), Outlook::Unlikely);
+        assert_eq!(outlook(delegated_to(0)), Outlook::Confirmed);
+        assert_eq!(outlook(Survey { own_failure: Some(String::new()), ..delegated_to(0) }), Outlook::Unlikely);
+    }
+}

@@ -1,0 +1,96 @@
+//! Asks the parent zone, and connects to the other members.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use dns_check::{Delegation, Judgement, NameServer, Zone};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use runtime::clock;
+
+use super::QuerySources;
+use super::findings::{DNS_PORT, Member, Parent, Probe, Subject, Survey};
+
+const PARENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node that has just learned the zone needs a round of health checks before it answers.
+const SECOND_TRY_DELAY: Duration = Duration::from_secs(2);
+/// A query that is more recent shows that this node's own name server can be reached.
+const QUERY_AGE_MAX: Duration = Duration::from_mins(1);
+
+pub(super) async fn run(subject: &Subject, queries: &Mutex<QuerySources>) -> Survey {
+    let resolvers = runtime::spawn_blocking(dns_check::system_resolvers).await.unwrap_or_default();
+    queries.lock().resolvers = resolvers.iter().map(SocketAddr::ip).collect();
+    let name = &subject.zones[0].name;
+    let others = || subject.members.iter().filter(|member| member.id != subject.local);
+    let (parents, servers, registries) = tokio::join!(
+        join_all(subject.zones.iter().map(|zone| ask_parents(subject, zone, &resolvers))),
+        join_all(others().filter(|_| subject.has_public_dns_port()).map(|member| probe_name_servers(member, name))),
+        join_all(others().map(probe_registry)),
+    );
+    let mut survey =
+        Survey { parents, servers: servers.concat(), registries: registries.concat(), ..Survey::default() };
+    let has_recent_query = || queries.lock().last_at.is_some_and(|at| at.elapsed() < QUERY_AGE_MAX);
+    // A firewall does not stop this node's own queries, and NAT may not return them.
+    if let Some(resolver) = resolvers.first()
+        && let Some(zone) = survey.zone_that_needs_this_node(subject)
+        && !has_recent_query()
+    {
+        let failure = dns_check::probe_through_resolver(*resolver, &zone.name).await.err();
+        survey.own_failure = failure.filter(|_| !has_recent_query()).map(|reason| format!("{resolver}: {reason}"));
+    }
+    let mut queries = queries.lock();
+    queries.was_delegated |= !survey.parents[0].delegated().is_empty();
+    Survey { is_forwarded: queries.is_resolver_asking && !queries.was_delegated, ..survey }
+}
+
+async fn ask_parents(subject: &Subject, zone: &Zone, resolvers: &[SocketAddr]) -> Parent {
+    if zone.servers.is_empty() {
+        return Parent::NotNeeded("no member runs a name server");
+    }
+    if !subject.has_public_dns_port() {
+        return Parent::NotNeeded("the name servers are on loopback, and do not use port 53");
+    }
+    let deadline = clock::now() + PARENT_TIMEOUT;
+    let found = tokio::time::timeout_at(deadline, dns_check::find_parents(&zone.name, resolvers, zone.is_private()));
+    let parents = match found.await.unwrap_or_else(|_| Err("the resolver is too slow".to_owned())) {
+        Ok(parents) => parents,
+        Err(reason) => return Parent::NotFound(reason),
+    };
+    let ask =
+        async |parent| tokio::time::timeout_at(deadline, dns_check::ask_parent(parent, &zone.name, resolvers)).await;
+    let referrals = join_all(parents.into_iter().map(ask)).await.into_iter().flatten().flatten();
+    // A resolver may ask any of the servers, so the worst answer counts.
+    let badness = |judgement: &Judgement| {
+        let is_serious = judgement.faults.iter().any(|fault| fault.is_serious);
+        (!matches!(judgement.delegation, Delegation::Cluster(_)), is_serious, judgement.faults.len())
+    };
+    referrals.map(|referral| zone.judge(&referral)).max_by_key(badness).map_or(Parent::Silent, Parent::Answered)
+}
+
+fn routable(addresses: &[IpAddr], port: u16) -> impl Iterator<Item = SocketAddr> {
+    addresses.iter().map(move |address| SocketAddr::new(*address, port)).filter(|it| dns_check::has_route(*it))
+}
+
+async fn probe_name_servers(member: &Member, name: &str) -> Vec<Probe> {
+    let probe = async |address, over_tcp| {
+        let server = NameServer { over_tcp, ..NameServer::authoritative(address) };
+        let second_try = clock::now() + SECOND_TRY_DELAY;
+        let mut result = dns_check::probe_name_server(server, name).await;
+        if result.is_err() && clock::now() < second_try {
+            tokio::time::sleep_until(second_try).await;
+            result = dns_check::probe_name_server(server, name).await;
+        }
+        Probe { member: member.id, address, over_tcp, failure: result.err() }
+    };
+    let addresses = routable(&member.addresses.servers, DNS_PORT);
+    join_all(addresses.flat_map(|address| [probe(address, false), probe(address, true)])).await
+}
+
+async fn probe_registry(member: &Member) -> Vec<Probe> {
+    let Some(port) = member.port.filter(|_| !member.is_withdrawn) else { return Vec::new() };
+    let probe = async |address| {
+        let failure = dns_check::probe_registry(address).await.err();
+        Probe { member: member.id, address, over_tcp: true, failure }
+    };
+    join_all(routable(&member.addresses.registry, port).map(probe)).await
+}
