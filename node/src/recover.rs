@@ -154,6 +154,13 @@ pub(crate) fn reset(config: &Config, is_service: bool) -> CommandResult<String> 
          checked your images.\n",
         reset.folder.display()
     );
+    let replace_hint = format!("If the cluster was not recovered and still lists this node, add --replace {node}.\n");
+    // After a purge, the service has the package's loopback addresses. `join` replaces them unless the node runs.
+    if is_service && !reset.was_alone && config.peer.listen.ip().is_loopback() && !config.peer.insecure {
+        text += &format!("next: leave the service stopped, and join again with {options}.\n");
+        let command = format!("sudo cluster-cli token create --join --region {region}");
+        return Ok(text + &step(&command, "on a member; prints the command for this machine") + &replace_hint);
+    }
     if reset.was_alone {
         text += "next: this was the only node. Unless the cluster already runs on another machine, restore the newest \
                  backup, with --key-file if it has keys:\n";
@@ -173,7 +180,7 @@ pub(crate) fn reset(config: &Config, is_service: bool) -> CommandResult<String> 
     let address = if is_service { config.peer.listen.to_string() } else { config.peer_address() };
     text +=
         &step(&(sudo.to_owned() + &join_command("ADDRESS", &address, &options, has_certificates)), "on this machine");
-    Ok(text + &format!("If the cluster was not recovered and still lists this node, add --replace {node}.\n"))
+    Ok(text + &replace_hint)
 }
 
 fn summary(outcome: &str, recovered: &RecoveryReport, findings: &Findings) -> String {

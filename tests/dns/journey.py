@@ -203,17 +203,23 @@ def join_again(internet):
     """Takes every command after the installation from what was printed."""
     paris, tokyo = machines["paris"], machines["tokyo"]
 
-    def paste(machine, printed, words):
-        [command] = re.findall(rf"(?:^ *|`)(sudo [^`\n]*{words}[^`\n]*)", printed, re.MULTILINE)
-        output = machine.shell(command.replace("NAME", "tokyo"))
+    def find(printed, words):
+        [command] = re.findall(rf"sudo [^`\n]*{words}[^`\n]*", printed)
+        return command
+
+    def paste(machine, command):
+        output = machine.shell(command)
         print(f"{machine.city}$ {command}\n{output}")
         return output
 
     follow("Remove a region", 2)
     tokyo.shell("sudo apt purge --yes longshore && test ! -e /etc/longshore")
-    installed = tokyo.shell("sudo apt install --yes ./OUT/*.deb")
-    paste(tokyo, installed, "reset")
-    joined = paste(tokyo, paste(paris, installed, "token create"), "cluster-cli join")
+    reset = find(tokyo.shell("sudo apt install --yes ./OUT/*.deb"), "reset")
+    # Whoever overlooks that hint gets it again.
+    join = find(paris.shell("sudo cluster-cli token create --join --region tokyo"), "cluster-cli join")
+    assert find(paste(tokyo, f"! {join}"), "reset") == reset
+    token_create = find(paste(tokyo, reset), "cluster-cli")
+    joined = paste(tokyo, find(paste(paris, token_create), "cluster-cli join"))
     internet.publish(records(joined))
     await_rotation(*REGIONS)
     until("a healthy cluster", lambda: tokyo.shell("sudo cluster-cli status --check"))
