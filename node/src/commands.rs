@@ -14,7 +14,9 @@ use crate::telemetry::Traces;
 use crate::{backup, installed, log_dump, recover, seal, store};
 
 pub(crate) fn run(command: NodeCommand) -> CommandResult {
-    let load = |file: &ConfigFile| open_node(file, file.config.is_none());
+    let load = |file: &ConfigFile| open_node(file, true);
+    // With `--config`, these commands may be given files that only root can read.
+    let load_as_caller = |file: &ConfigFile| open_node(file, file.config.is_none());
     match command {
         NodeCommand::Config(ConfigCommand::Example) => print(&config::render_example()),
         NodeCommand::Config(ConfigCommand::Check(file)) => {
@@ -26,9 +28,15 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             }
             print(&format!("{} is valid\n", file.source_or_installed()));
         }
-        NodeCommand::Store(StoreCommand::Check(file)) => store::check(&load(&file)?)?,
+        NodeCommand::Store(StoreCommand::Check(file)) => store::check(&load_as_caller(&file)?)?,
         NodeCommand::Store(StoreCommand::Move { file, to, finish, leave_unreadable }) => {
-            store::relocate(&load(&file)?, &load(&ConfigFile { config: Some(to), ..file })?, finish, leave_unreadable)?;
+            let config = load_as_caller(&file)?;
+            store::relocate(
+                &config,
+                &load_as_caller(&ConfigFile { config: Some(to), ..file })?,
+                finish,
+                leave_unreadable,
+            )?;
         }
         NodeCommand::Store(StoreCommand::Format { file, replace }) => store::format(&load(&file)?, replace)?,
         NodeCommand::Store(StoreCommand::Adopt { file, yes }) => store::adopt(&load(&file)?, yes)?,
@@ -40,12 +48,12 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             }
         }
         NodeCommand::Recover { file, yes } => {
-            let config = open_node(&file, true)?;
+            let config = load(&file)?;
             confirm(yes, "--yes", RECOVER_WARNING)?;
             print(&recover::recover(&config)?);
         }
         NodeCommand::Reset { file, yes } => {
-            let config = open_node(&file, true)?;
+            let config = load(&file)?;
             confirm(yes, "--yes", RESET_WARNING)?;
             print(&recover::reset(&config, installed::is_service(&file.source_or_installed()))?);
         }
@@ -56,7 +64,7 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             backup::fetch(&load_config(&file.source_or_installed(), LoadMode::Reload)?, name.as_deref(), &output)?;
         }
         NodeCommand::Restore { backup, region, member, drill, keys, file } => {
-            print(&recover::restore(load(&file)?, &backup, &region, member.as_ref(), &keys, drill)?);
+            print(&recover::restore(load_as_caller(&file)?, &backup, &region, member.as_ref(), &keys, drill)?);
         }
         NodeCommand::Log { file, from } => {
             log_dump::print(&consensus_config(&load(&file)?, SealKeys::default()), Revision(from))
@@ -78,8 +86,7 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
     Ok(())
 }
 
-/// Loads the configuration of a command that uses the node's files. With `--config`, other commands than `reset` and
-/// `recover` may read or write root's files, and keep its privileges.
+/// Loads the configuration of a command that uses the node's files.
 fn open_node(file: &ConfigFile, may_drop_privileges: bool) -> CommandResult<Config> {
     let source = file.source_or_installed();
     if may_drop_privileges && installed::is_installed(&source) {

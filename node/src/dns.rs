@@ -77,6 +77,7 @@ pub(crate) struct Settings {
     /// Addresses of this member's name server.
     pub(crate) servers: Vec<IpAddr>,
     pub(crate) public_url: String,
+    pub(crate) checks_delegation: bool,
     /// Response rate limit, per network and second.
     pub(crate) rate_limit: u64,
     /// Path of the GeoIP country database.
@@ -181,11 +182,12 @@ impl DnsServer {
         // DNS timestamps wrap around at 32 bits.
         let unix_time_s = (clock::wall_ms() / 1000) as u32;
         let request = Request { packet, client, transport, unix_time_s, now_ms: self.now_ms() };
+        let reply = dns::respond(self.0.view.get().as_deref(), &request, &self.0.protection.get(), buffer);
         let source = client.to_canonical();
-        if transport == Transport::Udp && !source.is_loopback() && self.listen().is_some_and(|own| own.ip() != source) {
+        let is_remote = !source.is_loopback() && self.listen().is_some_and(|own| own.ip() != source);
+        if is_remote && transport == Transport::Udp && reply.code == "NOERROR" {
             self.0.name_checker.record_query(source);
         }
-        let reply = dns::respond(self.0.view.get().as_deref(), &request, &self.0.protection.get(), buffer);
         if !reply.code.is_empty() {
             self.0.responses.get_or_create(&ResponseLabels { code: reply.code }).inc();
         }

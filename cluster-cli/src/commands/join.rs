@@ -97,7 +97,7 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
         let may_set_up = node.is_none() && (token.is_some() || setup.is_given());
         let node = local_node(node, Some(&address)).await;
         if may_set_up && inherit::is_wanted(&setup, connect_plaintext(&node).await.is_ok()) {
-            installed = inherit::start(&setup, &address, new_member.region.as_str(), token.as_ref()).await?;
+            installed = inherit::start(&setup, &address, new_member.region.as_str(), token.as_ref(), witness).await?;
         }
         let node = installed.as_ref().map_or(node, |config| config.endpoint());
         if !skip_checks {

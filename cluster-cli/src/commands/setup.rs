@@ -8,7 +8,7 @@ pub(super) mod first;
 pub(super) mod inherit;
 mod machine;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -62,10 +62,21 @@ impl SetupArgs {
     }
 }
 
+fn installed_config() -> Option<NodeConfig> {
+    NodeConfig::parse(&std::fs::read_to_string(CONFIG_PATH).ok()?).ok()
+}
+
+/// The public address of this machine, if its node is behind NAT.
+pub(super) fn translated_address() -> Option<IpAddr> {
+    let config = installed_config()?;
+    let public = config.text("peer.address")?.parse::<SocketAddr>().ok()?.ip();
+    let local = config.listener("peer")?.ip();
+    (public != local && !local.is_unspecified()).then_some(public)
+}
+
 /// The admin socket of the installed node, if that node has ever run and the user has not chosen a separate home.
 pub(crate) fn installed_node() -> Option<String> {
-    let text = std::fs::read_to_string(CONFIG_PATH).ok().filter(|_| env_path("LONGSHORE_HOME").is_none())?;
-    let config = NodeConfig::parse(&text).ok()?;
+    let config = installed_config().filter(|_| env_path("LONGSHORE_HOME").is_none())?;
     // Only root can look into the data directory.
     let may_exist = |path: PathBuf| path.try_exists().unwrap_or(true);
     (may_exist(config.socket()) || may_exist(config.data().join("identity"))).then(|| config.endpoint())

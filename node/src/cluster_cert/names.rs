@@ -24,6 +24,8 @@ pub(super) enum Purpose {
     Scheduled,
     /// An operator has asked for an order.
     Requested,
+    /// An order has failed, perhaps because of a name that is no longer delegated.
+    Retry,
     /// A renewal has failed, perhaps because of a new name.
     Fallback,
 }
@@ -34,7 +36,8 @@ pub(super) fn select(candidates: &[Candidate], purpose: Purpose) -> Vec<String> 
     let is_wanted = |candidate: &&Candidate| match candidate.outlook {
         _ if purpose == Purpose::Fallback && !candidate.is_covered => false,
         Outlook::Confirmed => true,
-        Outlook::Impossible => false,
+        // Clients may still use a name whose check fails, so only a failed order drops it.
+        Outlook::Impossible => candidate.is_covered && matches!(purpose, Purpose::Scheduled | Purpose::Requested),
         _ if candidate.is_covered || purpose == Purpose::Requested => true,
         Outlook::Unknown => !has_confirmed && candidate.age >= UNKNOWN_WAIT,
         Outlook::Unlikely => !has_confirmed && candidate.age >= UNLIKELY_WAIT,
@@ -53,7 +56,7 @@ pub(super) fn select(candidates: &[Candidate], purpose: Purpose) -> Vec<String> 
 #[cfg(test)]
 mod tests {
     use Outlook::{Confirmed, Impossible, Unknown, Unlikely};
-    use Purpose::{Fallback, Requested, Scheduled};
+    use Purpose::{Fallback, Requested, Retry, Scheduled};
 
     use super::*;
 
@@ -81,12 +84,13 @@ mod tests {
         }
         assert_eq!(select(&[new(Unknown, 60), old(Unknown)], Scheduled), ["new", "old"]);
         assert_eq!(select(&[new(Unknown, 60), old(Unknown)], Fallback), ["old"]);
-        assert_eq!(select(&[new(Impossible, 60), old(Impossible)], Scheduled), ["old"]);
+        assert_eq!(select(&[new(Impossible, 60), old(Impossible)], Retry), ["old"]);
     }
 
     #[test]
     fn certificate_has_every_name_that_is_delegated() {
         assert_eq!(select(&[new(Confirmed, 0), old(Confirmed)], Scheduled), ["new", "old"]);
-        assert_eq!(select(&[new(Confirmed, 0), old(Impossible)], Scheduled), ["new"]);
+        assert_eq!(select(&[new(Confirmed, 0), old(Impossible)], Scheduled), ["new", "old"]);
+        assert_eq!(select(&[new(Confirmed, 0), old(Impossible)], Retry), ["new"]);
     }
 }

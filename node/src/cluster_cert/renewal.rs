@@ -113,7 +113,8 @@ impl Renewer<'_> {
         let purpose = match row.failures {
             0 if row.is_due && !schedule.awaits_delegation => Purpose::Requested,
             failures if failures % 2 == 1 && is_renewal => Purpose::Fallback,
-            _ => Purpose::Scheduled,
+            0 => Purpose::Scheduled,
+            _ => Purpose::Retry,
         };
         Some(names::select(&candidates, purpose)).filter(|names| !names.is_empty() || candidates.is_empty())
     }

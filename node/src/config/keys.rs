@@ -199,6 +199,9 @@ sections! {
         /// Measure the round-trip time of registry clients, and direct a network to another region if that is clearly
         /// faster.
         round_trips: bool = Set("true");
+        /// Check that the parent zone delegates the registry's name. Turn this off on every node if your resolvers
+        /// forward the name to the nodes instead.
+        check_delegation: bool = Set("true");
         /// GeoIP country database in CSV or MaxMind DB format, reloaded when it changes. Use the same file on every
         /// node.
         countries: Option<PathBuf> = Unset("\"/etc/longshore/countries.mmdb\"");

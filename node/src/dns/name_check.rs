@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use admin::Services;
 use admin::types::{CheckResult, NameReport};
-use itertools::Itertools as _;
 use parking_lot::Mutex;
 use runtime::Backoff;
 use runtime::clock::{self, Instant};
@@ -22,9 +21,6 @@ pub(crate) use self::findings::{Outlook, is_public};
 use super::eligibility::{Cause, Exclusion};
 use super::{DnsServer, keys, probe};
 
-/// Besides the leader, this many members check. Then each is checked by others, and the load on the parent zone does
-/// not grow with the cluster.
-const OBSERVERS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// While something is wrong, so that a repair is noticed soon.
@@ -35,7 +31,7 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct NameState {
     pub(crate) outlook: Outlook,
     pub(crate) since: Instant,
-    /// The name was confirmed after a check had found an obstacle.
+    /// The name was confirmed after an earlier check could not confirm it.
     pub(crate) is_repaired: bool,
 }
 
@@ -58,7 +54,7 @@ pub(super) struct NameChecker {
 /// What the arriving queries show.
 #[derive(Clone, Default)]
 struct QuerySources {
-    /// When another machine last sent one.
+    /// When another machine last sent one for a name of the zone.
     last_at: Option<Instant>,
     /// The resolvers of this machine.
     resolvers: Vec<IpAddr>,
@@ -79,7 +75,7 @@ impl NameChecker {
         let mut states = self.states.lock();
         let next = |(name, outlook): (String, Outlook)| {
             let before = states.get(&name).copied();
-            let is_repaired = outlook == Outlook::Confirmed && before.is_some_and(|it| it.outlook != Outlook::Unknown);
+            let is_repaired = outlook == Outlook::Confirmed && before.is_some();
             let new = NameState { outlook, since: clock::now(), is_repaired };
             (name, before.filter(|before| before.outlook == outlook).unwrap_or(new))
         };
@@ -140,7 +136,10 @@ impl DnsServer {
                 addresses: member.addresses,
                 is_mapped: mapped.iter().any(|(_, to)| *to == region.id),
                 is_settled: !matches!(member.exclusion, Some(Exclusion::NotReady | Exclusion::Leaving)),
-                is_withdrawn: matches!(member.exclusion, Some(Exclusion::Cordoned | Exclusion::Leaving)),
+                is_withdrawn: matches!(
+                    member.exclusion,
+                    Some(Exclusion::NoAddress | Exclusion::Cordoned | Exclusion::Leaving)
+                ),
                 fails_probes: member.exclusion == Some(Exclusion::Unhealthy(Cause::ProbeFailed)),
             }));
         }
@@ -151,6 +150,7 @@ impl DnsServer {
             zones: names.into_iter().map(|name| findings::zone(ds(&name), name, &members)).collect(),
             members,
             local: services.metadata.identity().member,
+            checks_delegation: self.0.settings.checks_delegation,
             listen_port: self.listen().map(|address| address.port()),
         }))
     }
@@ -162,11 +162,7 @@ impl DnsServer {
         let mut previous = None;
         let mut due = clock::now();
         loop {
-            let is_observer = |subject: &Subject| {
-                let candidates = subject.members.iter().filter(|member| !member.addresses.registry.is_empty());
-                services.metadata.quorum().is_leader
-                    || candidates.take(OBSERVERS).map(|member| member.id).contains(&subject.local)
-            };
+            let is_observer = |subject: &Subject| services.metadata.quorum().is_leader || subject.is_observer();
             let subject = self.read_subject(&services).ok().flatten().filter(is_observer);
             if subject != previous {
                 backoff = new_backoff();

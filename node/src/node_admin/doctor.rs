@@ -8,7 +8,7 @@ pub(crate) mod responder;
 pub(crate) mod store;
 
 use admin::cluster::links;
-use admin::types::{DiagnoseRequest, DiagnoseResponse, Finding, NodeStatusRequest};
+use admin::types::{CheckResult, DiagnoseRequest, DiagnoseResponse, Finding, NodeStatusRequest};
 use admin::{Error, Services};
 use consensus::PathMtu;
 use domain::KeyId;
@@ -38,9 +38,13 @@ pub(crate) async fn diagnose(server: &Server, request: DiagnoseRequest) -> Resul
     if let Some(services) = &services {
         links.extend(peers.iter().map(|(node, member)| check_peer(&config, services, node, member)));
     }
-    let (links, names, store) =
+    let (links, mut names, store) =
         tokio::join!(join_all(links), names::check_member(server, dns_name.as_deref()), store::check(server, None));
-    Ok(DiagnoseResponse { findings: [vec![check_quorum(services.as_deref()), store], names, links.concat()].concat() })
+    let links = links.concat();
+    // The other ports of a member that is down say nothing new.
+    let failures = links.iter().filter(|link| link.check == "reachability" && link.result() == CheckResult::Failed);
+    names.retain(|finding| failures.clone().all(|failure| failure.peer_member != finding.peer_member));
+    Ok(DiagnoseResponse { findings: [vec![check_quorum(services.as_deref()), store], names, links].concat() })
 }
 
 fn check_quorum(services: Option<&Services>) -> Finding {

@@ -46,7 +46,8 @@ fn permits(count: u64) -> usize {
 /// The name server advertises `dns.server_addresses`, falling back to its listen address and then to the registry's
 /// addresses.
 pub(super) fn dns_settings(node_config: &Config) -> dns::Settings {
-    let Dns { listen, addresses, server_addresses, rate_limit, round_trips, countries } = &node_config.dns;
+    let Dns { listen, addresses, server_addresses, rate_limit, round_trips, countries, check_delegation } =
+        &node_config.dns;
     let listen_ip = listen.map(|listen| listen.ip()).filter(|ip| !ip.is_unspecified());
     let servers = match (listen, listen_ip) {
         (None, _) => Vec::new(),
@@ -59,6 +60,7 @@ pub(super) fn dns_settings(node_config: &Config) -> dns::Settings {
         addresses: addresses.0.clone(),
         servers,
         public_url: node_config.public_url(),
+        checks_delegation: *check_delegation,
         rate_limit: rate_limit.0,
         measured_listener: round_trips.then_some(node_config.http.listen),
         countries: countries.clone(),

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::rpc::{DnsStatus, all_addresses, current_dns_status, dns_status};
 use super::{delegation_records, zone_name};
+use crate::commands::setup::translated_address;
 use crate::output::{outln, print_json, warn};
 use crate::value_parsers::name_server;
 use crate::{Endpoints, Failure, Output};
@@ -72,10 +73,15 @@ pub(crate) async fn run(DnsCheck { parents, resolver, port, endpoints, output }:
             vec![ServerReport::new("parent zone".to_owned(), Err(format!("{reason}; specify a server with --parent")))]
         }
     };
+    let own = translated_address();
+    warn(&own.map(|own| format!("{own} is not checked, because NAT may keep this machine from reaching itself there")));
     let mut nodes = Vec::new();
     for region in &expected.status.regions {
         for server in &region.servers {
             let Ok(address) = server.parse().map(|ip| SocketAddr::new(ip, port)) else { continue };
+            if Some(address.ip()) == own {
+                continue;
+            }
             let member = region.members.iter().find(|member| member.servers.contains(server));
             let name = member.map_or(&region.region, |member| &member.member);
             nodes.extend([("UDP", false), ("TCP", true)].map(|(transport, over_tcp)| async move {
@@ -84,7 +90,7 @@ pub(crate) async fn run(DnsCheck { parents, resolver, port, endpoints, output }:
             }));
         }
     }
-    let (nodes, registries) = tokio::join!(join_all(nodes), check_registries(&expected.status));
+    let (nodes, registries) = tokio::join!(join_all(nodes), check_registries(&expected.status, own));
     reports.extend(nodes.into_iter().chain(registries));
     warn(&expected.status.warnings);
     if output.json {
@@ -102,16 +108,18 @@ pub(crate) async fn run(DnsCheck { parents, resolver, port, endpoints, output }:
     Err(Failure::failed(format!("DNS check failed for {name}"), hint))
 }
 
-/// Connects to each registry address that this machine has a route to.
-async fn check_registries(status: &DnsStatus) -> Vec<ServerReport> {
+/// Connects to each registry address that this machine has a route to, except its `own`.
+async fn check_registries(status: &DnsStatus, own: Option<IpAddr>) -> Vec<ServerReport> {
     let mut checks = Vec::new();
     for member in status.regions.iter().flat_map(|region| &region.members) {
         let Ok(port @ 1..) = u16::try_from(member.port) else { continue };
         let addresses = member.addresses.iter().flat_map(|address| address.parse()).map(|ip| SocketAddr::new(ip, port));
-        checks.extend(addresses.filter(|address| dns_check::has_route(*address)).map(|address| async move {
-            let result = dns_check::probe_registry(address).await.map(|()| Vec::new());
-            ServerReport::new(format!("registry of {} at {address}", member.member), result)
-        }));
+        checks.extend(addresses.filter(|address| Some(address.ip()) != own && dns_check::has_route(*address)).map(
+            |address| async move {
+                let result = dns_check::probe_registry(address).await.map(|()| Vec::new());
+                ServerReport::new(format!("registry of {} at {address}", member.member), result)
+            },
+        ));
     }
     join_all(checks).await
 }

@@ -1,6 +1,6 @@
 //! `dns set`, `dns stop` and `dns remove-name`, and the guards that keep other commands from ending the name.
 
-use health::cluster::MemberEntry;
+use health::cluster::{MemberEntry, RegionState};
 use health::name::{CERTIFICATE, DELEGATION, Outcome};
 use itertools::Itertools as _;
 use proto::admin::DnsName;
@@ -103,18 +103,19 @@ fn removal_obstacles(cluster: &Cluster, status: &DnsStatus, name: &str) -> Vec<S
     obstacles.into_iter().chain(failures.map(|check| check.message).unique()).collect()
 }
 
-/// Fails if the parent zone lists only name servers that are about to leave, and that still work.
+/// Fails if the parent zone lists no working name server besides those that are about to leave.
 pub(in crate::commands) fn check_leave(
     cluster: &Cluster,
     is_leaving: impl Fn(MemberEntry<'_>) -> bool,
 ) -> Result<(), Failure> {
-    let delegated = health::name::delegated_members(cluster);
-    if delegated.iter().all(|entry| entry.node().is_none()) || !delegated.iter().all(|entry| is_leaving(*entry)) {
+    let mut delegated = health::name::delegated_members(cluster);
+    delegated.retain(|entry| entry.node().is_some() && entry.member.is_some_and(|it| it.state != RegionState::Leaving));
+    if delegated.is_empty() || !delegated.iter().all(|entry| is_leaving(*entry)) {
         return Ok(());
     }
     let names = delegated.iter().map(|entry| entry.name).join(", ");
     Err(Failure::refused(
-        format!("the registry's name would stop resolving, because the parent zone delegates it only to {names}"),
-        "add the other records of `cluster-cli dns delegation` to the parent zone, and wait for their TTL",
+        format!("the registry's name would stop resolving, because only {names} is delegated and working"),
+        "start the other name servers, or add their records from `cluster-cli dns delegation` to the parent zone",
     ))
 }

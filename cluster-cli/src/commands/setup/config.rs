@@ -108,7 +108,8 @@ impl NodeConfig {
         }
         let is_behind_nat = self.text("peer.address").is_some();
         if let Some(public) = args.public_address.or((local != listener.ip() && !is_behind_nat).then_some(local)) {
-            let addresses = Value::from(vec![public.to_string()]);
+            let others = self.addresses().filter(|address| address.is_ipv4() != public.is_ipv4());
+            let addresses = Value::from([public].into_iter().chain(others).map(|it| it.to_string()).collect_vec());
             if public != local || is_behind_nat {
                 self.0.insert("peer.address".to_owned(), SocketAddr::new(public, listener.port()).to_string().into());
                 self.0.extend(self.listener("dns").map(|_| ("dns.server_addresses".to_owned(), addresses.clone())));
@@ -131,9 +132,12 @@ impl NodeConfig {
 
     /// True if these are the addresses in `dns.addresses`. Without that key, any will do.
     pub(super) fn has_addresses(&self, addresses: &[String]) -> bool {
-        let own = self.0.get("dns.addresses").and_then(Value::as_array).into_iter().flatten();
-        let mut own = own.filter_map(|address| address.as_str()?.parse::<IpAddr>().ok());
-        !addresses.is_empty() && own.all(|address| addresses.contains(&address.to_string()))
+        !addresses.is_empty() && self.addresses().all(|address| addresses.contains(&address.to_string()))
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let listed = self.0.get("dns.addresses").and_then(Value::as_array).into_iter().flatten();
+        listed.filter_map(|address| address.as_str()?.parse().ok())
     }
 
     pub(super) fn data(&self) -> &Path {

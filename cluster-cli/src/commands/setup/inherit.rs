@@ -30,6 +30,7 @@ pub(in crate::commands) async fn start(
     address: &str,
     region: &str,
     token: Option<&Token>,
+    is_witness: bool,
 ) -> Result<Option<NodeConfig>, Failure> {
     let machine = Machine::inspect(args)?;
     // A purge keeps the data, and the next installation brings a file with which no other machine reaches the node.
@@ -58,7 +59,16 @@ pub(in crate::commands) async fn start(
             let token = token.ok_or_else(|| Failure::usage("a join token is required", TOKEN_HINT))?;
             match (probe(address, token).await, machine.current().filter(|it| it.data().join("join").exists())) {
                 (Ok(cluster), _) if cluster.dns_name.is_empty() && !args.is_given() => return Ok(None),
-                (Ok(cluster), _) => plan(&machine, args, &inherit(cluster, args, region)?, region)?,
+                (Ok(cluster), _) => {
+                    let mut service = inherit(cluster, args, region)?;
+                    // A witness gets no clients, so it needs a public address only to be a name server.
+                    if is_witness && service.is_public && args.public_address.is_none() {
+                        service.is_public = false;
+                        service.serves_dns &=
+                            !dns_check::is_private(address::choose(&address::interfaces()?, args.address, None)?);
+                    }
+                    plan(&machine, args, &service, region)?
+                }
                 (Err(_), Some(interrupted)) => interrupted,
                 (Err(failure), None) => return Err(failure),
             }

@@ -10,8 +10,9 @@ use itertools::Itertools as _;
 use state::rows::DnsMember;
 
 pub(super) const DNS_PORT: u16 = 53;
-/// `cluster-cli dns check` lists the others.
-const FAULTS_SHOWN_MAX: usize = 5;
+/// Besides the leader, this many members check. Then each is checked by others, and the load on the parent zone does
+/// not grow with the cluster.
+const OBSERVERS: usize = 3;
 const RECORDS_HINT: &str = "make the parent zone's records match `cluster-cli dns delegation`";
 
 /// What is checked.
@@ -22,6 +23,7 @@ pub(super) struct Subject {
     /// Oldest first.
     pub(super) members: Vec<Member>,
     pub(super) local: MemberId,
+    pub(super) checks_delegation: bool,
     /// Of this node's name server.
     pub(super) listen_port: Option<u16>,
 }
@@ -38,7 +40,7 @@ pub(super) struct Member {
     pub(super) is_mapped: bool,
     /// It neither joins nor leaves.
     pub(super) is_settled: bool,
-    /// It is cordoned or leaves, and so gets no clients.
+    /// It is a witness, is cordoned or leaves, and so gets no clients.
     pub(super) is_withdrawn: bool,
     /// It is out of rotation, because it is healthy but `/healthz` fails at its address.
     pub(super) fails_probes: bool,
@@ -55,6 +57,8 @@ pub(super) struct Survey {
     pub(super) own_failure: Option<String>,
     /// The machine's resolver finds the name servers without a delegation.
     pub(super) is_forwarded: bool,
+    /// Another machine has recently queried this node's name server.
+    pub(super) is_queried: bool,
 }
 
 pub(super) enum Parent {
@@ -101,6 +105,26 @@ pub(super) fn zone(ds: Vec<String>, name: String, members: &[Member]) -> Zone {
 }
 
 impl Subject {
+    fn serving(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.addresses.registry.is_empty())
+    }
+
+    fn has_several_regions(&self) -> bool {
+        !self.serving().map(|member| &member.region).all_equal()
+    }
+
+    /// The oldest members check, each in another region if there are several.
+    pub(super) fn is_observer(&self) -> bool {
+        let distinct = self.serving().unique_by(|it| if self.has_several_regions() { &it.region } else { &it.name });
+        distinct.take(OBSERVERS).any(|member| member.id == self.local)
+    }
+
+    /// Siblings are behind the same firewall or NAT, so other regions judge them better.
+    fn can_judge(&self, member: &Member) -> bool {
+        let is_sibling = |own: &Member| own.id == self.local && own.id != member.id && own.region == member.region;
+        !self.has_several_regions() || !self.members.iter().any(is_sibling)
+    }
+
     /// False in a trial on one machine, where no resolver could use the name servers.
     pub(super) fn has_public_dns_port(&self) -> bool {
         self.listen_port == Some(DNS_PORT) || self.zones[0].servers.iter().any(|server| !server.address.is_loopback())
@@ -154,6 +178,8 @@ pub(super) fn outlooks(subject: &Subject, survey: &Survey) -> Vec<(String, Outlo
             Delegation::Missing if zone.is_private() => Outlook::Unlikely,
             Delegation::Missing | Delegation::Broken | Delegation::External => Outlook::Impossible,
         },
+        // The parent zone exists, so the CA would find out whether it delegates the name. A query suggests that it does.
+        Parent::Silent if !survey.is_queried => Outlook::Unlikely,
         Parent::NotNeeded(_) | Parent::NotFound(_) | Parent::Silent => Outlook::Unknown,
     };
     subject.zones.iter().zip(&survey.parents).map(|(zone, it)| (zone.name.clone(), outlook(zone, it))).collect()
@@ -174,9 +200,9 @@ pub(super) fn report(subject: &Subject, survey: &Survey) -> NameReport {
     let is_public = is_public(subject.members.iter().map(|member| &member.addresses.registry[..]));
     let mut report = NameReport { findings: vec![delegation(subject, survey)], ..NameReport::default() };
     for member in &subject.members {
-        report.findings.extend(name_server(subject, survey, member));
+        let probed = [name_server(subject, survey, member), registry_port(survey, member)];
+        report.findings.extend(probed.into_iter().flatten().filter(|_| subject.can_judge(member)));
         report.findings.extend(private_address(member).filter(|_| is_public));
-        report.findings.extend(registry_port(survey, member));
         report.delegated_members.extend(member.is_delegated(&survey.parents[0]).then(|| member.name.clone()));
     }
     report
@@ -204,8 +230,9 @@ fn delegation(subject: &Subject, survey: &Survey) -> Finding {
         (Delegation::Cluster(addresses), None) => passed(&format!("is delegated to {}", addresses.iter().join(", "))),
         (_, None) => passed("is served by another DNS service"),
         (_, Some(worst)) => {
-            let shown = if *delegation == Delegation::Missing { 1 } else { FAULTS_SHOWN_MAX };
-            let message = faults.iter().take(shown).map(|fault| &fault.message).join("; ");
+            // The most serious fault often explains the others, and `cluster-cli dns check` lists them all.
+            let peers = faults.iter().filter(|fault| fault.is_serious == worst.is_serious);
+            let message = peers.take(4).map(|fault| &fault.message).join("; ");
             let result = if worst.is_serious { CheckResult::Failed } else { CheckResult::Warning };
             finding(DELEGATION, result, message, RECORDS_HINT)
         }
@@ -216,15 +243,15 @@ fn name_server(subject: &Subject, survey: &Survey, member: &Member) -> Option<Fi
     let hint = "open port 53 of that machine to everyone, for UDP and TCP";
     let parent = &survey.parents[0];
     if member.id == subject.local {
-        let message =
-            format!("its name server gets no queries, and the resolver fails ({})", survey.own_failure.as_ref()?);
+        let message = format!("its name server gets no queries, and a lookup fails ({})", survey.own_failure.as_ref()?);
         return Some(member.finding(NAME_SERVER, CheckResult::Failed, message, hint));
     }
     let probes = survey.servers.iter().filter(|probe| probe.member == member.id).collect_vec();
     let Some((probe, failure)) = probes.iter().find_map(|probe| Some((probe, probe.failure.as_ref()?))) else {
         let addresses = probes.iter().map(|probe| probe.address).unique().join(", ");
         let message = format!("{addresses} answers over UDP and TCP");
-        return (!probes.is_empty()).then(|| member.finding(NAME_SERVER, CheckResult::Ok, message, ""));
+        let result = passed(probes.len() / 2, &member.addresses.servers)?;
+        return Some(member.finding(NAME_SERVER, result, message, ""));
     };
     let transport = if probe.over_tcp { "TCP" } else { "UDP" };
     let message = format!("its name server at {} fails over {transport}: {failure}", probe.address);
@@ -241,12 +268,12 @@ fn name_server(subject: &Subject, survey: &Survey, member: &Member) -> Option<Fi
 }
 
 fn private_address(member: &Member) -> Option<Finding> {
-    let addresses = &member.addresses.registry;
-    let message = format!("{} is a private address, which clients on the Internet cannot reach", addresses.first()?);
+    let registry = member.addresses.registry.iter().filter(|_| !member.is_withdrawn);
+    let address = registry.chain(&member.addresses.servers).find(|address| is_private(**address))?;
+    let message = format!("{address} is a private address, which clients on the Internet cannot reach");
     let hint = "repeat `cluster-cli join` there with --public-address, or set its dns.addresses. If the region serves \
                 a private network, declare that with `cluster-cli dns map`";
-    let is_mistake = addresses.iter().copied().all(is_private) && !member.is_mapped && !member.is_withdrawn;
-    is_mistake.then(|| member.finding(ADDRESS, CheckResult::Failed, message, hint))
+    (!member.is_mapped).then(|| member.finding(ADDRESS, CheckResult::Failed, message, hint))
 }
 
 fn registry_port(survey: &Survey, member: &Member) -> Option<Finding> {
@@ -261,7 +288,12 @@ fn registry_port(survey: &Survey, member: &Member) -> Option<Finding> {
         return failed(message, "check the firewall or proxy in front of it, and its dns.addresses");
     }
     let message = format!("{} accepts connections", probes.iter().map(|probe| probe.address).join(", "));
-    (!probes.is_empty()).then(|| member.finding(REGISTRY_PORT, CheckResult::Ok, message, ""))
+    Some(member.finding(REGISTRY_PORT, passed(probes.len(), &member.addresses.registry)?, message, ""))
+}
+
+/// A node that has no route to some of the addresses must not overrule one that finds a fault there.
+fn passed(probed: usize, addresses: &[IpAddr]) -> Option<CheckResult> {
+    (probed > 0).then_some(if probed == addresses.len() { CheckResult::Ok } else { CheckResult::Skipped })
 }
 
 #[cfg(test)]
@@ -288,7 +320,7 @@ mod tests {
         };
         let members: Vec<Member> = (1..).zip(addresses).map(member).collect();
         let zones = vec![zone(Vec::new(), "r.test".to_owned(), &members)];
-        Subject { zones, members, local: MemberId(1), listen_port: Some(DNS_PORT) }
+        Subject { zones, members, local: MemberId(1), checks_delegation: true, listen_port: Some(DNS_PORT) }
     }
 
     fn answered(delegation: Delegation) -> Survey {
@@ -332,6 +364,23 @@ mod tests {
         mixed.members[1].is_mapped = true;
         assert_eq!(failed(&mixed, &survey), [""; 0]);
         assert_eq!(failed(&subject([PRIVATE[0], PUBLIC[1]]), &survey), [""; 0]);
+    }
+
+    #[test]
+    fn witness_needs_no_public_address_unless_it_is_a_name_server() {
+        let mut mixed = subject([PUBLIC[0], PRIVATE[1]]);
+        mixed.members[1].is_withdrawn = true;
+        assert_eq!(failed(&mixed, &answered(Delegation::External)), ["address m2"]);
+        mixed.members[1].addresses.servers.clear();
+        assert_eq!(failed(&mixed, &answered(Delegation::External)), [""; 0]);
+    }
+
+    #[test]
+    fn order_waits_for_a_query_if_the_parent_zone_is_out_of_reach() {
+        let outlook = |is_queried| {
+            outlooks(&subject(PUBLIC), &Survey { parents: vec![Parent::Silent], is_queried, ..Survey::default() })[0].1
+        };
+        assert_eq!([false, true].map(outlook), [Outlook::Unlikely, Outlook::Unknown]);
     }
 
     #[test]

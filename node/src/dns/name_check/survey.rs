@@ -31,19 +31,20 @@ pub(super) async fn run(subject: &Subject, queries: &Mutex<QuerySources>) -> Sur
         Survey { parents, servers: servers.concat(), registries: registries.concat(), ..Survey::default() };
     let has_recent_query = || queries.lock().last_at.is_some_and(|at| at.elapsed() < QUERY_AGE_MAX);
     // A firewall does not stop this node's own queries, and NAT may not return them.
-    if let Some(resolver) = resolvers.first()
-        && let Some(zone) = survey.zone_that_needs_this_node(subject)
-        && !has_recent_query()
-    {
-        let failure = dns_check::probe_through_resolver(*resolver, &zone.name).await.err();
-        survey.own_failure = failure.filter(|_| !has_recent_query()).map(|reason| format!("{resolver}: {reason}"));
+    if let Some(zone) = survey.zone_that_needs_this_node(subject).filter(|_| !has_recent_query()) {
+        let failure = dns_check::probe_through_resolvers(&resolvers, &zone.name).await.err();
+        survey.own_failure = failure.filter(|_| !has_recent_query());
     }
+    survey.is_queried = has_recent_query();
     let mut queries = queries.lock();
     queries.was_delegated |= !survey.parents[0].delegated().is_empty();
     Survey { is_forwarded: queries.is_resolver_asking && !queries.was_delegated, ..survey }
 }
 
 async fn ask_parents(subject: &Subject, zone: &Zone, resolvers: &[SocketAddr]) -> Parent {
+    if !subject.checks_delegation {
+        return Parent::NotNeeded("dns.check_delegation is off");
+    }
     if zone.servers.is_empty() {
         return Parent::NotNeeded("no member runs a name server");
     }

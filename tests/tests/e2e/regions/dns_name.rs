@@ -73,7 +73,7 @@ async fn closed_registry_port_fails_every_check_before_the_first_certificate() {
     })
     .await;
     assert!(operator.try_run("doctor").await.unwrap_err().contains("registry_port"));
-    let attach = format!("join {} --attach --region tokyo", cluster.regions[0].peer);
+    let attach = format!("join {} --attach --region tokyo", operator.0);
     let mut cli = tokio::process::Command::from(tests::binaries::cli());
     let joined = cli.args(attach.split(' ')).output().await.unwrap();
     assert!(String::from_utf8_lossy(&joined.stdout).contains("clients cannot use it"), "{joined:?}");

@@ -84,8 +84,8 @@ impl Zone {
         let listed: Vec<IpAddr> = referral.records.iter().filter_map(|record| record.data.parse().ok()).collect();
         let (delegated, omitted): (Vec<&Server>, Vec<&Server>) =
             self.servers.iter().partition(|server| listed.contains(&server.address));
-        if delegated.is_empty() && !referral.addresses.is_empty() {
-            let is_registry = referral.addresses.iter().any(|address| self.addresses.contains(address));
+        let is_registry = referral.addresses.iter().any(|address| self.addresses.contains(address));
+        if delegated.is_empty() && !referral.addresses.is_empty() && (is_registry || !referral.is_wildcard) {
             let addresses = referral.addresses.iter().join(", ");
             let fault = minor(format!("{name} is not delegated, and leads to {addresses}, which no member has"));
             let faults = Vec::from_iter((!is_registry).then_some(fault));
@@ -98,10 +98,12 @@ impl Zone {
         match regions[..] {
             [] => {
                 delegation = if referral.records.is_empty() { Delegation::Missing } else { Delegation::Broken };
-                faults.push(serious(format!("{name} does not resolve, because it is not delegated to the cluster")));
+                faults.push(serious(format!("{name} is not delegated to the cluster, so clients cannot find it")));
             }
             [only] if required.clone().any(|server| server.region != only) => {
-                faults.push(serious(format!("{name} is delegated only to {only}, and stops resolving if that fails")));
+                let others = required.clone().map(|server| &server.region).filter(|it| *it != only).unique().join(", ");
+                let effect = format!("so it stops resolving if {only} fails");
+                faults.push(serious(format!("{name} is delegated only to {only} and not to {others}, {effect}")));
             }
             _ => {}
         }
@@ -221,6 +223,12 @@ mod tests {
         let signed = Referral { ds: vec!["1 13 2 ab".to_owned()], ..referral(&[PARIS, VIRGINIA, TOKYO]) };
         assert_eq!(zone().judge(&signed).delegation, Delegation::Broken);
         assert_eq!(faults(&Zone { ds: signed.ds.clone(), ..zone() }, &signed), []);
+    }
+
+    #[test]
+    fn wildcard_of_the_parent_zone_does_not_hide_a_missing_delegation() {
+        let wildcard = Referral { addresses: vec![[192, 0, 2, 80].into()], is_wildcard: true, ..Referral::default() };
+        assert_eq!(zone().judge(&wildcard).delegation, Delegation::Missing);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use boxed::boxed;
 use dns_wire::base::iana::Rtype;
 use futures_util::future::{join_all, select_ok};
+use itertools::Itertools as _;
 
 use crate::client::{NameServer, Response};
 use crate::probe::has_route;
@@ -15,6 +16,8 @@ use crate::record::Record;
 
 /// A top-level domain has up to 13 servers. A delegation can have one for each region, and a few stale ones.
 const SERVERS_MAX: usize = 64;
+/// Only a wildcard answers for this label.
+const UNUSED_LABEL: &str = "longshore-wildcard-check";
 
 /// What one server of the parent zone says about the registry's name.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +28,8 @@ pub struct Referral {
     pub ds: Vec<String>,
     /// The addresses of the name itself, if other servers than the cluster's may answer for it.
     pub addresses: Vec<IpAddr>,
+    /// The parent zone gives that answer for every name.
+    pub is_wildcard: bool,
 }
 
 /// The resolvers in `/etc/resolv.conf`.
@@ -55,6 +60,12 @@ async fn ask_any(servers: Vec<NameServer>, name: &str, rtype: Rtype) -> Result<R
 async fn resolve(resolvers: &[SocketAddr], name: &str, rtype: Rtype) -> Result<Response, String> {
     let resolvers = resolvers.iter().copied().map(NameServer::resolver).collect();
     ask_any(resolvers, name, rtype).await.map_err(|reason| format!("resolver {reason}"))
+}
+
+/// Makes the resolvers query the zone's name servers. The name must be delegated, or they would cache its absence.
+#[boxed]
+pub async fn probe_through_resolvers(resolvers: &[SocketAddr], name: &str) -> Result<(), String> {
+    resolve(resolvers, name, Rtype::SOA).await.map(drop)
 }
 
 async fn addresses_of(resolvers: &[SocketAddr], host: &str) -> Result<Vec<IpAddr>, String> {
@@ -127,19 +138,47 @@ pub async fn ask_parent(parent: SocketAddr, name: &str, resolvers: &[SocketAddr]
     }
     let mut records: Vec<Record> = hosts.iter().map(|host| Record::new(name, 0, "NS", host)).collect();
     records.extend(inside.iter().flat_map(|host| response.glue(host)).cloned());
-    let found = join_all(outside.iter().take(SERVERS_MAX).map(|host| addresses_of(resolvers, host))).await;
+    let found = join_all(outside.iter().take(SERVERS_MAX).map(|host| host_addresses(server, resolvers, host))).await;
+    if inside.is_empty() && found.iter().all(Result::is_err) {
+        found.first().cloned().transpose()?;
+    }
     for (host, addresses) in outside.iter().zip(found) {
-        let host = host.trim_end_matches('.');
-        records.extend(addresses?.iter().map(|address| Record::address(host, 0, &address.to_string())));
+        let record = |address: &IpAddr| Record::address(host.trim_end_matches('.'), 0, &address.to_string());
+        records.extend(addresses.unwrap_or_default().iter().map(record));
     }
     let ds = server.query(name, Rtype::DS, None).await?.data(name, Rtype::DS);
-    // Glue alone makes the name exist, but without records of its own.
-    let is_served_elsewhere = if hosts.is_empty() {
-        let own = server.query(name, Rtype::A, None).await?;
-        !own.addresses.is_empty() || !own.data(name, Rtype::CNAME).is_empty()
-    } else {
-        inside.is_empty()
-    };
-    let addresses = if is_served_elsewhere { addresses_of(resolvers, name).await } else { Ok(Vec::new()) };
-    Ok(Referral { records, ds, addresses: addresses.unwrap_or_default() })
+    let mut referral = Referral { records, ds, ..Referral::default() };
+    if hosts.is_empty() {
+        let own = answer_for(server, name).await?;
+        // Glue alone makes the name exist, but without records of its own.
+        if own == Answer::default() {
+            return Ok(referral);
+        }
+        let (_, above) = name.split_once('.').unwrap_or_default();
+        if own == answer_for(server, &format!("{UNUSED_LABEL}.{above}")).await? {
+            return Ok(Referral { addresses: own.0, is_wildcard: true, ..referral });
+        }
+    }
+    if inside.is_empty() {
+        referral.addresses = addresses_of(resolvers, name).await.unwrap_or_default();
+    }
+    Ok(referral)
+}
+
+/// The addresses and the CNAME of a name.
+type Answer = (Vec<IpAddr>, Vec<String>);
+
+async fn answer_for(server: NameServer, name: &str) -> Result<Answer, String> {
+    let response = server.query(name, Rtype::A, None).await?;
+    let alias = response.data(name, Rtype::CNAME);
+    Ok((response.addresses.into_iter().sorted().collect(), alias))
+}
+
+/// For a name server outside the delegated zone. If it is in the parent zone, its record may not exist yet.
+async fn host_addresses(parent: NameServer, resolvers: &[SocketAddr], host: &str) -> Result<Vec<IpAddr>, String> {
+    let host = host.trim_end_matches('.');
+    match tokio::join!(parent.query(host, Rtype::A, None), parent.query(host, Rtype::AAAA, None)) {
+        (Ok(ipv4), Ok(ipv6)) if ipv4.is_authoritative => Ok([ipv4.addresses, ipv6.addresses].concat()),
+        _ => addresses_of(resolvers, host).await,
+    }
 }

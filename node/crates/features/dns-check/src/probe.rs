@@ -26,12 +26,6 @@ pub async fn probe_name_server(server: NameServer, name: &str) -> Result<Respons
     if soa.is_authoritative { Ok(soa) } else { Err("the server is not authoritative".to_owned()) }
 }
 
-/// Makes a resolver query the zone's name servers. The name must be delegated, or the resolver caches its absence.
-#[boxed]
-pub async fn probe_through_resolver(resolver: SocketAddr, name: &str) -> Result<(), String> {
-    NameServer::resolver(resolver).query(name, Rtype::SOA, None).await.map(drop)
-}
-
 /// Succeeds if the registry's port accepts a connection. It does that even before the first certificate.
 #[boxed]
 pub async fn probe_registry(address: SocketAddr) -> Result<(), String> {

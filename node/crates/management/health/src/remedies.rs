@@ -157,7 +157,7 @@ fn readiness_remedy(code: &str) -> Option<(&'static str, &'static str)> {
         }
         "name_server_unreachable" => ("A name server does not answer", "Confirm the repair with `cluster-cli doctor`."),
         "registry_unreachable" => ("Clients cannot connect", "Confirm the repair with `cluster-cli doctor`."),
-        "private_address" => ("The address is private", "Cordon the member until it has a public address."),
+        "private_address" => ("The address is private", "Confirm the repair with `cluster-cli dns show`."),
         "not_in_dns" => ("Missing from DNS", "Set `dns.addresses` on the node, and restart it."),
         "dns_routing_guess" => (
             "DNS routing is a guess",
