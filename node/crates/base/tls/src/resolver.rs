@@ -5,7 +5,7 @@
 //! the last good addresses, as in RFC 8767.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::pin;
 use std::sync::{Arc, LazyLock};
 use std::task::Poll;
@@ -26,6 +26,11 @@ const REFRESH_WAIT: Duration = Duration::from_millis(200);
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 const ADDRESSES_AGE_MAX: Duration = Duration::from_hours(7 * 24);
 const FAILURE_AGE_MAX: Duration = Duration::from_mins(1);
+/// How long a name server may take to confirm that a name does not exist.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// glibc ignores any further ones.
+const NAME_SERVERS_MAX: usize = 3;
+const NXDOMAIN: u8 = 3;
 const NAMES_MAX: usize = 16_384;
 /// Each running lookup occupies a thread.
 static THREADS: Semaphore = Semaphore::const_new(1024);
@@ -103,7 +108,12 @@ pub async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         }
         names.get_or_insert(host.clone(), Name::default).clone()
     };
-    let answer = resolve(&name, move || ask_system(&host)).await;
+    let has_addresses = matches!(name.borrow().answer, Some((Ok(_), _)));
+    let ask = move || match ask_system(&host) {
+        Err(failure) if has_addresses => Err(confirm(&host, failure, name_servers())),
+        answer => answer,
+    };
+    let answer = resolve(&name, ask).await;
     let mut addresses = answer.map_err(|failure| io::Error::other(failure.message))?;
     addresses.iter_mut().for_each(|address| address.set_port(port));
     Ok(addresses)
@@ -118,12 +128,6 @@ pub async fn lookup_authority(authority: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Whether the system's resolver knows the addresses of a name, or knows that it has none. Remembers nothing.
-#[boxed]
-pub async fn has_answer(host: String) -> bool {
-    resolve(&Name::default(), move || ask_system(&host)).await.err().is_none_or(|failure| failure.is_final)
-}
-
 fn ask_system(host: &str) -> Answer {
     let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
     let found = dns_lookup::getaddrinfo(Some(host), None, Some(hints)).map_err(|error| Failure {
@@ -131,6 +135,36 @@ fn ask_system(host: &str) -> Answer {
         message: io::Error::from(error).to_string(),
     })?;
     Ok(found.flatten().map(|info| info.sockaddr).collect())
+}
+
+/// The last module in `nsswitch.conf` decides the system's error, so with `hosts: files dns myhostname` an outage looks
+/// like a missing name. A failure therefore stays final only if one of the `servers` denies the name too.
+fn confirm(host: &str, failure: Failure, servers: Vec<SocketAddr>) -> Failure {
+    let is_denied = || servers.into_iter().find_map(|server| response_code(host, server)) == Some(NXDOMAIN);
+    Failure { is_final: failure.is_final && is_denied(), ..failure }
+}
+
+fn name_servers() -> Vec<SocketAddr> {
+    let config = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let parse = |line: &str| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse().ok();
+    config.lines().filter_map(parse).map(|address| SocketAddr::new(address, 53)).take(NAME_SERVERS_MAX).collect()
+}
+
+/// Sends a recursive query for an A record. Source: RFC 1035 §4.1.
+fn response_code(host: &str, server: SocketAddr) -> Option<u8> {
+    let id: [u8; 2] = ring::rand::generate(&ring::rand::SystemRandom::new()).ok()?.expose();
+    let mut query = vec![id[0], id[1], 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in host.split_terminator('.') {
+        query.push(u8::try_from(label.len()).ok()?);
+        query.extend(label.bytes());
+    }
+    query.extend([0, 0, 1, 0, 1]);
+    let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.set_read_timeout(Some(CONFIRMATION_TIMEOUT)).and_then(|()| socket.connect(server)).ok()?;
+    let mut header = [0; 4];
+    socket.send(&query).and_then(|_| socket.recv(&mut header)).ok()?;
+    header.starts_with(&id).then_some(header[3] & 0xf)
 }
 
 async fn resolve(name: &Name, ask: impl FnOnce() -> Answer + Send + 'static) -> Answer {
@@ -239,6 +273,28 @@ mod tests {
             history.begin(Instant::now() + age);
             history.finish(Err(Failure { message: String::new(), is_final }));
             assert!(history.answer.unwrap().0.is_err());
+        }
+    }
+
+    #[test]
+    fn missing_name_is_final_only_if_a_name_server_denies_it() {
+        const SERVFAIL: u8 = 2;
+        let missing = || Failure { message: String::new(), is_final: true };
+        for (code, is_final) in [(Some(NXDOMAIN), true), (Some(SERVFAIL), false), (None, false)] {
+            let server = UdpSocket::bind("127.0.0.1:0").unwrap();
+            let servers = vec![server.local_addr().unwrap()];
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    let mut packet = [0; 512];
+                    let (length, client) = server.recv_from(&mut packet).unwrap();
+                    assert_eq!(&packet[12..length], b"\x02s3\x04test\0\0\x01\0\x01");
+                    if let Some(code) = code {
+                        packet[2..4].copy_from_slice(&[0x81, 0x80 | code]);
+                        server.send_to(&packet[..length], client).unwrap();
+                    }
+                });
+                assert_eq!(confirm("s3.test.", missing(), servers).is_final, is_final, "{code:?}");
+            });
         }
     }
 
