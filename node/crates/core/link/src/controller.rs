@@ -73,6 +73,10 @@ pub(crate) struct Controller {
     pub(crate) round_trip: Duration,
     /// How many connections get segments.
     pub(crate) connections: usize,
+    /// The most that have got segments lately. They stay open, because each new connection would take another NAT port.
+    pub(crate) kept_connections: usize,
+    /// The limit that [`crate::ports`] has found.
+    pub(crate) allowed_connections: usize,
     pub(crate) load: NodeLoad,
     /// Bytes waited for the link during most of the last round.
     pub(crate) is_saturated: bool,
@@ -101,6 +105,8 @@ impl Controller {
         Controller {
             round_trip: Duration::ZERO,
             connections: CONNECTIONS_MIN,
+            kept_connections: CONNECTIONS_MIN,
+            allowed_connections: CONNECTIONS_MAX,
             load: NodeLoad::default(),
             is_saturated: false,
             capacity: None,
@@ -123,8 +129,9 @@ impl Controller {
     /// Called when bytes arrive after a pause.
     pub(crate) fn restart(&mut self, now: Instant) {
         let Controller { round_trip, connections, load, capacity, quiet_rounds, foreign_delay, .. } = *self;
-        *self =
-            Controller { round_trip, connections, load, capacity, quiet_rounds, foreign_delay, ..Controller::new(now) };
+        let Controller { kept_connections, allowed_connections, .. } = *self;
+        let new = Controller { kept_connections, allowed_connections, ..Controller::new(now) };
+        *self = Controller { round_trip, connections, load, capacity, quiet_rounds, foreign_delay, ..new };
     }
 
     fn capacity(&self) -> f64 {
@@ -181,7 +188,7 @@ impl Controller {
     }
 
     pub(crate) fn open_connections(&self) -> usize {
-        self.connections.max(CONNECTIONS_MIN)
+        self.kept_connections.min(self.allowed_connections).max(CONNECTIONS_MIN)
     }
 
     pub(crate) fn record_delay(&mut self, delay: Duration) {
@@ -266,7 +273,8 @@ impl Controller {
                 self.next_trial = now + TRIAL_PAUSE;
             }
         }
-        let share = (NODE_CONNECTIONS_MAX / (self.load.other_busy_links + 1)).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
+        let share = (NODE_CONNECTIONS_MAX / (self.load.other_busy_links + 1)).min(self.allowed_connections);
+        let share = share.clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
         let filled = (self.window() / CONNECTION_BYTES_MIN).max(1) as usize;
         if is_tcp_behind && may_add && self.connections < share && now >= self.next_trial {
             self.trial = Some(Trial { connections: self.connections, rate, rounds: 1 });
@@ -275,5 +283,6 @@ impl Controller {
             self.connections = self.connections.min(filled);
         }
         self.connections = self.connections.clamp(filled.min(CONNECTIONS_MIN), share);
+        self.kept_connections = self.kept_connections.clamp(self.connections, share);
     }
 }

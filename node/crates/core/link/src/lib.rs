@@ -16,6 +16,7 @@
 //! outbox                   which segment goes next, and where                        (no I/O)
 //! inbox                    reassembly                                                (no I/O)
 //! controller               the rate and the number of connections                    (no I/O)
+//! ports                    how many connections a NAT gateway allows                 (no I/O)
 //! delay, meter, activity   measurements                                              (no I/O)
 //! ```
 
@@ -29,6 +30,7 @@ mod link;
 mod links;
 mod meter;
 mod outbox;
+mod ports;
 mod relay;
 mod service;
 mod transfer;

@@ -16,6 +16,7 @@ use self::stream::{OutgoingStream, SMALL_BYTES};
 use crate::activity::Activity;
 use crate::controller::{CONNECTION_BYTES_MIN, CONNECTIONS_MIN, Controller, Limit, SEGMENT_BYTES_MIN};
 use crate::meter::{Meter, Speed};
+use crate::ports::Ports;
 
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 128 << 10;
 /// Unacknowledged segments on one connection.
@@ -63,6 +64,7 @@ pub(crate) struct Outbox {
     pub(crate) speed: Speed,
     streams: BTreeMap<u64, OutgoingStream>,
     connections: BTreeMap<u64, Connection>,
+    ports: Ports,
     /// The streams and offsets of the segments to send again.
     repeats: BTreeSet<(u64, u64)>,
     virtual_time: u64,
@@ -85,6 +87,7 @@ impl Outbox {
             speed: Speed::default(),
             streams: BTreeMap::new(),
             connections: BTreeMap::new(),
+            ports: Ports::default(),
             repeats: BTreeSet::new(),
             virtual_time: 0,
             latency: Duration::ZERO,
@@ -274,6 +277,7 @@ impl Outbox {
         }
         if now >= self.active_at + IDLE_MAX {
             self.controller.connections = CONNECTIONS_MIN;
+            self.controller.kept_connections = CONNECTIONS_MIN;
         }
         let period = self.controller.recovery_time();
         let overdue_after = self.latency.max(period * 2 / 3) * 3 / 2;
@@ -294,6 +298,10 @@ impl Outbox {
             }
         }
         closed.iter().for_each(|id| self.remove_connection(*id));
+        let is_working = !self.connections.is_empty() && self.waiting_since.is_none_or(|at| now < at + SILENCE_MAX / 2);
+        let wanted = self.controller.open_connections();
+        self.ports.observe(self.connections.len(), wanted, is_working.then_some(self.active_at), now);
+        self.controller.allowed_connections = self.ports.connections_max();
         closed
     }
 }

@@ -6,6 +6,7 @@ use super::network::{Network, ROUND_TRIP};
 use crate::activity::Priority::{Background, Urgent};
 use crate::controller::{CONNECTIONS_MAX, CONNECTIONS_MIN};
 use crate::inbox::BUFFERED_BYTES_MAX;
+use crate::ports::RESERVED_PORTS;
 
 const MBIT: f64 = 125_000.0;
 const ENDLESS: u64 = u64::MAX;
@@ -40,13 +41,40 @@ fn connections_are_added_while_each_is_slow() {
 }
 
 #[test]
-fn connections_that_raise_no_throughput_are_closed() {
+fn connections_that_raise_no_throughput_take_no_further_ports() {
     let mut network = busy(500.0, |network| {
         network.connection_rate = 50.0 * MBIT;
         network.is_policed = true;
     });
+    network.run(40_000);
+    assert!(network.used_ports() <= 4 * CONNECTIONS_MIN, "{}", network.used_ports());
+}
+
+#[test]
+fn link_behind_nat_leaves_ports_for_raft() {
+    for nat_ports in [28, 58] {
+        let mut network = busy(100.0, |network| {
+            network.connection_rate = MBIT / 2.0;
+            network.nat_ports = nat_ports;
+        });
+        network.run(140_000);
+        assert_eq!([network.connections.len(), network.used_ports()], [nat_ports - RESERVED_PORTS; 2]);
+        // Connections that replace dead ones need ports of their own.
+        network.dead_below = 4;
+        network.run(30_000);
+        assert_eq!(network.used_ports(), nat_ports - RESERVED_PORTS);
+    }
+}
+
+#[test]
+fn brief_failure_to_connect_sets_no_limit() {
+    let mut network = busy(100.0, |network| {
+        network.connection_rate = MBIT / 2.0;
+        network.nat_ports = CONNECTIONS_MIN;
+    });
+    network.nat_ports = usize::MAX;
     network.run(20_000);
-    assert!(network.connections.len() <= 4 * CONNECTIONS_MIN, "{}", network.connections.len());
+    assert_eq!(network.connections.len(), CONNECTIONS_MAX);
 }
 
 #[test]

@@ -42,6 +42,9 @@ pub(super) struct Network {
     pub(super) foreign_delay: Duration,
     /// Connections with a lower id deliver nothing.
     pub(super) dead_below: u64,
+    /// The ports that a NAT gateway has for data connections.
+    pub(super) nat_ports: usize,
+    closed_at: Vec<Instant>,
     pub(super) outbox: Outbox,
     pub(super) inbox: Inbox,
     pub(super) streams: Vec<Stream>,
@@ -74,6 +77,8 @@ impl Network {
             is_policed: false,
             foreign_delay: Duration::ZERO,
             dead_below: 0,
+            nat_ports: usize::MAX,
+            closed_at: Vec::new(),
             outbox,
             inbox: Inbox::default(),
             streams: Vec::new(),
@@ -115,6 +120,11 @@ impl Network {
         Outcome { shares: shares.collect(), queue: queue / milliseconds }
     }
 
+    /// The gateway frees a port two minutes after its connection has closed.
+    pub(super) fn used_ports(&self) -> usize {
+        self.connections.len() + self.closed_at.iter().filter(|at| self.now < **at + Duration::from_mins(2)).count()
+    }
+
     fn schedule(&mut self, time: Instant, event: Event) {
         self.events.entry(time).or_default().push(event);
     }
@@ -146,7 +156,8 @@ impl Network {
         self.next_tick = self.now + ROUND_TRIP / 4;
         let closed = self.outbox.tick(self.now);
         self.connections.retain(|id, _| !closed.contains(id));
-        while self.connections.len() < self.outbox.controller.open_connections() {
+        self.closed_at.extend(closed.iter().map(|_| self.now));
+        while self.connections.len() < self.outbox.controller.open_connections() && self.used_ports() < self.nat_ports {
             self.connections.insert(self.opened, self.now);
             self.outbox.add_connection(self.opened);
             self.opened += 1;
