@@ -73,6 +73,7 @@ async fn check_peer(config: &Config, services: &Services, peer: &rows::Node, mem
     });
     let mtu = services.metadata.peers.mtu(peer.id).map_or(SAFE_MTU, |mtu| mtu.min(SAFE_MTU));
     let dialer = dialer.unwrap_or_else(PeerDialer::plaintext).with_mtu(Some(mtu));
+    let loss = link::measure_loss(address, dialer.clone());
     let measured = async {
         let client = connect(address, Some(dialer)).await?;
         link::measure(|| async {
@@ -81,8 +82,8 @@ async fn check_peer(config: &Config, services: &Services, peer: &rows::Node, mem
         })
         .await
     };
-    let (measured, path) = tokio::join!(measured, services.metadata.peers.measure_mtu(peer.id));
-    let found = match measured {
+    let (measured, path, loss) = tokio::join!(measured, services.metadata.peers.measure_mtu(peer.id), loss);
+    let mut found = match measured {
         Ok(sample) => {
             let mut found = findings::measured(address, &sample, services.metadata.timing().profile);
             let link = services.replication.progress().sources.into_iter().find(|(node, _)| *node == peer.id);
@@ -93,6 +94,8 @@ async fn check_peer(config: &Config, services: &Services, peer: &rows::Node, mem
         Err(_) if matches!(path, PathMtu::Limited(_)) => vec![findings::mtu(path)],
         Err(error) => vec![findings::unreachable(address, &error)],
     };
+    // A path with a low MTU loses every large packet.
+    found.extend(findings::loss(&loss).filter(|_| !matches!(path, PathMtu::Limited(_))));
     let label =
         |finding| Finding { peer: member.region_name.to_string(), peer_member: member.name.to_string(), ..finding };
     found.into_iter().map(label).collect()

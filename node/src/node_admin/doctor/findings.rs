@@ -3,6 +3,7 @@
 use admin::cluster::links;
 use admin::types::{CheckResult, Finding, Link};
 use consensus::{PathMtu, Profile};
+use tls::tcp_info::TcpStats;
 
 use super::link::Sample;
 use crate::peer_probe::ProbeError;
@@ -15,6 +16,9 @@ pub(super) const VOTERS_HINT: &str = "start or reconnect a majority of the votin
 const OFFSET_WARNING_MS: u64 = 1_000;
 /// An offset at which regions begin to disagree on the validity of OIDC tokens and new certificates.
 const OFFSET_FAILURE_MS: u64 = 30_000;
+/// A warning needs both, so that a stray loss in a short test raises none.
+const LOSS_WARNING_PERCENT: u64 = 3;
+const LOSS_WARNING_PACKETS: u64 = 4;
 
 #[derive(Clone, Copy)]
 pub(super) enum Check {
@@ -22,6 +26,7 @@ pub(super) enum Check {
     RoundTrip,
     Throughput,
     Mtu,
+    PacketLoss,
     Clock,
     Certificate,
     Store,
@@ -54,6 +59,7 @@ impl Check {
             Check::RoundTrip => "round_trip",
             Check::Throughput => "throughput",
             Check::Mtu => "mtu",
+            Check::PacketLoss => "packet_loss",
             Check::Clock => "clock",
             Check::Certificate => "certificate",
             Check::Store => "store",
@@ -122,6 +128,17 @@ pub(super) fn mtu(found: PathMtu) -> Finding {
     }
 }
 
+/// `None` if nothing was sent, or if the system has no TCP statistics.
+pub(super) fn loss(&TcpStats { sent_packets, lost_packets, .. }: &TcpStats) -> Option<Finding> {
+    let percent = (lost_packets * 100).checked_div(sent_packets)?;
+    let message = format!("{lost_packets} of {sent_packets} packets were lost");
+    Some(if percent >= LOSS_WARNING_PERCENT && lost_packets >= LOSS_WARNING_PACKETS {
+        Check::PacketLoss.warning(message, "find where the path loses packets, for example with `mtr`")
+    } else {
+        Check::PacketLoss.ok(message)
+    })
+}
+
 fn round_trip(sample: &Sample, profile: Profile) -> Finding {
     // A node that joins with `auto` gets the `lan` values from a cluster that has not opted in.
     let profile = if profile == Profile::Auto && sample.profile == "lan" { Profile::Lan } else { profile };
@@ -180,6 +197,14 @@ mod tests {
         let wan = [299, 300, 500].map(|ms| round_trip(&sample(ms, None, "wan"), Profile::Wan).result());
         let auto = [399, 400, 500].map(|ms| round_trip(&sample(ms, None, "auto"), Profile::Auto).result());
         assert_eq!([lan, wan, auto], [[Ok, Warning, Failed]; 3]);
+    }
+
+    #[test]
+    fn only_sustained_packet_loss_warns() {
+        let results = [(0, 0), (0, 150), (2, 20), (4, 160), (5, 160), (15, 150)].map(|(lost_packets, sent_packets)| {
+            loss(&TcpStats { sent_packets, lost_packets, ..TcpStats::default() }).map(|finding| finding.result())
+        });
+        assert_eq!(results, [None, Some(Ok), Some(Ok), Some(Ok), Some(Warning), Some(Warning)]);
     }
 
     #[test]

@@ -1,15 +1,25 @@
-//! Measures the round-trip time and clock offset to another node.
+//! Measures the round-trip time, clock offset and packet loss to another node.
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::join_all;
+use proto::admin::HelloRequest;
 use runtime::clock;
 use state::{View, rows, view};
+use tls::PeerDialer;
+use tls::tcp_info::{SocketGroup, TcpStats};
 
-use crate::peer_probe::ProbeError;
+use crate::peer_probe::{ProbeError, connect};
 
 const SAMPLES_MAX: usize = 5;
 /// No further sample starts after this long.
 const SAMPLING_TIME: Duration = Duration::from_secs(2);
+/// The loss test sends about 150 packets. Only twelve are in flight, so that it causes no loss itself.
+const LOSS_CONNECTIONS: usize = 4;
+const LOSS_REQUESTS: usize = 12;
+const THREE_PACKETS: Bytes = Bytes::from_static(&[0; 3200]);
+const LOSS_TIME_MAX: Duration = Duration::from_secs(8);
 
 pub(super) struct Sample {
     pub(super) round_trip: Duration,
@@ -41,4 +51,21 @@ where
         samples.push(Sample { round_trip: sent.elapsed(), offset_ms, profile });
     }
     samples.into_iter().min_by_key(|sample| sample.round_trip).ok_or(ProbeError::TimedOut)
+}
+
+/// Sends packets over new connections, and returns what TCP has counted. The counters of the node's other connections
+/// would include old faults, and the loss that filling a link causes.
+pub(super) async fn measure_loss(address: &str, dialer: PeerDialer) -> TcpStats {
+    let sockets = SocketGroup::default();
+    let deadline = clock::now() + LOSS_TIME_MAX;
+    let send = |_| async {
+        let client = connect(address, Some(dialer.clone().counted_in(sockets.clone()))).await.ok()?;
+        for _ in 0..LOSS_REQUESTS {
+            let request = client.hello(HelloRequest { instance: THREE_PACKETS });
+            let Ok(Ok(_)) = tokio::time::timeout_at(deadline, request).await else { break };
+        }
+        Some(client)
+    };
+    let _open_connections = join_all((0..LOSS_CONNECTIONS).map(send)).await;
+    sockets.stats()
 }

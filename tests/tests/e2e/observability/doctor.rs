@@ -85,6 +85,9 @@ async fn printed_commands_form_a_healthy_cluster() {
     cli(&cluster, token.next_command()).await.assert(0, "region-2 is ready");
     let report = cli(&cluster, &format!("doctor --endpoint {}", cluster.regions[0].peer)).await;
     ["paris -> region-2  clock", "region-2 -> paris  clock"].iter().for_each(|row| report.assert(0, row));
+    if !test_support::skip::skip_if_portable("the fallback has no TCP statistics") {
+        report.assert(0, "paris -> region-2  packet_loss");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

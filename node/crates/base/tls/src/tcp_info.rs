@@ -28,10 +28,13 @@ const REMOTE_OFFSET: usize = 24;
 const ATTRIBUTES_OFFSET: usize = 72;
 /// The attribute that holds `struct tcp_info`, and offsets in that structure.
 const INET_DIAG_INFO: u16 = 2;
+const RETRANSMITTED_SEGMENTS_OFFSET: usize = 100;
 const BYTES_RECEIVED_OFFSET: usize = 128;
 const MIN_RTT_OFFSET: usize = 148;
+const DATA_SEGMENTS_SENT_OFFSET: usize = 156;
 const BYTES_SENT_OFFSET: usize = 200;
 const BYTES_RETRANSMITTED_OFFSET: usize = 208;
+const DUPLICATE_SEGMENTS_OFFSET: usize = 216;
 /// The attribute that holds the name of the congestion control.
 const INET_DIAG_CONG: u16 = 4;
 /// Largest datagram of a dump.
@@ -59,6 +62,9 @@ pub fn round_trip(stream: &TcpStream) -> Option<Duration> {
 pub struct TcpStats {
     pub sent_bytes: u64,
     pub retransmitted_bytes: u64,
+    pub sent_packets: u64,
+    /// The retransmitted packets, except those that the peer reported as duplicates.
+    pub lost_packets: u64,
     /// That of the newest connection. Empty if none is open.
     pub congestion_control: String,
 }
@@ -81,6 +87,10 @@ impl SocketGroup {
         let mut add = |body: &[u8]| {
             stats.sent_bytes += counter(body, BYTES_SENT_OFFSET).unwrap_or(0);
             stats.retransmitted_bytes += counter(body, BYTES_RETRANSMITTED_OFFSET).unwrap_or(0);
+            let packets = |offset| small_counter(body, offset).map_or(0, u64::from);
+            stats.sent_packets += packets(DATA_SEGMENTS_SENT_OFFSET);
+            stats.lost_packets +=
+                packets(RETRANSMITTED_SEGMENTS_OFFSET).saturating_sub(packets(DUPLICATE_SEGMENTS_OFFSET));
             if let Some(name) = attribute(body, INET_DIAG_CONG) {
                 stats.congestion_control = String::from_utf8_lossy(name).trim_end_matches('\0').to_owned();
             }
@@ -158,7 +168,11 @@ fn parse_client(body: &[u8], local: IpAddr) -> Option<(IpAddr, u32)> {
 }
 
 fn min_rtt_us(body: &[u8]) -> Option<u32> {
-    field(attribute(body, INET_DIAG_INFO)?, MIN_RTT_OFFSET).map(u32::from_ne_bytes).filter(|micros| *micros != u32::MAX)
+    small_counter(body, MIN_RTT_OFFSET).filter(|micros| *micros != u32::MAX)
+}
+
+fn small_counter(body: &[u8], offset: usize) -> Option<u32> {
+    field(attribute(body, INET_DIAG_INFO)?, offset).map(u32::from_ne_bytes)
 }
 
 fn counter(body: &[u8], offset: usize) -> Option<u64> {
@@ -205,6 +219,7 @@ mod tests {
             return;
         }
         assert_eq!(stats.sent_bytes - stats.retransmitted_bytes, 320);
+        assert!(stats.retransmitted_bytes > 0 || (stats.sent_packets, stats.lost_packets) == (2, 0), "{stats:?}");
         assert_eq!(stats.congestion_control, rustix::net::sockopt::tcp_congestion(&open[2]).unwrap());
         assert!(round_trip(&open[0]).is_some());
     }
