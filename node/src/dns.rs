@@ -107,6 +107,7 @@ struct Inner {
     resolvers: Arc<Resolvers>,
     name_checker: name_check::NameChecker,
     health: Mutex<Health>,
+    probes: probe::Probes,
     /// The members to which the view sends clients. Meaningless without a view.
     advertised: Mutex<BTreeSet<MemberId>>,
     /// When this member was last included in DNS answers.
@@ -144,6 +145,7 @@ impl DnsServer {
             countries: Swappable::new(Arc::default()),
             reports: Reports::default(),
             health: Mutex::default(),
+            probes: probe::Probes::default(),
             advertised: Mutex::default(),
             last_advertised: Swappable::new(None),
             revision: Swappable::new(Revision(0)),
@@ -301,8 +303,6 @@ impl DnsServer {
             self.log_changes(region, &advertised);
         }
         let times: BTreeMap<_, _> = regions.iter().map(|region| (region.id, self.0.reports.merged(region))).collect();
-        let own_times = times.get(&services.metadata.region()).cloned().unwrap_or_default();
-        let times = times.iter().map(|(region, times)| (*region, times)).collect();
         let is_up =
             |region: &RegionStatus| matches!(region.exclusion(), None | Some(Exclusion::Unhealthy(Cause::Recovering)));
         let is_cut_off = !services.metadata.quorum().has_quorum && !regions.iter().any(is_up);
@@ -323,7 +323,7 @@ impl DnsServer {
             let view = view.inspect_err(|error| {
                 tracing::error!(code = "dns_server_failed", %error, "failed to build the DNS zone; refusing queries");
             });
-            Some(view.ok()?.with_resolvers(Arc::clone(&self.0.resolvers), own_times.clone()))
+            Some(view.ok()?.with_resolvers(Arc::clone(&self.0.resolvers), times.clone()))
         };
         let mut views = state.dns_names()?.into_iter().filter_map(view_for);
         Ok(views.next().map(|view| (view.with_former_names(views.collect()), advertised)))

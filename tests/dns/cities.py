@@ -13,10 +13,13 @@ import threading
 import time
 from pathlib import Path
 
-from world import NAME, run, start, until
+from world import NAME, REGIONS, run, start, until
 
 ROUND_TRIPS_MS = {"paris virginia": 80, "tokyo virginia": 150, "paris tokyo": 220}
 ROUND_TRIPS_MS |= {"paris sydney": 280, "sydney virginia": 200, "sydney tokyo": 110}
+ROUND_TRIPS_MS |= {"oregon paris": 140, "oregon virginia": 70, "oregon tokyo": 100}
+ROUND_TRIPS_MS |= {"lyon paris": 10, "lyon virginia": 88, "lyon tokyo": 226}
+ROUND_TRIPS_MS |= {"osaka paris": 228, "osaka virginia": 158, "osaka tokyo": 10}
 ROOT_SERVER = "198.18.0.1"
 TUNSETIFF, TUN_WITHOUT_HEADER = 0x400454CA, 0x1001
 hosts = {}
@@ -35,7 +38,10 @@ def route():
             ports = struct.unpack("!HH", packet[20:24]) if packet[9] == socket.IPPROTO_TCP else ()
             if target not in (None, source) and not any(drops(source, target, ports) for drops in list(faults)):
                 delay = ROUND_TRIPS_MS.get(" ".join(sorted([source.city, target.city])), 2) / 2000
-                packet = packet[:12] + socket.inet_aton(source.address) + socket.inet_aton(target.local) + packet[20:]
+                if source.local != source.address:
+                    packet = packet[:12] + socket.inet_aton(source.address) + packet[16:]
+                if target.local != target.address:
+                    packet = packet[:16] + socket.inet_aton(target.local) + packet[20:]
                 heapq.heappush(queue, (time.monotonic() + delay, next(order), target.device, packet))
         while queue and queue[0][0] <= time.monotonic():
             os.write(*heapq.heappop(queue)[2:])
@@ -70,11 +76,17 @@ class Host:
 
 
 class Resolver(Host):
-    """Unbound or BIND. Only the root server, the files and the permitted clients differ from the defaults."""
+    """Unbound, BIND, PowerDNS or dnsmasq. Unbound and PowerDNS can send from several `sources`.
 
-    def __init__(self, city, address, program):
+    Only the root server, the files and the permitted addresses differ from the defaults. dnsmasq has no cache, and
+    forwards to the regions.
+    """
+
+    def __init__(self, city, address, program, sources=()):
         super().__init__(city, address)
         self.program = program
+        run("ip", "-n", address, "-batch", "-", stdin="".join(f"address add {one} dev eth0\n" for one in sources))
+        hosts.update(dict.fromkeys(sources, self))
         self.write("hints", f". 3600 NS ns.\nns. 3600 A {ROOT_SERVER}\n")
         if program == "unbound":
             self.write("conf", f"""
@@ -86,11 +98,20 @@ class Resolver(Host):
                     pidfile: ""
                     directory: "{self.directory}"
                     root-hints: hints
+                    {" ".join(f"outgoing-interface: {one}" for one in sources)}
                 remote-control:
                     control-enable: yes
                     control-interface: {self.directory}/control
             """)
             self.start("unbound", "-dd", "-c", "conf")
+        elif program == "pdns_recursor":
+            self.write("recursor.conf", f"query-local-address={','.join(sources) or address}\n")
+            options = ["--allow-from=0.0.0.0/0", "--dont-query=", "--dnssec=off", "--security-poll-suffix="]
+            files = ["--config-dir=.", "--socket-dir=.", "--hint-file=hints"]
+            self.start(program, f"--local-address={address}", *options, *files)
+        elif program == "dnsmasq":
+            servers = [f"--server=/{NAME}/{one}" for one in REGIONS.values()] + [f"--server={ROOT_SERVER}"]
+            self.start(program, "--keep-in-foreground", "--conf-file=", "--pid-file=", "-R", "--cache-size=0", *servers)
         else:
             self.write("key", run("tsig-keygen", "control"))
             self.write("conf", """
@@ -110,9 +131,18 @@ class Resolver(Host):
     def look_up(self):
         if self.program == "unbound":
             self.run("unbound-control", "-c", "conf", "flush_type", NAME, "A")
-        else:
+        elif self.program == "pdns_recursor":
+            self.run("rec_control", "--config-dir=.", "--socket-dir=.", "wipe-cache-typed", "A", NAME)
+        elif self.program == "named":
             self.run("rndc", "-k", "key", "flushname", NAME)
         return self.ask(NAME)
+
+    def expire_delegation(self):
+        """Does to Unbound or BIND what the TTL of the NS records does within an hour."""
+        if self.program == "unbound":
+            self.run("unbound-control", "-c", "conf", "flush_zone", NAME)
+        else:
+            self.run("rndc", "-k", "key", "flushtree", NAME)
 
 
 class Docker(Host):
@@ -147,8 +177,8 @@ class Docker(Host):
         return self.docker("image", "rm", pusher.image)
 
 
-class Internet(Host):
-    """The root zone, example.com, and a CA with its own resolver."""
+class Parent(Host):
+    """The root zone and example.com."""
 
     def __init__(self):
         super().__init__("paris", ROOT_SERVER)
@@ -168,6 +198,20 @@ zone:
 """)
         self.server = None
         self.publish([])
+
+    def publish(self, records):
+        if self.server:
+            self.server.terminate()
+            self.server.wait()
+        self.write("example.com.zone", self.head + "".join(f"{record}\n" for record in records))
+        self.server = self.start("knotd", "-c", "conf")
+
+
+class Internet(Parent):
+    """Adds a CA with its own resolver."""
+
+    def __init__(self):
+        super().__init__()
         resolver = Resolver("paris", "198.18.9.1", "unbound")
         names = ["-subj", "/CN=ca", "-addext", f"subjectAltName=IP:{ROOT_SERVER}"]
         names += ["-addext", "basicConstraints=CA:FALSE"]
@@ -179,10 +223,3 @@ zone:
         fetch = ["curl", "--cacert", "acme.crt", f"https://{ROOT_SERVER}:15000/roots/0"]
         until("the CA", lambda: self.run(*fetch))
         self.write("root.crt", self.run(*fetch))
-
-    def publish(self, records):
-        if self.server:
-            self.server.terminate()
-            self.server.wait()
-        self.write("example.com.zone", self.head + "".join(f"{record}\n" for record in records))
-        self.server = self.start("knotd", "-c", "conf")

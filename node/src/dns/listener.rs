@@ -97,14 +97,14 @@ async fn serve_tcp(listener: TcpListener, dns_server: DnsServer, tasks: Tasks) {
 async fn serve_connection(mut stream: TcpStream, client: SocketAddr, dns_server: &DnsServer) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let (mut packet, mut buffer) = (Vec::new(), Vec::new());
+    let mut round_trip = None;
     for number in 0..QUERIES_MAX {
         let length = timeout(IDLE_MAX, stream.read_u16()).await??;
         packet.resize(usize::from(length), 0);
         timeout(IDLE_MAX, stream.read_exact(&mut packet)).await??;
-        if number == 0
-            && let Some(round_trip) = tls::tcp_info::round_trip(&stream)
-        {
-            dns_server.0.resolvers.record_round_trip(client.ip(), round_trip.as_millis() as u32, dns_server.now_ms());
+        round_trip = round_trip.or_else(|| tls::tcp_info::round_trip(&stream));
+        if let Some((view, round_trip)) = dns_server.view().zip(round_trip) {
+            view.record_tcp_query(client.ip(), round_trip.as_millis() as u32, number == 0, dns_server.now_ms());
         }
         let reply = dns_server.handle_query(&packet, client.ip(), Transport::Tcp, buffer);
         let Ok(length @ 1..) = u16::try_from(reply.packet.len()) else { return Ok(()) };

@@ -11,11 +11,11 @@ use proto::admin::{AdminClient, LookAroundRequest, LookAroundResponse};
 use state::view::Error;
 use tokio::time::timeout;
 
+use super::DnsServer;
 use super::eligibility::Cause;
 use super::health::Observation;
 use super::round_trips::{Report, Reports};
 use super::status::{MemberStatus, read_regions};
-use super::{DnsServer, probe};
 
 const HEALTH_RPC_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Allows for four round trips to the other side of the world.
@@ -73,12 +73,15 @@ pub(crate) async fn query_node(
 }
 
 /// Takes the news about resolvers from a member's response.
-fn learn(server: &DnsServer, member: MemberId, response: &LookAroundResponse) {
+fn learn(server: &DnsServer, member: MemberId, region: RegionId, response: &LookAroundResponse) {
     let truncated = response.truncated_resolvers.iter().map(|network| (network, None));
     let measured = response.measured_resolvers.iter().map(|time| (&time.network, Some(time.ms)));
     let news: Vec<_> =
         truncated.chain(measured).filter_map(|(network, ms)| Some((network.parse().ok()?, ms))).collect();
     server.0.resolvers.learn(&news, server.now_ms());
+    let multi_network = response.multi_network_resolvers.iter();
+    let multi_network: Vec<_> = multi_network.filter_map(|time| Some((time.network.parse().ok()?, time.ms))).collect();
+    server.0.resolvers.learn_multi_network(region, &multi_network, server.now_ms());
     if server.reports().add_news(member, &news) {
         server.0.view_outdated.notify_one();
     }
@@ -87,6 +90,7 @@ fn learn(server: &DnsServer, member: MemberId, response: &LookAroundResponse) {
 async fn check_node(server: &DnsServer, services: &Services, target: &Target, name: Option<&str>) -> Observation {
     let Target { node, region, member } = target;
     let addresses = &member.addresses.registry;
+    let probes = &server.0.probes;
     let unreachable = Observation {
         member: member.id,
         region: *region,
@@ -99,7 +103,7 @@ async fn check_node(server: &DnsServer, services: &Services, target: &Target, na
     let takes_pushes = async {
         !services.metadata.quorum().has_quorum
             && !addresses.is_empty()
-            && probe::is_reachable(&member.public_url, name, "/readyz?for=push", addresses, HEALTH_RPC_TIMEOUT).await
+            && probes.is_reachable(&member.public_url, name, "/readyz?for=push", addresses, HEALTH_RPC_TIMEOUT).await
     };
     let response = query_node(services, *node, LookAroundRequest::default(), HEALTH_RPC_TIMEOUT);
     let response = match tokio::join!(response, takes_pushes) {
@@ -107,11 +111,11 @@ async fn check_node(server: &DnsServer, services: &Services, target: &Target, na
         (None, true) => return Observation { failure: None, serves_pulls: true, ..unreachable },
         (None, false) => return unreachable,
     };
-    learn(server, member.id, &response);
+    learn(server, member.id, *region, &response);
     // Scheme and port may have changed since the node joined. Older releases do not report the current URL.
     let url = if response.public_url.is_empty() { &member.public_url } else { &response.public_url };
     let serves_pulls = (response.is_well || response.serves_pulls)
-        && probe::is_reachable(url, name, "/healthz", addresses, PROBE_TIMEOUT).await;
+        && probes.is_reachable(url, name, "/healthz", addresses, PROBE_TIMEOUT).await;
     let failure = diagnose(&response, serves_pulls);
     Observation { failure, serves_pulls, unhealthy: response.looks.then_some(response.unwell), ..unreachable }
 }

@@ -30,7 +30,9 @@ pub(crate) fn report_health(
             (network, Some(ms)) => Either::Left(DnsRoundTrip { network: network.to_string(), ms }),
             (network, None) => Either::Right(network.to_string()),
         });
+    let multi_network = server.resolvers().multi_network_news().into_iter();
     HealthProbeResponse {
+        multi_network_resolvers: multi_network.map(|(it, ms)| DnsRoundTrip { network: it.to_string(), ms }).collect(),
         measured_resolvers,
         truncated_resolvers,
         revision: server.revision().0,

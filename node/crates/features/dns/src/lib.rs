@@ -10,6 +10,7 @@
 //! query            parses queries and EDNS options
 //! view             precomputed answers for each client origin
 //! resolvers        measures the round trips to resolvers
+//! multi_network    shares measurements between the networks of one resolver
 //! round_trips      latency-based routing from measured round-trip times
 //! ranking          ranks regions by latency and distance
 //! zone             zone settings and the records that do not depend on the client
@@ -23,6 +24,7 @@
 mod dnssec;
 mod geoip;
 mod health;
+mod multi_network;
 mod prefix_map;
 mod query;
 mod ranking;

@@ -9,7 +9,6 @@ use dns_wire::base::message_builder::{
 use dns_wire::base::name::ToName as _;
 use dns_wire::base::{Ttl, UnknownRecordData};
 use dns_wire::dep::octseq::OctetsBuilder as _;
-use domain::network::address_bits;
 
 use crate::prefix_map::Origin;
 use crate::query::{self, ClientSubnet, Cookie, Edns, Query, Transport};
@@ -86,6 +85,11 @@ pub fn respond(
     if let Some(question) = &query.question {
         message.push(question).expect("appending to a Vec cannot fail");
     }
+    if let Some(ZoneView { resolvers: Some(resolvers), local_region, .. }) = view
+        && let Some(echoed) = cookie.and_then(|cookie| cookie.server)
+    {
+        resolvers.record_cookie(request.client, *local_region, echoed, request.now_ms);
+    }
     let mut answer = match query.error {
         Some(code) => Answer::empty(code),
         None if action == RateLimitAction::Slip => {
@@ -148,7 +152,6 @@ fn treat(
     let should_measure = !matches!(origin, Origin::Mapped(_)) && view.should_measure(client);
     if should_measure {
         let echoed = cookie.and_then(|cookie| cookie.server);
-        echoed.inspect(|echoed| resolvers.record_cookie(client, *echoed, now_ms));
         let issued =
             cookie.map(|cookie| signer.issue(cookie.client, client, unix_time_s.wrapping_sub(CHALLENGE_AGE_S)));
         let challenge = issued.map_or(Challenge::Truncation, Challenge::Cookie);
@@ -226,13 +229,10 @@ impl<'a> Answer<'a> {
         let alias = is_followed.then(|| records.get(&name, Rtype::CNAME)).flatten();
         let name = if alias.is_some() { records.apex.clone() } else { name };
         if matches!(rtype, Rtype::A | Rtype::AAAA) && name == records.apex {
-            let client =
-                edns.subnet.filter(|subnet| subnet.prefix_len > 0).map(|subnet| view.select(subnet.first_address));
+            let subnet = edns.subnet.filter(|subnet| subnet.prefix_len > 0);
+            let client = subnet.map(|subnet| view.select_subnet(subnet.first_address, request.client));
             answer.scope = client.as_ref().map_or(0, |client| client.prefix_len);
-            // If the client's origin is unknown, use the resolver's address instead.
-            let selection = client
-                .filter(|client| client.origin != Origin::Unknown)
-                .unwrap_or_else(|| view.select(address_bits(request.client)));
+            let selection = client.unwrap_or_else(|| view.select_resolver(request.client));
             answer.origin = Some(selection.origin);
             answer.record_set = selection.answer.sets.iter().find(|set| set.rtype == rtype);
         } else {

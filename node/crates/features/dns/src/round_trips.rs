@@ -18,11 +18,16 @@ const IPV6_PREFIX_LEN: u8 = 48;
 pub(crate) const NETWORKS_MAX: usize = 10_000;
 /// A sample is used during the period in which it was taken and the following one.
 const PERIOD_MS: u64 = 12 * 3_600_000;
+/// With few networks, a period lasts this many times as long, because each new start costs some wrong answers.
+const QUIET_PERIODS: u64 = 6;
+pub(crate) const SAMPLE_AGE_MAX_MS: u64 = 2 * QUIET_PERIODS * PERIOD_MS;
 /// A region counts as slower if its RTT exceeds the best RTT by more than 25% plus this margin.
-const MARGIN_MS: u32 = 5;
+pub(crate) const MARGIN_MS: u32 = 5;
 
 /// The minimum RTT in milliseconds from one member or region to each network.
 pub type RttByNetwork = BTreeMap<Network, u32>;
+/// The RTT in milliseconds from one network to each region that has measured it.
+pub(crate) type Samples = BTreeMap<RegionId, u32>;
 
 /// One member's recent RTTs. Only the minimum is kept, because it is stable and queueing can only add delay.
 #[derive(Debug, Default)]
@@ -56,8 +61,10 @@ impl RttTracker {
     /// Records `(client, RTT in ms)` samples and expires old ones. `now_ms` must come from a monotonic clock.
     pub fn record(&mut self, samples: &[(IpAddr, u32)], now_ms: u64) {
         let period = now_ms / PERIOD_MS;
-        for _ in (self.period..period).take(2) {
-            self.previous = std::mem::take(&mut self.current);
+        for next in (self.period + 1..=period).take(2 * QUIET_PERIODS as usize) {
+            if next % QUIET_PERIODS == 0 || self.current.len().max(self.previous.len()) > NETWORKS_MAX / 10 {
+                self.previous = std::mem::take(&mut self.current);
+            }
         }
         self.period = period;
         for (client, rtt_ms) in samples {
@@ -74,38 +81,49 @@ impl RttTracker {
     }
 }
 
-/// Maps networks to a region that is clearly faster than their default. The default is the region nearest to the
-/// network's country, or may be any region if the country is unknown.
-///
-/// A region without a sample may have been down, so it gets the lowest RTT that the other samples allow. A network that
-/// is 5 ms from one region is at least 75 ms from a region 80 ms further on. Such a bound never overrides a country.
+pub(crate) fn samples_of(measured: &BTreeMap<RegionId, RttByNetwork>, network: Network) -> Samples {
+    measured.iter().filter_map(|(region, rtts)| Some((*region, *rtts.get(&network)?))).collect()
+}
+
+/// The lowest and highest RTT to `region` that the samples allow. A network that is 5 ms from one region is 75 to 85 ms
+/// from a region 80 ms further on.
+pub(crate) fn bounds(samples: &Samples, regions: &[&Region], region: &Region) -> Option<(u32, u32)> {
+    let through = |other: &&Region| Some((other.round_trip_ms(region)?, *samples.get(&other.id)?));
+    let all = regions.iter().filter_map(through).map(|(leg, ms)| (leg.abs_diff(ms), leg.saturating_add(ms)));
+    let sample = samples.get(&region.id).map(|ms| (*ms, *ms));
+    sample.or_else(|| all.reduce(|one, other| (one.0.max(other.0), one.1.min(other.1))))
+}
+
+/// The fastest measured region, if `default` is certainly slower or, without a default, if any region may be. Bounds
+/// can rule a region out, but only a sample can choose one.
+pub(crate) fn faster_region(samples: &Samples, regions: &[&Region], default: Option<RegionId>) -> Option<RegionId> {
+    let measured = || regions.iter().filter_map(|region| Some((region.id, *samples.get(&region.id)?)));
+    let best = measured().map(|(_, rtt_ms)| rtt_ms).min()?;
+    let is_slower = |rtt_ms: u32| rtt_ms > best.saturating_add(best / 4).saturating_add(MARGIN_MS);
+    let rivals = regions.iter().filter(|region| default.is_none_or(|id| id == region.id));
+    let mut rivals = rivals.filter_map(|region| bounds(samples, regions, region));
+    rivals.find(|(lowest, highest)| is_slower(if default.is_some() { *lowest } else { *highest }))?;
+    // Among similarly fast regions the lowest id wins, so that jitter does not move clients.
+    measured().filter(|(_, rtt_ms)| !is_slower(*rtt_ms)).map(|(id, _)| id).min()
+}
+
+/// Maps networks to a region that is clearly faster than their default, which is the region nearest to their country.
 pub fn latency_overrides(
-    measured: &BTreeMap<RegionId, &RttByNetwork>,
+    measured: &BTreeMap<RegionId, RttByNetwork>,
     regions: &[Region],
     countries: &PrefixMap,
 ) -> PrefixMap {
-    let serving: Vec<Region> = regions.iter().filter(|region| !region.addresses.is_empty()).cloned().collect();
-    let defaults_for = |origin: &Origin| match (origin, serving.iter().find(|region| region.location.is_some())) {
-        (Origin::Country(_), Some(any)) => std::slice::from_ref(rank_regions(*origin, &serving, any.id)[0]),
-        _ => serving.as_slice(),
+    let owned: Vec<Region> = regions.iter().filter(|region| !region.addresses.is_empty()).cloned().collect();
+    let serving: Vec<&Region> = owned.iter().collect();
+    let default_for = |origin: &Origin| match (origin, serving.iter().find(|region| region.location.is_some())) {
+        (Origin::Country(_), Some(any)) => Some(rank_regions(*origin, &owned, any.id)[0].id),
+        _ => None,
     };
-    let defaults_by_origin: Vec<_> = countries.origins().iter().map(defaults_for).collect();
+    let defaults_by_origin: Vec<_> = countries.origins().iter().map(default_for).collect();
     let override_for = |network: &Network| {
-        let sample = |region: &Region| measured.get(&region.id)?.get(network).copied();
-        let samples: Vec<_> = serving.iter().filter_map(|region| Some((region, sample(region)?))).collect();
-        let defaults = &defaults_by_origin[usize::from(countries.lookup(network.parts().0).origin_index)];
-        let rtt = |region: &Region| {
-            let bounds =
-                samples.iter().filter_map(|(other, rtt_ms)| Some(other.round_trip_ms(region)?.abs_diff(*rtt_ms)));
-            sample(region).or_else(|| bounds.max().filter(|_| defaults.len() > 1))
-        };
-        let best = serving.iter().filter_map(rtt).min()?;
-        let is_slower = |rtt_ms: u32| rtt_ms > best.saturating_add(best / 4).saturating_add(MARGIN_MS);
-        let worst = defaults.iter().try_fold(0, |worst, region| Some(rtt(region)?.max(worst)))?;
-        // Among similarly fast regions the lowest id wins, so that jitter does not move clients.
-        let fast = serving.iter().filter(|region| rtt(region).is_some_and(|rtt_ms| !is_slower(rtt_ms)));
-        let region = fast.min_by_key(|region| (sample(region).is_none(), region.id))?.id;
-        is_slower(worst).then(|| AddressRange::from_network(*network, Origin::Measured(region)))
+        let default = defaults_by_origin[usize::from(countries.lookup(network.parts().0).origin_index)];
+        let region = faster_region(&samples_of(measured, *network), &serving, default)?;
+        Some(AddressRange::from_network(*network, Origin::Measured(region)))
     };
     let networks: BTreeSet<&Network> = measured.values().flat_map(|rtts| rtts.keys()).collect();
     PrefixMap::new(&networks.into_iter().filter_map(override_for).collect::<Vec<_>>())
@@ -130,11 +148,12 @@ mod tests {
             tracker.min_rtts().into_values().collect::<Vec<_>>()
         };
         assert_eq!(rtts_after(&[(CLIENT, 30), ("::ffff:192.0.2.99".parse().unwrap(), 20), (CLIENT, 40)], 0), [20]);
-        assert_eq!(rtts_after(&[(CLIENT, 50)], 1), [20]);
-        assert_eq!(rtts_after(&[(CLIENT, 60)], 2), [50]);
-        assert!(rtts_after(&[], 4).is_empty());
+        assert_eq!(rtts_after(&[(CLIENT, 50)], 2 * QUIET_PERIODS - 1), [20]);
+        assert_eq!(rtts_after(&[(CLIENT, 60)], 2 * QUIET_PERIODS), [50]);
+        assert!(rtts_after(&[], 4 * QUIET_PERIODS).is_empty());
         let many_networks: Vec<_> = (0..20_000).map(|network| (Ipv4Addr::from_bits(network << 8).into(), 1)).collect();
-        assert_eq!(rtts_after(&many_networks, 4).len(), NETWORKS_MAX);
+        assert_eq!(rtts_after(&many_networks, 4 * QUIET_PERIODS).len(), NETWORKS_MAX);
+        assert!(rtts_after(&[], 4 * QUIET_PERIODS + 2).is_empty(), "a busy member makes space sooner");
     }
 
     #[test]
@@ -160,7 +179,7 @@ mod tests {
         let rtts =
             rtts.map(|rtt_ms| rtt_ms.map(|rtt_ms| (rtt_network(CLIENT), rtt_ms)).into_iter().collect::<RttByNetwork>());
         let overrides =
-            latency_overrides(&(1..).map(RegionId).zip(&rtts).collect(), &regions, &PrefixMap::new(country.as_slice()));
+            latency_overrides(&(1..).map(RegionId).zip(rtts).collect(), &regions, &PrefixMap::new(country.as_slice()));
         overrides.origins()[usize::from(overrides.lookup(address_bits(CLIENT)).origin_index)]
     }
 
@@ -169,10 +188,17 @@ mod tests {
         let measured = |id| Origin::Measured(RegionId(id));
         assert_eq!(route([Some(80), None, Some(20)], true), measured(3));
         assert_eq!(route([Some(30), None, Some(20)], true), Origin::Unknown, "the difference is within the margin");
-        assert_eq!(route([None, Some(200), Some(80)], true), Origin::Unknown, "the nearest region has no sample");
+        assert_eq!(route([None, Some(180), None], true), Origin::Unknown, "the country's region may be nearer");
+        assert_eq!(route([None, None, Some(20)], true), measured(3), "the country's region cannot be nearer");
         assert_eq!(route([None, None, Some(20)], false), measured(3), "no other region can be nearer");
-        assert_eq!(route([None, Some(105), Some(205)], false), measured(1), "the nearest region was down");
         assert_eq!(route([Some(20), Some(90), Some(80)], false), measured(1));
         assert_eq!([19, 21].map(|rtt_ms| route([Some(80), Some(20), Some(rtt_ms)], false)), [measured(2); 2]);
+    }
+
+    #[test]
+    fn region_without_a_sample_never_beats_one_with_a_sample() {
+        for rtts in [[None, Some(90), None], [None, Some(105), Some(205)]] {
+            assert_eq!(route(rtts, false), Origin::Measured(RegionId(2)), "{rtts:?}");
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! A snapshot of the zone with precomputed answers for each client origin.
 
-use std::collections::HashMap;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, HashMap};
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use dns_wire::base::iana::Rtype;
@@ -13,7 +13,7 @@ use crate::prefix_map::{Origin, PrefixMap};
 use crate::ranking::{distance_km, rank_regions};
 use crate::record_set::{RecordSet, address_rtype};
 use crate::resolvers::Resolvers;
-use crate::round_trips::{RttByNetwork, rtt_network};
+use crate::round_trips::{RttByNetwork, Samples, faster_region, rtt_network, samples_of};
 use crate::zone::{InvalidZoneName, Region, Zone, ZoneRecords};
 
 /// All the data needed to answer queries. The server builds a new view when any input changes.
@@ -21,16 +21,18 @@ use crate::zone::{InvalidZoneName, Region, Zone, ZoneRecords};
 pub struct ZoneView {
     pub(crate) records: ZoneRecords,
     regions: Vec<Region>,
-    local_region: RegionId,
+    pub(crate) local_region: RegionId,
     /// In priority order: the first map with a known origin for the address wins. Each map is paired with its answers,
     /// by origin index.
     prefix_maps: Vec<(Arc<PrefixMap>, Vec<Arc<ApexAnswer>>)>,
     /// The answer for clients of unknown origin.
     default_answer: Arc<ApexAnswer>,
+    /// The answers for clients that are nearest to each region.
+    regional_answers: BTreeMap<RegionId, Arc<ApexAnswer>>,
     /// `None` if there is no choice between regions.
     pub(crate) resolvers: Option<Arc<Resolvers>>,
-    /// The networks that the local region has measured.
-    measured: RttByNetwork,
+    /// The round trips that each region has published.
+    measured: BTreeMap<RegionId, RttByNetwork>,
     /// The same zone under its former names.
     former: Vec<ZoneView>,
 }
@@ -105,6 +107,7 @@ impl ZoneView {
             Arc::clone(cache.entry(answer.regions.clone()).or_insert_with(|| Arc::new(answer)))
         };
         let default_answer = answer(&Origin::Unknown);
+        let regional_answers = regions.iter().map(|it| (it.id, answer(&Origin::Measured(it.id)))).collect();
         let prefix_maps =
             prefix_maps.iter().map(|map| (Arc::clone(map), map.origins().iter().map(&mut answer).collect())).collect();
         records.add_dnssec_records(&zone, &default_answer.sets.iter().map(|set| set.rtype).collect::<Vec<_>>());
@@ -114,15 +117,16 @@ impl ZoneView {
             local_region,
             prefix_maps,
             default_answer,
+            regional_answers,
             resolvers: None,
-            measured: RttByNetwork::new(),
+            measured: BTreeMap::new(),
             former: Vec::new(),
         })
     }
 
-    /// Lets responses measure the resolvers that are not in `measured`.
+    /// Lets responses measure the resolvers that the local region has not `measured`.
     #[must_use]
-    pub fn with_resolvers(self, resolvers: Arc<Resolvers>, measured: RttByNetwork) -> ZoneView {
+    pub fn with_resolvers(self, resolvers: Arc<Resolvers>, measured: BTreeMap<RegionId, RttByNetwork>) -> ZoneView {
         let has_choice = self.regions.iter().filter(|region| !region.addresses.is_empty()).count() > 1;
         ZoneView { resolvers: has_choice.then_some(resolvers), measured, ..self }
     }
@@ -141,7 +145,13 @@ impl ZoneView {
 
     /// Queries from loopback come through a proxy, which hides the resolver.
     pub(crate) fn should_measure(&self, resolver: IpAddr) -> bool {
-        !resolver.to_canonical().is_loopback() && !self.measured.contains_key(&rtt_network(resolver))
+        let is_measured = |rtts: &RttByNetwork| rtts.contains_key(&rtt_network(resolver));
+        !resolver.to_canonical().is_loopback() && !self.measured.get(&self.local_region).is_some_and(is_measured)
+    }
+
+    /// Call this before the query is answered. `is_first` is true for the first query of a connection.
+    pub fn record_tcp_query(&self, resolver: IpAddr, rtt_ms: u32, is_first: bool, now_ms: u64) {
+        self.resolvers.iter().for_each(|it| it.record_tcp_query(resolver, self.local_region, rtt_ms, is_first, now_ms));
     }
 
     /// True in the last of several healthy regions with a name server.
@@ -172,9 +182,48 @@ impl ZoneView {
         Selection { origin: Origin::Unknown, answer: &self.default_answer, prefix_len }
     }
 
+    /// Selects the answer for a resolver, also by the samples that the prefix maps do not have yet.
+    pub(crate) fn select_resolver(&self, resolver: IpAddr) -> Selection<'_> {
+        let network = rtt_network(resolver);
+        let mut samples = samples_of(&self.measured, network);
+        if let Some(resolvers) = &self.resolvers {
+            resolvers.complete(network, self.local_region, &self.regions.iter().collect::<Vec<_>>(), &mut samples);
+        }
+        let selection = self.select(address_bits(resolver));
+        let is_mapped = matches!(selection.origin, Origin::Mapped(_));
+        if is_mapped || samples.is_empty() { selection } else { self.improve(selection, network, &samples) }
+    }
+
+    /// Selects the answer for a client subnet. Only the regions that a client was sent to can measure it, so its
+    /// resolver's region stays until the client's samples rule that out.
+    pub(crate) fn select_subnet(&self, subnet: u128, resolver: IpAddr) -> Selection<'_> {
+        let client = self.select(subnet);
+        let network = rtt_network(Ipv6Addr::from_bits(subnet).into());
+        let selection = match client.origin {
+            Origin::Mapped(_) | Origin::Country(_) => return client,
+            Origin::Unknown => self.select_resolver(resolver),
+            Origin::Measured(_) => {
+                self.improve(self.select_resolver(resolver), network, &samples_of(&self.measured, network))
+            }
+        };
+        Selection { prefix_len: client.prefix_len, ..selection }
+    }
+
+    /// Replaces `default` if the samples show a faster region. They also choose the substitute for an unhealthy one.
+    fn improve<'a>(&'a self, default: Selection<'a>, network: Network, samples: &Samples) -> Selection<'a> {
+        let first = |answer: &ApexAnswer| answer.regions.first().copied();
+        let mut regions: Vec<&Region> = self.regions.iter().filter(|region| !region.addresses.is_empty()).collect();
+        let preferred = first(default.answer).filter(|_| default.origin != Origin::Unknown);
+        let Some(best) = faster_region(samples, &regions, preferred) else { return default };
+        regions.retain(|region| region.is_eligible);
+        let chosen = faster_region(samples, &regions, first(&self.regional_answers[&best])).unwrap_or(best);
+        let prefix_len = default.prefix_len.max(network.parts().1);
+        Selection { origin: Origin::Measured(best), answer: &self.regional_answers[&chosen], prefix_len }
+    }
+
     /// Explains the answer for `client`, using the same selection as real queries.
     pub fn explain(&self, client: IpAddr) -> RoutingDecision {
-        let Selection { origin, answer, prefix_len } = self.select(address_bits(client));
+        let Selection { origin, answer, prefix_len } = self.select_resolver(client);
         let from = match origin {
             Origin::Country(location) => Some(location),
             Origin::Mapped(region) | Origin::Measured(region) => self.location_of(region),

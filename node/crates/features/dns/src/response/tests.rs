@@ -523,4 +523,5 @@ proptest! {
 
 mod members;
 mod resolvers;
+mod routing;
 mod scopes;

@@ -1,11 +1,13 @@
 //! Tests of the responses that measure a resolver, or leave it to another server.
 
+use std::collections::BTreeMap;
+
 use super::*;
-use crate::{Resolvers, RttByNetwork};
+use crate::Resolvers;
 
 fn serve(regions: Vec<Region>) -> (ZoneView, Arc<Resolvers>) {
     let resolvers = Arc::new(Resolvers::new(true));
-    (build_view(regions).with_resolvers(Arc::clone(&resolvers), RttByNetwork::new()), resolvers)
+    (build_view(regions).with_resolvers(Arc::clone(&resolvers), BTreeMap::new()), resolvers)
 }
 
 fn send(view: &ZoneView, query: &TestQuery, now_ms: u64) -> DnsResponse {

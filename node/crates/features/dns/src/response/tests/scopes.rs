@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use domain::network::address_bits;
 use proptest::prelude::Strategy;
 
 use super::*;
