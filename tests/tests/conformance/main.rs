@@ -4,6 +4,7 @@
 //! Each suite starts one cluster, which its cases share. A case's repositories are named after it, so case names must
 //! be unique across files. Cases that need small limits or partitions have their own suites and run serially.
 
+mod architectures;
 mod authentication;
 mod blobs;
 mod chunk_minimum;
@@ -97,6 +98,16 @@ fn http2_options() -> Options {
     Options { transport: HttpTransport::Http2, ..linearizable_options() }
 }
 
+/// The part that an ARM64 node has in a suite.
+#[derive(Clone, Copy, PartialEq)]
+enum Arm64 {
+    Absent,
+    /// It is one of the nodes behind the load balancer.
+    Balanced,
+    /// It gets all requests.
+    Direct,
+}
+
 /// A cluster configuration and the cases that run against it.
 struct Suite {
     name: &'static str,
@@ -109,6 +120,7 @@ struct Suite {
     is_serial: bool,
     /// True if the suite runs only with `--ignored` or `--include-ignored`, like a test marked `#[ignore = "long"]`.
     is_long: bool,
+    arm64: Arm64,
 }
 
 const SUITES: [Suite; 9] = [
@@ -127,9 +139,15 @@ const SUITES: [Suite; 9] = [
 const BROKEN_LINKS: Suite =
     Suite { is_serial: true, ..Suite::new("broken_links", 3, Options::meshed, partitions::cases) }.long();
 
+/// These replace all other suites if [`architectures::programs`] is set.
+const ARM64_SUITES: [Suite; 2] = [
+    Suite { arm64: Arm64::Direct, ..Suite::new("arm64_node", 3, https_options, authenticated_cases) },
+    Suite { arm64: Arm64::Balanced, ..Suite::new("arm64_and_amd64", 3, token_options, authenticated_cases) },
+];
+
 impl Suite {
     const fn new(name: &'static str, nodes: usize, options: fn() -> Options, cases: fn() -> Vec<Case>) -> Suite {
-        Suite { name, nodes, options, cases, has_bucket: false, is_serial: false, is_long: false }
+        Suite { name, nodes, options, cases, has_bucket: false, is_serial: false, is_long: false, arm64: Arm64::Absent }
     }
 
     const fn long(self) -> Suite {
@@ -140,9 +158,18 @@ impl Suite {
     fn trials(&self, cluster: Option<&SharedCluster>, runtime: &Handle) -> Vec<Trial> {
         let trial = |(name, run): Case| {
             let (cluster, runtime) = (cluster.cloned(), runtime.clone());
+            let is_direct = self.arm64 == Arm64::Direct;
             Trial::test(format!("{}::{name}", self.name), move || {
                 let cluster = cluster.ok_or("the cluster was not started")?;
-                runtime.block_on(async { run(Arc::new(TestEnv::new(cluster, name).await)).await });
+                runtime.block_on(async {
+                    let env = if is_direct {
+                        let address = cluster.read().await.regions[architectures::ARM64].registry();
+                        TestEnv::for_address(cluster, address, name)
+                    } else {
+                        TestEnv::new(cluster, name).await
+                    };
+                    run(Arc::new(env)).await;
+                });
                 Ok(())
             })
             .with_ignored_flag(self.is_long)
@@ -176,12 +203,18 @@ impl Suite {
             Some(Some(server)) => (self.options)().with_bucket(server, BUCKET),
             Some(None) => return false,
         };
-        let cluster = runtime.block_on(Cluster::start(self.nodes, options));
+        let cluster = match self.arm64 {
+            Arm64::Absent => runtime.block_on(Cluster::start(self.nodes, options)),
+            Arm64::Balanced | Arm64::Direct => runtime.block_on(architectures::start_cluster(options)),
+        };
         runtime.block_on(harness::set_policies(&cluster));
         let cluster = SharedCluster::new(cluster.into());
         let conclusion = libtest_mimic::run(&arguments, self.trials(Some(&cluster), runtime.handle()));
-        let cluster = Arc::into_inner(cluster).expect("all cases have finished");
-        runtime.block_on(cluster.into_inner().finish());
+        let mut cluster = Arc::into_inner(cluster).expect("all cases have finished").into_inner();
+        if self.arm64 != Arm64::Absent {
+            runtime.block_on(architectures::swap_data(&mut cluster));
+        }
+        runtime.block_on(cluster.finish());
         conclusion.has_failed()
     }
 }
@@ -196,6 +229,10 @@ fn main() -> ExitCode {
         }
     };
     let run = |suite: &Suite| suite.run(&arguments, &runtime);
+    if let Some(programs) = architectures::programs() {
+        tests::binaries::use_programs_in(&programs);
+        return if ARM64_SUITES.iter().any(run) { ExitCode::FAILURE } else { ExitCode::SUCCESS };
+    }
     if arguments.list {
         let _has_failed = (SUITES.each_ref().map(run), run(&BROKEN_LINKS));
         return ExitCode::SUCCESS;
