@@ -14,8 +14,9 @@ exec qemu-aarch64 -cpu cortex-a72 -L '$root' '$root/usr/bin/longshore-node' "\$@
 END
 
 cargo test --locked --workspace --test conformance --no-run
+# Under parallel cases, the emulated node can answer so late that the others treat it as unreachable.
 LONGSHORE_TEST_ARM64_PROGRAMS=$SCRATCH/bin .ci/loopback-only cargo test --locked --workspace --test conformance -- \
-  --test-threads 4 | tee "$SCRATCH/results"
+  --test-threads 1 | tee "$SCRATCH/results"
 for suite in arm64_node arm64_and_amd64; do
   count=$(grep -c "^test $suite::.* ok$" "$SCRATCH/results")
   passed "$suite: $count conformance cases pass, the state hashes agree, and each architecture opens the other's data"
