@@ -112,7 +112,7 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
         let (joined, socket) = join_node(&node, &address, request).await?;
         installed.iter().try_for_each(|config| inherit::select(config, &joined.cluster))?;
         // The user may hold only a join token and no operator key, so poll the new node's local socket.
-        let has_socket = token.is_some() && UnixStream::connect(&socket).await.is_ok();
+        let has_socket = (token.is_some() || installed.is_some()) && UnixStream::connect(&socket).await.is_ok();
         if has_socket {
             endpoints = Endpoints::new(vec![format!("unix:{socket}")]).quiet();
         }

@@ -59,7 +59,7 @@ struct QuerySources {
     /// The resolvers of this machine.
     resolvers: Vec<IpAddr>,
     /// One of them has sent a query.
-    is_resolver_asking: bool,
+    has_resolver_queried: bool,
     /// A check has found a delegation, which resolvers may still have in their caches.
     was_delegated: bool,
 }
@@ -68,7 +68,7 @@ impl NameChecker {
     pub(super) fn record_query(&self, source: IpAddr) {
         let mut queries = self.queries.lock();
         queries.last_at = Some(clock::now());
-        queries.is_resolver_asking |= queries.resolvers.contains(&source);
+        queries.has_resolver_queried |= queries.resolvers.contains(&source);
     }
 
     fn record_outlooks(&self, outlooks: Vec<(String, Outlook)>) {

@@ -88,7 +88,7 @@ fn check_names(services: &Services, change: &DnsChange) -> Result<(), Error> {
             if position(&zone.name).is_none() && services.metadata.format_level() < state::RENAME_LEVEL =>
         {
             let Some(current) = names.first() else { return Ok(()) };
-            let message = format!("nodes of an older release would stop answering for {current} at once");
+            let message = format!("nodes of an older release would stop answering for {current} immediately");
             let hint = "upgrade every node first, or give that name up with `cluster-cli dns stop`";
             Err(Error::new(ErrorKind::FailedPrecondition, message, hint))
         }

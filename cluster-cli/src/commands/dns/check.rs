@@ -147,9 +147,9 @@ impl ExpectedZone {
 
     async fn check_parent(&self, address: SocketAddr, resolvers: &[SocketAddr]) -> Result<Vec<String>, String> {
         let referral = dns_check::ask_parent(address, &self.zone.name, resolvers).await?;
-        let judgement = self.zone.judge(&referral);
-        let mut problems: Vec<String> = judgement.faults.into_iter().map(|fault| fault.message).collect();
-        if judgement.delegation == Delegation::External {
+        let assessment = self.zone.assess(&referral);
+        let mut problems: Vec<String> = assessment.faults.into_iter().map(|fault| fault.message).collect();
+        if assessment.delegation == Delegation::External {
             problems.push("another DNS service answers for the name".to_owned());
         } else if referral.ds.is_empty() && !self.status.keys.is_empty() {
             problems.push("no DS record: resolvers do not validate the DNSSEC signatures".to_owned());

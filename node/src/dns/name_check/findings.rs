@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use admin::types::{CheckResult, Finding, NameReport};
-use dns_check::{Delegation, Judgement, Server, Zone, is_private};
+use dns_check::{Assessment, Delegation, Server, Zone, is_private};
 use domain::MemberId;
 use health::name::{ADDRESS, DELEGATION, NAME_SERVER, REGISTRY_PORT};
 use itertools::Itertools as _;
@@ -66,7 +66,7 @@ pub(super) enum Parent {
     NotFound(String),
     /// None of its servers answered, so a firewall may stop this machine's queries.
     Silent,
-    Answered(Judgement),
+    Answered(Assessment),
 }
 
 #[derive(Clone)]
@@ -119,8 +119,8 @@ impl Subject {
         distinct.take(OBSERVERS).any(|member| member.id == self.local)
     }
 
-    /// Siblings are behind the same firewall or NAT, so other regions judge them better.
-    fn can_judge(&self, member: &Member) -> bool {
+    /// Siblings are behind the same firewall or NAT, so other regions give the better result.
+    fn should_report(&self, member: &Member) -> bool {
         let is_sibling = |own: &Member| own.id == self.local && own.id != member.id && own.region == member.region;
         !self.has_several_regions() || !self.members.iter().any(is_sibling)
     }
@@ -134,7 +134,7 @@ impl Subject {
 impl Parent {
     pub(super) fn delegated(&self) -> &[IpAddr] {
         match self {
-            Parent::Answered(Judgement { delegation: Delegation::Cluster(addresses), .. }) => addresses,
+            Parent::Answered(Assessment { delegation: Delegation::Cluster(addresses), .. }) => addresses,
             _ => &[],
         }
     }
@@ -171,7 +171,7 @@ impl Survey {
 
 pub(super) fn outlooks(subject: &Subject, survey: &Survey) -> Vec<(String, Outlook)> {
     let outlook = |zone: &Zone, parent: &Parent| match parent {
-        Parent::Answered(Judgement { delegation, .. }) => match delegation {
+        Parent::Answered(Assessment { delegation, .. }) => match delegation {
             Delegation::Cluster(_) if survey.is_served(subject, parent) => Outlook::Confirmed,
             Delegation::Missing if survey.is_forwarded => Outlook::Confirmed,
             Delegation::Cluster(_) => Outlook::Unlikely,
@@ -186,7 +186,7 @@ pub(super) fn outlooks(subject: &Subject, survey: &Survey) -> Vec<(String, Outlo
 }
 
 pub(super) fn is_unresolvable(subject: &Subject, survey: &Survey) -> bool {
-    let parent @ Parent::Answered(Judgement { delegation, .. }) = &survey.parents[0] else { return false };
+    let parent @ Parent::Answered(Assessment { delegation, .. }) = &survey.parents[0] else { return false };
     match delegation {
         Delegation::Cluster(_) => !survey.is_served(subject, parent),
         Delegation::Missing => !survey.is_forwarded && !subject.zones[0].is_private(),
@@ -201,7 +201,7 @@ pub(super) fn report(subject: &Subject, survey: &Survey) -> NameReport {
     let mut report = NameReport { findings: vec![delegation(subject, survey)], ..NameReport::default() };
     for member in &subject.members {
         let probed = [name_server(subject, survey, member), registry_port(survey, member)];
-        report.findings.extend(probed.into_iter().flatten().filter(|_| subject.can_judge(member)));
+        report.findings.extend(probed.into_iter().flatten().filter(|_| subject.should_report(member)));
         report.findings.extend(private_address(member).filter(|_| is_public));
         report.delegated_members.extend(member.is_delegated(&survey.parents[0]).then(|| member.name.clone()));
     }
@@ -216,11 +216,11 @@ fn delegation(subject: &Subject, survey: &Survey) -> Finding {
     let zone @ Zone { name, .. } = &subject.zones[0];
     let skipped = |reason: &str| finding(DELEGATION, CheckResult::Skipped, format!("{name}: {reason}"), "");
     let passed = |text: &str| finding(DELEGATION, CheckResult::Ok, format!("{name} {text}"), "");
-    let Judgement { delegation, faults } = match &survey.parents[0] {
+    let Assessment { delegation, faults } = match &survey.parents[0] {
         Parent::NotNeeded(reason) => return skipped(reason),
         Parent::NotFound(reason) => return skipped(&format!("cannot find the parent zone: {reason}")),
         Parent::Silent => return skipped("no server of the parent zone answers this machine"),
-        Parent::Answered(judgement) => judgement,
+        Parent::Answered(assessment) => assessment,
     };
     match (delegation, faults.first()) {
         (Delegation::Missing, _) if survey.is_forwarded => passed("is not delegated, but the resolver forwards it"),
@@ -256,7 +256,7 @@ fn name_server(subject: &Subject, survey: &Survey, member: &Member) -> Option<Fi
     let transport = if probe.over_tcp { "TCP" } else { "UDP" };
     let message = format!("its name server at {} fails over {transport}: {failure}", probe.address);
     let is_unused = match parent {
-        Parent::Answered(Judgement { delegation: Delegation::External, .. }) => true,
+        Parent::Answered(Assessment { delegation: Delegation::External, .. }) => true,
         _ => subject.listen_port != Some(DNS_PORT) && !member.is_delegated(parent),
     };
     let may_be_blocked_here = matches!(parent, Parent::Silent) && !is_private(probe.address.ip());
@@ -326,7 +326,7 @@ mod tests {
     fn answered(delegation: Delegation) -> Survey {
         let is_faulty = matches!(delegation, Delegation::Missing | Delegation::Broken);
         let faults = Vec::from_iter(is_faulty.then(|| Fault { is_serious: true, message: String::new() }));
-        Survey { parents: vec![Parent::Answered(Judgement { delegation, faults })], ..Survey::default() }
+        Survey { parents: vec![Parent::Answered(Assessment { delegation, faults })], ..Survey::default() }
     }
 
     fn second_server(failure: Option<&str>) -> Vec<Probe> {

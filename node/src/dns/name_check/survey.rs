@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use dns_check::{Delegation, Judgement, NameServer, Zone};
+use dns_check::{Assessment, Delegation, NameServer, Zone};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use runtime::clock;
@@ -38,7 +38,7 @@ pub(super) async fn run(subject: &Subject, queries: &Mutex<QuerySources>) -> Sur
     survey.is_queried = has_recent_query();
     let mut queries = queries.lock();
     queries.was_delegated |= !survey.parents[0].delegated().is_empty();
-    Survey { is_forwarded: queries.is_resolver_asking && !queries.was_delegated, ..survey }
+    Survey { is_forwarded: queries.has_resolver_queried && !queries.was_delegated, ..survey }
 }
 
 async fn ask_parents(subject: &Subject, zone: &Zone, resolvers: &[SocketAddr]) -> Parent {
@@ -61,11 +61,11 @@ async fn ask_parents(subject: &Subject, zone: &Zone, resolvers: &[SocketAddr]) -
         async |parent| tokio::time::timeout_at(deadline, dns_check::ask_parent(parent, &zone.name, resolvers)).await;
     let referrals = join_all(parents.into_iter().map(ask)).await.into_iter().flatten().flatten();
     // A resolver may ask any of the servers, so the worst answer counts.
-    let badness = |judgement: &Judgement| {
-        let is_serious = judgement.faults.iter().any(|fault| fault.is_serious);
-        (!matches!(judgement.delegation, Delegation::Cluster(_)), is_serious, judgement.faults.len())
+    let badness = |assessment: &Assessment| {
+        let is_serious = assessment.faults.iter().any(|fault| fault.is_serious);
+        (!matches!(assessment.delegation, Delegation::Cluster(_)), is_serious, assessment.faults.len())
     };
-    referrals.map(|referral| zone.judge(&referral)).max_by_key(badness).map_or(Parent::Silent, Parent::Answered)
+    referrals.map(|referral| zone.assess(&referral)).max_by_key(badness).map_or(Parent::Silent, Parent::Answered)
 }
 
 fn routable(addresses: &[IpAddr], port: u16) -> impl Iterator<Item = SocketAddr> {

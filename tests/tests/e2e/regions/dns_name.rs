@@ -1,4 +1,4 @@
-//! The registry's name survives a rename, and `status` and `doctor` judge it. `tests/dns/journey --first-days` does the
+//! The registry's name survives a rename, and `status` and `doctor` check it. `tests/dns/journey --first-days` does the
 //! same with a real parent zone, resolver and CA.
 
 use serde_json::Value;
@@ -73,10 +73,10 @@ async fn closed_registry_port_fails_every_check_before_the_first_certificate() {
     })
     .await;
     assert!(operator.try_run("doctor").await.unwrap_err().contains("registry_port"));
-    let attach = format!("join {} --attach --region tokyo", operator.0);
-    let mut cli = tokio::process::Command::from(tests::binaries::cli());
-    let joined = cli.args(attach.split(' ')).output().await.unwrap();
-    assert!(String::from_utf8_lossy(&joined.stdout).contains("clients cannot use it"), "{joined:?}");
+    let token = operator.run("token create --join --region tokyo --quiet").await;
+    let join = format!("{} --region tokyo --token {}", cluster.regions[0].peer, token.trim());
+    let joined = Operator(cluster.regions[2].peer.to_string()).join(&join).await.unwrap();
+    assert!(joined.contains("clients cannot use it"), "{joined}");
 
     let parent = server(&cluster, 0);
     let check = format!("dns check --json --parent {parent} --resolver {parent} --port {}", parent.port());

@@ -51,7 +51,7 @@ pub struct Fault {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Judgement {
+pub struct Assessment {
     pub delegation: Delegation,
     /// The most serious first.
     pub faults: Vec<Fault>,
@@ -79,7 +79,7 @@ impl Zone {
         self.servers.iter().all(|server| is_private(server.address))
     }
 
-    pub fn judge(&self, referral: &Referral) -> Judgement {
+    pub fn assess(&self, referral: &Referral) -> Assessment {
         let name = &self.name;
         let listed: Vec<IpAddr> = referral.records.iter().filter_map(|record| record.data.parse().ok()).collect();
         let (delegated, omitted): (Vec<&Server>, Vec<&Server>) =
@@ -89,7 +89,7 @@ impl Zone {
             let addresses = referral.addresses.iter().join(", ");
             let fault = minor(format!("{name} is not delegated, and leads to {addresses}, which no member has"));
             let faults = Vec::from_iter((!is_registry).then_some(fault));
-            return Judgement { delegation: Delegation::External, faults };
+            return Assessment { delegation: Delegation::External, faults };
         }
         let required = omitted.iter().filter(|server| server.is_required);
         let regions: Vec<&str> = delegated.iter().map(|server| server.region.as_str()).unique().collect();
@@ -119,7 +119,7 @@ impl Zone {
         let missing = missing.iter().map(Record::describe).filter(is_absent);
         faults.extend(missing.map(|line| minor(format!("missing record {line}"))));
         faults.sort_by_key(|fault| !fault.is_serious);
-        Judgement { delegation, faults }
+        Assessment { delegation, faults }
     }
 
     /// The records that lead to no name server of the cluster. A server outside the zone may be a proxy for them.
@@ -172,7 +172,7 @@ mod tests {
     const TOKYO: (&str, Option<u8>) = ("tokyo.ns.r.test", Some(3));
 
     fn faults(zone: &Zone, referral: &Referral) -> Vec<(bool, String)> {
-        zone.judge(referral).faults.into_iter().map(|fault| (fault.is_serious, fault.message)).collect()
+        zone.assess(referral).faults.into_iter().map(|fault| (fault.is_serious, fault.message)).collect()
     }
 
     #[test]
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn name_is_delegated_once_a_server_has_its_address() {
-        let delegation = |servers: &[_]| zone().judge(&referral(servers)).delegation;
+        let delegation = |servers: &[_]| zone().assess(&referral(servers)).delegation;
         assert_eq!(delegation(&[]), Delegation::Missing);
         assert_eq!(delegation(&[(PARIS.0, None)]), Delegation::Broken);
         assert_eq!(delegation(&[(PARIS.0, None), TOKYO]), Delegation::Cluster(vec![[192, 0, 2, 3].into()]));
@@ -221,14 +221,14 @@ mod tests {
     #[test]
     fn ds_record_without_a_key_breaks_the_delegation() {
         let signed = Referral { ds: vec!["1 13 2 ab".to_owned()], ..referral(&[PARIS, VIRGINIA, TOKYO]) };
-        assert_eq!(zone().judge(&signed).delegation, Delegation::Broken);
+        assert_eq!(zone().assess(&signed).delegation, Delegation::Broken);
         assert_eq!(faults(&Zone { ds: signed.ds.clone(), ..zone() }, &signed), []);
     }
 
     #[test]
     fn wildcard_of_the_parent_zone_does_not_hide_a_missing_delegation() {
         let wildcard = Referral { addresses: vec![[192, 0, 2, 80].into()], is_wildcard: true, ..Referral::default() };
-        assert_eq!(zone().judge(&wildcard).delegation, Delegation::Missing);
+        assert_eq!(zone().assess(&wildcard).delegation, Delegation::Missing);
     }
 
     #[test]
@@ -237,7 +237,7 @@ mod tests {
             addresses: vec![[192, 0, 2, number].into()],
             ..referral(&[("ns.provider.test", Some(53))])
         };
-        assert_eq!(zone().judge(&external(2)), Judgement { delegation: Delegation::External, faults: Vec::new() });
+        assert_eq!(zone().assess(&external(2)), Assessment { delegation: Delegation::External, faults: Vec::new() });
         assert!(matches!(&faults(&zone(), &external(9))[..], [(false, message)] if message.contains("192.0.2.9")));
     }
 }

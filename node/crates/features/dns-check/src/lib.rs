@@ -18,7 +18,7 @@ mod probe;
 mod record;
 
 pub use client::{NameServer, Response, new_message, parse_name};
-pub use delegation::{Delegation, Fault, Judgement, Server, Zone, is_private};
+pub use delegation::{Assessment, Delegation, Fault, Server, Zone, is_private};
 pub use parent::{Referral, ask_parent, find_parents, is_within, probe_through_resolvers, system_resolvers};
 pub use probe::{has_route, probe_name_server, probe_registry};
 pub use record::{DELEGATION_TTL_S, Record, delegation_records};

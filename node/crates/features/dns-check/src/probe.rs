@@ -13,7 +13,7 @@ use crate::client::{NameServer, Response};
 /// Allows for two lost SYN packets.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// False if this machine cannot judge the address, for example because it has no IPv6. Sends no packet.
+/// False if this machine cannot test the address, for example because it has no IPv6. Sends no packet.
 pub fn has_route(address: SocketAddr) -> bool {
     let any = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     UdpSocket::bind(SocketAddr::new(any, 0)).and_then(|socket| socket.connect(address)).is_ok()
