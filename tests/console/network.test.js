@@ -53,6 +53,13 @@ test("a cordoned region is shown as out of rotation", async () => {
   await page.getByText("In rotation", { exact: true }).nth(2).waitFor();
 });
 
+test("one page shows the checks of the registry's name", async () => {
+  await page.getByRole("link", { name: "DNS name" }).click();
+  await page.getByRole("row", { name: /^Registry port tokyo Passed/ }).waitFor();
+  await page.getByRole("row", { name: /^Delegation.*Skipped/ }).waitFor();
+  assert.deepEqual(await accessibilityViolations(page), []);
+});
+
 test("a region's page shows the congestion control and retransmissions of its links", async () => {
   await page.goto(`${paris.url}/console/region?name=paris`);
   await page.getByRole("table", { name: "Links" }).getByText("% retransmitted").first().waitFor();

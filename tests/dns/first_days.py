@@ -11,7 +11,15 @@ from pathlib import Path
 
 import journey
 from cities import Internet, Resolver, hosts
-from journey import ADDRESSES, Machine, await_rotation, machines, records, resolvers
+from journey import (
+    ADDRESSES,
+    Machine,
+    await_rotation,
+    machines,
+    pool,
+    records,
+    resolvers,
+)
 from world import NAME, REGIONS, run, until
 
 DNS_PAGE, TROUBLESHOOTING = (Path(f"docs/operating/{page}.md").read_text() for page in ("dns", "troubleshooting"))
@@ -105,7 +113,10 @@ def join_with_mistakes(internet):
         assert code == 0 and "serves pulls" not in output and "open TCP port 443" in output, output
         await_codes("registry_unreachable", "delegation_broken")
         assert "registry_port" in attempt("paris", "cluster-cli doctor")[1].splitlines()[-2]
-    code, output = join("tokyo")
+    joining = pool.submit(join, "tokyo")
+    while not joining.done():
+        assert "node_unreachable" not in str(status()["problems"])
+    code, output = joining.result()
     assert code == 0 and "serves pulls" in output, output
     await_codes("delegation_broken")
     print(attempt("tokyo", "cluster-cli status")[1])
@@ -120,6 +131,17 @@ def join_with_mistakes(internet):
     await_codes()
     machines["paris"].shell("cluster-cli doctor && cluster-cli dns check")
     print("ok: closed ports and forgotten records fail the checks")
+
+
+def use_other_records(internet):
+    internet.publish([f"{NAME}. 5 IN A {address}" for address in REGIONS.values()])
+    until("the check", lambda: "another DNS service" in str(status()["name_checks"]))
+    await_codes()
+    internet.publish(["*.example.com. 5 IN A 192.0.2.80"])
+    await_codes("delegation_broken")
+    internet.publish(delegation())
+    await_codes()
+    print("ok: the user's own records are harmless, and a wildcard is no delegation")
 
 
 def join_with_a_private_address(internet):
@@ -161,6 +183,9 @@ def move_tokyo(internet):
 
 def rename(internet):
     resolver, old = resolvers["virginia"][0], delegation()
+    for command in f"dns set {TYPO}", "dns stop":
+        code, output = attempt("paris", f"echo no | script -qec 'cluster-cli {command}' /dev/null")
+        assert code == 1 and "nothing was changed" in output, output
     machines["paris"].shell(f"cluster-cli dns set {TYPO}")
     await_codes("certificate_invalid", "delegation_broken")
     assert attempt("paris", f"cluster-cli dns remove-name {NAME}")[0] == 4
@@ -183,7 +208,8 @@ def rename(internet):
     for region in status()["regions"]:
         address = resolver.ask(region["registry_url"].removeprefix("https://"))
         host = f"{region['name']}.{NEW_NAME}"
-        internet.run("curl", "--fail", "--cacert", "root.crt", "--resolve", f"{host}:443:{address}", f"https://{host}/healthz")
+        options = ["--fail", "--cacert", "root.crt", "--resolve", f"{host}:443:{address}"]
+        internet.run("curl", *options, f"https://{host}/healthz")
     await_codes()
     print("ok: the registry changes its name")
 
@@ -205,6 +231,7 @@ def main():
         machines[city].shell("dpkg -i /OUT/*.deb")
     save_records_one_at_a_time(internet)
     join_with_mistakes(internet)
+    use_other_records(internet)
     replace_virginia()
     join_with_a_private_address(internet)
     move_tokyo(internet)
