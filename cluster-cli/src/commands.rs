@@ -308,7 +308,7 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::MergeRegion(options) => merge_region::merge(options).await,
         CliCommand::Cordon(options) => cordon::set_cordoned(options, true).await,
         CliCommand::Uncordon(options) => cordon::set_cordoned(options, false).await,
-        CliCommand::Dns(command) => dns::run(command).await,
+        CliCommand::Dns(command) => dns::run(command, setup::translated_address()).await,
         CliCommand::Pause(options) => pause::set_paused(options, true).await,
         CliCommand::Resume(options) => pause::set_paused(options, false).await,
         CliCommand::Regions(options) => regions::regions(options).await,

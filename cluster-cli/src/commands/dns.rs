@@ -19,7 +19,8 @@ use self::rpc::{DnsStatus, change_dns, dns_status};
 use crate::output::{Cell, Style, outln, print_json, table, units};
 use crate::{CommonArgs, Endpoints, Failure};
 
-pub(crate) async fn run(command: DnsCommand) -> Result<(), Failure> {
+/// `own_address` is the public address of this machine, if its node is behind NAT.
+pub(crate) async fn run(command: DnsCommand, own_address: Option<std::net::IpAddr>) -> Result<(), Failure> {
     match command {
         DnsCommand::Set(options) => name::set(options).await,
         DnsCommand::Stop(options) => name::stop(options).await,
@@ -33,7 +34,7 @@ pub(crate) async fn run(command: DnsCommand) -> Result<(), Failure> {
         DnsCommand::CreateKey(options) => add_key(options).await,
         DnsCommand::RemoveKey(options) => remove_key(options).await,
         DnsCommand::Ds(options) => ds(options).await,
-        DnsCommand::Check(options) => check::run(options).await,
+        DnsCommand::Check(options) => check::run(options, own_address).await,
         DnsCommand::Export(options) => export::run(options).await,
         DnsCommand::Push(options) => push::run(options).await,
     }

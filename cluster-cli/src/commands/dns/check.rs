@@ -11,7 +11,6 @@ use serde::Serialize;
 
 use super::rpc::{DnsStatus, all_addresses, current_dns_status, dns_status};
 use super::{delegation_records, zone_name};
-use crate::commands::setup::translated_address;
 use crate::output::{outln, print_json, warn};
 use crate::value_parsers::name_server;
 use crate::{Endpoints, Failure, Output};
@@ -55,7 +54,8 @@ struct ExpectedZone {
     mapped_clients: Vec<(IpAddr, Vec<String>)>,
 }
 
-pub(crate) async fn run(DnsCheck { parents, resolver, port, endpoints, output }: DnsCheck) -> Result<(), Failure> {
+pub(crate) async fn run(options: DnsCheck, own: Option<IpAddr>) -> Result<(), Failure> {
+    let DnsCheck { parents, resolver, port, endpoints, output } = options;
     let expected = &ExpectedZone::fetch(&endpoints).await?;
     let name = &expected.zone.name;
     let resolvers = &resolver.map_or_else(dns_check::system_resolvers, |resolver| vec![resolver]);
@@ -73,7 +73,6 @@ pub(crate) async fn run(DnsCheck { parents, resolver, port, endpoints, output }:
             vec![ServerReport::new("parent zone".to_owned(), Err(format!("{reason}; specify a server with --parent")))]
         }
     };
-    let own = translated_address();
     warn(&own.map(|own| format!("{own} is not checked, because NAT may keep this machine from reaching itself there")));
     let mut nodes = Vec::new();
     for region in &expected.status.regions {

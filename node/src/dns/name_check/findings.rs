@@ -178,7 +178,7 @@ pub(super) fn outlooks(subject: &Subject, survey: &Survey) -> Vec<(String, Outlo
             Delegation::Missing if zone.is_private() => Outlook::Unlikely,
             Delegation::Missing | Delegation::Broken | Delegation::External => Outlook::Impossible,
         },
-        // The parent zone exists, so the CA would find out whether it delegates the name. A query suggests that it does.
+        // The parent zone exists, but only an arriving query suggests that it delegates the name.
         Parent::Silent if !survey.is_queried => Outlook::Unlikely,
         Parent::NotNeeded(_) | Parent::NotFound(_) | Parent::Silent => Outlook::Unknown,
     };

@@ -32,7 +32,10 @@ fn printed<'a>(text: &'a str, program: &str, subcommand: &str) -> &'a str {
 
 async fn try_offline(node: &Region, arguments: &str) -> Result<String, String> {
     let mut command = tokio::process::Command::from(node_command());
-    command.args(arguments.split(' ')).arg("--config").arg(node.data().with_file_name("node.toml"));
+    command.args(arguments.split(' '));
+    if !arguments.contains("--config") {
+        command.arg("--config").arg(node.data().with_file_name("node.toml"));
+    }
     let output = command.output().await.expect("the program runs");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     if output.status.success() { Ok(text) } else { Err(text) }
