@@ -16,9 +16,9 @@ pub(super) const VOTERS_HINT: &str = "start or reconnect a majority of the votin
 const OFFSET_WARNING_MS: u64 = 1_000;
 /// An offset at which regions begin to disagree on the validity of OIDC tokens and new certificates.
 const OFFSET_FAILURE_MS: u64 = 30_000;
-/// A warning needs both, so that a stray loss in a short test raises none.
+/// A warning needs both. A machine that stalls makes each connection retransmit, although nothing was lost.
 const LOSS_WARNING_PERCENT: u64 = 3;
-const LOSS_WARNING_PACKETS: u64 = 4;
+const LOSS_WARNING_PACKETS: u64 = 9;
 
 #[derive(Clone, Copy)]
 pub(super) enum Check {
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn only_sustained_packet_loss_warns() {
-        let results = [(0, 0), (0, 150), (2, 20), (4, 160), (5, 160), (15, 150)].map(|(lost_packets, sent_packets)| {
+        let results = [(0, 0), (0, 250), (8, 80), (9, 310), (9, 250), (25, 250)].map(|(lost_packets, sent_packets)| {
             loss(&TcpStats { sent_packets, lost_packets, ..TcpStats::default() }).map(|finding| finding.result())
         });
         assert_eq!(results, [None, Some(Ok), Some(Ok), Some(Ok), Some(Warning), Some(Warning)]);

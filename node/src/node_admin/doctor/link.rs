@@ -15,7 +15,7 @@ use crate::peer_probe::{ProbeError, connect};
 const SAMPLES_MAX: usize = 5;
 /// No further sample starts after this long.
 const SAMPLING_TIME: Duration = Duration::from_secs(2);
-/// The loss test sends about 150 packets. Only twelve are in flight, so that it causes no loss itself.
+/// The loss test sends about 200 packets, and only a few at a time, so that it causes no loss itself.
 const LOSS_CONNECTIONS: usize = 4;
 const LOSS_REQUESTS: usize = 12;
 const THREE_PACKETS: Bytes = Bytes::from_static(&[0; 3200]);
