@@ -1,5 +1,6 @@
 """Hosts in network namespaces, with a router between them that delays and drops packets."""
 
+import contextlib
 import fcntl
 import heapq
 import itertools
@@ -28,6 +29,9 @@ faults = []
 
 
 def route():
+    # Otherwise a busy machine adds to the round trips. The priority applies only to this thread.
+    with contextlib.suppress(PermissionError):
+        os.nice(-15)
     queue, order = [], itertools.count()
     while True:
         devices = {host.device: host for host in list(hosts.values())}

@@ -24,6 +24,8 @@ const CONNECTIONS_MAX: usize = 256;
 /// Per-connection limits on queries and idle time (RFC 7766 §6.2.3).
 const QUERIES_MAX: usize = 1000;
 const IDLE_MAX: Duration = Duration::from_secs(10);
+/// The shortest round trip of a connection is read again for its first queries, in case the handshake was delayed.
+const TIMED_QUERIES_MAX: usize = 16;
 
 pub(crate) struct Sockets {
     udp: QuerySocket,
@@ -102,7 +104,9 @@ async fn serve_connection(mut stream: TcpStream, client: SocketAddr, dns_server:
         let length = timeout(IDLE_MAX, stream.read_u16()).await??;
         packet.resize(usize::from(length), 0);
         timeout(IDLE_MAX, stream.read_exact(&mut packet)).await??;
-        round_trip = round_trip.or_else(|| tls::tcp_info::round_trip(&stream));
+        if number < TIMED_QUERIES_MAX {
+            round_trip = tls::tcp_info::round_trip(&stream);
+        }
         if let Some((view, round_trip)) = dns_server.view().zip(round_trip) {
             view.record_tcp_query(client.ip(), round_trip.as_millis() as u32, number == 0, dns_server.now_ms());
         }
