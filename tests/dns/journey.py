@@ -199,8 +199,8 @@ def under_load(action):
     change.result()
 
 
-def join_again(internet):
-    """Takes every command after the installation from what was printed."""
+def join_again(internet, overlooks_hint):
+    """Takes the commands from what was printed: by the installation, or else by a `join` that fails."""
     paris, tokyo = machines["paris"], machines["tokyo"]
 
     def find(printed, words):
@@ -214,12 +214,15 @@ def join_again(internet):
 
     follow("Remove a region", 2)
     tokyo.shell("sudo apt purge --yes longshore && test ! -e /etc/longshore")
-    reset = find(tokyo.shell("sudo apt install --yes ./OUT/*.deb"), "reset")
-    # Whoever overlooks that hint gets it again.
-    join = find(paris.shell("sudo cluster-cli token create --join --region tokyo"), "cluster-cli join")
-    assert find(paste(tokyo, f"! {join}"), "reset") == reset
-    token_create = find(paste(tokyo, reset), "cluster-cli")
-    joined = paste(tokyo, find(paste(paris, token_create), "cluster-cli join"))
+    installed = tokyo.shell("sudo apt install --yes ./OUT/*.deb")
+    if overlooks_hint:
+        join = find(paris.shell("sudo cluster-cli token create --join --region tokyo"), "cluster-cli join")
+        reset = paste(tokyo, find(paste(tokyo, f"! {join}"), "reset"))
+        paste(tokyo, find(reset, "systemctl start"))
+    else:
+        reset = paste(tokyo, find(installed, "reset"))
+        join = find(paste(paris, find(reset, "cluster-cli")), "cluster-cli join")
+    joined = paste(tokyo, join)
     internet.publish(records(joined))
     await_rotation(*REGIONS)
     until("a healthy cluster", lambda: tokyo.shell("sudo cluster-cli status --check"))
@@ -228,11 +231,12 @@ def join_again(internet):
 def check_release(internet):
     assert "trixie" in machines["paris"].shell("cat /etc/os-release")
     print("ok: after the eight commands on Debian 13, Docker pushes in each region, and pulls in paris")
-    join_again(internet)
-    assert_routed("tokyo", "tokyo", "joined again")
-    dockers["tokyo"].push()
-    dockers["paris"].pull(dockers["tokyo"])
-    dockers["tokyo"].pull(dockers["virginia"])
+    for overlooks_hint in (False, True):
+        join_again(internet, overlooks_hint)
+        assert_routed("tokyo", "tokyo", "joined again")
+        dockers["tokyo"].push()
+        dockers["paris"].pull(dockers["tokyo"])
+        dockers["tokyo"].pull(dockers["virginia"])
     print("ok: a machine that has left is purged, installed and joined again with the printed commands")
 
 

@@ -33,11 +33,6 @@ pub(in crate::commands) async fn start(
     is_witness: bool,
 ) -> Result<Option<NodeConfig>, Failure> {
     let machine = Machine::inspect(args)?;
-    // A purge keeps the data, and the next installation brings a file with which no other machine reaches the node.
-    if machine.has_joined() && machine.existing.as_deref() == Some(PACKAGED) {
-        let hint = "if it has left its cluster, run `sudo longshore-node reset --yes`; otherwise restore its node.toml";
-        return Err(Failure::refused("this machine has the data of an earlier node, but not its configuration", hint));
-    }
     // An earlier attempt may have spent the token, and a replacement keeps the settings of its predecessor.
     let is_kept = |config: &NodeConfig| {
         let is_same_region = config.text("http.public_url").is_some_and(|url| url.contains(&format!("//{region}.")));
