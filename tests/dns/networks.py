@@ -39,7 +39,8 @@ class Node(Host):
             until("the first region", lambda: self.run("cluster-cli", "init", "--open", *options))
         else:
             token = json.loads(nodes["paris"].cli("token", "create", "--join", "--json"))["token"]
-            until(f"{city} to join", lambda: self.run("cluster-cli", "join", f"{PARIS}:7000", "--token", token, *options))
+            join = ["cluster-cli", "join", f"{PARIS}:7000", "--token", token]
+            until(f"{city} to join", lambda: self.run(*join, *options))
 
     def cli(self, *arguments, **options):
         return self.run("cluster-cli", *arguments, "--endpoint", f"{self.address}:7000", **options)
