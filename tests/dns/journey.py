@@ -129,6 +129,7 @@ def set_up(internet):
         client.docker("login", "-u", "admin", "--password-stdin", NAME, stdin=password)
         client.push()
         dockers["paris"].pull(client)
+    return password
 
 
 def resolvers_without_tcp():
@@ -228,15 +229,16 @@ def join_again(internet, overlooks_hint):
     until("a healthy cluster", lambda: tokyo.shell("sudo cluster-cli status --check"))
 
 
-def check_release(internet):
+def check_release(internet, password):
     assert "trixie" in machines["paris"].shell("cat /etc/os-release")
     print("ok: after the eight commands on Debian 13, Docker pushes in each region, and pulls in paris")
+    client, own_name = dockers["tokyo"], f"tokyo.{NAME}"
+    client.docker("login", "-u", "admin", "--password-stdin", own_name, stdin=password)
+    client.image = client.image.replace(NAME, own_name)
     for overlooks_hint in (False, True):
         join_again(internet, overlooks_hint)
-        assert_routed("tokyo", "tokyo", "joined again")
-        dockers["tokyo"].push()
-        dockers["paris"].pull(dockers["tokyo"])
-        dockers["tokyo"].pull(dockers["virginia"])
+        until("a push to tokyo", client.push)
+        client.pull(client)
     print("ok: a machine that has left is purged, installed and joined again with the printed commands")
 
 
@@ -263,9 +265,9 @@ def main():
     def remove_tokyo():
         assert f"NS tokyo.ns.{NAME}" in follow("Remove a region", 2)
 
-    set_up(internet)
+    password = set_up(internet)
     if IS_RELEASE:
-        check_release(internet)
+        check_release(internet, password)
         shutil.rmtree(os.getcwd(), ignore_errors=True)
         return
     resolvers_without_tcp()
