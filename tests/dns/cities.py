@@ -145,6 +145,8 @@ class Resolver(Host):
         """Does to Unbound or BIND what the TTL of the NS records does within an hour."""
         if self.program == "unbound":
             self.run("unbound-control", "-c", "conf", "flush_zone", NAME)
+            # It also avoids a server that has failed, for 15 minutes.
+            self.run("unbound-control", "-c", "conf", "flush_infra", "all")
         else:
             self.run("rndc", "-k", "key", "flushtree", NAME)
 

@@ -105,6 +105,13 @@ def assert_routed(city, region, label):
         assert right >= 29, found
 
 
+def assert_new_region_is_found(city, region, label):
+    """A region is measured once resolvers query it, which they do when their old NS records have expired."""
+    for resolver in resolvers[city]:
+        resolver.expire_delegation()
+    assert_routed(city, region, label)
+
+
 @contextlib.contextmanager
 def fault(drops):
     faults.append(drops)
@@ -239,6 +246,7 @@ def check_release(internet, password):
         join_again(internet, overlooks_hint)
         until("a push to tokyo", client.push)
         client.pull(client)
+    assert_new_region_is_found("tokyo", "tokyo", "joined again")
     print("ok: a machine that has left is purged, installed and joined again with the printed commands")
 
 
@@ -275,7 +283,7 @@ def main():
     cut_virginia_off()
     under_load(add_sydney)
     under_load(remove_tokyo)
-    assert_routed("tokyo", "sydney", "after the removal")
+    assert_new_region_is_found("tokyo", "sydney", "after the removal")
     shutil.rmtree(os.getcwd(), ignore_errors=True)
 
 

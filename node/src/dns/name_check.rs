@@ -4,7 +4,6 @@
 mod findings;
 mod survey;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +46,7 @@ pub(crate) struct Checked {
 #[derive(Default)]
 pub(super) struct NameChecker {
     latest: Mutex<Option<Checked>>,
-    states: Mutex<BTreeMap<String, NameState>>,
+    states: Mutex<Vec<(String, NameState)>>,
     queries: Mutex<QuerySources>,
 }
 
@@ -64,6 +63,10 @@ struct QuerySources {
     was_delegated: bool,
 }
 
+fn find_state(states: &[(String, NameState)], name: &str) -> Option<NameState> {
+    Some(states.iter().find(|(known, _)| known == name)?.1)
+}
+
 impl NameChecker {
     pub(super) fn record_query(&self, source: IpAddr) {
         let mut queries = self.queries.lock();
@@ -74,7 +77,7 @@ impl NameChecker {
     fn record_outlooks(&self, outlooks: Vec<(String, Outlook)>) {
         let mut states = self.states.lock();
         let next = |(name, outlook): (String, Outlook)| {
-            let before = states.get(&name).copied();
+            let before = find_state(&states, &name);
             let is_repaired = outlook == Outlook::Confirmed && before.is_some();
             let new = NameState { outlook, since: clock::now(), is_repaired };
             (name, before.filter(|before| before.outlook == outlook).unwrap_or(new))
@@ -92,7 +95,7 @@ impl DnsServer {
 
     /// `None` until the name has been checked.
     pub(crate) fn name_state(&self, name: &str) -> Option<NameState> {
-        self.0.name_checker.states.lock().get(name).copied()
+        find_state(&self.0.name_checker.states.lock(), name)
     }
 
     /// Checks the name now. `None` if the registry has none.
@@ -143,7 +146,6 @@ impl DnsServer {
                 fails_probes: member.exclusion == Some(Exclusion::Unhealthy(Cause::ProbeFailed)),
             }));
         }
-        members.sort_by_key(|member| member.id);
         let keys = keys::open(services)?;
         let ds = |name: &str| keys.iter().filter_map(|key| key.ds_record(name)).collect();
         Ok(Some(Subject {

@@ -3,7 +3,6 @@
 //! Only a new connection shows that a port is still open. But a NAT gateway may have just 64 ports for a destination,
 //! and hold each for two minutes after its connection. So every second probe reuses a connection.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
@@ -67,8 +66,8 @@ struct Destination {
     web: Option<WebClient<String>>,
     /// When the next new connection is due.
     connect_at: Option<Instant>,
-    /// The latest result for each path, and its time.
-    results: BTreeMap<String, (Option<bool>, Instant)>,
+    /// Each path, with its latest result and the time of that.
+    results: Vec<(String, (Option<bool>, Instant))>,
 }
 
 impl Destination {
@@ -83,14 +82,14 @@ impl Destination {
     /// Whether the registry is healthy, or `None` if this machine has no route to it. Repeats the latest result while
     /// there is no connection and none is due.
     async fn probe(&mut self, uri: &Uri, address: SocketAddr, time_limit: Duration) -> Option<bool> {
-        let latest = self.results.get(uri.path()).copied();
+        let latest = self.results.iter().find(|(path, _)| path == uri.path()).map(|(_, latest)| *latest);
         if let Some((result, _)) = latest.filter(|(_, at)| at.elapsed() < RESULT_AGE_MAX) {
             return result;
         }
         if self.try_connect(clock::now()) {
             self.web = Some(WebClient::pinned(CLIENT.clone(), address));
         }
-        let Some(web) = self.web.take() else { return latest.as_ref().or(self.results.values().next())?.0 };
+        let Some(web) = self.web.take() else { return latest.or(self.results.first().map(|(_, other)| *other))?.0 };
         let result = match tls::resolver::timeout(time_limit, request(&web, uri, address)).await.flatten() {
             Ok((is_healthy, stays_open)) => {
                 self.web = stays_open.then_some(web);
@@ -101,7 +100,8 @@ impl Destination {
                 (!matches!(error.kind(), ErrorKind::NetworkUnreachable | ErrorKind::AddrNotAvailable)).then_some(false)
             }
         };
-        self.results.insert(uri.path().to_owned(), (result, clock::now()));
+        self.results.retain(|(path, _)| path != uri.path());
+        self.results.push((uri.path().to_owned(), (result, clock::now())));
         result
     }
 }
@@ -110,14 +110,15 @@ type SharedDestination = Arc<tokio::sync::Mutex<Destination>>;
 
 /// The addresses that were probed lately, each with the time of that.
 #[derive(Default)]
-pub(super) struct Probes(Mutex<BTreeMap<SocketAddr, (SharedDestination, Instant)>>);
+pub(super) struct Probes(Mutex<Vec<(SocketAddr, SharedDestination, Instant)>>);
 
 impl Probes {
     fn destination(&self, address: SocketAddr) -> SharedDestination {
         let mut all = self.0.lock();
-        all.retain(|_, (_, used_at)| used_at.elapsed() < IDLE_MAX);
-        let destination = all.remove(&address).map(|(known, _)| known).unwrap_or_default();
-        all.insert(address, (Arc::clone(&destination), clock::now()));
+        all.retain(|(_, _, used_at)| used_at.elapsed() < IDLE_MAX);
+        let known = all.iter().position(|(known, ..)| *known == address);
+        let destination = known.map(|index| all.swap_remove(index).1).unwrap_or_default();
+        all.push((address, Arc::clone(&destination), clock::now()));
         destination
     }
 

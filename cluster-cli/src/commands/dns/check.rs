@@ -191,3 +191,6 @@ impl ExpectedZone {
         Ok(problems)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -20,7 +20,7 @@ const RECORDS_HINT: &str = "make the parent zone's records match `cluster-cli dn
 pub(super) struct Subject {
     /// Under the registry's name, and then under each former name.
     pub(super) zones: Vec<Zone>,
-    /// Oldest first.
+    /// By region, oldest first.
     pub(super) members: Vec<Member>,
     pub(super) local: MemberId,
     pub(super) checks_delegation: bool,
@@ -69,7 +69,6 @@ pub(super) enum Parent {
     Answered(Assessment),
 }
 
-#[derive(Clone)]
 pub(super) struct Probe {
     pub(super) member: MemberId,
     pub(super) address: SocketAddr,
@@ -89,7 +88,7 @@ pub(crate) enum Outlook {
     Impossible,
 }
 
-/// A cluster is public if its oldest member is. `addresses` are those of each member's registry, oldest first.
+/// A cluster is public if its oldest region is. `addresses` are those of each member's registry, in that order.
 pub(crate) fn is_public<'a>(mut addresses: impl Iterator<Item = &'a [IpAddr]>) -> bool {
     addresses.find(|all| !all.is_empty()).is_some_and(|all| !all.iter().copied().all(is_private))
 }
@@ -349,10 +348,10 @@ mod tests {
 
     #[test]
     fn silent_name_server_fails_unless_this_machine_reaches_no_server_at_all() {
-        let servers = second_server(Some("timed out"));
-        let closed = Survey { servers: servers.clone(), ..answered(Delegation::Cluster(vec![PUBLIC[1].into()])) };
+        let servers = || second_server(Some("timed out"));
+        let closed = Survey { servers: servers(), ..answered(Delegation::Cluster(vec![PUBLIC[1].into()])) };
         assert_eq!(failed(&subject(PUBLIC), &closed), ["name_server m2"]);
-        let firewalled = Survey { parents: vec![Parent::Silent], servers, ..Survey::default() };
+        let firewalled = Survey { parents: vec![Parent::Silent], servers: servers(), ..Survey::default() };
         assert_eq!(failed(&subject(PUBLIC), &firewalled), [""; 0]);
     }
 

@@ -4,7 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use dns_check::{Assessment, Delegation, NameServer, Zone};
-use futures_util::future::join_all;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use runtime::clock;
 
@@ -22,13 +23,15 @@ pub(super) async fn run(subject: &Subject, queries: &Mutex<QuerySources>) -> Sur
     queries.lock().resolvers = resolvers.iter().map(SocketAddr::ip).collect();
     let name = &subject.zones[0].name;
     let others = || subject.members.iter().filter(|member| member.id != subject.local);
+    let name_servers = others().filter(|_| subject.has_public_dns_port());
+    let servers: Vec<_> = name_servers.flat_map(|member| name_server_probes(member, name)).collect();
+    let registries: Vec<_> = others().flat_map(registry_probes).collect();
     let (parents, servers, registries) = tokio::join!(
         join_all(subject.zones.iter().map(|zone| ask_parents(subject, zone, &resolvers))),
-        join_all(others().filter(|_| subject.has_public_dns_port()).map(|member| probe_name_servers(member, name))),
-        join_all(others().map(probe_registry)),
+        join_all(servers),
+        join_all(registries),
     );
-    let mut survey =
-        Survey { parents, servers: servers.concat(), registries: registries.concat(), ..Survey::default() };
+    let mut survey = Survey { parents, servers, registries, ..Survey::default() };
     let has_recent_query = || queries.lock().last_at.is_some_and(|at| at.elapsed() < QUERY_AGE_MAX);
     // A firewall does not stop this node's own queries, and NAT may not return them.
     if let Some(zone) = survey.zone_that_needs_this_node(subject).filter(|_| !has_recent_query()) {
@@ -72,8 +75,8 @@ fn routable(addresses: &[IpAddr], port: u16) -> impl Iterator<Item = SocketAddr>
     addresses.iter().map(move |address| SocketAddr::new(*address, port)).filter(|it| dns_check::has_route(*it))
 }
 
-async fn probe_name_servers(member: &Member, name: &str) -> Vec<Probe> {
-    let probe = async |address, over_tcp| {
+fn name_server_probes<'a>(member: &'a Member, name: &'a str) -> Vec<BoxFuture<'a, Probe>> {
+    let probe = move |address, over_tcp| async move {
         let server = NameServer { over_tcp, ..NameServer::authoritative(address) };
         let second_try = clock::now() + SECOND_TRY_DELAY;
         let mut result = dns_check::probe_name_server(server, name).await;
@@ -84,14 +87,14 @@ async fn probe_name_servers(member: &Member, name: &str) -> Vec<Probe> {
         Probe { member: member.id, address, over_tcp, failure: result.err() }
     };
     let addresses = routable(&member.addresses.servers, DNS_PORT);
-    join_all(addresses.flat_map(|address| [probe(address, false), probe(address, true)])).await
+    addresses.flat_map(|address| [probe(address, false).boxed(), probe(address, true).boxed()]).collect()
 }
 
-async fn probe_registry(member: &Member) -> Vec<Probe> {
+fn registry_probes(member: &Member) -> Vec<BoxFuture<'_, Probe>> {
     let Some(port) = member.port.filter(|_| !member.is_withdrawn) else { return Vec::new() };
-    let probe = async |address| {
+    let probe = move |address| async move {
         let failure = dns_check::probe_registry(address).await.err();
         Probe { member: member.id, address, over_tcp: true, failure }
     };
-    join_all(routable(&member.addresses.registry, port).map(probe)).await
+    routable(&member.addresses.registry, port).map(|address| probe(address).boxed()).collect()
 }

@@ -8,7 +8,6 @@ use admin::{Error, ErrorKind, Services};
 use bytes::Bytes;
 use consensus::{ReadConsistency, bootstrap};
 use domain::NodeId;
-use itertools::Itertools as _;
 use state::outcome::InvalidCommand;
 use state::rows::{self, TokenPurpose};
 use tls::{Caller, verify_token_proof};
@@ -63,7 +62,7 @@ pub(crate) async fn probe_join(
         _ if !certificate.directory.is_empty() => vec![dns_name.clone(), format!("*.{dns_name}")],
         pair => pair.map(|pair| pair.names().to_vec()).unwrap_or_default(),
     };
-    let oldest_first = regions.iter().flat_map(|region| &region.members).sorted_by_key(|member| member.id);
+    let oldest_first = regions.iter().flat_map(|region| &region.members);
     Ok(ProbeJoinResponse {
         public_url: server.config().public_url(),
         serves_dns: regions.iter().any(|region| !region.name_servers().is_empty()),

@@ -8,8 +8,8 @@ use boxed::boxed;
 use dns_wire::base::iana::{Rcode, Rtype};
 use dns_wire::base::message::Section;
 use dns_wire::base::message_builder::QuestionBuilder;
-use dns_wire::base::{Message, MessageBuilder, Name};
-use dns_wire::rdata::AllRecordData;
+use dns_wire::base::{Message, MessageBuilder, Name, ParsedName};
+use dns_wire::rdata::{A, Aaaa, Cname, Ds, Ns, Rrsig, Soa};
 use domain::digest::encode_hex;
 use domain::text::describe_io_error;
 use itertools::Itertools as _;
@@ -42,7 +42,7 @@ pub struct Response {
     /// The response code is NXDOMAIN.
     pub(crate) is_name_missing: bool,
     /// Records from all sections, with names and data in lower case. SOA data is reduced to the serial, and RRSIG data
-    /// to the key tag.
+    /// to the key tag. Types that no check needs are left out.
     pub(crate) records: Vec<Record>,
     /// The addresses in the answer section, including those behind a CNAME.
     pub(crate) addresses: Vec<IpAddr>,
@@ -153,19 +153,19 @@ fn parse_response(message: &Message<Vec<u8>>) -> Option<Response> {
     let mut addresses = Vec::new();
     for record in message.iter() {
         let (record, section) = record.ok()?;
-        let record = record.to_any_record::<AllRecordData<_, _>>().ok()?;
-        let data = match record.data() {
-            AllRecordData::Opt(_) => continue,
-            AllRecordData::Soa(soa) => soa.serial().to_string(),
-            AllRecordData::Rrsig(signature) => signature.key_tag().to_string(),
-            AllRecordData::Ds(ds) => format!(
-                "{} {} {} {}",
-                ds.key_tag(),
-                ds.algorithm().to_int(),
-                ds.digest_type().to_int(),
-                encode_hex(ds.digest())
-            ),
-            other => other.to_string().to_ascii_lowercase(),
+        let data = match record.rtype() {
+            Rtype::A => record.to_record::<A>().ok()??.data().to_string(),
+            Rtype::AAAA => record.to_record::<Aaaa>().ok()??.data().to_string(),
+            Rtype::NS => record.to_record::<Ns<ParsedName<_>>>().ok()??.data().to_string().to_ascii_lowercase(),
+            Rtype::CNAME => record.to_record::<Cname<ParsedName<_>>>().ok()??.data().to_string().to_ascii_lowercase(),
+            Rtype::SOA => record.to_record::<Soa<ParsedName<_>>>().ok()??.data().serial().to_string(),
+            Rtype::RRSIG => record.to_record::<Rrsig<_, ParsedName<_>>>().ok()??.data().key_tag().to_string(),
+            Rtype::DS => {
+                let ds = record.to_record::<Ds<_>>().ok()??.into_data();
+                let [algorithm, digest_type] = [ds.algorithm().to_int(), ds.digest_type().to_int()];
+                format!("{} {algorithm} {digest_type} {}", ds.key_tag(), encode_hex(ds.digest()))
+            }
+            _ => continue,
         };
         if section == Section::Answer {
             addresses.extend(data.parse::<IpAddr>());

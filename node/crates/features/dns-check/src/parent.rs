@@ -8,7 +8,6 @@ use std::net::{IpAddr, SocketAddr};
 use boxed::boxed;
 use dns_wire::base::iana::Rtype;
 use futures_util::future::{join_all, select_ok};
-use itertools::Itertools as _;
 
 use crate::client::{NameServer, Response};
 use crate::probe::has_route;
@@ -81,7 +80,9 @@ async fn addresses_of(resolvers: &[SocketAddr], host: &str) -> Result<Vec<IpAddr
 /// One address for each name server of `zone` that this machine has a route to. Empty if `zone` is no zone.
 async fn servers_of(resolvers: &[SocketAddr], zone: &str) -> Result<Vec<SocketAddr>, String> {
     let hosts = resolve(resolvers, zone, Rtype::NS).await?.data(zone, Rtype::NS);
-    let found = join_all(hosts.iter().take(SERVERS_MAX).map(|host| addresses_of(resolvers, host))).await;
+    let found =
+        join_all(hosts.iter().take(SERVERS_MAX).map(|host| host_addresses(None, resolvers, host)).collect::<Vec<_>>())
+            .await;
     let usable = |all: Vec<IpAddr>| all.into_iter().map(|ip| SocketAddr::new(ip, 53)).find(|it| has_route(*it));
     let servers: Vec<SocketAddr> = found.into_iter().flatten().filter_map(usable).collect();
     if servers.is_empty() && !hosts.is_empty() {
@@ -138,7 +139,10 @@ pub async fn ask_parent(parent: SocketAddr, name: &str, resolvers: &[SocketAddr]
     }
     let mut records: Vec<Record> = hosts.iter().map(|host| Record::new(name, 0, "NS", host)).collect();
     records.extend(inside.iter().flat_map(|host| response.glue(host)).cloned());
-    let found = join_all(outside.iter().take(SERVERS_MAX).map(|host| host_addresses(server, resolvers, host))).await;
+    let found = join_all(
+        outside.iter().take(SERVERS_MAX).map(|host| host_addresses(Some(server), resolvers, host)).collect::<Vec<_>>(),
+    )
+    .await;
     if inside.is_empty() && found.iter().all(Result::is_err) {
         found.first().cloned().transpose()?;
     }
@@ -155,7 +159,8 @@ pub async fn ask_parent(parent: SocketAddr, name: &str, resolvers: &[SocketAddr]
             return Ok(referral);
         }
         let (_, above) = name.split_once('.').unwrap_or_default();
-        if own == answer_for(server, &format!("{UNUSED_LABEL}.{above}")).await? {
+        let (addresses, alias) = answer_for(server, &format!("{UNUSED_LABEL}.{above}")).await?;
+        if alias == own.1 && own.0.iter().all(|address| addresses.contains(address)) {
             return Ok(Referral { addresses: own.0, is_wildcard: true, ..referral });
         }
     }
@@ -171,12 +176,17 @@ type Answer = (Vec<IpAddr>, Vec<String>);
 async fn answer_for(server: NameServer, name: &str) -> Result<Answer, String> {
     let response = server.query(name, Rtype::A, None).await?;
     let alias = response.data(name, Rtype::CNAME);
-    Ok((response.addresses.into_iter().sorted().collect(), alias))
+    Ok((response.addresses, alias))
 }
 
-/// For a name server outside the delegated zone. If it is in the parent zone, its record may not exist yet.
-async fn host_addresses(parent: NameServer, resolvers: &[SocketAddr], host: &str) -> Result<Vec<IpAddr>, String> {
+/// The addresses of a name server. The `parent` is asked first, because its record for that host may not exist yet.
+async fn host_addresses(
+    parent: Option<NameServer>,
+    resolvers: &[SocketAddr],
+    host: &str,
+) -> Result<Vec<IpAddr>, String> {
     let host = host.trim_end_matches('.');
+    let Some(parent) = parent else { return addresses_of(resolvers, host).await };
     match tokio::join!(parent.query(host, Rtype::A, None), parent.query(host, Rtype::AAAA, None)) {
         (Ok(ipv4), Ok(ipv6)) if ipv4.is_authoritative => Ok([ipv4.addresses, ipv6.addresses].concat()),
         _ => addresses_of(resolvers, host).await,

@@ -62,15 +62,22 @@ pub fn checks(cluster: &Cluster) -> Vec<NameCheck> {
         finding.peer_member.is_empty() || node.is_some_and(|node| node.uptime_ms > report.age_ms)
     };
     let current = reports(cluster).flat_map(|report| report.findings.iter().filter(move |it| is_current(report, it)));
-    let all = current.map(|finding| NameCheck {
-        check: finding.check.clone(),
-        member: Some(finding.peer_member.clone()).filter(|member| !member.is_empty()),
-        result: finding.result().into(),
-        message: finding.message.clone(),
-        next_step: finding.hint.clone(),
-    });
-    let sorted = all.sorted_by_key(|check| (check.member.clone(), check.check.clone(), check.result));
-    sorted.dedup_by(|one, other| one.member == other.member && one.check == other.check).collect()
+    let mut checks: Vec<NameCheck> = Vec::new();
+    for finding in current {
+        let new = NameCheck {
+            check: finding.check.clone(),
+            member: Some(finding.peer_member.clone()).filter(|member| !member.is_empty()),
+            result: finding.result().into(),
+            message: finding.message.clone(),
+            next_step: finding.hint.clone(),
+        };
+        match checks.binary_search_by(|known| (&known.member, &known.check).cmp(&(&new.member, &new.check))) {
+            Ok(index) if new.result < checks[index].result => checks[index] = new,
+            Ok(_) => {}
+            Err(index) => checks.insert(index, new),
+        }
+    }
+    checks
 }
 
 /// The members whose name servers the parent zone lists, as far as the nodes know.
