@@ -156,13 +156,14 @@ pub(super) async fn fetch_reports(services: &Services, reports: &Reports) -> boo
     current.keys().filter(|member| is_gone(**member)).for_each(|member| reports.set(*member, None));
     let fetched = peers.into_iter().map(|Target { node, member, .. }| {
         let member = member.id;
-        let known_version = current.get(&member).map_or(0, |report| report.version);
-        let request = LookAroundRequest { round_trips_unless: Some(known_version) };
+        let previous = current.get(&member).cloned().unwrap_or_default();
+        let request = LookAroundRequest { round_trips_unless: Some(previous.version) };
         async move {
             let reported = query_node(services, node, request, REPORT_TIMEOUT).await?.round_trips?;
             let times = reported.times.iter().filter_map(|time| Some((time.network.parse().ok()?, time.ms))).collect();
             let regions = reported.regions.into_iter().map(|(region, ms)| (RegionId(region), ms)).collect();
-            reports.set(member, Some(Report { version: reported.version, times, regions }));
+            let report = Report { version: reported.version, times, regions, lapsed: None };
+            reports.set(member, Some(report.following(&previous, runtime::clock::now())));
             Some(())
         }
     });

@@ -11,6 +11,7 @@ use dns::{ResolverNews, RttByNetwork, RttTracker};
 use domain::{MemberId, RegionId};
 use itertools::Itertools as _;
 use parking_lot::Mutex;
+use runtime::clock::{self, Instant};
 use runtime::random;
 use tls::tcp_info::clients;
 
@@ -23,6 +24,10 @@ const TICKS_PER_SAMPLE: u64 = 8;
 const TICKS_PER_REPORT: u64 = 40;
 /// The lowest round trip to a region rises by a millisecond after this many ticks, so that it follows a new route.
 const TICKS_PER_RISE: u64 = 240;
+/// A restart loses a member's samples, and resolvers may avoid its name server for 15 minutes afterwards. So its peers
+/// keep the missing samples for this long.
+const LAPSED_AGE_MAX: Duration = Duration::from_hours(1);
+const LAPSED_MAX: usize = 20_000;
 
 /// The round-trip times measured by one member.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +36,26 @@ pub(crate) struct Report {
     pub(crate) version: u64,
     pub(crate) times: RttByNetwork,
     pub(crate) regions: BTreeMap<RegionId, u32>,
+    /// The times that only earlier reports had, and until when they count.
+    pub(super) lapsed: Option<(RttByNetwork, Instant)>,
+}
+
+impl Report {
+    fn lapsed_times(&self, now: Instant) -> Option<&RttByNetwork> {
+        self.lapsed.as_ref().filter(|(_, until)| now < *until).map(|(times, _)| times)
+    }
+
+    /// Keeps the times that the `previous` report of the same member had, and this one lacks.
+    pub(super) fn following(self, previous: &Report, now: Instant) -> Report {
+        let earlier = previous.times.iter().chain(previous.lapsed_times(now).into_iter().flatten());
+        let mut lapsed = RttByNetwork::new();
+        for (network, ms) in earlier.filter(|(network, _)| !self.times.contains_key(network)).take(LAPSED_MAX) {
+            lapsed.insert(*network, *ms);
+        }
+        let has_lost_more = previous.times.keys().any(|network| !self.times.contains_key(network));
+        let until = if has_lost_more { Some(now + LAPSED_AGE_MAX) } else { previous.lapsed.as_ref().map(|it| it.1) };
+        Report { lapsed: until.map(|until| (lapsed, until)), ..self }
+    }
 }
 
 /// The last report of each member.
@@ -45,7 +70,12 @@ impl Reports {
     /// The round-trip times of a region, from the reports of all its members.
     pub(super) fn merged(&self, region: &RegionStatus) -> RttByNetwork {
         let all = self.all();
-        dns::merge_rtts(region.members.iter().filter_map(|member| all.get(&member.id)).map(|report| &report.times))
+        let mut tables = Vec::new();
+        for report in region.members.iter().filter_map(|member| all.get(&member.id)) {
+            tables.push(&report.times);
+            tables.extend(report.lapsed_times(clock::now()));
+        }
+        dns::merge_rtts(tables)
     }
 
     /// The round-trip time between a region and a client's network.
@@ -118,8 +148,12 @@ pub(super) async fn measure(dns_server: DnsServer, services: Arc<Services>) {
             let times = trips.min_rtts();
             if dns_server.own_report().is_none_or(|published| published.times != times || published.regions != regions)
             {
-                let report =
-                    Report { version: u64::from_le_bytes(random::bytes()) | 1, times, regions: regions.clone() };
+                let report = Report {
+                    version: u64::from_le_bytes(random::bytes()) | 1,
+                    times,
+                    regions: regions.clone(),
+                    lapsed: None,
+                };
                 dns_server.reports().set(services.metadata.identity().member, Some(report));
                 dns_server.0.view_outdated.notify_one();
             }
@@ -131,6 +165,19 @@ pub(super) async fn measure(dns_server: DnsServer, services: Arc<Services>) {
 mod tests {
     use super::*;
     use crate::dns::status::tests::region;
+
+    #[test]
+    fn samples_outlast_a_restart_of_their_member_for_an_hour() {
+        let client = IpAddr::from([203, 0, 113, 7]);
+        let measured = Report { times: RttByNetwork::from([(dns::rtt_network(client), 2)]), ..Report::default() };
+        let now = clock::now();
+        let restarted = Report::default().following(&measured, now);
+        let later = Report::default().following(&restarted, now + LAPSED_AGE_MAX / 2);
+        assert_eq!(later.lapsed_times(now + LAPSED_AGE_MAX), None);
+        let reports = Reports::default();
+        reports.set(MemberId(1), Some(later));
+        assert_eq!(reports.round_trip_ms(&region(1, &[1]), client), Some(2));
+    }
 
     #[test]
     fn region_has_the_measurements_of_all_its_members_and_of_no_others() {
