@@ -3,7 +3,7 @@
 //! A large resolver sends each query from another network, so it takes hundreds of lookups until every region has
 //! measured every network. Until then, a network borrows the samples of others that fit its own.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use domain::{Network, RegionId};
 
@@ -52,24 +52,35 @@ impl MultiNetwork {
     /// distance from the `local` region, or else from those that may be at that distance.
     pub(crate) fn complete(&self, network: Network, local: RegionId, regions: &[&Region], samples: &mut Samples) {
         let Some((known, _)) = self.0.get(&network) else { return };
-        *samples = known.clone().into_iter().chain(std::mem::take(samples)).collect();
+        for (region, rtt_ms) in known {
+            samples.entry(*region).or_insert(*rtt_ms);
+        }
         let Some(&local_ms) = samples.get(&local) else { return };
         let borrow = |region: &&Region| {
-            let (mut alike, mut elsewhere, mut unplaced) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+            let (mut alike, mut elsewhere, mut unplaced) = (Vec::new(), Vec::new(), Vec::new());
             for (other, ms) in self.0.values().filter_map(|(other, _)| Some((other, *other.get(&region.id)?))) {
                 match other.get(&local) {
                     Some(other_ms) if is_same_distance(local_ms, *other_ms) => alike.push(ms),
-                    Some(_) => _ = elsewhere.insert(ms),
-                    None => _ = unplaced.insert(ms),
+                    Some(_) => elsewhere.push(ms),
+                    None => unplaced.push(ms),
                 }
             }
             alike.sort_unstable();
+            for distinct in [&mut elsewhere, &mut unplaced] {
+                distinct.sort_unstable();
+                distinct.dedup();
+            }
             let lowest = bounds(samples, regions, region)?.0.saturating_sub(MARGIN_MS);
             let is_possible = |ms: &&u32| elsewhere.iter().all(|other_ms| !is_same_distance(**ms, *other_ms));
-            Some((region.id, *alike.get(alike.len() / 2).or_else(|| unplaced.range(lowest..).find(is_possible))?))
+            Some((
+                region.id,
+                *alike
+                    .get(alike.len() / 2)
+                    .or_else(|| unplaced.iter().filter(|ms| **ms >= lowest).find(is_possible))?,
+            ))
         };
         let missing = regions.iter().filter(|region| !samples.contains_key(&region.id));
-        let borrowed: Samples = missing.filter_map(borrow).collect();
+        let borrowed: Vec<_> = missing.filter_map(borrow).collect();
         samples.extend(borrowed);
     }
 }

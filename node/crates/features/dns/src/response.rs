@@ -156,7 +156,7 @@ fn treat(
             cookie.map(|cookie| signer.issue(cookie.client, client, unix_time_s.wrapping_sub(CHALLENGE_AGE_S)));
         let challenge = issued.map_or(Challenge::Truncation, Challenge::Cookie);
         let is_recognizable = issued.is_none() || issued != echoed;
-        if is_recognizable && resolvers.try_challenge(client, challenge, view.is_cautious(), now_ms) {
+        if is_recognizable && resolvers.try_challenge(client, challenge, view.is_cautious(client), now_ms) {
             return Treatment::Challenge(challenge);
         }
     }

@@ -28,7 +28,7 @@ pub struct ZoneView {
     /// The answer for clients of unknown origin.
     default_answer: Arc<ApexAnswer>,
     /// The answers for clients that are nearest to each region.
-    regional_answers: BTreeMap<RegionId, Arc<ApexAnswer>>,
+    regional_answers: Vec<(RegionId, Arc<ApexAnswer>)>,
     /// `None` if there is no choice between regions.
     pub(crate) resolvers: Option<Arc<Resolvers>>,
     /// The round trips that each region has published.
@@ -154,10 +154,12 @@ impl ZoneView {
         self.resolvers.iter().for_each(|it| it.record_tcp_query(resolver, self.local_region, rtt_ms, is_first, now_ms));
     }
 
-    /// True in the last of several healthy regions with a name server.
-    pub(crate) fn is_cautious(&self) -> bool {
+    /// True in the last of several healthy regions with a name server, until some region has measured the resolver. A
+    /// server that starts later has missed the news of that.
+    pub(crate) fn is_cautious(&self, resolver: IpAddr) -> bool {
         let serving = self.regions.iter().filter(|region| region.is_eligible && !region.name_servers.is_empty());
         serving.skip(1).last().is_some_and(|region| region.id == self.local_region)
+            && !self.measured.values().any(|rtts| rtts.contains_key(&rtt_network(resolver)))
     }
 
     /// True if this server cannot tell whether the best region for `origin` works.
@@ -216,9 +218,13 @@ impl ZoneView {
         let preferred = first(default.answer).filter(|_| default.origin != Origin::Unknown);
         let Some(best) = faster_region(samples, &regions, preferred) else { return default };
         regions.retain(|region| region.is_eligible);
-        let chosen = faster_region(samples, &regions, first(&self.regional_answers[&best])).unwrap_or(best);
+        let chosen = faster_region(samples, &regions, first(self.regional_answer(best))).unwrap_or(best);
         let prefix_len = default.prefix_len.max(network.parts().1);
-        Selection { origin: Origin::Measured(best), answer: &self.regional_answers[&chosen], prefix_len }
+        Selection { origin: Origin::Measured(best), answer: self.regional_answer(chosen), prefix_len }
+    }
+
+    fn regional_answer(&self, nearest: RegionId) -> &ApexAnswer {
+        self.regional_answers.iter().find(|(id, _)| *id == nearest).map_or(&self.default_answer, |(_, answer)| answer)
     }
 
     /// Explains the answer for `client`, using the same selection as real queries.
