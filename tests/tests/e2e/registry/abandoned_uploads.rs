@@ -1,7 +1,9 @@
 //! Unfinished uploads count against their owner's quota, and `status` names them when they fill the disk.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use http::{Method, StatusCode};
 use tests::client::HttpRequest;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
@@ -110,6 +112,31 @@ async fn parallel_bodies_cannot_multiply_the_quota() {
     }
     let refusal = futures_util::future::select_all(sending).await.0;
     assert!(refusal.contains("unfinished uploads"), "{refusal}");
+    cluster.finish().await;
+}
+
+/// Each request holds its session's lock while it looks for uploads to evict.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "ci"]
+async fn bodies_that_end_together_do_not_wait_to_evict_each_other() {
+    let cluster = start_with_quota(1).await;
+    let registry = cluster.at(0);
+    for _ in 0..5 {
+        let barrier = Arc::new(tokio::sync::Barrier::new(2));
+        let patch = async || {
+            let request = HttpRequest::new(Method::PATCH, registry.start_upload("team/app").await.unwrap());
+            let barrier = barrier.clone();
+            let end = stream::once(async move {
+                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+                barrier.wait().await;
+                Bytes::from_static(b"end")
+            });
+            let body = stream::iter([Bytes::from(vec![1; 6_000_000])]).chain(end);
+            registry.open_stream(request, body).await.expect("a response").status
+        };
+        let (first, second) = tokio::join!(patch(), patch());
+        assert!([first, second].contains(&StatusCode::ACCEPTED), "{first}, {second}");
+    }
     cluster.finish().await;
 }
 

@@ -233,8 +233,12 @@ impl LocalSessions {
     }
 
     pub(super) async fn cancel(&self, id: SessionId, repository: &RepositoryName) -> Result<bool, Error> {
+        self.cancel_within(id, repository, CANCEL_LOCK_TIMEOUT).await
+    }
+
+    async fn cancel_within(&self, id: SessionId, repository: &RepositoryName, wait: Duration) -> Result<bool, Error> {
         self.find(id, repository).await?;
-        let guard = self.lock_session(id, RequestKind::Cancellation, CANCEL_LOCK_TIMEOUT).await?;
+        let guard = self.lock_session(id, RequestKind::Cancellation, wait).await?;
         guard.mark_body_complete();
         self.eager.discard(id.key, self.blobs.staged_upload_bytes(id.key).await);
         let cancelled = retry_while_busy(CANCEL_LOCK_TIMEOUT, || self.blobs.cancel_upload(id.key)).await;

@@ -172,20 +172,30 @@ impl LocalSessions {
     pub(super) async fn check_quotas(&self, demand: &Demand) -> Result<(), Error> {
         self.check_trash(demand, 0).await?;
         let started = clock::now();
-        let Some(excess) = self.find_excess(demand, started) else { return Ok(()) };
+        let Some(excess) = self.find_excess(demand, started, &[]) else { return Ok(()) };
         if excess.load.idle > 0 {
             tokio::time::sleep(SETTLE_TIME).await;
         }
         // The local state may lack a change that was already acknowledged.
         drop(self.metadata.view_of(ReadTarget::Everything, ReadConsistency::Linearizable, None).await);
+        let mut locked = Vec::new();
         for _ in 0..EVICTIONS_MAX {
-            let Some(idle) = self.find_excess(demand, started).and_then(|excess| excess.victim) else { break };
+            let Some(idle) = self.find_excess(demand, started, &locked).and_then(|excess| excess.victim) else { break };
             let id = SessionId { key: idle.session, node: self.node() };
-            if Box::pin(self.cancel(id, &idle.repository)).await.is_ok_and(|existed| existed) {
-                tracing::info!(upload_id = id.uuid(), bytes = idle.bytes, "evicted an idle upload to free its quota");
+            // A request that still holds the victim's lock may be checking its quota too, and waiting for this one's.
+            match Box::pin(self.cancel_within(id, &idle.repository, Duration::ZERO)).await {
+                Ok(true) => {
+                    tracing::info!(
+                        upload_id = id.uuid(),
+                        bytes = idle.bytes,
+                        "evicted an idle upload to free its quota"
+                    );
+                }
+                Err(Error::Busy { .. }) => locked.push(idle.session),
+                Ok(false) | Err(_) => {}
             }
         }
-        let Some(excess) = self.find_excess(demand, started) else { return Ok(()) };
+        let Some(excess) = self.find_excess(demand, started, &locked) else { return Ok(()) };
         // Its competitors may continue before its bytes are deleted.
         self.running.lock().remove(&demand.key);
         Err(WriteFault::Quota(Box::new(self.describe(excess))).into())
@@ -202,8 +212,9 @@ impl LocalSessions {
         QuotaExceeded { prefix, resource: QuotaResource::Bytes, used, requested, allowed, cause }
     }
 
-    /// Only uploads that were idle by `idle_by` count as idle, so that two uploads do not refuse each other.
-    fn find_excess(&self, demand: &Demand, idle_by: Instant) -> Option<Excess> {
+    /// Only uploads that were idle by `idle_by` count as idle, so that two uploads do not refuse each other. Those
+    /// that are `locked` cannot be evicted.
+    fn find_excess(&self, demand: &Demand, idle_by: Instant, locked: &[SessionKey]) -> Option<Excess> {
         let Demand { key, ref repository, size, digest } = *demand;
         let view = self.metadata.reads.local_view().ok()?;
         view.quotas_of(repository).ok()?.into_iter().find_map(|(prefix, quota)| {
@@ -227,6 +238,7 @@ impl LocalSessions {
             idle.retain(|idle| {
                 idle.repository == *repository || clock::elapsed_ms(idle.last_used) >= UPLOAD_ABANDONED_MS
             });
+            idle.retain(|idle| !locked.contains(&idle.session));
             let evictable: u64 = idle.iter().map(|idle| idle.bytes).sum();
             let victim = idle.into_iter().next().filter(|_| Load { idle: load.idle - evictable, ..load }.fits());
             (!load.fits()).then_some(Excess { prefix, load, victim })
