@@ -9,8 +9,10 @@ use tests::client::{HttpRequest, StreamingResponse};
 use tests::cluster::WAIT_TIMEOUT;
 use tests::content::Content;
 use tests::image::Blob;
+use tests::metrics::metric;
 use tests::registry::Registry;
 use tests::source_registry::{Fault, Gate, Match, SourceRegistry};
+use tests::wait;
 
 use super::fixture::{Fixture, MIB, SMALL_DISK_BYTES, Stores};
 
@@ -37,7 +39,14 @@ impl ColdCache {
         fixture.run(&format!("upstream add hub --url {} {} --timeout 10s", source.url(), source.allow_flags())).await;
         let gate = source.hold_once(Match::blobs().get(), held_at as usize);
         let cache = ColdCache { registry: fixture.cluster.at(0), fixture, source, layer, gate };
-        cache.read(held_at - MIB).await;
+        // A client that kept reading could fall behind, and would then use up the second download.
+        cache.read(1).await;
+        wait::until("the download to be held", WAIT_TIMEOUT, || async {
+            let name = r#"longshore_upstream_downloaded_bytes_total{upstream="hub"}"#;
+            let bytes = metric(&cache.fixture.cluster.regions[0], name).await?;
+            if bytes >= held_at - MIB { Ok(()) } else { Err(bytes.to_string()) }
+        })
+        .await;
         Some(cache)
     }
 
