@@ -45,6 +45,8 @@ enum Fault {
     NameServer,
     /// One of two regions is down, and the other has the quorum
     Durability,
+    /// One of two regions is down, and their witness stands in for it
+    StandIn,
     /// The blob disk of the only node is full
     FullDisk,
 }
@@ -82,6 +84,7 @@ impl Fault {
             Fault::Ipv6 => ("status", "3 of 3 regions up"),
             Fault::NameServer => ("doctor", "/etc/resolv.conf"),
             Fault::Durability => ("status", "pushes fail: virginia is down"),
+            Fault::StandIn => ("status", "stands in for virginia"),
             Fault::FullDisk => ("status", "pushes fail: paris is full"),
         }
     }
@@ -117,11 +120,14 @@ pub(crate) fn run(options: &Options) -> Result<Outcome, String> {
 /// The outer error is a failure of the harness.
 async fn inject(host: &Host, fault: Fault) -> Result<Result<(), String>, String> {
     let regions = Regions::create_for(host, fault.scenario(), PATH)?;
+    let regions = if fault == Fault::StandIn { regions.with_witness() } else { regions };
     let members = &regions.testbed.members;
     let names =
         if fault.has_names() { Some(Names::start(members).await.map_err(|error| error.to_string())?) } else { None };
     regions.form_cluster(members.len()).await?;
-    regions.testbed.await_full_replication().await?;
+    if fault != Fault::StandIn {
+        regions.testbed.await_full_replication().await?;
+    }
     if let Some(Names { faults, .. }) = &names {
         let flag = if fault == Fault::Ipv6 { &faults.has_ipv6 } else { &faults.is_first_server_silent };
         flag.store(true, Ordering::Relaxed);
@@ -133,12 +139,13 @@ async fn inject(host: &Host, fault: Fault) -> Result<Result<(), String>, String>
     let killed = match fault {
         Fault::Ipv6 => &members[..],
         Fault::NameServer | Fault::Durability => &members[2..],
+        Fault::StandIn => &members[1..2],
         _ => &[],
     };
     for member in killed {
         let mut node = member.node.lock().await;
         node.kill();
-        if fault != Fault::Durability {
+        if fault.has_names() {
             member.start(&mut node)?;
         }
     }
@@ -209,7 +216,7 @@ async fn check(regions: &Regions, fault: Fault) -> Result<(), String> {
         try_join_all(ready.iter().map(|index| complete(regions.member(*index).name, "pull", pull(*index)))).await?;
     }
     let has_path = !matches!(fault, Fault::Durability | Fault::FullDisk);
-    if has_path && ready.len() < count {
+    if has_path && ready.len() < count - usize::from(fault == Fault::StandIn) {
         return Err(format!("a path exists, but the readiness of the nodes is {readiness:?}"));
     }
     let status = print(regions, "status").await?;

@@ -109,6 +109,12 @@ impl Regions {
         Ok(regions)
     }
 
+    /// Lets the last region join as a witness.
+    pub(crate) fn with_witness(mut self) -> Regions {
+        self.testbed.members.last_mut().into_iter().for_each(|member| member.identity.is_witness = true);
+        self
+    }
+
     /// Imitates kernels without BBR.
     pub(crate) fn forbid_bbr(&self) -> Result<(), String> {
         self.testbed.members.iter().try_for_each(|member| member.set_tcp_defaults("lock cubic"))

@@ -1,11 +1,12 @@
 //! `jepsen links` measures real clients and default regions over a network that delays, queues and drops packets.
 //!
 //! ```text
-//! throughput, sharing, latency, remotes, checks   the sections
-//! clients, reference                              images and real clients; plain TCP and Distribution
-//! plot                                            throughput against packet loss, as SVG
+//! throughput, chain, sharing, latency, remotes, checks   the sections
+//! clients, reference                                     images and real clients; plain TCP and Distribution
+//! plot                                                   throughput against packet loss, as SVG
 //! ```
 
+mod chain;
 mod checks;
 mod clients;
 mod latency;
@@ -30,14 +31,17 @@ enum Section {
     Latency,
     /// A small push beside a large one, and a region with a bandwidth limit
     Sharing,
-    /// One layer to twelve regions
-    Twelve,
+    /// One image to between three and twelve regions
+    #[value(alias = "twelve")]
+    Chain,
     /// The traffic of an idle cluster
     Idle,
     /// An edge site and a pull-through cache
     Remotes,
     /// `docker push`, and `docker pull` in another region, on each link
     Docker,
+    /// The same with two regions and a witness, four regions, and five, while one may be dead
+    Layouts,
     /// Pushes by crane, skopeo, Docker and containerd at 1 Mbit/s
     Slow,
     /// Checks that a layer arrives with and without BBR, and that nodes select it as configured
@@ -81,10 +85,11 @@ pub(crate) async fn measure(host: &Host, options: &Options) -> Result<(), String
             }
             Section::Latency => latency::measure(host).await?,
             Section::Sharing => sharing::measure(host).await?,
-            Section::Twelve => sharing::twelve_regions(host).await?,
+            Section::Chain => chain::measure(host).await?,
             Section::Idle => sharing::idle_traffic(host).await?,
             Section::Remotes => remotes::measure(host, paths).await?,
             Section::Docker => checks::docker(host, paths).await?,
+            Section::Layouts => checks::layouts(host).await?,
             Section::Slow => checks::slow_link(host).await?,
             Section::Check => checks::congestion_control(host).await?,
         }

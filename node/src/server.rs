@@ -40,7 +40,7 @@ const BANDWIDTH_SCHEDULE_INTERVAL: Duration = Duration::from_secs(10);
 pub struct JoinOptions {
     /// The node that this one replaces.
     pub replace: Option<NodeId>,
-    /// Creates the new region as a witness, which votes but stores no blobs.
+    /// Creates the new region as a witness, which votes but is in no placement.
     pub witness: bool,
     /// The join token. Required if the cluster uses mTLS.
     pub token: Option<Token>,

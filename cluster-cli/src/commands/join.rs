@@ -65,7 +65,7 @@ pub(crate) struct Join {
     /// Replace the old node even if it is still running
     #[arg(long, requires = "replace")]
     yes: bool,
-    /// Join as a witness, which votes but stores no blobs. Use it as a tiebreaker between two regions
+    /// Join as a witness, which votes, and stores blobs only while a region is down. Use it beside two regions
     #[arg(long, conflicts_with_all = ["replace", "attach"])]
     witness: bool,
     /// Return as soon as the node is in the cluster, without waiting for it to be ready

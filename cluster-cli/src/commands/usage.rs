@@ -1,7 +1,9 @@
 //! `usage` shows sizes and quotas by prefix. `usage --unused` lists the images that nothing pulls.
 
 use clap::Args;
-use proto::admin::{ListUnusedRequest, ListUnusedResponse, PrefixUsage, ShowUsageRequest, ShowUsageResponse};
+use proto::admin::{
+    HeldBlobs, ListUnusedRequest, ListUnusedResponse, PrefixUsage, ShowUsageRequest, ShowUsageResponse,
+};
 
 use super::listing::{self, ListOptions, bytes, describe_quota, names, number, time};
 use crate::output::{Style, table, units};
@@ -53,11 +55,13 @@ fn render(response: &ShowUsageResponse, colour: bool) -> String {
     let rows =
         response.items.iter().map(|item| row(item.prefix.clone() + if item.has_children { "/" } else { "" }, item));
     let total = response.summary.iter().map(|summary| row("Total".to_owned(), summary));
-    table::render(
-        &["PREFIX", "REPOSITORIES", "TAGS", "SIZE", "EXCLUSIVE", "IN TRASH", "DELETED", "QUOTA"],
-        rows.chain(total),
-        colour,
-    )
+    let heading = ["PREFIX", "REPOSITORIES", "TAGS", "SIZE", "EXCLUSIVE", "IN TRASH", "DELETED", "QUOTA"];
+    let mut page = table::render(&heading, rows.chain(total), colour);
+    for HeldBlobs { holder, owner, blobs, bytes } in &response.stand_ins {
+        let line = format!("{holder} holds {} ({}) for {owner}", units::count(*blobs, "blob"), units::bytes(*bytes));
+        page += &format!("{}\n", domain::text::escape(&line));
+    }
+    page
 }
 
 fn render_unused(response: &ListUnusedResponse, colour: bool) -> String {

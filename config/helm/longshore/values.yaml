@@ -41,7 +41,7 @@ bootstrap:
   mode: auto
   # init: the regions that must store a push: local, majority, all or a number.
   durability: majority
-  # join: vote, but store no blobs.
+  # join: vote, and store blobs only while a region is down.
   witness: false
   # init without a secret: a UTC time at most 24 hours ahead, such as "2027-01-31T12:00:00Z". After it, no cluster is created.
   initBefore: ""

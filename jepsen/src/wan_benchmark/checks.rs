@@ -19,6 +19,27 @@ pub(super) async fn docker(host: &Host, paths: &[Path]) -> Result<(), String> {
     Ok(())
 }
 
+pub(super) async fn layouts(host: &Host) -> Result<(), String> {
+    let docker = Docker::start().await?;
+    let path = Path::new(100, 100, 0.0);
+    println!("| Layout, with uplinks of {path} | `docker push` of 64 MiB | `docker pull` in the last region |");
+    println!("| --- | --: | --: |");
+    let layouts = [("Two regions and a witness, one region dead", 3), ("Four regions", 4), ("Five, one dead", 5)];
+    for (name, count) in layouts {
+        let regions = Regions::create(host, count, path)?;
+        let regions = if count == 3 { regions.with_witness() } else { regions };
+        regions.form_cluster(count).await?;
+        regions.testbed.wan.limit_uplink(path.link().rate);
+        if count != 4 {
+            regions.member(1).node.lock().await.kill();
+        }
+        let push = docker.push(&regions.reference(0, "app"), 64 * MIB).await?;
+        let pull = time(docker.run(&format!("pull {}", regions.reference(count - 1, "app")))).await?;
+        println!("| {name} | {push:.1?} | {pull:.1?} |");
+    }
+    Ok(())
+}
+
 /// Each layer fits into the socket buffers, and all clients share the links, so their manifests wait for minutes.
 pub(super) async fn slow_link(host: &Host) -> Result<(), String> {
     let path = Path::new(1, 200, 0.1);

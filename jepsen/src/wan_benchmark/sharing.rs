@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::clients::Image;
 use super::latency::median;
-use crate::regions::{MIB, Path, Regions, time};
+use crate::regions::{MIB, Path, Regions};
 use crate::testbed::Host;
 
 const PATH: Path = Path::new(100, 150, 0.0);
@@ -44,25 +44,6 @@ async fn limited_region(host: &Host) -> Result<(), String> {
     let took = image.crane_push(&regions.reference(0, "app")).await?;
     let rate = (received() - before) as f64 / took.as_secs_f64() / 1000.0;
     println!("| 128 MiB, while the nearest region is limited to 250 kB/s | {took:.1?}; it receives {rate:.0} kB/s |");
-    Ok(())
-}
-
-pub(super) async fn twelve_regions(host: &Host) -> Result<(), String> {
-    const BYTES: u64 = 32 * MIB;
-    let regions = Regions::start(host, 12, PATH).await?;
-    regions.testbed.wan.limit_uplink(PATH.link().rate);
-    let image = Image::new(&[BYTES])?;
-    let sent = || (1..12).map(|to| regions.testbed.wan.sent_bytes((0, to))).sum::<u64>();
-    let before = sent();
-    let push = image.crane_push(&regions.reference(0, "app")).await?;
-    let mut took = push;
-    for index in 1..12 {
-        took += time(regions.await_blobs(index, 2)).await?;
-    }
-    let copies = (sent() - before) as f64 / BYTES as f64;
-    println!(
-        "| 32 MiB until twelve regions have them | {took:.1?}; push {push:.1?}; {copies:.2} copies from the origin |"
-    );
     Ok(())
 }
 

@@ -22,6 +22,8 @@ use super::{RequestContext, caching, header_names, headers, ollama, parse_digest
 
 /// Serving a smaller blob directly is faster than a redirect.
 const REDIRECTED_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// The ranges of one request that are read from another region at a time.
+const REMOTE_RANGES_MAX: usize = 8;
 /// Smaller responses fit in the socket buffer before the first recheck would run.
 // Security control: download-recheck
 const RECHECKED_BYTES_MIN: u64 = 256 * 1024;
@@ -195,12 +197,14 @@ async fn multipart_response(
     };
     let blobs = request.cache().blobs().clone();
     let name = name.clone();
+    // Each range from another region takes a round trip, so several are opened together.
+    let ahead = if request.registry().blobs().is_local(digest) { 1 } else { REMOTE_RANGES_MAX };
     let first = blobs.read(&name, digest, blob.row.clone(), *first).await?;
-    let rest = stream::iter(spans.clone()).skip(1).then(move |span| {
+    let rest = stream::iter(spans.clone()).skip(1).map(move |span| {
         let (blobs, name, row) = (blobs.clone(), name.clone(), blob.row.clone());
         async move { blobs.read(&name, digest, row, span).await.map(|body| body.map_err(ReadError::Fetch)) }
     });
-    let content = first.map_err(ReadError::Fetch).chain(rest.try_flatten());
+    let content = first.map_err(ReadError::Fetch).chain(rest.buffered(ahead).try_flatten());
     layout.into_response(response, spans, content).map_err(|error| ApiError::internal(&error))
 }
 

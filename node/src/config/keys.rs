@@ -235,7 +235,7 @@ sections! {
         secret_file: Option<PathBuf> = Unset("\"/etc/longshore/bootstrap-secret\"");
         /// "join": file with the join token, at most 4 KiB. The node waits for it to appear.
         token_file: Option<PathBuf> = Unset("\"/etc/longshore/join-token\"");
-        /// "join": vote, but store no blobs.
+        /// "join": vote, and store blobs only while a region is down.
         witness: bool = Set("false");
         /// "init": a file whose existence permits one new cluster. The node deletes it.
         init_file: Option<PathBuf> = Unset("\"/var/lib/longshore/init\"");

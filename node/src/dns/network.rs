@@ -157,10 +157,13 @@ pub(super) async fn fetch_reports(services: &Services, reports: &Reports) -> boo
     let fetched = peers.into_iter().map(|Target { node, member, .. }| {
         let member = member.id;
         let previous = current.get(&member).cloned().unwrap_or_default();
-        let request = LookAroundRequest { round_trips_unless: Some(previous.version) };
+        let restarted_member = (previous.version == 0).then_some(local_member.0);
+        let request = LookAroundRequest { round_trips_unless: Some(previous.version), restarted_member };
         async move {
             let reported = query_node(services, node, request, REPORT_TIMEOUT).await?.round_trips?;
-            let times = reported.times.iter().filter_map(|time| Some((time.network.parse().ok()?, time.ms))).collect();
+            let [times, returned] = [reported.times, reported.returned]
+                .map(|times| times.iter().filter_map(|time| Some((time.network.parse().ok()?, time.ms))).collect());
+            reports.restore(local_member, returned);
             let regions = reported.regions.into_iter().map(|(region, ms)| (RegionId(region), ms)).collect();
             let report = Report { version: reported.version, times, regions, lapsed: None };
             reports.set(member, Some(report.following(&previous, runtime::clock::now())));

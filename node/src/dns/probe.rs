@@ -19,7 +19,7 @@ use tls::{Client, Protocol, WebClient, WebError};
 
 /// The average time between new connections to one address. Just under two rounds of health checks.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(2900);
-/// Further connections that may open at once, so that each of the failures that exclude a member is a real attempt.
+/// Further connections that may open together, so that each failure that excludes a member is a real attempt.
 const CONNECT_BURST: u32 = 3;
 /// Members that share an address also share a result that is this fresh.
 const RESULT_AGE_MAX: Duration = Duration::from_millis(100);

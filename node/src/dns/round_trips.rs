@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use admin::Services;
 use dns::{ResolverNews, RttByNetwork, RttTracker};
-use domain::{MemberId, RegionId};
+use domain::{MemberId, Network, RegionId};
 use itertools::Itertools as _;
 use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
@@ -25,7 +25,7 @@ const TICKS_PER_REPORT: u64 = 40;
 /// The lowest round trip to a region rises by a millisecond after this many ticks, so that it follows a new route.
 const TICKS_PER_RISE: u64 = 240;
 /// A restart loses a member's samples, and resolvers may avoid its name server for 15 minutes afterwards. So its peers
-/// keep the missing samples for this long.
+/// keep the missing samples for this long, and return them to it.
 const LAPSED_AGE_MAX: Duration = Duration::from_hours(1);
 const LAPSED_MAX: usize = 20_000;
 
@@ -41,13 +41,18 @@ pub(crate) struct Report {
 }
 
 impl Report {
+    /// The current times, and then those that have lapsed.
+    pub(crate) fn all_times(&self, now: Instant) -> impl Iterator<Item = (&Network, &u32)> {
+        self.times.iter().chain(self.lapsed_times(now).into_iter().flatten())
+    }
+
     fn lapsed_times(&self, now: Instant) -> Option<&RttByNetwork> {
         self.lapsed.as_ref().filter(|(_, until)| now < *until).map(|(times, _)| times)
     }
 
     /// Keeps the times that the `previous` report of the same member had, and this one lacks.
     pub(super) fn following(self, previous: &Report, now: Instant) -> Report {
-        let earlier = previous.times.iter().chain(previous.lapsed_times(now).into_iter().flatten());
+        let earlier = previous.all_times(now);
         let mut lapsed = RttByNetwork::new();
         for (network, ms) in earlier.filter(|(network, _)| !self.times.contains_key(network)).take(LAPSED_MAX) {
             lapsed.insert(*network, *ms);
@@ -102,6 +107,14 @@ impl Reports {
         !samples.is_empty()
     }
 
+    /// Gives a member that has restarted the times that a peer has kept for it.
+    pub(super) fn restore(&self, member: MemberId, times: RttByNetwork) {
+        if !times.is_empty() {
+            let mut all = self.0.lock();
+            Arc::make_mut(all.entry(member).or_default()).lapsed = Some((times, clock::now() + LAPSED_AGE_MAX));
+        }
+    }
+
     /// Replaces or removes the report of a member.
     pub(super) fn set(&self, member: MemberId, report: Option<Report>) {
         let mut all = self.0.lock();
@@ -152,7 +165,7 @@ pub(super) async fn measure(dns_server: DnsServer, services: Arc<Services>) {
                     version: u64::from_le_bytes(random::bytes()) | 1,
                     times,
                     regions: regions.clone(),
-                    lapsed: None,
+                    lapsed: dns_server.own_report().and_then(|report| report.lapsed.clone()),
                 };
                 dns_server.reports().set(services.metadata.identity().member, Some(report));
                 dns_server.0.view_outdated.notify_one();
@@ -176,6 +189,15 @@ mod tests {
         assert_eq!(later.lapsed_times(now + LAPSED_AGE_MAX), None);
         let reports = Reports::default();
         reports.set(MemberId(1), Some(later));
+        assert_eq!(reports.round_trip_ms(&region(1, &[1]), client), Some(2));
+    }
+
+    #[test]
+    fn restarted_member_routes_by_the_samples_that_a_peer_returns() {
+        let client = IpAddr::from([203, 0, 113, 7]);
+        let reports = Reports::default();
+        reports.restore(MemberId(1), RttByNetwork::from([(dns::rtt_network(client), 2)]));
+        reports.restore(MemberId(1), RttByNetwork::new());
         assert_eq!(reports.round_trip_ms(&region(1, &[1]), client), Some(2));
     }
 

@@ -42,17 +42,24 @@ pub(crate) fn report_health(
         looks: server.runs_health_checks(),
         serves_pulls: server.serves_pulls(),
         public_url,
-        round_trips: request.round_trips_unless.and_then(|known_version| round_trips(server, known_version)),
+        round_trips: request.round_trips_unless.and_then(|known| round_trips(server, known, request.restarted_member)),
     }
 }
 
-fn round_trips(server: &DnsServer, known_version: u64) -> Option<DnsRoundTrips> {
+fn round_trips(server: &DnsServer, known_version: u64, restarted: Option<u32>) -> Option<DnsRoundTrips> {
     let report = server.own_report();
     let version = report.as_ref().map_or(0, |report| report.version);
     let times = report.iter().flat_map(|report| &report.times);
-    let times = times.map(|(network, ms)| DnsRoundTrip { network: network.to_string(), ms: *ms });
+    let to_wire = |(network, ms): (&Network, &u32)| DnsRoundTrip { network: network.to_string(), ms: *ms };
+    let earlier = restarted.and_then(|member| server.reports().all().remove(&domain::MemberId(member)));
+    let returned = earlier.iter().flat_map(|report| report.all_times(runtime::clock::now())).map(to_wire).collect();
     let regions = report.iter().flat_map(|report| &report.regions).map(|(region, ms)| (region.0, *ms)).collect();
-    (version != known_version).then(|| DnsRoundTrips { version, times: times.collect(), regions })
+    (version != known_version).then(|| DnsRoundTrips {
+        version,
+        times: times.map(to_wire).collect(),
+        regions,
+        returned,
+    })
 }
 
 fn parse_change(services: &Services, change: Change) -> Result<DnsChange, Error> {

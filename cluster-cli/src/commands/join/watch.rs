@@ -5,6 +5,7 @@ use std::time::Duration;
 use domain::limits::VOTERS_MAX;
 use domain::text::escape;
 use health::cluster::member_options;
+use health::fault_tolerance::layout_advice;
 use health::name::{CERTIFICATE, DELEGATION, NameCheck, Outcome};
 use tokio::time::Instant;
 
@@ -69,6 +70,9 @@ pub(super) async fn watch_join(
                 outln!("{}", ready_lines(entry, was_backfilling));
             } else {
                 outln!("{} has joined, but clients cannot use it yet", entry.name);
+            }
+            if let Some(advice) = layout_advice(&cluster) {
+                outln!("  {}", escape(&advice));
             }
             for NameCheck { message, next_step, .. } in failures {
                 errln!("warning: {}\n         next: {}", escape(&message), escape(&next_step));
@@ -144,7 +148,7 @@ fn missing_member_error(cluster: &Cluster, new_member: &NewMemberArgs, address: 
 /// Completes the progress first, because a backfill usually ends between two polls.
 fn ready_lines(MemberEntry { region, name, .. }: MemberEntry<'_>, was_backfilling: bool) -> String {
     if region.witness {
-        return format!("{name} is ready: it is a witness, which votes but stores no blobs");
+        return format!("{name} is ready: it is a witness, which votes, and stores new layers while a region is down");
     }
     let finished = if was_backfilling { "  blobs      done\n" } else { "" };
     if region.members().count() > 1 {

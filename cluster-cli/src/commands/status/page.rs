@@ -19,7 +19,7 @@ pub(crate) fn render_page(cluster: &Cluster, verbose: bool, colour: bool) -> Str
     let mut page = render_headline(cluster, colour);
     page.push('\n');
     page.push_str(&render_regions(cluster, colour));
-    if verbose || cluster.has_named_members() {
+    if verbose || cluster.has_named_members() || cluster.regions.iter().any(|region| region.witness) {
         page.push_str(&format!("  {}\n", escape(&FaultTolerance::of(cluster).summary)));
         page.extend(durability_note(cluster).map(|line| format!("  {}\n", escape(&line))));
     }

@@ -13,14 +13,15 @@ use crate::host::Host;
 use crate::oracle::Key;
 use crate::plan::Event;
 
-async fn wait_for_regions(handle: &Handle, revision: Revision, required: u32) -> Option<()> {
+async fn wait_for_regions(handle: &Handle, revision: Revision, required: consensus::LogRequirement) -> Option<()> {
     handle.writes.wait_for_log_replicas(revision, required, Instant::now() + REQUEST_TIMEOUT / 4).await.ok()
 }
 
 /// Returns the number of regions, once all are reported to have the entry.
 async fn wait_for_all(handle: Arc<Handle>, revision: Revision) -> Option<usize> {
     let regions = handle.local_view().ok()?.regions().ok()?.len();
-    wait_for_regions(&handle, revision, u32::try_from(regions).expect("region count fits in u32")).await?;
+    let need = u32::try_from(regions).expect("region count fits in u32");
+    wait_for_regions(&handle, revision, consensus::LogRequirement { need, counts_witnesses: false }).await?;
     Some(regions)
 }
 

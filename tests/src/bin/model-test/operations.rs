@@ -66,6 +66,7 @@ const OPERATIONS: &[Operation] = operations! {
     Protection 2 images::sign,
     Protection 2 images::delete,
     Placement 6 policy::set_placement,
+    Placement 1 accidents::push_with_stand_in,
     Residency 3 policy::set_residency,
     Caches 4 remote::add_upstream,
     Caches 6 remote::pull_through,

@@ -62,7 +62,7 @@ async fn outage_and_loss_of_the_only_holder_are_reported_until_repaired() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let paris = owner(&cluster);
     let image = Image::new(1, &[2_000]);
-    paris.run("policy set jp --placement tokyo").await;
+    paris.run("policy set jp --placement tokyo --durability all").await;
     cluster.at(2).push_image("jp/app", "v1", &image).await.unwrap();
     paris.run("wait --for complete=jp/app:v1").await;
 

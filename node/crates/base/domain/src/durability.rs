@@ -45,6 +45,11 @@ impl Durability {
             Durability::AtLeast(k) => k.max(1),
         }
     }
+
+    /// True if only the number of regions matters, so that another one can stand in for a region that is down.
+    pub fn allows_stand_ins(self) -> bool {
+        matches!(self, Durability::Majority | Durability::AtLeast(_))
+    }
 }
 
 #[cfg(test)]

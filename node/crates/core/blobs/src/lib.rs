@@ -52,6 +52,6 @@ pub use disk::format::{FormatError, can_format, format, identify, make_prefixes,
 pub use disk::{Reserve, VolumeFault, VolumeProbe, Watermark};
 pub use handle::Handle;
 pub use handle::watermark::{clear_watermark, newest_incarnation};
-pub use hash::{ChunkHashes, chunk_count};
+pub use hash::{ChunkHashes, chunk_count, proof_bytes, prove_slice};
 pub use migration::{Cutover, MigrationProgress, MigrationReport, StorageLocation, move_store};
 pub use store::{Config, OpenError};

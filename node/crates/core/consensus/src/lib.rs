@@ -57,8 +57,8 @@ pub use identity::{Keys, SealKeys, Sealer};
 pub use log::{LoggedReplica, RecentReplicas};
 pub use model::{
     AppliedProposal, CallerIdentity, ChannelClass, Config, DiskFault, DivergenceStatus, Identity, LeaderLink,
-    LeaseMode, LeaseState, LeaseStatus, MemberLease, Origin, Outdated, OwnMember, PathMtu, Profile, Progress,
-    ProposeError, QuorumStatus, Reachability, ReadConsistency, ReadError, Removal, SnapshotStats, Timing,
+    LeaseMode, LeaseState, LeaseStatus, LogRequirement, MemberLease, Origin, Outdated, OwnMember, PathMtu, Profile,
+    Progress, ProposeError, QuorumStatus, Reachability, ReadConsistency, ReadError, Removal, SnapshotStats, Timing,
     TransferError, WatchTopic, node_command, set_node_command,
 };
 pub use network::correlation::{CorrelatedChannel, RequestIdInterceptor};

@@ -21,7 +21,7 @@ pub use lease_status::{LeaseMode, LeaseState, LeaseStatus, MemberLease};
 pub use node_status::{DivergenceStatus, Identity, OwnMember, Removal};
 pub use outdated::{Outdated, Progress};
 pub use proposal::{AppliedProposal, Origin, ProposeError};
-pub use quorum::{LeaderLink, QuorumStatus, TransferError};
+pub use quorum::{LeaderLink, LogRequirement, QuorumStatus, TransferError};
 pub use reachability::Reachability;
 pub use reading::{ReadConsistency, ReadError, WatchTopic};
 pub use settings::{Config, Profile};

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use domain::NodeId;
 use domain::limits::DISTANT_ROUND_TRIP;
 use proto::link::link_client::LinkClient;
 use proto::link::{ProbeReply, ProbeRequest};
@@ -148,7 +149,8 @@ impl Driver {
     fn record_reply(&mut self, reply: &ProbeReply) {
         let now = clock::now();
         let mut state = self.link.state.lock();
-        state.bandwidth_limit = reply.bandwidth_limit;
+        state.announced.bandwidth_limit = reply.bandwidth_limit;
+        state.announced.chain = reply.chain.iter().copied().map(NodeId).collect();
         let is_idle = state.outbox.busy_streams() == 0 && state.used_at.is_none_or(|used| now >= used + IDLE_TICK);
         // A nearby peer that has become distant may never be idle, because its one connection is now so slow.
         let is_idle = is_idle || !state.is_distant() && self.compared_round_trip >= Some(DISTANT_ROUND_TRIP * 10);

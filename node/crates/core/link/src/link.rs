@@ -45,12 +45,19 @@ pub trait Network: Send + Sync + 'static {
     fn caller(&self, request: &http::Extensions) -> Option<NodeId>;
 }
 
+/// What a node tells its peers in each reply to a probe.
+#[derive(Default)]
+pub(crate) struct Announcement {
+    pub(crate) bandwidth_limit: Option<u64>,
+    pub(crate) chain: Vec<NodeId>,
+}
+
 /// What all links of a node share.
 pub(crate) struct Shared {
     pub(crate) network: Box<dyn Network>,
     pub(crate) tasks: Tasks,
     pub(crate) inbox: Mutex<Inbox>,
-    pub(crate) bandwidth_limit: watch::Sender<Option<u64>>,
+    pub(crate) announcement: watch::Sender<Announcement>,
     /// The peers that bytes are waiting to go to, and whether a client waits for those.
     pub(crate) busy_links: Mutex<BTreeMap<NodeId, bool>>,
 }
@@ -81,7 +88,7 @@ pub(crate) struct LinkState {
     /// The link has yet to learn the peer's distance, or to open its first data connection.
     pub(crate) is_opening: bool,
     pub(crate) needs_upgrade: bool,
-    pub(crate) bandwidth_limit: Option<u64>,
+    pub(crate) announced: Announcement,
     pub(crate) receive_speed: Speed,
     /// When a body last moved in either direction.
     pub(crate) used_at: Option<Instant>,
@@ -131,7 +138,7 @@ impl Link {
             control: None,
             is_opening: true,
             needs_upgrade: false,
-            bandwidth_limit: None,
+            announced: Announcement::default(),
             receive_speed: Speed::default(),
             used_at: None,
             busy_uploads: 0,
@@ -146,7 +153,7 @@ impl Link {
             send_speed: state.outbox.speed,
             receive_speed: state.receive_speed,
             connections: state.connections.len(),
-            bandwidth_limit: state.bandwidth_limit,
+            bandwidth_limit: state.announced.bandwidth_limit,
             needs_upgrade: state.needs_upgrade,
         }
     }

@@ -39,7 +39,7 @@ impl Links {
             network,
             tasks: tasks.clone(),
             inbox: Mutex::default(),
-            bandwidth_limit: watch::Sender::new(None),
+            announcement: watch::Sender::default(),
             busy_links: Mutex::default(),
         };
         let links = Links { shared: Arc::new(shared), table: Arc::default(), runtime: Handle::current() };
@@ -85,6 +85,16 @@ impl Links {
     /// Tells the peers this node's limit, in bytes per second, so that they prefer other receivers.
     pub fn announce_bandwidth_limit(&self, limit: Option<u64>) {
         let limit = limit.filter(|limit| *limit > 0);
-        self.shared.bandwidth_limit.send_if_modified(|current| std::mem::replace(current, limit) != limit);
+        self.shared.announcement.send_if_modified(|own| std::mem::replace(&mut own.bandwidth_limit, limit) != limit);
+    }
+
+    /// Tells the peers in which order they should pass on the blobs that this node receives from clients.
+    pub fn announce_chain(&self, chain: &[NodeId]) {
+        self.shared.announcement.send_if_modified(|own| std::mem::replace(&mut own.chain, chain.to_vec()) != chain);
+    }
+
+    /// The order that a peer has last announced. Empty if it has not.
+    pub fn chain_of(&self, node: NodeId) -> Vec<NodeId> {
+        self.table.lock().get(&node).map(|entry| entry.link.state.lock().announced.chain.clone()).unwrap_or_default()
     }
 }

@@ -62,11 +62,11 @@ impl Link for Server {
 
     async fn probe(&self, request: Request<Streaming<ProbeRequest>>) -> Result<Response<Self::ProbeStream>, Status> {
         let epoch = clock::now();
-        let state = (request.into_inner(), self.0.bandwidth_limit.subscribe(), self.0.clone());
-        let replies = stream::unfold(state, move |(mut probes, mut limit, shared)| async move {
+        let state = (request.into_inner(), self.0.announcement.subscribe(), self.0.clone());
+        let replies = stream::unfold(state, move |(mut probes, mut announcement, shared)| async move {
             let mut reply = ProbeReply::default();
             tokio::select! {
-                _ = limit.changed() => {}
+                _ = announcement.changed() => {}
                 probe = probes.message() => {
                     let ProbeRequest { queued, unconsumed } = probe.ok()??;
                     let now = clock::now();
@@ -76,8 +76,11 @@ impl Link for Server {
                     reply.streams.extend(unconsumed.into_iter().filter_map(|id| inbox.state(id, false, now)));
                 }
             }
-            reply.bandwidth_limit = *limit.borrow_and_update();
-            Some((Ok(reply), (probes, limit, shared)))
+            let announced = announcement.borrow_and_update();
+            reply.bandwidth_limit = announced.bandwidth_limit;
+            reply.chain = announced.chain.iter().map(|node| node.0).collect();
+            drop(announced);
+            Some((Ok(reply), (probes, announcement, shared)))
         });
         Ok(self.until_shutdown(replies.boxed()))
     }

@@ -69,6 +69,7 @@ pub struct Transfer {
     kind: CallKind,
     activity: Arc<Activity>,
     target: Option<NodeId>,
+    is_plain: bool,
 }
 
 impl Transfer {
@@ -86,7 +87,14 @@ impl Transfer {
         // The control connection can outlive the node's address.
         let pooled = link.shared.network.channel(link.peer, pooled)?;
         let channel = control.unwrap_or(pooled);
-        Some(Transfer { link, channel, kind, activity: Arc::new(Activity::new(priority, clock::now())), target: None })
+        let activity = Arc::new(Activity::new(priority, clock::now()));
+        Some(Transfer { link, channel, kind, activity, target: None, is_plain: false })
+    }
+
+    /// Makes ordinary calls on `channel` instead, for a client that only sometimes has a body for the link.
+    #[must_use]
+    pub fn bypassing_link(self, channel: Channel) -> Transfer {
+        Transfer { channel, is_plain: true, ..self }
     }
 
     /// Makes the peer pass this download on to `target`, unless it is that node.
@@ -123,7 +131,7 @@ impl Transfer {
     }
 
     pub fn upload_window(&self) -> UploadWindow {
-        UploadWindow::new(self.link.clone(), self.activity.clone())
+        UploadWindow::new(self.link.clone())
     }
 }
 
@@ -137,6 +145,9 @@ impl Service<Request<Body>> for Transfer {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if self.is_plain {
+            return Box::pin(self.channel.call(request));
+        }
         let link = self.link.clone();
         let activity = self.activity.clone();
         let stream = u64::from_le_bytes(random::bytes());

@@ -8,7 +8,6 @@ use std::time::Duration;
 use domain::limits::BULK_MESSAGE_BYTES;
 use runtime::clock::{self, Instant};
 
-use crate::activity::Activity;
 use crate::link::{Link, LinkState};
 use crate::meter::Meter;
 
@@ -24,7 +23,6 @@ const LEAD_TIME: Duration = Duration::from_secs(2);
 /// Releases its bytes when dropped.
 pub struct UploadWindow {
     link: Arc<Link>,
-    activity: Arc<Activity>,
     unacked: u64,
     acked: Meter,
     /// Since when the upload has waited for the window of a link without segments.
@@ -41,27 +39,17 @@ fn link_window(state: &LinkState) -> u64 {
 }
 
 impl UploadWindow {
-    pub(crate) fn new(link: Arc<Link>, activity: Arc<Activity>) -> Self {
-        UploadWindow { link, activity, unacked: 0, acked: Meter::default(), blocked_since: None }
+    pub(crate) fn new(link: Arc<Link>) -> Self {
+        UploadWindow { link, unacked: 0, acked: Meter::default(), blocked_since: None }
     }
 
     /// The size of the next message, or `None` to wait for an acknowledgement.
     pub fn message_bytes(&mut self) -> Option<usize> {
         let state = self.link.state.lock();
         let window = link_window(&state);
-        let is_urgent = self.activity.is_urgent();
         let share = window / state.busy_uploads.max(1);
-        let has_space = match state.bandwidth_limit {
-            // The receiver delays its acknowledgements to keep its limit.
-            Some(limit) if !is_urgent => {
-                let share = share.min(limit / 2).max(MESSAGE_BYTES_MIN);
-                return (self.unacked < share).then(|| message_size(share));
-            }
-            // The outbox pauses the call's body instead.
-            _ if state.is_striped() => true,
-            _ if is_urgent => self.unacked < share || state.unacked_upload_bytes < window,
-            _ => self.unacked == 0 || state.unacked_upload_bytes < window,
-        };
+        // With segments, the outbox pauses the call's body instead.
+        let has_space = state.is_striped() || self.unacked < share || state.unacked_upload_bytes < window;
         if !has_space {
             self.blocked_since.get_or_insert_with(clock::now);
         }

@@ -211,6 +211,11 @@ impl Blobs {
         Ok(has_local_replica.then(|| BlobInfo { row, as_of: AsOf::at(view.revision()) }))
     }
 
+    /// True if this node reads the blob without a peer.
+    pub fn is_local(&self, digest: Digest) -> bool {
+        self.replication.readable_replica(digest).is_some()
+    }
+
     /// Streams a verified range of a blob, from the local store or by fetch-through.
     #[boxed]
     pub async fn read(

@@ -183,11 +183,11 @@ impl MetadataClient {
         revision: Revision,
     ) -> Result<(), WriteFault> {
         // The write is already applied, so a read error must not be reported as a definite failure.
-        let need = self.writes.required_log_replicas(repository).map_err(|_| WriteFault::OutcomeUnknown)?;
-        let Some(need) = need else { return Ok(()) };
+        let required = self.writes.required_log_replicas(repository).map_err(|_| WriteFault::OutcomeUnknown)?;
+        let Some(required) = required else { return Ok(()) };
         let deadline = clock::now() + (self.reads.failover_wait() * DURABILITY_TIMEOUT_FAILOVERS).min(self.wait_max());
-        let result = self.writes.wait_for_log_replicas(revision, need, deadline).await;
-        result.map_err(|have| WriteFault::NotYetDurable { revision, have, need })
+        let result = self.writes.wait_for_log_replicas(revision, required, deadline).await;
+        result.map_err(|have| WriteFault::NotYetDurable { revision, have, need: required.need })
     }
 
     /// Refuses a push to a read-only repository before any data is sent. The state machine has the final say.

@@ -79,7 +79,7 @@ impl Uploads {
 
     /// Registers the gRPC service that receives forwarded requests for this node's sessions.
     pub(crate) fn add_services(&self, routes: &mut tonic::service::RoutesBuilder) {
-        routes.add_service(server::service(self.local.clone()));
+        routes.add_service(self.replication.links().wrap(server::service(self.local.clone())));
     }
 
     pub(crate) fn pins(&self) -> pins::Pins {

@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
-use domain::NodeId;
+use domain::{Digest, NodeId};
 use link::Links;
 use runtime::Tasks;
 use runtime::clock::{self, Instant};
 
 use crate::model::config::Config;
-use crate::model::metadata::Peer;
+use crate::model::metadata::{BlobInfo, Peer};
+use crate::model::recent::RecentSet;
 
+mod chain;
 pub(crate) mod cluster;
 mod link_network;
 mod nodes;
+pub(crate) mod open_uploads;
 pub(crate) mod residency;
 mod traces;
 mod unrecorded;
@@ -20,6 +23,7 @@ mod unrecorded;
 use cluster::Cluster;
 use link_network::LinkNetwork;
 use nodes::NodeCache;
+use open_uploads::OpenUploads;
 use traces::BlobTraces;
 use unrecorded::UnrecordedFiles;
 
@@ -33,6 +37,11 @@ pub(crate) struct Context {
     pub(crate) traces: Arc<BlobTraces>,
     pub(crate) unrecorded: Arc<UnrecordedFiles>,
     pub(crate) links: Links,
+    /// The nodes that have held up a relay chain of this one.
+    pub(crate) slow_nodes: Arc<RecentSet<NodeId>>,
+    /// The blobs that this node was asked to hold for a region that is down.
+    pub(crate) handoffs: Arc<RecentSet<Digest>>,
+    pub(crate) open_uploads: Arc<OpenUploads>,
     nodes: Arc<NodeCache>,
     started: Instant,
 }
@@ -51,6 +60,9 @@ impl Context {
             traces: Arc::default(),
             unrecorded: Arc::default(),
             links,
+            slow_nodes: Arc::default(),
+            handoffs: Arc::default(),
+            open_uploads: Arc::default(),
             started: clock::now(),
         }
     }
@@ -60,7 +72,13 @@ impl Context {
         self.config.wide_area.as_deref().filter(|_| self.cluster.is_wide_area()).unwrap_or(&self.config)
     }
 
-    /// [`Cluster::storage_nodes`], from a cache.
+    /// [`Cluster::blob_info`], in which a stand-in wants the blobs that it was asked to hold.
+    pub(crate) fn blob_info(&self, digest: &Digest) -> Result<BlobInfo, state::view::Error> {
+        let info = self.cluster.blob_info(digest)?;
+        Ok(BlobInfo { is_handoff: info.blob.is_some() && !info.is_local() && self.handoffs.contains(digest), ..info })
+    }
+
+    /// [`Cluster::nodes`], from a cache.
     pub(crate) fn nodes(&self) -> Arc<[Peer]> {
         self.nodes.get(self.cluster.as_ref())
     }

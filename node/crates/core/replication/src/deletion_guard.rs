@@ -55,7 +55,7 @@ pub(crate) struct Pass {
 
 pub struct DeletionGuard {
     context: Context,
-    metadata: Metadata,
+    pub(crate) metadata: Metadata,
     health: Arc<ReplicaHealth>,
     reporter: Arc<Reporter>,
     pub(crate) watermark: Arc<WatermarkMonitor>,
@@ -107,6 +107,7 @@ impl DeletionGuard {
         let mut total = KeptFiles { is_unconfirmed: self.is_unconfirmed(), ..KeptFiles::default() };
         for kept in self.kept.lock().iter() {
             total.deferred.merge(&kept.deferred);
+            total.held.extend(kept.held.iter().cloned());
             total.cause = total.cause.or_else(|| kept.cause.clone());
             if total.is_unconfirmed {
                 total.unknown.merge(&kept.unknown);

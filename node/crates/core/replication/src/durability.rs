@@ -11,6 +11,7 @@ use blobs::handle::TenantId;
 use consensus::WatchTopic;
 use domain::{Digest, NodeId, limits};
 use futures_util::future::join_all;
+use itertools::Either::{Left, Right};
 use itertools::Itertools as _;
 use parking_lot::Mutex;
 use runtime::TaskKind;
@@ -19,13 +20,14 @@ use runtime::trace::{self, Span, SpanContext, SpanKind};
 use tokio::sync::{Notify, oneshot};
 use tracing::debug;
 
+use crate::context::Context;
 use crate::fetch::fetcher::Fetcher;
-use crate::model::metadata::{DurabilityRequirement, DurabilityStatus, FetchProgress, Shortfall};
+use crate::model::metadata::{DurabilityRequirement, DurabilityStatus, FetchProgress, Peer, Shortfall};
 use crate::peers::network;
 
 /// Interval between priority requests to other members. Their responses report replication progress.
 const PRIORITIZE_INTERVAL_MS: u64 = 500;
-/// The shorter interval after a new waiter arrives, whose blobs may be queued behind a relay that is down.
+/// The shorter interval after a new waiter arrives, whose blobs may be queued behind a long backlog.
 const PRIORITIZE_NEW_MS: u64 = 50;
 /// Minimum pause between rounds.
 const POLL_INTERVAL_MS: u64 = 5;
@@ -38,7 +40,7 @@ const BACKGROUND_WAITS_MAX: usize = 256;
 /// Blobs per tenant in a priority request, while several tenants wait. A member fetches the oldest requests first, so
 /// a new push waits behind this many blobs of each other tenant.
 const SHARED_PRIORITIES_MAX: usize = 32;
-/// A wait that has made no progress for this long also turns to the regions that have a bandwidth limit.
+/// A wait that has made no progress for this long also turns to the regions that are limited or paused.
 const SPARE_LIMITED_FOR: Duration = Duration::from_secs(5);
 /// An extended wait tolerates this many times longer without progress, while a member that lacks its blobs responds.
 /// Older releases count progress in whole chunks, which take long when several fetches share a slow link.
@@ -96,6 +98,9 @@ struct Wait {
     stall: StallDetector,
     /// The other regions have failed to make progress.
     needs_limited_regions: bool,
+    /// The nodes that can stand in for regions that are down, and how many of them to ask.
+    stand_ins: Vec<NodeId>,
+    stand_ins_asked: usize,
     /// `None` once the client has been sent a retryable error. The wait then only maintains the blobs' priority.
     done: Option<oneshot::Sender<DurabilityStatus>>,
     span: Option<SpanContext>,
@@ -122,7 +127,13 @@ impl Wait {
         }
         let Shortfall { need, awaits_backfill, is_unsatisfiable, .. } = *shortfall;
         let (bytes, blobs) = progress.counters(&self.pending, awaits_backfill);
-        let mut idle = self.stall.idle_time((self.pending.len(), bytes, blobs), now);
+        // A region that is found to be down gives its stand-in the full time.
+        let work = self.pending.len() + shortfall.stand_ins_needed;
+        let mut idle = self.stall.idle_time((work, bytes, blobs), now);
+        // A stand-in may be full, so a wait without progress turns to further ones.
+        let spare = idle.div_duration_f32(SPARE_LIMITED_FOR) as usize;
+        self.stand_ins_asked = self.stand_ins_asked.max(shortfall.stand_ins_needed + spare);
+        self.stand_ins.clone_from(&shortfall.stand_ins);
         self.needs_limited_regions |= idle >= SPARE_LIMITED_FOR.min(self.stall.limit / 2);
         let is_extended = (self.respond_by.is_extended)();
         if is_extended && progress.has_receiver(&self.pending, awaits_backfill) {
@@ -187,8 +198,6 @@ impl MemberProgress {
 struct ClusterProgress {
     requested: BTreeSet<Digest>,
     members: Vec<MemberProgress>,
-    /// The nodes that did not respond.
-    silent: Vec<NodeId>,
 }
 
 /// The durability waits on this node, one per waiting request.
@@ -264,6 +273,8 @@ impl DurabilityWaiter {
             deadline,
             stall,
             needs_limited_regions: false,
+            stand_ins: Vec::new(),
+            stand_ins_asked: 0,
             done: Some(done),
             span,
         };
@@ -282,9 +293,6 @@ impl DurabilityWaiter {
         let (mut last_sent, mut pause) = (clock::now(), Duration::ZERO);
         loop {
             let before = waits.len();
-            if before == 0 {
-                progress.lock().silent.clear();
-            }
             waits.append(&mut self.incoming.lock());
             if waits.len() > before {
                 pause = Duration::from_millis(PRIORITIZE_NEW_MS);
@@ -347,24 +355,50 @@ impl DurabilityWaiter {
     fn prioritize(&self, waits: &[Wait], progress: &Arc<Mutex<ClusterProgress>>) {
         let pending = waits.iter().flat_map(|wait| wait.pending.iter().map(move |digest| (wait.tenant, *digest)));
         let requested = select_priorities(pending);
-        let for_limited = self.digests_for_limited(waits, &requested, &progress.lock().silent);
+        let for_limited = self.digests_for_limited(waits, &requested);
+        let handoffs = self.handoffs(waits, &requested);
         let (fetcher, progress) = (self.fetcher.clone(), progress.clone());
         let span = waits.iter().filter(|wait| wait.done.is_some()).find_map(|wait| wait.span);
         self.fetcher.context.tasks.spawn(TaskKind::Request, "urge", async move {
-            let latest = trace::scope(span, prioritize_everywhere(&fetcher, requested, &for_limited)).await;
+            let latest = trace::scope(span, prioritize_everywhere(&fetcher, requested, &for_limited, &handoffs)).await;
             *progress.lock() = latest;
         });
     }
 
-    /// The requested blobs that cannot become durable unless a region exceeds its bandwidth limit.
-    fn digests_for_limited(&self, waits: &[Wait], requested: &BTreeSet<Digest>, silent: &[NodeId]) -> Vec<Digest> {
+    /// The requested blobs that each stand-in should hold. This node goes first, and then one node of each further
+    /// region in the order of the relay chain.
+    fn handoffs(&self, waits: &[Wait], requested: &BTreeSet<Digest>) -> Vec<(NodeId, Vec<Digest>)> {
         let context = &self.fetcher.context;
-        let (limited, mut others): (Vec<NodeId>, Vec<NodeId>) =
-            context.nodes().iter().map(|peer| peer.node).partition(|node| context.is_limited(*node));
+        let own = context.cluster.node();
+        let mut order = context.chain_of(own);
+        let chain = context.chain();
+        order.retain(|peer| context.cluster.down_for(peer.node).is_none());
+        order.sort_by_key(|peer| chain.iter().position(|(node, _)| *node == peer.node));
+        let mut handoffs = Vec::from_iter(order.iter().map(|peer| (peer.node, Vec::new())));
+        for wait in waits {
+            let able = order.iter().enumerate().filter(|(_, peer)| wait.stand_ins.contains(&peer.node));
+            for (index, _) in able.unique_by(|(_, peer)| peer.region).take(wait.stand_ins_asked) {
+                let digests: &mut Vec<Digest> = &mut handoffs[index].1;
+                let new =
+                    Vec::from_iter(wait.pending.iter().filter(|it| requested.contains(it) && !digests.contains(it)));
+                digests.extend(new);
+            }
+        }
+        handoffs.retain(|(_, digests)| !digests.is_empty());
+        handoffs
+    }
+
+    /// The requested blobs that cannot become durable unless a region ignores its bandwidth limit or its pause.
+    fn digests_for_limited(&self, waits: &[Wait], requested: &BTreeSet<Digest>) -> Vec<Digest> {
+        let context = &self.fetcher.context;
+        let (limited, mut others): (Vec<NodeId>, Vec<NodeId>) = context
+            .nodes()
+            .iter()
+            .partition_map(|peer| if is_limited(context, peer) { Left(peer.node) } else { Right(peer.node) });
         if limited.is_empty() {
             return Vec::new();
         }
-        others.retain(|node| !silent.contains(node));
+        others.retain(|node| context.cluster.down_for(*node).is_none());
         let needs_limited = |wait: &&Wait| {
             wait.needs_limited_regions || !context.cluster.would_meet(&wait.requirement, &others).unwrap_or(false)
         };
@@ -379,27 +413,46 @@ impl DurabilityWaiter {
     }
 }
 
-/// Prioritizes the blobs in every member, including this one, and collects the members' progress. Members with a
-/// bandwidth limit get only `for_limited`, because a priority lifts that limit.
+fn is_limited(context: &Context, peer: &Peer) -> bool {
+    peer.is_paused || context.is_limited(peer.node)
+}
+
+/// Prioritizes the blobs in every member, including this one, and collects the members' progress. Members that are
+/// paused or have a bandwidth limit get only `for_limited`, because a priority lifts both.
 async fn prioritize_everywhere(
     fetcher: &Arc<Fetcher>,
     requested: BTreeSet<Digest>,
     for_limited: &[Digest],
+    handoffs: &[(NodeId, Vec<Digest>)],
 ) -> ClusterProgress {
+    let context = &fetcher.context;
+    let own = context.cluster.node();
     let digests: Vec<Digest> = requested.iter().copied().collect();
     let local = fetcher.progress(digests.clone()).await.unwrap_or_default();
     fetcher.prioritize(&local.missing);
-    let peers = fetcher.context.cluster.peers().unwrap_or_default();
-    let requests = peers.into_iter().filter_map(|peer| {
-        let digests = if fetcher.context.is_limited(peer.node) { for_limited } else { &digests };
-        (!digests.is_empty()).then_some(async move {
-            let response = network::prioritize(&fetcher.context, peer.node, digests).await;
-            response.map(|progress| MemberProgress::new(peer.is_ready, progress)).map_err(|_| peer.node)
-        })
+    let mut requests = Vec::new();
+    for peer in context.cluster.peers().unwrap_or_default() {
+        requests.push((
+            peer.node,
+            peer.is_ready,
+            if is_limited(context, &peer) { for_limited } else { &digests },
+            false,
+        ));
+    }
+    for (node, held) in handoffs {
+        if *node == own {
+            fetcher.stand_in(&Vec::from_iter(held.iter().filter(|digest| local.missing.contains(digest)).copied()));
+        } else {
+            requests.push((*node, true, held, true));
+        }
+    }
+    requests.retain(|(node, _, digests, _)| !digests.is_empty() && context.cluster.down_for(*node).is_none());
+    let requests = requests.into_iter().map(|(node, is_ready, digests, stand_in)| async move {
+        Some(MemberProgress::new(is_ready, network::prioritize(context, node, digests, stand_in).await.ok()?))
     });
-    let (mut members, silent): (Vec<_>, _) = join_all(requests).await.into_iter().partition_result();
+    let mut members = Vec::from_iter(join_all(requests).await.into_iter().flatten());
     members.push(MemberProgress::new(true, local));
-    ClusterProgress { requested, members, silent }
+    ClusterProgress { requested, members }
 }
 
 impl ClusterProgress {
@@ -441,7 +494,7 @@ mod tests {
 
     /// The progress counters that `node` collects for one blob.
     async fn progress_for(node: &Node, digest: Digest) -> (u64, u64) {
-        prioritize_everywhere(&node.fetcher, BTreeSet::from([digest]), &[]).await.counters(&[digest], false)
+        prioritize_everywhere(&node.fetcher, BTreeSet::from([digest]), &[], &[]).await.counters(&[digest], false)
     }
 
     /// An earlier backlog entry may take longer than the stall timeout, so its bytes must count as progress.
@@ -546,13 +599,15 @@ mod tests {
             deadline: at(900),
             stall: StallDetector { limit: Duration::from_secs(15), seen: (usize::MAX, 0, 0), since: start },
             needs_limited_regions: false,
+            stand_ins: Vec::new(),
+            stand_ins_asked: 0,
             done: Some(done),
             span: None,
         };
         (0..=900).find_map(|second| {
             let member = |bytes| MemberProgress { is_ready: true, bytes, missing: BTreeSet::from([digest]) };
             let members = received(second).map(member).into_iter().collect();
-            let progress = ClusterProgress { requested: BTreeSet::from([digest]), members, silent: Vec::new() };
+            let progress = ClusterProgress { requested: BTreeSet::from([digest]), members };
             wait.evaluate(&Shortfall::default(), &progress, at(second));
             Some((second, outcome.try_recv().ok()?))
         })

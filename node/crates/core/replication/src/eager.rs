@@ -1,14 +1,12 @@
-//! Replicates a blob while it is being uploaded, to the members that its durability needs. The first of them relays
-//! a large blob to the other regions of its placement, which the client never waits for.
+//! Replicates a blob while it is being uploaded, along the relay chain of all regions in its placement. The client
+//! waits only for those that its durability needs.
 //!
 //! The request body is paused while the receivers are behind. A client's response timer does not run while it sends, so
 //! the wait for a slow link is moved to where it cannot time out. This only saves time: a receiver verifies the staged
 //! bytes against the blob's record, and fetches whatever is missing or wrong. `push` starts that step early.
 
+mod chain;
 mod push;
-mod ranking;
-mod receivers;
-mod relay;
 mod sender;
 
 use std::collections::HashMap;
@@ -26,11 +24,10 @@ use runtime::clock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::chain::Chain;
 use self::push::Pusher;
 pub use self::push::RunningPush;
-use self::receivers::Receivers;
-pub(crate) use self::relay::UploadRelay;
-use self::sender::{Input, Origin, Sender};
+use self::sender::{History, Input, Sender};
 use crate::context::Context;
 use crate::model::config::CHUNK_BYTES;
 use crate::model::metadata::Peer;
@@ -80,6 +77,7 @@ pub struct EagerUploads {
     running: Arc<Mutex<HashMap<SessionKey, SenderTask>>>,
     pub(crate) slots: SlotPool,
     pusher: Pusher,
+    history: Arc<History>,
 }
 
 /// One request that adds bytes to an upload session.
@@ -103,6 +101,7 @@ impl EagerUploads {
             pusher: Pusher::new(context.clone()),
             context,
             running: Arc::default(),
+            history: Arc::default(),
             slots: Arc::new(Mutex::new(FairSharePool::new(STREAMED_UPLOADS_MAX))),
         }
     }
@@ -110,14 +109,8 @@ impl EagerUploads {
     /// Begins or continues to replicate a session. Requests of one session must not overlap.
     #[boxed]
     pub async fn begin(&self, request: UploadRequest) -> EagerUpload {
-        let mut throttle = Throttle {
-            uploads: self.clone(),
-            length: request.offset,
-            request,
-            running: None,
-            is_disabled: false,
-            is_background: false,
-        };
+        let mut throttle =
+            Throttle { uploads: self.clone(), length: request.offset, request, running: None, is_disabled: false };
         throttle.publish().await;
         EagerUpload(Arc::new(throttle.into()))
     }
@@ -125,11 +118,19 @@ impl EagerUploads {
     /// Asks other members to store a completed upload as soon as its record is in their logs. Never waits.
     pub fn push(&self, session: SessionKey, repository: &RepositoryName, blob: CommittedBlob) -> RunningPush {
         let running = self.running.lock().get(&session).cloned();
-        let staged_at = running.map(|running| running.sender.receivers.borrow().with_length(blob.size));
+        let staged_at = running.map(|running| running.sender.chain.borrow().with_length(blob.size));
         self.pusher.start(repository, blob, staged_at.unwrap_or_default())
     }
 
-    /// Stops replicating a session that has ended, or whose last request failed and may be repeated with other bytes.
+    /// Lets the chain of a recorded upload run until its last region has the bytes.
+    pub fn finish(&self, session: SessionKey) {
+        if let Some(SenderTask { sender, .. }) = self.running.lock().remove(&session) {
+            let length = sender.input.borrow().length;
+            sender.chain.send_modify(|chain| chain.record_size(length));
+        }
+    }
+
+    /// Stops replicating a session that has moved, or whose last request failed and may be repeated with other bytes.
     pub fn end(&self, session: SessionKey) {
         if let Some(running) = self.running.lock().remove(&session) {
             running.stop.cancel();
@@ -141,8 +142,7 @@ impl EagerUploads {
         let streamed = self.running.lock().get(&session).map_or(0, |running| running.sender.input.borrow().length);
         self.end(session);
         if length.max(streamed) >= CHECKPOINT_BYTES {
-            let peers = self.context.cluster.peers().unwrap_or_default();
-            sender::discard_at(&self.context, session, peers.iter().map(|peer| peer.node));
+            sender::discard_at(&self.context, session, self.context.chain().iter().map(|(node, _)| *node));
         }
     }
 
@@ -187,7 +187,7 @@ impl EagerUpload {
         let length = throttle.length;
         let limit = throttle.request.budget.final_wait();
         let started = clock::now();
-        throttle.wait_until(limit, |receivers| receivers.have(length)).await;
+        throttle.wait_until(limit, |chain| chain.have(length)).await;
         throttle.await_digest_acks(limit.saturating_sub(started.elapsed())).await;
     }
 }
@@ -206,8 +206,6 @@ struct Throttle {
     running: Option<SenderTask>,
     /// The placement has no other member.
     is_disabled: bool,
-    /// The repository's durability needs no other member.
-    is_background: bool,
 }
 
 impl Throttle {
@@ -216,9 +214,7 @@ impl Throttle {
         self.publish().await;
         let length = self.length;
         let lead_max = self.uploads.context.blobs.window_bytes() / 2;
-        let is_ready = |receivers: &Receivers| {
-            receivers.keep_up_with(length) && receivers.is_within(lead_max, length, clock::now())
-        };
+        let is_ready = |chain: &Chain| chain.keep_up_with(length) && chain.is_within(lead_max, length, clock::now());
         self.wait_until(self.request.budget.next_pause(), is_ready).await;
     }
 
@@ -231,9 +227,6 @@ impl Throttle {
         let size_min = offset.saturating_add(length.unwrap_or(0));
         let size = digest.and(length).and(Some(size_min));
         let input = Input { length: self.length, size, size_min, digest, changed: clock::now() };
-        if self.is_background && !input.is_worth_relaying() {
-            return;
-        }
         if self.running.as_ref().is_none_or(|running| running.stop.is_cancelled()) {
             let existing = self.uploads.running.lock().get(&self.request.session).cloned();
             self.running = match existing.filter(|running| !running.stop.is_cancelled()) {
@@ -254,28 +247,26 @@ impl Throttle {
         let session = self.request.session;
         // Without a digest, the session's key spreads uploads over the members of a region, the same way each time.
         let digest = self.request.digest.filter(|_| self.request.offset <= CHECKPOINT_BYTES);
-        let digest = digest.unwrap_or_else(|| Algorithm::Sha256.digest(&session.0));
-        let mut targets = context.cluster.replica_targets(&self.request.repository, &digest).unwrap_or_default();
-        ranking::sort_groups(&mut targets.groups, &ranking::candidates(&context));
-        self.is_disabled = targets.groups.is_empty();
-        self.is_background = targets.needed == 0;
-        if self.is_disabled || self.is_background && !input.is_worth_relaying() {
+        let member_order = digest.unwrap_or_else(|| Algorithm::Sha256.digest(&session.0));
+        let repository = self.request.repository.clone();
+        self.is_disabled =
+            context.cluster.replica_targets(&repository, &member_order).unwrap_or_default().groups.is_empty();
+        if self.is_disabled {
             return None;
         }
-        let file = context.blobs.read_upload(self.request.session).await.ok()??;
-        let origin = Some(Origin { repository: self.request.repository.clone(), nodes: targets.groups.concat() });
-        let receivers =
-            if self.is_background { Receivers::background() } else { Receivers::new(targets, clock::now()) };
-        let receivers = watch::Sender::new(receivers);
+        let file = context.blobs.read_upload(session).await.ok()??;
+        let now = clock::now();
         let sender = Sender {
-            context,
-            file,
-            session,
-            origin,
-            chain: Mutex::default(),
+            upload: context.open_uploads.insert(session, file, repository.to_string()),
+            chain: watch::Sender::new(Chain::new(context.cluster.can_relay(), now)),
             input: watch::Sender::new(input),
-            receivers,
+            history: self.uploads.history.clone(),
+            context,
+            session,
+            repository,
+            member_order,
         };
+        sender.review(now);
         let resume_max = if self.running.is_some() { self.length } else { self.request.offset };
         Some(self.uploads.spawn(sender, resume_max, slot))
     }
@@ -283,26 +274,25 @@ impl Throttle {
     /// If the blob's record overtook its digest, a receiver could not tell its siblings that it has the bytes, and one
     /// of them would fetch the blob again.
     async fn await_digest_acks(&mut self, limit: Duration) {
-        if self.running.is_none() || self.request.digest.is_none() || self.is_background {
+        if self.running.is_none() || self.request.digest.is_none() {
             return;
         }
         let length = self.length;
         let nodes = self.uploads.context.nodes();
         let limit = limit.min(Duration::from_millis(self.uploads.context.link_config().first_byte_ms_max));
-        let is_ready = |receivers: &Receivers| {
-            !receivers.without_digest(length).into_iter().any(|node| is_in_larger_region(&nodes, node))
-        };
+        let is_ready =
+            |chain: &Chain| !chain.without_digest(length).into_iter().any(|node| is_in_larger_region(&nodes, node));
         self.wait_until(limit, is_ready).await;
     }
 
-    async fn wait_until(&mut self, limit: Duration, is_ready: impl Fn(&Receivers) -> bool) {
+    async fn wait_until(&mut self, limit: Duration, is_ready: impl Fn(&Chain) -> bool) {
         let Some(SenderTask { sender, stop }) = &self.running else { return };
-        let (started, mut receivers) = (clock::now(), sender.receivers.subscribe());
-        while !is_ready(&receivers.borrow_and_update()) && started.elapsed() < limit && !stop.is_cancelled() {
+        let (started, mut chain) = (clock::now(), sender.chain.subscribe());
+        while !is_ready(&chain.borrow_and_update()) && started.elapsed() < limit && !stop.is_cancelled() {
             let step = clock::now();
-            drop(tokio::time::timeout_at((step + PAUSE_STEP).min(started + limit), receivers.changed()).await);
-            sender.receivers.send_if_modified(|receivers| {
-                receivers.record_pause(step.elapsed());
+            drop(tokio::time::timeout_at((step + PAUSE_STEP).min(started + limit), chain.changed()).await);
+            sender.chain.send_if_modified(|chain| {
+                chain.record_pause(step.elapsed());
                 false
             });
         }

@@ -6,7 +6,6 @@ mod commit;
 pub(crate) mod deferred;
 mod fair_queue;
 pub(crate) mod fetcher;
-pub(crate) mod head_starts;
 pub(crate) mod inflight;
 mod lag;
 mod plan;

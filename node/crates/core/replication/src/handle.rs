@@ -112,7 +112,7 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    /// Starts only the reporter and durability tasks.
+    /// Starts only the reporter, the durability waits and the announcements.
     pub(crate) fn new(config: Config, cluster: Arc<dyn Cluster>, blobs: blobs::Handle, tasks: Tasks) -> Self {
         let context = Context::new(config, cluster, blobs, tasks);
         let reporter = Reporter::start(&context);
@@ -122,6 +122,7 @@ impl Services {
         let scrubber = Scrubber::new(context.clone(), health.clone());
         let serve_state = ServeState::new(context.clone(), health.clone(), fetcher.clone(), scrubber.progress.clone());
         let durability = DurabilityWaiter::new(fetcher.clone());
+        supervise(&context.tasks, "relay chain", context.clone(), Context::announce_chain);
         supervise(&context.tasks, "durability", durability.clone(), DurabilityWaiter::run);
         Services {
             scrubber,
@@ -306,6 +307,11 @@ impl Handle {
         self.services.disks.refresh().await;
     }
 
+    /// A wanted blob, with its size, that does not fit on this node's disk.
+    pub fn unfit_blob(&self) -> Option<(Digest, u64)> {
+        self.services.fetcher.unfit_blob()
+    }
+
     pub fn residency_report(&self) -> ResidencyReport {
         self.services.residency_report.lock().clone()
     }
@@ -440,6 +446,11 @@ impl Handle {
 
     pub fn former_parts(&self) -> FormerParts {
         self.services.former_parts.lock().clone()
+    }
+
+    /// The members for which other regions may stand in.
+    pub fn down_members(&self, view: &state::View) -> Result<Vec<MemberId>, state::view::Error> {
+        self.deletion_guard.metadata.down_members(view)
     }
 
     pub fn gc_schedule(&self) -> &GcSchedule {

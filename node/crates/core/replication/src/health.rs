@@ -100,7 +100,7 @@ impl ReplicaHealth {
     pub(crate) fn blob_info(&self, digest: &Digest) -> Result<(BlobInfo, Option<ReplicaId>), FetchError> {
         // Read the mark before the metadata, because it is cleared once the metadata no longer lists the replica.
         let bad = self.state.lock().bad.get(digest).copied();
-        let info = self.context.cluster.blob_info(digest);
+        let info = self.context.blob_info(digest);
         let mut info = info.map_err(|error| FetchError::Local { digest: *digest, detail: error.to_string() })?;
         let bad = bad.filter(|bad| info.local_replica == Some(*bad));
         if bad.is_some() {

@@ -1,8 +1,10 @@
 //! Types shared by this crate's modules. They start no tasks and do no I/O.
 
+pub(crate) mod chain;
 pub(crate) mod config;
 pub(crate) mod error;
 pub(crate) mod findings;
 pub(crate) mod metadata;
 pub(crate) mod order;
+pub(crate) mod recent;
 pub(crate) mod time_budget;

@@ -10,17 +10,17 @@ use parking_lot::Mutex;
 use runtime::clock;
 
 use crate::context::Context;
+use crate::model::chain;
+use crate::model::metadata::BlobInfo;
 use crate::model::order::chain_position;
 
 pub(crate) mod disks;
 pub(crate) mod failover;
 pub(crate) mod network;
-pub(crate) mod relays;
 pub(crate) mod sources;
 pub(crate) mod wire;
 
 use network::SourceError;
-use relays::RelayNode;
 use sources::PeerStats;
 
 /// In-memory statistics for all peers. Losing them is harmless.
@@ -70,7 +70,7 @@ impl Peers {
 
     /// True if a sibling began to fail so recently that it may only be restarting.
     pub(crate) fn may_recover_soon(&self, sibling: NodeId) -> bool {
-        let grace_ms = self.context.link_config().relay_timeout_ms;
+        let grace_ms = self.context.link_config().sibling_grace_ms;
         self.stats(sibling).failing_since_ms.is_some_and(|since_ms| self.context.now_ms() < since_ms + grace_ms)
     }
 
@@ -143,31 +143,25 @@ impl Peers {
     }
 
     /// This node's predecessor in the blob's relay chain, which may still be fetching the blob itself. `None` if any
-    /// holder will do.
-    pub(crate) fn choose_upstream(
-        &self,
-        digest: &Digest,
-        other_fetchers: &[NodeId],
-        holders: &[NodeId],
-    ) -> Option<NodeId> {
-        let nodes = self.context.nodes();
-        let (sources, now_ms) = (self.sources.lock(), self.context.now_ms());
-        let reachable = |nodes: &[NodeId]| -> Vec<RelayNode> {
-            let reachable = nodes.iter().filter_map(|node| {
-                let source = sources.get(node).copied().unwrap_or_default();
-                let is_healthy = source.backoff_until_ms <= now_ms && source.failures_at(now_ms) == 0;
-                // A node without a round-trip time has not been reachable recently.
-                let rtt = self.context.cluster.round_trip(*node).filter(|_| is_healthy)?;
-                Some(RelayNode { node: *node, rtt_ms: u64::try_from(rtt.as_millis()).ok()? })
-            });
-            reachable.collect()
+    /// holder will do, as for an old blob that no other region is fetching.
+    pub(crate) fn predecessor(&self, digest: &Digest, info: &BlobInfo, other_fetchers: &[NodeId]) -> Option<NodeId> {
+        let (origin, stored_ms) = info.origin?;
+        if other_fetchers.is_empty() && info.wanted_since_ms != Some(stored_ms) {
+            return None;
+        }
+        let cluster = &self.context.cluster;
+        let is_healthy = |node: &NodeId| {
+            let (source, now_ms) = (self.stats(*node), self.context.now_ms());
+            let is_reachable = cluster.round_trip(*node).is_some() && cluster.down_for(*node).is_none();
+            is_reachable && source.backoff_until_ms <= now_ms && source.failures_at(now_ms) == 0
         };
-        let holders = reachable(holders);
-        let mut other_fetchers = reachable(other_fetchers);
-        // A region with a bandwidth limit would slow all that follow it.
-        other_fetchers.retain(|fetcher| !self.context.is_limited(fetcher.node));
-        let other_fetchers = relays::first_of_each_region(digest, &nodes, other_fetchers, &holders);
-        relays::predecessor(digest, self.context.cluster.node(), &other_fetchers, &holders)
+        let order = self.context.chain_of(origin);
+        // A region that is paused or has a bandwidth limit would slow all that follow it.
+        let fetchers = order.iter().filter(|peer| !peer.is_paused && !self.context.is_limited(peer.node));
+        let fetchers = fetchers.map(|peer| peer.node).filter(|node| other_fetchers.contains(node));
+        let fetchers = Vec::from_iter(fetchers.filter(is_healthy));
+        let holders = Vec::from_iter(info.holders.iter().copied().filter(is_healthy));
+        chain::predecessor(digest, cluster.node(), &order, &holders, &fetchers)
     }
 
     /// A holder that would deliver the `remaining` bytes of a transfer much sooner than its `source`.

@@ -14,6 +14,7 @@ use crate::fetch::fetcher::Fetcher;
 use crate::health::ReplicaHealth;
 use crate::model::findings::ScrubProgress;
 use crate::model::metadata::replica_ref;
+use crate::model::recent::RecentSet;
 
 use sketches::SketchSessions;
 
@@ -60,6 +61,10 @@ pub(crate) struct ServeState {
     /// Limits concurrent reads by peers.
     pub(crate) serve_slots: Arc<Semaphore>,
     stage_slots: Arc<Semaphore>,
+    /// Limits the reads of running uploads, which last as long as their clients take.
+    relay_slots: Arc<Semaphore>,
+    /// The chunks of which a client has read a slice from a holder.
+    sliced_chunks: RecentSet<(Digest, u64)>,
     /// Open anti-entropy sessions.
     sketches: SketchSessions,
     scrub_progress: Arc<Mutex<ScrubProgress>>,
@@ -75,6 +80,8 @@ impl ServeState {
         Arc::new(ServeState {
             serve_slots: Arc::new(Semaphore::new(context.config.serves_max)),
             stage_slots: Arc::new(Semaphore::new(STAGED_UPLOADS_MAX)),
+            relay_slots: Arc::new(Semaphore::new(2 * STAGED_UPLOADS_MAX)),
+            sliced_chunks: RecentSet::default(),
             sketches: SketchSessions::default(),
             context,
             health,

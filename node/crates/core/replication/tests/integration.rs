@@ -598,7 +598,8 @@ async fn push_to_a_single_region_waits_for_a_sibling_but_never_has_two_regions()
     let digest = a.push(&content(1000, 1)).await;
     let deadline = clock::now() + LIMIT;
     let wait = async |durability| {
-        let requirement = DurabilityRequirement { durability, placement: Placement::Everywhere };
+        let requirement =
+            DurabilityRequirement { allows_stand_ins: false, durability, placement: Placement::Everywhere };
         a.replication.await_durable(TenantId::default(), &[digest], requirement, deadline, deadline).await
     };
     assert_eq!(wait(Durability::Majority).await, replication::handle::DurabilityStatus::Durable);

@@ -170,12 +170,13 @@ pub(crate) fn dry_run_put(
     put: &PutManifest,
     origin_member: MemberId,
     ingest: Option<&Ingest>,
+    down: &[MemberId],
 ) -> Result<Option<Refusal>, Error> {
     let Some(meta) = state.meta()? else { return Ok(Some(Refusal::Uninitialized)) };
     let rules = rules(meta.format_level).ok_or(Error::UnsupportedLevel { active: meta.format_level })?;
     into_refusal(check_writer(state, &put.repository, ingest).and_then(|job| {
         job.iter().try_for_each(|job| check_imported_put(state, job, put))?;
-        validate_put::validate_put(state, put, origin_member, rules, ingest)
+        validate_put::validate_put(state, put, origin_member, rules, ingest, &|member| down.contains(&member))
     }))
 }
 
@@ -196,6 +197,7 @@ fn into_refusal<T>(result: Result<T, ApplyError>) -> Result<Option<Refusal>, Err
 }
 
 pub(crate) use decommission::decommission_blocker;
+pub(crate) use durability::allows_stand_ins;
 pub(crate) use takeover::is_takeover_pending;
 
 /// The reason a command did not complete.

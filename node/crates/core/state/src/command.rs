@@ -241,7 +241,7 @@ pub enum Command {
         format_level_max: u32,
         /// Makes the join idempotent: a retry with the same id gets the same node and member ids.
         join_attempt: JoinAttemptId,
-        /// The member votes but stores no blobs. Fixed when the member is created.
+        /// The member votes, but is in no placement. Fixed when the member is created.
         witness: bool,
         /// The join token, required if the cluster has a CA.
         token: Option<InvitationId>,

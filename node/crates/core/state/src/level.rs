@@ -76,6 +76,10 @@ pub(crate) const OWNERSHIP_LEVEL: u32 = 18;
 /// Keeps serving a DNS name after it is replaced, and lets a member change its public URL.
 pub const RENAME_LEVEL: u32 = 19;
 
+/// Counts the replicas of stand-ins towards a push's durability, and keeps a stand-in from leaving early. Every node
+/// also relays running uploads, and takes forwarded ones over its links.
+pub const HANDOFF_LEVEL: u32 = 19;
+
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different
 /// incarnations refuse each other, so the two releases never exchange entries that they would apply differently.
 pub const MIGRATED_INCARNATION: u32 = 2;

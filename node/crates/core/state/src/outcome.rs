@@ -283,7 +283,7 @@ impl InvalidCommand {
             Self::StaleCursor(_) => format!("the scan cursor of {unit} {name} was moved concurrently"),
             Self::StoreInOtherMember { store, .. } => format!("store {store} belongs to {unit} {name}"),
             Self::WitnessConflict(_) => format!(
-                "conflict with the witness setting of {unit} {name}: a witness stores no blobs, and the setting is \
+                "conflict with the witness setting of {unit} {name}: a witness is in no placement, and the setting is \
                  fixed when the region first joins"
             ),
             _ => self.to_string(),

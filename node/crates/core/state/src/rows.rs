@@ -165,7 +165,7 @@ pub struct Member {
     pub wanted_bytes: u64,
     /// Set while the member is being decommissioned.
     pub decommission: Option<Decommission>,
-    /// A witness votes but stores no blobs.
+    /// A witness votes, but is in no placement. It stores blobs only as a stand-in.
     pub witness: bool,
 }
 

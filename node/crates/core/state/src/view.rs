@@ -314,7 +314,7 @@ impl View {
     /// Returns the refusal that `apply` would give on this state, if any. This lets a push wait for durability without
     /// sending its body through the log.
     pub fn dry_run_put(&self, put: &PutManifest, origin_member: MemberId) -> Result<Option<Refusal>, Error> {
-        self.dry_run_ingest(put, origin_member, None)
+        self.dry_run_ingest(put, origin_member, None, &[])
     }
     /// Iterates over a subject's referrers after `last`, in digest order. Reads lazily, because annotations can be
     /// megabytes.

@@ -53,7 +53,7 @@ pub(crate) enum Challenge {
 struct Resolver {
     first_seen_ms: u64,
     challenge: Option<(Challenge, u64)>,
-    /// Counts at once, whereas the view gets it later.
+    /// Counts immediately, whereas the view gets it later.
     rtt_ms: Option<u32>,
     /// Whether it has come back after a challenge by any server. `None` before the first.
     has_replied: Option<bool>,

@@ -72,6 +72,7 @@ problem_codes! {
         DnsRoutingGuess = "dns_routing_guess": "The name server does not know which region is nearest to its clients.",
         LowMtu = "low_mtu": "The path to a peer drops large packets, so the node sends smaller ones.",
         SingleReplica = "single_replica": "Decommissions have reduced a placement to one replica.",
+        BlobDoesNotFit = "blob_does_not_fit": "A blob that this node should store is larger than its free disk space.",
         DeletionDeferred = "deletion_deferred": "Files are kept because their other replicas are not confirmed.",
         RestoreUnconfirmed = "restore_unconfirmed": "Unknown files are kept until an operator confirms their deletion.",
         BucketPartInUse = "bucket_part_in_use": "Members still need the part of the bucket that a former member wrote.",

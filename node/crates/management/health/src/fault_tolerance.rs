@@ -9,6 +9,9 @@ use serde::Serialize;
 
 use crate::cluster::{Cluster, Member, Region, RegionState};
 
+/// The format level from which a witness can hold blobs for a region that is down.
+const STAND_IN_LEVEL: u32 = 19;
+
 /// Which further failures would stop writes. Without a quorum, the lists are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct FaultTolerance {
@@ -49,11 +52,31 @@ pub fn has_quorum_without(cluster: &Cluster, is_lost: impl Fn(&Region, &Member) 
     remaining.count() > voter_count(cluster) / 2
 }
 
-/// With two regions that store blobs, the quorum may survive the loss of one, but the default durability does not.
+/// What pushes need if two regions store blobs, because a majority of two is both.
 pub fn durability_note(cluster: &Cluster) -> Option<String> {
-    let storing = cluster.regions.iter().filter(|region| !region.witness && region.state == RegionState::Ready);
-    let (one, other) = storing.map(|region| &region.name).collect_tuple()?;
-    Some(format!("with the durability `majority` or `all`, pushes that are placed in {one} and {other} also need both"))
+    let ready = cluster.regions.iter().filter(|region| region.state == RegionState::Ready);
+    let (one, other) = ready.clone().filter(|region| !region.witness).map(|region| &region.name).collect_tuple()?;
+    Some(match ready.clone().find(|region| region.witness).filter(|_| cluster.format_level >= STAND_IN_LEVEL) {
+        Some(Region { name, .. }) => format!(
+            "pushes survive the loss of {one} or {other}, because {name} then stores new layers; that does not apply to \
+             the durability `all` or to strict residency"
+        ),
+        None => format!(
+            "with the durability `majority` or `all`, pushes that are placed in {one} and {other} also need both"
+        ),
+    })
+}
+
+/// What to tell the operator after a join that leaves two regions with blobs.
+pub fn layout_advice(cluster: &Cluster) -> Option<String> {
+    let note = durability_note(cluster)?;
+    Some(match cluster.regions.iter().filter(|region| region.state == RegionState::Ready).collect_tuple() {
+        Some((one, other)) => format!(
+            "pushes stop if {} or {} is down; join a third region, or a small one with `--witness`",
+            one.name, other.name
+        ),
+        None => note,
+    })
 }
 
 impl FaultTolerance {
@@ -190,6 +213,13 @@ mod tests {
     }
 
     #[test]
+    fn second_region_is_advised_to_add_a_third() {
+        let advice = |layout| layout_advice(&received(response(layout)));
+        assert!(advice("p: p*; t: t").unwrap().starts_with("pushes stop if p or t is down; join a third region"));
+        assert_eq!([advice("p: p*"), advice("p: p*; t: t*; v: v*")], [None, None]);
+    }
+
+    #[test]
     fn cluster_without_quorum_says_what_it_lacks() {
         let found = tolerance("p: p1* p2* p3*", &["p1", "p2"]);
         assert_eq!(found.summary, "writes need 2 of the 3 voters, and have 1");
@@ -197,11 +227,14 @@ mod tests {
     }
 
     #[test]
-    fn witness_does_not_keep_pushes_durable() {
+    fn witness_keeps_pushes_durable_once_the_cluster_is_upgraded() {
         let mut with_witness = response("p: p1* p2* p3; t: t1* t2* t3; w: w*");
         assert_eq!(durability_note(&received(with_witness.clone())), None);
         with_witness.regions[2].witness = true;
-        assert!(durability_note(&received(with_witness)).unwrap().ends_with("p and t also need both"));
+        with_witness.format_level = STAND_IN_LEVEL - 1;
+        assert!(durability_note(&received(with_witness.clone())).unwrap().ends_with("p and t also need both"));
+        with_witness.format_level = STAND_IN_LEVEL;
+        assert!(durability_note(&received(with_witness)).unwrap().starts_with("pushes survive the loss of p or t"));
         assert_eq!(durability_note(&received(response("p: p1* p2* p3*"))), None);
     }
 }

@@ -161,7 +161,7 @@ fn two_regions_warning(cluster: &Cluster) -> Problem {
     match FaultTolerance::of(cluster).critical_regions.as_slice() {
         [region] if cluster.has_named_members() => {
             let message = "losing this one of the two regions stops writes, and with the default durability, losing \
-                either stops pushes; add a third region";
+                either stops pushes; add a third region or a witness";
             Problem::in_region(Code::TwoRegions, region, message)
         }
         _ => Problem::new(Code::TwoRegions, "two regions: losing either one stops writes"),

@@ -93,7 +93,10 @@ fn membership_remedy(code: &str) -> Option<(&'static str, &'static str)> {
             "The peer port is not authenticated",
             "Keep the peer port on a trusted network. Do not set `peer.insecure` in production.",
         ),
-        "two_regions" => ("Writes need both regions", "Add a third region. A witness is enough, and stores no blobs."),
+        "two_regions" => (
+            "Writes need both regions",
+            "Add a third region. A witness is enough, and stores blobs only while a region is down.",
+        ),
         _ => return None,
     })
 }
@@ -183,8 +186,12 @@ fn safety_remedy(code: &str) -> Option<(&'static str, &'static str)> {
         "pushes_blocked" => {
             ("A prefix cannot take pushes", "Start the regions of its placement, or change its policy.")
         }
+        "blob_does_not_fit" => (
+            "A layer does not fit on the disk",
+            "Enlarge the disk, delete images, or place the repository in other regions.",
+        ),
         "deletion_deferred" => (
-            "Surplus replicas are kept",
+            "Replicas are kept for other regions",
             "Start or repair the regions that should store them. The deletion then continues.",
         ),
         "restore_unconfirmed" => (

@@ -172,6 +172,7 @@ pub fn node_from_wire(response: NodeStatusResponse) -> Node {
         upstreams: _,
         exports: _,
         damage: _,
+        held: _,
         scan_workers: _,
         backup_interval_ms,
         last_backup_ago_ms,

@@ -5,6 +5,7 @@ mod outages;
 mod rollbacks;
 mod sites;
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use tests::cluster::WAIT_TIMEOUT;
@@ -14,6 +15,7 @@ use super::nodes::{boot, pick_expendable};
 use super::{disasters, images, promotions};
 use crate::accident::{Accident, Topology};
 use crate::artifact::{Artifact, LAYER_BYTES};
+use crate::checks::members::{check_durability, ready_members};
 use crate::checks::{check_all, check_tags};
 use crate::model::Name;
 use crate::swarm::Feature;
@@ -34,6 +36,32 @@ pub(super) async fn begin(world: &mut World) -> Step {
 pub(super) async fn draw(world: &mut World) -> Step {
     let accident = world.pick(world.swarm.accidents.clone())?;
     run(world, accident).await
+}
+
+/// A region is down, and every other still takes a durable push, however few regions the placement has.
+pub(super) async fn push_with_stand_in(world: &mut World) -> Step {
+    let regions = BTreeSet::from_iter(world.members().into_iter().map(|member| world.region(member)));
+    require(regions.len() >= 3 && world.testbed.minio.is_none() && world.running() == world.members())?;
+    require(world.model.metadata.cordoned.is_empty() && check_healthy(world).await.is_ok())?;
+    let policy = world.query(&format!("policy show {} --json", repository(world))).await.json();
+    let policies = &world.model.metadata.policies;
+    require(["quota", "retention", "residency"].iter().all(|key| policies.value(repository(world), key).is_none()))?;
+    let owner = pick_expendable(world).await?;
+    require(policy["durability"] == "majority" && world.members_of(world.region(owner)).len() == 1)?;
+    let ready = ready_members(world).await;
+    world.testbed.note(format!("# {} is down during a push", world.name(owner)));
+    world.testbed.kill(owner);
+    let origin = world.pick(Vec::from_iter(world.members().into_iter().filter(|member| *member != owner)))?;
+    let canary = Canary::new(world);
+    match poll(WAIT_TIMEOUT, async || canary.push(world, origin).await.map_err(|error| format!("{error:?}"))).await {
+        Ok(()) => {
+            check_durability(world, &canary.name, &canary.artifact, &ready).await;
+            images::record_push(world, &canary.name, &canary.artifact);
+        }
+        Err(detail) => world.violate(Rule::Durability, "another region stands in for one that is down", detail),
+    }
+    boot(world, owner).await?;
+    world.await_quorum().await
 }
 
 async fn check_healthy(world: &World) -> Result<(), String> {

@@ -107,6 +107,28 @@ async fn copy_that_cannot_fit_leaves_the_disk_to_local_pushes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
+async fn status_names_a_layer_that_cannot_fit_on_a_disk() {
+    let Some(fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
+    let layer = Content::new(1, SMALL_DISK_BYTES + 8 * MIB);
+    fixture.push("app", &layer, Style::SinglePut, async {}).await;
+    let await_warning = async |is_expected: bool| {
+        wait::until("the warning to change", WAIT_TIMEOUT, || async {
+            let status = Operator(fixture.cluster.regions[0].endpoint()).try_run("status").await?;
+            if status.contains(&format!("cannot store {}", layer.digest())) == is_expected {
+                Ok(())
+            } else {
+                Err(status)
+            }
+        })
+        .await;
+    };
+    await_warning(true).await;
+    fixture.run("policy set app --placement paris,virginia").await;
+    await_warning(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn local_push_takes_the_space_of_a_background_copy() {
     let Some(fixture) = Fixture::start(3, Stores::DisksWithOneSmall).await else { return };
     let (remote, local) = (fixture.cluster.at(0), fixture.cluster.at(2));

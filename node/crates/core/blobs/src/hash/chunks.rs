@@ -95,7 +95,7 @@ fn merge(hashes: &[u8]) -> Blake3Root {
 }
 
 /// The left child covers the largest power of two below the leaf count, so the recursion depth is logarithmic.
-fn subtree(leaves: &[ChainingValue]) -> ChainingValue {
+pub(super) fn subtree(leaves: &[ChainingValue]) -> ChainingValue {
     if leaves.len() == 1 {
         return leaves[0];
     }
@@ -113,25 +113,37 @@ pub(crate) struct ChunkHasher {
     finalized: Vec<u8>,
     /// Boxed, because a future that owns a hasher would otherwise hold its 2 KB several times.
     current: Box<Hasher>,
+    /// The hash of the last chunk, if that was verified elsewhere and bypassed `current`.
+    verified: Option<[u8; HASH_BYTES]>,
     size: u64,
 }
 
 impl ChunkHasher {
     pub(crate) fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let mut filled = self.current.count();
-            // Finalize a full chunk only when more data follows, because a sole chunk is finalized as the root.
-            if filled == CHUNK {
-                self.finalized.extend_from_slice(&self.current.finalize_non_root());
-                *self.current = Hasher::new();
-                self.current.set_input_offset(self.size);
-                filled = 0;
-            }
-            let capacity = usize::try_from(CHUNK - filled).unwrap_or(HASH_CHUNK_BYTES);
+            self.finalize_full_chunk();
+            let capacity = usize::try_from(CHUNK - self.current.count()).unwrap_or(HASH_CHUNK_BYTES);
             let (head, rest) = bytes.split_at(capacity.min(bytes.len()));
             self.current.update(head);
             self.size += head.len() as u64;
             bytes = rest;
+        }
+    }
+
+    /// Adds a whole chunk whose hash is known. The blob must have several.
+    pub(crate) fn add_verified(&mut self, bytes: u64, hash: [u8; HASH_BYTES]) {
+        self.finalize_full_chunk();
+        self.verified = Some(hash);
+        self.size += bytes;
+    }
+
+    /// Call this only when more data follows, because a sole chunk is finalized as the root.
+    fn finalize_full_chunk(&mut self) {
+        if self.verified.is_some() || self.current.count() == CHUNK {
+            self.finalized.extend_from_slice(&self.last_hash());
+            self.verified = None;
+            *self.current = Hasher::new();
+            self.current.set_input_offset(self.size);
         }
     }
 
@@ -146,7 +158,7 @@ impl ChunkHasher {
 
     /// The hash of the last chunk so far, which must not be empty.
     pub(crate) fn last_hash(&self) -> [u8; HASH_BYTES] {
-        self.current.finalize_non_root()
+        self.verified.unwrap_or_else(|| self.current.finalize_non_root())
     }
 
     /// Continues after these chunks. At least one more byte must follow them.
@@ -154,7 +166,7 @@ impl ChunkHasher {
         let size = (finalized.len() / HASH_BYTES) as u64 * CHUNK;
         let mut current = Box::new(Hasher::new());
         current.set_input_offset(size);
-        ChunkHasher { finalized, current, size }
+        ChunkHasher { finalized, current, verified: None, size }
     }
 
     /// The length of the leading chunks that are also those of `expected`.
@@ -162,7 +174,7 @@ impl ChunkHasher {
         let last = match self.size {
             0 => return 0,
             1..=CHUNK if expected.count() == 1 => *self.current.finalize().as_bytes(),
-            _ => self.current.finalize_non_root(),
+            _ => self.last_hash(),
         };
         let own = self.finalized.chunks(HASH_BYTES).chain([last.as_slice()]);
         let count = own.zip(expected.hashes.chunks(HASH_BYTES)).take_while(|(own, other)| own == other).count();
@@ -175,7 +187,7 @@ impl ChunkHasher {
             return (root, ChunkHashes::single(self.size, &root));
         }
         let mut hashes = self.finalized.clone();
-        hashes.extend_from_slice(&self.current.finalize_non_root());
+        hashes.extend_from_slice(&self.last_hash());
         (merge(&hashes), ChunkHashes { size: self.size, hashes: hashes.into() })
     }
 }

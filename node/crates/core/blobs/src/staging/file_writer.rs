@@ -9,7 +9,7 @@ use platform::file::write_uncached_at;
 use rustix::io::{Errno, pwritev};
 
 use crate::disk::{OpenFile, WriteError};
-use crate::hash::ChunkHasher;
+use crate::hash::{ChunkHasher, HASH_BYTES};
 use crate::store::Store;
 
 /// Buffers per write call (`IOV_MAX` on Linux).
@@ -67,14 +67,21 @@ impl FileWriter {
         FileWriter { store: Arc::clone(store), file: Arc::clone(file), chunks, large, running: None }
     }
 
-    /// Blocks.
-    pub(super) fn write(&mut self, pieces: &[impl AsRef<[u8]>]) -> Result<(), WriteError> {
+    /// `hash` is given if the pieces are one verified chunk. Blocks.
+    pub(super) fn write(
+        &mut self,
+        pieces: &[impl AsRef<[u8]>],
+        hash: Option<[u8; HASH_BYTES]>,
+    ) -> Result<(), WriteError> {
         self.store.disk.admit(total_bytes(pieces))?;
         if self.chunks.size() >= LARGE_BYTES && self.running.is_none() {
             self.running = Some(LargeUploadGuard::new(&self.large));
         }
         write_all_at(&self.file, pieces, self.chunks.size(), &self.large)?;
-        pieces.iter().for_each(|piece| self.chunks.update(piece.as_ref()));
+        match hash {
+            Some(hash) => self.chunks.add_verified(total_bytes(pieces), hash),
+            None => pieces.iter().for_each(|piece| self.chunks.update(piece.as_ref())),
+        }
         Ok(())
     }
 }

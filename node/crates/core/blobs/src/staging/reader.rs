@@ -1,12 +1,12 @@
 //! Reads the bytes of an open upload, to send them to another node.
 
 use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use boxed::boxed;
 use bytes::Bytes;
 use domain::Algorithm;
+use rustix::buffer::spare_capacity;
 
 use super::window::Window;
 use crate::disk::OpenFile;
@@ -39,10 +39,10 @@ impl UploadReader {
     pub async fn read(&self, offset: u64, bytes_max: usize) -> io::Result<Bytes> {
         let file = Arc::clone(&self.file);
         // Allocated here, or each of the pool's threads would keep freed buffers of its own.
-        let mut bytes = vec![0; bytes_max];
+        let mut bytes = Vec::with_capacity(bytes_max);
         let read = self.store.run_io(move |_| {
-            let length = file.read_at(&mut bytes, offset)?;
-            bytes.truncate(length);
+            rustix::io::retry_on_intr(|| rustix::io::pread(&**file, spare_capacity(&mut bytes), offset))?;
+            bytes.truncate(bytes_max);
             Ok(Bytes::from(bytes))
         });
         let bytes = read.await?;

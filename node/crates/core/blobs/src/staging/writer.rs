@@ -16,6 +16,7 @@ use super::progress::{Progress, upload_lost};
 use super::window::{Window, window_bytes};
 use crate::bucket::{Backlog, MultipartUpload, SavedUpload};
 use crate::disk::{BucketUnavailable, OpenFile, WriteError};
+use crate::hash::HASH_BYTES;
 use crate::pipeline::PipelineStage;
 use crate::store::Store;
 use crate::writeback::Writeback;
@@ -114,9 +115,12 @@ impl StagingWriter {
 
     /// Starts to write a batch, and waits while the disk or the bucket is behind. `on_written` runs once the batch is
     /// in the file. After an error or a cancellation, the writer's progress must be dropped.
+    ///
+    /// A batch that is one chunk with a `verified_hash` is not hashed with BLAKE3 again.
     pub(crate) async fn write<P: AsRef<[u8]> + Send + Sync + 'static>(
         &mut self,
         pieces: Arc<[P]>,
+        verified_hash: Option<[u8; HASH_BYTES]>,
         on_written: impl FnOnce(&[P]) + Send + 'static,
     ) -> Result<(), WriteError> {
         let bytes = total_bytes(&pieces);
@@ -131,7 +135,7 @@ impl StagingWriter {
         let path = Arc::clone(&self.path);
         let write = move |writer: &mut FileWriter| {
             let _claim = path;
-            writer.write(&pieces).map(|()| on_written(&pieces))
+            writer.write(&pieces, verified_hash).map(|()| on_written(&pieces))
         };
         let hash = move |digest: &mut DigestHasher| {
             hashed.iter().for_each(|piece| digest.update(piece.as_ref()));

@@ -135,6 +135,7 @@ impl IncomingBlob {
         let index = start.div_ceil(CHUNK_BYTES);
         let unverified = start..self.writer.length();
         let staged = Arc::clone(&self.staged);
+        let hash = staged.hashes.get(index).copied().filter(|_| unverified.is_empty() && staged.hashes.count() > 1);
         let rest = self.file.transfers.store.run_io(move |store| {
             if !staged.hashes.verify(index, &bytes) {
                 return Ok(None);
@@ -149,7 +150,7 @@ impl IncomingBlob {
         let rest = rest.ok_or_else(|| ReadError::Corrupt { detail: detail() })?;
         self.is_poisoned = true;
         let written = async {
-            self.writer.write(Arc::new([rest]), |_| ()).await?;
+            self.writer.write(Arc::new([rest]), hash, |_| ()).await?;
             self.writer.flush().await
         };
         self.file.check(written.await).map_err(ReadError::storage)?;

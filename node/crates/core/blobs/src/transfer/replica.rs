@@ -118,7 +118,7 @@ impl StagedReplica {
         batch: Arc<[Bytes]>,
         on_written: impl FnOnce(&[Bytes]) + Send + 'static,
     ) -> Result<(), UploadError> {
-        self.file.check(self.writer.write(batch, on_written).await)?;
+        self.file.check(self.writer.write(batch, None, on_written).await)?;
         self.file.set_kept(self.resume.is_worth_keeping(self.length()));
         Ok(())
     }

@@ -205,7 +205,7 @@ impl Pipeline<'_> {
             *batch = Batch::default();
             return Ok(());
         }
-        self.writer.write(batch.take(), |_| ()).await?;
+        self.writer.write(batch.take(), None, |_| ()).await?;
         let writers = self.uploads.budget.writers();
         let permits = &self.uploads.jobs.background_syncs;
         Ok(self.writer.writeback.record_shared_write(bytes, writers, permits, self.tenant).await?)

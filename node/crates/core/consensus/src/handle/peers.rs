@@ -38,6 +38,11 @@ impl PeerChannels {
         self.peers.connectivity().relays(node)
     }
 
+    /// How long no node has reached a peer. `None` while it is running.
+    pub fn down_for(&self, node: NodeId) -> Option<Duration> {
+        self.peers.connectivity().get(node)?.down_since().map(|since| since.elapsed())
+    }
+
     /// The node to which a request for `host` is to be relayed.
     pub fn relay_target(host: &str) -> Option<NodeId> {
         host.strip_suffix(RELAY_SUFFIX)?.parse().ok().map(NodeId)

@@ -8,7 +8,7 @@ use state::command::{Command, StoreClaim};
 use state::view;
 
 use crate::log::RecentReplicas;
-use crate::model::{AppliedProposal, Origin, ProposeError};
+use crate::model::{AppliedProposal, LogRequirement, Origin, ProposeError};
 use crate::propose::Proposer;
 
 /// Proposes commands and waits for their durability. Cheap to clone.
@@ -60,15 +60,20 @@ impl Writes {
         }
     }
 
-    /// The number of regions that must persist a write to `repository`, or `None` if a Raft commit already satisfies
+    /// The regions that must persist a write to `repository`, or `None` if a Raft commit already satisfies
     /// its policy.
-    pub fn required_log_replicas(&self, repository: &RepositoryName) -> Result<Option<u32>, view::Error> {
+    pub fn required_log_replicas(&self, repository: &RepositoryName) -> Result<Option<LogRequirement>, view::Error> {
         self.proposer.raft_node.log_replicas.required(repository)
     }
 
     /// Waits until a log entry is durable in `required` regions. At the deadline, fails with the last known count.
     #[boxed]
-    pub async fn wait_for_log_replicas(&self, index: Revision, required: u32, deadline: Instant) -> Result<(), u32> {
+    pub async fn wait_for_log_replicas(
+        &self,
+        index: Revision,
+        required: LogRequirement,
+        deadline: Instant,
+    ) -> Result<(), u32> {
         self.proposer.raft_node.log_replicas.wait_for(index, required, deadline).await
     }
 }

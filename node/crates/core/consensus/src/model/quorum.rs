@@ -78,3 +78,10 @@ impl LeaderLink {
         self.silent_leader.filter(|_| self.failures >= 2)
     }
 }
+
+/// The regions that must persist a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogRequirement {
+    pub need: u32,
+    pub counts_witnesses: bool,
+}

@@ -52,7 +52,7 @@ pub struct Config {
     pub store_incarnation: u32,
     /// Creates or joins a cluster without mTLS. Peer traffic is then neither authenticated nor encrypted.
     pub insecure: bool,
-    /// Joins as a witness region, which votes but stores no blobs.
+    /// Joins as a witness region, which votes but is in no placement.
     pub witness: bool,
     /// Requires registry clients to log in. Applies only when this node initializes the cluster.
     pub login: bool,

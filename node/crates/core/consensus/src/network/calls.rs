@@ -14,7 +14,7 @@ use super::join_protocol::{JoinClient, NodeStatusReply, NodeStatusRequest};
 use super::lease::ClockReading;
 use super::peers::{Client, Peers};
 use super::responses::{RecordedHash, VoterStatus};
-use crate::model::{ChannelClass, Reachability, Removal, StateHash};
+use crate::model::{ChannelClass, LogRequirement, Reachability, Removal, StateHash};
 use crate::raft::types::LeaderId;
 
 /// Awaits a call to `peer`. A failure or timeout is logged at debug level, because peers are often offline.
@@ -56,9 +56,14 @@ pub(crate) async fn accepts_leader(peers: &Peers, node: NodeId, leader: LeaderId
 }
 
 /// Asks the leader how many regions have persisted an entry. Returns `None` if the peer is not the leader.
-pub(crate) async fn count_log_replicas(mut client: Client, index: Revision, need: u32) -> Result<Option<u32>, Status> {
+pub(crate) async fn count_log_replicas(
+    mut client: Client,
+    index: Revision,
+    required: LogRequirement,
+) -> Result<Option<u32>, Status> {
+    let LogRequirement { need, counts_witnesses } = required;
     let pb::CopiesReply { leads: is_leader, have } =
-        client.copies(pb::CopiesRequest { index: index.0, need }).await?.into_inner();
+        client.copies(pb::CopiesRequest { index: index.0, need, counts_witnesses }).await?.into_inner();
     Ok(is_leader.then_some(have))
 }
 

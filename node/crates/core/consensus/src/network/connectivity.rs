@@ -69,6 +69,11 @@ impl Peer {
         self.silent_since.is_some()
     }
 
+    /// Since when the peer has shown no sign of running, directly or through other nodes.
+    pub(crate) fn down_since(&self) -> Option<Instant> {
+        self.silent_since.filter(|_| !self.is_running && self.relays.is_empty())
+    }
+
     /// Unlike the opposite of [`Peer::is_silent`], this is false until the first reply.
     pub(crate) fn is_answering(&self) -> bool {
         !self.is_silent() && self.reply.is_some()

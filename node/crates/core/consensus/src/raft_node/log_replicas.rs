@@ -15,7 +15,7 @@ use state::view;
 use super::context::Context;
 use super::quorum::QuorumTracker;
 use super::topology::{Topology, TopologyCache};
-use crate::model::ChannelClass;
+use crate::model::{ChannelClass, LogRequirement};
 use crate::network::calls;
 
 /// How long the leader holds a request open. The caller then retries with the current leader.
@@ -39,9 +39,10 @@ fn guaranteed_by_commit(
     rule.count(known) + voter_sets.iter().map(guaranteed).max().unwrap_or(0)
 }
 
-/// Every rule for logs counts the same members. Only the number that it needs differs.
-fn counting_rule(topology: &Topology) -> Requirement {
-    topology.domains.for_log(Durability::Local, &Placement::Everywhere)
+/// Apart from witnesses, every rule for logs counts the same members.
+fn counting_rule(topology: &Topology, required: LogRequirement) -> Requirement {
+    let durability = if required.counts_witnesses { Durability::Majority } else { Durability::All };
+    topology.domains.for_log(durability, &Placement::Everywhere)
 }
 
 pub(crate) struct LogReplicas {
@@ -52,10 +53,12 @@ pub(crate) struct LogReplicas {
 
 impl LogReplicas {
     /// See [`crate::Writes::required_log_replicas`].
-    pub(crate) fn required(&self, repository: &RepositoryName) -> Result<Option<u32>, view::Error> {
+    pub(crate) fn required(&self, repository: &RepositoryName) -> Result<Option<LogRequirement>, view::Error> {
         let topology = self.topology.get()?;
         let rule = topology.log_requirement(repository);
-        Ok((self.guaranteed(&topology, &rule, None) < rule.need()).then_some(rule.need()))
+        let counts_witnesses = topology.durability(repository).allows_stand_ins();
+        let required = LogRequirement { need: rule.need(), counts_witnesses };
+        Ok((self.guaranteed(&topology, &rule, None) < required.need).then_some(required))
     }
 
     fn guaranteed(&self, topology: &Topology, rule: &Requirement, known: Option<MemberId>) -> u32 {
@@ -67,7 +70,7 @@ impl LogReplicas {
 
     /// The regions that have a committed entry according to the commit and to this node's own log. In a region with
     /// few votes, that saves a round trip to the leader.
-    fn count_locally(&self, index: Revision) -> Option<u32> {
+    fn count_locally(&self, index: Revision, required: LogRequirement) -> Option<u32> {
         let committed = self.context.raft.watch_commit_progress().get()?;
         let flushed = self.context.raft.watch_log_progress().get()?.last_log_id?;
         if committed.index < index.0 || flushed < committed {
@@ -75,17 +78,17 @@ impl LogReplicas {
         }
         let topology = self.topology.get().ok()?;
         let own = topology.member_of(self.context.identity.node)?;
-        Some(self.guaranteed(&topology, &counting_rule(&topology), Some(own)))
+        Some(self.guaranteed(&topology, &counting_rule(&topology, required), Some(own)))
     }
 
     /// Waits up to `LONG_POLL_MAX` for `required` regions to persist the entry, and returns the count. Returns `None`
     /// on a follower.
-    pub(crate) async fn count(&self, index: Revision, required: u32) -> Option<u32> {
+    pub(crate) async fn count(&self, index: Revision, required: LogRequirement) -> Option<u32> {
         if is_active(Bug::CountNoCopies) {
-            return Some(required);
+            return Some(required.need);
         }
         let topology = self.topology.get().ok()?;
-        let rule = counting_rule(&topology);
+        let rule = counting_rule(&topology, required);
         let deadline = clock::now() + LONG_POLL_MAX;
         let mut metrics = self.context.raft.data_metrics();
         loop {
@@ -97,7 +100,7 @@ impl LogReplicas {
                 rule.count(durable.filter_map(|(node, _)| topology.member_of(NodeId(*node))))
             };
             let remaining = deadline.saturating_duration_since(clock::now());
-            if replicas >= required || remaining.is_zero() {
+            if replicas >= required.need || remaining.is_zero() {
                 return Some(replicas);
             }
             // The metrics channel closes when Raft stops.
@@ -107,7 +110,7 @@ impl LogReplicas {
         }
     }
 
-    async fn ask_leader(&self, index: Revision, required: u32) -> Option<u32> {
+    async fn ask_leader(&self, index: Revision, required: LogRequirement) -> Option<u32> {
         let leader = self.quorum.status().leader?;
         if leader == self.context.identity.node {
             return self.count(index, required).await;
@@ -117,15 +120,20 @@ impl LogReplicas {
     }
 
     /// See [`crate::Writes::wait_for_log_replicas`].
-    pub(crate) async fn wait_for(&self, index: Revision, required: u32, deadline: Instant) -> Result<(), u32> {
-        let mut replicas = self.count_locally(index).unwrap_or(0);
-        if replicas >= required {
+    pub(crate) async fn wait_for(
+        &self,
+        index: Revision,
+        required: LogRequirement,
+        deadline: Instant,
+    ) -> Result<(), u32> {
+        let mut replicas = self.count_locally(index, required).unwrap_or(0);
+        if replicas >= required.need {
             return Ok(());
         }
         loop {
             let reported = self.ask_leader(index, required).await;
             replicas = reported.unwrap_or(replicas);
-            if replicas >= required {
+            if replicas >= required.need {
                 return Ok(());
             }
             if clock::now() >= deadline {

@@ -58,7 +58,7 @@ impl Topology {
     }
 
     /// The repository's effective durability.
-    fn durability(&self, repository: &RepositoryName) -> Durability {
+    pub(super) fn durability(&self, repository: &RepositoryName) -> Durability {
         let policy = Policy::prefixes(repository.as_str()).find_map(|prefix| self.policies.get(prefix));
         policy.map(|policy| policy.durability).unwrap_or_default()
     }

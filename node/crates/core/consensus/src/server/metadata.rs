@@ -19,7 +19,7 @@ use state::Command;
 use tonic::{Request, Response, Status};
 
 use super::{Service, snapshot};
-use crate::model::{DiskFault, Origin, Reachability};
+use crate::model::{DiskFault, LogRequirement, Origin, Reachability};
 use crate::network::responses::{ProposeAttempt, ReadIndexError, RecordedHash, VoterStatus};
 use crate::raft::types::Vote;
 use crate::raft::wire;
@@ -274,8 +274,8 @@ impl Metadata for Service {
     }
 
     async fn copies(&self, request: Request<pb::CopiesRequest>) -> Result<Response<pb::CopiesReply>, Status> {
-        let pb::CopiesRequest { index, need } = request.into_inner();
-        let have = self.raft_node.log_replicas.count(Revision(index), need).await;
+        let pb::CopiesRequest { index, need, counts_witnesses } = request.into_inner();
+        let have = self.raft_node.log_replicas.count(Revision(index), LogRequirement { need, counts_witnesses }).await;
         Ok(Response::new(pb::CopiesReply { leads: have.is_some(), have: have.unwrap_or(0) }))
     }
 

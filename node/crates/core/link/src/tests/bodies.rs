@@ -130,23 +130,15 @@ async fn caller_cannot_direct_a_response_to_another_node() {
 }
 
 /// The bytes that an upload may send without an acknowledgement, up to 100 messages.
-fn fill(link: &Arc<Link>, priority: Priority) -> usize {
-    let mut window = UploadWindow::new(link.clone(), activity(priority));
+fn fill(link: &Arc<Link>) -> usize {
+    let mut window = UploadWindow::new(link.clone());
     (0..100).map_while(|_| window.message_bytes().inspect(|bytes| window.record_sent(*bytes as u64))).sum()
 }
 
 #[tokio::test]
 async fn idle_uploads_to_a_nearby_peer_reserve_no_share() {
     let link = link();
-    let alone = fill(&link, Priority::Urgent);
-    let _idle = Vec::from_iter((0..100).map(|_| UploadWindow::new(link.clone(), activity(Priority::Urgent))));
-    assert_eq!(fill(&link, Priority::Urgent), alone);
-}
-
-#[tokio::test]
-async fn only_background_uploads_keep_the_limit_of_their_receiver() {
-    let link = link();
-    let _segments = connect(&link);
-    link.state.lock().bandwidth_limit = Some(100_000);
-    assert!(fill(&link, Priority::Background) < 100_000 && fill(&link, Priority::Urgent) > 1_000_000);
+    let alone = fill(&link);
+    let _idle = Vec::from_iter((0..100).map(|_| UploadWindow::new(link.clone())));
+    assert_eq!(fill(&link), alone);
 }

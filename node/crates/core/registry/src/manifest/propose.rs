@@ -143,7 +143,8 @@ impl Manifests {
     }
 
     /// Predicts from local state whether the put would be refused as not yet durable. The state machine still has the
-    /// final say. The prediction avoids replicating the full manifest through the Raft log twice.
+    /// final say. The prediction avoids replicating the full manifest through the Raft log twice, and it lets a
+    /// stand-in count only for a region that is down.
     async fn predict_not_durable(&self, origin: &Origin, command: &PutManifest) -> Result<Option<Refusal>, ReadFault> {
         let metadata = &self.metadata;
         // Without quorum the proposal fails fast with a better error. A single member has no replication to wait for.
@@ -153,7 +154,8 @@ impl Manifests {
         let view = metadata.reads.local_view()?;
         let (put, ingest, member) = (command.clone(), origin.ingest.clone(), metadata.reads.identity().member);
         // This reads every child, every tag in the put and all existing tags of the manifest.
-        let refusal = blocking(move || view.dry_run_ingest(&put, member, ingest.as_ref())).await??;
+        let down = self.replication.down_members(&view)?;
+        let refusal = blocking(move || view.dry_run_ingest(&put, member, ingest.as_ref(), &down)).await??;
         Ok(refusal.filter(|refusal| matches!(refusal, Refusal::NotYetDurable { .. })))
     }
 
@@ -184,10 +186,9 @@ impl Manifests {
     /// Also returns whether the two-copy rule applies.
     fn durability_requirement(&self, repository: &RepositoryName) -> Result<(DurabilityRequirement, bool), ReadFault> {
         let view = self.metadata.reads.local_view()?;
-        let (_, policy) = view.policy(repository)?;
-        let (_, placement) = view.placement(repository)?;
-        let rule = view.failure_domains()?.for_blobs(policy.durability, &placement, None);
-        Ok((DurabilityRequirement { durability: policy.durability, placement }, rule.is_within_region()))
+        let requirement = DurabilityRequirement::of(&view, repository)?;
+        let rule = view.failure_domains()?.for_blobs(requirement.durability, &requirement.placement, None);
+        Ok((requirement, rule.is_within_region()))
     }
 }
 

@@ -19,12 +19,12 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const WINDOWS_BYTES: u64 = 16 * 1024 * 1024;
 /// As for a client's HTTP/2 stream on a busy node.
 const WINDOW_BYTES_MIN: u64 = 64 * 1024;
-/// About what one TCP connection keeps in flight.
-const WINDOW_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// A window grows beyond this only up to what the session reads in a second, because the client waits for the rest.
+const SLOW_WINDOW_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Credit cannot be taken back, so a window grows beyond this only as its body is read.
 const FIRST_WINDOW_BYTES_MAX: u64 = 1024 * 1024;
 /// The credit is the tighter bound: every message but the last has a byte.
-const QUEUED_MESSAGES_MAX: usize = WINDOW_BYTES_MAX as usize + 1;
+const QUEUED_MESSAGES_MAX: usize = WINDOWS_BYTES as usize + 1;
 
 type Message = Result<BodyPart, Status>;
 
@@ -43,9 +43,18 @@ impl ForwardedBodies {
             let bytes = bytes + data_length(&message).unwrap_or(0);
             Some((message, (queued, report, bytes)))
         });
-        let heartbeat_at = clock::now() + HEARTBEAT_INTERVAL;
-        let inbox =
-            Inbox { parts, queue: Some(queue), read, received: 0, credit: 0, heartbeat_at, bodies: self.clone() };
+        let began = clock::now();
+        let heartbeat_at = began + HEARTBEAT_INTERVAL;
+        let inbox = Inbox {
+            parts,
+            queue: Some(queue),
+            read,
+            received: 0,
+            credit: 0,
+            began,
+            heartbeat_at,
+            bodies: self.clone(),
+        };
         (buffered.boxed(), inbox)
     }
 
@@ -63,8 +72,8 @@ fn data_length(message: &Message) -> Option<u64> {
 }
 
 /// The new credit after `read` bytes of a body, if it is worth a message.
-fn raised_credit(credit: u64, read: u64, bodies: u64) -> Option<u64> {
-    let share = (WINDOWS_BYTES / bodies).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+fn raised_credit(credit: u64, read: u64, bodies: u64, age: Duration) -> Option<u64> {
+    let share = (WINDOWS_BYTES / bodies).clamp(WINDOW_BYTES_MIN, SLOW_WINDOW_BYTES_MAX.max(read / (age.as_secs() + 1)));
     let window = share.min(FIRST_WINDOW_BYTES_MAX + 2 * read);
     Some(read + window).filter(|raised| *raised >= credit + window / 4)
 }
@@ -78,6 +87,7 @@ pub(super) struct Inbox<P> {
     read: watch::Receiver<u64>,
     received: u64,
     credit: u64,
+    began: Instant,
     heartbeat_at: Instant,
     bodies: ForwardedBodies,
 }
@@ -90,7 +100,7 @@ impl<P: Stream<Item = Message> + Unpin> Inbox<P> {
                 message = self.parts.next(), if self.queue.is_some() => self.enqueue(message),
                 Ok(()) = self.read.changed(), if self.queue.is_some() => {
                     let read = *self.read.borrow_and_update();
-                    if let Some(credit) = raised_credit(self.credit, read, self.bodies.count()) {
+                    if let Some(credit) = raised_credit(self.credit, read, self.bodies.count(), self.began.elapsed()) {
                         self.credit = credit;
                         break;
                     }
@@ -130,11 +140,18 @@ mod tests {
 
     #[test]
     fn windows_shrink_in_a_burst_and_never_close() {
-        assert_eq!(raised_credit(0, 0, 1), Some(FIRST_WINDOW_BYTES_MAX));
-        assert_eq!(raised_credit(0, 0, 1_000), Some(WINDOW_BYTES_MIN));
-        assert_eq!(raised_credit(1 << 30, 1 << 30, 1), Some((1 << 30) + WINDOW_BYTES_MAX));
-        assert_eq!(raised_credit(1 << 30, 1 << 30, 100_000), Some((1 << 30) + WINDOW_BYTES_MIN));
-        assert_eq!(raised_credit(FIRST_WINDOW_BYTES_MAX, 1, 1), None);
+        assert_eq!(raised_credit(0, 0, 1, Duration::from_hours(1)), Some(FIRST_WINDOW_BYTES_MAX));
+        assert_eq!(raised_credit(0, 0, 1_000, Duration::from_hours(1)), Some(WINDOW_BYTES_MIN));
+        assert_eq!(
+            raised_credit(1 << 30, 1 << 30, 1, Duration::from_hours(1)),
+            Some((1 << 30) + SLOW_WINDOW_BYTES_MAX)
+        );
+        assert_eq!(raised_credit(1 << 30, 1 << 30, 1, Duration::from_secs(9)), Some((1 << 30) + WINDOWS_BYTES));
+        assert_eq!(
+            raised_credit(1 << 30, 1 << 30, 100_000, Duration::from_hours(1)),
+            Some((1 << 30) + WINDOW_BYTES_MIN)
+        );
+        assert_eq!(raised_credit(FIRST_WINDOW_BYTES_MAX, 1, 1, Duration::from_hours(1)), None);
     }
 
     #[tokio::test(start_paused = true)]

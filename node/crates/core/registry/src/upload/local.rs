@@ -222,7 +222,7 @@ impl LocalSessions {
                 local.abandon(id, &repository).await;
             }
             match finished {
-                Ok(_) => local.eager.end(id.key),
+                Ok(_) => local.eager.finish(id.key),
                 Err(_) => local.end_replication(id.key).await,
             }
             local.record_outcome(id, digest, finished.as_ref().err()).await;

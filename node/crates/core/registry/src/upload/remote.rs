@@ -17,9 +17,10 @@ use std::time::Duration;
 
 use blobs::handle::TenantId;
 use bytes::Bytes;
-use consensus::{ChannelClass, CorrelatedChannel, RequestIdInterceptor};
+use consensus::{ChannelClass, RequestIdInterceptor};
 use domain::{MemberName, NodeId, RepositoryName};
 use futures_util::{Stream, StreamExt, stream};
+use link::{CallKind, Links, Priority, Transfer};
 use parking_lot::Mutex;
 use proto::sessions::sessions_client::SessionsClient;
 use proto::sessions::{BodyPart, Broken, End, SessionReply, body_part};
@@ -27,6 +28,7 @@ use runtime::clock::{self, Instant};
 use runtime::trace::{Span, SpanKind};
 use state::rows::Member;
 use tokio::sync::watch;
+use tonic::service::interceptor::InterceptedService;
 use tonic::{Response, Status, Streaming};
 
 use super::model::{BlobCommit, Body, CloseRequest, Error, Patch};
@@ -51,6 +53,8 @@ const CANCEL_WAIT_MAX: Duration = Duration::from_secs(12);
 const SHORT_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The longest wait for the first response of an owner that is answering other requests meanwhile.
 const BUSY_WAIT_MAX: Duration = Duration::from_secs(10);
+
+type Client = SessionsClient<InterceptedService<Transfer, RequestIdInterceptor>>;
 
 /// When each owner last sent a credit for any request. Cheap to clone.
 #[derive(Clone, Default)]
@@ -82,7 +86,9 @@ impl OwnerActivity {
 pub(super) struct RemoteSessions {
     node: NodeId,
     activity: OwnerActivity,
-    client: SessionsClient<CorrelatedChannel>,
+    client: Client,
+    /// Uses the link to the owner, unless that is broken or the owner may be of an earlier release.
+    body_client: Client,
     wait_max: Duration,
     local_member: MemberName,
     owner: Member,
@@ -97,14 +103,19 @@ impl RemoteSessions {
     /// `wait_max` is the timeout for the node's first response.
     pub(super) fn new(
         metadata: &MetadataClient,
+        links: &Links,
         node: NodeId,
         owner: Member,
         wait_max: Duration,
         activity: &OwnerActivity,
     ) -> Option<Self> {
-        let channel = metadata.peers.channel(node, ChannelClass::Forward)?;
-        let client = SessionsClient::new(RequestIdInterceptor::wrap(channel));
+        let transfer = links.transfer(node, CallKind::Upload, Priority::Urgent)?;
+        let plain = transfer.clone().bypassing_link(metadata.peers.channel(node, ChannelClass::Forward)?);
+        let connect = |transfer| SessionsClient::new(InterceptedService::new(transfer, RequestIdInterceptor));
+        let client = connect(plain);
+        let has_link = metadata.reads.format_level() >= state::HANDOFF_LEVEL && metadata.peers.relays(node).is_empty();
         Some(RemoteSessions {
+            body_client: if has_link { connect(transfer) } else { client.clone() },
             node,
             activity: activity.clone(),
             client,
@@ -212,7 +223,7 @@ impl RemoteSessions {
     ) -> Result<u64, Error> {
         let header = RequestHeader { tenant, ..RequestHeader::new(id.key, repository, patch.chunk) };
         let (parts, credit, progress) = encode_request(&header, Some(patch.body));
-        self.send_bytes(self.client.clone().adopt(parts), credit, &progress).await
+        self.send_bytes(self.body_client.clone().adopt(parts), credit, &progress).await
     }
 
     /// A call that adds bytes to a session. Returns the new offset.
@@ -246,7 +257,7 @@ impl RemoteSessions {
         let is_patient = budget.is_patient();
         let header = RequestHeader { body_length: length, is_patient, ..RequestHeader::new(id.key, repository, chunk) };
         let (parts, credit, progress) = encode_request(&header, Some(body));
-        self.send_bytes(self.client.clone().append(parts), credit, &progress).await
+        self.send_bytes(self.body_client.clone().append(parts), credit, &progress).await
     }
 
     pub(super) async fn close(
@@ -266,7 +277,7 @@ impl RemoteSessions {
             ..RequestHeader::new(id.key, repository, chunk)
         };
         let (parts, credit, progress) = encode_request(&header, body);
-        let mut client = self.client.clone();
+        let mut client = self.body_client.clone();
         match self.call_streaming(client.close(parts), credit, &progress).await {
             Ok(SessionResponse::Recorded(recorded)) => Ok(recorded),
             Ok(SessionResponse::Offset(_) | SessionResponse::Cancelled(_)) => Err(unexpected()),

@@ -292,7 +292,14 @@ impl Uploads {
         let Some(store) = stores.iter().find(|store| store.node == node && store.open) else { return Ok(None) };
         let Some(member) = view.member(store.member).map_err(ReadFault::from)? else { return Ok(None) };
         let owner = member.name.clone();
-        match RemoteSessions::new(&self.metadata, node, member, self.owner_wait_max, &self.owner_activity) {
+        match RemoteSessions::new(
+            &self.metadata,
+            self.replication.links(),
+            node,
+            member,
+            self.owner_wait_max,
+            &self.owner_activity,
+        ) {
             Some(remote) => Ok(Some(remote)),
             // The store is open, so the session may still exist.
             None => Err(Error::OwnerUnreachable { member: self.metadata.member().name, owner }),

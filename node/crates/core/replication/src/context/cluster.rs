@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 
 use crate::metadata::Metadata;
-use crate::model::config::{FAIR_QUEUE_BLOBS_MAX, FAIR_QUEUE_REPOSITORIES_MAX};
+use crate::model::config::{FAIR_QUEUE_BLOBS_MAX, FAIR_QUEUE_REPOSITORIES_MAX, STAND_IN_AFTER};
 use crate::model::metadata::{
     BackfillScanPage, BlobInfo, DurabilityRequirement, HolderStatus, Peer, PeerName, ReplicaCount, ReplicaTargets,
     SharedBucketReplica, Shortfall,
@@ -68,8 +68,8 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     fn held(&self, last: Option<&Digest>, limit: usize) -> Result<Vec<(Digest, ReplicaId, rows::Blob)>>;
     /// Counts this store's recorded replicas, stopping at `limit`.
     fn count_held(&self, limit: u64) -> Result<ReplicaCount>;
-    /// The nodes of all members, including this one, but without witnesses.
-    fn storage_nodes(&self) -> Result<Vec<Peer>>;
+    /// The nodes of all members, including this one.
+    fn nodes(&self) -> Result<Vec<Peer>>;
     /// Where to send an upload to this repository. The digest orders the nodes of each group.
     fn replica_targets(&self, repository: &RepositoryName, digest: &Digest) -> Result<ReplicaTargets>;
     /// Cluster time according to the local state.
@@ -82,13 +82,21 @@ pub(crate) trait Cluster: Send + Sync + 'static {
 
     /// The nodes of other members, excluding witnesses.
     fn peers(&self) -> Result<Vec<Peer>> {
-        let mut peers = self.storage_nodes()?;
-        peers.retain(|peer| peer.node != self.node());
+        let mut peers = self.nodes()?;
+        peers.retain(|peer| peer.node != self.node() && !peer.is_witness);
         Ok(peers)
     }
     /// Unlike [`Cluster::round_trip`], this shows a longer route immediately.
     fn latest_round_trip(&self, _node: NodeId) -> Option<Duration> {
         None
+    }
+    /// See [`consensus::PeerChannels::down_for`].
+    fn down_for(&self, _node: NodeId) -> Option<Duration> {
+        None
+    }
+    /// False while some nodes may be of a release that cannot relay running uploads.
+    fn can_relay(&self) -> bool {
+        true
     }
     /// See [`consensus::PeerChannels::relays`].
     fn relays(&self, _node: NodeId) -> Vec<NodeId> {
@@ -141,7 +149,19 @@ impl Cluster for Metadata {
         let nodes = holders.iter().filter(is_other).map(|holder| holder.node).sorted().dedup().collect();
         let wanted_since_ms = view.wanted_since(own.member, digest)?;
         let (blob, revision) = (view.blob(digest)?, view.revision());
-        Ok(BlobInfo { blob, local_replica, shared_replica, holders: nodes, wanted_since_ms, revision })
+        let stored = holders.iter().filter(|holder| holder.access == ReplicaAccess::Local);
+        let origin = stored.min_by_key(|holder| holder.since_ms).map(|holder| (holder.node, holder.since_ms));
+        let is_handoff = false;
+        Ok(BlobInfo {
+            blob,
+            local_replica,
+            shared_replica,
+            holders: nodes,
+            wanted_since_ms,
+            is_handoff,
+            origin,
+            revision,
+        })
     }
 
     fn logged_upload(&self, digest: &Digest, revision: Revision) -> Option<(rows::Blob, NodeId)> {
@@ -265,9 +285,8 @@ impl Cluster for Metadata {
     }
 
     fn shortfall(&self, digests: &[Digest], requirement: &DurabilityRequirement) -> Result<Shortfall> {
-        let DurabilityRequirement { durability, placement } = requirement;
         let view = self.reads.local_view()?;
-        let rule = view.failure_domains()?.for_blobs(*durability, placement, Some(self.reads.identity().member));
+        let rule = self.rule(&view, requirement)?;
         let has_quorum = self.reads.quorum().has_quorum;
         let mut lacking = Vec::new();
         for digest in digests {
@@ -280,7 +299,10 @@ impl Cluster for Metadata {
                 lacking.push(*digest);
             }
         }
+        let stand_ins = view.nodes()?.into_iter().filter(|node| !node.removed && rule.is_stand_in(node.member));
         Ok(Shortfall {
+            stand_ins: stand_ins.map(|node| node.id).collect(),
+            stand_ins_needed: rule.stand_ins_needed() as usize,
             digests: lacking,
             need: rule.need(),
             awaits_backfill: !rule.is_met(rule.members()),
@@ -320,13 +342,13 @@ impl Cluster for Metadata {
         Ok(ReplicaCount { held, is_exact: false })
     }
 
-    fn storage_nodes(&self) -> Result<Vec<Peer>> {
+    fn nodes(&self) -> Result<Vec<Peer>> {
         let own = self.reads.identity().member;
         let view = self.reads.local_view()?;
         let domains = view.failure_domains()?;
         let mut peers = Vec::new();
         for node in view.nodes()?.into_iter().filter(|node| !node.removed) {
-            let Some(member) = domains.0.get(&node.member).filter(|member| !member.is_witness) else { continue };
+            let Some(member) = domains.0.get(&node.member) else { continue };
             let is_other = node.member != own;
             let has_siblings = domains.0.iter().any(|(id, other)| *id != node.member && other.region == member.region);
             peers.push(Peer {
@@ -337,6 +359,7 @@ impl Cluster for Metadata {
                 has_partial_store: has_siblings && member.bucket.is_some(),
                 is_paused: view.is_paused(node.member)?,
                 is_ready: member.is_ready,
+                is_witness: member.is_witness,
             });
         }
         Ok(peers)
@@ -345,10 +368,8 @@ impl Cluster for Metadata {
     fn replica_targets(&self, repository: &RepositoryName, digest: &Digest) -> Result<ReplicaTargets> {
         let own = self.reads.identity().member;
         let view = self.reads.local_view()?;
-        let (_, policy) = view.policy(repository)?;
-        let (_, placement) = view.placement(repository)?;
         let domains = view.failure_domains()?;
-        let rule = domains.for_blobs(policy.durability, &placement, Some(own));
+        let rule = self.rule(&view, &DurabilityRequirement::of(&view, repository)?)?;
         let holders: Vec<MemberId> =
             rule.members().filter(|member| *member == own || domains.shares_bucket(own, *member)).collect();
         let mut candidates = Vec::new();
@@ -360,7 +381,7 @@ impl Cluster for Metadata {
                 member: node.member,
                 is_paused: view.is_paused(node.member)?,
                 is_cordoned: has_siblings && view.member(node.member)?.is_some_and(|member| member.cordoned),
-                round_trip: self.peers.round_trip(node.id),
+                round_trip: self.peers.round_trip(node.id).filter(|_| self.peers.down_for(node.id).is_none()),
             });
         }
         Ok(group_targets(&rule, &holders, candidates, digest))
@@ -389,6 +410,14 @@ impl Cluster for Metadata {
         self.peers.latest_round_trip(node)
     }
 
+    fn down_for(&self, node: NodeId) -> Option<Duration> {
+        self.peers.down_for(node)
+    }
+
+    fn can_relay(&self) -> bool {
+        self.reads.format_level() >= state::HANDOFF_LEVEL
+    }
+
     fn relays(&self, node: NodeId) -> Vec<NodeId> {
         self.peers.relays(node)
     }
@@ -398,9 +427,8 @@ impl Cluster for Metadata {
     }
 
     fn would_meet(&self, requirement: &DurabilityRequirement, nodes: &[NodeId]) -> Result<bool> {
-        let DurabilityRequirement { durability, placement } = requirement;
         let view = self.reads.local_view()?;
-        let rule = view.failure_domains()?.for_blobs(*durability, placement, Some(self.reads.identity().member));
+        let rule = self.rule(&view, requirement)?;
         Ok(rule.is_met(view.nodes()?.iter().filter(|node| nodes.contains(&node.id)).map(|node| node.member)))
     }
 
@@ -418,6 +446,25 @@ impl Cluster for Metadata {
 
     fn watch(&self, topic: WatchTopic) -> watch::Receiver<u64> {
         self.reads.watch(topic)
+    }
+}
+
+impl Metadata {
+    /// The members for which others may stand in.
+    pub(crate) fn down_members(&self, view: &View) -> Result<Vec<MemberId>> {
+        let nodes = view.nodes()?;
+        let is_up = |node: &&rows::Node| self.peers.down_for(node.id).is_none_or(|time| time < STAND_IN_AFTER);
+        let up = Vec::from_iter(nodes.iter().filter(|node| !node.removed).filter(is_up).map(|node| node.member));
+        Ok(view.members()?.iter().map(|member| member.id).filter(|member| !up.contains(member)).collect())
+    }
+
+    /// The replicas that a push to this node needs now.
+    fn rule(&self, view: &View, requirement: &DurabilityRequirement) -> Result<Requirement> {
+        let domains = view.failure_domains()?;
+        let rule =
+            domains.for_blobs(requirement.durability, &requirement.placement, Some(self.reads.identity().member));
+        let down = if requirement.allows_stand_ins { self.down_members(view)? } else { Vec::new() };
+        Ok(domains.with_stand_ins(rule, &|member| down.contains(&member)))
     }
 }
 
@@ -465,6 +512,7 @@ pub(crate) fn group_targets(
     candidates.retain(|target| rule.gains_from(target.member, holders));
     let reluctance = |target: &Target| (target.is_paused, target.is_cordoned);
     candidates.sort_by_key(|target| (reluctance(target), target.round_trip.unwrap_or(Duration::MAX), target.node));
+    let stand_ins = candidates.iter().filter(|target| rule.is_stand_in(target.member)).map(|it| it.node).collect();
     let mut groups = Vec::new();
     while let Some(first) = candidates.first().map(|target| target.member) {
         let mut group: Vec<Target> =
@@ -474,7 +522,11 @@ pub(crate) fn group_targets(
         });
         groups.push(group.iter().map(|target| target.node).collect());
     }
-    ReplicaTargets { needed: rule.need().saturating_sub(rule.count(holders.iter().copied())) as usize, groups }
+    ReplicaTargets {
+        needed: rule.need().saturating_sub(rule.count(holders.iter().copied())) as usize,
+        groups,
+        stand_ins,
+    }
 }
 
 #[cfg(test)]

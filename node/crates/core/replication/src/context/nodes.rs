@@ -1,4 +1,4 @@
-//! Caches the storage nodes, because every transfer must know which of them are siblings.
+//! Caches the nodes, because every transfer must know which of them are siblings.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ impl NodeCache {
         {
             return nodes.clone();
         }
-        let Ok(nodes) = cluster.storage_nodes() else { return Arc::default() };
+        let Ok(nodes) = cluster.nodes() else { return Arc::default() };
         let nodes: Arc<[Peer]> = nodes.into();
         *self.cached.lock() = Some((version, nodes.clone()));
         nodes

@@ -29,6 +29,14 @@ impl Context {
         blocking(move || view.barred_blobs(&zones, region, &digests)).await
     }
 
+    /// False if strict residency keeps a repository's blobs out of the region of any of these nodes.
+    pub(crate) fn may_receive(&self, receivers: &[NodeId], repository: &str) -> bool {
+        let Some(zones) = self.cluster.reads().map(consensus::Reads::zones) else { return true };
+        let nodes = self.nodes();
+        let mut regions = receivers.iter().map(|node| Some(nodes.iter().find(|peer| peer.node == *node)?.region));
+        zones.is_ok_and(|zones| regions.all(|region| region.is_some_and(|it| zones.of(repository).permits(it))))
+    }
+
     /// Fails if strict residency keeps the blob out of this region.
     pub(crate) async fn check_permitted(&self, digest: Digest) -> Result<(), FetchError> {
         match self.barred_blobs(self.cluster.node(), &[digest]).await {

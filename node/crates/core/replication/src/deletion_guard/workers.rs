@@ -55,7 +55,7 @@ impl DeletionGuard {
             deferred_before.clone_from(&pass.kept.deferred.examples);
             match result {
                 Ok(()) if is_lasting || deferred_before.is_empty() => self.publish(scan, pass),
-                Ok(()) => {}
+                Ok(()) => self.kept.lock()[scan as usize].held = pass.kept.held,
                 Err(error) if error.is::<state::view::Error>() => {
                     warn!(code = "gc_sweep_failed", %error, "could not list replicas to delete; will retry");
                 }
@@ -115,6 +115,9 @@ impl DeletionGuard {
             for (file, blob) in &page {
                 if let Err(reason) = results.get(&file.digest).unwrap_or(&Err(Reason::Restore)) {
                     self.count_kept(pass, file.digest, blob.size, *reason);
+                    if let Reason::NotFetched(owner) = reason {
+                        pass.kept.hold(*owner, file.digest, blob.size);
+                    }
                 } else if let Some(removal) = self.context.blobs.claim_removal(file.digest, file.replica) {
                     claims.push((removal, blob.size));
                     replicas.push(*file);

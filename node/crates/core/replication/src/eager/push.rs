@@ -20,12 +20,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::metadata::MetadataValue;
 
-use super::ranking;
 use crate::context::Context;
+use crate::model::chain::sort_targets;
 use crate::model::config::{CHUNK_BYTES, SIBLING_METADATA_KEY};
 use crate::model::error::BoxError;
 use crate::model::metadata::ReplicaTargets;
-use crate::peers::relays::{self, RelayNode};
 use crate::peers::{network, wire};
 
 /// Limits the unanswered bytes per peer.
@@ -34,6 +33,8 @@ const PEER_BYTES_MAX: usize = 8 * 1024 * 1024;
 const PUSH_BYTES_MIN: u64 = 256 * 1024;
 /// Small enough that the receiver sees progress on a slow link.
 const MESSAGE_BYTES: usize = 64 * 1024;
+/// The bytes that further copies of a small blob may add up to, however slow the link is.
+const SPARE_BYTES_MIN: u64 = 64 * 1024;
 /// A push fails after this long without progress. That includes the time to store a large blob.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before a suspended peer is asked whether it accepts pushes again.
@@ -79,32 +80,36 @@ impl Pusher {
         // A blob that is already recorded is in the backlog of every member that lacks it.
         let is_new = self.context.cluster.blob_info(&blob.digest).is_ok_and(|info| info.blob.is_none());
         if let Some(bytes) = wire::push_bytes(blob.size).filter(|_| is_new) {
-            let ReplicaTargets { needed, groups } = if blob.size > CHUNK_BYTES {
-                ReplicaTargets { needed: staged_at.len(), groups: staged_at.iter().map(|node| vec![*node]).collect() }
+            let ReplicaTargets { needed, groups, stand_ins } = if blob.size > CHUNK_BYTES {
+                let groups = staged_at.iter().map(|node| vec![*node]).collect();
+                ReplicaTargets { needed: staged_at.len(), groups, stand_ins: Vec::new() }
             } else {
                 self.targets(repository, &blob)
             };
             let admit = |group: Vec<NodeId>| group.into_iter().find_map(|node| Some((node, self.admit(node, bytes)?)));
             let admitted = groups.into_iter().filter_map(admit);
-            admitted.take(needed).for_each(|(node, permit)| self.spawn(node, blob, permit, stop.clone()));
+            for (node, permit) in admitted.take(needed) {
+                self.spawn(node, blob, stand_ins.contains(&node), permit, stop.clone());
+            }
         }
         RunningPush(stop.drop_guard())
     }
 
-    /// The targets that are not paused, with the groups in the order of the relay chain.
+    /// The targets of a small blob that are running and not paused, in the order of the relay chain. The first passes
+    /// the blob on. Further copies save round trips, so they are sent if they take at most a quarter of one.
     fn targets(&self, repository: &RepositoryName, blob: &CommittedBlob) -> ReplicaTargets {
-        let cluster = &self.context.cluster;
-        let mut targets = cluster.replica_targets(repository, &blob.digest).unwrap_or_default();
-        let peers = cluster.peers().unwrap_or_default();
+        let mut targets = self.context.cluster.replica_targets(repository, &blob.digest).unwrap_or_default();
+        let chain = self.context.chain();
+        let find = |node: &NodeId| chain.iter().find(|(other, _)| other == node).map(|(_, found)| found);
+        let is_usable = |node: &NodeId| self.context.cluster.down_for(*node).is_none();
         for group in &mut targets.groups {
-            group.retain(|node| peers.iter().any(|peer| peer.node == *node && !peer.is_paused));
+            group.retain(|node| find(node).is_some_and(|found| !found.is_paused) && is_usable(node));
         }
-        let rtt_ms = |node| cluster.round_trip(node).and_then(|rtt| u64::try_from(rtt.as_millis()).ok());
-        let firsts = targets.groups.iter().filter_map(|group| group.first());
-        let firsts = firsts.map(|node| RelayNode { node: *node, rtt_ms: rtt_ms(*node).unwrap_or(u64::MAX) }).collect();
-        let chain = relays::successors(&blob.digest, cluster.node(), firsts);
-        targets.groups.sort_by_key(|group| chain.iter().position(|node| group.first() == Some(node)));
-        ranking::sort_groups(&mut targets.groups, &ranking::candidates(&self.context));
+        sort_targets(&mut targets, &chain);
+        let first = targets.groups.iter().flatten().next().and_then(find);
+        let in_flight = first.and_then(|first| Some(first.speed? * first.round_trip?.as_secs_f64()));
+        let spare_bytes = SPARE_BYTES_MIN.max(in_flight.unwrap_or(0.0) as u64 / 4);
+        targets.needed = targets.needed.min(1 + (spare_bytes / blob.size.max(1)) as usize);
         targets
     }
 
@@ -140,10 +145,17 @@ impl Pusher {
         Duration::from_millis(self.context.link_config().first_byte_ms_max)
     }
 
-    fn spawn(&self, node: NodeId, blob: CommittedBlob, permit: OwnedSemaphorePermit, stop: CancellationToken) {
+    fn spawn(
+        &self,
+        node: NodeId,
+        blob: CommittedBlob,
+        stand_in: bool,
+        permit: OwnedSemaphorePermit,
+        stop: CancellationToken,
+    ) {
         let pusher = self.clone();
         self.context.tasks.spawn(TaskKind::Transfer, "push replica", async move {
-            if let Some(Err(error)) = stop.run_until_cancelled(pusher.send(node, blob)).await {
+            if let Some(Err(error)) = stop.run_until_cancelled(pusher.send(node, blob, stand_in)).await {
                 let peer = pusher.context.cluster.peer_name(node);
                 tracing::debug!(
                     peer = %peer.region, peer_member = %peer.member, digest = %blob.digest, %error,
@@ -155,10 +167,11 @@ impl Pusher {
         });
     }
 
-    async fn send(&self, node: NodeId, blob: CommittedBlob) -> Result<(), BoxError> {
+    async fn send(&self, node: NodeId, blob: CommittedBlob, stand_in: bool) -> Result<(), BoxError> {
         let trace = self.context.traces.get(&blob.digest, Duration::ZERO);
         let traceparent = trace.map(|span| span.to_string()).unwrap_or_default();
-        let first = PushRequest { digest: wire::digest_to_wire(&blob.digest), traceparent, data: Bytes::new() };
+        let first =
+            PushRequest { digest: wire::digest_to_wire(&blob.digest), traceparent, data: Bytes::new(), stand_in };
         // The digest is sent before the store is read, so that the peer starts no fetch of its own. After a read error
         // the stream ends early, which the peer refuses.
         let rest = stream::once(read_messages(self.context.blobs.clone(), blob));

@@ -1,23 +1,21 @@
-//! Streams an upload's staging file to its receivers.
+//! The origin's calls to the receivers of an upload. Each call tells a receiver where to read, or carries the bytes.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use blobs::handle::{SessionKey, UploadReader};
-use bytes::Bytes;
+use blobs::handle::SessionKey;
 use domain::{Digest, NodeId, RepositoryName};
-use futures_util::StreamExt as _;
 use futures_util::future::{AbortHandle, abortable};
 use futures_util::stream::FuturesUnordered;
-use itertools::Itertools as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use link::{CallKind, Priority, Transfer, UploadWindow};
 use parking_lot::Mutex;
 use prost::Message as _;
 use proto::blobs::stage_request::Part;
-use proto::blobs::{RelayChain, StageKind, StageOptions, StageReply, StageRequest};
+use proto::blobs::{StageKind, StageOptions, StageReply, StageRequest, StageSource};
 use runtime::clock::{self, Instant};
 use runtime::{Backoff, TaskKind};
 use tokio::sync::{Notify, mpsc, watch};
@@ -25,16 +23,22 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::metadata::MetadataValue;
 
-use super::ranking;
-use super::receivers::Receivers;
+use super::chain::{Chain, Role};
 use crate::context::Context;
-use crate::model::config::{EAGER_IDLE_MAX, RELAYED_BYTES_MIN, STAGE_OPTIONS_KEY, STAGED_BYTES_KEY};
+use crate::context::open_uploads::OpenUpload;
+use crate::model::chain::sort_targets;
+use crate::model::config::{EAGER_IDLE_MAX, STAGE_OPTIONS_KEY, STAGED_BYTES_KEY};
 use crate::model::error::BoxError;
 use crate::peers::{network, wire};
 
 /// A receiver is replaced if it acknowledges nothing for this long, and no bytes move towards it.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
-const REBALANCE_INTERVAL: Duration = Duration::from_millis(250);
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// Bounds the share of an uplink that goes to second copies in vain.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// `None` once a call carries no data.
+type Window = Mutex<Option<UploadWindow>>;
 
 /// The client's upload progress.
 #[derive(Clone, Copy, Debug)]
@@ -46,33 +50,30 @@ pub(super) struct Input {
     /// The length that the client has announced for the end of its current request.
     pub(super) size_min: u64,
     pub(super) digest: Option<Digest>,
+    /// When the client or a receiver last made progress.
     pub(super) changed: Instant,
-}
-
-impl Input {
-    pub(super) fn is_worth_relaying(&self) -> bool {
-        self.size.unwrap_or(self.length) > RELAYED_BYTES_MIN
-    }
-}
-
-/// What only the node with the upload session knows.
-pub(super) struct Origin {
-    pub(super) repository: RepositoryName,
-    /// The possible receivers, the best first.
-    pub(super) nodes: Vec<NodeId>,
 }
 
 /// The replication of one upload session.
 pub(super) struct Sender {
     pub(super) context: Context,
-    pub(super) file: UploadReader,
+    pub(super) upload: Arc<OpenUpload>,
     pub(super) session: SessionKey,
-    /// `None` at a relay.
-    pub(super) origin: Option<Origin>,
-    /// One node of each further region that should get the upload.
-    pub(super) chain: Mutex<Vec<NodeId>>,
+    pub(super) repository: RepositoryName,
+    /// Chooses among the members of each region.
+    pub(super) member_order: Digest,
     pub(super) input: watch::Sender<Input>,
-    pub(super) receivers: watch::Sender<Receivers>,
+    pub(super) chain: watch::Sender<Chain>,
+    pub(super) history: Arc<History>,
+}
+
+/// What all uploads to this node share.
+#[derive(Default)]
+pub(super) struct History {
+    /// When one last tried a second copy.
+    probed_at: Mutex<Option<Instant>>,
+    /// The bytes that each node has acknowledged.
+    totals: Mutex<HashMap<NodeId, u64>>,
 }
 
 /// Tells nodes to delete their bytes of an upload. One that does not answer deletes them when they expire.
@@ -102,98 +103,96 @@ async fn open(
 }
 
 impl Sender {
-    /// Keeps a stream open to each active receiver, until the upload has been idle for too long. Beyond `resume_max`,
-    /// the first receivers may have the bytes of a request that has failed.
+    /// Keeps a call open to each receiver, until they have the whole blob or nothing has moved for too long. Beyond
+    /// `resume_max`, the first receivers may have the bytes of a request that has failed.
     pub(super) async fn run(self: Arc<Self>, mut resume_max: u64) {
-        let mut open: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
-        let mut streams = FuturesUnordered::new();
-        while self.input.borrow().changed.elapsed() < EAGER_IDLE_MAX {
-            self.follow_placement();
-            let candidates = ranking::candidates(&self.context);
-            let Input { length, size, .. } = *self.input.borrow();
-            self.receivers.send_modify(|receivers| {
-                receivers.record_size(size.unwrap_or(length));
-                receivers.candidates = candidates;
-                receivers.set_chain(&self.chain.lock());
-                receivers.rebalance(clock::now());
-            });
-            let active = self.receivers.borrow().active();
-            open.extract_if(.., |node, _| !active.contains(node)).for_each(|(_, stream)| stream.abort());
-            for node in active {
-                open.entry(node).or_insert_with(|| {
+        let mut open: Vec<(NodeId, AbortHandle)> = Vec::new();
+        let mut calls = FuturesUnordered::new();
+        let mut changes = self.chain.subscribe();
+        while self.input.borrow().changed.elapsed() < EAGER_IDLE_MAX && !self.chain.borrow().is_finished() {
+            let nodes = Vec::from_iter(self.chain.borrow().roles().map(|(node, _)| node));
+            open.extract_if(.., |(node, _)| !nodes.contains(node)).for_each(|(_, call)| call.abort());
+            for node in nodes {
+                if open.iter().all(|(other, _)| *other != node) {
                     let sender = self.clone();
-                    let (stream, handle) = abortable(async move { (node, sender.stream_to(node, resume_max).await) });
-                    streams.push(stream);
-                    handle
-                });
+                    let (call, handle) = abortable(async move { (node, sender.call(node, resume_max).await) });
+                    calls.push(call);
+                    open.push((node, handle));
+                }
             }
             resume_max = u64::MAX;
             tokio::select! {
-                Some(ended) = streams.next() => if let Ok((node, Err(error))) = ended {
+                Some(ended) = calls.next() => if let Ok((node, Err(error))) = ended {
                     let peer = self.context.cluster.peer_name(node);
                     tracing::debug!(
                         peer = %peer.region, peer_member = %peer.member, %error,
                         "replication of a running upload failed"
                     );
-                    open.remove(&node);
-                    self.receivers.send_modify(|receivers| receivers.record_failure(node, clock::now()));
+                    open.retain(|(other, _)| *other != node);
+                    self.chain.send_modify(|chain| chain.record_failure(node, clock::now()));
                 },
-                () = tokio::time::sleep(REBALANCE_INTERVAL) => {}
+                () = changes.wait_for(Chain::is_finished).map(drop) => return,
+                () = tokio::time::sleep(REVIEW_INTERVAL) => {}
             }
+            self.review(clock::now());
         }
     }
 
-    /// Applies changes of the placement and of pauses to a large upload.
-    fn follow_placement(&self) {
-        let Some(origin) = self.origin.as_ref().filter(|_| self.input.borrow().is_worth_relaying()) else { return };
-        let cluster = &self.context.cluster;
-        let Ok(targets) = cluster.replica_targets(&origin.repository, &Digest::Sha256([0; 32])) else { return };
-        let placed = targets.groups.concat();
-        let active = self.receivers.borrow().active();
-        let served = active.into_iter().chain(self.chain.lock().clone()).unique();
-        discard_at(&self.context, self.session, served.filter(|node| !placed.contains(node)));
-        self.receivers.send_modify(|receivers| receivers.retain(&placed));
-        let peers = self.context.nodes();
-        let usable = origin.nodes.iter().filter(|node| placed.contains(node) && cluster.round_trip(**node).is_some());
-        let usable = usable.filter_map(|node| peers.iter().find(|peer| peer.node == *node));
-        let chain = usable.filter(|peer| !peer.is_sibling && !peer.is_paused).unique_by(|peer| peer.region);
-        *self.chain.lock() = chain.map(|peer| peer.node).collect();
+    /// Applies changes of the placement and of the nodes, and moves slow receivers.
+    pub(super) fn review(&self, now: Instant) {
+        let context = &self.context;
+        let Ok(mut targets) = context.cluster.replica_targets(&self.repository, &self.member_order) else { return };
+        let candidates = context.chain();
+        sort_targets(&mut targets, &candidates);
+        let may_probe = || {
+            let mut probed_at = self.history.probed_at.lock();
+            probed_at.take_if(|at| now >= *at + PROBE_INTERVAL);
+            probed_at.is_none() && probed_at.replace(now).is_none()
+        };
+        self.chain.send_modify(|chain| {
+            discard_at(context, self.session, chain.set_targets(targets, &candidates, now).into_iter());
+            chain.review(now, &|node| self.history.totals.lock().get(&node).copied().unwrap_or(0), may_probe);
+            for (node, is_slow) in chain.verdicts.drain(..) {
+                tracing::debug!(peer_member = %context.cluster.peer_name(node).member, is_slow, "relay chain reordered");
+                context.slow_nodes.remove(&node);
+                if is_slow {
+                    context.slow_nodes.insert(node);
+                }
+            }
+        });
     }
 
     /// Succeeds if the node needs no more bytes.
-    async fn stream_to(&self, node: NodeId, resume_max: u64) -> Result<(), BoxError> {
+    async fn call(&self, node: NodeId, resume_max: u64) -> Result<(), BoxError> {
         let Input { length, size, size_min, .. } = *self.input.borrow();
-        let kind = self.receivers.borrow().kind(node);
-        // A relay may be behind its receiver.
-        let resume_max = if self.origin.is_some() { resume_max.min(length) } else { resume_max };
-        let algorithm = self.file.algorithm.name().to_owned();
+        let role = self.chain.borrow().role(node).ok_or("the receiver has left the chain")?;
         let options = StageOptions {
             session: self.session.0.to_vec().into(),
-            resume_max,
+            resume_max: resume_max.min(length),
             size,
-            algorithm,
-            kind: kind.into(),
+            algorithm: self.upload.file.algorithm.name().to_owned(),
+            kind: if role.is_awaited { StageKind::Required } else { StageKind::Relayed }.into(),
             size_min: size_min.max(length),
+            repository: self.repository.to_string(),
+            stand_in: role.is_stand_in,
         };
-        let priority = Priority::urgent_if(kind != StageKind::Background);
-        let transfer = network::transfer(&self.context, node, CallKind::Upload, priority)?;
-        let window = Mutex::new(transfer.upload_window());
+        let transfer = network::transfer(&self.context, node, CallKind::Upload, Priority::Urgent)?;
+        let window = Mutex::new(carries_data(role).then(|| transfer.upload_window()));
         let (parts, stream) = mpsc::channel(1);
         let sent = AtomicU64::new(0);
         let opened = Notify::new();
-        if resume_max == 0 && kind == StageKind::Required {
-            // The offset is known, so the first bytes need not wait for a round trip.
+        if resume_max == 0 || !carries_data(role) {
+            // The offset is known or not needed, so the first messages need not wait for a round trip.
             opened.notify_one();
         }
         let acknowledging = async {
             let response = open(&transfer, &options, stream).await?;
             let offset = match response.metadata().get(STAGED_BYTES_KEY) {
                 Some(offset) => offset.to_str()?.parse()?,
-                None if kind == StageKind::Background => return Err("the node needs an upgrade to relay".into()),
                 None => 0,
             };
             sent.fetch_max(offset, Ordering::Relaxed);
-            self.receivers.send_modify(|receivers| receivers.record_resume(node, offset));
+            self.chain.send_modify(|chain| chain.record_resume(node, offset));
             opened.notify_one();
             self.read_replies(node, response.into_inner(), &transfer, &window).await
         };
@@ -213,46 +212,44 @@ impl Sender {
         node: NodeId,
         parts: &mpsc::Sender<StageRequest>,
         sent: &AtomicU64,
-        window: &Mutex<UploadWindow>,
+        window: &Window,
     ) -> io::Result<()> {
-        let (mut input, mut receivers) = (self.input.subscribe(), self.receivers.subscribe());
+        let (mut input, mut chain) = (self.input.subscribe(), self.chain.subscribe());
         let mut backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
         let mut sent_digest = None;
-        let mut sent_chain = Vec::new();
+        let mut sent_role = None;
         loop {
             let Input { length, digest, .. } = *input.borrow_and_update();
-            receivers.mark_unchanged();
+            let Some(role) = chain.borrow_and_update().role(node) else { return Ok(()) };
             let offset = sent.load(Ordering::Relaxed);
-            let chain = self.receivers.borrow().relayed_by(node, &self.chain.lock(), &self.context.nodes());
+            let is_relayed = window.lock().take_if(|_| !carries_data(role)).is_some() || window.lock().is_none();
             let part = if let Some(digest) = digest.filter(|digest| sent_digest != Some(*digest)) {
                 sent_digest = Some(digest);
                 Part::Digest(wire::digest_to_wire(&digest))
-            } else if chain != sent_chain {
-                // A node of an earlier release refuses a message without a part.
-                Part::Data(Bytes::new())
-            } else if offset >= length {
+            } else if is_relayed && sent_role != Some(role) {
+                sent_role = Some(role);
+                let source = role.source.unwrap_or(self.context.cluster.node());
+                Part::Source(StageSource { node: source.0, is_awaited: role.is_awaited })
+            } else if is_relayed || offset >= length {
                 // The chain can change while the client is idle.
-                drop(tokio::time::timeout(REBALANCE_INTERVAL, input.changed()).await);
+                drop(tokio::time::timeout(REVIEW_INTERVAL, input.changed()).await);
                 continue;
             } else {
-                let Some(size) = window.lock().message_bytes() else {
-                    drop(receivers.changed().await);
+                let Some(size) = window.lock().as_mut().and_then(UploadWindow::message_bytes) else {
+                    drop(chain.changed().await);
                     continue;
                 };
-                let data = self.file.read(offset, size).await?;
+                let data = self.upload.file.read(offset, size).await?;
                 if data.is_empty() {
                     drop(tokio::time::timeout(backoff.next_delay(), input.changed()).await);
                     continue;
                 }
                 backoff.reset();
                 sent.fetch_add(data.len() as u64, Ordering::Relaxed);
-                window.lock().record_sent(data.len() as u64);
+                window.lock().iter_mut().for_each(|window| window.record_sent(data.len() as u64));
                 Part::Data(data)
             };
-
-            let relay = (chain != sent_chain).then(|| RelayChain { nodes: chain.iter().map(|node| node.0).collect() });
-            sent_chain = chain;
-            if parts.send(StageRequest { part: Some(part), relay }).await.is_err() {
+            if parts.send(StageRequest { part: Some(part), relay: None }).await.is_err() {
                 return Ok(());
             }
         }
@@ -263,13 +260,13 @@ impl Sender {
         node: NodeId,
         mut replies: Streaming<StageReply>,
         transfer: &Transfer,
-        window: &Mutex<UploadWindow>,
+        window: &Window,
     ) -> Result<(), BoxError> {
-        let mut acked = self.receivers.borrow().acked(node);
+        let mut acked = self.chain.borrow().acked(node);
         let mut waiting_since = clock::now();
         loop {
-            let Ok(reply) = tokio::time::timeout(REBALANCE_INTERVAL, replies.message()).await else {
-                if !window.lock().has_unacked_bytes() {
+            let Ok(reply) = tokio::time::timeout(REVIEW_INTERVAL, replies.message()).await else {
+                if !window.lock().as_ref().is_some_and(UploadWindow::has_unacked_bytes) {
                     waiting_since = clock::now();
                 } else if waiting_since.elapsed().min(transfer.stalled_for()) >= ACK_TIMEOUT {
                     return Err("the receiver stopped acknowledging".into());
@@ -279,18 +276,31 @@ impl Sender {
             let reply = reply?.ok_or("the receiver closed the stream")?;
             if !reply.done && reply.staged_bytes == acked {
                 if self.input.borrow().digest.is_some() {
-                    self.receivers.send_modify(|receivers| receivers.record_digest_ack(node));
+                    self.chain.send_modify(|chain| chain.record_digest_ack(node));
                 }
                 continue;
             }
-            window.lock().record_ack(reply.staged_bytes.saturating_sub(acked));
+            let gain = reply.staged_bytes.saturating_sub(acked);
+            *self.history.totals.lock().entry(node).or_default() += gain;
+            let lead_bytes = window.lock().as_mut().map_or(0, |window| {
+                window.record_ack(gain);
+                window.lead_bytes()
+            });
             acked = if reply.done { u64::MAX } else { reply.staged_bytes };
             waiting_since = clock::now();
-            let lead_bytes = window.lock().lead_bytes();
-            self.receivers.send_modify(|receivers| receivers.record_ack(node, acked, lead_bytes));
+            self.input.send_if_modified(|input| {
+                input.changed = waiting_since;
+                false
+            });
+            self.chain.send_modify(|chain| chain.record_ack(node, acked, lead_bytes));
             if reply.done {
                 return Ok(());
             }
         }
     }
+}
+
+/// True if the origin sends the bytes on its call, which saves the client a round trip. Other receivers read them.
+fn carries_data(role: Role) -> bool {
+    role.source.is_none() && role.is_awaited
 }

@@ -118,7 +118,11 @@ async fn round(fetcher: &Arc<Fetcher>, window: &mut Window) -> Result<Option<u64
         !is_arriving && !fetcher.defer_to_bucket_peer(&bucket_peers, &candidate.digest)
     });
     let mut candidates = siblings::share_backlog(fetcher, candidates, slots.backlog > 0).await;
-    candidates.retain_mut(|candidate| !fetcher.defer_to_relay(candidate));
+    for candidate in &mut candidates {
+        if let Some(node) = candidate.predecessor.filter(|_| !fetcher.retries.lock().has_failed(&candidate.digest)) {
+            candidate.holders = vec![node];
+        }
+    }
     let has_deferred = candidates.len() < candidate_count;
     fetcher.peers.refresh(candidates.iter().flat_map(|candidate| &candidate.holders).unique());
     let sources = fetcher.peers.sources();
@@ -220,7 +224,7 @@ async fn select_candidates(
         missing.map(|(rank, since_ms, digest)| (rank, retries.retry_at_ms(digest), since_ms, *digest)).collect()
     };
     let later_ms = backlog.iter().map(|(_, at_ms, ..)| *at_ms).filter(|at_ms| *at_ms > now_ms).min();
-    // Many blobs may be waiting for a relay, so skip lookups for those that are not due.
+    // Many blobs may be waiting for a sibling, so skip lookups for those that are not due.
     backlog.retain(|(_, at_ms, ..)| *at_ms <= now_ms);
     backlog.sort_unstable();
     backlog.truncate(backlog_limit);
@@ -228,14 +232,19 @@ async fn select_candidates(
         .iter()
         .filter_map(|digest| fetcher.inflight.get(digest))
         .any(|fetch| fetch.is_running() && !fetch.is_urgent());
-    let cluster = fetcher.context.cluster.clone();
+    let fetcher = fetcher.clone();
     blocking(move || {
         let load_candidate = |digest, urgency, rank, since_ms, retry_at_ms| {
-            let info = cluster.blob_info(&digest)?;
-            let is_wanted = info.is_wanted();
-            let Some(blob) = info.blob.filter(|_| is_wanted) else { return Ok::<_, view::Error>(None) };
-            let (size, holders, other_fetchers) = (blob.size, info.holders, Vec::new());
-            Ok(Some(Candidate { digest, size, since_ms, urgency, rank, retry_at_ms, holders, other_fetchers }))
+            let info = fetcher.context.blob_info(&digest)?;
+            let size = info.blob.as_ref().filter(|_| info.is_wanted()).map(|blob| blob.size);
+            let Some(size) = size else { return Ok::<_, view::Error>(None) };
+            let mut predecessor = None;
+            if urgency == Urgency::Backlog && size < SMALL_BLOB_BYTES {
+                let others = fetcher.context.cluster.other_fetchers(&[digest])?.concat();
+                predecessor = fetcher.peers.predecessor(&digest, &info, &others);
+            }
+            let holders = info.holders;
+            Ok(Some(Candidate { digest, size, since_ms, urgency, rank, retry_at_ms, holders, predecessor }))
         };
         let mut candidates = Vec::new();
         // Many prioritized blobs are already stored locally and do not count towards the limit.
@@ -251,13 +260,6 @@ async fn select_candidates(
         }
         for (rank, retry_at_ms, since_ms, digest) in backlog {
             candidates.extend(load_candidate(digest, Urgency::Backlog, rank, since_ms, retry_at_ms)?);
-        }
-        let can_use_relay =
-            |candidate: &&mut Candidate| candidate.urgency == Urgency::Backlog && candidate.size < SMALL_BLOB_BYTES;
-        let mut small: Vec<&mut Candidate> = candidates.iter_mut().filter(can_use_relay).collect();
-        let digests: Vec<Digest> = small.iter().map(|candidate| candidate.digest).collect();
-        for (candidate, other_fetchers) in small.iter_mut().zip(cluster.other_fetchers(&digests)?) {
-            candidate.other_fetchers = other_fetchers;
         }
         Ok((candidates, later_ms))
     })

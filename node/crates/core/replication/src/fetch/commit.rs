@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use blobs::handle::{CHECKPOINT_BYTES, CommittedBlob, IncomingBlob, Pin};
+use blobs::handle::{CHECKPOINT_BYTES, CommittedBlob, IncomingBlob, Pin, UploadError};
 use bytes::Bytes;
 use domain::{NodeId, ReplicaId, Revision};
 use runtime::trace::Span;
@@ -63,6 +63,9 @@ pub(super) async fn open_staging(
     } else {
         blobs.receive_blob(fetch.digest, size, root, hashes).await
     };
+    if matches!(result, Err(UploadError::Full { .. })) && fetch.is_wanted() {
+        *fetcher.unfit.lock() = Some((fetch.digest, size));
+    }
     result.map_err(|error| AttemptError::Local(error.to_string()))
 }
 

@@ -6,12 +6,12 @@ use std::sync::{Arc, Weak};
 use domain::Digest;
 use parking_lot::Mutex;
 
-use super::head_starts::HeadStarts;
+use crate::model::recent::RecentSet;
 
 /// Defers the background fetch of a blob until it is dropped. Pulls and durability waits are not affected.
 pub struct DeferredFetch {
     digest: Digest,
-    head_starts: Arc<HeadStarts>,
+    head_starts: Arc<RecentSet<Digest>>,
     _alive: Arc<()>,
 }
 
@@ -26,7 +26,7 @@ impl Drop for DeferredFetch {
 pub(crate) struct DeferredFetches(Mutex<HashMap<Digest, Weak<()>>>);
 
 impl DeferredFetches {
-    pub(crate) fn insert(&self, digest: Digest, head_starts: Arc<HeadStarts>) -> DeferredFetch {
+    pub(crate) fn insert(&self, digest: Digest, head_starts: Arc<RecentSet<Digest>>) -> DeferredFetch {
         let mut deferred = self.0.lock();
         deferred.retain(|_, alive| alive.strong_count() > 0);
         let alive = deferred.get(&digest).and_then(Weak::upgrade).unwrap_or_default();

@@ -12,10 +12,8 @@ use state::view;
 use tokio::sync::{Notify, Semaphore};
 
 use super::deferred::{DeferredFetch, DeferredFetches};
-use super::head_starts::HeadStarts;
 use super::inflight::InflightFetches;
 use super::lag::LagTracker;
-use super::plan::{Candidate, Urgency};
 use super::priorities::Priorities;
 use super::rate_limiter::RateLimiter;
 use super::retries::Retries;
@@ -24,10 +22,11 @@ use super::staged_replicas::StagedReplicas;
 use crate::context::Context;
 use crate::context::cluster::blocking;
 use crate::health::ReplicaHealth;
-use crate::model::config::{SMALL_BLOB_BYTES, SMALL_WRITES_MAX, UNCOMMITTED_MAX};
+use crate::model::config::{SMALL_WRITES_MAX, UNCOMMITTED_MAX};
 use crate::model::error::FetchError;
 use crate::model::metadata::FetchProgress;
 use crate::model::order::chain_position;
+use crate::model::recent::RecentSet;
 use crate::peers::Peers;
 use crate::report::Reporter;
 
@@ -58,7 +57,9 @@ pub(crate) struct Fetcher {
     pub(crate) deferred: DeferredFetches,
     /// These give no head start until they end, because the sibling that supplies the bytes must not wait for them.
     pub(super) deferred_in_region: DeferredFetches,
-    pub(crate) head_starts: Arc<HeadStarts>,
+    /// The blobs for which this member goes first in its region: it has staged their bytes, or takes over from a
+    /// sibling. An entry covers the time until the fetch starts.
+    pub(crate) head_starts: Arc<RecentSet<Digest>>,
     pub(crate) context: Context,
     pub(crate) peers: Arc<Peers>,
     pub(crate) health: Arc<ReplicaHealth>,
@@ -83,6 +84,8 @@ pub(crate) struct Fetcher {
     pub(crate) rate_limiter: RateLimiter,
     pub(super) retries: Mutex<Retries>,
     priorities: Mutex<Priorities>,
+    /// The last blob for which the disk had too little space, with its size.
+    pub(super) unfit: Mutex<Option<(Digest, u64)>>,
     /// The earliest monotonic time for the next rate-limited warning.
     warn_at_ms: AtomicU64,
 }
@@ -114,6 +117,7 @@ impl Fetcher {
             rate_limiter: RateLimiter::new(context.config.bandwidth),
             retries: Mutex::default(),
             priorities: Mutex::default(),
+            unfit: Mutex::default(),
             warn_at_ms: AtomicU64::new(0),
             context,
         })
@@ -217,23 +221,6 @@ impl Fetcher {
         self.retries.lock().skip_holder(digest, node);
     }
 
-    /// Sources a small backlog blob from this node's predecessor in the relay chain. Returns `true` if the predecessor
-    /// does not have the blob yet and the fetch is deferred.
-    pub(super) fn defer_to_relay(&self, candidate: &mut Candidate) -> bool {
-        let Candidate { digest, size, urgency, holders, other_fetchers, retry_at_ms, .. } = candidate;
-        let now_ms = self.context.now_ms();
-        // The planner handles candidates that are not due yet.
-        if *urgency != Urgency::Backlog || *size >= SMALL_BLOB_BYTES || *retry_at_ms > now_ms {
-            return false;
-        }
-        match self.peers.choose_upstream(digest, other_fetchers, holders) {
-            Some(node) if holders.contains(&node) => *holders = vec![node],
-            Some(_) => return self.retries.lock().defer(digest, self.context.link_config().relay_timeout_ms, now_ms),
-            None => {}
-        }
-        false
-    }
-
     /// True if a region that shares this member's bucket should fetch the blob instead, since one replica serves both.
     /// The regions split the work by digest, and the wait is bounded.
     pub(super) fn defer_to_bucket_peer(&self, bucket_peers: &BTreeSet<NodeId>, digest: &Digest) -> bool {
@@ -254,6 +241,8 @@ impl Fetcher {
 
     pub(super) fn transfer_done(&self, digest: &Digest) {
         self.head_starts.remove(digest);
+        self.context.handoffs.remove(digest);
+        self.unfit.lock().take_if(|(unfit, _)| unfit == digest);
         self.retries.lock().remove(digest);
         self.priorities.lock().remove(digest);
     }
@@ -268,6 +257,20 @@ impl Fetcher {
             }
         }
         self.wake.notify_one();
+    }
+
+    /// Fetches blobs outside their placement, because a region of that is down.
+    pub(crate) fn stand_in(&self, digests: &[Digest]) {
+        digests.iter().for_each(|digest| _ = self.context.handoffs.insert(*digest));
+        self.prioritize(digests);
+    }
+
+    /// See [`crate::Handle::unfit_blob`].
+    pub(crate) fn unfit_blob(&self) -> Option<(Digest, u64)> {
+        let (digest, size) = (*self.unfit.lock())?;
+        let is_wanted = self.context.blob_info(&digest).is_ok_and(|info| info.is_wanted());
+        let is_retried = self.inflight.get(&digest).is_some_and(|fetch| fetch.written() > 0);
+        (is_wanted && !is_retried).then_some((digest, size))
     }
 
     /// The prioritized digests with the monotonic time of their first request, oldest first.

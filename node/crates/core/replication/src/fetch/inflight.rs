@@ -4,7 +4,7 @@
 //! the data, and `reader` streams it to clients.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -98,6 +98,8 @@ pub(crate) struct InflightFetch {
     unreachable_sources: AtomicU32,
     speed: Mutex<Speed>,
     published_at: Mutex<Option<Instant>>,
+    /// The unverified bytes that the relay chain had delivered while this fetch waited for it.
+    streamed: AtomicU64,
     /// The latest call to a source, and the offset at which it began.
     transfer: Mutex<Option<(u64, Transfer)>>,
 }
@@ -119,6 +121,7 @@ impl InflightFetch {
             unreachable_sources: AtomicU32::new(0),
             speed: Mutex::default(),
             published_at: Mutex::default(),
+            streamed: AtomicU64::new(0),
             transfer: Mutex::default(),
         })
     }
@@ -135,15 +138,34 @@ impl InflightFetch {
     /// Makes `written` bytes readable.
     pub(crate) fn publish(&self, reader: &StagedReader, written: u64) {
         self.unreachable_sources.store(0, Ordering::Relaxed);
-        // The first call reports what a resumed transfer has found on disk.
-        let now = clock::now();
-        if let Some(since) = self.published_at.lock().replace(now) {
-            self.speed.lock().record(written.saturating_sub(self.written()), since, now);
-        }
+        self.record_speed(written.saturating_sub(self.staged()));
         self.state.send_modify(|state| {
             state.written = written;
             state.reader.get_or_insert_with(|| reader.clone());
         });
+    }
+
+    /// The first call reports what a resumed transfer has found on disk.
+    fn record_speed(&self, bytes: u64) {
+        let now = clock::now();
+        if let Some(since) = self.published_at.lock().replace(now) {
+            self.speed.lock().record(bytes, since, now);
+        }
+    }
+
+    /// Returns how many of the stream's `length` bytes are new.
+    pub(super) fn record_streamed(&self, length: u64) -> u64 {
+        let arrived = length.saturating_sub(self.streamed.fetch_max(length, Ordering::Relaxed));
+        if arrived > 0 {
+            self.record_speed(arrived);
+        }
+        arrived
+    }
+
+    /// The bytes on the disk, including those that are not verified yet.
+    pub(super) fn staged(&self) -> u64 {
+        let state = self.state.borrow();
+        if state.reader.is_some() { state.written } else { state.written.max(self.streamed.load(Ordering::Relaxed)) }
     }
 
     pub(crate) fn set_stored(&self, copy: ReplicaId) {
@@ -218,7 +240,7 @@ impl InflightFetch {
     pub(crate) fn received(&self) -> u64 {
         let arrived = self.transfer.lock().as_ref().map_or(0, |(start, transfer)| start + transfer.received_bytes());
         // The headers and keepalive messages of a call are no progress.
-        (arrived - arrived % PROGRESS_STEP_BYTES).min(self.blob.size).max(self.written())
+        (arrived - arrived % PROGRESS_STEP_BYTES).min(self.blob.size).max(self.staged())
     }
 
     pub(crate) fn clients(&self) -> usize {

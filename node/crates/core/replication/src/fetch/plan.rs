@@ -37,8 +37,8 @@ pub(crate) struct Candidate {
     /// The earliest monotonic time for the next attempt.
     pub(crate) retry_at_ms: u64,
     pub(crate) holders: Vec<NodeId>,
-    /// Other nodes that also want the blob. Only set for small backlog blobs.
-    pub(crate) other_fetchers: Vec<NodeId>,
+    /// The previous region in the relay chain. Only set for small backlog blobs, because others choose their own.
+    pub(crate) predecessor: Option<NodeId>,
 }
 
 /// The pool from which a fetch takes its slot.

@@ -33,7 +33,7 @@ pub(crate) async fn read_local(fetcher: Arc<Fetcher>, digests: Vec<Digest>) -> R
         let mut total = ProgressReply::default();
         for digest in &digests {
             if let Some(fetch) = fetcher.inflight.get(digest) {
-                total.received_bytes += fetch.written();
+                total.received_bytes += fetch.staged();
                 total.bytes_per_second += fetch.bytes_per_second();
             } else if let Ok((info, _)) = fetcher.health.blob_info(digest)
                 && info.is_local()

@@ -83,6 +83,9 @@ async fn store(
 ) -> Result<Option<(FetchGuard, Stored)>, Status> {
     let Some(first) = next_message(fetcher, &mut messages).await? else { return Ok(None) };
     let digest = wire::digest(&first.digest).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    if first.stand_in {
+        fetcher.context.handoffs.insert(digest);
+    }
     let limit = Duration::from_millis(fetcher.context.link_config().first_byte_ms_max);
     let registered = timeout(limit, register_when_logged(fetcher, digest)).await;
     let registered =
@@ -115,7 +118,7 @@ async fn register_when_logged(fetcher: &Fetcher, digest: Digest) -> Option<(Fetc
     let cluster = &fetcher.context.cluster;
     let (mut logged, mut applied) = (cluster.watch_log(), cluster.watch(WatchTopic::Holders));
     let (blob, source) = loop {
-        let info = cluster.blob_info(&digest).ok()?;
+        let info = fetcher.context.blob_info(&digest).ok()?;
         if info.blob.is_some() {
             let source = info.holders.first().copied().filter(|_| info.is_wanted());
             break info.blob.zip(source)?;

@@ -34,7 +34,7 @@ impl RateLimiter {
 
     /// The maximum size of a background request, a multiple of the chunk size. Requests are delayed and then read at
     /// full speed, because unread data would fill the shared HTTP/2 window.
-    pub(super) fn request_bytes_max(&self) -> u64 {
+    pub(crate) fn request_bytes_max(&self) -> u64 {
         self.rate().map_or(u64::MAX, |rate| (rate / REQUESTS_PER_S / CHUNK_BYTES).max(1) * CHUNK_BYTES)
     }
 

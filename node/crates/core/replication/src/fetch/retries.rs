@@ -13,7 +13,7 @@ const POSTPONE_MS: u64 = 30_000;
 /// Minimum interval between evictions from a full table.
 const SWEEP_MS: u64 = 1_000;
 
-/// How often to check whether the relay has received a deferred blob.
+/// How often to check whether another member has received a deferred blob.
 pub(crate) const DEFER_POLL_MS: u64 = 50;
 /// The longest pause between two checks whether a sibling has received a blob.
 const SIBLING_POLL_MS_MAX: u64 = 1_000;

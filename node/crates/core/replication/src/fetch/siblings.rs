@@ -157,7 +157,7 @@ pub(super) async fn share_backlog(fetcher: &Fetcher, candidates: Vec<Candidate>,
 
 fn limit_to(candidate: &mut Candidate, siblings: Vec<NodeId>) {
     candidate.holders = siblings;
-    candidate.other_fetchers.clear();
+    candidate.predecessor = None;
 }
 
 /// Returns `None` if the candidate waits.
@@ -182,7 +182,7 @@ fn decide(
     match step {
         BacklogStep::Fetch => {}
         BacklogStep::CopyFrom(node) => limit_to(&mut candidate, vec![node]),
-        BacklogStep::TakeOver => fetcher.head_starts.insert(digest),
+        BacklogStep::TakeOver => _ = fetcher.head_starts.insert(digest),
         BacklogStep::Wait => {
             retries.wait_for_sibling(&digest, now_ms);
             return None;

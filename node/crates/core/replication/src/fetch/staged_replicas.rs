@@ -7,19 +7,15 @@ use std::time::Duration;
 
 use blobs::ChunkHashes;
 use blobs::handle::{SessionKey, StagedReplica, UploadReader};
-use domain::{Digest, NodeId};
+use domain::Digest;
 use parking_lot::Mutex;
-use runtime::clock;
 use tokio_util::sync::CancellationToken;
 
-use super::inflight::{InflightFetch, InflightFetches};
-use crate::model::config::RELAYED_BYTES_MIN;
+use super::inflight::InflightFetches;
 
-/// How long a fetch lets an open stream deliver its last bytes. Taking over would discard those in flight.
-const STREAM_WAIT_MAX: Duration = Duration::from_secs(3);
 /// How long an upload waits for the space of the transfers that it has ended.
 const SPACE_WAIT_MAX: Duration = Duration::from_secs(3);
-const STREAM_POLL: Duration = Duration::from_millis(20);
+pub(super) const STREAM_POLL: Duration = Duration::from_millis(20);
 
 /// The staged data of one incoming stream.
 #[derive(Default)]
@@ -27,12 +23,12 @@ pub(crate) struct SharedReplica {
     /// `None` once it has been taken over.
     pub(crate) data: tokio::sync::Mutex<Option<StagedReplica>>,
     pub(crate) reader: OnceLock<UploadReader>,
-    /// `None` if its release does not say.
-    pub(crate) sender: Option<NodeId>,
     pub(crate) length: AtomicU64,
     pub(crate) has_ended: AtomicBool,
     /// The stream is open, and a client depends on it.
     pub(crate) is_awaited: AtomicBool,
+    /// The blob is recorded, and a manifest or a sibling waits for it.
+    pub(crate) is_urgent: AtomicBool,
     /// Cancelled by a newer stream of the same upload, or by a local upload that needs the space.
     pub(crate) replaced: CancellationToken,
 }
@@ -45,11 +41,6 @@ pub(crate) struct StagedReplicas {
 }
 
 impl StagedReplicas {
-    pub(crate) fn is_awaited(&self, session: SessionKey) -> bool {
-        let replica = self.by_session.lock().get(&session).and_then(Weak::upgrade);
-        replica.is_some_and(|replica| replica.is_awaited.load(Ordering::Relaxed))
-    }
-
     /// Registers a stream. Ends the previous one of the same upload, and returns its data.
     pub(crate) async fn replace(&self, session: SessionKey, replica: &Arc<SharedReplica>) -> Option<StagedReplica> {
         self.by_session.lock().retain(|_, replica| replica.strong_count() > 0);
@@ -103,29 +94,10 @@ impl StagedReplicas {
         self.by_digest.lock().get(digest).is_some_and(|replica| replica.strong_count() > 0)
     }
 
-    /// Waits briefly for the end of the stream that is staging a fetch's blob. Returns its sender if bytes are missing.
-    /// The record of a new blob can overtake its digest, which follows the bytes along the relay chain.
-    pub(super) async fn await_stream(&self, fetch: &InflightFetch, is_new: bool) -> Option<NodeId> {
-        let deadline = clock::now() + STREAM_WAIT_MAX;
-        loop {
-            let may_wait = fetch.clients() == 0 && clock::now() < deadline;
-            let stream = self.by_digest.lock().get(&fetch.digest).and_then(Weak::upgrade);
-            match stream {
-                Some(stream) if stream.length.load(Ordering::Relaxed) >= fetch.blob.size => return None,
-                Some(stream) if stream.has_ended.load(Ordering::Relaxed) || !may_wait => return stream.sender,
-                None if !may_wait || !is_new || !self.may_be_relayed(fetch.blob.size) => return None,
-                _ => tokio::time::sleep(STREAM_POLL).await,
-            }
-        }
-    }
-
-    /// True if an open relay could be bringing a blob of this size.
-    fn may_be_relayed(&self, size: u64) -> bool {
-        let is_candidate = |stream: Arc<SharedReplica>| {
-            let is_relay = !stream.is_awaited.load(Ordering::Relaxed) && !stream.has_ended.load(Ordering::Relaxed);
-            is_relay && stream.length.load(Ordering::Relaxed) <= size
-        };
-        size > RELAYED_BYTES_MIN && self.by_session.lock().values().filter_map(Weak::upgrade).any(is_candidate)
+    /// The stream that is still delivering this blob.
+    pub(super) fn open_stream(&self, digest: &Digest) -> Option<Arc<SharedReplica>> {
+        let stream = self.by_digest.lock().get(digest)?.upgrade()?;
+        (!stream.has_ended.load(Ordering::Relaxed)).then_some(stream)
     }
 
     /// Lets the next fetch of `digest` resume from the registered replica, if any.

@@ -26,6 +26,7 @@ use super::commit::{
 use super::fetcher::Fetcher;
 use super::inflight::{FetchGuard, FetchPath, InflightFetch};
 use super::siblings::{self, Choice, Purpose, Source};
+use super::staged_replicas::STREAM_POLL;
 use crate::model::config::CHUNK_BYTES;
 use crate::model::error::FetchError;
 use crate::model::metadata::BlobInfo;
@@ -68,20 +69,21 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
         fetch.set_path(FetchPath::Outside);
         fetcher.head_starts.remove(&digest);
     }
-    let is_new = fetcher.health.blob_info(&digest)?.0.holders.len() == 1;
-    // The node that streamed the upload is ahead of this one. Continuing there spares the origin another copy.
-    let mut preferred = fetcher.replicas.await_stream(fetch, is_new).await.filter(|_| fetch.clients() == 0);
+    let mut preferred = None;
+    fetch.set_wanted(fetcher.health.blob_info(&digest)?.0.is_wanted());
+    await_stream(fetcher, fetch).await;
     fetcher.replicas.take_over(digest).await;
     let blobs = &fetcher.context.blobs;
     let resumes = (fetch.blob.size > CHUNK_BYTES || has_head_start)
         && (blobs.has_partial_transfer(digest).await || blobs.is_cached(digest).await);
+    let is_old = resumes && !has_head_start;
     let source = loop {
         let (info, _) = fetcher.health.blob_info(&digest)?;
         fetch.set_wanted(info.is_wanted());
         if info.holders.is_empty() {
             return Err(FetchError::NoHolder { digest });
         }
-        let Some(source) = choose_source(fetcher, fetch, &info, &failover, resumes, preferred).await else {
+        let Some(source) = choose_source(fetcher, fetch, &info, &failover, is_old, preferred).await else {
             let failed = failover.error(digest, |node| fetcher.context.cluster.peer_name(node).member);
             let Some(pause) = failover.next_round(fetch.written() > 0) else { return Err(failed) };
             tokio::time::sleep(pause).await;
@@ -126,6 +128,25 @@ async fn fetch_blob(fetcher: &Arc<Fetcher>, fetch: &Arc<InflightFetch>) -> Resul
     store_staged(fetcher, fetch, incoming).await
 }
 
+/// Lets the relay chain deliver the rest of an upload, for as long as its bytes move. A client needs verified bytes
+/// immediately, so it ends the wait.
+async fn await_stream(fetcher: &Fetcher, fetch: &InflightFetch) {
+    let mut moved_at = clock::now();
+    while let Some(stream) = fetcher.replicas.open_stream(&fetch.digest) {
+        let length = stream.length.load(Ordering::Relaxed);
+        let arrived = fetch.record_streamed(length);
+        if arrived > 0 {
+            fetcher.record_wanted_bytes(arrived as usize);
+            moved_at = clock::now();
+        }
+        if length >= fetch.blob.size || fetch.clients() > 0 || moved_at.elapsed() >= fetcher.stall_timeout() {
+            return;
+        }
+        stream.is_urgent.store(fetch.is_urgent(), Ordering::Relaxed);
+        tokio::time::sleep(STREAM_POLL).await;
+    }
+}
+
 fn purpose(fetch: &InflightFetch) -> Purpose {
     if fetch.is_urgent() { Purpose::Urgent } else { Purpose::Background }
 }
@@ -136,7 +157,7 @@ async fn choose_source(
     fetch: &InflightFetch,
     info: &BlobInfo,
     failover: &Failover,
-    resumes: bool,
+    is_old: bool,
     preferred: Option<NodeId>,
 ) -> Option<Source> {
     let digest = fetch.digest;
@@ -145,11 +166,11 @@ async fn choose_source(
         Choice::TryLater => return None,
         Choice::Outside => {}
     }
-    // Use a holder directly if a client is waiting. Do the same when resuming an old transfer, because a relay may be
-    // far behind it.
-    let relay = if fetch.clients() == 0 && !resumes {
+    // Use a holder directly if a client is waiting. Do the same when resuming an old transfer, because a
+    // predecessor may be far behind it.
+    let relay = if fetch.clients() == 0 && !is_old {
         let other_fetchers = fetcher.context.cluster.other_fetchers(&[digest]).unwrap_or_default().concat();
-        fetcher.peers.choose_upstream(&digest, &other_fetchers, &info.holders)
+        fetcher.peers.predecessor(&digest, info, &other_fetchers)
     } else {
         None
     };
@@ -182,7 +203,7 @@ async fn fetch_from(
         };
         let with_hashes = incoming.is_none() && size > CHUNK_BYTES;
         let sibling = source.sibling_read(fetcher, purpose(fetch));
-        let request = ReadRequest { digest: fetch.digest, start, end, with_hashes, relay, sibling };
+        let request = ReadRequest { digest: fetch.digest, start, end, with_hashes, relay, sibling, slice: None };
         let running = fetcher.peers.track_transfer(source.node);
         let transfer =
             network::route(&fetcher.context, source.node, &[fetch.digest], CallKind::Download, Priority::Background)

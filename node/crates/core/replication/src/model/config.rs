@@ -22,9 +22,8 @@ pub struct Config {
     pub progress_ms_max: u64,
     /// Chunks per request of a direct read.
     pub direct_chunks: u64,
-    /// How long to wait for a relay to receive a small blob before fetching it from a holder. Background fetches also
-    /// wait this long for a failing sibling that holds the blob.
-    pub relay_timeout_ms: u64,
+    /// How long background fetches wait for a failing sibling that holds the blob.
+    pub sibling_grace_ms: u64,
     /// Scrub bandwidth in bytes per second. `None` disables periodic scrubs.
     pub scrub_bandwidth: Option<u64>,
     /// Interval between scrubs.
@@ -61,7 +60,7 @@ impl Default for Config {
             first_byte_ms_max: 2_000,
             progress_ms_max: 10_000,
             direct_chunks: 2,
-            relay_timeout_ms: 3_000,
+            sibling_grace_ms: 3_000,
             scrub_bandwidth: None,
             scrub_every_ms: 30 * 24 * 3_600_000,
             report_linger_ms: 50,
@@ -89,7 +88,7 @@ impl Config {
             first_byte_ms_max: 5_000,
             progress_ms_max: 20_000,
             direct_chunks: 8,
-            relay_timeout_ms: 10_000,
+            sibling_grace_ms: 10_000,
             durability_stall_ms: 30_000,
             ..Config::default()
         }
@@ -114,8 +113,8 @@ pub(crate) const FAIR_QUEUE_BLOBS_MAX: usize = 16;
 pub(crate) const TRACKED_DIGESTS_MAX: usize = 10_000;
 /// The size of a verified chunk.
 pub(crate) const CHUNK_BYTES: u64 = limits::HASH_CHUNK_BYTES as u64;
-/// Smaller uploads are not relayed, because they reach the other regions soon enough after their commit.
-pub(crate) const RELAYED_BYTES_MIN: u64 = 8 * 1024 * 1024;
+/// A stand-in takes a member's replicas once no node has reached it for this long. A restart takes less.
+pub(crate) const STAND_IN_AFTER: std::time::Duration = std::time::Duration::from_secs(10);
 /// An upload that gets no bytes for this long stops replicating. The receivers keep what a checkpoint covers.
 pub(crate) const EAGER_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 /// The gRPC metadata key with which a sibling marks its pushes.

@@ -1,6 +1,6 @@
 //! Results of reconciliation, anti-entropy, scrubs and replica checks.
 
-use domain::{Digest, NodeId};
+use domain::{Digest, MemberId, NodeId};
 
 /// The latest comparison of this node's disk with the metadata and with other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -116,6 +116,8 @@ pub struct KeptFiles {
     pub deferred: FileCount,
     /// Why the first of those is kept.
     pub cause: Option<String>,
+    /// The replicas that this node holds outside their placement, by the first member that has yet to fetch them.
+    pub held: Vec<(MemberId, FileCount)>,
     /// The node protects the files that it found after a restore, recovery or join.
     pub is_unconfirmed: bool,
     /// Protected files of blobs that the metadata does not know.
@@ -125,6 +127,14 @@ pub struct KeptFiles {
 }
 
 impl KeptFiles {
+    pub(crate) fn hold(&mut self, owner: MemberId, digest: Digest, bytes: u64) {
+        let index = self.held.iter().position(|(other, _)| *other == owner).unwrap_or_else(|| {
+            self.held.push((owner, FileCount::default()));
+            self.held.len() - 1
+        });
+        self.held[index].1.add(digest, bytes);
+    }
+
     pub(crate) fn defer(&mut self, digest: Digest, bytes: u64, cause: impl FnOnce() -> String) {
         self.deferred.add(digest, bytes);
         self.cause.get_or_insert_with(cause);

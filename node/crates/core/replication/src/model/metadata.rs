@@ -1,8 +1,9 @@
 //! Results of metadata queries about blobs, their holders and their durability.
 
 use blobs::handle::{BucketSection, ReplicaDescriptor};
-use domain::{Digest, Durability, MemberId, NodeId, RegionId, ReplicaId, Revision};
+use domain::{Digest, Durability, MemberId, NodeId, RegionId, ReplicaId, RepositoryName, Revision};
 use state::rows::{self, Placement};
+use state::view::{self, View};
 
 /// One blob's metadata at one revision, from this node's point of view.
 #[derive(Clone, Debug, Default)]
@@ -16,12 +17,16 @@ pub(crate) struct BlobInfo {
     pub(crate) holders: Vec<NodeId>,
     /// The cluster time since which this member has wanted the blob, if it does.
     pub(crate) wanted_since_ms: Option<u64>,
+    /// This member should hold the blob for a region that is down.
+    pub(crate) is_handoff: bool,
+    /// The node with the oldest replica, and the cluster time of that.
+    pub(crate) origin: Option<(NodeId, u64)>,
     pub(crate) revision: Revision,
 }
 
 impl BlobInfo {
     pub(crate) fn is_wanted(&self) -> bool {
-        self.wanted_since_ms.is_some()
+        self.wanted_since_ms.is_some() || self.is_handoff
     }
 
     /// True if the blob is in this node's store or in its shared bucket.
@@ -79,7 +84,7 @@ pub(crate) struct BackfillScanPage {
     pub(crate) last: Option<Digest>,
 }
 
-/// The node of a member that stores blobs, as this node sees it.
+/// The node of a member, as this node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
@@ -93,6 +98,7 @@ pub(crate) struct Peer {
     pub(crate) is_paused: bool,
     /// Its member has finished its backfill.
     pub(crate) is_ready: bool,
+    pub(crate) is_witness: bool,
 }
 
 /// How messages and logs name a node.
@@ -107,12 +113,25 @@ pub(crate) struct PeerName {
 pub struct DurabilityRequirement {
     pub durability: Durability,
     pub placement: Placement,
+    pub allows_stand_ins: bool,
 }
 
 impl DurabilityRequirement {
+    pub fn of(view: &View, repository: &RepositoryName) -> Result<Self, view::Error> {
+        Ok(DurabilityRequirement {
+            durability: view.policy(repository)?.1.durability,
+            placement: view.placement(repository)?.1,
+            allows_stand_ins: view.allows_stand_ins(repository.as_str())?,
+        })
+    }
+
     /// Requires any `need` regions.
     pub fn any_regions(need: u32) -> Self {
-        DurabilityRequirement { durability: Durability::AtLeast(need), placement: Placement::Everywhere }
+        DurabilityRequirement {
+            durability: Durability::AtLeast(need),
+            placement: Placement::Everywhere,
+            allows_stand_ins: false,
+        }
     }
 }
 
@@ -124,6 +143,8 @@ pub(crate) struct ReplicaTargets {
     /// The nodes of each other failure domain, best first. Only one node of a group may get the blob, because a second
     /// would add nothing to the durability, and may cost a WAN transfer.
     pub(crate) groups: Vec<Vec<NodeId>>,
+    /// The nodes of `groups` that are outside the placement, and may stand in for a region that is down.
+    pub(crate) stand_ins: Vec<NodeId>,
 }
 
 /// How a wait for durability ended.
@@ -148,6 +169,9 @@ pub(crate) struct Shortfall {
     pub(crate) awaits_backfill: bool,
     /// There are too few regions, even counting those that are still joining.
     pub(crate) is_unsatisfiable: bool,
+    /// The nodes that can stand in for regions that are down, and how many of them are needed.
+    pub(crate) stand_ins: Vec<NodeId>,
+    pub(crate) stand_ins_needed: usize,
 }
 
 /// The number of replicas recorded for this store.

@@ -1,4 +1,4 @@
-//! The order in which nodes get a blob.
+//! The order in which the members of a region get a blob.
 //!
 //! Siblings line up for each blob. Only the first fetches it from another region, and the others get it from a sibling.
 //! A member that already has bytes goes first. Otherwise the digest decides, which spreads the work evenly. Siblings
@@ -10,7 +10,7 @@ use domain::{Digest, NodeId};
 
 use super::metadata::Peer;
 
-/// A node's sort key in the relay chain of a blob, and among its siblings.
+/// A node's sort key among its siblings, for one blob.
 pub(crate) fn chain_position(digest: &Digest, node: NodeId) -> (u64, NodeId) {
     let mut mixed = digest.raw().iter().take(8).fold(node.0, |sum, byte| sum.rotate_left(8) ^ u64::from(*byte));
     for factor in [0xbf58_476d_1ce4_e5b9_u64, 0x94d0_49bb_1331_11eb] {
@@ -128,6 +128,7 @@ mod tests {
                 has_partial_store: false,
                 is_paused: false,
                 is_ready: true,
+                is_witness: false,
             };
             Supplier { peer, supply: Supply::Nothing, is_wanted: true, idle_ms: u64::MAX }
         })

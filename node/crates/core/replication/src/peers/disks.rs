@@ -44,8 +44,8 @@ impl Disks {
     /// Forgets a peer that does not answer, so that a region that is down causes no refusal.
     pub(crate) async fn refresh(&self) {
         let context = &self.context;
-        let mut nodes: Vec<NodeId> = context.nodes().iter().map(|peer| peer.node).collect();
-        nodes.retain(|node| *node != context.cluster.node() && context.cluster.round_trip(*node).is_some());
+        let mut nodes: Vec<NodeId> = context.cluster.peers().unwrap_or_default().iter().map(|peer| peer.node).collect();
+        nodes.retain(|node| context.cluster.round_trip(*node).is_some());
         let mut calls = Vec::new();
         for node in &nodes {
             calls.push(network::disk_space(context, *node));

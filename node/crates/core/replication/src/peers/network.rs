@@ -238,9 +238,14 @@ impl RemoteBatch {
 }
 
 /// Requests priority for blobs on another node, and returns that member's progress.
-pub(crate) async fn prioritize(context: &Context, node: NodeId, digests: &[Digest]) -> Result<FetchProgress> {
+pub(crate) async fn prioritize(
+    context: &Context,
+    node: NodeId,
+    digests: &[Digest],
+    stand_in: bool,
+) -> Result<FetchProgress> {
     let limit = Duration::from_millis(context.link_config().first_byte_ms_max);
-    let request = wire::UrgeRequest { digests: digests.iter().map(digest_to_wire).collect() };
+    let request = wire::UrgeRequest { digests: digests.iter().map(digest_to_wire).collect(), stand_in };
     // On a slow link, the response would wait behind the blobs on a bulk connection.
     let mut client = client(context, node, ChannelClass::Forward)?;
     let reply = within(limit, "priority request", client.urge(request)).await?;

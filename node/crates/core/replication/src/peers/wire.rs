@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use blobs::sketch::Cell;
 use bytes::Bytes;
-use domain::{Digest, NodeId, ReplicaId, limits};
+use domain::{ByteRange, Digest, NodeId, ReplicaId, limits};
 use proto::blobs as wire;
 
 use crate::model::config::CHUNK_BYTES;
@@ -34,6 +34,8 @@ pub(crate) struct ReadRequest {
     pub(crate) relay: bool,
     /// Asks a sibling to get the blob for this node, if it has no replica.
     pub(crate) sibling: Option<SiblingRead>,
+    /// The part of a one-chunk range that the caller needs.
+    pub(crate) slice: Option<ByteRange>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +66,8 @@ impl TryFrom<wire::ReadRequest> for ReadRequest {
     type Error = MalformedMessage;
 
     fn try_from(request: wire::ReadRequest) -> Result<Self, MalformedMessage> {
-        let wire::ReadRequest { digest: raw, start, end, with_values: with_hashes, relay, sibling } = request;
+        let wire::ReadRequest { digest: raw, start, end, with_values: with_hashes, relay, sibling, slice, .. } =
+            request;
         if !start.is_multiple_of(CHUNK_BYTES) || end < start {
             return Err(malformed(format!("range {start}..{end} is reversed or does not start on a chunk boundary")));
         }
@@ -73,18 +76,24 @@ impl TryFrom<wire::ReadRequest> for ReadRequest {
             is_urgent,
             is_direct,
         });
-        Ok(ReadRequest { digest: digest(&raw)?, start, end, with_hashes, relay, sibling })
+        let slice = slice.map(|wire::Slice { start, end }| ByteRange { start, end });
+        if slice.is_some_and(|it| end - start > CHUNK_BYTES || it.start < start || it.end <= it.start || end < it.end) {
+            return Err(malformed("a slice must be a part of one chunk"));
+        }
+        Ok(ReadRequest { digest: digest(&raw)?, start, end, with_hashes, relay, sibling, slice })
     }
 }
 
 impl From<ReadRequest> for wire::ReadRequest {
-    fn from(ReadRequest { digest, start, end, with_hashes, relay, sibling }: ReadRequest) -> Self {
+    fn from(ReadRequest { digest, start, end, with_hashes, relay, sibling, slice }: ReadRequest) -> Self {
         let sibling = sibling.map(|SiblingRead { caller, is_urgent, is_direct }| wire::SiblingRead {
             node: caller.0,
             is_urgent,
             is_direct,
         });
-        wire::ReadRequest { digest: digest_to_wire(&digest), start, end, with_values: with_hashes, relay, sibling }
+        let slice = slice.map(|ByteRange { start, end }| wire::Slice { start, end });
+        let digest = digest_to_wire(&digest);
+        wire::ReadRequest { digest, start, end, with_values: with_hashes, relay, sibling, slice, upload: Bytes::new() }
     }
 }
 

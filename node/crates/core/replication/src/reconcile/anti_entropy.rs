@@ -77,7 +77,8 @@ pub(crate) async fn run(anti_entropy: AntiEntropy) {
 impl AntiEntropy {
     fn reachable_peers(&self) -> BTreeSet<NodeId> {
         let own = self.context.cluster.node();
-        let nodes = self.context.cluster.storage_nodes().unwrap_or_default();
+        let mut nodes = self.context.cluster.nodes().unwrap_or_default();
+        nodes.retain(|peer| !peer.is_witness);
         // Stores in a shared bucket always differ, because each blob is in only one of them.
         if nodes.iter().any(|peer| peer.node == own && peer.has_partial_store) {
             return BTreeSet::new();

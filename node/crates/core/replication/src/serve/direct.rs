@@ -73,6 +73,38 @@ impl DirectReader {
     }
 }
 
+/// Reads the start of a small range, without the rest of its chunk. `None` if whole chunks should be read: a second
+/// reader of a chunk shows that more may follow, and they can share only whole ones.
+pub(super) async fn read_slice(
+    shared: &Arc<ServeState>,
+    digest: Digest,
+    blob: &rows::Blob,
+    range: ByteRange,
+) -> Option<Bytes> {
+    let index = range.start / CHUNK_BYTES;
+    let chunk = ByteRange { start: index * CHUNK_BYTES, end: blob.size.min((index + 1) * CHUNK_BYTES) };
+    let slice = ByteRange { end: range.end.min(chunk.end), ..range };
+    if slice.bytes() > chunk.bytes() / 2
+        || range.bytes() > CHUNK_BYTES
+        || blob.size <= CHUNK_BYTES
+        || !shared.context.cluster.can_relay()
+        || !shared.sliced_chunks.insert((digest, index))
+    {
+        return None;
+    }
+    let holders = Holders { shared: shared.clone(), digest, blob: blob.clone(), hashes: Arc::default() };
+    let source = holders.choose(&Failover::default()).await.filter(|source| !source.path.is_within_region())?;
+    let mut running = shared.fetcher.peers.track_transfer(source.node);
+    let reading = async {
+        let mut read = holders.open(source, chunk, Some(slice)).await?;
+        let proof = read.read_exact(blobs::proof_bytes(chunk.bytes(), slice)).await?;
+        running.record_bytes(proof.len());
+        let verified = holders.hashes.get().and_then(|hashes| hashes.verify_slice(slice, &proof));
+        verified.ok_or_else(|| bad_replica("peer sent corrupt data"))
+    };
+    reading.await.inspect_err(|error| shared.fetcher.peers.record_failure(source.node, &digest, error)).ok()
+}
+
 /// The holders of one blob, as a source of chunks.
 #[derive(Clone)]
 struct Holders {
@@ -123,13 +155,18 @@ impl Holders {
     }
 
     /// Requests a range of whole chunks, and the chunk hashes unless they are known.
-    async fn open(&self, source: Source, ByteRange { start, end }: ByteRange) -> Result<RemoteRead, SourceError> {
+    async fn open(
+        &self,
+        source: Source,
+        ByteRange { start, end }: ByteRange,
+        slice: Option<ByteRange>,
+    ) -> Result<RemoteRead, SourceError> {
         let Holders { shared, digest, blob, hashes } = self;
         let blobs = &shared.context.blobs;
         let known = hashes.get().cloned().or_else(|| blobs.cached_chunk_hashes(blob.size, &blob.root));
         let with_hashes = known.is_none() && blob.size > CHUNK_BYTES;
         let sibling = source.sibling_read(&shared.fetcher, Purpose::Direct);
-        let request = ReadRequest { digest: *digest, start, end, with_hashes, relay: false, sibling };
+        let request = ReadRequest { digest: *digest, start, end, with_hashes, relay: false, sibling, slice };
         let transfer =
             network::route(&shared.context, source.node, &[*digest], CallKind::DirectRead, Priority::Urgent).await?;
         let read = network::read(&shared.context, transfer, request, blob.size).await?;
@@ -180,7 +217,7 @@ impl Request {
         let mut running = self.holders.shared.fetcher.peers.track_transfer(source.node);
         let mut read = match self.stream.take() {
             Some((_, read)) => read,
-            None => self.holders.open(source, self.range).await?,
+            None => self.holders.open(source, self.range, None).await?,
         };
         let length = usize::try_from(CHUNK_BYTES.min(self.range.bytes())).expect("chunk size fits in usize");
         let chunk = read.read_exact(length).await?;

@@ -18,7 +18,7 @@ use futures_util::{StreamExt, stream};
 use runtime::clock::{self, Instant};
 use state::rows;
 
-use super::direct::DirectReader;
+use super::direct::{self, DirectReader};
 use super::{BUCKET_WAIT_MAX, REOPEN_PAUSE, ServeState};
 use crate::fetch::inflight::{FetchOutcome, InflightFetch, Subscription};
 use crate::fetch::transfer;
@@ -35,6 +35,8 @@ const DISK_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// A range counts as one part of a larger download if it is at least this fraction of its offset.
 const DOWNLOAD_PARTS_MAX: u64 = 64;
+/// For each of its own bytes, a range waits for a fetch to bring this many that precede it.
+const LEAD_PER_BYTE: u64 = 8;
 /// Maximum local files tried as a last resort.
 const LOCAL_FALLBACKS_MAX: usize = 8;
 
@@ -247,9 +249,11 @@ fn next_chunk_start(offset: u64) -> u64 {
     (offset / CHUNK_BYTES + 1) * CHUNK_BYTES
 }
 
-/// True if a reader should not wait for a fetch that has staged `written` bytes.
-fn is_too_far_ahead(cursor: u64, written: u64, patient_until: Option<Instant>) -> bool {
-    cursor > written.saturating_add(FAR_AHEAD_BYTES) && patient_until.is_none_or(|until| clock::now() >= until)
+/// True if the reader of a range should not wait for a fetch that has staged `written` bytes. A small range waits for
+/// fewer bytes of others.
+fn is_too_far_ahead(range: ByteRange, written: u64, patient_until: Option<Instant>) -> bool {
+    let lead_max = range.bytes().saturating_mul(LEAD_PER_BYTE).clamp(CHUNK_BYTES, FAR_AHEAD_BYTES);
+    range.start > written.saturating_add(lead_max) && patient_until.is_none_or(|until| clock::now() >= until)
 }
 
 impl Reader {
@@ -375,7 +379,7 @@ impl Reader {
             return Some(fetch.subscribe_client());
         }
         // Without quorum no replica can be committed, so their number must be bounded.
-        if is_too_far_ahead(self.cursor, 0, self.patient_until)
+        if is_too_far_ahead(self.remaining(), 0, self.patient_until)
             || self.shared.fetcher.inflight.uncommitted() >= UNCOMMITTED_MAX
         {
             return None;
@@ -555,6 +559,9 @@ impl Reader {
             }
             ReadSource::Closed => {
                 let rest = ByteRange { start: self.cursor, end: self.end };
+                if let Some(piece) = Box::pin(direct::read_slice(&self.shared, self.digest, &self.blob, rest)).await {
+                    return Ok(Some(piece));
+                }
                 let direct = Box::pin(DirectReader::open(&self.shared, self.digest, &self.blob, rest)).await?;
                 self.source = ReadSource::Direct(direct);
                 return Ok(None);
@@ -587,7 +594,9 @@ async fn read_inflight(
         match state.outcome {
             Some(FetchOutcome::Failed(FetchError::Local { .. })) | Some(FetchOutcome::Complete) => return Ok(None),
             Some(FetchOutcome::Failed(error)) => return Err(error),
-            None if is_too_far_ahead(cursor, state.written, patient_until) => return Ok(None),
+            None if is_too_far_ahead(ByteRange { start: cursor, end }, state.written, patient_until) => {
+                return Ok(None);
+            }
             None => {}
         }
         // Switch to a direct read if the fetch stalls.

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::server_queue::{ReadQueue, send, send_all, send_header};
-use super::server_relay::Relay;
+use super::server_relay::{self, Relay, send_upload};
 use super::sketches::{self, Cells};
 use super::{BUCKET_WAIT_MAX, REOPEN_PAUSE, ServeState, presign, read_error_status, server_sibling, unavailable};
 use crate::context::residency::BARRED;
@@ -29,11 +29,8 @@ use crate::peers::wire::{self as ours, Part, ReadRequest, SmallBlob, SmallReply}
 
 /// The send queue of each stream, in messages of at most `BULK_MESSAGE_BYTES`.
 const QUEUE_MESSAGES: usize = 2;
-/// How long to wait for this node to apply its own replica report, which the requesting peer may have applied first.
-const APPLY_LAG_MAX: Duration = Duration::from_millis(200);
 /// How long a read waits for a slot. The peer then tries another holder, so this is well below its timeout.
 const SLOT_WAIT: Duration = Duration::from_millis(250);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a peer waits for this node's bucket if the blob has other holders.
 const FAILOVER_AFTER: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -142,20 +139,10 @@ impl Server {
         }
     }
 
-    /// Like `find_replica`, but waits briefly for a wanted blob, because the peer's state may be ahead of this node's.
-    async fn await_replica(&self, digest: &Digest) -> Result<ReplicaDescriptor, Status> {
-        let until = clock::now() + APPLY_LAG_MAX;
-        let is_wanted = || self.shared.health.blob_info(digest).is_ok_and(|(info, _)| info.is_wanted());
-        loop {
-            match self.shared.find_replica(digest) {
-                Err(_) if clock::now() < until && is_wanted() => tokio::time::sleep(POLL_INTERVAL).await,
-                copy => return copy,
-            }
-        }
-    }
-
-    async fn read_small(&self, digest: &Digest) -> SmallBlob {
-        let Ok(mut stored) = self.await_replica(digest).await else { return SmallBlob::Absent };
+    async fn read_small(&self, digest: &Digest, until: clock::Instant) -> SmallBlob {
+        let Some(mut stored) = server_relay::await_replica(&self.shared, digest, until).await else {
+            return SmallBlob::Absent;
+        };
         if stored.size >= SMALL_BLOB_BYTES {
             return SmallBlob::Absent;
         }
@@ -169,6 +156,7 @@ impl Server {
             with_hashes: false,
             relay: false,
             sibling: None,
+            slice: None,
         };
         let result = match self.open(&mut stored, &request).await {
             Ok((_, bytes)) => collect(bytes).await,
@@ -194,11 +182,15 @@ impl Server {
 type OpenReplica = (Bytes, Option<ByteStream<ReadError>>);
 
 async fn open(shared: &ServeState, stored: ReplicaDescriptor, request: &ReadRequest) -> Result<OpenReplica, ReadError> {
-    let ReadRequest { start, end, with_hashes, .. } = *request;
+    let ReadRequest { start, end, with_hashes, slice, .. } = *request;
     let hashes = if with_hashes { shared.context.blobs.chunk_hashes(stored).await? } else { Bytes::new() };
     let bytes =
         if start == end { None } else { Some(shared.context.blobs.read(stored, ByteRange { start, end }).await?) };
-    Ok((hashes, bytes))
+    let Some(slice) = slice else { return Ok((hashes, bytes)) };
+    let chunk = collect(bytes).await?;
+    let proof = runtime::spawn_blocking(move || blobs::prove_slice(&chunk, slice)).await;
+    let proof = proof.map_err(|error| ReadError::Storage { detail: error.to_string() })?;
+    Ok((hashes, Some(Box::pin(futures_util::stream::iter([Ok(proof)])))))
 }
 
 async fn collect(bytes: Option<ByteStream<ReadError>>) -> Result<Bytes, ReadError> {
@@ -262,6 +254,12 @@ impl Blobs for Server {
     async fn read(&self, request: Request<wire::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let receivers =
             Vec::from_iter(CallerIdentity::node_of(&request).into_iter().chain(link::relayed_for(&request)));
+        if !request.get_ref().upload.is_empty() {
+            let slot = self.shared.relay_slots.clone().try_acquire_owned();
+            let slot = slot.map_err(|_| Status::resource_exhausted("too many uploads are being relayed"))?;
+            let (shared, request) = (self.shared.clone(), request.into_inner());
+            return Ok(self.respond("relay upload", slot, |queue| send_upload(shared, request, receivers, queue)));
+        }
         let request = ReadRequest::try_from(request.into_inner()).map_err(|error| invalid(&error))?;
         if !self.shared.context.withheld_blobs(&receivers, &[request.digest]).await.map_err(unavailable)?.is_empty() {
             return Err(Status::not_found(BARRED));
@@ -315,13 +313,14 @@ impl Blobs for Server {
         let (queue, replies) = mpsc::channel(QUEUE_MESSAGES);
         let response = self.shared.context.traces.inject(&digests, Response::new(ReceiverStream::new(replies)));
         self.shared.context.tasks.spawn(TaskKind::Transfer, "serve small blobs", async move {
+            let until = clock::now() + server_relay::wait_max(&server.shared);
             for digest in digests {
                 let small = if withheld.contains(&digest) {
                     SmallBlob::Absent
                 } else {
                     tokio::select! {
                         () = server.shared.context.tasks.cancelled() => break,
-                        small = server.read_small(&digest) => small,
+                        small = server.read_small(&digest, until) => small,
                     }
                 };
                 if !send(&queue, Ok(SmallReply { digest, small }.into())).await {
@@ -358,10 +357,14 @@ impl Blobs for Server {
     }
 
     async fn urge(&self, request: Request<wire::UrgeRequest>) -> Result<Response<wire::UrgeReply>, Status> {
-        let wire::UrgeRequest { digests } = request.into_inner();
+        let wire::UrgeRequest { digests, stand_in } = request.into_inner();
         let digests = ours::digests(&digests).map_err(|error| invalid(&error))?;
         let progress = self.shared.fetcher.progress(digests.clone()).await.map_err(unavailable)?;
-        self.shared.fetcher.prioritize(&progress.missing);
+        if stand_in {
+            self.shared.fetcher.stand_in(&progress.missing);
+        } else {
+            self.shared.fetcher.prioritize(&progress.missing);
+        }
         Ok(Response::new(ours::encode_progress(&digests, &progress)))
     }
 

@@ -5,11 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use blobs::handle::{CHECKPOINT_BYTES, SessionKey, StagedReplica};
+use bytes::Bytes;
 use domain::{Algorithm, Digest, NodeId};
-use link::CallingNode;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use link::{CallKind, Priority};
 use prost::Message as _;
 use proto::blobs::stage_request::Part;
-use proto::blobs::{StageKind, StageOptions, StageReply, StageRequest};
+use proto::blobs::{ReadRequest, StageKind, StageOptions, StageReply, StageRequest};
 use runtime::{TaskKind, clock};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -17,16 +19,18 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{ServeState, unavailable};
-use crate::eager::UploadRelay;
+use crate::context::open_uploads::OpenUpload;
 use crate::fetch::pushed::refusal_reason;
 use crate::fetch::staged_replicas::SharedReplica;
 use crate::model::config::{EAGER_IDLE_MAX, STAGE_OPTIONS_KEY, STAGED_BYTES_KEY};
-use crate::peers::wire;
+use crate::peers::{network, wire};
 
 const QUEUED_REPLIES: usize = 16;
 /// How long a replica is kept after its stream has ended. This node may apply the blob's record later than the sender.
 const LINGER: Duration = Duration::from_secs(5);
 const LINGER_POLL: Duration = Duration::from_millis(100);
+/// The pause before a failed read from the previous region is repeated.
+const REREAD_PAUSE: Duration = Duration::from_millis(250);
 /// The most space that a stream leaves to local pushes. With a bucket, it holds only a window of its blob.
 const SPARE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 const SPARE_BYTES_MAX_WITH_BUCKET: u64 = 8 * 1024 * 1024;
@@ -44,8 +48,7 @@ pub(super) async fn begin(
     let options = request.metadata().get_bin(STAGE_OPTIONS_KEY).and_then(|value| value.to_bytes().ok());
     let options = StageOptions::decode(options.unwrap_or_default());
     let options = options.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let sender = request.extensions().get().map(|CallingNode(node)| *node);
-    let mut receiver = Receiver::open(shared, &options, sender).await?;
+    let mut receiver = Receiver::open(shared, &options).await?;
     let (replies, stream) = mpsc::channel(QUEUED_REPLIES);
     let mut response = Response::new(ReceiverStream::new(stream));
     response.metadata_mut().insert(STAGED_BYTES_KEY, receiver.staged_bytes.into());
@@ -67,10 +70,12 @@ pub(super) async fn begin(
 struct Receiver {
     shared: Arc<ServeState>,
     replica: Arc<SharedReplica>,
-    kind: StageKind,
+    session: SessionKey,
+    is_stand_in: bool,
     staged_bytes: u64,
     digest: Option<Digest>,
-    relay: UploadRelay,
+    /// Lets the next region read the bytes.
+    _relayed: Arc<OpenUpload>,
 }
 
 fn replaced() -> Status {
@@ -93,27 +98,21 @@ fn keep_if_fits(blobs: &blobs::Handle, staged: StagedReplica, size_min: u64) -> 
 }
 
 impl Receiver {
-    async fn open(
-        shared: &Arc<ServeState>,
-        options: &StageOptions,
-        sender: Option<NodeId>,
-    ) -> Result<Receiver, Status> {
+    async fn open(shared: &Arc<ServeState>, options: &StageOptions) -> Result<Receiver, Status> {
         let session = SessionKey(options.session[..].try_into().unwrap_or_else(|_| runtime::random::bytes()));
         let kind = options.kind();
         let fetcher = &shared.fetcher;
         let refusal = match kind {
             StageKind::Required | StageKind::Discard => None,
-            StageKind::Background if fetcher.replicas.is_awaited(session) => Some("it is already receiving it"),
-            StageKind::Background | StageKind::Probe => refusal_reason(fetcher, kind == StageKind::Background),
+            StageKind::Background | StageKind::Probe | StageKind::Relayed => {
+                refusal_reason(fetcher, kind == StageKind::Relayed)
+            }
         };
         if let Some(reason) = refusal {
             return Err(Status::failed_precondition(format!("this node refuses the upload because {reason}")));
         }
-        let replica = Arc::new(SharedReplica {
-            is_awaited: (kind != StageKind::Background).into(),
-            sender,
-            ..SharedReplica::default()
-        });
+        let is_awaited = matches!(kind, StageKind::Required | StageKind::Probe).into();
+        let replica = Arc::new(SharedReplica { is_awaited, ..SharedReplica::default() });
         let mut data = replica.data.lock().await;
         let mut previous = fetcher.replicas.replace(session, &replica).await;
         previous.take_if(|_| options.resume_max == 0).into_iter().for_each(StagedReplica::discard);
@@ -130,32 +129,46 @@ impl Receiver {
             staged.admit(size).await.map_err(unavailable)?;
         }
         let staged_bytes = staged.length();
+        replica.length.store(staged_bytes, Ordering::Relaxed);
         let reader = replica.reader.get_or_init(|| staged.reader()).clone();
-        let relay = UploadRelay::new(&shared.context, session, reader, staged_bytes, options);
+        let _relayed = shared.context.open_uploads.insert(session, reader, options.repository.clone());
+        let is_stand_in = options.stand_in;
         *data = Some(staged);
         drop(data);
-        Ok(Receiver { shared: shared.clone(), replica, kind, staged_bytes, digest: None, relay })
+        Ok(Receiver { shared: shared.clone(), replica, session, is_stand_in, staged_bytes, digest: None, _relayed })
     }
 
     async fn receive(&mut self, mut parts: Streaming<StageRequest>, replies: &Replies) -> Result<(), Status> {
         let timed_out = |_| Status::deadline_exceeded("timed out waiting for the sender");
+        let mut source = None;
+        let mut relayed = stream::pending().boxed();
         loop {
-            let next = self.replica.replaced.run_until_cancelled(timeout(EAGER_IDLE_MAX * 2, parts.message())).await;
-            let Some(request) = next.ok_or_else(replaced)?.map_err(timed_out)?? else { return Ok(()) };
-            let needs_more = match request.part {
+            let part = tokio::select! {
+                biased;
+                () = self.replica.replaced.cancelled() => return Err(replaced()),
+                request = timeout(EAGER_IDLE_MAX * 2, parts.message()) => match request.map_err(timed_out)?? {
+                    Some(request) => request.part,
+                    None => return Ok(()),
+                },
+                data = relayed.next() => data.map(Part::Data),
+            };
+            let needs_more = match part {
                 Some(Part::Data(data)) if data.is_empty() => true,
                 Some(Part::Data(data)) => self.append(data).await?,
                 // A reply without new bytes acknowledges the digest.
                 Some(Part::Digest(raw)) => {
                     self.offer(wire::digest(&raw).map_err(|error| Status::invalid_argument(error.to_string()))?)
                 }
+                Some(Part::Source(next)) => {
+                    self.replica.is_awaited.store(next.is_awaited, Ordering::Relaxed);
+                    if source.replace(next.node) != Some(next.node) {
+                        relayed = self.read_from(NodeId(next.node));
+                    }
+                    continue;
+                }
                 None => return Err(Status::invalid_argument("unknown part")),
             };
             self.replica.length.store(self.staged_bytes, Ordering::Relaxed);
-            self.relay.publish(self.staged_bytes, self.digest);
-            if let Some(chain) = request.relay.filter(|_| needs_more) {
-                self.relay.set_chain(chain.nodes.into_iter().map(NodeId).collect());
-            }
             let reply = StageReply { staged_bytes: self.staged_bytes, done: !needs_more };
             let is_sent = timeout(EAGER_IDLE_MAX, replies.send(Ok(reply))).await.map_err(timed_out)?.is_ok();
             if reply.done || !is_sent {
@@ -165,14 +178,7 @@ impl Receiver {
     }
 
     /// Returns false if a fetch has taken the replica over.
-    async fn append(&mut self, data: bytes::Bytes) -> Result<bool, Status> {
-        if self.kind == StageKind::Background {
-            // The sender's window follows the acknowledgements, so delaying them limits its rate.
-            let start = self.shared.fetcher.rate_limiter.reserve(data.len() as u64);
-            if start > clock::now() {
-                tokio::time::sleep_until(start).await;
-            }
-        }
+    async fn append(&mut self, data: Bytes) -> Result<bool, Status> {
         let mut shared = self.replica.data.lock().await;
         // Move the replica out of the mutex, so that a failed or cancelled write drops it.
         let Some(replica) = shared.take() else {
@@ -190,6 +196,7 @@ impl Receiver {
         let is_local = self.shared.health.blob_info(&digest).is_ok_and(|(info, _)| info.is_local());
         if !is_local {
             self.shared.fetcher.replicas.offer(digest, &self.replica);
+            self.shared.fetcher.stand_in(Some(digest).filter(|_| self.is_stand_in).as_slice());
         }
         !is_local
     }
@@ -212,9 +219,54 @@ impl Receiver {
                 _ => tokio::time::sleep(LINGER_POLL).await,
             }
         }
-        if self.relay.is_running() && self.digest.is_some() {
-            // The next region still needs the last bytes and the digest.
-            self.replica.replaced.run_until_cancelled(tokio::time::sleep_until(deadline)).await;
-        }
     }
+
+    /// The rest of the upload, from the previous region of the chain. Failed reads are repeated without a deadline of
+    /// their own: the origin watches the progress, and names another source or ends its call.
+    fn read_from(&self, source: NodeId) -> BoxStream<'static, Bytes> {
+        let (queue, pieces) = mpsc::channel(1);
+        let (shared, replica) = (self.shared.clone(), self.replica.clone());
+        let upload = Bytes::copy_from_slice(&self.session.0);
+        let mut request = ReadRequest { upload, start: self.staged_bytes, ..ReadRequest::default() };
+        let reading = async move {
+            loop {
+                if read_range(&shared, &replica, source, &mut request, &queue).await.is_none() {
+                    tokio::time::sleep(REREAD_PAUSE).await;
+                }
+            }
+        };
+        stream::select(ReceiverStream::new(pieces), stream::once(reading)).boxed()
+    }
+}
+
+/// Reads as much as the bandwidth limit allows now, and advances `request`. `None` if the read ends early.
+async fn read_range(
+    shared: &ServeState,
+    replica: &SharedReplica,
+    source: NodeId,
+    request: &mut ReadRequest,
+    queue: &mpsc::Sender<Bytes>,
+) -> Option<()> {
+    let is_urgent = || replica.is_awaited.load(Ordering::Relaxed) || replica.is_urgent.load(Ordering::Relaxed);
+    let limiter = &shared.fetcher.rate_limiter;
+    let length = if is_urgent() { u64::MAX } else { limiter.request_bytes_max() };
+    // The upload may end before the range does, so its bytes are charged as they arrive.
+    let start_at = limiter.reserve(0);
+    while clock::now() < start_at && !is_urgent() {
+        tokio::time::sleep(LINGER_POLL).await;
+    }
+    request.end = request.start.saturating_add(length);
+    let transfer =
+        network::transfer(&shared.context, source, CallKind::Download, Priority::urgent_if(is_urgent())).ok()?;
+    let mut replies = network::transfer_client(&transfer).read(request.clone()).await.ok()?.into_inner();
+    while request.start < request.end {
+        let wire::Part::Data(data) = replies.message().await.ok()??.try_into().ok()? else { return None };
+        request.start += data.len() as u64;
+        if !is_urgent() {
+            limiter.reserve(data.len() as u64);
+        }
+        transfer.set_priority(Priority::urgent_if(is_urgent()));
+        queue.send(data).await.ok()?;
+    }
+    Some(())
 }

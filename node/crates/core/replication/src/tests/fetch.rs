@@ -429,11 +429,8 @@ async fn origin_sends_relayed_blob_about_once() {
 async fn fetch_falls_back_from_idle_relay_to_holder() {
     let cluster = TestCluster::new();
     let origin = Node::start(&cluster, 1).await;
-    // Nodes 2 and 3 want all blobs, but only 3 fetches. For some blobs, 2 is its predecessor in the relay chain.
-    let change = |config: &mut crate::model::config::Config| {
-        config.first_byte_ms_max = 400;
-        config.relay_timeout_ms = 300;
-    };
+    // Nodes 2 and 3 want all blobs, but only 3 fetches. Node 2 is its predecessor in the relay chain.
+    let change = |config: &mut crate::model::config::Config| config.first_byte_ms_max = 400;
     let (idle, busy) = (Node::with_config(&cluster, 2, change).await, Node::with_config(&cluster, 3, change).await);
     for number in 0..8 {
         for size in [9_000, 2 * MIB] {

@@ -59,7 +59,7 @@ pub(crate) struct FakeState {
     pub(crate) cut_links: BTreeSet<(NodeId, NodeId)>,
     /// Every report, in order.
     pub(crate) reports: Vec<Command>,
-    /// This many upcoming `round_trip` calls panic.
+    /// Unless this is 0, the next `is_paused` call panics.
     pub(crate) panics: usize,
     /// Reports succeed, but change no rows.
     pub(crate) is_log_stopped: bool,
@@ -225,6 +225,8 @@ impl Cluster for FakeCluster {
             shared_replica: None,
             holders: holding.map(|((_, node), _)| *node).filter(|node| *node != self.node).collect(),
             wanted_since_ms: is_wanted.then(|| rows.since_ms.get(digest).copied().unwrap_or_default()),
+            is_handoff: false,
+            origin: rows.holders.keys().find(|(held, _)| held == digest).map(|(_, node)| (*node, 0)),
             revision: Revision(if rows.is_log_stopped { 0 } else { rows.reports.len() as u64 }),
         })
     }
@@ -326,6 +328,8 @@ impl Cluster for FakeCluster {
     }
 
     fn is_paused(&self) -> bool {
+        let panics = std::mem::take(&mut self.test_cluster.rows().panics);
+        assert!(panics == 0, "injected panic");
         self.test_cluster.rows().paused
     }
 
@@ -338,7 +342,7 @@ impl Cluster for FakeCluster {
             rule.is_met(rows.holders.keys().filter(|(held, _)| held == digest).map(|(_, node)| member_of(*node)))
         };
         let digests = digests.iter().filter(|digest| !is_met(digest)).copied().collect();
-        Ok(Shortfall { digests, need: rule.need(), awaits_backfill: false, is_unsatisfiable: !rule.is_attainable() })
+        Ok(Shortfall { digests, need: rule.need(), is_unsatisfiable: !rule.is_attainable(), ..Shortfall::default() })
     }
 
     fn would_meet(&self, requirement: &DurabilityRequirement, nodes: &[NodeId]) -> Result<bool, view::Error> {
@@ -364,7 +368,7 @@ impl Cluster for FakeCluster {
         Ok(ReplicaCount { held: held.min(limit), is_exact: held < limit })
     }
 
-    fn storage_nodes(&self) -> Result<Vec<Peer>, view::Error> {
+    fn nodes(&self) -> Result<Vec<Peer>, view::Error> {
         let rows = self.test_cluster.rows();
         let peer = |node: &NodeId| Peer {
             node: *node,
@@ -374,6 +378,7 @@ impl Cluster for FakeCluster {
             has_partial_store: rows.bucket.contains(node),
             is_paused: false,
             is_ready: *node != self.node || !rows.lagging_rows.contains(node),
+            is_witness: false,
         };
         Ok(rows.addresses.keys().map(peer).collect())
     }
@@ -422,13 +427,6 @@ impl Cluster for FakeCluster {
     }
 
     fn round_trip(&self, node: NodeId) -> Option<Duration> {
-        let panics = {
-            let mut rows = self.test_cluster.rows();
-            let panics = rows.panics;
-            rows.panics = panics.saturating_sub(1);
-            panics
-        };
-        assert!(panics == 0, "injected panic");
         Some(self.test_cluster.rows().round_trips.get(&node).copied().unwrap_or(Duration::from_millis(1)))
     }
 

@@ -20,11 +20,11 @@ async fn with_limited_region() -> (Arc<TestCluster>, [Node; 3]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn upload_is_streamed_to_the_region_without_a_limit() {
+async fn region_with_a_limit_comes_last_and_reads_only_one_chunk_ahead_of_it() {
     let (_cluster, [origin, limited, other]) = with_limited_region().await;
     let _running = upload(&origin, &content(3 * MIB, 60), None).await;
     await_staged(&other, 3 * MIB).await;
-    await_staged(&limited, 0).await;
+    await_staged(&limited, MIB).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,6 +17,7 @@
 //!
 //! A member that has siblings leaves its region behind, which must keep its replicas. The cursor therefore also waits
 //! until the siblings have each blob. It never rewinds for that: a later push did not count the leaving member.
+//! It waits in the same way for the owners of the blobs that the member holds as a stand-in.
 
 use domain::injected::{Bug, is_active};
 use domain::{Digest, MemberId, RegionId};
@@ -24,7 +25,7 @@ use domain::{Digest, MemberId, RegionId};
 use super::durability::check_policies_without;
 use super::members::has_ready_member_except;
 use super::{ApplyContext, ApplyError, ApplyResult};
-use crate::level::{PLACEMENT_LEVEL, SAFETY_LEVEL};
+use crate::level::{HANDOFF_LEVEL, PLACEMENT_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{GroupingRefusal, InvalidCommand, Outcome, Refusal};
 use crate::rows::{Blob, Decommission, Holder, MemberState, Placement, Requirement};
 use crate::table::Error;
@@ -98,7 +99,9 @@ impl ApplyContext<'_> {
                 }
                 (count, bytes) = (count + 1, bytes + blob.size);
                 digests.push(*digest);
-            } else if blocker.is_none() && handover.is_pending(self.state, digest, blob)? {
+            } else if blocker.is_none()
+                && (handover.is_pending(self.state, digest, blob)? || awaits_owner(self.state, member, digest, blob)?)
+            {
                 blocker = Some(*digest);
             }
         }
@@ -280,6 +283,22 @@ fn has_last_replica(
     Ok(holders.iter().any(|holder| holder.is_local_to(member)) && !holders.iter().any(is_elsewhere))
 }
 
+/// True if the member holds a referenced blob outside its placement, and a ready region of that placement lacks it.
+fn awaits_owner(state: &impl ReadState, member: MemberId, digest: &Digest, blob: &Blob) -> Result<bool, Error> {
+    let targets = state.target_members(digest)?;
+    if blob.references == 0 || targets.includes(member) || !state.is_level_active(HANDOFF_LEVEL)? {
+        return Ok(false);
+    }
+    let holders = state.holders(digest)?;
+    let domains = state.failure_domains()?;
+    let has_replica = |owner| holders.iter().any(|holder| domains.region_of(holder.member) == domains.region_of(owner));
+    Ok(holders.iter().any(|holder| holder.is_local_to(member))
+        && domains
+            .ready(&Placement::Everywhere)
+            .into_iter()
+            .any(|owner| targets.includes(owner) && !has_replica(owner)))
+}
+
 /// True if another reachable member is a target for the blob and will therefore fetch it.
 fn has_other_target(
     state: &impl ReadState,
@@ -316,7 +335,8 @@ pub(crate) fn decommission_blocker(
         return Ok(Some(next));
     }
     if let Some(blob) = state.blob(&next)?
-        && SiblingHandover::new(state, member, &decommission.unreachable)?.is_pending(state, &next, &blob)?
+        && (SiblingHandover::new(state, member, &decommission.unreachable)?.is_pending(state, &next, &blob)?
+            || awaits_owner(state, member, &next, &blob)?)
     {
         return Ok(Some(next));
     }

@@ -7,17 +7,27 @@ use domain::{Durability, MemberId};
 use super::{ApplyContext, ApplyError};
 use crate::access::covers;
 use crate::command::SetPolicy;
-use crate::level::{PLACEMENT_LEVEL, SAFETY_LEVEL};
+use crate::level::{HANDOFF_LEVEL, PLACEMENT_LEVEL, SAFETY_LEVEL};
 use crate::outcome::InvalidCommand;
 use crate::rows::{FailureDomains, Placement, Policy};
-use crate::table::Error;
 use crate::table::read::ReadState;
+use crate::table::remote::FlagRow;
+use crate::table::{Error, space};
 
 /// A prefix that has its own placement and inherits its durability.
 pub(super) struct PlacedPolicy {
     prefix: String,
     placement: Placement,
     durability: Durability,
+}
+
+/// True if other regions may hold the blobs of `name` while regions of its placement are down.
+pub(crate) fn allows_stand_ins(state: &impl ReadState, name: &str, durability: Durability) -> Result<bool, Error> {
+    if !durability.allows_stand_ins() || !state.is_level_active(HANDOFF_LEVEL)? {
+        return Ok(false);
+    }
+    let (_, FlagRow(is_strict)) = state.effective(name, space::residency)?;
+    Ok(!is_strict || state.effective_placement(name)?.1 == Placement::Everywhere)
 }
 
 /// Refuses a durability that needs more replicas than the staying regions can hold.

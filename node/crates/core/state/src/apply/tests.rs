@@ -35,6 +35,7 @@ mod scope;
 mod shared_bucket;
 mod siblings;
 mod sites;
+mod stand_ins;
 mod tags;
 mod team_events;
 mod team_policy;

@@ -45,13 +45,14 @@ pub(super) struct ValidatedPut {
     pub(super) annotations: Option<String>,
 }
 
-/// Validates a push that `origin_member` received.
+/// Validates a push that `origin_member` received. Stand-ins count only for the members that are down.
 pub(super) fn validate_put(
     state: &impl ReadState,
     put: &PutManifest,
     origin_member: MemberId,
     rules: &Rules,
     ingest: Option<&Ingest>,
+    is_down: &dyn Fn(MemberId) -> bool,
 ) -> Result<ValidatedPut, ApplyError> {
     check_limits(put, rules)?;
     let annotations = annotations(put)?;
@@ -101,7 +102,11 @@ pub(super) fn validate_put(
     let (_, placement) = state.effective_placement(put.repository.as_str())?;
     // Such a manifest needs no children at all, and a pull is waiting for it.
     if !is_on_demand && !is_replay {
-        let requirement = state.failure_domains()?.for_blobs(policy.durability, &placement, Some(origin_member));
+        let domains = state.failure_domains()?;
+        let mut requirement = domains.for_blobs(policy.durability, &placement, Some(origin_member));
+        if super::durability::allows_stand_ins(state, put.repository.as_str(), policy.durability)? {
+            requirement = domains.with_stand_ins(requirement, is_down);
+        }
         check_durability(&children, &requirement)?;
     }
     Ok(ValidatedPut { children, tags, existing, annotations })

@@ -88,7 +88,8 @@ impl FailureDomains {
                 members.retain(|member| self.region_of(*member) == home);
             }
             let domains = members.into_iter().map(|member| (member, self.replica_domain(member))).collect();
-            Requirement { need, domains, is_within_region: false, is_attainable: need <= self.capacity(placement) }
+            let is_attainable = need <= self.capacity(placement);
+            Requirement { need, domains, is_attainable, ..Requirement::default() }
         };
         if is_active(Bug::CountOneCopy) {
             requirement.need = 1;
@@ -101,17 +102,38 @@ impl FailureDomains {
         requirement
     }
 
+    /// Lets other regions, including witnesses, hold the replicas that a rule of [`Self::for_blobs`] lacks because
+    /// members are down. A placement that could not meet the rule anyway gets no stand-ins.
+    pub fn with_stand_ins(&self, mut rule: Requirement, is_down: &dyn Fn(MemberId) -> bool) -> Requirement {
+        let up = rule.count(rule.members().filter(|member| !is_down(*member)));
+        if up >= rule.need || rule.is_within_region || !rule.is_met(rule.members()) {
+            return rule;
+        }
+        rule.stand_ins_max = rule.need - up;
+        for (id, _) in self.0.iter().filter(|(_, member)| member.is_ready && member.is_staying) {
+            if !rule.domains.contains_key(id) {
+                rule.domains.insert(*id, self.storage_domain(*id));
+                rule.stand_ins.push(*id);
+            }
+        }
+        rule
+    }
+
     /// The logs that must have a write. The placement decides how many regions are needed, but every ready region
-    /// counts, because all of them have the metadata. Logs are on disks, so buckets do not matter.
+    /// counts, because all of them have the metadata. So does a witness, wherever it could stand in for blobs. Logs are
+    /// on disks, so buckets do not matter.
     pub fn for_log(&self, durability: Durability, placement: &Placement) -> Requirement {
         let regions = self.ready(placement).into_iter().map(|member| self.region_domain(member));
         let need = durability.required_replicas(count_distinct(regions));
         let entry = |member: MemberId| {
             (member, if is_active(Bug::CountSiblingLogs) { Domain::Member(member) } else { self.region_domain(member) })
         };
-        let domains = self.ready(&Placement::Everywhere).into_iter().map(entry).collect();
+        let counts = |(_, member): &(&MemberId, &MemberDomain)| {
+            member.is_ready && member.is_staying && (!member.is_witness || durability.allows_stand_ins())
+        };
+        let domains = self.0.iter().filter(counts).map(|(id, _)| entry(*id)).collect();
         let staying = count_distinct(self.placed(&Placement::Everywhere).map(|(_, member)| member.region));
-        Requirement { need, domains, is_within_region: false, is_attainable: need <= staying }
+        Requirement { need, domains, is_attainable: need <= staying, ..Requirement::default() }
     }
 
     /// Two replicas among these members of one region, or one if there is only one member. They must be in different
@@ -124,7 +146,7 @@ impl FailureDomains {
         let entry = |member: MemberId| (member, if has_two_zones { zone(member) } else { Domain::Member(member) });
         let domains: BTreeMap<MemberId, Domain> = members.iter().copied().map(entry).collect();
         let need = count_distinct(domains.values()).min(2);
-        Requirement { need, domains, is_within_region: true, is_attainable: true }
+        Requirement { need, domains, is_within_region: true, is_attainable: true, ..Requirement::default() }
     }
 
     /// The members of a placement whose replicas count.
@@ -167,11 +189,14 @@ impl FailureDomains {
 }
 
 /// How many independent replicas a write needs, and which members can provide them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Requirement {
     need: u32,
     /// The members that count.
     domains: BTreeMap<MemberId, Domain>,
+    /// Those of them that are outside the placement. Together they count for at most `stand_ins_max` replicas.
+    stand_ins: Vec<MemberId>,
+    stand_ins_max: u32,
     is_within_region: bool,
     is_attainable: bool,
 }
@@ -183,7 +208,24 @@ impl Requirement {
 
     /// How many independent replicas these members have. Ignores those that do not count.
     pub fn count(&self, holders: impl IntoIterator<Item = MemberId>) -> u32 {
-        count_distinct(holders.into_iter().filter_map(|member| self.domains.get(&member)))
+        self.count_members(&Vec::from_iter(holders))
+    }
+
+    fn count_members(&self, holders: &[MemberId]) -> u32 {
+        let count = |with_stand_ins: bool| {
+            let counted = holders.iter().filter(|member| with_stand_ins || !self.is_stand_in(**member));
+            count_distinct(counted.filter_map(|member| self.domains.get(member)))
+        };
+        count(true).min(count(false) + self.stand_ins_max)
+    }
+
+    pub fn is_stand_in(&self, member: MemberId) -> bool {
+        self.stand_ins.contains(&member)
+    }
+
+    /// How many of the replicas must be in stand-ins.
+    pub fn stand_ins_needed(&self) -> u32 {
+        self.stand_ins_max
     }
 
     pub fn is_met(&self, holders: impl IntoIterator<Item = MemberId>) -> bool {

@@ -563,7 +563,7 @@ fn cache_policy() -> Policy {
 pub(crate) struct TargetMembers {
     /// `None` means all members.
     listed: Option<BTreeSet<MemberId>>,
-    /// Always excluded, because they store no blobs.
+    /// Always excluded, because they are in no placement.
     witnesses: Vec<MemberId>,
 }
 

@@ -99,6 +99,11 @@ impl View {
         Ok(rows.into_iter().map(|(prefix, FlagRow(is_strict))| (prefix, is_strict)).collect())
     }
 
+    /// True if other regions may hold the blobs of `name` while regions of its placement are down.
+    pub fn allows_stand_ins(&self, name: &str) -> Result<bool, Error> {
+        Ok(crate::apply::allows_stand_ins(&self.rows, name, self.rows.effective_policy(name)?.1.durability)?)
+    }
+
     /// Returns the only regions that may handle the blobs of `name`, or `None` if all may.
     pub fn resident_regions(&self, name: &str) -> Result<Option<BTreeSet<RegionId>>, Error> {
         if !self.residency(name)?.1 {

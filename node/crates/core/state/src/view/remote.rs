@@ -145,14 +145,15 @@ impl View {
         Ok(apply::push_refusal(&self.rows, repository)?)
     }
 
-    /// Like [`View::dry_run_put`], for any writer.
+    /// Like [`View::dry_run_put`], for any writer. Stand-ins count for the members that are `down`.
     pub fn dry_run_ingest(
         &self,
         put: &PutManifest,
         origin_member: MemberId,
         ingest: Option<&Ingest>,
+        down: &[MemberId],
     ) -> Result<Option<Refusal>, Error> {
-        Ok(apply::dry_run_put(&self.rows, put, origin_member, ingest)?)
+        Ok(apply::dry_run_put(&self.rows, put, origin_member, ingest, down)?)
     }
 
     /// Returns the effective setting of a repository or prefix.

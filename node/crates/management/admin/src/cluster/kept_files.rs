@@ -5,6 +5,8 @@ use consensus::{Origin, ReadConsistency};
 use domain::units::format_size;
 use domain::{Digest, MemberId, NodeId};
 use futures_util::future::join_all;
+use itertools::Itertools as _;
+use proto::admin::HeldBlobs;
 use replication::handle::{FileCount, FormerParts, KeptFiles};
 use state::rows::{FailureDomains, MemberState};
 use state::view::{Error as StateError, View};
@@ -22,9 +24,31 @@ fn describe(count: &FileCount) -> String {
     format!("{} {noun} ({})", count.files, format_size(count.bytes))
 }
 
-pub(crate) fn warnings(kept: &KeptFiles) -> Vec<Problem> {
+/// What this node holds for other members.
+pub(crate) fn held(services: &Services, kept: &KeptFiles) -> Vec<HeldBlobs> {
+    let describe = |(owner, count): &(MemberId, FileCount)| {
+        let owner = services.metadata.local_view().ok()?.member(*owner).ok()??.name.to_string();
+        let holder = services.metadata.own_member().name.to_string();
+        Some(HeldBlobs { holder, owner, blobs: count.files, bytes: count.bytes })
+    };
+    kept.held.iter().filter_map(describe).collect()
+}
+
+pub(crate) fn unfit_warning(services: &Services) -> Option<Problem> {
+    let (digest, size) = services.replication.unfit_blob()?;
+    Some(ProblemCode::BlobDoesNotFit.with(format!(
+        "cannot store {digest}: it has {}, and the disk has {} outside its reserve",
+        format_size(size),
+        format_size(services.blobs.space().headroom())
+    )))
+}
+
+pub(crate) fn warnings(kept: &KeptFiles, held: &[HeldBlobs]) -> Vec<Problem> {
     let deferred = kept.cause.as_ref().map(|cause| {
-        ProblemCode::DeletionDeferred.with(format!("the deletion of {} is deferred: {cause}", describe(&kept.deferred)))
+        let owners = held.iter().map(|it| format!("{} ({})", it.owner, format_size(it.bytes))).join(" and ");
+        let role = if owners.is_empty() { String::new() } else { format!("stands in for {owners}, so ") };
+        let files = describe(&kept.deferred);
+        ProblemCode::DeletionDeferred.with(format!("{role}the deletion of {files} is deferred: {cause}"))
     });
     let unconfirmed = kept.is_unconfirmed.then(|| {
         ProblemCode::RestoreUnconfirmed.with(format!(

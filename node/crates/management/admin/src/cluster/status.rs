@@ -47,7 +47,10 @@ pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResp
         status.warnings = [events::warnings(&services), status.warnings].concat();
         fill_metadata(&mut status, &services);
         fill_replication(&mut status, &services);
-        status.warnings.extend(kept_files::warnings(&services.replication.deletion_guard().kept_files()));
+        let kept = services.replication.deletion_guard().kept_files();
+        status.held = kept_files::held(&services, &kept);
+        status.warnings.extend(kept_files::warnings(&kept, &status.held));
+        status.warnings.extend(kept_files::unfit_warning(&services));
         status.warnings.extend(crate::images::uploads::disk_warning(&services));
         status.warnings.extend(services.replication.watermark_failure().as_deref().map(kept_files::watermark_warning));
         status.warnings.extend(kept_files::part_warnings(&services.replication.former_parts()));

@@ -242,8 +242,9 @@ fn explain(services: &Services, target: &Target, refusal: Refusal) -> Error {
 
 async fn await_durability(services: &Services, repository: &RepositoryName, revision: Revision) -> Result<(), Error> {
     let writes = &services.metadata.writes;
-    let Some(need) = writes.required_log_replicas(repository)? else { return Ok(()) };
-    writes.wait_for_log_replicas(revision, need, clock::now() + DURABILITY_WAIT).await.map_err(|have| {
+    let Some(required) = writes.required_log_replicas(repository)? else { return Ok(()) };
+    writes.wait_for_log_replicas(revision, required, clock::now() + DURABILITY_WAIT).await.map_err(|have| {
+        let need = required.need;
         let message = format!("the change is applied, but only {have} of the {need} required regions have stored it");
         let hint = Remedy::command("it reaches the other regions when they return; see `cluster-cli status`");
         Error::new(ErrorKind::OutcomeUnknown, message, hint)

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use domain::NodeId;
 use parking_lot::Mutex;
+use proto::admin::HeldBlobs;
 
 use self::conditions::{Conditions, NodeCondition};
 pub use self::report::Report;
@@ -31,6 +32,7 @@ use crate::types::NodeStatusResponse;
 #[derive(Default)]
 pub struct Availability {
     conditions: Mutex<Arc<Conditions>>,
+    held: Mutex<Vec<(NodeId, HeldBlobs)>>,
     pub(crate) tracker: Arc<tokio::sync::Mutex<Tracker>>,
     pub(crate) report: Arc<Mutex<Arc<Report>>>,
 }
@@ -38,11 +40,20 @@ pub struct Availability {
 impl Availability {
     /// Records a node's status, or with `None` that it did not answer.
     pub(crate) fn observe(&self, node: NodeId, status: Option<&NodeStatusResponse>) {
+        let mut held = self.held.lock();
+        held.retain(|(other, _)| *other != node);
+        held.extend(status.iter().flat_map(|status| &status.held).map(|blobs| (node, blobs.clone())));
+        drop(held);
         let condition = NodeCondition::of(status);
         let mut conditions = self.conditions.lock();
         if *conditions.of(node) != condition {
             Arc::make_mut(&mut conditions).0.insert(node, condition);
         }
+    }
+
+    /// What the running nodes hold for other members.
+    pub(crate) fn held(&self) -> Vec<HeldBlobs> {
+        self.held.lock().iter().map(|(_, blobs)| blobs.clone()).collect()
     }
 
     pub(crate) fn conditions(&self) -> Arc<Conditions> {

@@ -61,7 +61,7 @@ fn form(request: &PageRequest, status: &Status, error: Option<&str>) -> Page {
             .placeholder("-33.87,151.21")
             .help("Latitude and longitude. Not needed if the name is a well-known city or cloud region."),
         Field::checkbox("witness", "Join as a witness", request.is_checked("witness"))
-            .help("A witness votes but stores no blobs. Use it as a tiebreaker between two regions."),
+            .help("A witness votes, and stores blobs only while a region is down. Use it beside two regions."),
         Field::hidden("taken", taken.join(" ")),
     ];
     let body = html! {
@@ -87,7 +87,11 @@ fn commands(request: &PageRequest, plan: &Plan, peer: &Node) -> Markup {
 }
 
 fn follow(status: &Status, region: &Region) -> Markup {
-    let service = if region.witness { "It votes, but stores no blobs." } else { "It serves pulls and pushes." };
+    let service = if region.witness {
+        "It votes, and stores blobs only while a region is down."
+    } else {
+        "It serves pulls and pushes."
+    };
     let progress = html! {
         @if let Some(bar) = figures::progress(region) {
             (bar)

@@ -62,7 +62,7 @@ fn risk_card(status: &Status, region: &Region, figures: &RegionFigures, risk: &A
     let loss = risk.scan.as_ref().map(|scan| &scan.loss);
     let body = html! {
         div.findings {
-            @if let Some(loss) = loss { (blob_outcome(region, loss)) }
+            @if let Some(loss) = loss { (blob_outcome(loss)) }
             @if status.regions.len() == 1 {
                 (ui::notice(Tone::Warning, "Tags and settings would be lost", "This is the only region.",
                     "Add regions, or keep a copy from `cluster-cli backup` elsewhere."))
@@ -78,7 +78,7 @@ fn risk_card(status: &Status, region: &Region, figures: &RegionFigures, risk: &A
     ui::card_with(&format!("If {} were destroyed now", region.name), &description, html! {}, body)
 }
 
-fn blob_outcome(region: &Region, loss: &Loss) -> Markup {
+fn blob_outcome(loss: &Loss) -> Markup {
     html! {
         @if loss.blobs > 0 {
             (ui::notice(Tone::Warning, &format!("{} would be lost", ui::format_size(loss.bytes)),
@@ -90,8 +90,7 @@ fn blob_outcome(region: &Region, loss: &Loss) -> Markup {
                 &format!("All other replicas of {} are unreachable.", figures::blobs(loss.unconfirmed_blobs)),
                 "Restore the unreachable regions."))
         } @else if loss.blobs == 0 {
-            @let cause = if region.witness { "A witness passes all blobs on." } else { "No blob is stored only here." };
-            (ui::notice(Tone::Good, "No image would be lost", cause, ""))
+            (ui::notice(Tone::Good, "No image would be lost", "No blob is stored only here.", ""))
         }
     }
 }

@@ -98,10 +98,11 @@ async fn siblings_do_not_satisfy_a_durability_of_two_regions() {
     let revision = write(&nodes[0], put(1, "latest", 10)).await.revision;
     until("the write is applied locally", async || nodes[0].handle().quorum().applied >= revision).await;
     let writes = nodes[0].handle().writes.clone();
-    assert_eq!(writes.required_log_replicas(&RepositoryName::parse("team/api").unwrap()).unwrap(), Some(2));
-    assert!(writes.wait_for_log_replicas(revision, 2, clock::now()).await.is_err());
+    let required = writes.required_log_replicas(&RepositoryName::parse("team/api").unwrap()).unwrap().unwrap();
+    assert_eq!(required.need, 2);
+    assert!(writes.wait_for_log_replicas(revision, required, clock::now()).await.is_err());
     nodes[2].start().await;
-    assert_eq!(writes.wait_for_log_replicas(revision, 2, clock::now() + TIMEOUT).await, Ok(()));
+    assert_eq!(writes.wait_for_log_replicas(revision, required, clock::now() + TIMEOUT).await, Ok(()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

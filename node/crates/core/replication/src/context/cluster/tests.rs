@@ -32,7 +32,7 @@ fn targets(domains: &FailureDomains, durability: Durability, digest: &Digest, do
 
 /// The number of replicas that are needed, and the sorted node ids of each group.
 fn groups(domains: &FailureDomains, durability: Durability) -> (usize, Vec<Vec<u64>>) {
-    let ReplicaTargets { needed, groups } = targets(domains, durability, &Digest::Sha256([1; 32]), 0);
+    let ReplicaTargets { needed, groups, .. } = targets(domains, durability, &Digest::Sha256([1; 32]), 0);
     (needed, groups.iter().map(|group| group.iter().map(|node| node.0).sorted().collect()).collect())
 }
 

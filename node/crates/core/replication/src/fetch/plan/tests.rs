@@ -19,7 +19,7 @@ fn candidate(byte: u8, size: u64) -> Candidate {
         rank: UNRANKED,
         retry_at_ms: 0,
         holders: vec![A],
-        other_fetchers: Vec::new(),
+        predecessor: None,
     }
 }
 

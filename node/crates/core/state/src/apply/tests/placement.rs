@@ -153,8 +153,8 @@ fn only_placement_regions_count_for_durability() {
     let mut fixture = Fixture::three_regions();
     fixture.set_placement("eu", regions(&[1, 2]));
     fixture.record("eu", 7, 3);
-    let refusal = fixture.put_refused(put("eu", 100, &[7], &["t"]));
-    assert_eq!(refusal, Refusal::NotYetDurable { digests: vec![digest(7)], have: 0, need: 2 });
+    let refusal = fixture.view().dry_run_put(&put("eu", 100, &[7], &["t"]), MemberId(3)).unwrap();
+    assert_eq!(refusal, Some(Refusal::NotYetDurable { digests: vec![digest(7)], have: 0, need: 2 }));
     fixture.replicate(1, &[7]);
     fixture.replicate(2, &[7]);
     fixture.put_ok(put("eu", 100, &[7], &["t"]));

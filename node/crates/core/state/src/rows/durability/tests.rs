@@ -105,6 +105,14 @@ fn region_in_one_zone_still_needs_two_disks() {
 }
 
 #[test]
+fn log_of_a_witness_counts_except_for_all() {
+    let mut domains = cluster(&[1, 2, 3]);
+    domains.0.get_mut(&MemberId(3)).unwrap().is_witness = true;
+    assert!(domains.for_log(Majority, EVERYWHERE).is_met(ids(&[1, 3])));
+    assert!(!domains.for_log(All, EVERYWHERE).is_met(ids(&[1, 3])));
+}
+
+#[test]
 fn shared_bucket_joins_regions_for_blobs_but_not_for_logs() {
     // Member 2 has not opened a store yet.
     let domains = change(in_bucket(cluster(&[1, 1, 3, 4]), &[1, 3]), &[2], |member| member.is_ready = false);

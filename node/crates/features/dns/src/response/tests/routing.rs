@@ -151,3 +151,13 @@ fn client_subnet_follows_its_resolver_until_its_own_samples_rule_that_out() {
         assert_eq!(world.send(1, resolver, &query), Some(expected));
     }
 }
+
+#[test]
+fn last_server_measures_a_resolver_that_others_measured_before_it_started() {
+    let mut world = World::new(3);
+    let sources = [scattered(10, 0); 2];
+    assert!(world.send(2, sources[0], &TestQuery::default()).is_some(), "the last server is not the first to truncate");
+    world.look_up(0, NEAR_THIRD, sources);
+    world.servers[2] = Arc::new(Resolvers::new(true));
+    assert_eq!(world.look_up(2, NEAR_THIRD, sources), 2);
+}

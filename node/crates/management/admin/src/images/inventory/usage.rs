@@ -24,6 +24,7 @@ pub async fn usage(
     let (prefix, is_by_size) = (parse_prefix(&request.prefix)?, request.sort == "size");
     let page = PageRequest::parse(&request.after, request.limit)?;
     let access = services.metadata.access()?;
+    let stand_ins = if visibility.is_all() { services.availability.held() } else { Vec::new() };
     query::run(services, visibility, move |view, index, visibility| {
         let mut sizer = Sizer::new(&index, visibility);
         let below = index.repositories(visibility, &prefix).filter(|(name, _)| name.len() > prefix.len());
@@ -51,7 +52,7 @@ pub async fn usage(
             usage.quota_bytes += view.team_trash_bytes(&usage.prefix)?;
             usage.deleted_bytes = view.deleted_bytes(&usage.prefix)?;
         }
-        Ok(ShowUsageResponse { revision: view.revision().0, summary, items, total, next })
+        Ok(ShowUsageResponse { revision: view.revision().0, summary, items, total, next, stand_ins })
     })
     .await
 }

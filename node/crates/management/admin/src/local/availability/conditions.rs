@@ -24,6 +24,8 @@ pub(crate) struct NodeCondition {
     pub(super) has_unlisted_damage: bool,
 }
 
+pub(super) const DOWN: &str = "is down";
+
 static HEALTHY: NodeCondition = NodeCondition {
     read_fault: None,
     write_fault: None,
@@ -36,7 +38,7 @@ static HEALTHY: NodeCondition = NodeCondition {
 impl NodeCondition {
     pub(super) fn of(status: Option<&NodeStatusResponse>) -> NodeCondition {
         let Some(status) = status else {
-            return NodeCondition { read_fault: Some("is down"), write_fault: Some("is down"), ..HEALTHY.clone() };
+            return NodeCondition { read_fault: Some(DOWN), write_fault: Some(DOWN), ..HEALTHY.clone() };
         };
         let codes = || status.problems.iter().map(|problem| problem.code.as_str());
         let parse = |DamagedReplica { digest, replica }: &DamagedReplica| {

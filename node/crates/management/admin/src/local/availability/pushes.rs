@@ -9,10 +9,12 @@ use itertools::Itertools as _;
 use state::rows::{FailureDomains, Member, MemberState, Placement, Policy, Quota, QuotaRow, Region};
 use state::view::{Error, View};
 
-use super::conditions::Conditions;
+use super::conditions::{Conditions, DOWN};
 
 /// No image fits into less, because its manifest counts too.
 const IMAGE_BYTES_MIN: u64 = 512;
+
+const NO_NODE: &str = "has no node";
 
 /// By prefix: the cause and the repair.
 pub(super) fn blocked_prefixes(view: &View, conditions: &Conditions) -> Result<BTreeMap<String, String>, Error> {
@@ -30,12 +32,16 @@ pub(super) fn blocked_prefixes(view: &View, conditions: &Conditions) -> Result<B
     for prefix in prefixes.chain([""]).collect::<BTreeSet<_>>() {
         let own = rules(prefix);
         // A prefix with the rules of its parent is covered by the parent's message.
-        let is_inherited = Policy::prefixes(prefix).nth(1).is_some_and(|parent| rules(parent) == own);
+        let allows_stand_ins = view.allows_stand_ins(prefix)?;
+        let is_inherited = match Policy::prefixes(prefix).nth(1) {
+            Some(parent) => rules(parent) == own && view.allows_stand_ins(parent)? == allows_stand_ins,
+            None => false,
+        };
         let shortage = if is_inherited {
             None
         } else {
             let is_resident = view.resident_regions(prefix)?.is_some();
-            capacity.shortage(prefix, own.0, &own.1, is_resident)
+            capacity.shortage(prefix, own.0, &own.1, is_resident, allows_stand_ins)
         };
         let Some(reason) = shortage.or_else(|| exhausted_quota(prefix, quotas.get(prefix)?)) else { continue };
         let is_closed = Policy::prefixes(prefix).filter_map(|prefix| quotas.get(prefix)).any(is_closed);
@@ -106,7 +112,7 @@ pub(super) fn widen_placement<'a>(
     )
 }
 
-/// The members that store blobs, each with the reason why it cannot acknowledge a replica now.
+/// The members, each with the reason why it cannot acknowledge a replica now.
 struct Capacity {
     members: Vec<(Member, Option<&'static str>)>,
     regions: Vec<Region>,
@@ -120,18 +126,19 @@ impl Capacity {
         let nodes = view.nodes()?;
         let with_fault = |member: &Member| {
             let own = nodes.iter().filter(|node| node.member == member.id && !node.removed);
-            let fault = own.map(|node| conditions.of(node.id).write_fault).min().unwrap_or(Some("has no node"));
+            let fault = own.map(|node| conditions.of(node.id).write_fault).min().unwrap_or(Some(NO_NODE));
             let phase = if member.decommission.is_some() { "is leaving" } else { "is not ready yet" };
-            (member.clone(), fault.or((!member.counts_for_durability()).then_some(phase)))
+            let is_ready = member.state == MemberState::Ready && member.decommission.is_none();
+            (member.clone(), fault.or((!is_ready).then_some(phase)))
         };
         let mut members = view.members()?;
-        members.retain(|member| !member.witness && member.state != MemberState::Leaving);
+        members.retain(|member| member.state != MemberState::Leaving);
         let pairs = nodes.iter().filter(|node| !node.removed).cartesian_product(&nodes);
         let broken = pairs.filter(|(from, to)| conditions.of(from.id).broken_links.contains(&to.id.0));
         Ok(Capacity {
             broken_links: broken.map(|(from, to)| (from.member, to.member)).collect(),
             members: members.iter().map(with_fault).collect(),
-            regions: Region::group(members),
+            regions: Region::group(members.into_iter().filter(|member| !member.witness)),
             domains: view.failure_domains()?,
         })
     }
@@ -163,8 +170,11 @@ impl Capacity {
         durability: Durability,
         placement: &Placement,
         is_resident: bool,
+        allows_stand_ins: bool,
     ) -> Option<String> {
+        let down = self.members.iter().filter(|(_, fault)| allows_stand_ins && matches!(fault, Some(DOWN | NO_NODE)));
         let requirement = self.domains.for_blobs(durability, placement, None);
+        let requirement = self.domains.with_stand_ins(requirement, &|id| down.clone().any(|(down, _)| down.id == id));
         let need = requirement.need();
         let working = self.members.iter().filter(|(_, fault)| fault.is_none());
         let have = requirement.count(working.map(|(member, _)| member.id));
@@ -173,7 +183,8 @@ impl Capacity {
         }
         // Where regions count, a failed member does not matter while a sibling works.
         let is_missed = |member: &Member| {
-            placement.includes(member.region) && (requirement.is_within_region() || !self.is_working(member.region))
+            (placement.includes(member.region) && !member.witness || requirement.is_stand_in(member.id))
+                && (requirement.is_within_region() || !self.is_working(member.region))
         };
         let missed = self.members.iter().filter(|(member, _)| is_missed(member));
         let faults = missed.filter_map(|(member, fault)| Some(format!("{} {}", member.name, (*fault)?))).join(", ");
@@ -217,7 +228,7 @@ mod tests {
             for (member, fault) in &mut capacity.members {
                 *fault = (!working.contains(&member.id)).then_some("is down");
             }
-            capacity.shortage("", Durability::Majority, &Placement::Everywhere, false)
+            capacity.shortage("", Durability::Majority, &Placement::Everywhere, false, true)
         };
         assert_eq!(shortage(&[MemberId(1), MemberId(2)]), None);
         let reason = shortage(&[MemberId(1)]).unwrap();

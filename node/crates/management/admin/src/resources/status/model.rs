@@ -80,7 +80,7 @@ pub struct Region {
     pub in_rotation: Option<bool>,
     /// Background replication to every member is paused.
     pub paused: bool,
-    /// The region votes, but stores no blobs.
+    /// The region votes, and stores blobs only while another is down.
     pub witness: bool,
     pub is_leader: bool,
     /// The region or one of its members has a problem, other than that it is still joining.

@@ -81,12 +81,7 @@ impl Document {
         repository: &RepositoryName,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let requirement = {
-            let view = services.metadata.local_view()?;
-            let (_, policy) = view.policy(repository)?;
-            let (_, placement) = view.placement(repository)?;
-            DurabilityRequirement { durability: policy.durability, placement }
-        };
+        let requirement = DurabilityRequirement::of(&services.metadata.local_view()?, repository)?;
         let tenant = TenantId::of(ScanChange::DOCUMENT_ACTOR);
         let digests = [self.digest];
         let wait = services.replication.await_durable(tenant, &digests, requirement, deadline, deadline);
