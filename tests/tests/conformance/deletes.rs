@@ -1,6 +1,8 @@
 //! Deleting tags, manifests and blobs. A deletion is visible immediately, and the content can be pushed again.
 
+use http::Method;
 use serde_json::json;
+use tests::client::HttpRequest;
 use tests::content::sha256;
 use tests::image::{INDEX, MANIFEST};
 
@@ -108,7 +110,9 @@ cases! {
             let path = blob_path(&repository, &env.push(&repository, &content, algorithm).await);
             env.delete(&path).await.is(202);
             env.assert_not_found(&path).await;
-            env.get(&path).await.refused(404, "BLOB_UNKNOWN");
+            // A plain GET needs no quorum, so it can succeed at a node that has not applied the deletion yet.
+            let get = HttpRequest::new(Method::GET, &path).header("longshore-consistency", "strict");
+            env.send(get).await.refused(404, "BLOB_UNKNOWN");
         }
     }
 
