@@ -32,6 +32,8 @@ mod tests;
 
 /// Maximum uploads from other members that are staged at once. Further blobs are fetched after they are recorded.
 const STAGED_UPLOADS_MAX: usize = 256;
+/// Two regions can read an upload from this node, while one of them tries a new source.
+const RELAYED_UPLOADS_MAX: usize = 2 * STAGED_UPLOADS_MAX;
 /// How long a read waits for a failing bucket that no other member can replace. The bucket's error then still reaches
 /// the client within the response deadline.
 const BUCKET_WAIT_MAX: Duration = Duration::from_secs(17);
@@ -80,7 +82,7 @@ impl ServeState {
         Arc::new(ServeState {
             serve_slots: Arc::new(Semaphore::new(context.config.serves_max)),
             stage_slots: Arc::new(Semaphore::new(STAGED_UPLOADS_MAX)),
-            relay_slots: Arc::new(Semaphore::new(2 * STAGED_UPLOADS_MAX)),
+            relay_slots: Arc::new(Semaphore::new(RELAYED_UPLOADS_MAX)),
             sliced_chunks: RecentSet::default(),
             sketches: SketchSessions::default(),
             context,

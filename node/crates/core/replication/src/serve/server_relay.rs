@@ -12,14 +12,17 @@ use runtime::Backoff;
 use runtime::clock::{self, Instant};
 use tonic::Status;
 
-use super::ServeState;
 use super::server_queue::{ReadQueue, send, send_all, send_header};
+use super::{RELAYED_UPLOADS_MAX, ServeState};
 use crate::fetch::inflight::{FetchOutcome, Subscription};
 use crate::model::config::{CHUNK_BYTES, EAGER_IDLE_MAX};
 use crate::peers::wire::{Part, ReadRequest};
 
 /// How often to check whether the local fetch has started.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Each relayed upload buffers about five messages, so their messages divide this size among them.
+const SHARED_MESSAGE_BYTES: usize = 2 * 1024 * 1024;
+const MESSAGE_BYTES_MIN: usize = 16 * 1024;
 
 /// How long a read waits for a blob to arrive here. The caller then has time to try another node.
 pub(super) fn wait_max(shared: &ServeState) -> Duration {
@@ -64,7 +67,9 @@ pub(super) async fn send_upload(
     };
     let mut cursor = request.start;
     while cursor < request.end && !queue.is_closed() && moved_at.elapsed() < EAGER_IDLE_MAX {
-        let length = (request.end - cursor).min(BULK_MESSAGE_BYTES as u64) as usize;
+        let relays = RELAYED_UPLOADS_MAX - shared.relay_slots.available_permits();
+        let message_bytes = (SHARED_MESSAGE_BYTES / relays.max(1)).clamp(MESSAGE_BYTES_MIN, BULK_MESSAGE_BYTES);
+        let length = (request.end - cursor).min(message_bytes as u64) as usize;
         let Ok(data) = upload.file.read(cursor, length).await else { return };
         if data.is_empty() {
             tokio::time::sleep(backoff.next_delay()).await;
