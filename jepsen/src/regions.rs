@@ -136,8 +136,11 @@ impl Regions {
         tool::until(Duration::from_mins(2), || async {
             let status = self.testbed.cluster_status().await?;
             let mut is_ready = status.regions.iter().flat_map(|region| &region.members).all(|member| member.is_ready);
-            for member in &self.testbed.members[..count] {
-                is_ready &= member.status().await?.measured_peers == count - 1;
+            let members = &self.testbed.members[..count];
+            // A node's status lists no link to a witness.
+            let sources = members.iter().filter(|member| !member.identity.is_witness).count();
+            for member in members {
+                is_ready &= member.status().await?.measured_peers + 1 >= sources;
             }
             if is_ready { Ok(()) } else { Err("a region is not ready".to_owned()) }
         })
