@@ -444,7 +444,7 @@ sections! {
     /// Blob replication between regions.
     Replication in replication {
         /// Maximum number of concurrent background fetches. The same number again is allowed for fetches that a client
-        /// is waiting for.
+        /// is waiting for. Up to four times as many run for blobs of at most 4 MiB.
         fetches_max: Count = Set("4");
         /// Bandwidth limit for this node's background fetches from other regions. Fetches within a region, and those
         /// that a client is waiting for, are not throttled. Separately, it limits the node's imports from registries

@@ -273,7 +273,8 @@ fn execute(fetcher: &Arc<Fetcher>, actions: Vec<Action>) -> usize {
         match action {
             Action::BackOff { digest } => fetcher.transfer_failed(&digest, &FetchError::NoHolder { digest }),
             Action::Fetch { digest, size, urgency } => {
-                let Some(permit) = fetcher.slots.try_acquire(SlotClass::for_fetch(urgency, size)) else { continue };
+                let class = SlotClass::for_fetch(urgency, size);
+                let Some(permit) = fetcher.slots.try_acquire_for(class, size) else { continue };
                 if let Some(guard) = register_fetch(fetcher, digest, urgency) {
                     transfer::launch(fetcher, guard, permit);
                     launched += 1;
