@@ -15,17 +15,23 @@ mod chain;
 pub(crate) mod cluster;
 mod link_network;
 mod nodes;
-pub(crate) mod open_uploads;
 pub(crate) mod residency;
 mod traces;
 mod unrecorded;
 
+use crate::model::weak_table::WeakTable;
+use blobs::handle::{SessionKey, UploadReader};
 use cluster::Cluster;
 use link_network::LinkNetwork;
 use nodes::NodeCache;
-use open_uploads::OpenUploads;
 use traces::BlobTraces;
 use unrecorded::UnrecordedFiles;
+
+/// A running upload that the next region of a relay chain can read from this node, be it the origin or a receiver.
+pub(crate) struct OpenUpload {
+    pub(crate) file: UploadReader,
+    pub(crate) repository: String,
+}
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -41,7 +47,7 @@ pub(crate) struct Context {
     pub(crate) slow_nodes: Arc<RecentSet<NodeId>>,
     /// The blobs that this node was asked to hold for a region that is down.
     pub(crate) handoffs: Arc<RecentSet<Digest>>,
-    pub(crate) open_uploads: Arc<OpenUploads>,
+    pub(crate) open_uploads: Arc<WeakTable<SessionKey, OpenUpload>>,
     nodes: Arc<NodeCache>,
     started: Instant,
 }

@@ -22,13 +22,12 @@ use parking_lot::Mutex;
 use runtime::TaskKind;
 use runtime::clock;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use self::chain::Chain;
 use self::push::Pusher;
 pub use self::push::RunningPush;
 use self::sender::{History, Input, Sender};
-use crate::context::Context;
+use crate::context::{Context, OpenUpload};
 use crate::model::config::CHUNK_BYTES;
 use crate::model::metadata::Peer;
 use crate::model::time_budget::TimeBudget;
@@ -39,43 +38,12 @@ const PAUSE_STEP: Duration = Duration::from_millis(250);
 /// further uploads once they are recorded. The last slots are reserved for tenants that hold few.
 const STREAMED_UPLOADS_MAX: usize = 128;
 
-pub(crate) type SlotPool = Arc<Mutex<FairSharePool<TenantId>>>;
-
-/// Released when dropped.
-struct StreamSlot {
-    pool: SlotPool,
-    tenant: TenantId,
-}
-
-impl StreamSlot {
-    fn try_acquire(pool: &SlotPool, tenant: TenantId) -> Option<Self> {
-        let mut slots = pool.lock();
-        if !slots.can_acquire(&tenant) {
-            return None;
-        }
-        slots.acquire(&tenant);
-        Some(StreamSlot { pool: Arc::clone(pool), tenant })
-    }
-}
-
-impl Drop for StreamSlot {
-    fn drop(&mut self) {
-        self.pool.lock().release(&self.tenant);
-    }
-}
-
-#[derive(Clone)]
-struct SenderTask {
-    sender: Arc<Sender>,
-    stop: CancellationToken,
-}
-
 /// The upload sessions of this node that are being replicated. Cheap to clone.
 #[derive(Clone)]
 pub struct EagerUploads {
     context: Context,
-    running: Arc<Mutex<HashMap<SessionKey, SenderTask>>>,
-    pub(crate) slots: SlotPool,
+    running: Arc<Mutex<HashMap<SessionKey, Arc<Sender>>>>,
+    pub(crate) slots: Arc<Mutex<FairSharePool<TenantId>>>,
     pusher: Pusher,
     history: Arc<History>,
 }
@@ -110,21 +78,21 @@ impl EagerUploads {
     #[boxed]
     pub async fn begin(&self, request: UploadRequest) -> EagerUpload {
         let mut throttle =
-            Throttle { uploads: self.clone(), length: request.offset, request, running: None, is_disabled: false };
+            Throttle { uploads: self.clone(), length: request.offset, request, sender: None, is_disabled: false };
         throttle.publish().await;
         EagerUpload(Arc::new(throttle.into()))
     }
 
     /// Asks other members to store a completed upload as soon as its record is in their logs. Never waits.
     pub fn push(&self, session: SessionKey, repository: &RepositoryName, blob: CommittedBlob) -> RunningPush {
-        let running = self.running.lock().get(&session).cloned();
-        let staged_at = running.map(|running| running.sender.chain.borrow().with_length(blob.size));
+        let sender = self.running.lock().get(&session).cloned();
+        let staged_at = sender.map(|sender| sender.chain.borrow().with_length(blob.size));
         self.pusher.start(repository, blob, staged_at.unwrap_or_default())
     }
 
     /// Lets the chain of a recorded upload run until its last region has the bytes.
     pub fn finish(&self, session: SessionKey) {
-        if let Some(SenderTask { sender, .. }) = self.running.lock().remove(&session) {
+        if let Some(sender) = self.running.lock().remove(&session) {
             let length = sender.input.borrow().length;
             sender.chain.send_modify(|chain| chain.record_size(length));
         }
@@ -132,32 +100,30 @@ impl EagerUploads {
 
     /// Stops replicating a session that has moved, or whose last request failed and may be repeated with other bytes.
     pub fn end(&self, session: SessionKey) {
-        if let Some(running) = self.running.lock().remove(&session) {
-            running.stop.cancel();
+        if let Some(sender) = self.running.lock().remove(&session) {
+            sender.stop.cancel();
         }
     }
 
     /// Like [`EagerUploads::end`], for a session whose `length` bytes are gone. The receivers delete theirs too.
     pub fn discard(&self, session: SessionKey, length: u64) {
-        let streamed = self.running.lock().get(&session).map_or(0, |running| running.sender.input.borrow().length);
+        let streamed = self.running.lock().get(&session).map_or(0, |sender| sender.input.borrow().length);
         self.end(session);
         if length.max(streamed) >= CHECKPOINT_BYTES {
             sender::discard_at(&self.context, session, self.context.chain().iter().map(|(node, _)| *node));
         }
     }
 
-    fn spawn(&self, sender: Sender, resume_max: u64, slot: StreamSlot) -> SenderTask {
-        let session = sender.session;
-        let running = SenderTask { sender: Arc::new(sender), stop: self.context.tasks.token().child_token() };
-        self.running.lock().insert(session, running.clone());
-        let (table, task) = (self.running.clone(), running.clone());
+    /// Releases the tenant's slot when the sender ends.
+    fn spawn(&self, sender: Arc<Sender>, resume_max: u64, tenant: TenantId) {
+        self.running.lock().insert(sender.session, sender.clone());
+        let uploads = self.clone();
         self.context.tasks.spawn(TaskKind::Transfer, "replicate upload", async move {
-            task.stop.run_until_cancelled(task.sender.clone().run(resume_max)).await;
-            task.stop.cancel();
-            table.lock().retain(|_, running| !running.stop.is_cancelled());
-            drop(slot);
+            sender.stop.run_until_cancelled(sender.clone().run(resume_max)).await;
+            sender.stop.cancel();
+            uploads.running.lock().retain(|_, sender| !sender.stop.is_cancelled());
+            uploads.slots.lock().release(&tenant);
         });
-        running
     }
 }
 
@@ -203,7 +169,7 @@ struct Throttle {
     request: UploadRequest,
     /// The session's length, including the bytes read from this request.
     length: u64,
-    running: Option<SenderTask>,
+    sender: Option<Arc<Sender>>,
     /// The placement has no other member.
     is_disabled: bool,
 }
@@ -227,54 +193,56 @@ impl Throttle {
         let size_min = offset.saturating_add(length.unwrap_or(0));
         let size = digest.and(length).and(Some(size_min));
         let input = Input { length: self.length, size, size_min, digest, changed: clock::now() };
-        if self.running.as_ref().is_none_or(|running| running.stop.is_cancelled()) {
+        if self.sender.as_ref().is_none_or(|sender| sender.stop.is_cancelled()) {
             let existing = self.uploads.running.lock().get(&self.request.session).cloned();
-            self.running = match existing.filter(|running| !running.stop.is_cancelled()) {
-                Some(running) => Some(running),
+            self.sender = match existing.filter(|sender| !sender.stop.is_cancelled()) {
+                Some(sender) => Some(sender),
                 None => self.start(input).await,
             };
         }
-        if let Some(running) = &self.running {
-            running.sender.input.send_replace(input);
+        if let Some(sender) = &self.sender {
+            sender.input.send_replace(input);
         }
     }
 
-    async fn start(&mut self, input: Input) -> Option<SenderTask> {
-        // Without a slot or a file, the next chunk tries again.
-        let tenant = self.uploads.context.blobs.upload_tenant(self.request.session);
-        let slot = StreamSlot::try_acquire(&self.uploads.slots, tenant)?;
-        let context = self.uploads.context.clone();
-        let session = self.request.session;
+    /// Without a slot or a file, the next chunk tries again.
+    async fn start(&mut self, input: Input) -> Option<Arc<Sender>> {
+        let EagerUploads { context, slots, history, .. } = &self.uploads;
+        let UploadRequest { session, ref repository, offset, digest, .. } = self.request;
+        let tenant = Some(context.blobs.upload_tenant(session)).filter(|tenant| slots.lock().can_acquire(tenant))?;
         // Without a digest, the session's key spreads uploads over the members of a region, the same way each time.
-        let digest = self.request.digest.filter(|_| self.request.offset <= CHECKPOINT_BYTES);
+        let digest = digest.filter(|_| offset <= CHECKPOINT_BYTES);
         let member_order = digest.unwrap_or_else(|| Algorithm::Sha256.digest(&session.0));
-        let repository = self.request.repository.clone();
         self.is_disabled =
-            context.cluster.replica_targets(&repository, &member_order).unwrap_or_default().groups.is_empty();
+            context.cluster.replica_targets(repository, &member_order).unwrap_or_default().groups.is_empty();
         if self.is_disabled {
             return None;
         }
         let file = context.blobs.read_upload(session).await.ok()??;
+        // Another upload may have taken the last slot meanwhile.
+        Some(slots.lock()).filter(|slots| slots.can_acquire(&tenant))?.acquire(&tenant);
         let now = clock::now();
-        let sender = Sender {
-            upload: context.open_uploads.insert(session, file, repository.to_string()),
-            chain: watch::Sender::new(Chain::new(context.cluster.can_relay(), now)),
-            input: watch::Sender::new(input),
-            history: self.uploads.history.clone(),
-            context,
+        let sender = Arc::new(Sender {
+            context: context.clone(),
+            upload: Arc::new(OpenUpload { file, repository: repository.to_string() }),
             session,
-            repository,
+            repository: repository.clone(),
             member_order,
-        };
+            input: watch::Sender::new(input),
+            chain: watch::Sender::new(Chain::new(context.cluster.can_relay(), now)),
+            history: history.clone(),
+            stop: context.tasks.token().child_token(),
+        });
+        context.open_uploads.insert(session, &sender.upload);
         sender.review(now);
-        let resume_max = if self.running.is_some() { self.length } else { self.request.offset };
-        Some(self.uploads.spawn(sender, resume_max, slot))
+        self.uploads.spawn(sender.clone(), if self.sender.is_some() { self.length } else { offset }, tenant);
+        Some(sender)
     }
 
     /// If the blob's record overtook its digest, a receiver could not tell its siblings that it has the bytes, and one
     /// of them would fetch the blob again.
     async fn await_digest_acks(&mut self, limit: Duration) {
-        if self.running.is_none() || self.request.digest.is_none() {
+        if self.sender.is_none() || self.request.digest.is_none() {
             return;
         }
         let length = self.length;
@@ -286,9 +254,9 @@ impl Throttle {
     }
 
     async fn wait_until(&mut self, limit: Duration, is_ready: impl Fn(&Chain) -> bool) {
-        let Some(SenderTask { sender, stop }) = &self.running else { return };
+        let Some(sender) = &self.sender else { return };
         let (started, mut chain) = (clock::now(), sender.chain.subscribe());
-        while !is_ready(&chain.borrow_and_update()) && started.elapsed() < limit && !stop.is_cancelled() {
+        while !is_ready(&chain.borrow_and_update()) && started.elapsed() < limit && !sender.stop.is_cancelled() {
             let step = clock::now();
             drop(tokio::time::timeout_at((step + PAUSE_STEP).min(started + limit), chain.changed()).await);
             sender.chain.send_if_modified(|chain| {

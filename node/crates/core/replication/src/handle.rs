@@ -363,12 +363,12 @@ impl Handle {
 
     /// Keeps the backlog from fetching a blob that is already arriving.
     pub fn defer_fetch(&self, digest: Digest) -> DeferredFetch {
-        self.services.fetcher.defer(digest)
+        self.services.fetcher.defer(&self.services.fetcher.deferred, digest)
     }
 
     /// Like [`Handle::defer_fetch`], for a blob that arrives from a sibling.
     pub fn defer_fetch_in_region(&self, digest: Digest) -> DeferredFetch {
-        self.services.fetcher.defer_in_region(digest)
+        self.services.fetcher.defer(&self.services.fetcher.deferred_in_region, digest)
     }
 
     pub fn has_siblings(&self) -> bool {

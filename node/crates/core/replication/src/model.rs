@@ -8,3 +8,4 @@ pub(crate) mod metadata;
 pub(crate) mod order;
 pub(crate) mod recent;
 pub(crate) mod time_budget;
+pub(crate) mod weak_table;

@@ -19,6 +19,7 @@ use crate::model::recent::RecentSet;
 use sketches::SketchSessions;
 
 mod direct;
+mod follower;
 pub(crate) mod presign;
 pub(crate) mod reader;
 pub(crate) mod server;
@@ -90,6 +91,13 @@ impl ServeState {
             fetcher,
             scrub_progress,
         })
+    }
+
+    /// Starts to repair a replica that could not be read, and returns the status for the peer.
+    fn fail(&self, replica: ReplicaDescriptor, failure: ReadError) -> Status {
+        let status = read_error_status(&failure);
+        drop(self.health.repair(replica, failure));
+        status
     }
 
     /// The replica that peers can read, even if its report has not been committed yet.

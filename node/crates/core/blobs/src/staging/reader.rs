@@ -10,7 +10,6 @@ use rustix::buffer::spare_capacity;
 
 use super::window::Window;
 use crate::disk::OpenFile;
-use crate::hash::ChunkHashes;
 use crate::store::Store;
 
 /// The staging file of an upload. It stays readable after the upload ends. Its bytes are not verified.
@@ -24,11 +23,6 @@ pub struct UploadReader {
 }
 
 impl UploadReader {
-    /// Whether the blob begins with the upload's bytes up to their last checkpoint. False before the first one.
-    pub fn is_start_of(&self, blob: &ChunkHashes) -> bool {
-        self.window.is_start_of(blob)
-    }
-
     /// False once the first bytes are only in the bucket.
     pub fn is_whole(&self) -> bool {
         self.window.start() == 0

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use rustix::fs::{SeekFrom, seek};
 
 use crate::disk::{Source as _, WriteError};
-use crate::hash::{ChunkHashes, HASH_BYTES, chunk_hash, chunk_range};
+use crate::hash::{HASH_BYTES, chunk_hash, chunk_range};
 use crate::store::Store;
 
 pub(crate) const WINDOW_BYTES_MIN: u64 = 32 * 1024 * 1024;
@@ -66,12 +66,6 @@ impl Window {
     pub(crate) fn verify(&self, index: u64, chunk: &[u8]) -> bool {
         let expected = self.hashes.lock().as_chunks::<HASH_BYTES>().0.get(index as usize).copied();
         chunk.len() == HASH_CHUNK_BYTES && expected == Some(chunk_hash(index, chunk))
-    }
-
-    /// False before the first checkpoint.
-    pub(crate) fn is_start_of(&self, blob: &ChunkHashes) -> bool {
-        let hashes = self.hashes.lock();
-        !hashes.is_empty() && blob.as_bytes().starts_with(&hashes)
     }
 
     /// Frees the disk space before `end`, except that of `kept`. Blocks.

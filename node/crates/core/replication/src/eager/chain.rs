@@ -60,7 +60,7 @@ struct Failure {
     attempts: usize,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Receiver {
     node: NodeId,
     candidate: Candidate,
@@ -85,21 +85,8 @@ struct Receiver {
 
 impl Receiver {
     fn new(node: NodeId, candidate: Candidate, now: Instant) -> Self {
-        Receiver {
-            node,
-            candidate,
-            is_stand_in: false,
-            role: None,
-            acked: 0,
-            has_digest: false,
-            lead_bytes: 0,
-            failure: candidate.round_trip.is_none().then_some(Failure { since: now, retry_at: now, attempts: 0 }),
-            is_demoted: candidate.is_slow,
-            has_lagged: false,
-            skipped: None,
-            has_tried_skipping: false,
-            period: Period::default(),
-        }
+        let failure = candidate.round_trip.is_none().then_some(Failure { since: now, retry_at: now, attempts: 0 });
+        Receiver { node, candidate, failure, is_demoted: candidate.is_slow, ..Receiver::default() }
     }
 
     fn gain(&self) -> u64 {

@@ -10,14 +10,14 @@ use std::time::Duration;
 use blobs::handle::{CommittedBlob, ReadError, ReplicaDescriptor};
 use bytes::Bytes;
 use domain::{ByteRange, NodeId, RepositoryName};
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use link::{CallKind, Priority};
 use parking_lot::Mutex;
 use proto::blobs::PushRequest;
 use runtime::TaskKind;
 use runtime::clock::{self, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::DropGuard;
 use tonic::metadata::MetadataValue;
 
 use crate::context::Context;
@@ -37,8 +37,8 @@ const MESSAGE_BYTES: usize = 64 * 1024;
 const SPARE_BYTES_MIN: u64 = 64 * 1024;
 /// A push fails after this long without progress. That includes the time to store a large blob.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause before a suspended peer is asked whether it accepts pushes again.
-const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// A peer gets no pushes for this long after one has failed, was refused or was slow.
+const SUSPENSION: Duration = Duration::from_secs(5);
 
 /// The pushes of one blob. Dropping this cancels them.
 #[must_use]
@@ -53,8 +53,7 @@ impl RunningPush {
 
 struct PeerState {
     budget: Arc<Semaphore>,
-    /// Set while the peer is suspended because a push failed, was refused or was slow.
-    probe_at: Option<Instant>,
+    suspended_until: Instant,
 }
 
 /// Cheap to clone.
@@ -89,7 +88,9 @@ impl Pusher {
             let admit = |group: Vec<NodeId>| group.into_iter().find_map(|node| Some((node, self.admit(node, bytes)?)));
             let admitted = groups.into_iter().filter_map(admit);
             for (node, permit) in admitted.take(needed) {
-                self.spawn(node, blob, stand_ins.contains(&node), permit, stop.clone());
+                let push = self.clone().run(node, blob, stand_ins.contains(&node), permit);
+                let push = stop.clone().run_until_cancelled_owned(push).map(drop);
+                self.context.tasks.spawn(TaskKind::Transfer, "push replica", push);
             }
         }
         RunningPush(stop.drop_guard())
@@ -113,58 +114,27 @@ impl Pusher {
         targets
     }
 
-    /// Reserves part of a peer's budget. Probes a suspended peer instead, if that is due.
+    /// Reserves part of a peer's budget.
     fn admit(&self, node: NodeId, bytes: u64) -> Option<OwnedSemaphorePermit> {
         let mut peers = self.peers.lock();
-        let new = || PeerState { budget: Arc::new(Semaphore::new(PEER_BYTES_MAX)), probe_at: None };
-        let peer = peers.entry(node).or_insert_with(new);
-        let Some(probe_at) = &mut peer.probe_at else {
-            return peer.budget.clone().try_acquire_many_owned(u32::try_from(bytes.max(PUSH_BYTES_MIN)).ok()?).ok();
-        };
-        if *probe_at <= clock::now() {
-            *probe_at = clock::now() + PROBE_INTERVAL;
-            self.context.tasks.spawn(TaskKind::Transfer, "probe push", self.clone().probe(node));
+        let new = || PeerState { budget: Arc::new(Semaphore::new(PEER_BYTES_MAX)), suspended_until: clock::now() };
+        let peer = Some(peers.entry(node).or_insert_with(new)).filter(|peer| peer.suspended_until <= clock::now())?;
+        peer.budget.clone().try_acquire_many_owned(u32::try_from(bytes.max(PUSH_BYTES_MIN)).ok()?).ok()
+    }
+
+    fn suspend(&self, node: NodeId) {
+        self.peers.lock().entry(node).and_modify(|peer| peer.suspended_until = clock::now() + SUSPENSION);
+    }
+
+    async fn run(self, node: NodeId, blob: CommittedBlob, stand_in: bool, _permit: OwnedSemaphorePermit) {
+        if let Err(error) = self.send(node, blob, stand_in).await {
+            let peer = self.context.cluster.peer_name(node);
+            tracing::debug!(
+                peer = %peer.region, peer_member = %peer.member, digest = %blob.digest, %error,
+                "push to peer failed; it will fetch the blob"
+            );
+            self.suspend(node);
         }
-        None
-    }
-
-    async fn probe(self, node: NodeId) {
-        let (stopping, call) = (self.context.tasks.token(), self.call(node, stream::empty(), self.slow_after()));
-        if let Some(Ok(())) = stopping.run_until_cancelled(call).await {
-            self.set_suspended(node, false);
-        }
-    }
-
-    fn set_suspended(&self, node: NodeId, is_suspended: bool) {
-        if let Some(peer) = self.peers.lock().get_mut(&node) {
-            peer.probe_at = is_suspended.then(|| clock::now() + PROBE_INTERVAL);
-        }
-    }
-
-    fn slow_after(&self) -> Duration {
-        Duration::from_millis(self.context.link_config().first_byte_ms_max)
-    }
-
-    fn spawn(
-        &self,
-        node: NodeId,
-        blob: CommittedBlob,
-        stand_in: bool,
-        permit: OwnedSemaphorePermit,
-        stop: CancellationToken,
-    ) {
-        let pusher = self.clone();
-        self.context.tasks.spawn(TaskKind::Transfer, "push replica", async move {
-            if let Some(Err(error)) = stop.run_until_cancelled(pusher.send(node, blob, stand_in)).await {
-                let peer = pusher.context.cluster.peer_name(node);
-                tracing::debug!(
-                    peer = %peer.region, peer_member = %peer.member, digest = %blob.digest, %error,
-                    "push to peer failed; it will fetch the blob"
-                );
-                pusher.set_suspended(node, true);
-            }
-            drop(permit);
-        });
     }
 
     async fn send(&self, node: NodeId, blob: CommittedBlob, stand_in: bool) -> Result<(), BoxError> {
@@ -176,30 +146,23 @@ impl Pusher {
         // the stream ends early, which the peer refuses.
         let rest = stream::once(read_messages(self.context.blobs.clone(), blob));
         let messages = stream::iter([first]).chain(rest.flat_map(|read| stream::iter(read.unwrap_or_default())));
-        let mut call = std::pin::pin!(self.call(node, messages, PUSH_TIMEOUT));
-        if let Ok(result) = tokio::time::timeout(self.slow_after(), &mut call).await {
-            return result;
-        }
-        // A large blob takes long to verify, even at a healthy peer.
-        if blob.size <= CHUNK_BYTES {
-            self.set_suspended(node, true);
-        }
-        call.await
-    }
-
-    async fn call(
-        &self,
-        node: NodeId,
-        messages: impl Stream<Item = PushRequest> + Send + 'static,
-        limit: Duration,
-    ) -> Result<(), BoxError> {
-        let transfer = network::transfer(&self.context, node, CallKind::Upload, Priority::Urgent)?;
-        let mut client = network::transfer_client(&transfer);
         let mut request = tonic::Request::new(messages);
         if self.context.is_sibling(node) {
             request.metadata_mut().insert(SIBLING_METADATA_KEY, MetadataValue::from_static("1"));
         }
-        transfer.unless_stalled(limit, client.push(request)).await.ok_or("the peer does not answer")??;
+        let transfer = network::transfer(&self.context, node, CallKind::Upload, Priority::Urgent)?;
+        let mut client = network::transfer_client(&transfer);
+        let mut call = std::pin::pin!(transfer.unless_stalled(PUSH_TIMEOUT, client.push(request)));
+        let slow_after = Duration::from_millis(self.context.link_config().first_byte_ms_max);
+        let reply = loop {
+            match tokio::time::timeout(slow_after, &mut call).await {
+                Ok(reply) => break reply,
+                Err(_) if blob.size <= CHUNK_BYTES => self.suspend(node),
+                // A large blob takes long to verify, even at a healthy peer.
+                Err(_) => {}
+            }
+        };
+        reply.ok_or("the peer does not answer")??;
         Ok(())
     }
 }

@@ -20,22 +20,21 @@ use runtime::clock::{self, Instant};
 use runtime::{Backoff, TaskKind};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 use tonic::metadata::MetadataValue;
 
 use super::chain::{Chain, Role};
-use crate::context::Context;
-use crate::context::open_uploads::OpenUpload;
+use crate::context::{Context, OpenUpload};
 use crate::model::chain::sort_targets;
 use crate::model::config::{EAGER_IDLE_MAX, STAGE_OPTIONS_KEY, STAGED_BYTES_KEY};
 use crate::model::error::BoxError;
+use crate::model::recent::RecentSet;
 use crate::peers::{network, wire};
 
 /// A receiver is replaced if it acknowledges nothing for this long, and no bytes move towards it.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
-/// Bounds the share of an uplink that goes to second copies in vain.
-const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// `None` once a call carries no data.
 type Window = Mutex<Option<UploadWindow>>;
@@ -65,13 +64,14 @@ pub(super) struct Sender {
     pub(super) input: watch::Sender<Input>,
     pub(super) chain: watch::Sender<Chain>,
     pub(super) history: Arc<History>,
+    pub(super) stop: CancellationToken,
 }
 
 /// What all uploads to this node share.
 #[derive(Default)]
 pub(super) struct History {
-    /// When one last tried a second copy.
-    probed_at: Mutex<Option<Instant>>,
+    /// Set for a minute after one has tried a second copy. That bounds the share of an uplink that is spent in vain.
+    probed: RecentSet<()>,
     /// The bytes that each node has acknowledged.
     totals: Mutex<HashMap<NodeId, u64>>,
 }
@@ -144,11 +144,7 @@ impl Sender {
         let Ok(mut targets) = context.cluster.replica_targets(&self.repository, &self.member_order) else { return };
         let candidates = context.chain();
         sort_targets(&mut targets, &candidates);
-        let may_probe = || {
-            let mut probed_at = self.history.probed_at.lock();
-            probed_at.take_if(|at| now >= *at + PROBE_INTERVAL);
-            probed_at.is_none() && probed_at.replace(now).is_none()
-        };
+        let may_probe = || !self.history.probed.contains(&()) && self.history.probed.insert(());
         self.chain.send_modify(|chain| {
             discard_at(context, self.session, chain.set_targets(targets, &candidates, now).into_iter());
             chain.review(now, &|node| self.history.totals.lock().get(&node).copied().unwrap_or(0), may_probe);

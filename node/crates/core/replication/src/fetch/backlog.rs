@@ -19,7 +19,6 @@ use super::fair_queue::FairQueue;
 use super::fetcher::Fetcher;
 use super::inflight::{FetchGuard, FetchPath, InflightFetch};
 use super::plan::{self, Action, Candidate, FreeSlots, Input, SlotClass, UNRANKED, Urgency};
-use super::priorities::BURST_BLOBS_MIN;
 use super::retries::DEFER_POLL_MS;
 use super::{siblings, small_batch, transfer};
 use crate::context::cluster::blocking;
@@ -38,6 +37,8 @@ const FIRST_PAGE_MS: u64 = 5_000;
 const IN_REGION_SEARCH_MS: u64 = 250;
 /// Maximum prioritized digests examined per round.
 const URGENT_SCAN_MAX: usize = 2_000;
+/// This many prioritized blobs show a burst of pushes.
+const BURST_BLOBS_MIN: usize = 64;
 /// Maximum pages without runnable work that one round skips.
 const PAGES_PER_ROUND: usize = 4;
 
@@ -114,7 +115,9 @@ async fn round(fetcher: &Arc<Fetcher>, window: &mut Window) -> Result<Option<u64
     candidates.retain_mut(|candidate| {
         fetcher.retries.lock().remove_skipped(&candidate.digest, &mut candidate.holders);
         let is_arriving = candidate.urgency == Urgency::Backlog
-            && (fetcher.deferred.contains(&candidate.digest) || fetcher.deferred_in_region.contains(&candidate.digest));
+            && [&fetcher.deferred, &fetcher.deferred_in_region]
+                .iter()
+                .any(|table| table.get(&candidate.digest).is_some());
         !is_arriving && !fetcher.defer_to_bucket_peer(&bucket_peers, &candidate.digest)
     });
     let mut candidates = siblings::share_backlog(fetcher, candidates, slots.backlog > 0).await;

@@ -49,16 +49,14 @@ pub(super) async fn open_staging(
     hashes: Bytes,
 ) -> Result<IncomingBlob, AttemptError> {
     let (size, root) = (fetch.blob.size, fetch.blob.root);
-    let Some(verified) = blobs::ChunkHashes::from_untrusted(size, &root, hashes.clone()) else {
+    if blobs::ChunkHashes::from_untrusted(size, &root, hashes.clone()).is_none() {
         return Err(SourceError::BadReplica("chunk hashes do not match the blob's root hash".to_owned()).into());
-    };
-    let is_large = size > CHECKPOINT_BYTES;
-    if is_large {
-        fetcher.replicas.take_over_matching(fetch.digest, &verified).await;
     }
+    // A stream may have named its digest since the fetch began.
+    fetcher.replicas.take_over(fetch.digest).await;
     let is_for_cache = |(info, bad): (BlobInfo, _)| info.blob.is_some() && !should_store(&info, bad, fetch);
     let blobs = &fetcher.context.blobs;
-    let result = if is_large && fetcher.health.blob_info(&fetch.digest).is_ok_and(is_for_cache) {
+    let result = if size > CHECKPOINT_BYTES && fetcher.health.blob_info(&fetch.digest).is_ok_and(is_for_cache) {
         blobs.receive_for_cache(fetch.digest, size, root, hashes).await
     } else {
         blobs.receive_blob(fetch.digest, size, root, hashes).await

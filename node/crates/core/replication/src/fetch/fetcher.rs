@@ -11,7 +11,7 @@ use runtime::DurationHistogram;
 use state::view;
 use tokio::sync::{Notify, Semaphore};
 
-use super::deferred::{DeferredFetch, DeferredFetches};
+use super::deferred::{Deferral, DeferredFetch};
 use super::inflight::InflightFetches;
 use super::lag::LagTracker;
 use super::priorities::Priorities;
@@ -27,6 +27,7 @@ use crate::model::error::FetchError;
 use crate::model::metadata::FetchProgress;
 use crate::model::order::chain_position;
 use crate::model::recent::RecentSet;
+use crate::model::weak_table::WeakTable;
 use crate::peers::Peers;
 use crate::report::Reporter;
 
@@ -54,9 +55,9 @@ pub(crate) struct Counters {
 }
 
 pub(crate) struct Fetcher {
-    pub(crate) deferred: DeferredFetches,
+    pub(crate) deferred: WeakTable<Digest, Deferral>,
     /// These give no head start until they end, because the sibling that supplies the bytes must not wait for them.
-    pub(super) deferred_in_region: DeferredFetches,
+    pub(crate) deferred_in_region: WeakTable<Digest, Deferral>,
     /// The blobs for which this member goes first in its region: it has staged their bytes, or takes over from a
     /// sibling. An entry covers the time until the fetch starts.
     pub(crate) head_starts: Arc<RecentSet<Digest>>,
@@ -98,8 +99,8 @@ impl Fetcher {
         reporter: Arc<Reporter>,
     ) -> Arc<Self> {
         Arc::new(Fetcher {
-            deferred: DeferredFetches::default(),
-            deferred_in_region: DeferredFetches::default(),
+            deferred: WeakTable::default(),
+            deferred_in_region: WeakTable::default(),
             head_starts: Arc::default(),
             peers,
             health,
@@ -128,19 +129,17 @@ impl Fetcher {
         self.inflight.get(digest)?.stored_replica()
     }
 
-    /// See [`crate::Handle::defer_fetch`].
-    pub(crate) fn defer(&self, digest: Digest) -> DeferredFetch {
-        self.deferred.insert(digest, self.head_starts.clone())
-    }
-
-    /// See [`crate::Handle::defer_fetch_in_region`].
-    pub(crate) fn defer_in_region(&self, digest: Digest) -> DeferredFetch {
-        self.deferred_in_region.insert(digest, self.head_starts.clone())
+    /// `table` is one of the two tables of deferred fetches.
+    pub(crate) fn defer(&self, table: &WeakTable<Digest, Deferral>, digest: Digest) -> DeferredFetch {
+        let new = || Arc::new(Deferral { digest, head_starts: self.head_starts.clone() });
+        let deferral = table.get(&digest).unwrap_or_else(new);
+        table.insert(digest, &deferral);
+        deferral
     }
 
     /// True if this member goes first in its region, although no fetch may have started yet.
     pub(super) fn has_head_start(&self, digest: &Digest) -> bool {
-        self.replicas.contains(digest) || self.deferred.contains(digest) || self.head_starts.contains(digest)
+        self.replicas.contains(digest) || self.deferred.get(digest).is_some() || self.head_starts.contains(digest)
     }
 
     /// False while the disk is full or too many replicas await their commit, as happens without quorum.
@@ -275,7 +274,7 @@ impl Fetcher {
 
     /// The prioritized digests with the monotonic time of their first request, oldest first.
     pub(super) fn urgent(&self) -> Vec<(Digest, u64)> {
-        self.priorities.lock().fetch_order(self.context.cluster.node(), self.context.now_ms())
+        self.priorities.lock().oldest_first(self.context.now_ms())
     }
 
     pub(crate) fn is_urgent(&self, digest: &Digest) -> bool {

@@ -4,8 +4,8 @@
 //! the data, and `reader` streams it to clients.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use blobs::handle::StagedReader;
@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::priorities::PRIORITY_TTL_MS;
 use crate::model::error::FetchError;
 use crate::model::order::Supply;
+use crate::model::weak_table::WeakTable;
 
 /// Background fetches yield to an urgent fetch only after it has run this long. For a shorter one, closing and
 /// reopening their streams is not worthwhile.
@@ -372,7 +373,7 @@ impl Drop for Subscription {
 pub(crate) struct InflightFetches {
     map: Mutex<HashMap<Digest, Arc<InflightFetch>>>,
     /// Complete fetches that stored no replica, while clients keep their staging files open.
-    finished: Mutex<HashMap<Digest, Weak<InflightFetch>>>,
+    finished: WeakTable<Digest, InflightFetch>,
     uncommitted: AtomicUsize,
 }
 
@@ -384,15 +385,12 @@ impl InflightFetches {
     /// A fetch that has ended, but whose whole staging file is still open. For a blob that the pull cache cannot hold,
     /// this saves each later client a transfer.
     pub(crate) fn get_finished(&self, digest: &Digest) -> Option<Arc<InflightFetch>> {
-        let fetch = self.finished.lock().get(digest)?.upgrade()?;
-        fetch.has_staged(0).then_some(fetch)
+        self.finished.get(digest).filter(|fetch| fetch.has_staged(0))
     }
 
     fn remember_finished(&self, fetch: &Arc<InflightFetch>) {
         if fetch.stored_replica().is_none() && fetch.has_staged(fetch.blob.size.saturating_sub(1)) {
-            let mut finished = self.finished.lock();
-            finished.retain(|_, fetch| fetch.strong_count() > 0);
-            finished.insert(fetch.digest, Arc::downgrade(fetch));
+            self.finished.insert(fetch.digest, fetch);
         }
     }
 

@@ -1,17 +1,15 @@
 //! The data that is arriving from other members' uploads. A fetch, or a newer stream of the same upload, takes it over.
 
-use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use blobs::ChunkHashes;
-use blobs::handle::{SessionKey, StagedReplica, UploadReader};
+use blobs::handle::{SessionKey, StagedReplica};
 use domain::Digest;
-use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::inflight::InflightFetches;
+use crate::model::weak_table::WeakTable;
 
 /// How long an upload waits for the space of the transfers that it has ended.
 const SPACE_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -22,7 +20,6 @@ pub(super) const STREAM_POLL: Duration = Duration::from_millis(20);
 pub(crate) struct SharedReplica {
     /// `None` once it has been taken over.
     pub(crate) data: tokio::sync::Mutex<Option<StagedReplica>>,
-    pub(crate) reader: OnceLock<UploadReader>,
     pub(crate) length: AtomicU64,
     pub(crate) has_ended: AtomicBool,
     /// The stream is open, and a client depends on it.
@@ -36,15 +33,14 @@ pub(crate) struct SharedReplica {
 /// Each table has at most one entry for each incoming stream.
 #[derive(Default)]
 pub(crate) struct StagedReplicas {
-    by_digest: Mutex<HashMap<Digest, Weak<SharedReplica>>>,
-    by_session: Mutex<HashMap<SessionKey, Weak<SharedReplica>>>,
+    by_digest: WeakTable<Digest, SharedReplica>,
+    by_session: WeakTable<SessionKey, SharedReplica>,
 }
 
 impl StagedReplicas {
     /// Registers a stream. Ends the previous one of the same upload, and returns its data.
     pub(crate) async fn replace(&self, session: SessionKey, replica: &Arc<SharedReplica>) -> Option<StagedReplica> {
-        self.by_session.lock().retain(|_, replica| replica.strong_count() > 0);
-        let previous = self.by_session.lock().insert(session, Arc::downgrade(replica))?.upgrade()?;
+        let previous = self.by_session.insert(session, replica)?;
         previous.replaced.cancel();
         previous.data.lock().await.take()
     }
@@ -55,7 +51,7 @@ impl StagedReplicas {
         if shortfall() == 0 {
             return;
         }
-        let mut streams = Vec::from_iter(self.by_session.lock().values().filter_map(Weak::upgrade));
+        let mut streams = self.by_session.values();
         streams.retain(|stream| !stream.is_awaited.load(Ordering::Relaxed));
         let mut staged: u64 = streams.iter().map(|stream| stream.length.load(Ordering::Relaxed)).sum();
         let needed = shortfall().saturating_sub(blobs.reclaimable().iter().map(|(_, bytes)| bytes).sum());
@@ -85,39 +81,24 @@ impl StagedReplicas {
 
     /// Registers a staged replica for `digest`, unless one is already registered.
     pub(crate) fn offer(&self, digest: Digest, replica: &Arc<SharedReplica>) {
-        let mut offered = self.by_digest.lock();
-        offered.retain(|_, replica| replica.upgrade().is_some_and(|replica| !replica.replaced.is_cancelled()));
-        offered.entry(digest).or_insert_with(|| Arc::downgrade(replica));
+        if self.by_digest.get(&digest).is_none_or(|offered| offered.replaced.is_cancelled()) {
+            self.by_digest.insert(digest, replica);
+        }
     }
 
     pub(crate) fn contains(&self, digest: &Digest) -> bool {
-        self.by_digest.lock().get(digest).is_some_and(|replica| replica.strong_count() > 0)
+        self.by_digest.get(digest).is_some()
     }
 
     /// The stream that is still delivering this blob.
     pub(super) fn open_stream(&self, digest: &Digest) -> Option<Arc<SharedReplica>> {
-        let stream = self.by_digest.lock().get(digest)?.upgrade()?;
-        (!stream.has_ended.load(Ordering::Relaxed)).then_some(stream)
+        self.by_digest.get(digest).filter(|stream| !stream.has_ended.load(Ordering::Relaxed))
     }
 
     /// Lets the next fetch of `digest` resume from the registered replica, if any.
     pub(crate) async fn take_over(&self, digest: Digest) {
-        let offered = self.by_digest.lock().remove(&digest).and_then(|replica| replica.upgrade());
-        if let Some(replica) = offered {
+        if let Some(replica) = self.by_digest.remove(&digest) {
             replica.keep_for(digest).await;
-        }
-    }
-
-    /// Like [`StagedReplicas::take_over`], also for a stream that is so far behind that it has not named its digest.
-    pub(crate) async fn take_over_matching(&self, digest: Digest, hashes: &ChunkHashes) {
-        self.take_over(digest).await;
-        let streams = Vec::from_iter(self.by_session.lock().values().filter_map(Weak::upgrade));
-        let is_match = |stream: &&Arc<SharedReplica>| {
-            !stream.is_awaited.load(Ordering::Relaxed)
-                && stream.reader.get().is_some_and(|reader| reader.is_start_of(hashes))
-        };
-        if let Some(stream) = streams.iter().find(is_match) {
-            stream.keep_for(digest).await;
         }
     }
 }

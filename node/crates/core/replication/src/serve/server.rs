@@ -7,8 +7,8 @@ use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor, SessionKey};
 use boxed::boxed;
 use bytes::{Bytes, BytesMut};
 use consensus::CallerIdentity;
-use domain::{ByteRange, Digest, limits};
-use futures_util::StreamExt;
+use domain::{ByteRange, Digest, ReplicaId, limits};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use proto::blobs as wire;
 use proto::blobs::blobs_server::{Blobs, BlobsServer};
 use runtime::{TaskKind, clock};
@@ -16,10 +16,10 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::server_queue::{ReadQueue, send, send_all, send_header};
-use super::server_relay::{self, Relay, send_upload};
+use super::server_queue::{Opened, ReadQueue, check_range, send, send_opened};
+use super::server_relay::{self, send_upload};
 use super::sketches::{self, Cells};
-use super::{BUCKET_WAIT_MAX, REOPEN_PAUSE, ServeState, presign, read_error_status, server_sibling, unavailable};
+use super::{BUCKET_WAIT_MAX, REOPEN_PAUSE, ServeState, presign, server_sibling, unavailable};
 use crate::context::residency::BARRED;
 use crate::fetch::{progress, siblings};
 use crate::model::config::{SIBLING_METADATA_KEY, SMALL_BLOB_BYTES};
@@ -76,20 +76,6 @@ impl Server {
         Response::new(ReceiverStream::new(replies))
     }
 
-    /// Streams a blob that this node is still fetching.
-    async fn serve_relay(
-        &self,
-        relay: Relay,
-        request: ReadRequest,
-    ) -> Result<Response<Replies<wire::ReadReply>>, Status> {
-        let slot = self.acquire_slot().await?;
-        if request.end > relay.size {
-            return Err(Status::out_of_range(format!("blob has {} bytes", relay.size)));
-        }
-        let response = self.respond("relay blob", slot, |queue| relay.send_range(self.shared.clone(), request, queue));
-        Ok(self.shared.context.traces.inject(&[request.digest], response))
-    }
-
     /// Opens a replica, or its replacement if it was just replaced.
     async fn open(&self, stored: &mut ReplicaDescriptor, request: &ReadRequest) -> Result<OpenReplica, ReadError> {
         let opened = open(&self.shared, *stored, request).await;
@@ -131,11 +117,8 @@ impl Server {
             failure = waiting => Err(failure),
         };
         match opened {
-            Ok((hashes, bytes)) => send_replica(self.shared.clone(), stored, hashes, bytes, queue).await,
-            Err(failure) => {
-                drop(self.shared.health.repair(stored, failure.clone()));
-                send(&queue, Err(read_error_status(&failure))).await;
-            }
+            Ok(parts) => send_opened(queue, stored.copy, into_opened(self.shared, stored, parts)).await,
+            Err(failure) => _ = send(&queue, Err(self.shared.fail(stored, failure))).await,
         }
     }
 
@@ -181,7 +164,11 @@ impl Server {
 /// The chunk hashes, if requested, and the data, if the range is not empty.
 type OpenReplica = (Bytes, Option<ByteStream<ReadError>>);
 
-async fn open(shared: &ServeState, stored: ReplicaDescriptor, request: &ReadRequest) -> Result<OpenReplica, ReadError> {
+pub(super) async fn open(
+    shared: &ServeState,
+    stored: ReplicaDescriptor,
+    request: &ReadRequest,
+) -> Result<OpenReplica, ReadError> {
     let ReadRequest { start, end, with_hashes, slice, .. } = *request;
     let hashes = if with_hashes { shared.context.blobs.chunk_hashes(stored).await? } else { Bytes::new() };
     let bytes =
@@ -190,7 +177,7 @@ async fn open(shared: &ServeState, stored: ReplicaDescriptor, request: &ReadRequ
     let chunk = collect(bytes).await?;
     let proof = runtime::spawn_blocking(move || blobs::prove_slice(&chunk, slice)).await;
     let proof = proof.map_err(|error| ReadError::Storage { detail: error.to_string() })?;
-    Ok((hashes, Some(Box::pin(futures_util::stream::iter([Ok(proof)])))))
+    Ok((hashes, Some(Box::pin(stream::iter([Ok(proof)])))))
 }
 
 async fn collect(bytes: Option<ByteStream<ReadError>>) -> Result<Bytes, ReadError> {
@@ -202,31 +189,9 @@ async fn collect(bytes: Option<ByteStream<ReadError>>) -> Result<Bytes, ReadErro
     Ok(buffer.freeze())
 }
 
-async fn send_replica(
-    shared: Arc<ServeState>,
-    stored: ReplicaDescriptor,
-    hashes: Bytes,
-    bytes: Option<ByteStream<ReadError>>,
-    queue: ReadQueue,
-) {
-    if !send_header(&queue, stored.size, stored.copy, hashes).await {
-        return;
-    }
-    let Some(mut bytes) = bytes else { return };
-    while let Some(piece) = bytes.next().await {
-        match piece {
-            Ok(piece) => {
-                if !send_all(&queue, piece, Part::Data).await {
-                    return;
-                }
-            }
-            Err(failure) => {
-                drop(shared.health.repair(stored, failure.clone()));
-                send(&queue, Err(read_error_status(&failure))).await;
-                return;
-            }
-        }
-    }
+pub(super) fn into_opened(shared: Arc<ServeState>, stored: ReplicaDescriptor, (hashes, bytes): OpenReplica) -> Opened {
+    let body = stream::iter(bytes).flatten().map_err(move |failure| shared.fail(stored, failure)).boxed();
+    Opened { size: stored.size, hashes, body }
 }
 
 #[boxed]
@@ -273,8 +238,13 @@ impl Blobs for Server {
         }
         let mut stored = match self.shared.find_replica(&request.digest) {
             Err(_) if request.relay => {
-                if let Some(relay) = Relay::find(&self.shared, &request).await {
-                    return self.serve_relay(relay, request).await;
+                if let Some(opened) = server_relay::follow_fetch(&self.shared, &request).await {
+                    let slot = self.acquire_slot().await?;
+                    check_range(&request, opened.size)?;
+                    // The replica has no id until it is stored.
+                    let response =
+                        self.respond("relay blob", slot, |queue| send_opened(queue, ReplicaId([0; 16]), opened));
+                    return Ok(self.shared.context.traces.inject(&[request.digest], response));
                 }
                 // The fetch may have finished in the meantime.
                 self.shared.find_replica(&request.digest)?
@@ -282,20 +252,15 @@ impl Blobs for Server {
             copy => copy?,
         };
         let slot = self.acquire_slot().await?;
-        if request.end > stored.size {
-            return Err(Status::out_of_range(format!("blob has {} bytes", stored.size)));
-        }
+        check_range(&request, stored.size)?;
         if !self.shared.context.blobs.is_on_disk() {
             let server = Server { shared: self.shared.clone() };
             let response = self.respond("serve blob", slot, |queue| server.send_object(stored, request, queue));
             return Ok(self.shared.context.traces.inject(&[request.digest], response));
         }
-        let (hashes, bytes) = self.open(&mut stored, &request).await.map_err(|failure| {
-            drop(self.shared.health.repair(stored, failure.clone()));
-            read_error_status(&failure)
-        })?;
-        let response =
-            self.respond("serve blob", slot, |queue| send_replica(self.shared.clone(), stored, hashes, bytes, queue));
+        let parts = self.open(&mut stored, &request).await.map_err(|failure| self.shared.fail(stored, failure))?;
+        let opened = into_opened(self.shared.clone(), stored, parts);
+        let response = self.respond("serve blob", slot, |queue| send_opened(queue, stored.copy, opened));
         Ok(self.shared.context.traces.inject(&[request.digest], response))
     }
 

@@ -4,18 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{ReplicaDescriptor, SessionKey, StagedReader};
-use bytes::Bytes;
+use blobs::handle::{ReplicaDescriptor, SessionKey};
 use domain::limits::BULK_MESSAGE_BYTES;
-use domain::{ByteRange, Digest, NodeId, ReplicaId};
+use domain::{Digest, NodeId};
 use runtime::Backoff;
 use runtime::clock::{self, Instant};
 use tonic::Status;
 
-use super::server_queue::{ReadQueue, send, send_all, send_header};
+use super::follower::Follower;
+use super::server_queue::{Opened, ReadQueue, send};
 use super::{RELAYED_UPLOADS_MAX, ServeState};
-use crate::fetch::inflight::{FetchOutcome, Subscription};
-use crate::model::config::{CHUNK_BYTES, EAGER_IDLE_MAX};
+use crate::model::config::EAGER_IDLE_MAX;
 use crate::peers::wire::{Part, ReadRequest};
 
 /// How often to check whether the local fetch has started.
@@ -55,11 +54,11 @@ pub(super) async fn send_upload(
     let session = SessionKey(request.upload[..].try_into().unwrap_or_default());
     let mut backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
     let mut moved_at = clock::now();
-    let mut upload = shared.context.open_uploads.get(session);
+    let mut upload = shared.context.open_uploads.get(&session);
     // The origin's call may reach this node later than the next one.
     while upload.is_none() && moved_at.elapsed() < wait_max(&shared) {
         tokio::time::sleep(POLL_INTERVAL).await;
-        upload = shared.context.open_uploads.get(session);
+        upload = shared.context.open_uploads.get(&session);
     }
     let Some(upload) = upload.filter(|upload| shared.context.may_receive(&receivers, &upload.repository)) else {
         send(&queue, Err(Status::not_found("this node does not have the upload"))).await;
@@ -84,65 +83,22 @@ pub(super) async fn send_upload(
     }
 }
 
-pub(super) struct Relay {
-    subscription: Subscription,
-    reader: StagedReader,
-    pub(super) size: u64,
-}
-
-impl Relay {
-    /// Subscribes to the local fetch of a blob, waiting briefly for it to start. Returns `None` if there is no fetch or
-    /// the blob is already stored.
-    pub(super) async fn find(shared: &Arc<ServeState>, request: &ReadRequest) -> Option<Relay> {
-        let find = async {
-            loop {
-                if let Some(fetch) = shared.fetcher.inflight.get(&request.digest) {
-                    let subscription = fetch.subscribe_relay();
-                    let state = subscription.state.borrow().clone();
-                    match (state.reader, state.outcome) {
-                        (Some(reader), None | Some(FetchOutcome::Complete)) => {
-                            return Some(Relay { subscription, reader, size: fetch.blob.size });
-                        }
-                        (_, Some(FetchOutcome::Failed(_))) => return None,
-                        // A complete fetch is served from its replica, as soon as that is recorded.
-                        (None, None | Some(FetchOutcome::Complete)) => {}
-                    }
-                } else if !may_arrive(shared, &request.digest) {
-                    return None;
+/// Follows the local fetch of a blob, waiting briefly for it to start. `None` if there is none, or the blob is stored.
+pub(super) async fn follow_fetch(shared: &ServeState, request: &ReadRequest) -> Option<Opened> {
+    let find = async {
+        loop {
+            if let Some(fetch) = shared.fetcher.inflight.get(&request.digest) {
+                let mut follower =
+                    Follower { subscription: fetch.subscribe_relay(), fetch, may_wait_for_follower: true };
+                // A complete fetch is served from its replica, as soon as that is recorded.
+                if let Some(staged) = follower.wait_for_staging().await.ok()? {
+                    return Some(follower.open(staged, request));
                 }
-                tokio::time::sleep(POLL_INTERVAL).await;
+            } else if !may_arrive(shared, &request.digest) {
+                return None;
             }
-        };
-        tokio::time::timeout(wait_max(shared), find).await.ok().flatten()
-    }
-
-    /// Sends the requested range as it is staged.
-    pub(super) async fn send_range(mut self, shared: Arc<ServeState>, request: ReadRequest, queue: ReadQueue) {
-        let hashes = if request.with_hashes { self.reader.chunk_hashes() } else { Bytes::new() };
-        // The replica has no id until it is stored.
-        if !send_header(&queue, self.size, ReplicaId([0; 16]), hashes).await {
-            return;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let idle_timeout = Duration::from_millis(shared.context.link_config().progress_ms_max);
-        let mut cursor = request.start;
-        while cursor < request.end {
-            let (written, ended) = {
-                let state = self.subscription.state.borrow_and_update();
-                (state.written, state.outcome.is_some())
-            };
-            if written > cursor {
-                let end = ((cursor / CHUNK_BYTES + 1) * CHUNK_BYTES).min(written).min(request.end);
-                let Ok(bytes) = self.reader.read(ByteRange { start: cursor, end }).await else { break };
-                if !send_all(&queue, bytes, Part::Data).await {
-                    return;
-                }
-                cursor = end;
-            } else if ended || !self.subscription.wait_for_change(idle_timeout).await {
-                break;
-            }
-        }
-        if cursor < request.end {
-            send(&queue, Err(Status::unavailable("the relayed fetch failed or stalled"))).await;
-        }
-    }
+    };
+    tokio::time::timeout(wait_max(shared), find).await.ok().flatten()
 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor, StagedReader};
+use blobs::handle::ReplicaDescriptor;
 use bytes::Bytes;
 use domain::{ByteRange, ReplicaId};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -16,27 +16,17 @@ use state::rows;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::server_queue::{ReadQueue, send, send_all, send_header};
-use super::{ServeState, read_error_status, reader, unavailable};
-use crate::fetch::inflight::{FetchOutcome, FetchPath, InflightFetch, Subscription};
+use super::follower::{Follower, POLL_INTERVAL, decline};
+use super::server_queue::{Opened, ReadQueue, check_range, send, send_all, send_header};
+use super::{ServeState, reader, server, unavailable};
+use crate::fetch::inflight::InflightFetch;
 use crate::fetch::{siblings, transfer};
-use crate::model::config::{CHUNK_BYTES, UNCOMMITTED_MAX};
-use crate::model::error::FetchError;
+use crate::model::config::UNCOMMITTED_MAX;
 use crate::model::metadata::BlobInfo;
 use crate::model::order;
 use crate::peers::wire::{Part, ReadRequest, SiblingRead};
 
-/// How often to look again for the blob, and to check that its fetch is still worth waiting for.
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const KEEPALIVE_MS_MAX: u64 = 500;
-
-/// A source from which the range can be sent.
-struct Opened {
-    size: u64,
-    /// Empty unless requested.
-    hashes: Bytes,
-    body: ByteStream<Status>,
-}
 
 struct Response {
     shared: Arc<ServeState>,
@@ -50,10 +40,6 @@ pub(super) async fn respond(shared: Arc<ServeState>, request: ReadRequest, read:
     if let Err(status) = response.send_range().await {
         send(&response.queue, Err(status)).await;
     }
-}
-
-fn decline(reason: impl std::fmt::Display) -> Status {
-    Status::not_found(reason.to_string())
 }
 
 impl Response {
@@ -106,7 +92,7 @@ impl Response {
             let is_overdue = clock::elapsed_ms(started) >= context.link_config().first_byte_ms_max;
             // The pull-through cache is copying the blob, and a fetch would transfer it a second time.
             let is_arriving =
-                running.is_none() && fetcher.deferred.contains(&digest) && !(self.read.is_urgent && is_overdue);
+                running.is_none() && fetcher.deferred.get(&digest).is_some() && !(self.read.is_urgent && is_overdue);
             if !is_arriving {
                 if let Some(opened) = self.open_without_replica(&info, bad, running).await? {
                     return Ok(opened);
@@ -119,27 +105,14 @@ impl Response {
         }
     }
 
-    fn check_size(&self, size: u64) -> Result<(), Status> {
-        if self.request.end > size { Err(Status::out_of_range(format!("blob has {size} bytes"))) } else { Ok(()) }
-    }
-
     async fn open_replica(&self, replica: ReplicaDescriptor) -> Result<Opened, Status> {
-        self.check_size(replica.size)?;
-        let health = self.shared.health.clone();
-        let failed = move |failure: ReadError| {
-            let status = read_error_status(&failure);
-            drop(health.repair(replica, failure));
-            status
-        };
-        let blobs = &self.shared.context.blobs;
-        let mut opened = Opened { size: replica.size, hashes: Bytes::new(), body: stream::empty().boxed() };
-        if self.request.with_hashes {
-            opened.hashes = blobs.chunk_hashes(replica).await.map_err(failed.clone())?;
-        }
-        if self.range().bytes() > 0 {
-            opened.body = blobs.read(replica, self.range()).await.map_err(failed.clone())?.map_err(failed).boxed();
-        }
-        Ok(opened)
+        check_range(&self.request, replica.size)?;
+        let parts = server::open(&self.shared, replica, &self.request).await;
+        Ok(server::into_opened(
+            self.shared.clone(),
+            replica,
+            parts.map_err(|failure| self.shared.fail(replica, failure))?,
+        ))
     }
 
     /// Returns `None` if the caller should look again.
@@ -150,7 +123,7 @@ impl Response {
         running: Option<Arc<InflightFetch>>,
     ) -> Result<Option<Opened>, Status> {
         let Some(blob) = &info.blob else { return Ok(None) };
-        self.check_size(blob.size)?;
+        check_range(&self.request, blob.size)?;
         if let Some(opened) = self.open_cached(blob).await {
             return Ok(Some(opened));
         }
@@ -171,9 +144,7 @@ impl Response {
             Err(_) if !is_started_here && follower.has_failed_locally() => None,
             staged => staged?,
         };
-        let Some(staged) = staged else { return Ok(None) };
-        let hashes = if self.request.with_hashes { staged.chunk_hashes() } else { Bytes::new() };
-        Ok(Some(Opened { size: blob.size, hashes, body: follower.stream(staged, self.range()) }))
+        Ok(staged.map(|staged| follower.open(staged, &self.request)))
     }
 
     async fn open_cached(&self, blob: &rows::Blob) -> Option<Opened> {
@@ -226,72 +197,5 @@ impl Response {
         let follower = self.follow(fetch);
         transfer::launch(fetcher, guard, permit);
         Ok(Some(follower))
-    }
-}
-
-/// Reads a fetch's staging file while it grows.
-struct Follower {
-    fetch: Arc<InflightFetch>,
-    subscription: Subscription,
-    may_wait_for_follower: bool,
-}
-
-impl Follower {
-    fn has_failed_locally(&self) -> bool {
-        matches!(self.subscription.state.borrow().outcome, Some(FetchOutcome::Failed(FetchError::Local { .. })))
-    }
-
-    /// Returns `None` if the fetch has completed and closed its file.
-    async fn wait_for_staging(&mut self) -> Result<Option<StagedReader>, Status> {
-        loop {
-            let state = self.subscription.state.borrow_and_update().clone();
-            match (state.reader, state.outcome) {
-                (_, Some(FetchOutcome::Failed(error))) => return Err(decline(error)),
-                (None, None) => self.wait_for_change().await?,
-                (reader, _) => return Ok(reader),
-            }
-        }
-    }
-
-    /// Returns how many bytes are staged, once that is more than `offset`.
-    async fn wait_beyond(&mut self, offset: u64) -> Result<u64, Status> {
-        loop {
-            let (written, has_ended) = {
-                let state = self.subscription.state.borrow_and_update();
-                (state.written, state.outcome.is_some())
-            };
-            if written > offset {
-                return Ok(written);
-            }
-            if has_ended {
-                return Err(decline("its fetch has failed"));
-            }
-            self.wait_for_change().await?;
-        }
-    }
-
-    /// Needs no deadline, because the fetch has its own.
-    async fn wait_for_change(&mut self) -> Result<(), Status> {
-        if self.fetch.is_failing() {
-            return Err(decline("it cannot reach the blob's holders"));
-        }
-        if self.fetch.path() == FetchPath::SiblingFetch && !self.may_wait_for_follower {
-            return Err(decline("it is waiting for a sibling itself"));
-        }
-        drop(timeout(POLL_INTERVAL, self.subscription.state.changed()).await);
-        Ok(())
-    }
-
-    fn stream(self, staged: StagedReader, range: ByteRange) -> ByteStream<Status> {
-        let pieces = stream::try_unfold((self, staged, range), |(mut follower, staged, range)| async move {
-            if range.start >= range.end {
-                return Ok(None);
-            }
-            let written = follower.wait_beyond(range.start).await?;
-            let end = ((range.start / CHUNK_BYTES + 1) * CHUNK_BYTES).min(written).min(range.end);
-            let bytes = staged.read(ByteRange { end, ..range }).await.map_err(decline)?;
-            Ok::<_, Status>(Some((bytes, (follower, staged, ByteRange { start: end, ..range }))))
-        });
-        pieces.boxed()
     }
 }

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{ServeState, unavailable};
-use crate::context::open_uploads::OpenUpload;
+use crate::context::OpenUpload;
 use crate::fetch::pushed::refusal_reason;
 use crate::fetch::staged_replicas::SharedReplica;
 use crate::model::config::{EAGER_IDLE_MAX, STAGE_OPTIONS_KEY, STAGED_BYTES_KEY};
@@ -51,7 +51,7 @@ pub(super) async fn begin(
     let mut receiver = Receiver::open(shared, &options).await?;
     let (replies, stream) = mpsc::channel(QUEUED_REPLIES);
     let mut response = Response::new(ReceiverStream::new(stream));
-    response.metadata_mut().insert(STAGED_BYTES_KEY, receiver.staged_bytes.into());
+    response.metadata_mut().insert(STAGED_BYTES_KEY, receiver.staged_bytes().into());
     let stopping = shared.context.tasks.token();
     shared.context.tasks.spawn(TaskKind::Transfer, "stage replica", async move {
         let work = async {
@@ -72,7 +72,6 @@ struct Receiver {
     replica: Arc<SharedReplica>,
     session: SessionKey,
     is_stand_in: bool,
-    staged_bytes: u64,
     digest: Option<Digest>,
     /// Lets the next region read the bytes.
     _relayed: Arc<OpenUpload>,
@@ -102,13 +101,8 @@ impl Receiver {
         let session = SessionKey(options.session[..].try_into().unwrap_or_else(|_| runtime::random::bytes()));
         let kind = options.kind();
         let fetcher = &shared.fetcher;
-        let refusal = match kind {
-            StageKind::Required | StageKind::Discard => None,
-            StageKind::Background | StageKind::Probe | StageKind::Relayed => {
-                refusal_reason(fetcher, kind == StageKind::Relayed)
-            }
-        };
-        if let Some(reason) = refusal {
+        let may_refuse = !matches!(kind, StageKind::Required | StageKind::Discard);
+        if may_refuse && let Some(reason) = refusal_reason(fetcher, kind == StageKind::Relayed) {
             return Err(Status::failed_precondition(format!("this node refuses the upload because {reason}")));
         }
         let is_awaited = matches!(kind, StageKind::Required | StageKind::Probe).into();
@@ -128,14 +122,16 @@ impl Receiver {
         if let Some(size) = options.size {
             staged.admit(size).await.map_err(unavailable)?;
         }
-        let staged_bytes = staged.length();
-        replica.length.store(staged_bytes, Ordering::Relaxed);
-        let reader = replica.reader.get_or_init(|| staged.reader()).clone();
-        let _relayed = shared.context.open_uploads.insert(session, reader, options.repository.clone());
-        let is_stand_in = options.stand_in;
+        replica.length.store(staged.length(), Ordering::Relaxed);
+        let _relayed = Arc::new(OpenUpload { file: staged.reader(), repository: options.repository.clone() });
+        shared.context.open_uploads.insert(session, &_relayed);
         *data = Some(staged);
         drop(data);
-        Ok(Receiver { shared: shared.clone(), replica, session, is_stand_in, staged_bytes, digest: None, _relayed })
+        Ok(Receiver { shared: shared.clone(), replica, session, is_stand_in: options.stand_in, digest: None, _relayed })
+    }
+
+    fn staged_bytes(&self) -> u64 {
+        self.replica.length.load(Ordering::Relaxed)
     }
 
     async fn receive(&mut self, mut parts: Streaming<StageRequest>, replies: &Replies) -> Result<(), Status> {
@@ -168,8 +164,7 @@ impl Receiver {
                 }
                 None => return Err(Status::invalid_argument("unknown part")),
             };
-            self.replica.length.store(self.staged_bytes, Ordering::Relaxed);
-            let reply = StageReply { staged_bytes: self.staged_bytes, done: !needs_more };
+            let reply = StageReply { staged_bytes: self.staged_bytes(), done: !needs_more };
             let is_sent = timeout(EAGER_IDLE_MAX, replies.send(Ok(reply))).await.map_err(timed_out)?.is_ok();
             if reply.done || !is_sent {
                 return Ok(());
@@ -184,8 +179,8 @@ impl Receiver {
         let Some(replica) = shared.take() else {
             return if self.replica.replaced.is_cancelled() { Err(replaced()) } else { Ok(false) };
         };
-        let mut replica = keep_if_fits(&self.shared.context.blobs, replica, self.staged_bytes + data.len() as u64)?;
-        self.staged_bytes = replica.append(data).await.map_err(unavailable)?;
+        let mut replica = keep_if_fits(&self.shared.context.blobs, replica, self.staged_bytes() + data.len() as u64)?;
+        self.replica.length.store(replica.append(data).await.map_err(unavailable)?, Ordering::Relaxed);
         *shared = Some(replica);
         Ok(true)
     }
@@ -206,7 +201,7 @@ impl Receiver {
         self.replica.is_awaited.store(false, Ordering::Relaxed);
         self.replica.has_ended.store(true, Ordering::Relaxed);
         let deadline = clock::now() + LINGER;
-        let may_continue = self.digest.is_some() || self.staged_bytes >= CHECKPOINT_BYTES;
+        let may_continue = self.digest.is_some() || self.staged_bytes() >= CHECKPOINT_BYTES;
         while may_continue && clock::now() < deadline && self.replica.data.lock().await.is_some() {
             match self.digest.and_then(|digest| Some((digest, self.shared.health.blob_info(&digest).ok()?.0))) {
                 Some((_, info)) if info.is_local() => {
@@ -227,7 +222,7 @@ impl Receiver {
         let (queue, pieces) = mpsc::channel(1);
         let (shared, replica) = (self.shared.clone(), self.replica.clone());
         let upload = Bytes::copy_from_slice(&self.session.0);
-        let mut request = ReadRequest { upload, start: self.staged_bytes, ..ReadRequest::default() };
+        let mut request = ReadRequest { upload, start: self.staged_bytes(), ..ReadRequest::default() };
         let reading = async move {
             loop {
                 if read_range(&shared, &replica, source, &mut request, &queue).await.is_none() {

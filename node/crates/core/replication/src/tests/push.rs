@@ -141,7 +141,7 @@ async fn next_region_replaces_one_that_does_not_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn member_that_refused_gets_pushes_again_after_a_probe() {
+async fn member_that_refused_gets_pushes_again_later() {
     let (cluster, origin, near) = two_nodes().await;
     let far = Node::start(&cluster, 3).await;
     cluster.rows().round_trips.insert(far.id, DEADLINE);

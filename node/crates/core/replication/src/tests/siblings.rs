@@ -348,7 +348,7 @@ async fn first_member_does_not_wait_for_a_sibling_that_follows_its_cache_downloa
     let mut region = Fixture::start().await;
     let bytes = content(LARGE, 17);
     let (digest, blob) = region.push(&bytes).await;
-    let _following = region.members[2].fetcher.defer_in_region(digest);
+    let _following = region.members[2].fetcher.defer(&region.members[2].fetcher.deferred_in_region, digest);
     assert!(read(&region.members[0], digest, &blob, 0, LARGE).await.unwrap() == bytes);
     assert_eq!(region.entered().await, [blob.size, 0, 0]);
 }
@@ -372,7 +372,7 @@ async fn blob_from_a_cache_download_or_the_pull_cache_is_not_requested_again() {
             staged.move_to_cache().await;
         } else {
             drop(staged);
-            drop(member.fetcher.defer(digest));
+            drop(member.fetcher.defer(&member.fetcher.deferred, digest));
         }
         // Any request for data now fails.
         origin.corrupt(&digest, copy, 0);
