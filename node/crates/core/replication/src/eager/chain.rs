@@ -294,7 +294,9 @@ impl Chain {
 
     /// Whether the receivers are close enough to a client that has sent `length` bytes.
     pub(super) fn keep_up_with(&self, length: u64) -> bool {
-        self.have(length.saturating_sub(LEAD_BYTES_MIN + self.lead_bytes()))
+        // Each further hop is about half a second behind, because its link reaches its speed later.
+        let lead_bytes = self.lead_bytes() * (self.needed as u64 + 2) / 3;
+        self.have(length.saturating_sub(LEAD_BYTES_MIN + lead_bytes))
     }
 
     fn lead_bytes(&self) -> u64 {
