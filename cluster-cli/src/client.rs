@@ -308,6 +308,8 @@ pub(crate) fn failure_from_status(status: &Status) -> Failure {
         return Failure::unavailable(CONNECTION_CLOSED, hint);
     }
     let exit = match status.code() {
+        // Another node may know the key, so the call has failed over. But waiting does not help.
+        _ if connect::is_untrusted(status) => Exit::Failed,
         Code::FailedPrecondition => Exit::Refused,
         Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted => Exit::Unavailable,
         Code::InvalidArgument => Exit::Usage,

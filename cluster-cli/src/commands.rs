@@ -5,10 +5,12 @@ mod account;
 mod activity;
 mod backup;
 mod bench;
+mod block;
 mod cert;
 mod cordon;
 mod debug;
 mod delete;
+mod deployed;
 mod dev;
 mod dns;
 mod doctor;
@@ -72,9 +74,12 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Monitoring", &["status", "regions", "events", "audit", "refusals", "webhook", "bench"]),
     (
         "Images and policies",
-        &["repo", "tags", "image", "search", "usage", "scan", "wait", "trash", "policy", "apply", "gc", "uploads"],
+        &[
+            "repo", "tags", "image", "search", "usage", "scan", "wait", "trash", "deployed", "policy", "apply", "gc",
+            "uploads",
+        ],
     ),
-    ("Signatures and gates", &["signer", "gate"]),
+    ("Signatures and gates", &["signer", "gate", "block"]),
     ("Other registries", &["upstream", "import", "mirror", "export", "site"]),
     ("Registry access", &["namespace", "user", "robot", "group", "grant", "revoke", "role", "limit", "sso", "access"]),
     ("Logins and operators", &["login", "logout", "whoami", "operator", "rotate-keys"]),
@@ -202,6 +207,12 @@ pub(crate) enum CliCommand {
     /// Require signatures or clean scans before a tag moves or an image is pulled
     #[command(subcommand)]
     Gate(gate::GateCommand),
+    /// Stop an image from being pulled or pushed in every repository, region and edge site
+    #[command(subcommand)]
+    Block(block::BlockCommand),
+    /// Report the images that a cluster runs, so that nothing deletes them
+    #[command(subcommand)]
+    Deployed(deployed::DeployedCommand),
     /// Run or inspect retention and garbage collection
     #[command(subcommand)]
     Gc(gc::GcCommand),
@@ -317,6 +328,8 @@ pub(crate) async fn run(command: CliCommand, definition: fn() -> clap::Command) 
         CliCommand::Trash(command) => trash::run(command).await,
         CliCommand::Signer(command) => signer::run(command).await,
         CliCommand::Gate(command) => gate::run(command).await,
+        CliCommand::Block(command) => block::run(command).await,
+        CliCommand::Deployed(command) => deployed::run(command).await,
         CliCommand::Gc(command) => gc::run(command).await,
         CliCommand::Repo(command) => repo::run(command).await,
         CliCommand::Scan(command) => scan::run(command).await,

@@ -521,8 +521,10 @@ impl Server {
         let stale_max = self.limits.settings().stale_permissions_max;
         let authorizer = Arc::new(auth::Authorizer::new(&services.registry, self.oidc.clone(), stale_max));
         let monitor = self.monitor.clone();
-        let backend =
-            Arc::new(api::Backend { services: services.clone(), authorizer, monitor, shutdown: self.requests.token() });
+        let limits = self.limits.clone();
+        let local_names = Box::new(move || limits.settings().local_names.clone());
+        let shutdown = self.requests.token();
+        let backend = Arc::new(api::Backend { services: services.clone(), authorizer, monitor, shutdown, local_names });
         self.backend.set(Some(Arc::clone(&backend)));
         backend
     }

@@ -10,8 +10,8 @@ import images
 import machine
 import yaml
 from client import COPY
-from control_plane import BIN, ISSUER, Object, kubectl
-from local_cluster import run, until
+from control_plane import BIN, CA, ISSUER, Object, kubectl
+from local_cluster import output, run, until
 from release import LOGIN, ONE_POD, ReleaseTest
 from sandbox import add_host, write
 
@@ -90,3 +90,43 @@ class Pulls(ReleaseTest):
         write("certs.d/upstream.example.com/hosts.toml", example("[host.", "operating/pull-through-cache"))
         kubectl("-n", "payments", "run", "api", "--image=upstream.example.com/payments/api:v1.4")
         self.assert_api_runs()
+
+    def test_reported_image_outlasts_retention_and_starts_again(self) -> None:
+        self.install({})
+        self.follow(example("robot create payments/cluster") + example("docker-registry"))
+        kubectl("apply", "--filename=-", stdin=example("imagePullSecrets"))
+        self.assert_api_runs()
+        other = f"docker-archive:{images.busybox('example.com/web:v2', 'true')}"
+        run(*COPY, "--dest-tls-verify=false", "--dest-creds", LOGIN, other, f"docker://{HOST}/payments/api:old")
+        # These sort first, so the running pod is not on the first page. No scheduler takes them.
+        spec = {"schedulerName": "none", "containers": [{"name": "idle", "image": "example.com/idle"}]}
+        idle = [{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": f"a{n}"}, "spec": spec} for n in range(260)]
+        listed = json.dumps({"apiVersion": "v1", "kind": "List", "items": idle})
+        kubectl("-n", "payments", "create", "--filename=-", stdin=listed)
+        self.addCleanup(kubectl, "delete", "--raw", "/api/v1/namespaces/payments/pods")
+
+        self.report_from_cron_job()
+        self.assertIn("payments/api@sha256:", self.cli("deployed", "list", "prod-eu"))
+        self.cli("policy", "set", "payments", "--retention", "pushed=1s,untagged=1s", "--yes")
+        tags = ["tags", "list", "payments/api"]
+        until("retention has run", lambda: self.cli("gc", "run") and "old" not in self.cli(*tags))
+
+        kubectl("-n", "payments", "delete", "pod/api", "--now")
+        rows = [line.split() for line in output(*machine.CTR, "images", "list").splitlines()]
+        digests = {row[2] for row in rows if row[0].startswith(f"{HOST}/payments/api")}
+        run(*machine.CTR, "images", "remove", "--sync", *(row[0] for row in rows if row[2] in digests))
+        self.assertNotIn("payments/api", output(*machine.CTR, "images", "list"))
+        kubectl("apply", "--filename=-", stdin=example("imagePullSecrets"))
+        self.assert_api_runs()
+
+    def report_from_cron_job(self) -> None:
+        page = "operating/deployed-images"
+        apply, secret, job = example("deployed-report.yaml", page).splitlines()
+        self.follow(example("robot create k8s-prod", page) + f"{apply}\n{secret}")
+        own = ["-n", "longshore-report"]
+        kubectl(*own, "create", "configmap", "registry-ca", f"--from-file=ca.crt={CA}")
+        alias = {"ip": self.get("service/longshore-paris")["spec"]["clusterIP"], "hostnames": [HOST]}
+        patch = {"spec": {"jobTemplate": {"spec": {"template": {"spec": {"hostAliases": [alias]}}}}}}
+        kubectl(*own, "patch", "cronjob/longshore-report", f"--patch={json.dumps(patch)}")
+        self.follow(job)
+        until("the job reports", lambda: "Updated the list" in kubectl(*own, "logs", "job/first"))

@@ -37,6 +37,7 @@ pub mod trivy_report;
 pub mod upload_id;
 pub mod upstream_response;
 pub mod vex;
+pub mod workloads;
 
 /// A check of one input. It panics when the parser and its oracle disagree.
 pub type Check = fn(&[u8]);
@@ -72,6 +73,7 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("upload_id", upload_id::check),
     ("upstream_response", upstream_response::check),
     ("vex", vex::check),
+    ("workloads", workloads::check),
 ];
 
 /// An error message must not echo unbounded input.

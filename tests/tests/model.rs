@@ -38,6 +38,12 @@ fn policies_delete_only_what_they_announce() {
 }
 
 #[test]
+#[ignore = "ci"]
+fn deployed_images_stay_and_blocked_ones_are_refused() {
+    run(1, 15, "in-use,retention,trash");
+}
+
+#[test]
 fn promotions_copy_signatures_and_spare_immutable_tags() {
     run(2, 15, "promotions,protection,trash");
 }

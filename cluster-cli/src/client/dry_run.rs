@@ -31,6 +31,7 @@ const COMMANDS: &[(&str, &[&str])] = &[
     ("webhook", &["create", "ping", "redeliver", "discard", "replay", "pause", "resume", "rotate-secret", "remove"]),
     ("repo", &["describe"]),
     ("site", &["remove"]),
+    ("deployed", &["remove"]),
     ("scan", &["retry"]),
     ("database", &["set", "remove"]),
     ("exception", &["create", "remove"]),

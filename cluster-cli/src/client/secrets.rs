@@ -1,5 +1,6 @@
 //! Obtains an account's name and secret: from a saved login, a command, or the configuration of docker and podman.
 
+use std::path::Path;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -18,6 +19,8 @@ const PROGRAM_TIMEOUT: Duration = Duration::from_mins(2);
 const NOT_FOUND: &str = "credentials not found";
 /// The name under which a credential helper stores an identity token.
 const TOKEN_USERNAME: &str = "<token>";
+
+const CONFIG_KIB_MAX: u64 = 16 * 1024;
 
 /// A name and its secret. `None` is an anonymous client. Docker's identity token is one of the registry's refresh
 /// tokens, which it accepts as a secret with an empty name.
@@ -96,7 +99,7 @@ async fn from_docker(host: &str) -> Result<Credentials, String> {
         under("XDG_CONFIG_HOME", "containers/auth.json").or_else(|| under("HOME", ".config/containers/auth.json")),
     ];
     for file in files.into_iter().flatten() {
-        let config: Value = serde_json::from_slice(&std::fs::read(file).unwrap_or_default()).unwrap_or_default();
+        let config = read_config(&file)?;
         let saved = entry_for(&config["auths"], host);
         // With a `credsStore`, docker still lists each host in `auths`.
         let store = saved.map(|(key, _)| (key, &config["credsStore"]));
@@ -111,6 +114,16 @@ async fn from_docker(host: &str) -> Result<Credentials, String> {
         }
     }
     Ok(None)
+}
+
+/// As for Docker, a missing or empty file has no logins. Neither has one that belongs to another user.
+fn read_config(file: &Path) -> Result<Value, String> {
+    let Ok(opened) = std::fs::File::open(file) else { return Ok(Value::Null) };
+    let invalid = |error: &dyn std::fmt::Display| format!("cannot read {}: {error}", file.display());
+    let text = domain::encoding::read_text(opened, CONFIG_KIB_MAX).map_err(|error| invalid(&error))?;
+    // Docker reads only the first value, too.
+    let first = serde_json::Deserializer::from_str(&text).into_iter().next();
+    first.unwrap_or(Ok(Value::Null)).map_err(|error| invalid(&error))
 }
 
 /// A key is a host or a URL.

@@ -38,7 +38,7 @@ pub(crate) struct AccessExplain {
     /// Repository name
     #[arg(value_name = "REPOSITORY", value_parser = repository)]
     repository: RepositoryName,
-    /// Answer only yes or no for this permission: pull, push, delete, admin, scan or bypass
+    /// Answer only yes or no for this permission: pull, push, delete, admin, report, scan or bypass
     #[arg(value_name = "PERMISSION", value_parser = parse_permissions)]
     permission: Option<Permissions>,
     #[command(flatten)]
@@ -48,7 +48,7 @@ pub(crate) struct AccessExplain {
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "The same as `cluster-cli access explain NAME REPOSITORY PERMISSION`.")]
 pub(crate) struct CanI {
-    /// Permission to check: pull, push, delete, admin, scan or bypass
+    /// Permission to check: pull, push, delete, admin, report, scan or bypass
     #[arg(value_name = "PERMISSION", value_parser = parse_permissions)]
     permission: Permissions,
     /// Repository name

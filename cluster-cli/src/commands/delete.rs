@@ -45,6 +45,9 @@ pub(crate) struct RepositoryArgs {
     /// Repository name
     #[arg(value_name = "REPOSITORY", value_parser = value_parsers::repository)]
     repository: RepositoryName,
+    /// Also delete images that are reported as deployed
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     options: ChangeOptions,
 }
@@ -61,6 +64,9 @@ pub(crate) struct ImageArgs {
     /// REPOSITORY:TAG or REPOSITORY@DIGEST
     #[arg(value_name = "IMAGE", value_parser = value_parsers::image_target)]
     image: (RepositoryName, String),
+    /// Also delete images that are reported as deployed
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     options: ChangeOptions,
 }
@@ -79,12 +85,15 @@ pub(crate) struct TagsArgs {
     /// More tags of that repository, up to 100 in all. Either all are deleted, or none
     #[arg(value_name = "[REPOSITORY:]TAG")]
     others: Vec<String>,
+    /// Also delete images that are reported as deployed
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     options: ChangeOptions,
 }
 
-pub(crate) async fn repository(RepositoryArgs { repository, options }: RepositoryArgs) -> Result<(), Failure> {
-    let request = |dry_run| DeleteRepositoryRequest { repository: repository.to_string(), dry_run };
+pub(crate) async fn repository(RepositoryArgs { repository, force, options }: RepositoryArgs) -> Result<(), Failure> {
+    let request = |dry_run| DeleteRepositoryRequest { repository: repository.to_string(), dry_run, force };
     if options.should_confirm() {
         let preview = options.endpoints.call(WRITE, &request(true), Client::delete_repository).await?;
         confirm(repository.as_str(), &[preview])?;
@@ -92,8 +101,10 @@ pub(crate) async fn repository(RepositoryArgs { repository, options }: Repositor
     options.finish(options.endpoints.call(WRITE, &request(options.dry_run), Client::delete_repository).await?).await
 }
 
-pub(crate) async fn image(ImageArgs { image: (repository, reference), options }: ImageArgs) -> Result<(), Failure> {
-    let mut request = DeleteImageRequest { repository: repository.to_string(), reference, dry_run: true };
+pub(crate) async fn image(
+    ImageArgs { image: (repository, reference), force, options }: ImageArgs,
+) -> Result<(), Failure> {
+    let mut request = DeleteImageRequest { repository: repository.to_string(), reference, dry_run: true, force };
     if options.should_confirm() {
         let preview = options.endpoints.call(WRITE, &request, Client::delete_image).await?;
         if preview.trash_ms == 0 {
@@ -106,7 +117,9 @@ pub(crate) async fn image(ImageArgs { image: (repository, reference), options }:
     options.finish(options.endpoints.call(WRITE, &request, Client::delete_image).await?).await
 }
 
-pub(crate) async fn tags(TagsArgs { first: (repository, first), others, options }: TagsArgs) -> Result<(), Failure> {
+pub(crate) async fn tags(
+    TagsArgs { first: (repository, first), others, force, options }: TagsArgs,
+) -> Result<(), Failure> {
     let usage = |message: String| Failure::usage(message, "name tags of one repository, such as `team/api v1 v2`");
     let start = format!("{repository}:");
     let mut tags = Vec::from_iter(first.map(|tag| tag.to_string()));
@@ -116,7 +129,7 @@ pub(crate) async fn tags(TagsArgs { first: (repository, first), others, options 
     if tags.is_empty() {
         return Err(usage("the tag is missing".to_owned()));
     }
-    let request = DeleteTagsRequest { repository: repository.to_string(), tags, dry_run: options.dry_run };
+    let request = DeleteTagsRequest { repository: repository.to_string(), tags, dry_run: options.dry_run, force };
     options.finish(options.endpoints.call(WRITE, &request, Client::delete_tags).await?).await
 }
 

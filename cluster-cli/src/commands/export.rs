@@ -153,6 +153,10 @@ fn warn(summary: &ExportSummary) {
         errln!("warning: images are incomplete (missing blobs or manifests: {})", units::thousands(summary.missing));
         summary.missing_details.iter().for_each(|detail| errln!("  {}", domain::text::escape(detail)));
     }
+    if summary.blocked > 0 {
+        errln!("warning: left out {}", units::count(summary.blocked, "blocked manifest"));
+        summary.blocked_details.iter().for_each(|detail| errln!("  {}", domain::text::escape(detail)));
+    }
 }
 
 fn print_counts(summary: &ExportSummary) {

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use domain::Network;
-use proto::admin::{SetGrantRequest, ShowScanDatabaseRequest};
+use proto::admin::{ListBlocksRequest, SetGrantRequest, ShowScanDatabaseRequest};
 
 use crate::client::dry_run;
 use crate::commands::access::permissions::{Permissions, canonical_grantee, parse_permissions};
@@ -21,16 +21,17 @@ Examples:
   cluster-cli grant '*' pull hub --network 10.0.0.0/8     allow anonymous pulls only from this network
   cluster-cli grant ada all /                             allow pull, push and delete in every repository
   cluster-cli grant ada admin team                        allow full access to team, and let ada manage the namespace
+  cluster-cli grant k8s-prod report /                     let a cluster report the images that it runs
   cluster-cli grant scanner scan team                     let a scan worker read images and submit findings
   cluster-cli grant release push,bypass team              also allow pulls that a gate would refuse
 
-Push, scan and bypass include pull. Neither all nor admin includes scan or bypass. Grants are additive: one grant never
-removes permissions that another gives.")]
+Push, report, scan and bypass include pull. Admin includes report. Neither all nor admin includes scan or bypass.
+Grants are additive: one grant never removes permissions that another gives.")]
 pub(crate) struct GrantSet {
     /// User name, robot name, @GROUP, * for all clients including anonymous ones, or net:CIDR for those in a network
     #[arg(value_name = "GRANTEE")]
     grantee: String,
-    /// Comma-separated list of pull, push, delete, all, admin, scan or bypass
+    /// Comma-separated list of pull, push, delete, all, admin, report, scan or bypass
     #[arg(value_name = "PERMISSIONS", value_parser = parse_permissions)]
     permissions: Permissions,
     /// Repository prefix (complete path components), or / for all repositories
@@ -125,6 +126,9 @@ pub(crate) async fn set_grant(
         if (permissions.scan || permissions.bypass) && !dry_run::is_requested() && !endpoints.is_registry() {
             // An older node would ignore these permissions and report success, but it rejects this call.
             client.show_scan_database(ShowScanDatabaseRequest {}).await?;
+        }
+        if permissions.report && !dry_run::is_requested() && !endpoints.is_registry() {
+            client.list_blocks(ListBlocksRequest::default()).await?;
         }
         client.set_grant(request).await
     };

@@ -54,6 +54,7 @@ macro_rules! impl_paged {
 impl_paged!(ListNamespacesResponse, ListRepositoriesResponse, ListTagsResponse, ListImagesResponse);
 impl_paged!(ShowScanResponse, FindImagesResponse, ListScanExceptionsResponse);
 impl_paged!(ListSignersResponse, ListGatesResponse, ListGateOverridesResponse, ListForeignSettingsResponse);
+impl_paged!(ListBlocksResponse, ListReportersResponse, ListDeploymentsResponse);
 impl_paged!(SearchResponse, ShowUsageResponse, ListUnusedResponse, ListSitesResponse);
 
 impl ListOptions {

@@ -27,6 +27,12 @@ pub(crate) enum RepoCommand {
     Describe(RepoDescribe),
     /// Delete a repository with all of its images
     Delete(delete::RepositoryArgs),
+    /// Explain how to rename a repository
+    #[command(hide = true, aliases = ["move", "mv"])]
+    Rename {
+        #[arg(hide = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -98,6 +104,10 @@ async fn describe(RepoDescribe { repository, text, file, clear, common }: RepoDe
 
 pub(crate) async fn run(command: RepoCommand) -> Result<(), Failure> {
     match command {
+        RepoCommand::Rename { .. } => Err(Failure::usage(
+            "a repository cannot be renamed in one step; nothing was changed",
+            "copy it with `export` and `import start --map`, as docs/operating/migration.md#renaming-a-repository shows",
+        )),
         RepoCommand::Delete(options) => delete::repository(options).await,
         RepoCommand::Describe(options) => describe(options).await,
         RepoCommand::List(RepoList { prefix, filter, list }) => {

@@ -2,7 +2,7 @@
 
 mod database;
 mod exceptions;
-mod find;
+pub(super) mod find;
 mod report;
 mod status;
 pub(crate) mod worker;

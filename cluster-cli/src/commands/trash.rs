@@ -77,6 +77,9 @@ Layers that nothing else uses are removed from every region without a grace peri
 pub(crate) struct TrashPurge {
     #[command(flatten)]
     selection: Selection,
+    /// Also delete images that are reported as deployed
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     options: ChangeOptions,
 }
@@ -178,10 +181,15 @@ async fn restore(TrashRestore { selection, since, options }: TrashRestore) -> Re
     Ok(())
 }
 
-async fn purge(TrashPurge { selection, options }: TrashPurge) -> Result<(), Failure> {
+async fn purge(TrashPurge { selection, force, options }: TrashPurge) -> Result<(), Failure> {
     let targets = selection.resolve(&options.endpoints, 0).await?;
     let requests = |dry_run| {
-        targets.iter().cloned().map(move |(repository, reference)| PurgeTrashRequest { repository, reference, dry_run })
+        targets.iter().cloned().map(move |(repository, reference)| PurgeTrashRequest {
+            repository,
+            reference,
+            dry_run,
+            force,
+        })
     };
     if options.should_confirm() && !targets.is_empty() {
         let mut previews = Vec::new();

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use axum::body::Body;
 use domain::range::{RangeSelection, parse_range};
+use domain::site::COPY_HEADER;
 use domain::{ByteRange, Digest, RepositoryName};
 use futures_util::{StreamExt, TryStreamExt as _, stream};
 use http::response::Builder;
@@ -14,7 +15,9 @@ use http::{HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body as _;
 use registry::blob::{BlobInfo, ReadError};
 use registry::{AsOf, Consistency, ReadFault};
+use state::view::Extent;
 
+use super::access;
 use super::byteranges::{MultipartLayout, content_range, merge_ranges};
 use super::error::{ApiError, HttpResult};
 use super::rate_limit::Charge;
@@ -87,6 +90,11 @@ async fn get(request: &RequestContext, name: &RepositoryName, digest: Digest) ->
     let size = blob.row.size;
     if request.is_head() {
         return full_response(request, name, response, digest, blob).await;
+    }
+    if !request.headers.contains_key(COPY_HEADER) && !access::exemptions(request, name).await?.is_scanner {
+        // A download that resumes has a range without an end.
+        let is_partial = request.headers.get(header::RANGE).is_some_and(|range| !range.as_bytes().ends_with(b"-"));
+        request.registry().record_blob_use(name, digest, if is_partial { Extent::Ranges } else { Extent::Whole });
     }
     if should_redirect(request, size)
         && let Some(address) = Box::pin(request.registry().replication().presigned_url(digest)).await

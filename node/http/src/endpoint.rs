@@ -53,7 +53,7 @@ impl Endpoint {
         let endpoint = Endpoint::parse(path).ok_or_else(|| ApiError::unknown_path(path))?;
         let allowed: &[Method] = match &endpoint {
             Endpoint::Registry(path) => allowed_methods(&path.resource),
-            Endpoint::Events => &[Method::GET],
+            Endpoint::Events => &[Method::GET, Method::POST],
             // Accepted, but not listed in `Allow`.
             Endpoint::Token if method == Method::HEAD => READ,
             Endpoint::Token => &[Method::GET, Method::POST],

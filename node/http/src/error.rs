@@ -544,7 +544,7 @@ impl From<manifest::DeleteError> for ApiError {
         match error {
             manifest::DeleteError::UnknownRepository { .. } => ApiError::not_found(Code::NameUnknown, &error),
             manifest::DeleteError::Unknown { .. } => ApiError::not_found(Code::ManifestUnknown, &error),
-            manifest::DeleteError::Immutable { .. } => ApiError::denied(&error),
+            manifest::DeleteError::Immutable { .. } | manifest::DeleteError::Deployed(_) => ApiError::denied(&error),
             manifest::DeleteError::Precondition { current } => ApiError::precondition(&error, Some(current)),
             manifest::DeleteError::Write(fault) => fault.into(),
             manifest::DeleteError::Read(fault) => fault.into(),

@@ -15,6 +15,7 @@ use domain::query::Query;
 use domain::{RepositoryName, Revision};
 use events::{FeedError, FeedStart, Notice, Page};
 use futures_util::stream::{self, StreamExt as _};
+use http::Method;
 use http::request::Parts;
 use http::response::Builder;
 use http::{Response, header};
@@ -24,9 +25,11 @@ use serde_json::{Value, json};
 use state::rows::{Event, EventData};
 use state::view::Freshness;
 
+use super::body::RequestBody;
 use super::error::{ApiError, HttpResult, Overload};
 use super::fair_share::{Account, Holder};
 use super::pools::Pool;
+use super::site_uses;
 use super::{HttpState, access, headers, hold_permit, request_source, site_feed};
 
 const EVENT_STREAM: &str = "text/event-stream";
@@ -57,7 +60,7 @@ fn parse_start(parts: &Parts, query: &Query) -> Result<FeedStart, ApiError> {
     })
 }
 
-pub(super) async fn serve(shared: &Arc<HttpState>, parts: Parts) -> HttpResult {
+pub(super) async fn serve(shared: &Arc<HttpState>, parts: Parts, body: RequestBody) -> HttpResult {
     let address = request_source::client(&parts.extensions);
     let authorization = access::authorize(shared, &parts, &address, &Resource::Catalog, None);
     let (client, permissions) = shared.limits.unauthenticated().run(&address, 0, authorization).await?;
@@ -66,6 +69,9 @@ pub(super) async fn serve(shared: &Arc<HttpState>, parts: Parts) -> HttpResult {
     let busy =
         || ApiError::too_many(Overload::Waiters, "too many clients are reading events in this region; retry later");
     let permit = shared.limits.pools().try_acquire(pool, holder).ok_or_else(busy)?;
+    if parts.method == Method::POST {
+        return site_uses::serve(shared, &parts, &client, body).await;
+    }
     Ok(hold_permit(permit, respond(shared, parts, &client).await?))
 }
 

@@ -69,6 +69,7 @@ mod routes;
 mod scheduler;
 mod settings;
 mod site_feed;
+mod site_uses;
 mod surface;
 mod token;
 mod unauthenticated;
@@ -325,7 +326,7 @@ async fn handle_request(
     let (start, address) = (runtime::clock::now(), request_source::client(&parts.extensions));
     let Path { name, resource } = match Endpoint::resolve(&parts.method, parts.uri.path())? {
         Endpoint::Registry(path) => path,
-        Endpoint::Events => return Box::pin(feed::serve(shared, parts.clone())).await,
+        Endpoint::Events => return Box::pin(feed::serve(shared, parts.clone(), body)).await,
         Endpoint::Account(resource) => return Box::pin(account::serve(shared, parts, resource, body)).await,
         Endpoint::Token => {
             let body_bytes = body.buffered_bytes_max(domain::limits::CREDENTIALS_BYTES_MAX);

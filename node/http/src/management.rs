@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::resources::scan::jobs::{SUBMISSION_BYTES_MAX, is_submission, may_submit};
+use api::LargeBody;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::future::Either;
@@ -26,7 +26,7 @@ use super::{access, compression, framing, hold_permit, timed_out};
 
 const BODY_BYTES_MAX: usize = 256 * 1024;
 const BODY_TIME_MAX: Duration = Duration::from_secs(10);
-/// Submissions of scan results above that size that are buffered at once.
+/// Scan results and reports of deployed images above that size that are buffered at once.
 const SUBMISSIONS_MAX: usize = 16;
 const SUBMISSION_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -97,8 +97,8 @@ impl Management {
         let method = if api::is_rpc_query(parts.uri.path()) { Method::GET } else { parts.method.clone() };
         let may_compress = compression::is_wanted(&parts.method, &parts.headers);
         let is_large = body.length().is_none_or(|length| length > BODY_BYTES_MAX as u64);
-        let (request, _submission) = if is_large && is_submission(&method, parts.uri.path()) {
-            self.receive_submission(parts, body).await?
+        let (request, _submission) = if is_large && let Some(kind) = LargeBody::of(&method, parts.uri.path()) {
+            self.receive_submission(parts, body, kind).await?
         } else {
             (self.authenticate(parts, Some(body)).await?, None)
         };
@@ -143,20 +143,24 @@ impl Management {
         Ok(api::Request { parts, body, address, client, origin, viewer })
     }
 
-    /// Buffers a large body only for a scan worker. The API refuses other callers, and checks the credentials again.
+    /// Buffers a large body only for a worker or reporter. The API refuses other callers, and checks the credentials again.
     async fn receive_submission(
         &self,
         parts: Parts,
         body: RequestBody,
+        kind: LargeBody,
     ) -> Result<(api::Request, Option<SemaphorePermit<'_>>), ApiError> {
         let mut request = self.authenticate(parts, None).await?;
-        if !request.viewer.as_ref().is_ok_and(may_submit) {
+        if !request.viewer.as_ref().is_ok_and(kind.is_allowed) {
             return Ok((request, None));
         }
         let Ok(Ok(permit)) = tokio::time::timeout(BODY_TIME_MAX, self.submissions.acquire()).await else {
-            return Err(ApiError::too_many(Overload::Uploads, "too many scan results are being submitted; retry"));
+            return Err(ApiError::too_many(
+                Overload::Uploads,
+                "too many scan results or reports are being submitted; retry",
+            ));
         };
-        request.body = read_body(body, SUBMISSION_BYTES_MAX, SUBMISSION_TIME_MAX).await?;
+        request.body = read_body(body, kind.bytes_max, SUBMISSION_TIME_MAX).await?;
         Ok((request, Some(permit)))
     }
 }

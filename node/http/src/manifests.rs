@@ -8,6 +8,7 @@ use bytes::Bytes;
 use cache::ManifestRequest;
 use domain::limits::{MANIFEST_BYTES_MAX, TAGS_PER_PUT_MAX};
 use domain::query::Query;
+use domain::site::COPY_HEADER;
 use domain::{Reference, RepositoryName, Tag, manifest, reference};
 use http::{Method, Response, StatusCode, header};
 use itertools::Itertools as _;
@@ -61,6 +62,10 @@ async fn get(request: &RequestContext, name: RepositoryName, reference: &Referen
         .cache()
         .manifest(ManifestRequest { repository: &name, reference, options, is_head, may_be_pushing })
         .await?;
+    // Security control: block-pull
+    if let Some(denial) = request.registry().manifests().check_block(&name, &served.value)? {
+        return Err(ApiError::gated(&denial));
+    }
     if may_be_pushing && should_hide(request, &name, &served.value).await? {
         let revision = served.value.as_of.revision;
         return Err(GetError::Unknown { repository: name, reference: reference.clone(), revision }.into());
@@ -99,7 +104,7 @@ fn respond(request: &RequestContext, name: RepositoryName, manifest: StoredManif
     headers::if_match(&request.headers, &manifest.digest)?;
     let is_cached = headers::if_none_match(&request.headers, &tag);
     let kind = if is_cached || request.is_head() { PullKind::Check } else { PullKind::Download };
-    if !is_scanner {
+    if !is_scanner && !request.headers.contains_key(COPY_HEADER) {
         request.registry().count_pull(name, manifest.digest, kind);
     }
     if is_cached {

@@ -1,4 +1,4 @@
-//! Adapts responses to Ollama, which departs from the OCI distribution specification.
+//! Adapts responses to Ollama and Charliecloud, which depart from the OCI distribution specification.
 //!
 //! Source: `server/upload.go`, `server/download.go` and `server/auth.go` in Ollama 0.24.
 
@@ -17,19 +17,26 @@ pub(super) fn is_client(headers: &HeaderMap) -> bool {
     headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"ollama/"))
 }
 
-/// Sets the `Location` that Ollama needs. Responses to other clients are unchanged.
+/// Charliecloud sends only the name of its HTTP library.
+fn may_be_charliecloud(headers: &HeaderMap) -> bool {
+    let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+    agent.starts_with("python-requests/") || agent.to_lowercase().starts_with("charliecloud")
+}
+
+/// Sets the `Location` that these clients need. Responses to others are unchanged.
 pub(super) fn adapt_response(parts: &Parts, response: &mut Response<Body>) {
-    if !is_client(&parts.headers) {
+    let is_ollama = is_client(&parts.headers);
+    if !is_ollama && !may_be_charliecloud(&parts.headers) {
         return;
     }
     let location = match path::parse(parts.uri.path()).map(|path| path.resource) {
-        // Ollama does not resolve a relative upload URL.
+        // Neither resolves a relative upload URL.
         Some(Resource::Uploads | Resource::Upload(_)) => {
             let relative = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
-            relative.map(|path| format!("{}{path}", access::origin(parts)))
+            relative.filter(|path| path.starts_with('/')).map(|path| format!("{}{path}", access::origin(parts)))
         }
         // Ollama discards this body, and downloads ranges from the `Location`, which may be relative.
-        Some(Resource::Blob(_)) if parts.method == Method::GET && response.status() == StatusCode::OK => {
+        Some(Resource::Blob(_)) if is_ollama && parts.method == Method::GET && response.status() == StatusCode::OK => {
             parts.uri.path_and_query().map(ToString::to_string)
         }
         _ => None,

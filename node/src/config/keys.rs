@@ -498,8 +498,9 @@ sections! {
         /// Docker credential helpers that `--credential-helper` may name. "ecr-login" runs
         /// `docker-credential-ecr-login` from PATH; an absolute path runs that file.
         credential_helpers: Programs = Set("[]");
-        /// Further host names of this registry, for containerd's `ns` parameter. Once an upstream exists, a request for
-        /// an unknown `ns` gets 404. The dialled host, the DNS zone and the regions' public URLs need no entry.
+        /// Further host names of this registry, for reports of deployed images and containerd's `ns` parameter. Once an
+        /// upstream exists, a request for an unknown `ns` gets 404. The dialled host, the DNS zone and the regions'
+        /// public URLs need no entry.
         local_names: Hosts = Set("[]");
     }
 

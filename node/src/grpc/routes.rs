@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use admin::images::deployments::REQUEST_BYTES_MAX;
 use axum::Router;
 use axum::extract::{Request, State};
 use proto::admin::SERVICE_NAME;
@@ -37,7 +38,8 @@ async fn serve(State(server): State<Arc<Server>>, request: Request) -> http::Res
             let unary = service_fn(|call: tonic::Request<_>| async {
                 service.unary(method, call.into_inner()).await.map(Response::new)
             });
-            Grpc::new(BytesCodec::raw()).unary(unary, request).await
+            let bytes_max = (method == "ReportDeployments").then_some(REQUEST_BYTES_MAX);
+            Grpc::new(BytesCodec::raw()).apply_max_message_size_config(bytes_max, None).unary(unary, request).await
         }
     }
 }

@@ -9,6 +9,7 @@ mod mirror_names;
 mod outdated_sender;
 mod pull_through;
 mod push_replication;
+mod referrers_tags;
 mod registry_profiles;
 mod remote_connections;
 pub(crate) mod sites;

@@ -2,6 +2,7 @@
 
 mod acme;
 mod attacks;
+mod blocks;
 mod encryption_at_rest;
 mod file_modes;
 mod https;

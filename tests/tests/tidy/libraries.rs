@@ -144,6 +144,7 @@ pub(crate) const LIBRARY_USERS: &[(&str, &[&str])] = &[
     ("uuid", &["domain"]),
     ("url", &["tls"]),
     ("x509-parser", &["tls"]),
+    ("yaml-rust2", &["workloads"]),
     ("zeroize", &["tls"]),
 ];
 

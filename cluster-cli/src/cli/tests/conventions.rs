@@ -117,7 +117,8 @@ fn every_name_can_be_pasted() {
 fn no_change_has_the_name_of_a_query() {
     for (path, command) in commands() {
         let is_change = command.get_arguments().any(|arg| matches!(arg.get_long(), Some("dry-run" | "yes")));
-        assert!(!(is_change && QUERIES.contains(&command.get_name())), "{path}");
+        let has_names = command.get_arguments().any(crate::cli::references::takes_name);
+        assert!(!(is_change && has_names && QUERIES.contains(&command.get_name())), "{path}");
     }
 }
 

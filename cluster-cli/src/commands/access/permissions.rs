@@ -12,10 +12,12 @@ pub(crate) fn parse_permissions(text: &str) -> Result<Permissions, String> {
             "delete" => permissions.delete = true,
             "all" => (permissions.pull, permissions.push, permissions.delete) = (true, true, true),
             "admin" => permissions = Permissions { pull: true, push: true, delete: true, admin: true, ..permissions },
+            "report" => (permissions.pull, permissions.report) = (true, true),
             "scan" => (permissions.pull, permissions.scan) = (true, true),
             "bypass" => (permissions.pull, permissions.bypass) = (true, true),
             _ => {
-                return Err("expected a comma-separated list of pull, push, delete, all, admin, scan or bypass".into());
+                let known = "pull, push, delete, all, admin, report, scan or bypass";
+                return Err(format!("expected a comma-separated list of {known}"));
             }
         }
     }
@@ -23,9 +25,16 @@ pub(crate) fn parse_permissions(text: &str) -> Result<Permissions, String> {
 }
 
 pub(crate) fn permission_names(permissions: Permissions) -> Vec<&'static str> {
-    let Permissions { pull, push, delete, admin, scan, bypass } = permissions;
-    let all =
-        [("pull", pull), ("push", push), ("delete", delete), ("admin", admin), ("scan", scan), ("bypass", bypass)];
+    let Permissions { pull, push, delete, admin, scan, bypass, report } = permissions;
+    let all = [
+        ("pull", pull),
+        ("push", push),
+        ("delete", delete),
+        ("admin", admin),
+        ("scan", scan),
+        ("bypass", bypass),
+        ("report", report),
+    ];
     all.into_iter().filter(|(_, is_allowed)| *is_allowed).map(|(name, _)| name).collect()
 }
 

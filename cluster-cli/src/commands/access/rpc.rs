@@ -70,7 +70,7 @@ impl AccountInfo {
 pub(crate) struct GrantInfo {
     pub(crate) who: String,
     pub(crate) prefix: String,
-    /// Any of `pull`, `push`, `delete`, `admin`, `scan` and `bypass`.
+    /// Any of `pull`, `push`, `delete`, `admin`, `report`, `scan` and `bypass`.
     pub(crate) rights: Vec<&'static str>,
     /// Tag globs that restrict the grant. Empty means all tags.
     pub(crate) tags: Vec<String>,

@@ -56,6 +56,10 @@ fn render(response: &CheckGateResponse, colour: bool) -> String {
         let Some(verdict) = verdict else { continue };
         text += &format!("\n{label}: {}\n", describe_result(verdict, colour));
         for gate in &verdict.gates {
+            if let Some(block) = gate.causes.iter().find(|cause| cause.code == "blocked") {
+                text += &format!("  {}\n", escape(&block.message));
+                continue;
+            }
             let mode = if gate.observed { " (not enforced)" } else { "" };
             for line in describe_gate(gate) {
                 let kind = if gate.team { "team gate" } else { "gate" };

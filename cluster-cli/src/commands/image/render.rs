@@ -1,6 +1,7 @@
 //! The text output of `image list` and `image show`.
 
 use health::images::ImageState;
+use health::images::describe_deployments;
 use proto::admin::{ImageLayer, ImageManifest, ImageRegion, ListImagesResponse, PushInfo, ShowImageResponse};
 
 use super::contents;
@@ -61,6 +62,8 @@ fn facts(response: &ShowImageResponse) -> String {
         ("Tagged", tagged.map(push).unwrap_or_default()),
         ("Size", describe_size(response.size)),
         ("Pulls", units::thousands(image.pulls.unwrap_or_default().pulls)),
+        ("Deployed at", describe_deployments(&response.deployed)),
+        ("Blocked", response.blocked.clone()),
         ("Part of", response.parents.join(", ")),
         ("Attached to", response.subject.clone().unwrap_or_default()),
         (

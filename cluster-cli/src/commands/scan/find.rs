@@ -3,6 +3,7 @@
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use domain::RegionName;
+use health::images::describe_deployments;
 use itertools::Itertools as _;
 use proto::admin::{FindImagesRequest, FindImagesResponse, FoundImage, FoundPackage};
 
@@ -15,12 +16,13 @@ use crate::{Client, Failure};
 
 const HELP: &str = "\
 Examples:
+  cluster-cli scan find CVE-2099-0001 --deployed
   cluster-cli scan find CVE-2099-0001 --used 7d
   cluster-cli scan find CVE-2099-0001 --used 7d --region tokyo --prefix team
   cluster-cli scan find --package openssl
   cluster-cli scan find --package log4j-core@2.14.1
 
-An image is used when a client pulls or checks it, or an index that contains it.";
+An image is used when a client reads any part of it, or an index that contains it.";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = HELP, group = ArgGroup::new("subject").required(true))]
@@ -40,6 +42,9 @@ pub(crate) struct ScanFind {
     /// Only show images that were used in this region
     #[arg(long, value_parser = region_name)]
     region: Option<RegionName>,
+    /// Only show images that a cluster reports as deployed
+    #[arg(long)]
+    deployed: bool,
     #[command(flatten)]
     list: ListOptions,
 }
@@ -51,6 +56,7 @@ pub(super) async fn run(options: ScanFind) -> Result<(), Failure> {
         prefix: options.prefix.clone().unwrap_or_default(),
         used: options.used.map(|ms| format!("{ms}ms")).unwrap_or_default(),
         region: options.region.as_ref().map(ToString::to_string).unwrap_or_default(),
+        deployed: options.deployed,
         after,
         limit,
     };
@@ -58,7 +64,7 @@ pub(super) async fn run(options: ScanFind) -> Result<(), Failure> {
 }
 
 fn render(response: &FindImagesResponse, colour: bool) -> String {
-    let heading = ["IMAGE", "TAGS", "PACKAGE", "VERSION", "FIXED IN", "SEVERITY", "LAST USED (UTC)"];
+    let heading = ["IMAGE", "TAGS", "PACKAGE", "VERSION", "FIXED IN", "SEVERITY", "LAST USED (UTC)", "DEPLOYED AT"];
     let rows = response.items.iter().flat_map(|image| image.packages.iter().map(move |package| row(image, package)));
     let found = match response.total {
         0 => "No searched image matches.\n".to_owned(),
@@ -67,9 +73,12 @@ fn render(response: &FindImagesResponse, colour: bool) -> String {
     format!("{found}{}\n{}", response.summary, render_warnings(&response.warnings, colour))
 }
 
+pub(crate) fn last_uses(image: &FoundImage) -> String {
+    image.used.iter().map(|last| format!("{} {}", last.region, listing::time(last.last_used_at_ms))).join(", ")
+}
+
 fn row(image: &FoundImage, found: &FoundPackage) -> Vec<Cell> {
     let or_dash = |text: &str| Cell::from(if text.is_empty() { DASH } else { text });
-    let used = image.used.iter().map(|last| format!("{} {}", last.region, listing::time(last.last_used_at_ms)));
     vec![
         format!("{}@{}", image.repository, image.digest).into(),
         listing::names(&image.tags, image.has_more_tags).into(),
@@ -77,6 +86,7 @@ fn row(image: &FoundImage, found: &FoundPackage) -> Vec<Cell> {
         or_dash(&found.version),
         or_dash(&found.fixed_version),
         if found.severity.is_empty() { DASH.into() } else { severity_cell(&found.severity, found.excepted) },
-        or_dash(&used.collect_vec().join(", ")),
+        or_dash(&last_uses(image)),
+        or_dash(&describe_deployments(&image.deployed)),
     ]
 }

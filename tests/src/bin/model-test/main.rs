@@ -109,6 +109,7 @@ fn unsupported_features() -> Vec<Feature> {
     let signs = [
         (Feature::Siblings, "join", "--member"),
         (Feature::Promotions, "tags", "copy"),
+        (Feature::InUse, "deployed", "report"),
         (Feature::Dns, "init", "--external-dns"),
         (Feature::Teams, "user", "disable"),
         (Feature::Scans, "scan", "worker"),

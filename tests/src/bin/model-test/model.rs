@@ -90,6 +90,8 @@ pub(crate) struct Metadata {
     pub(crate) trash: BTreeMap<Name, Tagged>,
     /// Every tag and digest that a restore from the trash may bring back.
     pub(crate) deleted: BTreeSet<(Name, String)>,
+    /// The tags that a reporter protects.
+    pub(crate) deployed: BTreeSet<Name>,
     pub(crate) policies: Policies,
     pub(crate) jobs: BTreeMap<JobKind, Job>,
     /// The burst of each rate limit, by subject.
@@ -185,9 +187,20 @@ impl Model {
         }
     }
 
+    /// True for a reported tag, and for the signature of an image that has one.
+    pub(crate) fn is_deployed(&self, name: &Name) -> bool {
+        match self.metadata.tags.get(name).and_then(|tagged| tagged.artifact.subject.as_ref()) {
+            Some(subject) => self.tags_of(name.repository, subject).iter().any(|image| self.is_deployed(image)),
+            None => self.metadata.deployed.contains(name),
+        }
+    }
+
     /// True if retention or eviction may delete the tag now.
     pub(crate) fn may_expire(&self, name: &Name) -> bool {
-        let Some(tagged) = self.metadata.tags.get(name).filter(|_| !self.is_protected(name)) else { return false };
+        let Some(tagged) = self.metadata.tags.get(name).filter(|_| !self.is_protected(name) && !self.is_deployed(name))
+        else {
+            return false;
+        };
         let Some((prefix, rules)) = self.metadata.policies.above(name.repository, "retention").next() else {
             return false;
         };

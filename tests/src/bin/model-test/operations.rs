@@ -8,6 +8,7 @@ mod disasters;
 mod dns;
 mod gates;
 mod images;
+mod in_use;
 mod limits;
 mod nodes;
 mod policy;
@@ -124,6 +125,10 @@ const OPERATIONS: &[Operation] = operations! {
     Uploads 1 uploads::retry_broken_layer,
     Uploads 1 uploads::abandon,
     Accidents 4 accidents::draw,
+    InUse 3 in_use::report,
+    InUse 1 in_use::remove_reporter,
+    InUse 1 in_use::block,
+    InUse 2 images::delete,
 };
 
 /// Turns a seed's features on before its first step. Here the number says how often the operation runs.
@@ -132,6 +137,7 @@ const OPENING: &[Operation] = operations! {
     Uploads 1 uploads::exceed_quota,
     Uploads 1 uploads::retry_broken_layer,
     Uploads 1 uploads::abandon,
+    InUse 2 in_use::report,
     Promotions 2 images::sign,
     Promotions 3 promotions::promote,
     Trash 1 policy::set_trash,

@@ -63,6 +63,8 @@ pub(crate) enum Feature {
     Distance,
     /// Broken, oversized and deleted uploads.
     Uploads,
+    /// Deployed images and blocks.
+    InUse,
 }
 
 pub(crate) struct Swarm {
@@ -99,6 +101,7 @@ impl Swarm {
             (Feature::LargeLayers, seed % 17 < 2, 2),
             (Feature::Distance, seed % 19 < 6, 0),
             (Feature::Uploads, seed % 23 < 8, 1),
+            (Feature::InUse, seed % 31 < 12, 2),
             (Feature::Dns, seed % 29 < 15, 1),
         ];
         for (feature, is_default, weight) in by_seed {

@@ -1,5 +1,7 @@
 //! `cluster-cli` with the login of a registry account. The Keycloak suite covers single sign-on.
 
+mod deployed;
+mod mistakes;
 mod teams;
 
 use std::fs::{self, File};
@@ -56,8 +58,8 @@ impl Machine {
         fs::write(self.0.path().join(name), text).expect("the file is written");
     }
 
-    /// Returns the standard output and the standard error.
-    async fn exits_with(&self, code: i32, line: &str) -> (String, String) {
+    /// Returns the exit code, the standard output and the standard error.
+    async fn output(&self, line: &str) -> (Option<i32>, String, String) {
         let home = self.0.path();
         let mut cli = tokio::process::Command::from(binaries::cli());
         cli.envs(
@@ -67,7 +69,12 @@ impl Machine {
         cli.args(line.split(' ')).stdin(File::open(home.join("stdin")).expect("the file exists"));
         let output = cli.output().await.expect("cluster-cli runs");
         let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("UTF-8"));
-        assert_eq!(output.status.code(), Some(code), "{line}: {stdout}{stderr}");
+        (output.status.code(), stdout, stderr)
+    }
+
+    async fn exits_with(&self, code: i32, line: &str) -> (String, String) {
+        let (actual, stdout, stderr) = self.output(line).await;
+        assert_eq!(actual, Some(code), "{line}: {stdout}{stderr}");
         (stdout, stderr)
     }
 

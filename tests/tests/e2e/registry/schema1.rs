@@ -55,3 +55,15 @@ async fn every_region_serves_the_first_body_under_the_payload_digest() {
     assert!(operator.run("image show old/app:v1 --json").await.contains(&first.blobs[1].digest()));
     cluster.finish().await;
 }
+
+#[tokio::test]
+#[ignore = "ci"]
+async fn each_repository_serves_its_own_signatures() {
+    let cluster = Cluster::start(1, Options::default()).await;
+    Operator(cluster.regions[0].endpoint()).run("policy set old --schema1 accept").await;
+    for (repository, image) in [("old/one", signed("AA")), ("old/two", signed("longer"))] {
+        cluster.at(0).push_image(repository, "v1", &image).await.expect("accepted");
+        assert_eq!(cluster.at(0).manifest(repository, "v1").await.expect("served").body, image.manifest.body);
+    }
+    cluster.finish().await;
+}

@@ -1,6 +1,7 @@
 //! A one-node site that follows a central registry.
 
 mod accidents;
+mod uses;
 
 use http::{Method, StatusCode};
 use serde_json::{Value, json};

@@ -4,7 +4,7 @@ mod cutover;
 mod freshness;
 mod lists;
 mod regions;
-mod unusual_images;
+mod routes;
 mod upstreams;
 
 use http::Method;

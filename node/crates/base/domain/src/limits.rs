@@ -21,6 +21,8 @@ pub const JOIN_TOKEN_USES_MAX: u32 = 100;
 pub const TAGS_PER_PUT_MAX: usize = 100;
 /// Maximum entries per page of a listing. A larger `n` is clamped.
 pub const PAGE_ROWS_MAX: usize = 1000;
+/// The largest page of tags or repositories that a client can request. Some clients read only a few pages.
+pub const NAMES_PER_PAGE_MAX: usize = 100_000;
 /// Maximum size of a listing page. crane reads only one page of referrers, and at most 4 MiB of it.
 pub const PAGE_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Maximum size of the request line and headers, apart from `Authorization`.

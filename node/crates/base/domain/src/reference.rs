@@ -34,6 +34,12 @@ pub fn referrers_tag(subject: &Digest) -> Tag {
         .expect("a short tag of valid characters")
 }
 
+/// True if the tag has the form of a [`referrers_tag`].
+pub fn is_referrers_tag(tag: &Tag) -> bool {
+    let hex = tag.as_str().strip_prefix("sha256-").or_else(|| tag.as_str().strip_prefix("sha512-"));
+    hex.is_some_and(|hex| Digest::parse(&format!("sha256:{hex}")).is_ok())
+}
+
 /// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`. Without a reference, only the repository.
 pub fn image_name(repository: &str, reference: &str) -> String {
     match reference {

@@ -2,6 +2,9 @@
 
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
+use crate::Algorithm;
 use crate::role::robot_owner;
 
 const NAME_BYTES_MAX: usize = 128;
@@ -92,6 +95,48 @@ impl FromStr for SiteState {
             format!("unknown site state `{text:.100}`; expected one of: {names}")
         })
     }
+}
+
+/// Marks the requests of an import or a mirror, which are no use of an image.
+pub const COPY_HEADER: &str = "longshore-copy";
+
+/// The body of `POST /v2/_events`, with which a registry that imports images tells their source what it uses.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UseReport {
+    /// Each is `REPOSITORY@DIGEST`.
+    pub images: Vec<String>,
+    /// With this request, the site has reported every use so far.
+    pub complete: bool,
+    /// The [`fingerprint`] of the blocks that the site has from this registry.
+    pub blocks: String,
+}
+
+impl UseReport {
+    pub const IMAGES_MAX: usize = 1_000;
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UseReply {
+    /// The time until the next report is due.
+    pub interval_ms: u64,
+    /// The time since the site's last complete report. `None` before the first.
+    pub unreported_ms: Option<u64>,
+    /// All blocks, unless the site has them.
+    pub blocks: Option<Vec<SiteBlock>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteBlock {
+    pub digest: String,
+    pub reason: String,
+    pub parts: Vec<String>,
+}
+
+/// Identifies a list that is sorted by digest.
+pub fn fingerprint(blocks: &[SiteBlock]) -> String {
+    Algorithm::Sha256.digest(&serde_json::to_vec(blocks).unwrap_or_default()).to_string()
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub struct GrantEntry {
     pub to: String,
     /// A repository prefix.
     pub below: String,
-    /// Any of `pull`, `push`, `delete`, `admin`, `scan` and `bypass`. An empty list revokes the grant.
+    /// Any of `pull`, `push`, `delete`, `admin`, `report`, `scan` and `bypass`. An empty list revokes the grant.
     pub rights: Vec<String>,
     /// Tag globs. An empty list allows all tags.
     #[serde(default)]
@@ -54,9 +54,10 @@ impl GrantEntry {
                 "admin" => Actions::ALL,
                 // `apply` lets only operators add or remove these. An admin must repeat them to change such a grant.
                 "scan" => Actions::SCAN.with_implied(),
+                "report" => Actions::REPORT.with_implied(),
                 "bypass" => Actions::BYPASS.with_implied(),
                 _ => {
-                    let message = "`rights` may only contain pull, push, delete, admin, scan and bypass";
+                    let message = "`rights` may only contain pull, push, delete, admin, report, scan and bypass";
                     return Err(Error::InvalidRequest(message.to_owned()));
                 }
             });

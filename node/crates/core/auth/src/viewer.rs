@@ -196,4 +196,9 @@ impl Authorizer {
         let is_allowed = viewer.has_role(Role::Operate) || self.change_limiter.try_acquire(name.to_owned());
         is_allowed.then_some(()).ok_or(Error::TooManyChanges)
     }
+
+    /// False once a viewer has looked up as many names as they could make changes. It leaves that limit unused.
+    pub fn count_lookup(&self, viewer: &Viewer) -> bool {
+        self.change_limiter.try_acquire(format!("{} lookups", viewer.name().unwrap_or_default()))
+    }
 }

@@ -66,6 +66,7 @@ pub fn kind(command: &Command) -> &'static str {
         Command::Remote(_) => "remote",
         Command::Team(_) => "team",
         Command::Gate(_) => "gate",
+        Command::ReportDeployments(_) => "report_deployments",
         Command::Scan(_) => "scan",
         Command::Consensus(_) => "consensus",
         Command::Dns(_) => "dns",

@@ -95,6 +95,7 @@ impl Proposer {
                 ingest: origin.ingest,
                 evidence: origin.evidence,
                 promotion: origin.promotion,
+                is_forced: origin.is_forced,
             },
             command,
         }

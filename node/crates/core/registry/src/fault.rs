@@ -203,6 +203,7 @@ impl WriteFault {
             | Refusal::Precondition { .. }
             | Refusal::Immutable { .. }
             | Refusal::Gated(_)
+            | Refusal::Deployed { .. }
             | Refusal::Referenced
             | Refusal::LastReplicas { .. }
             | Refusal::Remote(_)

@@ -8,9 +8,10 @@ use consensus::{ReadConsistency, WatchTopic};
 use credentials::Signer;
 use domain::{Digest, NodeId, RegionName, RepositoryName};
 use runtime::histogram::HistogramSnapshot;
-use runtime::{OpaqueArc, TaskKind, Tasks};
+use runtime::{OpaqueArc, Tasks};
 use state::access::AccessControl;
 use state::scope::ReadTarget;
+use state::view::Extent;
 
 use crate::blob::Blobs;
 use crate::fault::ReadFault;
@@ -72,7 +73,6 @@ struct Inner {
     pushes: Arc<PushTracker>,
     logins: FailedLogins,
     robot_logins: RobotLogins,
-    pull_counts: Arc<PullCounter>,
 }
 
 impl Handle {
@@ -104,12 +104,11 @@ impl Handle {
             move || logins.clone().run(metadata.clone(), tasks.clone())
         });
         let robot_logins = RobotLogins::start(&metadata, &tasks);
-        let pulls = PullTracker::default();
+        let pulls = PullTracker::new(PullCounter::start(metadata.clone(), pull_count_interval, &tasks));
         tasks.supervise("pulls", {
             let (pulls, metadata, tasks) = (pulls.clone(), metadata.clone(), tasks.clone());
             move || pulls.clone().run(metadata.clone(), tasks.clone())
         });
-        let pull_counts = PullCounter::start(metadata.clone(), pull_count_interval, &tasks);
         let uploads = Uploads::start(
             metadata.clone(),
             blobs.clone(),
@@ -142,7 +141,6 @@ impl Handle {
                 pushes,
                 logins,
                 robot_logins,
-                pull_counts,
             }),
         }
     }
@@ -325,12 +323,22 @@ impl Handle {
     /// sends for a cached image.
     pub fn count_pull(&self, repository: RepositoryName, digest: Digest, kind: PullKind) {
         self.record_use(&repository, digest);
-        self.inner.pull_counts.record(repository, digest, kind);
+        self.inner.manifests.pulls.counts.record(repository, digest, kind);
     }
 
     /// Makes retention and eviction treat a manifest as just pulled.
     pub fn record_use(&self, repository: &RepositoryName, digest: Digest) {
-        self.inner.manifests.pulls.record(repository, digest);
+        self.inner.manifests.pulls.record(repository, digest, None);
+    }
+
+    /// Counts a client's read of a blob as a use of its image.
+    pub fn record_blob_use(&self, repository: &RepositoryName, digest: Digest, extent: Extent) {
+        self.inner.manifests.pulls.record(repository, digest, Some(extent));
+    }
+
+    /// How often edge sites must report their uses, for the shortest retention period.
+    pub fn site_interval_ms(&self) -> u64 {
+        self.inner.manifests.pulls.site_interval_ms()
     }
 
     /// True if a retention policy or a cache uses pull times.
@@ -338,21 +346,15 @@ impl Handle {
         self.inner.manifests.pulls.is_enabled()
     }
 
-    /// Reports the buffered pulls now. What fails stays buffered for the next periodic report.
+    /// See [`Ingester::report_pulls`].
     #[boxed]
-    pub async fn report_pulls(&self) {
-        let inner = self.inner.clone();
-        let report = async move {
-            let _result = inner.pull_counts.flush().await;
-            inner.manifests.pulls.report(&inner.metadata).await;
-        };
-        // A cancelled report would lose the pulls that it has taken from the buffer.
-        self.inner.ingester.tasks.run_to_completion(TaskKind::Request, "report pulls", report).await;
+    pub async fn report_pulls(&self) -> bool {
+        self.inner.ingester.report_pulls().await
     }
 
     /// Reports the remaining pull counts before shutdown. Takes at most two seconds.
     #[boxed]
     pub async fn flush_pull_counts(&self) {
-        self.inner.pull_counts.finish().await;
+        self.inner.manifests.pulls.counts.finish().await;
     }
 }

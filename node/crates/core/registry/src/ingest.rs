@@ -260,6 +260,15 @@ impl Ingester {
         self.replication.defer_fetch(digest)
     }
 
+    /// Reports the buffered pulls now. False if that fails. They then stay buffered for the next periodic report.
+    #[boxed]
+    pub async fn report_pulls(&self) -> bool {
+        let (pulls, metadata) = (self.manifests.pulls.clone(), self.metadata.clone());
+        let report = async move { pulls.report(&metadata).await & pulls.counts.flush().await.is_ok() };
+        // A cancelled report would lose the pulls that it has taken from the buffer.
+        self.tasks.run_to_completion(TaskKind::Request, "report pulls", report).await == Some(true)
+    }
+
     /// Verifies and stores a manifest. Waits for its blobs to be durable for as long as a push would.
     #[boxed]
     pub async fn put_manifest(&self, origin: Origin, manifest: Manifest) -> Result<Revision, Error> {

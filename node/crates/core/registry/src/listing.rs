@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
 use boxed::boxed;
-use domain::limits::PAGE_ROWS_MAX;
+use domain::limits::{NAMES_PER_PAGE_MAX, PAGE_ROWS_MAX};
 use domain::{RepositoryName, Revision};
 use state::View;
 use state::scope::ReadTarget;
@@ -23,7 +23,7 @@ pub enum Error {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PageRequest {
-    /// The page size. [`PAGE_ROWS_MAX`] is both the default and the maximum.
+    /// The page size, by default [`PAGE_ROWS_MAX`].
     pub rows: Option<usize>,
     /// Start after this name, in byte order.
     pub last: Option<String>,
@@ -32,7 +32,7 @@ pub struct PageRequest {
 impl PageRequest {
     pub fn limit(&self) -> usize {
         // Security control: page-size-limit
-        self.rows.unwrap_or(PAGE_ROWS_MAX).min(PAGE_ROWS_MAX)
+        self.rows.unwrap_or(PAGE_ROWS_MAX).min(NAMES_PER_PAGE_MAX)
     }
 }
 
@@ -189,6 +189,6 @@ mod tests {
     #[test]
     fn page_size_is_clamped() {
         let limit = |rows| PageRequest { rows, last: None }.limit();
-        assert_eq!([limit(None), limit(Some(0)), limit(Some(7)), limit(Some(100_000))], [1000, 0, 7, 1000]);
+        assert_eq!([limit(None), limit(Some(0)), limit(Some(7)), limit(Some(900_000))], [1000, 0, 7, 100_000]);
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct ManifestHead {
     pub(crate) digest: Digest,
     pub(crate) media_type: String,
     pub(crate) size: u64,
-    /// A pull gate covers the repository.
+    /// A pull gate covers the repository, or the manifest is blocked.
     pub(crate) is_gated: bool,
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use boxed::boxed;
 use bytes::Bytes;
 use consensus::Origin;
+use domain::manifest::attachment::is_referrers_list;
 use domain::media_type::is_schema1;
 use domain::{Algorithm, Digest, Reference, RepositoryName, Revision, Tag, manifest as document};
 use ring::digest as hash;
@@ -113,6 +114,9 @@ fn describe_domains(is_within_region: bool) -> &'static str {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeleteError {
+    /// HTTP 403 DENIED.
+    #[error("{0}; to delete it anyway, use `cluster-cli image delete --force`")]
+    Deployed(Refusal),
     /// No such repository. HTTP 404 NAME_UNKNOWN.
     #[error("repository `{repository}` is not known")]
     UnknownRepository { repository: RepositoryName },
@@ -324,6 +328,7 @@ impl Manifests {
                 Err(DeleteError::Unknown { repository, reference: reference.clone() })
             }
             Refusal::Immutable { tag, prefix } => Err(DeleteError::Immutable { tag, prefix }),
+            Refusal::Deployed { .. } => Err(DeleteError::Deployed(refusal)),
             Refusal::Precondition { current: Some(current) } => Err(DeleteError::Precondition { current }),
             other => Err(WriteFault::from_refusal(&other, &self.metadata.unavailable("")).into()),
         }
@@ -370,9 +375,11 @@ pub(crate) fn build_command(
     precondition: Option<Precondition>,
 ) -> PutManifest {
     let document::Manifest { media_type, children, subject, artifact_type, annotations } = parsed;
+    // A client that adds to such a list keeps the entries that have been deleted since.
+    let is_list = children.iter().any(|child| child.may_be_manifest) && is_referrers_list(&body, &digest, &tags);
     let child = |child: document::Child| {
         let document::Child { digest, size, is_external, may_be_manifest } = child;
-        ManifestChild { digest, size, exempt: is_external, may_be_manifest }
+        ManifestChild { digest, size, exempt: is_external || is_list, may_be_manifest }
     };
     PutManifest {
         repository,

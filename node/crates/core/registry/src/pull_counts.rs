@@ -31,6 +31,8 @@ pub enum PullKind {
     Download,
     /// It only confirmed the digest, with HEAD or `If-None-Match`.
     Check,
+    /// It read a layer or a platform image, or used the image at an edge site. That adds to no count.
+    Indirect,
 }
 
 /// The pulls that the cluster has not acknowledged.
@@ -107,6 +109,7 @@ impl PullCounter {
         let pulls = match kind {
             PullKind::Download => Pulls { count: 1, last_pull_ms: clock::wall_ms(), ..Pulls::default() },
             PullKind::Check => Pulls { checks: 1, last_check_ms: clock::wall_ms(), ..Pulls::default() },
+            PullKind::Indirect => Pulls { last_check_ms: clock::wall_ms(), ..Pulls::default() },
         };
         if self.buffer.lock().record((repository, digest), pulls) {
             self.half_full.notify_one();

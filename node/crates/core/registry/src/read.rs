@@ -108,6 +108,11 @@ impl MetadataClient {
         consensus::Handle { reads, writes, peers, security }
     }
 
+    /// The revision of the last change to the blocks.
+    pub fn blocks_revision(&self) -> Result<Revision, ReadFault> {
+        Ok(self.reads.local_view()?.blocks_revision()?)
+    }
+
     pub(crate) fn member(&self) -> OwnMember {
         self.reads.own_member()
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use boxed::boxed;
 use domain::limits::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
+use domain::manifest::attachment::is_referrers_list;
 use domain::reference::referrers_tag;
 use domain::{Digest, RepositoryName, manifest};
 use state::rows::Referrer;
@@ -164,8 +165,11 @@ fn quotes(text: &str) -> usize {
 fn read_fallback_index(view: &View, query: &ReferrersQuery) -> Result<BTreeMap<Digest, Referrer>, view::Error> {
     let mut fallback_entries = BTreeMap::new();
     let tag = referrers_tag(&query.subject);
-    let Some(tag) = view.tag(&query.repository, &tag)? else { return Ok(fallback_entries) };
-    let Some(index) = view.manifest_body(&query.repository, &tag.digest)? else { return Ok(fallback_entries) };
+    let Some(row) = view.tag(&query.repository, &tag)? else { return Ok(fallback_entries) };
+    let index = view.manifest_body(&query.repository, &row.digest)?;
+    let Some(index) = index.filter(|index| is_referrers_list(index, &row.digest, &[tag])) else {
+        return Ok(fallback_entries);
+    };
     let entries = distinct(manifest::index_entries(&index), query.last.as_ref());
     let limit = query.limit();
     for entry in entries.into_values() {

@@ -77,7 +77,7 @@ impl Repairs {
                     }
                 } else if child.missing {
                     is_partial = true;
-                } else {
+                } else if !view.is_referrers_list(repository, &parent)? {
                     return Ok(None);
                 }
             }

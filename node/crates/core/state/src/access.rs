@@ -451,6 +451,11 @@ impl AccessControl {
         self.allowed_prefixes(Some(name), Actions::SCAN)
     }
 
+    /// True if the account may report deployed images of some repository.
+    pub fn may_report(&self, name: &str) -> bool {
+        !self.is_login_required || !self.allowed_prefixes(Some(name), Actions::REPORT).is_empty()
+    }
+
     fn allowed_prefixes(&self, name: Option<&str>, needed: Actions) -> BTreeSet<String> {
         let principal = name.and_then(|name| self.principal(name));
         let granted = self.prefixes_granting(principal, needed);

@@ -18,6 +18,7 @@ mod consensus;
 mod decommission;
 mod dedup;
 pub(crate) mod deleted_blobs;
+pub(crate) mod deployments;
 mod descriptions;
 mod dns;
 mod durability;
@@ -196,6 +197,10 @@ fn into_refusal<T>(result: Result<T, ApplyError>) -> Result<Option<Refusal>, Err
     }
 }
 
+pub(crate) fn deployment_refusal(state: &impl ReadState, name: &RepositoryName) -> Result<Option<Refusal>, Error> {
+    into_refusal(deployments::Deployments::of(state, name)?.check_repository())
+}
+
 pub(crate) use decommission::decommission_blocker;
 pub(crate) use durability::allows_stand_ins;
 pub(crate) use takeover::is_takeover_pending;
@@ -363,6 +368,7 @@ impl<'a> ApplyContext<'a> {
             Command::Trash(change) => self.change_trash(change),
             Command::Team(change) => self.change_team(change),
             Command::Gate(change) => self.change_gate(change),
+            Command::ReportDeployments(report) => self.report_deployments(report),
             Command::Scan(change) => self.change_scan(change),
             Command::Remote(change) => self.change_remote(change),
             Command::Consensus(change) => self.change_consensus(*change),

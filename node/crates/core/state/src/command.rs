@@ -4,6 +4,7 @@
 
 mod auth;
 mod consensus;
+mod deployments;
 mod dns;
 mod events;
 mod gate;
@@ -29,6 +30,7 @@ use domain::{
 
 pub use self::auth::{AuthChange, LoginFailures, SetPrincipal};
 pub use self::consensus::ConsensusChange;
+pub use self::deployments::{DeploymentReport, ImageName};
 pub use self::dns::{DnsChange, DnsKey, ZoneSettings};
 pub use self::events::{Arrival, DeliveryReport, EventsChange, SiteReport, WebhookChange};
 pub use self::gate::{Evidence, GateChange, VerifiedSignature};
@@ -305,16 +307,29 @@ pub enum Command {
         digest: Digest,
     },
     /// Deletes a blob from a repository. Refused while a manifest there references it.
-    UnlinkBlob { repository: RepositoryName, digest: Digest },
+    UnlinkBlob {
+        repository: RepositoryName,
+        digest: Digest,
+    },
     /// Stores a manifest and moves its tags, in one entry.
     PutManifest(Box<PutManifest>),
     /// Deletes a manifest and all of its tags.
-    DeleteManifest { repository: RepositoryName, digest: Digest },
+    DeleteManifest {
+        repository: RepositoryName,
+        digest: Digest,
+    },
     /// Deletes a tag; the manifest stays.
-    DeleteTag { repository: RepositoryName, tag: Tag, precondition: Option<Precondition> },
+    DeleteTag {
+        repository: RepositoryName,
+        tag: Tag,
+        precondition: Option<Precondition>,
+    },
     /// Proposes garbage collection candidates. `apply` deletes those that are still unreferenced and past the grace
     /// period. It also prunes the history of deleted tags.
-    CollectGarbage { links: Vec<(RepositoryName, Digest)>, blobs: Vec<Digest> },
+    CollectGarbage {
+        links: Vec<(RepositoryName, Digest)>,
+        blobs: Vec<Digest>,
+    },
     /// Adds the next page of missing blobs to a backfilling member's backlog. Compare-and-set on `from`.
     AdvanceBackfill {
         member: MemberId,
@@ -322,15 +337,31 @@ pub enum Command {
         from: Option<Digest>,
     },
     /// Moves a member to its next lifecycle state.
-    SetMemberState { member: MemberId, state: crate::rows::MemberState },
+    SetMemberState {
+        member: MemberId,
+        state: crate::rows::MemberState,
+    },
     /// Cordons or uncordons a member. A cordoned member gets no new clients and avoids leadership.
-    SetCordoned { member: MemberId, cordoned: bool },
+    SetCordoned {
+        member: MemberId,
+        cordoned: bool,
+    },
     /// Pauses or resumes a member's background replication. On-demand fetches continue.
-    SetPaused { member: MemberId, paused: bool },
+    SetPaused {
+        member: MemberId,
+        paused: bool,
+    },
     /// Sets a flag on all members of a region at once. See [`MemberFlag::for_region`].
-    SetRegionFlag { region: RegionId, flag: MemberFlag, is_set: bool },
+    SetRegionFlag {
+        region: RegionId,
+        flag: MemberFlag,
+        is_set: bool,
+    },
     /// Makes the members of `source` siblings of those of `target`. They keep their names, nodes and stores.
-    MergeRegion { source: RegionId, target: RegionId },
+    MergeRegion {
+        source: RegionId,
+        target: RegionId,
+    },
     /// Starts decommissioning a member. `AdvanceDecommission` removes the member once it holds no last replica. A
     /// region leaves with its last member.
     RemoveMember {
@@ -340,7 +371,9 @@ pub enum Command {
     },
     /// Deletes one page of a closed store's rows. The leader repeats this while the outcome is `StoreForgotten { done:
     /// false }`.
-    ForgetStore { store: StoreId },
+    ForgetStore {
+        store: StoreId,
+    },
     /// Sets the policy of a prefix.
     SetPolicy(SetPolicy),
     /// Updates a node's peer address.
@@ -364,16 +397,23 @@ pub enum Command {
         unreachable: Vec<MemberId>,
     },
     /// Condemns surplus replicas after their node has confirmed the remaining ones. Skips those that are needed again.
-    ReleaseReplicas { claim: StoreClaim, replicas: Vec<ReplicaRef> },
+    ReleaseReplicas {
+        claim: StoreClaim,
+        replicas: Vec<ReplicaRef>,
+    },
     /// Cancels a decommission in progress.
-    CancelDecommission { member: MemberId },
+    CancelDecommission {
+        member: MemberId,
+    },
     /// Moves the next page of links to their new placement. Compare-and-set on `from`.
     AdvancePlacementMove {
         /// The last moved link as the proposer observed it, or `None` at the start.
         from: Option<(RepositoryName, Digest)>,
     },
     /// Continues counting the existing usage for a new quota.
-    CountUsage { prefix: String },
+    CountUsage {
+        prefix: String,
+    },
     /// Deletes tags and manifests that the retention policy no longer keeps.
     Expire(ExpireRequest),
     /// Records manifest pulls for eviction and for retention policies that depend on them, oldest first.
@@ -404,6 +444,7 @@ pub enum Command {
     Team(TeamChange),
     /// Changes a signer, a gate or an override, or records facts about images.
     Gate(GateChange),
+    ReportDeployments(Box<DeploymentReport>),
     /// Changes the scan database or the exceptions, or claims or ends scan jobs.
     Scan(ScanChange),
     /// Changes an upstream, an import or a mirror, or evicts images.
@@ -411,5 +452,7 @@ pub enum Command {
     /// Replaces the TLS certificate that all nodes serve. Compare-and-set on its `changed` field.
     SetCertificate(Box<Certificate>),
     /// Activates a format level. Refused unless every node supports it. Does nothing if the level is already active.
-    RaiseFormat { level: u32 },
+    RaiseFormat {
+        level: u32,
+    },
 }

@@ -5,7 +5,7 @@
 //! describes the levels and how to add one.
 
 /// Highest format level that this release supports.
-pub const FORMAT_LEVEL: u32 = 19;
+pub const FORMAT_LEVEL: u32 = 20;
 
 /// Adds placements, witnesses, and the handover of last replicas during a decommission.
 pub(crate) const PLACEMENT_LEVEL: u32 = 3;
@@ -79,6 +79,10 @@ pub const RENAME_LEVEL: u32 = 19;
 /// Counts the replicas of stand-ins towards a push's durability, and keeps a stand-in from leaving early. Every node
 /// also relays running uploads, and takes forwarded ones over its links.
 pub const HANDOFF_LEVEL: u32 = 19;
+
+/// Adds deployed images, blocks, the permission `report`, and the uses that edge sites report. A use restarts the
+/// `untagged` period, and the content of a tag decides whether it is attached to an image.
+pub const IN_USE_LEVEL: u32 = 20;
 
 /// The incarnation of a cluster that was migrated from cc11a46, which only ever had incarnation 1. Nodes of different
 /// incarnations refuse each other, so the two releases never exchange entries that they would apply differently.
@@ -283,7 +287,7 @@ pub(crate) fn rules(level: u32) -> Option<&'static Rules> {
         IDENTITY_LEVEL..=SHARED_BUCKET_LEVEL => Some(&LEVEL_6),
         DNS_LEVEL..=WEBHOOK_GAPS_LEVEL => Some(&LEVEL_8),
         SAFEGUARDS_LEVEL..=REMOTE_LEVEL => Some(&LEVEL_10),
-        SAFETY_LEVEL..=RENAME_LEVEL => Some(&LEVEL_14),
+        SAFETY_LEVEL..=IN_USE_LEVEL => Some(&LEVEL_14),
         _ => None,
     }
 }

@@ -109,6 +109,9 @@ pub enum Refusal {
     /// A gate does not let a tag move.
     #[error("{0}")]
     Gated(Box<GateDenial>),
+    /// `reporters` are the first few that list the image, or have listed it in the last seven days.
+    #[error("`{image}` is protected, because it is deployed at {}, or was in the last 7 days", reporters.join(", "))]
+    Deployed { image: String, reporters: Vec<String> },
 }
 
 /// A command's arguments are invalid or conflict with the current state.
@@ -413,6 +416,12 @@ pub enum LimitKind {
     GateOverrides,
     #[display("signatures and assessments in one request")]
     GateFacts,
+    #[display("blocks")]
+    Blocks,
+    #[display("reporters")]
+    Reporters,
+    #[display("deployed images")]
+    Deployments,
 }
 
 /// A resource that a quota limits.

@@ -6,6 +6,7 @@ mod auth;
 mod certificate;
 mod consensus;
 mod deletion_rules;
+mod deployments;
 mod dns;
 mod durability;
 mod events;
@@ -41,11 +42,13 @@ pub use auth::{AdmissionToken, CaRow, OidcBinding, Operator, TokenPurpose};
 pub use certificate::Certificate;
 pub use consensus::{ConsensusSettings, LeaderPlacement, TimingSetting};
 pub use deletion_rules::{DeletionRules, PolicyLayer, TagGlobs};
+pub use deployments::{Deployment, Reporter};
 pub use dns::{DnsKey, DnsMember, DnsZone, ZoneSettings};
 pub use durability::{FailureDomains, MemberDomain, Requirement};
 pub use events::{
     Attempt, Deliveries, DeliveryProgress, Egress, Event, EventData, EventLog, EventOrigin, Subscription, Webhook,
 };
+pub use gate::Block;
 pub use gate::{
     Assessment, Gate, GateOverride, GateRow, LastChange, OpenFindings, PullNotice, SignatureFact, Signer, SignerTrust,
 };
@@ -71,6 +74,7 @@ pub use scan_database::{
 };
 pub use scan_exceptions::{ExceptionKey, ScanException};
 pub use shared_bucket::ReplicaAccess;
+pub use sites::SiteUse;
 pub use sites::{SITE_KINDS, Site, SiteContact, SiteCounts};
 pub use team::{ApprovedIssuer, Authority, Description, PushRefusalCause, RefusedPush, TeamPolicy, TeamPolicyRow};
 pub use trash::{Deletion, TagSample, TrashAction, TrashReport, TrashUsage};

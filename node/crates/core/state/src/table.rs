@@ -14,6 +14,7 @@ mod certificate;
 pub(crate) mod cluster;
 mod consensus;
 pub(crate) mod content;
+pub(crate) mod deployments;
 pub(crate) mod dns;
 pub(crate) mod events;
 pub(crate) mod gates;

@@ -7,6 +7,7 @@ mod activity;
 mod audit;
 mod auth;
 mod cluster;
+mod deployments;
 mod dns;
 mod dry_run;
 mod events;
@@ -32,6 +33,7 @@ mod scan;
 mod sites;
 mod team;
 mod trash;
+mod uses;
 mod zones;
 
 use std::any::Any;
@@ -41,6 +43,7 @@ use bytes::Bytes;
 use domain::{Algorithm, Digest, MemberId, Reference, RepositoryName, Revision, StoreId, Tag};
 use kv::database::{Entry, Snapshot, prefix_end};
 
+pub use crate::apply::deployments::Reporters;
 pub use events::ImagePresence;
 pub use eviction::CacheUsage;
 pub use gates::ScheduledRefusal;
@@ -51,6 +54,7 @@ pub use replicas::RemainingReplicas;
 pub use retention::{RetentionCandidates, RetentionScan, UntaggedManifest, scan_retention};
 pub use scan::ScanQueue;
 pub use trash::{TrashScanStep, TrashedImage};
+pub use uses::{Extent, Part};
 pub use zones::{ReplicasOutside, Zone, Zones, job_regions};
 
 use crate::apply;
@@ -306,6 +310,23 @@ impl View {
     /// Lists up to `limit` manifests in the repository that reference `child`.
     pub fn parents(&self, repository: &RepositoryName, child: &Digest, limit: usize) -> Result<Vec<Digest>, Error> {
         Ok(self.rows.keys(&space::parents_prefix(repository, child), None, limit)?)
+    }
+    /// The image to which a tag such as `sha256-….sig` attaches its `target`. `None` for the tag of an image.
+    pub fn attached_image(&self, name: &RepositoryName, tag: &Tag, target: &Digest) -> Result<Option<Digest>, Error> {
+        Ok(crate::apply::retention::attached_image(&self.rows, name, tag, target)?)
+    }
+    /// True for an index that lists referrers, some of which may have been deleted.
+    pub fn is_referrers_list(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        Ok(crate::apply::trash::graph::Graph { state: &self.rows, repository }.is_referrers_list(digest)?)
+    }
+    /// True for a referrers list with an entry that is deleted or blocked. Other registries and tools refuse it.
+    pub fn is_outdated_list(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        for child in self.children(repository, digest)?.iter().filter(|child| child.manifest || child.missing) {
+            if self.manifest(repository, &child.digest)?.is_none() || self.block_of(&child.digest)?.is_some() {
+                return self.is_referrers_list(repository, digest);
+            }
+        }
+        Ok(false)
     }
     /// Lists up to `limit` tags that point to a manifest.
     pub fn tags_of(&self, repository: &RepositoryName, digest: &Digest, limit: usize) -> Result<Vec<Tag>, Error> {

@@ -7,6 +7,7 @@ mod auth;
 mod command;
 mod condition;
 mod consensus;
+mod deployments;
 mod dns;
 mod events;
 mod fields;

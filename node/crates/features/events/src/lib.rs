@@ -35,5 +35,5 @@ pub use notice::{Notice, SharedEvent};
 pub use refusals::Refusals;
 pub use secrets::sealing_context;
 pub use sender::DeliveryOutcome;
-pub use sites::{Scope, SiteLag, Sites, Unlisted, Watch};
+pub use sites::{ExchangeError, Scope, SiteLag, Sites, Unlisted, Watch};
 pub use status::DeliveryStatus;

@@ -6,6 +6,7 @@
 mod lag;
 mod reports;
 mod scope;
+mod uses;
 mod waiters;
 
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use boxed::boxed;
 use consensus::{ReadConsistency, ReadError};
 use domain::event::{Kind, Kinds};
-use domain::site::{SiteId, SiteState};
+use domain::site::{SiteId, SiteState, UseReply, UseReport};
 use runtime::{Tasks, clock};
 use state::rows::SiteContact;
 use state::view;
@@ -23,6 +24,7 @@ pub use self::lag::SiteLag;
 use self::reports::Reporter;
 pub use self::reports::Unlisted;
 pub use self::scope::Scope;
+pub use self::uses::ExchangeError;
 use self::waiters::Waiters;
 pub use self::waiters::Watch;
 use crate::feed::{Feed, FeedError, FeedStart, Page, parse_event_id, resume_position};
@@ -116,6 +118,17 @@ impl Sites {
         let applied = applied.and_then(|id| parse_event_id(self.feed.cluster(), id));
         let applied = applied.map(|(incarnation, position)| resume_position(incarnation, position, &recoveries));
         self.reporter.record(site, SiteContact { revision: view.revision(), at_ms: clock::wall_ms(), state, applied })
+    }
+
+    /// Answers a site's report, whose images the caller has recorded. Leaves the reply's interval at 0.
+    #[boxed]
+    pub async fn exchange(
+        &self,
+        site: Option<SiteId>,
+        scope: &Scope,
+        report: &UseReport,
+    ) -> Result<UseReply, ExchangeError> {
+        uses::exchange(&self.reporter.metadata, site, scope, report).await
     }
 
     /// Reports the remaining polls before shutdown. Takes at most two seconds.

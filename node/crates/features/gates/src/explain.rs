@@ -53,11 +53,12 @@ impl Gates {
         tag: Option<&Tag>,
         wait: Duration,
     ) -> Result<Explanation, ReadFault> {
-        if view.gates_of(repository)?.is_empty() {
-            return Ok(Explanation::default());
+        let image = Image::stored(view.clone(), repository, digest);
+        if view.gates_of(repository)?.is_empty() || view.block_of(&digest)?.is_some() {
+            let pull = view.verdict(&image.query(GatePurpose::Promotion(None), Evidence::NONE))?;
+            return Ok(Explanation { promotion: pull.clone(), pull, ..Explanation::default() });
         }
         let deadline = clock::now() + wait;
-        let image = Image::stored(view.clone(), repository, digest);
         let pull = Box::pin(self.whole_pull_verdict(image.clone(), pulled_tag, clock::now() + wait / 2)).await?;
         let page = image.read(|image| layers::page(image, Position::default())).await?;
         let signers = image.signers()?;

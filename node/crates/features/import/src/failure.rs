@@ -24,6 +24,9 @@ pub(crate) enum Failure {
     /// The source refuses what a verification would compare.
     #[error("{0}")]
     Unchecked(String),
+    /// The image is blocked, or it is deployed here. That is reported, but is no failure.
+    #[error("{0}")]
+    Skipped(String),
     /// Repeating the step now would not help.
     #[error("{0}")]
     Permanent(String),
@@ -46,13 +49,13 @@ pub(crate) enum Failure {
 impl Failure {
     /// True if the pass reports the image and continues.
     pub(crate) fn is_confined_to_image(&self) -> bool {
-        use Failure::{Missing, Permanent, Transient, Unavailable, Unchecked};
-        matches!(self, Missing(_) | Unavailable(_) | Unchecked(_) | Permanent(_) | Transient(_))
+        use Failure::{Missing, Permanent, Skipped, Transient, Unavailable, Unchecked};
+        matches!(self, Missing(_) | Unavailable(_) | Unchecked(_) | Permanent(_) | Skipped(_) | Transient(_))
     }
 
     pub(crate) fn is_permanent(&self) -> bool {
-        use Failure::{Missing, MissingBase, Permanent, Unavailable, Unchecked};
-        matches!(self, Missing(_) | Unavailable(_) | Unchecked(_) | Permanent(_) | MissingBase(_))
+        use Failure::{Missing, MissingBase, Permanent, Skipped, Unavailable, Unchecked};
+        matches!(self, Missing(_) | Unavailable(_) | Unchecked(_) | Permanent(_) | Skipped(_) | MissingBase(_))
     }
 
     /// Names the object that failed.
@@ -71,6 +74,7 @@ impl From<SourceError> for Failure {
         match error {
             SourceError::NotFound(reason) => Failure::Missing(reason),
             SourceError::Permanent(reason) => Failure::Permanent(reason),
+            SourceError::Blocked(reason) => Failure::Skipped(reason),
             SourceError::Transient(reason) => Failure::Transient(reason),
             SourceError::RateLimited { message, retry_after } => Failure::Wait { reason: message, retry_after },
         }
@@ -102,6 +106,7 @@ impl From<ingest::Error> for Failure {
                 | Refusal::Remote(TagConflict { .. } | TagDeleted { .. } | Deleted),
             )
             | Source { .. } => Failure::Transient(reason),
+            Refused(Refusal::Deployed { .. }) => Failure::Skipped(reason),
             Refused(_) | Content { .. } => Failure::Permanent(reason),
         }
     }

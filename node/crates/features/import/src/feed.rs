@@ -9,13 +9,15 @@ use domain::event::Kind;
 use domain::site::SiteState;
 use runtime::{Backoff, clock};
 use state::view::tag_subject;
-use upstream::{Error, ErrorKind, FeedEvent, FeedPage, FeedPoll};
+use tokio::sync::watch;
+use upstream::{Error, FeedEvent, FeedPage, FeedPoll};
 
 use crate::backlog::{Backlog, Change, Item, SharedBacklog};
 use crate::job::{FALLBACK_INTERVAL, Job};
 use crate::progress::{FeedState, FeedStatus};
 use crate::safeguards::Safeguards;
 use crate::services::Services;
+use crate::uses::UseReporter;
 
 /// Below the minute after which many proxies close an idle request.
 const WAIT: Duration = Duration::from_secs(55);
@@ -35,13 +37,18 @@ pub(crate) async fn follow(
     job: &Job,
     backlog: &SharedBacklog,
     safeguards: &Safeguards,
+    rules: watch::Sender<String>,
 ) -> Infallible {
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     // The first poll, and the one after a failure, only test the connection.
     let mut wait = Duration::ZERO;
     loop {
         let started = clock::now();
-        let poll = FeedPoll { seen: safeguards.seen(), ..next_poll(job, &backlog.borrow(), wait) };
+        let poll = FeedPoll {
+            seen: safeguards.seen(),
+            rules: rules.borrow().clone(),
+            ..next_poll(job, &backlog.borrow(), wait)
+        };
         let result = tokio::select! {
             biased;
             result = Box::pin(send(services, job, &poll)) => result,
@@ -57,6 +64,7 @@ pub(crate) async fn follow(
                     // The worker ends with its next report, and its successor starts with a new cursor.
                     return std::future::pending().await;
                 }
+                rules.send_if_modified(|rules| std::mem::replace(rules, page.rules.clone()) != page.rules);
                 let is_unchanged = !wait.is_zero() && poll.after.as_ref() == Some(&page.next);
                 backlog.send_modify(|backlog| receive(job, backlog, page));
                 wait = WAIT;
@@ -89,8 +97,10 @@ pub(crate) async fn follow(
 pub(crate) async fn report_pause(services: Arc<Services>, job: Job) {
     let backlog = Backlog::new(&job.progress.feed, false);
     let poll = FeedPoll { state: SiteState::Paused, after: None, ..next_poll(&job, &backlog, Duration::ZERO) };
-    if let Err(error) = Box::pin(send(&services, &job, &poll)).await {
-        tracing::debug!(%error, "failed to report a paused import to its source");
+    match Box::pin(send(&services, &job, &poll)).await {
+        Ok(page) if page.rules.is_empty() => {}
+        Ok(_) => _ = UseReporter::default().exchange(&services, &job).await,
+        Err(error) => tracing::debug!(%error, "failed to report a paused import to its source"),
     }
     tokio::time::sleep(WAIT).await;
 }
@@ -102,16 +112,13 @@ fn next_poll(job: &Job, backlog: &Backlog, wait: Duration) -> FeedPoll {
         after: backlog.received().cloned(),
         applied: backlog.applied().map(str::to_owned),
         seen: None,
+        rules: String::new(),
         wait,
     }
 }
 
-/// Reads the row again, because a key rotation replaces its secrets.
 async fn send(services: &Services, job: &Job, poll: &FeedPoll) -> Result<FeedPage, Error> {
-    let row = services.reads.local_view().and_then(|view| view.import(&job.row.name));
-    let row = row.map_err(|error| Error::new(ErrorKind::Unavailable, error))?;
-    let client = services.client(row.as_ref().unwrap_or(&job.row))?;
-    client.poll_feed(poll).await
+    services.current_client(job)?.poll_feed(poll).await
 }
 
 /// Progress alone does not count while the site is busy, because each new poll costs a connection.
@@ -137,7 +144,7 @@ fn state_after(error: &Error, has_cursor: bool) -> FeedState {
 }
 
 fn receive(job: &Job, backlog: &mut Backlog, page: FeedPage) {
-    let FeedPage { events, next, needs_full_sync, unlisted_reason, history: _ } = page;
+    let FeedPage { events, next, needs_full_sync, unlisted_reason, .. } = page;
     let contact_ms = clock::wall_ms();
     backlog.status = FeedStatus { state: FeedState::Connected, error: String::new(), unlisted_reason, contact_ms };
     if needs_full_sync {
@@ -174,6 +181,8 @@ mod tests {
     use domain::{RepositoryName, Tag};
     use upstream::FeedCursor;
 
+    use upstream::ErrorKind;
+
     use super::*;
 
     fn moved(repository: &str, tag: &str) -> FeedEvent {
@@ -188,7 +197,7 @@ mod tests {
 
     fn page(events: Vec<FeedEvent>, needs_full_sync: bool) -> FeedPage {
         let next = FeedCursor { id: "1".to_owned(), epoch: String::new() };
-        FeedPage { events, next, needs_full_sync, unlisted_reason: String::new(), history: None }
+        FeedPage { events, next, needs_full_sync, unlisted_reason: String::new(), history: None, rules: String::new() }
     }
 
     #[test]

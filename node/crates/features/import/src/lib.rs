@@ -34,6 +34,7 @@ mod settings;
 pub mod source;
 mod status;
 mod tally;
+mod uses;
 mod worker;
 
 pub use bandwidth::NodeBandwidth;

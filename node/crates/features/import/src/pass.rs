@@ -110,6 +110,8 @@ async fn next_page(listing: &tokio::sync::Mutex<Listing<'_>>) -> Result<Option<V
 
 fn problem_kind(mode: Mode, failure: &Failure) -> ProblemKind {
     match (mode, failure) {
+        (Mode::Verify, Failure::Skipped(_)) => ProblemKind::Unchecked,
+        (_, Failure::Skipped(_)) => ProblemKind::Conflict,
         (Mode::Verify, Failure::Unavailable(_)) => ProblemKind::VerifiedUnavailable,
         (Mode::Verify, Failure::Unchecked(_) | Failure::Transient(_)) => ProblemKind::Unchecked,
         (Mode::Verify, _) => ProblemKind::Difference,

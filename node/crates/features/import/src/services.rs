@@ -60,7 +60,16 @@ impl Services {
     }
 
     pub(crate) fn client(&self, job: &ImportJob) -> Result<upstream::Client, upstream::Error> {
-        self.remotes.client(&RemoteKind::Import.sealing_context(&job.name), &job.remote)
+        self.remotes
+            .client(&RemoteKind::Import.sealing_context(&job.name), &job.remote)
+            .map(upstream::Client::for_copies)
+    }
+
+    /// Reads the job's row again, because a key rotation replaces its secrets.
+    pub(crate) fn current_client(&self, job: &Job) -> Result<upstream::Client, upstream::Error> {
+        let row = self.reads.local_view().and_then(|view| view.import(&job.row.name));
+        let row = row.map_err(|error| upstream::Error::new(upstream::ErrorKind::Unavailable, error))?;
+        self.client(row.as_ref().unwrap_or(&job.row))
     }
 
     pub(crate) fn cluster_time_ms(&self) -> Result<u64, Error> {

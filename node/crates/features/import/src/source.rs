@@ -30,6 +30,9 @@ pub type Listing<'a> = BoxStream<'a, Result<Vec<String>, SourceError>>;
 /// Each message names the object and the cause.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SourceError {
+    /// The source has blocked the manifest.
+    #[error("{0}")]
+    Blocked(String),
     #[error("{0}")]
     NotFound(String),
     /// The content is invalid or access is denied, so an immediate retry would fail too.

@@ -21,9 +21,11 @@ use crate::pass::{Mode, Pass, count_tags};
 use crate::progress::{Counts, PassRequest, Rate, RateMeter, Rollback, Sample, Stage, Verification};
 use crate::safeguards::Safeguards;
 use crate::services::Services;
+use crate::services::is_storage;
 use crate::settings::Check;
 use crate::source::{REPOSITORIES_MAX, SourceKind};
 use crate::tally::{self, ProblemKind, Problems, Tally, printable};
+use crate::uses::UseReporter;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Lets a report outlast an election, so that running downloads continue.
@@ -164,6 +166,11 @@ impl Worker {
         }
         progress.stage = Stage::Copying;
         let outcome = self.run_pass(Work::Pass(Mode::Copy), tally, stored).await?;
+        let Worker { services, job, .. } = &*self;
+        let is_repeated = job.progress.passes > 0 && !job.settings.options.follow && !is_storage(&job.row.remote.url);
+        if is_repeated && services.client(&job.row).is_ok_and(|client| client.is_longshore()) {
+            UseReporter::since(job.progress.completed_ms).exchange(services, job).await;
+        }
         let progress = &mut self.job.progress;
         let Counts { tags, pruned, bytes, failed, withheld, images_done: images, .. } = progress.counts;
         if outcome.as_ref().err().is_none_or(Failure::is_permanent) {

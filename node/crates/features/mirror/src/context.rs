@@ -60,6 +60,6 @@ impl Context {
     /// The client takes complete names, because the URL's path can be a whole repository.
     pub(crate) fn client(&self, row: &PushMirror) -> Result<upstream::Client, upstream::Error> {
         let remote = Remote { url: split_url(&row.remote.url).0.to_owned(), ..row.remote.clone() };
-        self.remotes.client(&RemoteKind::Mirror.sealing_context(&row.name), &remote)
+        self.remotes.client(&RemoteKind::Mirror.sealing_context(&row.name), &remote).map(upstream::Client::for_copies)
     }
 }

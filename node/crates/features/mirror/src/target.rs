@@ -4,7 +4,9 @@ mod deletion;
 
 use std::collections::HashMap;
 
-use domain::media_type::OCI_INDEX;
+use domain::Algorithm;
+use domain::manifest::attachment::is_referrers_list;
+use domain::reference::referrers_tag;
 use domain::{Digest, Reference, RepositoryName, Tag};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -159,7 +161,9 @@ impl Repository<'_> {
         };
         Ok(match (found(result), reference) {
             // GitLab reads a missing referrers tag as a digest, and answers with the subject.
-            (Ok(Some(digest)), Reference::Tag(tag)) if image::referrers_subject(tag) == Some(digest) => {
+            (Ok(Some(digest)), Reference::Tag(tag))
+                if image::referrers_subject(tag) == Some(digest) && !self.ledger.sent(reference)?.contains(&digest) =>
+            {
                 RemoteValue::Absent
             }
             (Ok(digest), _) => digest.map_or(RemoteValue::Absent, RemoteValue::Known),
@@ -192,9 +196,13 @@ impl Repository<'_> {
         let mut sent = if is_cached || !is_new { Vec::new() } else { [&[digest], &before[..]].concat() };
         sent.dedup();
         self.ledger.record(&reference, sent).await?;
-        let Err(error) = self.client.put_manifest(&self.remote, &reference, &media_type, manifest.body).await else {
-            return Ok(());
+        let result = match &reference {
+            Reference::Tag(tag) if digest.algorithm() != Algorithm::Sha256 => {
+                self.client.put_with_digest(&self.remote, (tag, digest), &media_type, manifest.body).await
+            }
+            _ => self.client.put_manifest(&self.remote, &reference, &media_type, manifest.body).await,
         };
+        let Err(error) = result else { return Ok(()) };
         // Someone else may later push what the target did not accept from this mirror.
         let is_refused = error.is_withheld() || error.kind == ErrorKind::RateLimited;
         if is_refused || self.remote_digest(reference.clone()).await.is_ok_and(|now| now != Some(digest)) {
@@ -249,11 +257,14 @@ impl Repository<'_> {
     async fn send_tag(&self, tag: &Tag, probe: Probe) -> Result<(), Error> {
         let Target { context, row, .. } = self.target;
         let Some((replaced, digest)) = self.plan_tag(tag).await? else { return Ok(()) };
-        self.push_image(digest, probe).await?;
         let manifest = self.load(digest).await?;
+        if context.reads.local_view()?.is_outdated_list(self.local, &digest)? {
+            return self.send_entries(tag, &manifest, probe).boxed().await;
+        }
+        self.push_image(digest, probe).await?;
         context.confirm_claim(row).await?;
-        let Some(subject) = image::referrers_subject(tag).filter(|_| manifest.descriptor.media_type == OCI_INDEX)
-        else {
+        let is_list = is_referrers_list(&manifest.body, &digest, std::slice::from_ref(tag));
+        let Some(subject) = image::referrers_subject(tag).filter(|_| is_list) else {
             return self.put(Reference::Tag(tag.clone()), replaced, manifest).await;
         };
         // A referrers tag must keep the entries that only the target's copy has.
@@ -271,10 +282,54 @@ impl Repository<'_> {
         Ok(())
     }
 
+    /// Sends what is left of a referrers list. The target would refuse the list itself.
+    async fn send_entries(&self, tag: &Tag, list: &LocalManifest, probe: Probe) -> Result<(), Error> {
+        for entry in image::listed_referrers(&list.body) {
+            let (row, block) = {
+                let view = self.target.context.reads.local_view()?;
+                (view.manifest(self.local, &entry.digest)?, view.block_of(&entry.digest)?)
+            };
+            let subject = row.filter(|_| block.is_none()).and_then(|row| row.subject.or(image::referrers_subject(tag)));
+            if let Some(subject) = subject {
+                self.push_image(entry.digest, probe).await?;
+                let _guard = self.target.referrers.lock().await;
+                self.client.add_to_referrers_tag(&self.remote, &subject, entry).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists a referrer at a target without the referrers API, unless an image needs that tag.
+    async fn list_referrer(&self, subject: Digest, referrer: Digest) -> Result<(), Error> {
+        let tag = referrers_tag(&subject);
+        if let Some(digest) = self.local_digest(&tag)? {
+            let body = self.load(digest).await?.body;
+            if !is_referrers_list(&body, &digest, std::slice::from_ref(&tag)) {
+                let reason =
+                    format!("the target has no referrers API, and the tag `{tag}` that replaces it is an image");
+                return Err(Error::Image(format!("the referrer is stored but not listed, because {reason}")));
+            }
+        }
+        let descriptor = self.load(referrer).await?.descriptor;
+        let _guard = self.target.referrers.lock().await;
+        Ok(self.client.add_to_referrers_tag(&self.remote, &subject, descriptor).await?)
+    }
+
     async fn send_manifest(&self, digest: Digest, probe: Probe) -> Result<(), Error> {
         let row = self.target.context.reads.local_view()?.manifest(self.local, &digest)?;
         let Some(row) = row else { return Ok(()) };
         if self.destination().is_origin_of(&self.target.context.reads.local_view()?, &digest)? {
+            return Ok(());
+        }
+        let (is_outdated, block) = {
+            let view = self.target.context.reads.local_view()?;
+            (view.is_outdated_list(self.local, &digest)?, view.block_within(self.local, digest)?)
+        };
+        // A tag reports its blocked image, so the platforms need not.
+        if is_outdated
+            || block.is_some()
+                && (!self.is_loose(&digest)? || !self.ledger.sent(&Reference::Digest(digest))?.is_empty())
+        {
             return Ok(());
         }
         self.push_image(digest, probe).await?;
@@ -290,9 +345,7 @@ impl Repository<'_> {
         if let Some(subject) = row.subject
             && !matches!(self.client.referrers_api(&self.remote, &subject).await, Ok(Some(_)))
         {
-            let descriptor = self.load(digest).await?.descriptor;
-            let _guard = self.target.referrers.lock().await;
-            self.client.add_to_referrers_tag(&self.remote, &subject, descriptor).await?;
+            self.list_referrer(subject, digest).boxed().await?;
         }
         Ok(())
     }

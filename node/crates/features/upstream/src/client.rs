@@ -31,7 +31,14 @@ pub(crate) const RANGES_MAX: usize = 32;
 ///
 /// It renews tokens, waits for short rate limits and resumes blobs. All other retries are left to the caller.
 #[derive(Clone)]
-pub struct Client(pub(crate) Arc<Shared>, pub(crate) StaleReads);
+pub struct Client(pub(crate) Arc<Shared>, pub(crate) StaleReads, pub(crate) Purpose);
+
+/// Whether a Longshore cluster counts a read as a use of the image.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Use,
+    Copy,
+}
 
 /// Whether a Longshore node without a quorum may answer. Other registries ignore this.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -98,12 +105,18 @@ impl Client {
             range_permits: Arc::new(tokio::sync::Semaphore::new(RANGES_MAX)),
             with_referrers_api: Mutex::default(),
         };
-        Ok(Client(Arc::new(shared), StaleReads::Accepted))
+        Ok(Client(Arc::new(shared), StaleReads::Accepted, Purpose::Use))
     }
 
     /// Makes reads of metadata fail at a Longshore node that cannot confirm that its state is current.
     pub fn refuse_stale_reads(self) -> Client {
-        Client(self.0, StaleReads::Refused)
+        Client(self.0, StaleReads::Refused, self.2)
+    }
+
+    /// For an import or a mirror, whose reads must not keep images from their retention.
+    #[must_use]
+    pub fn for_copies(self) -> Client {
+        Client(self.0, self.1, Purpose::Copy)
     }
 
     /// The normalized URL.

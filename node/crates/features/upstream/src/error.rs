@@ -57,6 +57,8 @@ pub struct Error {
     pub retry_after: Option<Duration>,
     pub(crate) responder: Responder,
     pub(crate) denial: Denial,
+    /// A Longshore cluster has blocked the manifest.
+    pub is_blocked: bool,
     /// The response had an OCI error body.
     pub(crate) has_oci_error: bool,
     /// The content arrived intact, but is malformed or exceeds a limit.
@@ -74,6 +76,7 @@ impl Error {
             responder: Responder::Registry,
             denial: Denial::Unexplained,
             has_oci_error: false,
+            is_blocked: false,
             is_content_unusable: false,
         }
     }

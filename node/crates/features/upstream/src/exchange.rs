@@ -11,7 +11,7 @@ use runtime::clock::{self, Instant};
 use tls::Url;
 
 use crate::auth::CATALOG_SCOPE;
-use crate::client::{Client, Shared, StaleReads};
+use crate::client::{Client, Purpose, Shared, StaleReads};
 use crate::error::{Denial, Error, ErrorKind, Responder};
 use crate::parse::Challenge;
 use crate::response::Response;
@@ -104,6 +104,9 @@ impl Client {
         // Blobs never change, and a strict read would not be redirected to a bucket.
         if self.1 == StaleReads::Refused && request.url.path().rsplit('/').nth(1) != Some("blobs") {
             request = request.linearizable();
+        }
+        if self.2 == Purpose::Copy {
+            request = request.header(domain::site::COPY_HEADER, "1");
         }
         let probe_failure = self.learn_challenge().await?;
         let started = clock::now();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use boxed::boxed;
 use domain::event::{Kind, Position, Watermark};
 use domain::site::SiteState;
+use domain::site::{UseReply, UseReport};
 use domain::{Digest, RepositoryName, Tag};
 use http::{Method, StatusCode};
 use runtime::clock;
@@ -19,6 +20,8 @@ use crate::response::Response;
 use crate::transport::{Request, timed_out};
 
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Holds the largest number of blocks, each with its reason and many platforms.
+const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Event ids and epochs are stored, and sent back with each poll.
 const CURSOR_BYTES_MAX: usize = 200;
 const REASON_BYTES_MAX: usize = 300;
@@ -93,6 +96,8 @@ pub struct FeedPoll {
     /// The site has applied every event up to this id.
     pub applied: Option<String>,
     pub seen: Option<HistoryMark>,
+    /// The last [`FeedPage::rules`]. The poll ends when they change.
+    pub rules: String,
     pub wait: Duration,
 }
 
@@ -117,6 +122,8 @@ pub struct FeedPage {
     /// Why the registry does not list the site. Empty if it does.
     pub unlisted_reason: String,
     pub history: Option<HistoryCheck>,
+    /// Changes when the site should report its uses. Empty for a release that takes no reports.
+    pub rules: String,
 }
 
 fn parse_event(event: &Value, namespace: &str) -> Option<FeedEvent> {
@@ -151,6 +158,7 @@ pub fn parse_feed_page(
         events: events.iter().filter_map(|event| parse_event(event, namespace)).collect(),
         history: check_history(&page, &next, revision, seen),
         next,
+        rules: printable(site["rules"].as_str().unwrap_or_default(), CURSOR_BYTES_MAX),
         needs_full_sync: site["full_sync"] == true || events.iter().any(is_break),
         unlisted_reason: printable(unlisted_reason.unwrap_or_default(), REASON_BYTES_MAX),
     })
@@ -165,10 +173,31 @@ impl Client {
         Ok(page)
     }
 
+    pub fn is_longshore(&self) -> bool {
+        self.0.is_longshore.load(Ordering::Relaxed)
+    }
+
+    /// Reports the images that clients have used here. Their names lack the namespace of the client's URL.
+    #[boxed]
+    pub async fn report_use(&self, site: Option<&str>, mut report: UseReport) -> Result<UseReply, Error> {
+        let Shared { transport, registry, .. } = &*self.0;
+        report.images.iter_mut().for_each(|image| image.insert_str(0, &registry.namespace));
+        let mut url = self.api_url("_events");
+        url.query_pairs_mut().extend_pairs(site.map(|site| ("site", site)));
+        let body = serde_json::to_vec(&report).unwrap_or_default().into();
+        let request = Request::new(Method::POST, url).body("application/json", body);
+        let timeout = transport.timeout * PAGE_TIMEOUTS;
+        let sent = tokio::time::timeout(timeout, Box::pin(self.send_poll(request))).await;
+        let mut response = sent.map_err(|_| timed_out(&registry.root, timeout))??;
+        response.timeout = timeout;
+        let body = response.read("a list of blocks", REPLY_BYTES_MAX).await?;
+        serde_json::from_slice(&body).map_err(|_| response.malformed(&body, "something other than a list of blocks"))
+    }
+
     /// Compares the registry's history with `seen`. Sends no request unless the registry is known to be Longshore.
     #[boxed]
     pub async fn check_history(&self, seen: Option<&HistoryMark>) -> Result<Option<HistoryCheck>, Error> {
-        if seen.is_none() && !self.0.is_longshore.load(Ordering::Relaxed) {
+        if seen.is_none() && !self.is_longshore() {
             return Ok(None);
         }
         let mut request = Request::new(Method::GET, self.api_url("_events"));
@@ -203,6 +232,7 @@ impl Client {
             // A release that does not know sites would start at its oldest event.
             None => pairs.push(("from", "now")),
         }
+        pairs.extend((!poll.rules.is_empty()).then_some(("rules", poll.rules.as_str())));
         pairs.extend(poll.applied.as_deref().map(|id| ("applied", id)));
         let mut url = self.api_url("_events");
         url.query_pairs_mut().extend_pairs(pairs);

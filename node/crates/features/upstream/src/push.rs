@@ -3,6 +3,7 @@
 use boxed::boxed;
 use bytes::Bytes;
 use domain::manifest::digest_of;
+use domain::{Digest, Tag};
 use domain::{Reference, RepositoryName};
 use http::Method;
 
@@ -28,6 +29,28 @@ impl Client {
             return Err(response.error(ErrorKind::Invalid, format!("changed the manifest, and stored it as {stored}")));
         }
         Ok(())
+    }
+
+    /// Sets a tag to a manifest whose digest is not SHA-256. A PUT to the tag would store it under that algorithm.
+    #[boxed]
+    pub async fn put_with_digest(
+        &self,
+        name: &RepositoryName,
+        (tag, digest): (&Tag, Digest),
+        media_type: &str,
+        body: Bytes,
+    ) -> Result<(), Error> {
+        let mut url = self.repository_url(name, &format!("manifests/{digest}"));
+        url.query_pairs_mut().append_pair("tag", tag.as_str());
+        let request = Request::new(Method::PUT, url).body(media_type, body);
+        let mut response = self.send(request, &self.scope(name, "pull,push")).await?;
+        response.drain().await;
+        if response.header("oci-tag") == Some(tag.as_str()) {
+            return Ok(());
+        }
+        let what =
+            format!("cannot point a tag to a {} digest, and the image must keep that", digest.algorithm().name());
+        Err(response.error(ErrorKind::Rejected, what))
     }
 
     /// Deletes a tag or a manifest. Succeeds if it is already gone.

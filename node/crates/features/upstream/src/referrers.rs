@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use boxed::boxed;
 use bytes::Bytes;
 use domain::limits::MANIFEST_BYTES_MAX;
+use domain::manifest::attachment::is_referrers_list;
 use domain::media_type::OCI_INDEX;
 use domain::reference::referrers_tag;
 use domain::{Digest, Reference, RepositoryName};
@@ -17,6 +18,7 @@ use tls::Url;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Responder};
+use crate::manifest::Manifest;
 use crate::parse::{self, Descriptor};
 use crate::response::Response;
 use crate::throttle::Class;
@@ -71,8 +73,10 @@ impl Client {
     #[boxed]
     pub async fn referrers_index(&self, name: &RepositoryName, subject: &Digest) -> Result<Option<Bytes>, Error> {
         match self.get_manifest(name, &Reference::Tag(referrers_tag(subject))).await {
-            // GitLab reads the tag as a digest, and answers with the subject.
-            Ok(index) => Ok((index.digest != *subject).then_some(index.body)),
+            // The tag may name an image. GitLab also reads a missing tag as a digest, and answers with the subject.
+            Ok(Manifest { digest, body, .. }) => {
+                Ok((digest != *subject && is_referrers_list(&body, &digest, &[referrers_tag(subject)])).then_some(body))
+            }
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
         }
@@ -172,6 +176,14 @@ impl Client {
         self.update_referrers_tag(name, subject, referrer, None).await
     }
 
+    async fn has_tag(&self, name: &RepositoryName, tag: &Reference) -> Result<bool, Error> {
+        match self.head_manifest(name, tag).await {
+            Err(error) if error.is_not_found() => Ok(false),
+            // Only the listing tells GitLab's answer from a real tag.
+            _ => Ok(self.tags(name).allow_empty(true).collect().await?.contains(&tag.to_string())),
+        }
+    }
+
     async fn update_referrers_tag(
         &self,
         name: &RepositoryName,
@@ -180,14 +192,17 @@ impl Client {
         entry: Option<Value>,
     ) -> Result<(), Error> {
         let tag = Reference::Tag(referrers_tag(subject));
+        let taken = || {
+            let message = format!("cannot list a referrer at {}, because its tag {name}:{tag} is an image", self.url());
+            Err(Error::new(ErrorKind::Rejected, message).with_advice("use a registry that has the referrers API"))
+        };
         let mut index: Value = match self.referrers_index(name, subject).await? {
             Some(index) => serde_json::from_slice(&index).unwrap_or_default(),
+            None if entry.is_none() => return Ok(()),
+            None if self.has_tag(name, &tag).await? => return taken(),
             None => json!({ "schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [] }),
         };
-        let Some(entries) = index.get_mut("manifests").and_then(Value::as_array_mut) else {
-            let message = format!("the tag {name}:{tag} at {} is not a referrers index; delete it there", self.url());
-            return Err(Error::new(ErrorKind::Rejected, message));
-        };
+        let Some(entries) = index.get_mut("manifests").and_then(Value::as_array_mut) else { return taken() };
         let referrer = referrer.to_string();
         if entries.iter().any(|listed| listed["digest"] == referrer) == entry.is_some() {
             return Ok(());

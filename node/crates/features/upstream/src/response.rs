@@ -179,6 +179,7 @@ impl Response {
     pub(crate) async fn into_error(mut self, secrets: &[String]) -> Error {
         let status = self.status.as_u16();
         let body = serde_json::from_slice::<serde_json::Value>(&self.drain().await).unwrap_or_default();
+        let is_blocked = body["errors"][0]["detail"]["causes"][0]["cause"] == "blocked";
         // Encoding both sides again makes their escapes comparable.
         let body = body.to_string();
         let is_repeated = |secret: &String| body.contains(serde_json::json!(secret).to_string().trim_matches('"'));
@@ -207,6 +208,6 @@ impl Response {
             _ => Responder::Website,
         };
         let retry_after = self.retry_after();
-        Error { status: Some(status), retry_after, responder, has_oci_error, ..self.error(kind, what) }
+        Error { status: Some(status), retry_after, responder, has_oci_error, is_blocked, ..self.error(kind, what) }
     }
 }

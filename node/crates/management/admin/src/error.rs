@@ -184,7 +184,7 @@ impl From<Refusal> for Error {
                 return Error::new(ErrorKind::PreconditionFailed, message, "read it again, then repeat the change");
             }
             Refusal::Remote(reason) => (remote_refusal_kind(reason), "".into()),
-            Refusal::Gated(_) => (ErrorKind::FailedPrecondition, "".into()),
+            Refusal::Gated(_) | Refusal::Deployed { .. } => (ErrorKind::FailedPrecondition, "".into()),
             Refusal::Denied => (ErrorKind::PermissionDenied, "ask an operator for the permission".into()),
             _ => (ErrorKind::Aborted, "".into()),
         };

@@ -1,5 +1,6 @@
 //! Lists, tags, deletes and checks images.
 
+pub mod deployments;
 pub mod description;
 pub mod image;
 pub mod inventory;

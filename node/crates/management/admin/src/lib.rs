@@ -14,7 +14,7 @@
 //! resources, check_setting       the JSON resources of the API and the console; dry runs for `apply -f`
 //! cluster                        regions, members and their status
 //! supply_chain, registries       scans, signers and gates; upstreams, imports, mirrors, sites and exports
-//! images                         inventory, tags and the trash
+//! images                         inventory, tags, deployed images and the trash
 //! policies                       policies, retention and previews
 //! accounts, activity             accounts, grants and operators; the audit log, events and webhooks
 //! runner                         authorizes, plans and commits a change

@@ -74,6 +74,9 @@ operations! {
     // Signers and gates.
     View: ListSigners, ListGates, ListGateOverrides, CheckGate;
     Operate: SetSigner, SetGate, SetGateOverride;
+    // Blocks and deployed images.
+    View: ListBlocks, ListReporters, ListDeployments;
+    Operate: SetBlock, ReportDeployments, RemoveReporter;
     // Operators and tokens.
     View: ShowTrust;
     Own: Invite, Uninvite, Appoint, RemoveOperator, RenewSecrets;

@@ -97,6 +97,7 @@ problem_codes! {
         ScanDatabaseStale = "scan_database_stale": "The advisory database is older than its maximum age.",
         ScanDatabaseRejected = "scan_database_rejected": "The newest advisory database was not activated.",
         PullRefusalScheduled = "pull_refusal_scheduled": "A pull gate will refuse an image that it still serves.",
+        ReporterSilent = "reporter_silent": "A reporter of deployed images has sent no report for a day.",
         MirrorFailing = "mirror_failing": "Pushes to a mirror's target fail.",
         MirrorLagging = "mirror_lagging": "A mirror that is not paused is more than five minutes behind.",
         MirrorIncomplete = "mirror_incomplete": "A mirror could not push some images.",

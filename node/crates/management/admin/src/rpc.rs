@@ -17,6 +17,7 @@ use tonic::Code;
 
 use crate::accounts::{rate_limits, roles, sso};
 use crate::activity::events;
+use crate::images::deployments;
 use crate::images::{image, tags, trash};
 use crate::phase::{Phase, PhaseCell};
 use crate::policies::{policy, preview, retention};
@@ -25,6 +26,7 @@ use crate::registries::{remotes, sites};
 use crate::resources::namespaces::{NamespaceName, overview};
 use crate::resources::{self, inventory};
 use crate::runner::Access;
+use crate::supply_chain::blocks;
 use crate::supply_chain::{gates, scan, signers};
 use crate::{Context, Error, ErrorKind, Operation, types};
 
@@ -96,6 +98,11 @@ queries! {
     CheckGate(CheckGateRequest) for Anyone => resources::gates::verdict(&current(context).await?, request).await;
     ListGates(ListGatesRequest) for Anyone => gates::settings::list(&current(context).await?, request).await;
     ListGateOverrides(ListGateOverridesRequest) for Role => gates::overrides::list(context.services(), request).await;
+    ListBlocks(ListBlocksRequest) for Role => current(context).await?.blocking(|it| blocks::list(it, request)).await;
+    ListReporters(ListReportersRequest) for AccountOrOpen =>
+        current(context).await?.blocking(|it| deployments::reporters(it, request)).await;
+    ListDeployments(ListDeploymentsRequest) for AccountOrOpen =>
+        current(context).await?.blocking(|it| deployments::list(it, request)).await;
     ListSigners(ListSignersRequest) for Role => signers::list(context.services(), request).await;
 
     ShowPolicies(ShowPoliciesRequest) for Account => scoped::policies(&context, request).await;

@@ -40,4 +40,4 @@ pub use dispatch::serve;
 pub use error::status;
 pub use request::Request;
 pub use response::{error_response, json_response};
-pub use rpc::is_rpc_query;
+pub use rpc::{LargeBody, is_rpc_query};

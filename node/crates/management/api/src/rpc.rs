@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
+use admin::images::deployments;
+use admin::resources::scan::jobs;
 use admin::runner::Backend;
 use admin::{Error, ErrorKind};
+use auth::Viewer;
 use axum::body::Body;
-use http::{Response, StatusCode, header};
+use http::{Method, Response, StatusCode, header};
 
 use crate::request::Request;
 use crate::response::{encoded_response, set_header};
@@ -17,6 +20,22 @@ const MEDIA_TYPE: &str = "application/x-protobuf";
 /// True for the path of a method that changes nothing, although it is sent as a POST.
 pub fn is_rpc_query(path: &str) -> bool {
     path.strip_prefix(PATH).is_some_and(|method| !admin::rpc::is_change(method))
+}
+
+/// A kind of request whose body may be large. The node buffers it only for the callers that are allowed to send it.
+pub struct LargeBody {
+    pub bytes_max: usize,
+    pub is_allowed: fn(&Viewer) -> bool,
+}
+
+impl LargeBody {
+    pub fn of(method: &Method, path: &str) -> Option<LargeBody> {
+        if path.strip_prefix(PATH) == Some("ReportDeployments") {
+            return Some(LargeBody { bytes_max: deployments::REQUEST_BYTES_MAX, is_allowed: deployments::may_report });
+        }
+        jobs::is_submission(method, path)
+            .then_some(LargeBody { bytes_max: jobs::SUBMISSION_BYTES_MAX, is_allowed: jobs::may_submit })
+    }
 }
 
 pub(crate) async fn respond(backend: &Arc<Backend>, request: &Request, method: &str) -> Result<Response<Body>, Error> {

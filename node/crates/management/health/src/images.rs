@@ -1,7 +1,7 @@
 //! The name of an image and whether it can be pulled, in the words that every front end uses.
 
 pub use domain::reference::image_name;
-use proto::admin::ImageTransfer;
+use proto::admin::{Deployment, ImageTransfer};
 
 use crate::units;
 
@@ -73,4 +73,13 @@ impl ImageState {
 pub fn transfer_estimate(transfer: Option<ImageTransfer>) -> String {
     let Some(ImageTransfer { bytes_per_second, eta_ms: Some(eta_ms), .. }) = transfer else { return String::new() };
     format!(", {}, {} left", units::rate(bytes_per_second as f64), units::duration_ms(eta_ms.max(1000)))
+}
+
+/// Says where an image runs. Empty if no reporter protects it.
+pub fn describe_deployments(deployed: &[Deployment]) -> String {
+    let describe = |it: &Deployment| match it.protected_for_ms {
+        Some(ms) => format!("formerly {} (protected for {})", it.reporter, units::duration_ms(ms)),
+        None => it.reporter.clone(),
+    };
+    Vec::from_iter(deployed.iter().map(describe)).join(", ")
 }

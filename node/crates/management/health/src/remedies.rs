@@ -232,6 +232,10 @@ fn scan_remedy(code: &str) -> Option<(&'static str, &'static str)> {
             "Pulls will be refused",
             "Run `cluster-cli scan status` to list the images. Replace them, or accept their findings.",
         ),
+        "reporter_silent" => (
+            "A cluster does not report its images",
+            "Check its CronJob. If the cluster is gone, run `cluster-cli deployed remove NAME`.",
+        ),
         "scan_database_stale" => {
             ("The advisory database is stale", "Push or import a newer one, or check the upstream that it comes from.")
         }

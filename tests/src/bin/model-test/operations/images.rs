@@ -156,6 +156,9 @@ async fn delete_somehow(world: &mut World, name: &Name, artifact: &Artifact) -> 
             protected.to_string(),
         );
     }
+    if let Some(deployed) = doomed.iter().find(|name| world.model.is_deployed(name)) {
+        world.violate(Rule::NoSurprise, "deployed images and their signatures cannot be deleted", deployed.to_string());
+    }
     doomed.iter().for_each(|name| world.model.delete_tag(name));
     Ok(Some(target))
 }

@@ -18,14 +18,15 @@ const QUERIES: &[(&str, &str)] = &[
     // A role is no permission to pull. The image has no SBOM.
     ("hhhhnn", "ReadScanSbom"),
     ("nnnnnn", "Export"),
-    ("nyyyyy", "ShowAccess ListNamespaces"),
+    ("nyyyyy", "ShowAccess ListNamespaces ListReporters"),
     ("nynyyy", "ShowPolicies ShowWebhooks ListApprovedIssuers ListForeignSettings Audit"),
     ("nnnyyy", "ShowNamespace PreviewChange"),
     ("nnnyny", "CheckSetting"),
     ("nnnnyy", "ClusterStatus ListRoles ListRateLimits ListSsoIssuers ListSigners ListGateOverrides ListSites"),
-    ("nnnnyy", "ShowScanDatabase ScanStatus ShowUpstreams ShowImports ShowMirrors"),
+    ("nnnnyy", "ListBlocks ShowScanDatabase ScanStatus ShowUpstreams ShowImports ShowMirrors"),
     ("nnnnaa", "SurveyPolicy SurveyRetention Removals"),
     ("nnnnna", "PlanImport"),
+    ("nhhhhh", "ListDeployments"),
     ("aaaaaa", "DryRun"),
 ];
 
@@ -36,6 +37,9 @@ const CHANGES: &[(&str, &str)] = &[
     ("nnnnna", "Cordon Pause SetUserDisabled ApproveIssuer SetRateLimit RemoveSite CreateNamespace RemoveNamespace"),
     ("nnnnna", "SetSigner SetGateOverride SetScanDatabase RetryScans SetScanExceptions ImportScanExceptions"),
     ("nnnnna", "AddUpstream RemoveUpstream WarmUpstream StartImport ChangeImport AddMirror ChangeMirror"),
+    ("nnnnna", "SetBlock"),
+    ("nanana", "ReportDeployments"),
+    ("nhhhhh", "RemoveReporter"),
     ("nnnnnn", "RequireLogin SetRole"),
 ];
 

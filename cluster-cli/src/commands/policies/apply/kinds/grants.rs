@@ -54,7 +54,7 @@ impl Kind for GrantKind {
         let words: Option<Vec<String>> = table.list("permissions", word);
         let parsed = words.map(|words| parse_permissions(&words.join(",").replace(", ", ",").to_ascii_lowercase()));
         if matches!(parsed, Some(Err(_))) {
-            table.reject("permissions", "expected one or more of pull, push, delete, all, admin, scan, bypass");
+            table.reject("permissions", "expected one or more of pull, push, delete, all, admin, report, scan, bypass");
         }
         let permissions = parsed.and_then(Result::ok).unwrap_or_default();
         let grant = Grant { permissions, tags: table.list("tags", word).unwrap_or_default() };
@@ -103,7 +103,7 @@ impl Kind for GrantKind {
                 let reason = "globs cannot limit `admin`, because an admin can grant any tag; remove them";
                 objections.push(Objection::new(id, "tags", reason));
             }
-            let exceeds_pull = permissions.push || permissions.delete || permissions.scan || permissions.bypass;
+            let exceeds_pull = permission_names(*permissions).iter().any(|name| *name != "pull");
             if id.name.starts_with(NETWORK_PREFIX) && (exceeds_pull || !tags.is_empty()) {
                 objections.push(Objection::new(id, "permissions", "a network can only be granted pull, for all tags"));
             }

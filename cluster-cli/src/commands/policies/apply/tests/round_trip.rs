@@ -103,7 +103,18 @@ fn robot() -> impl Strategy<Value = Principal> {
 
 fn grant() -> impl Strategy<Value = Permissions> {
     (any::<[bool; 5]>(), some_of(GLOBS)).prop_map(|([push, delete, admin, scan, bypass], tags)| {
-        (Actions { pull: !push && !delete || scan || bypass, push, delete, admin, scan, bypass }, tags)
+        (
+            Actions {
+                pull: !push && !delete || scan || bypass,
+                push,
+                delete,
+                admin,
+                scan,
+                bypass,
+                report: scan && bypass,
+            },
+            tags,
+        )
     })
 }
 

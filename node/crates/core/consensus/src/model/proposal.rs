@@ -25,6 +25,8 @@ pub struct Origin {
     /// What this node has verified for the gates over the repository of a push or a restore.
     pub evidence: Evidence,
     pub promotion: Option<Promotion>,
+    /// The command may delete deployed images.
+    pub is_forced: bool,
 }
 
 impl Origin {
@@ -40,6 +42,7 @@ impl Origin {
             ingest: None,
             evidence: Evidence::default(),
             promotion: None,
+            is_forced: false,
         }
     }
 

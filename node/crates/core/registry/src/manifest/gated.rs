@@ -27,7 +27,7 @@ impl Manifests {
             Evidence::default()
         };
         let mut result = self.propose_when_durable(&mut attempt, started).await?;
-        if matches!(result, Err(Refusal::Gated(_))) {
+        if matches!(&result, Err(Refusal::Gated(denial)) if !denial.is_blocked()) {
             is_gated = true;
             result = Box::pin(self.retry_gated(&mut attempt, started)).await?;
         }
@@ -81,6 +81,19 @@ impl Manifests {
             }
         }
         refusal.map(Err).ok_or(PutError::Write(WriteFault::Busy))
+    }
+
+    /// Returns the reason if the manifest is blocked, which refuses every GET and HEAD.
+    pub fn check_block(
+        &self,
+        name: &RepositoryName,
+        manifest: &StoredManifest,
+    ) -> Result<Option<GateDenial>, ReadFault> {
+        if matches!(manifest.clearance, Clearance::Ungated | Clearance::Passed) {
+            return Ok(None);
+        }
+        let block = self.metadata.reads.local_view()?.block_of(&manifest.digest)?;
+        Ok(block.map(|block| GateDenial::blocked(name, manifest.digest, block.reason)))
     }
 
     /// Returns the reason if the pull gate refuses a client's GET. `may_bypass` skips the gate.

@@ -2,6 +2,7 @@
 
 use boxed::boxed;
 use bytes::Bytes;
+use domain::media_type::is_schema1;
 use domain::{Digest, Reference, RepositoryName, Revision};
 use state::View;
 use state::scope::ReadTarget;
@@ -98,7 +99,7 @@ impl Manifests {
         };
         let body = if is_head {
             Bytes::new()
-        } else if let Some(body) = self.verifier.cached(&digest) {
+        } else if let Some(body) = self.verifier.cached(&digest).filter(|_| !is_schema1(&media_type)) {
             body
         } else {
             let read = read_body(view, repository.clone(), digest, size).await?;
@@ -148,7 +149,8 @@ fn read_head(
         },
     };
     let Some(row) = view.manifest(repository, &digest)? else { return Ok(None) };
-    let is_gated = view.gates_of(repository)?.iter().any(|(_, row)| row.gate.pulls);
+    let is_gated =
+        view.gates_of(repository)?.iter().any(|(_, row)| row.gate.pulls) || view.block_of(&digest)?.is_some();
     Ok(Some(ManifestHead { digest, media_type: row.media_type, size: row.size, is_gated }))
 }
 

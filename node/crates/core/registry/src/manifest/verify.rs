@@ -39,7 +39,8 @@ impl BodyVerifier {
         if digest_of(digest.algorithm(), &body) != *digest && !is_active(Bug::TrustState) {
             return None;
         }
-        if body.len() < BLOCKING_BYTES_MIN {
+        // The digest of schema 1 leaves out the signatures, which differ between repositories.
+        if body.len() < BLOCKING_BYTES_MIN && digest.algorithm().digest(&body) == *digest {
             self.insert(*digest, &body);
         }
         Some(body)

@@ -30,14 +30,15 @@ pub(super) struct Plan {
 }
 
 pub(super) fn make(view: &View, request: &Request) -> Result<Plan, Error> {
-    // Moving such a tag could remove signatures.
-    if tag_subject(&request.tag).is_some() {
-        return Err(Error::ReservedTag);
-    }
     let digest = match &request.reference {
         Reference::Tag(tag) => view.tag(&request.source, tag)?.ok_or(Error::UnknownImage)?.digest,
         Reference::Digest(digest) => *digest,
     };
+    // Moving such a tag could remove signatures, unless it is new and names the image itself.
+    let is_free = view.tag(&request.target, &request.tag)?.is_none_or(|row| row.digest == digest);
+    if tag_subject(&request.tag).is_some_and(|subject| subject != digest || !is_free) {
+        return Err(Error::ReservedTag);
+    }
     let root = load(view, request, digest)?.ok_or(Error::UnknownImage)?;
     let previous = view.tag(&request.target, &request.tag)?.map(|row| row.digest);
     let report = Report {

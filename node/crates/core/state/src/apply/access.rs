@@ -424,6 +424,7 @@ impl ApplyContext<'_> {
                 }
             }
             Command::Trash(change) => self.authorize_trash(client, change),
+            Command::ReportDeployments(report) => self.authorize_report(client, report),
             Command::Team(change) => self.authorize_team_change(client, change),
             Command::Gate(GateChange::SetGate { prefix, .. }) if Gate::is_team(prefix) => {
                 self.require_admin(&self.acting_user(client)?, Gate::prefix_of(prefix))

@@ -22,11 +22,13 @@ impl ApplyContext<'_> {
         if self.meta.format_level < AUDIT_LEVEL || self.ingest().is_some() {
             return Ok(());
         }
-        let Some(AuditRecord { action, target, details }) = self.describe_command(&self.proposal.command, outcome)?
+        let Some(AuditRecord { action, target, mut details }) =
+            self.describe_command(&self.proposal.command, outcome)?
         else {
             return Ok(());
         };
-        let ProposalSource { address, request, .. } = &self.proposal.source;
+        let ProposalSource { address, request, is_forced, .. } = &self.proposal.source;
+        details.extend(is_forced.then(|| ("force", "true".to_owned())));
         let record = Record {
             revision: self.index,
             at_ms: self.proposal.wall_ms,

@@ -41,6 +41,7 @@ impl ApplyContext<'_> {
             EventsChange::AdvanceTagScan(member) => self.advance_tag_scan(*member)?,
             EventsChange::ReportSites(reports) => self.record_site_reports(reports)?,
             EventsChange::RemoveSite(site) => self.remove_site(site)?,
+            EventsChange::ReportSiteUse(site, report) => self.record_site_use(site, report)?,
         }
         Ok(Outcome::Done)
     }

@@ -3,6 +3,7 @@
 //! `apply` can neither verify a signature nor read a findings document. Nodes do that, and propose the results as
 //! facts. Each fact names what it was derived from, so that it stops counting as soon as any of that changes.
 
+mod blocks;
 mod facts;
 pub(crate) mod images;
 mod notices;
@@ -57,6 +58,9 @@ impl ApplyContext<'_> {
             GateChange::RemoveOverride { repository, digest } => {
                 active_override(self.state, repository, digest)?.ok_or(GateError::UnknownOverride)?;
                 self.delete_override(repository, digest)?;
+            }
+            GateChange::SetBlock { digest, import, reason, parts } => {
+                self.set_block(digest, import, reason.as_deref(), parts)?;
             }
             GateChange::RecordFacts { repository, evidence, checked, deferred, seen } => {
                 self.record_facts(repository, evidence, checked, deferred, *seen)?;

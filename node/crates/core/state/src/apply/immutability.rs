@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use domain::{Digest, RepositoryName, Tag};
 
-use super::retention::companion_subject;
+use super::retention::attached_image;
 use super::{ApplyError, into_refusal};
 use crate::level::SAFETY_LEVEL;
 use crate::outcome::Refusal;
@@ -13,10 +13,20 @@ use crate::table::read::ReadState;
 use crate::table::{Error, space};
 
 /// Indexes that are examined above one manifest. Like the list below, it is part of the format level.
-const ANCESTORS_MAX: usize = 1_000;
+pub(super) const ANCESTORS_MAX: usize = 1_000;
 /// Words in the artifact types of the signatures and attestations of cosign, Sigstore, Notation and in-toto.
 const SIGNATURE_WORDS: [&str; 8] =
     ["sig", "signature", "simplesigning", "sigstore", "att", "attestation", "dsse", "toto"];
+
+/// The tag without a suffix lists the referrers for clients that do not use the referrers API.
+pub(super) fn is_signature_tag(tag: &Tag) -> bool {
+    matches!(tag.as_str().split_once('.'), None | Some((_, "" | "sig" | "att")))
+}
+
+pub(super) fn is_signature(row: &Manifest) -> bool {
+    let mut words = row.artifact_type.as_deref().unwrap_or_default().split(['/', '.', '+', '-']);
+    words.any(|word| SIGNATURE_WORDS.contains(&word))
+}
 
 /// The immutable tags of one repository.
 pub(crate) struct Immutability<'a, S> {
@@ -44,27 +54,23 @@ impl<'a, S: ReadState> Immutability<'a, S> {
         self.globs.is_empty()
     }
 
-    /// The tag without a suffix lists the referrers for clients that do not use the referrers API.
     pub(super) fn check_tag_deletion(&self, tag: &Tag) -> Result<(), ApplyError> {
-        self.check_tag(tag, &["", "sig", "att"])
+        self.check_name(tag)?;
+        if self.is_off() || !is_signature_tag(tag) {
+            return Ok(());
+        }
+        let Some(row) = self.state.tag(self.repository, tag)? else { return Ok(()) };
+        self.check_signed_image(attached_image(self.state, self.repository, tag, &row.digest)?)
     }
 
     /// Attestations, such as scan results, may be replaced by newer ones.
     pub(super) fn check_tag_move(&self, tag: &Tag) -> Result<(), ApplyError> {
-        self.check_tag(tag, &["", "sig"])
-    }
-
-    fn check_tag(&self, tag: &Tag, protected_suffixes: &[&str]) -> Result<(), ApplyError> {
-        self.check_name(tag)?;
-        let suffix = tag.as_str().split_once('.').map_or("", |(_, suffix)| suffix);
-        self.check_signed_image(companion_subject(tag).filter(|_| protected_suffixes.contains(&suffix)))
+        if tag.as_str().ends_with(".att") { self.check_name(tag) } else { self.check_tag_deletion(tag) }
     }
 
     /// Refuses to change a referrer that signs an immutable image.
     pub(super) fn check_signature(&self, row: &Manifest) -> Result<(), ApplyError> {
-        let mut words = row.artifact_type.as_deref().unwrap_or_default().split(['/', '.', '+', '-']);
-        let is_signature = words.any(|word| SIGNATURE_WORDS.contains(&word));
-        self.check_signed_image(row.subject.filter(|_| is_signature))
+        self.check_signed_image(row.subject.filter(|_| is_signature(row)))
     }
 
     fn check_signed_image(&self, image: Option<Digest>) -> Result<(), ApplyError> {

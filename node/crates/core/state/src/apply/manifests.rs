@@ -231,6 +231,7 @@ impl ApplyContext<'_> {
         if self.meta.format_level >= AUDIT_LEVEL {
             immutability.check_ancestors(digest)?;
         }
+        self.deployments(repository)?.check_all(&tags, [digest])?;
         let deletion = if self.is_bulk_import() {
             self.automatic_deletion(repository, digest)?
         } else {

@@ -14,6 +14,7 @@ use crate::access::covers;
 use crate::command::{
     AuthChange, Command, EventsChange, GateChange, RemoteChange, ScanChange, TeamChange, TrashChange, WebhookChange,
 };
+use crate::level::IN_USE_LEVEL;
 use crate::level::OWNERSHIP_LEVEL;
 use crate::outcome::{InvalidCommand, Outcome, TeamRefusal};
 use crate::rows::{Gate, NamespaceRemoval, NamespaceRow, TrashAction};
@@ -72,7 +73,16 @@ impl ApplyContext<'_> {
             Command::Remote(RemoteChange::SetImport(job)) => vec![job.names.prefix.as_str()],
             _ => return Ok(()),
         };
-        names.into_iter().try_for_each(|name| check_not_removed(self.state, name))
+        let client =
+            self.client().filter(|_| !self.proposal.source.uses_role && self.meta.format_level >= IN_USE_LEVEL);
+        let user = client.map(|client| self.active_principal(client)).transpose()?.flatten();
+        for name in names {
+            // Only the admins of a name may learn that it was removed. For others it is like any unused name.
+            if user.as_ref().map_or(Ok(true), |user| self.is_prefix_admin(user, name))? {
+                check_not_removed(self.state, name)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn create_namespace(&mut self, name: &str, keeps_trash: bool) -> Result<(), ApplyError> {

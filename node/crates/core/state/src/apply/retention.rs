@@ -9,10 +9,14 @@
 use std::collections::BTreeSet;
 
 use domain::injected::{Bug, is_active};
+use domain::manifest::attachment::is_referrers_list;
+use domain::reference::is_referrers_tag;
 use domain::{Digest, RepositoryName, Revision, Tag};
 
+use super::deployments::Deployments;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
 use crate::command::{Command, ExpireRequest};
+use crate::level::IN_USE_LEVEL;
 use crate::level::{PULL_REPORTS_PER_WINDOW, QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{DeletionRules, Manifest, Meta, RemovedItem, Retention, RetentionRow, TagRow};
@@ -20,6 +24,7 @@ use crate::table::Error;
 use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::remote::ReadRemotes as _;
 use crate::table::retention::{AgeRow, RemovalRow, RenewalRow, TimestampRow};
+use crate::table::sites::oldest_use_report;
 use crate::table::space::{self, Space};
 use crate::table::undo::{is_held, restored_key};
 
@@ -67,17 +72,24 @@ pub(crate) fn last_push(
 
 impl RetentionEvaluator {
     pub(crate) fn new(state: &impl ReadState, repository: &RepositoryName) -> Result<Self, Error> {
-        let meta = state.meta()?;
-        let now_ms = meta.as_ref().map_or(0, |meta| meta.cluster_time_ms);
+        let mut meta = state.meta()?;
         let has_safeguards = meta.as_ref().is_some_and(|meta| meta.format_level >= SAFEGUARDS_LEVEL);
         let rules = state.deletion_rules(repository.as_str())?;
         let RetentionRow { retention, pulls_tracked_since_ms } = match state.retention_suspended_by(repository)? {
             Some(_) => RetentionRow::default(),
             None => rules.retention.clone(),
         };
+        let now_ms = meta.as_ref().map_or(0, |meta| meta.cluster_time_ms);
         let age_ms = retention.pushed_ms.max(retention.pulled_ms);
         let mut tag_cutoff =
             age_ms.map_or(Ok(Revision(u64::MAX)), |age_ms| state.revision_older_than(now_ms, age_ms))?;
+        // An image may be in use at a site that has not reported since, so the time without a use ends there.
+        if let Some((meta, (through_ms, _))) = meta.as_mut().zip(oldest_use_report(state, repository.as_str())?) {
+            meta.cluster_time_ms = through_ms;
+            if let Some(pulled_ms) = retention.pulled_ms {
+                tag_cutoff = tag_cutoff.min(state.revision_older_than(through_ms, pulled_ms)?);
+            }
+        }
         let before = |age_ms: Option<u64>| age_ms.map_or(Ok(0), |age_ms| expired_before(state, meta.as_ref(), age_ms));
         let (mut pulls_before_ms, marks_before_ms) = (before(retention.pulled_ms)?, before(retention.untagged_ms)?);
         if retention.pulled_ms.is_some() && pulls_tracked_since_ms.is_none_or(|since_ms| since_ms >= pulls_before_ms) {
@@ -104,12 +116,13 @@ impl RetentionEvaluator {
         tag: &Tag,
         row: &TagRow,
     ) -> Result<bool, Error> {
-        let Some(image) = companion_subject(tag) else { return Ok(false) };
+        let Some(image) = attached_image(state, repository, tag, &row.digest)? else { return Ok(false) };
         let renewal: Option<RenewalRow> = state.row(&space::tag_renewal(repository, tag))?;
         Ok(renewal.is_some_and(|renewal| renewal.is_orphaned && renewal.pushed <= self.untagged_cutoff)
             && state.manifest(repository, &image)?.is_none()
             && !self.rules.matching.selects(tag.as_str())
             && !self.rules.immutable.selects_explicitly(tag.as_str())
+            && Deployments::of(state, repository)?.of_tag(tag)?.is_empty()
             && !self.is_in_use(state, repository, &row.digest)?)
     }
 
@@ -124,10 +137,10 @@ impl RetentionEvaluator {
         if !self.retention.can_expire_tags() || last_push(state, repository, tag, row)? > self.tag_cutoff {
             return Ok(true);
         }
-        if self.rules.is_pinned(tag.as_str()) {
+        if self.rules.is_pinned(tag.as_str()) || !Deployments::of(state, repository)?.of_tag(tag)?.is_empty() {
             return Ok(true);
         }
-        match companion_subject(tag) {
+        match attached_image(state, repository, tag, &row.digest)? {
             Some(image) if state.manifest(repository, &image)?.is_some() => Ok(true),
             _ => self.is_in_use(state, repository, &row.digest),
         }
@@ -161,7 +174,22 @@ impl RetentionEvaluator {
         let renewal: Option<RenewalRow> = state.row(&space::manifest_renewal(repository, digest))?;
         Ok(since_ms.is_some_and(|since_ms| since_ms < self.marks_before_ms)
             && renewal.map_or(row.revision, |renewal| renewal.pushed) <= self.untagged_cutoff
-            && !self.is_in_use(state, repository, digest)?)
+            && !self.is_in_use(state, repository, digest)?
+            && !self.is_used_while_untagged(state, repository, digest)?
+            && Deployments::of(state, repository)?.of_manifest(digest)?.is_empty())
+    }
+
+    fn is_used_while_untagged(
+        &self,
+        state: &impl ReadState,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<bool, Error> {
+        // A use shortly after a recorded one is not recorded.
+        let slack_ms = self.retention.untagged_ms.unwrap_or(0) / PULL_REPORTS_PER_WINDOW;
+        let used: Option<TimestampRow> = state.row(&space::pull(repository, digest))?;
+        Ok(used.is_some_and(|TimestampRow(at_ms)| at_ms + slack_ms >= self.marks_before_ms)
+            && state.is_level_active(IN_USE_LEVEL)?)
     }
 }
 
@@ -179,6 +207,28 @@ pub(crate) fn companion_subject(tag: &Tag) -> Option<Digest> {
     let (algorithm, rest) = tag.as_str().split_once('-')?;
     let hex = rest.split('.').next().unwrap_or_default();
     Digest::parse(&format!("{algorithm}:{hex}")).ok()
+}
+
+/// Like [`companion_subject`], but the tag's `target` decides. Some tools name an image itself after its digest.
+pub(crate) fn attached_image(
+    state: &impl ReadState,
+    repository: &RepositoryName,
+    tag: &Tag,
+    target: &Digest,
+) -> Result<Option<Digest>, Error> {
+    let image = companion_subject(tag);
+    if image.is_none() || !state.is_level_active(IN_USE_LEVEL)? {
+        return Ok(image);
+    }
+    let body = if is_referrers_tag(tag) { state.body(repository, target)? } else { None };
+    let is_image = body.is_some_and(|row| !is_referrers_list(&row.body, target, std::slice::from_ref(tag)));
+    Ok(image.filter(|image| image != target && !is_image))
+}
+
+/// The shortest period for which a rule keeps what is used. `None` if no rule needs the times of uses.
+pub(crate) fn use_window_ms(state: &impl ReadState, repository: &RepositoryName) -> Result<Option<u64>, Error> {
+    let DeletionRules { pull_window_ms, use_window_ms, .. } = state.deletion_rules(repository.as_str())?;
+    Ok(if state.is_level_active(IN_USE_LEVEL)? { use_window_ms } else { pull_window_ms })
 }
 
 /// True if the manifest has a tag, a parent index or an existing subject.
@@ -227,8 +277,10 @@ impl ApplyContext<'_> {
         let changes_before = self.state.changes();
         let evaluator = RetentionEvaluator::new(self.state, repository)?;
         let mut newer = BTreeSet::new();
-        for tag in newest.iter().filter(|tag| companion_subject(tag).is_none()) {
-            if let Some(row) = self.state.tag(repository, tag)? {
+        for tag in newest {
+            if let Some(row) = self.state.tag(repository, tag)?
+                && attached_image(self.state, repository, tag, &row.digest)?.is_none()
+            {
                 newer.insert((last_push(self.state, repository, tag, &row)?, tag));
             }
         }
@@ -279,8 +331,7 @@ impl ApplyContext<'_> {
         check_limit(LimitKind::Replicas, manifests.len(), self.rules.report_replicas_max)?;
         for (repository, digest) in manifests {
             self.record_use(repository, digest)?;
-            let rules = self.state.deletion_rules(repository.as_str())?;
-            if rules.pull_window_ms.is_some() && self.state.manifest(repository, digest)?.is_some() {
+            if use_window_ms(self.state, repository)?.is_some() && self.state.manifest(repository, digest)?.is_some() {
                 self.state.put(space::pull(repository, digest), &TimestampRow(self.now_ms()))?;
             }
         }

@@ -29,6 +29,7 @@ pub(super) fn is_content_change(command: &Command) -> bool {
             | Command::DeleteManifest { .. }
             | Command::DeleteTag { .. }
             | Command::Trash(_)
+            | Command::ReportDeployments(_)
             | Command::Team(TeamChange::SetDescription { .. })
     )
 }

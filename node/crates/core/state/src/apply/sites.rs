@@ -6,11 +6,18 @@ use domain::site::SiteId;
 use super::{ApplyContext, ApplyError, check_limit};
 use crate::command::SiteReport;
 use crate::outcome::LimitKind;
+use crate::rows::SiteUse;
 use crate::rows::{Site, SiteContact, SiteCounts};
 use crate::table::Error;
+use crate::table::cluster::Marker;
 use crate::table::events::event_log;
+use crate::table::identity::named;
 use crate::table::read::ReadState;
+use crate::table::sites::use_time_keys;
 use crate::table::sites::{SiteCountRow, site_count_key, site_counts, site_key};
+use crate::table::space::Space;
+use domain::Revision;
+use domain::site::SiteState;
 
 /// The row after a poll. Nodes report independently, so a poll may arrive after a later one.
 fn after_contact(before: Site, contact: SiteContact, newest: Position) -> Site {
@@ -47,12 +54,36 @@ impl ApplyContext<'_> {
         self.set_site_counts(site, SiteCounts { of_owner: counts.of_owner + 1, total: counts.total + 1 })
     }
 
+    pub(super) fn record_site_use(&mut self, site: &SiteId, report: &SiteUse) -> Result<(), ApplyError> {
+        check_limit(LimitKind::Events, report.prefixes.len(), SiteUse::PREFIXES_MAX)?;
+        if !self.state.contains_key(&site_key(site))? {
+            let at_ms = self.proposal.wall_ms;
+            self.add_site(
+                site,
+                SiteContact { revision: Revision(0), at_ms, state: SiteState::Syncing, applied: None },
+            )?;
+        }
+        let is_listed = self.state.contains_key(&site_key(site))?;
+        Ok(self.set_site_use(site, is_listed.then(|| SiteUse { through_ms: self.now_ms(), ..report.clone() }))?)
+    }
+
+    fn set_site_use(&mut self, site: &SiteId, after: Option<SiteUse>) -> Result<(), Error> {
+        let key = named(Space::SiteUses, site.as_str());
+        if let Some(before) = self.state.row::<SiteUse>(&key)? {
+            use_time_keys(site, &before).into_iter().chain([key.clone()]).try_for_each(|key| self.state.delete(key))?;
+        }
+        let Some(after) = after else { return Ok(()) };
+        use_time_keys(site, &after).into_iter().try_for_each(|key| self.state.put(key, &Marker))?;
+        self.state.put(key, &after)
+    }
+
     pub(super) fn remove_site(&mut self, site: &SiteId) -> Result<(), Error> {
         if !self.state.contains_key(&site_key(site))? {
             return Ok(());
         }
         let counts = site_counts(self.state, site.owner())?;
         self.state.delete(site_key(site))?;
+        self.set_site_use(site, None)?;
         self.set_site_counts(site, SiteCounts { of_owner: counts.of_owner - 1, total: counts.total - 1 })
     }
 

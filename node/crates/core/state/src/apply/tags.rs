@@ -89,6 +89,7 @@ impl ApplyContext<'_> {
         }
         let before = self.state.tag(repository, tag)?.ok_or(Refusal::UnknownManifest)?;
         Immutability::of(self.state, repository)?.check_tag_deletion(tag)?;
+        self.deployments(repository)?.check_all([tag], [])?;
         if condition.is_some_and(|condition| !condition.is_satisfied(Some(&before.digest))) {
             return Err(Refusal::Precondition { current: Some(before.digest) }.into());
         }

@@ -17,6 +17,7 @@ mod gates;
 mod gc;
 mod generator;
 mod identity;
+mod in_use;
 mod inheritance;
 mod levels;
 mod manifests;

@@ -22,6 +22,7 @@ use self::restore::{RestorePlan, TagAge};
 use super::immutability::Immutability;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
 use crate::command::TrashChange;
+use crate::level::IN_USE_LEVEL;
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
 use crate::rows::{Actions, TagFilter, TrashAction, TrashReport};
 use crate::table::Error;
@@ -120,6 +121,7 @@ impl ApplyContext<'_> {
             rows.insert(tag, self.state.tag(repository, tag)?.ok_or(Refusal::UnknownManifest)?);
             immutability.check_tag_deletion(tag)?;
         }
+        self.deployments(repository)?.check_all(tags, [])?;
         let deletion = self.deletion(repository)?;
         rows.iter().try_for_each(|(tag, row)| self.discard_tag(repository, tag, row, &deletion))?;
         let mut report = TrashReport { period_ms: deletion.period_ms, ..TrashReport::default() };
@@ -138,8 +140,10 @@ impl ApplyContext<'_> {
         self.state.repository(repository)?.ok_or(Refusal::UnknownRepository)?;
         let (digest, graph) = (self.live_target(repository, reference)?, self.graph(repository));
         let row = self.state.manifest(repository, &digest)?.ok_or(Refusal::UnknownManifest)?;
-        if !graph.live_parents(&digest, 1)?.is_empty() {
-            return Err(Refusal::Referenced.into());
+        for parent in graph.live_parents(&digest, graph::RELATED_MAX)? {
+            if self.meta.format_level < IN_USE_LEVEL || !graph.is_referrers_list(&parent)? {
+                return Err(Refusal::Referenced.into());
+            }
         }
         // A client that is restricted to certain tags must not remove the signatures of other images.
         if let Some(client) = self.restricted_client()?
@@ -155,6 +159,7 @@ impl ApplyContext<'_> {
         let immutability = Immutability::of(self.state, repository)?;
         plan.live_tags.keys().try_for_each(|tag| immutability.check_tag_deletion(tag))?;
         immutability.check_signature(&row)?;
+        self.deployments(repository)?.check_all(plan.live_tags.keys(), &plan.manifests)?;
         let deletion = self.deletion(repository)?;
         self.discard(repository, &plan, &deletion)?;
         let mut report = TrashReport { digest: Some(digest), period_ms: deletion.period_ms, ..TrashReport::default() };
@@ -236,6 +241,7 @@ impl ApplyContext<'_> {
         plan.add_item(&graph, Item::manifest(&digest))?;
         tags.iter().try_for_each(|tag| plan.add_item(&graph, Item::tag(&digest, tag)))?;
         let report = image_report(digest, plan.cost, |report| plan.add_to(report))?;
+        self.deployments(repository)?.check_all(plan.live_tags.keys(), &plan.manifests)?;
         self.purge(repository, &plan)?;
         Ok(report)
     }

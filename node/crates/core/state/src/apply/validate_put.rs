@@ -16,9 +16,11 @@ use super::retention::companion_subject;
 use super::{ApplyError, check_limit, quota};
 use crate::command::{Ingest, PutManifest};
 use crate::level::{Rules, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
+use crate::outcome::GateDenial;
 use crate::outcome::{InvalidCommand, LimitKind, Refusal, RemoteRefusal};
 use crate::rows::{Holder, Manifest, Policy, Requirement, TagRow, Usage};
 use crate::table::content::ChildKind;
+use crate::table::gates::block_of;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
 use crate::table::{Error, space, trash};
@@ -55,6 +57,10 @@ pub(super) fn validate_put(
     is_down: &dyn Fn(MemberId) -> bool,
 ) -> Result<ValidatedPut, ApplyError> {
     check_limits(put, rules)?;
+    // Security control: block-push
+    if let Some(block) = block_of(state, &put.digest)? {
+        return Err(Refusal::Gated(Box::new(GateDenial::blocked(&put.repository, put.digest, block.reason))).into());
+    }
     let annotations = annotations(put)?;
     let has_safeguards = state.meta()?.is_some_and(|meta| meta.format_level >= SAFEGUARDS_LEVEL);
     if is_schema1(&put.media_type) && !state.accepts_schema1(put.repository.as_str())? {

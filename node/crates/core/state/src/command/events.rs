@@ -4,6 +4,7 @@ use domain::event::{Kinds, Position};
 use domain::site::SiteId;
 use domain::{MemberId, NodeId, RepositoryName, Revision, Tag};
 
+use crate::rows::SiteUse;
 use crate::rows::{Deliveries, Egress, SiteContact, Subscription};
 
 /// Reports that a tag is no longer pending in a member.
@@ -88,4 +89,6 @@ pub enum EventsChange {
     /// Records polls of edge sites. Repeating a report changes nothing.
     ReportSites(Vec<SiteReport>),
     RemoveSite(SiteId),
+    /// Records that a site has reported every use so far. `apply` sets the time.
+    ReportSiteUse(SiteId, SiteUse),
 }

@@ -57,6 +57,14 @@ pub enum GateChange {
         repository: RepositoryName,
         digest: Digest,
     },
+    /// Adds or replaces a block, or removes it if there is no `reason`.
+    SetBlock {
+        digest: Digest,
+        /// The import that follows the registry where the block was made. Empty for this cluster's own.
+        import: String,
+        reason: Option<String>,
+        parts: Vec<Digest>,
+    },
     /// Stores facts, and takes the `checked` images off the queue unless they were queued after revision `seen`.
     /// Queues the `deferred` images, which the proposer could not check.
     RecordFacts {
@@ -97,6 +105,11 @@ impl GateChange {
             }
             Self::RemoveOverride { repository, digest } => {
                 ("gate.override.remove", format!("{repository}@{digest}"), vec![])
+            }
+            Self::SetBlock { digest, import, reason, .. } => {
+                let import = Some(("import", import.clone())).filter(|_| !import.is_empty());
+                let details = reason.iter().map(|reason| ("reason", reason.clone())).chain(import).collect();
+                (if reason.is_some() { "block.create" } else { "block.remove" }, digest.to_string(), details)
             }
             Self::RecordFacts { repository, evidence, checked, .. } => {
                 let details = vec![("facts", evidence.len().to_string()), ("checked", checked.len().to_string())];

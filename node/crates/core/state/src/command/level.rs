@@ -6,6 +6,7 @@ use super::{
     AuthChange, Command, DnsChange, EventsChange, GateChange, IdentityChange, NO_EXPIRY, ScanChange, SetPolicy,
     TeamChange, TrashChange, WebhookChange,
 };
+use crate::level::IN_USE_LEVEL;
 use crate::level::{
     AUDIT_LEVEL, AUTH_LEVEL, DNS_LEVEL, EVENTS_LEVEL, GATES_LEVEL, IDENTITY_LEVEL, LEASE_LEVEL, MANAGEMENT_LEVEL,
     MEMBERS_LEVEL, NAMESPACES_LEVEL, PLACEMENT_LEVEL, QUOTA_LEVEL, REMOTE_LEVEL, RENAME_LEVEL, SAFEGUARDS_LEVEL,
@@ -56,6 +57,7 @@ impl EventsChange {
             EventsChange::Report(reports) if reports.iter().any(|report| report.deliveries.progress.gaps > 0) => {
                 WEBHOOK_GAPS_LEVEL
             }
+            EventsChange::ReportSiteUse(..) => IN_USE_LEVEL,
             EventsChange::ReportSites(_) | EventsChange::RemoveSite(_) => SAFETY_LEVEL,
             _ => EVENTS_LEVEL,
         }
@@ -113,6 +115,7 @@ impl Command {
     /// The level of the newest field or value that was added to the command later, if it uses one.
     fn level_of_options(&self) -> Option<u32> {
         Some(match self {
+            Command::Auth(AuthChange::Grant { grant: Some(grant), .. }) if grant.actions.report => IN_USE_LEVEL,
             Command::SetPolicy(change) if change.needs_safety_level() => SAFETY_LEVEL,
             Command::Auth(change) if change.needs_namespaces_level() => NAMESPACES_LEVEL,
             Command::Team(TeamChange::SetPolicy { policy, .. }) if policy.scan => NAMESPACES_LEVEL,
@@ -140,6 +143,7 @@ impl Command {
         match self {
             Command::Remote(change) => change.level(),
             Command::Team(_) => TEAMS_LEVEL,
+            Command::ReportDeployments(_) | Command::Gate(GateChange::SetBlock { .. }) => IN_USE_LEVEL,
             Command::Gate(_) | Command::Scan(_) => GATES_LEVEL,
             Command::SetRegionFlag { .. } | Command::MergeRegion { .. } => MEMBERS_LEVEL,
             Command::RecordBlob { is_repair: true, .. } => SAFEGUARDS_LEVEL,
@@ -281,6 +285,7 @@ impl Command {
             | Command::Remote(_)
             | Command::Team(_)
             | Command::Gate(_)
+            | Command::ReportDeployments(_)
             | Command::Scan(_)
             | Command::SetPolicy(_) => false,
         }

@@ -4,6 +4,7 @@ use domain::{MemberId, RequestId, Revision};
 
 use super::{Command, Evidence, Ingest};
 use crate::condition::Condition;
+use crate::level::IN_USE_LEVEL;
 use crate::level::{GATES_LEVEL, MANAGEMENT_LEVEL, NAMESPACES_LEVEL, REMOTE_LEVEL};
 
 /// A command with its request metadata.
@@ -26,7 +27,9 @@ pub struct Proposal {
 impl Proposal {
     /// The lowest format level at which every node understands the proposal.
     pub fn level(&self) -> u32 {
-        self.command.level().max(if self.source.promotion.is_some() {
+        self.command.level().max(if self.source.is_forced {
+            IN_USE_LEVEL
+        } else if self.source.promotion.is_some() {
             NAMESPACES_LEVEL
         } else if !self.source.evidence.is_empty() {
             GATES_LEVEL
@@ -56,6 +59,8 @@ pub struct ProposalSource {
     /// For the gates over the repository of a push or a restore.
     pub evidence: Evidence,
     pub promotion: Option<Promotion>,
+    /// The command may delete deployed images.
+    pub is_forced: bool,
 }
 
 /// The retag or promotion that a manifest push belongs to, for its audit record.

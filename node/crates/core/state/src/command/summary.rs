@@ -219,6 +219,7 @@ fn events(change: &EventsChange) -> (&'static str, Fields) {
         EventsChange::AdvanceTagScan(member) => ("await_more", fields![region_id: member]),
         EventsChange::ReportSites(reports) => ("report_sites", fields![sites: reports.len()]),
         EventsChange::RemoveSite(site) => ("remove_site", fields![site: site]),
+        EventsChange::ReportSiteUse(site, _) => ("report_site_use", fields![site: site]),
     }
 }
 
@@ -345,6 +346,7 @@ impl Command {
             Command::Remote(change) => remote(change),
             Command::Team(change) => team(change),
             Command::Gate(change) => described("gate", change.describe()),
+            Command::ReportDeployments(report) => ("report_deployments", vec![("reporter", report.reporter.clone())]),
             Command::Scan(change) => described("scan", change.describe()),
             Command::Events(change) => events(change),
             Command::RaiseFormat { level } => ("raise_format", fields![level: level]),

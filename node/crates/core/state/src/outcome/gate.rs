@@ -27,7 +27,7 @@ pub enum GateError {
     NoTarget,
     #[error("the settings for fixes, artifacts and unscanned images have no effect; name a severity to deny")]
     NoSeverity,
-    #[error("an override needs a reason of 1 to {} bytes", GateOverride::REASON_BYTES_MAX)]
+    #[error("an override or a block needs a reason of 1 to {} bytes", GateOverride::REASON_BYTES_MAX)]
     Reason,
 }
 
@@ -66,6 +66,10 @@ pub enum GateCause {
     },
     /// The index has more manifests than a gate examines.
     TooManyImages,
+    /// No gate is needed for this, and nothing exempts from it.
+    Blocked {
+        reason: String,
+    },
 }
 
 impl GateCause {
@@ -81,6 +85,7 @@ impl GateCause {
             Self::Vulnerable { .. } => "vulnerable",
             Self::MissingImage { .. } => "missing_image",
             Self::TooManyImages => "too_many_images",
+            Self::Blocked { .. } => "blocked",
         }
     }
 
@@ -109,6 +114,7 @@ impl GateCause {
             ),
             Self::MissingImage { .. } => "push it by digest or with a tag that no gate guards first".to_owned(),
             Self::TooManyImages => "split the index, or ask an operator for an override".to_owned(),
+            Self::Blocked { .. } => "use another image, or ask an operator".to_owned(),
         }
     }
 }
@@ -132,6 +138,7 @@ impl fmt::Display for GateCause {
             }
             Self::MissingImage { image } => write!(f, "{} is not in the repository, so it has no scan", short(image)),
             Self::TooManyImages => f.write_str("the index has too many manifests to check"),
+            Self::Blocked { reason } => write!(f, "it is blocked: {}", escape(reason)),
         }
     }
 }
@@ -153,10 +160,22 @@ pub struct GateDenial {
 }
 
 impl GateDenial {
+    pub fn blocked(repository: &RepositoryName, digest: Digest, reason: String) -> GateDenial {
+        let reasons = vec![(String::new(), GateCause::Blocked { reason })];
+        GateDenial { repository: repository.clone(), digest, tag: None, reasons }
+    }
+
+    pub fn is_blocked(&self) -> bool {
+        matches!(self.reasons[..], [(_, GateCause::Blocked { .. })])
+    }
+
     /// The message for a reader without a role, if the usual one names `cluster-cli`.
     pub fn without_cli(&self) -> Option<String> {
         let remedy = match self.reasons.first()?.1 {
-            GateCause::Unassessed { .. } | GateCause::MissingImage { .. } | GateCause::TooManyImages => return None,
+            GateCause::Unassessed { .. }
+            | GateCause::MissingImage { .. }
+            | GateCause::TooManyImages
+            | GateCause::Blocked { .. } => return None,
             GateCause::Unsigned { .. } => "push the image by digest and sign it, or ask an operator",
             GateCause::DatabaseStale => "ask an operator to update it",
             GateCause::Vulnerable { .. } => {
@@ -188,6 +207,8 @@ impl GateDenial {
             let joint = if previous.is_some() { ", and" } else { "" };
             if previous.replace(prefix) == Some(prefix) {
                 write!(f, ", and {cause}")?;
+            } else if self.is_blocked() {
+                write!(f, ", because {cause}")?;
             } else {
                 write!(f, "{joint} under the {}: {cause}", Gate::label(prefix))?;
             }

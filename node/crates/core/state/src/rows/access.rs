@@ -104,24 +104,34 @@ pub struct Actions {
     pub scan: bool,
     /// Pull past the pull gate. Implies pull. Requires format level 14.
     pub bypass: bool,
+    /// Report deployed images, which an admin may do too. Implies pull. Requires format level 20.
+    pub report: bool,
 }
 
 impl Actions {
     pub const NONE: Actions =
-        Actions { pull: false, push: false, delete: false, admin: false, scan: false, bypass: false };
+        Actions { pull: false, push: false, delete: false, admin: false, scan: false, bypass: false, report: false };
     pub const PULL: Actions = Actions { pull: true, ..Actions::NONE };
     pub const PUSH: Actions = Actions { push: true, ..Actions::NONE };
     pub const DELETE: Actions = Actions { delete: true, ..Actions::NONE };
     pub const SCAN: Actions = Actions { scan: true, ..Actions::NONE };
     pub const BYPASS: Actions = Actions { bypass: true, ..Actions::NONE };
+    pub const REPORT: Actions = Actions { report: true, ..Actions::NONE };
     /// All that an admin may do, which excludes `scan` and `bypass`.
     pub const ALL: Actions = Actions { pull: true, push: true, delete: true, admin: true, ..Actions::NONE };
 
     /// Yields the names of the actions in the set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        let Actions { pull, push, delete, admin, scan, bypass } = self;
-        let flags =
-            [("pull", pull), ("push", push), ("delete", delete), ("admin", admin), ("scan", scan), ("bypass", bypass)];
+        let Actions { pull, push, delete, admin, scan, bypass, report } = self;
+        let flags = [
+            ("pull", pull),
+            ("push", push),
+            ("delete", delete),
+            ("admin", admin),
+            ("scan", scan),
+            ("bypass", bypass),
+            ("report", report),
+        ];
         flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name)
     }
 
@@ -139,7 +149,7 @@ impl Actions {
     #[must_use]
     pub fn with_implied(self) -> Actions {
         let actions = if self.admin { self.union(Actions::ALL) } else { self };
-        Actions { pull: actions.pull || self.scan || self.bypass, ..actions }
+        Actions { pull: actions.pull || self.scan || self.bypass || self.report, ..actions }
     }
 
     #[must_use]
@@ -151,6 +161,7 @@ impl Actions {
             admin: self.admin || other.admin,
             scan: self.scan || other.scan,
             bypass: self.bypass || other.bypass,
+            report: self.report || other.report,
         }
     }
 
@@ -163,12 +174,14 @@ impl Actions {
             admin: self.admin && other.admin,
             scan: self.scan && other.scan,
             bypass: self.bypass && other.bypass,
+            report: self.report && (other.report || other.admin) || other.report && self.admin,
         }
     }
 
     /// True if this set is a superset of `other`.
     pub fn includes(self, other: Actions) -> bool {
-        self.intersection(other) == other
+        let own = Actions { report: self.report || self.admin, ..self };
+        own.union(other) == own
     }
 }
 

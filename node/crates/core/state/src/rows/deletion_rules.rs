@@ -143,6 +143,8 @@ pub struct DeletionRules {
     /// The shortest `pulled` period of any layer. Pulls are recorded for it even while another layer keeps more, so
     /// that the record is complete when that layer is removed.
     pub pull_window_ms: Option<u64>,
+    /// The same for `pulled` and `untagged` together.
+    pub use_window_ms: Option<u64>,
 }
 
 impl DeletionRules {
@@ -159,6 +161,7 @@ impl DeletionRules {
             let Some(own) = &layer.settings.retention else { continue };
             rules.matching.add(&layer.prefix, &own.matching);
             rules.pull_window_ms = lowest(rules.pull_window_ms, own.pulled_ms);
+            rules.use_window_ms = lowest(rules.use_window_ms, lowest(own.pulled_ms, own.untagged_ms));
             if !rules.retention.retention.can_expire() {
                 rules.retention_prefix.clone_from(&layer.prefix);
             }

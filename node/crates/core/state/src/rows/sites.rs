@@ -50,3 +50,18 @@ impl SiteCounts {
         self.of_owner < SiteCounts::MAX.of_owner && self.total < SiteCounts::MAX.total
     }
 }
+
+/// A site's last report of the images that its clients have used (format level 20 and later).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SiteUse {
+    /// The cluster time of the report. Later uses are unknown, so images under `prefixes` do not age beyond it.
+    pub through_ms: u64,
+    /// Where the site may pull.
+    pub prefixes: Vec<String>,
+    /// The site has the blocks as of this revision.
+    pub blocks: Revision,
+}
+
+impl SiteUse {
+    pub const PREFIXES_MAX: usize = 400;
+}

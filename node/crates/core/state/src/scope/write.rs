@@ -71,6 +71,7 @@ impl WriteScope {
             | Command::CountUsage { .. }
             | Command::RecordPulls { .. }
             | Command::CountPulls(_)
+            | Command::ReportDeployments(_)
             | Command::Events(_)
             | Command::Consensus(_)
             | Command::Dns(_)
@@ -105,9 +106,10 @@ impl WriteScope {
             GateChange::RecordFacts { repository, .. }
             | GateChange::SetOverride { repository, .. }
             | GateChange::RemoveOverride { repository, .. } => Self::new([Key::Manifests(repository)]),
-            GateChange::SetSigner { .. } | GateChange::SetGate { .. } | GateChange::FinishPass { .. } => {
-                Self::everything()
-            }
+            GateChange::SetSigner { .. }
+            | GateChange::SetGate { .. }
+            | GateChange::SetBlock { .. }
+            | GateChange::FinishPass { .. } => Self::everything(),
         }
     }
 

@@ -54,20 +54,27 @@ impl_row!(SealedSecret(_));
 
 impl Row for Grant {
     fn write(&self, writer: &mut Writer) {
-        let Grant { actions: Actions { pull, push, delete, admin, scan, bypass }, tags } = self;
-        let highest_first = [bypass, scan, admin, delete, push, pull];
+        let Grant { actions: Actions { pull, push, delete, admin, scan, bypass, report }, tags } = self;
+        let highest_first = [report, bypass, scan, admin, delete, push, pull];
         writer.u8(highest_first.into_iter().fold(0, |bits, is_set| bits << 1 | u8::from(*is_set)));
         writer.list(tags, |writer, tag| writer.str(tag));
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let bits = reader.u8()?;
-        if bits > 63 {
+        if bits > 127 {
             return Err(DecodeError("unknown action bits"));
         }
         let has = |bit: u8| bits & bit != 0;
-        let actions =
-            Actions { pull: has(1), push: has(2), delete: has(4), admin: has(8), scan: has(16), bypass: has(32) };
+        let actions = Actions {
+            pull: has(1),
+            push: has(2),
+            delete: has(4),
+            admin: has(8),
+            scan: has(16),
+            bypass: has(32),
+            report: has(64),
+        };
         Ok(Grant { actions, tags: reader.list(Reader::string)? })
     }
 }

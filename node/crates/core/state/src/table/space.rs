@@ -325,6 +325,22 @@ pub(crate) enum Space {
     ScanTotals = 0xee,
     /// `repository` → the advisories that have caused an event.
     AnnouncedAdvisories = 0xef,
+    /// `id` → reporter of deployed images.
+    Reporters = 0xf0,
+    /// `repository ‖ tag or digest ‖ 0 ‖ reporter` → deployment.
+    Deployments = 0xf1,
+    /// `reporter ‖ 0 ‖ repository ‖ tag or digest` → the same row.
+    ReporterLists = 0xf2,
+    /// `digest ‖ import` → block. The import is empty for this cluster's own.
+    Blocks = 0xf3,
+    /// `digest ‖ key of a block` → empty, for the block's digest and for each of its parts.
+    BlockedDigests = 0xf4,
+    /// `{}` → revision of the last change to the blocks.
+    BlocksRevision = 0xf5,
+    /// `site` → its last report of uses.
+    SiteUses = 0xf6,
+    /// `prefix ‖ 0 ‖ cluster time ‖ site` → empty. Orders those reports.
+    SiteUseTimes = 0xf7,
 }
 
 pub(crate) struct KeyBuilder(Vec<u8>);

@@ -8,8 +8,9 @@ use domain::{Digest, RegionId, RepositoryName, Tag};
 
 use self::plan::{Content, Node, Recency};
 use super::{Error, View};
+use crate::apply::deployments::Deployments;
 use crate::apply::remote::eviction::{is_pinned, pinning_rules, subjects};
-use crate::apply::retention::{companion_subject, expired_before};
+use crate::apply::retention::{companion_subject, expired_before, use_window_ms};
 use crate::command::{Eviction, EvictionRule, Ingest};
 use crate::level::PULL_REPORTS_PER_WINDOW;
 use crate::rows::{DeletionRules, EvictionLimits, Link, Manifest, RegionPulls};
@@ -138,7 +139,7 @@ impl View {
         for (repository, digest) in pulls.into_iter().rev() {
             let rules = self.rows.eviction_rules_of(&repository)?;
             let resolution_ms = rules.iter().map(|rule| use_resolution_ms(rule.limits)).min();
-            let window_ms = self.deletion_rules(repository.as_str())?.pull_window_ms;
+            let window_ms = use_window_ms(&self.rows, &repository)?;
             let recorded_ms = self.pulled_at(&repository, &digest)?;
             let is_due = window_ms.is_some_and(|window_ms| {
                 recorded_ms.is_none_or(|at_ms| at_ms + window_ms / PULL_REPORTS_PER_WINDOW <= now_ms)
@@ -288,6 +289,7 @@ impl View {
             Ok(())
         })?;
         let is_cache = self.rows.active_cache_of(repository.as_str())?.is_some();
+        let deployments = Deployments::of(&self.rows, repository)?;
         let first = content.nodes.len();
         let position = |digest: &Digest| digests.binary_search(digest).ok().map(|at| first + at);
         self.visit_manifests(repository, |digest, row| {
@@ -295,7 +297,8 @@ impl View {
                 return Ok(());
             }
             let tags = self.rows.tags_of(repository, &digest)?;
-            let owners = Vec::from_iter(subjects(&digest, &row, &tags).iter().filter_map(position));
+            let owners =
+                Vec::from_iter(subjects(&self.rows, repository, (&digest, &row), &tags)?.iter().filter_map(position));
             // A signature shares the fate of its image, unless it has a tag of its own.
             let (recency, is_expired) = if !owners.is_empty() && tags.iter().all(|tag| companion_subject(tag).is_some())
             {
@@ -307,7 +310,7 @@ impl View {
                 let goes_first = !is_cache && self.is_from_upstream(repository, &row, &tags)?;
                 (if goes_first { (0, at_ms) } else { (at_ms, number) }, since_ms < expired_ms)
             };
-            let is_pinned = is_pinned(rules, &tags);
+            let is_pinned = is_pinned(rules, &tags) || !deployments.of_manifest(&digest)?.is_empty();
             content.nodes.push(Node { size: row.size, recency, is_expired, is_pinned, owners, blobs: Vec::new() });
             Ok(())
         })?;
@@ -377,7 +380,12 @@ impl View {
     }
 
     /// Push times and pull statistics cover the uses from before a rule was set.
-    fn recency(&self, repository: &RepositoryName, digest: &Digest, row: &Manifest) -> Result<Recency, Error> {
+    pub(super) fn recency(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        row: &Manifest,
+    ) -> Result<Recency, Error> {
         let RegionPulls(regions) = self.rows.row(&image_key(repository, digest))?.unwrap_or_default();
         let pulled_ms = regions.iter().map(|(_, pulls)| pulls.last_pull_ms.max(pulls.last_check_ms));
         let mut at_ms = pulled_ms.fold(row.pushed_at_ms, u64::max);

@@ -402,6 +402,10 @@ impl Forecaster<'_> {
         scratch.batch.put(space::age(number + 1), &sample)?;
         meta.cluster_time_ms = sample.time_ms + LONG_TIME_MS;
         scratch.batch.put(space::root(Space::Meta), &meta)?;
+        // The sites will report meanwhile.
+        for (key, _) in scratch.batch.entries_with_prefix(&space::root(Space::SiteUseTimes), None, usize::MAX)? {
+            scratch.batch.delete(key)?;
+        }
         self.view = scratch.into_view(&self.view);
         Ok(())
     }

@@ -55,7 +55,7 @@ fn decode_content(repository: &RepositoryName, key: &[u8], value: Option<&[u8]>)
     })
 }
 
-/// The manifest that a tag such as `sha256-….sig` is attached to.
+/// The manifest that the name of a tag such as `sha256-….sig` refers to. See also [`View::attached_image`].
 pub fn tag_subject(tag: &Tag) -> Option<Digest> {
     companion_subject(tag)
 }

@@ -4,8 +4,9 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::retention::RetentionScan;
 use super::{Error, View};
+use crate::apply::deployments::Deployments;
 use crate::apply::immutability::Immutability;
-use crate::apply::retention::{RetentionEvaluator, companion_subject, last_push};
+use crate::apply::retention::{RetentionEvaluator, attached_image, last_push};
 use crate::level::PULL_REPORTS_PER_WINDOW;
 use crate::rows::{DeletionRules, RetentionRow, TagRow};
 use crate::table::read::ReadState;
@@ -83,8 +84,10 @@ impl<'a> Predictor<'a> {
         if evaluator.should_delete_orphan(&view.rows, repository, tag, row)? {
             return Ok(TagExpiry::NextRun);
         }
-        let image = companion_subject(tag).map(|image| view.manifest(repository, &image)).transpose()?.flatten();
-        if image.is_some() || self.rules.is_pinned(tag.as_str()) {
+        let image = attached_image(&view.rows, repository, tag, &row.digest)?;
+        let image = image.map(|image| view.manifest(repository, &image)).transpose()?.flatten();
+        let is_deployed = !Deployments::of(&view.rows, repository)?.of_tag(tag)?.is_empty();
+        if image.is_some() || is_deployed || self.rules.is_pinned(tag.as_str()) {
             return Ok(TagExpiry::Never);
         }
         if !evaluator.retention.can_expire_tags() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::{Error, View};
-use crate::apply::retention::{RetentionEvaluator, companion_subject, is_referenced, last_push};
+use crate::apply::retention::{RetentionEvaluator, attached_image, is_referenced, last_push};
 use crate::command::ExpireRequest;
 use crate::rows::{Manifest, QuotaRow, Removal, Retention, RetentionRow, TagRow};
 use crate::table::read::{ReadState, decode, parse_key};
@@ -154,8 +154,10 @@ impl RetentionScan {
             let view = read()?;
             let page = view.tags(repository, after.as_ref().map(Tag::as_str), size)?;
             after = page.get(size - 1).map(|(tag, _)| tag.clone());
-            for (tag, row) in page.into_iter().filter(|(tag, _)| companion_subject(tag).is_none()) {
-                newest.insert((last_push(&view.rows, repository, &tag, &row)?, tag));
+            for (tag, row) in page {
+                if attached_image(&view.rows, repository, &tag, &row.digest)?.is_none() {
+                    newest.insert((last_push(&view.rows, repository, &tag, &row)?, tag));
+                }
                 if newest.len() > keep_count {
                     newest.pop_first();
                 }

@@ -3,7 +3,9 @@
 use domain::site::SiteId;
 
 use super::{Error, View};
+use crate::rows::SiteUse;
 use crate::rows::{Site, SiteCounts};
+use crate::table::identity::named;
 use crate::table::read::ReadState;
 use crate::table::sites::{site_counts, site_key};
 use crate::table::space::Space;
@@ -16,6 +18,11 @@ impl View {
 
     pub fn site(&self, site: &SiteId) -> Result<Option<Site>, Error> {
         Ok(self.rows.row(&site_key(site))?)
+    }
+
+    /// `None` for a site whose release reports no uses.
+    pub fn site_use(&self, site: &SiteId) -> Result<Option<SiteUse>, Error> {
+        Ok(self.rows.row(&named(Space::SiteUses, site.as_str()))?)
     }
 
     /// `owner` is a [`SiteId::owner`].

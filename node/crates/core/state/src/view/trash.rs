@@ -274,7 +274,9 @@ fn count_entries(
 
 /// True if a trashed manifest belongs to another trashed image and has no tag of its own.
 fn is_part(graph: &Graph<'_, Snapshot>, digest: &Digest, tags: &[Tag]) -> Result<bool, Error> {
-    let Some(mut owners) = tags.iter().map(companion_subject).collect::<Option<Vec<Digest>>>() else {
+    let Some(mut owners) =
+        tags.iter().map(|tag| companion_subject(tag).filter(|it| it != digest)).collect::<Option<Vec<Digest>>>()
+    else {
         return Ok(false);
     };
     owners.extend(graph.trashed_relatives(Index::Parents, digest, 1)?);

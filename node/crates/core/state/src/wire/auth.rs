@@ -75,9 +75,9 @@ pub(super) fn auth_change(value: &AuthChange) -> log::Trust {
 }
 
 fn set_grant(prefix: &str, grantee: &str, grant: Grant) -> Kind {
-    let Grant { actions: Actions { pull, push, delete, admin, scan, bypass }, tags } = grant;
+    let Grant { actions: Actions { pull, push, delete, admin, scan, bypass, report }, tags } = grant;
     let (prefix, grantee) = (prefix.into(), grantee.into());
-    Kind::Grant(log::SetGrant { prefix, grantee, pull, push, delete, tags, admin, scan, bypass })
+    Kind::Grant(log::SetGrant { prefix, grantee, pull, push, delete, tags, admin, scan, bypass, report })
 }
 
 fn rehash(name: &str, before: &str, after: &str) -> Kind {
@@ -144,8 +144,8 @@ pub(super) fn read_auth_change(log::Trust { kind }: log::Trust) -> Result<AuthCh
             AuthChange::SetPrincipal(SetPrincipal { name, credential, groups, ttl_ms, overlap_ms })
         }
         Kind::RemovePrincipal(name) => AuthChange::RemovePrincipal { name },
-        Kind::Grant(log::SetGrant { prefix, grantee, pull, push, delete, tags, admin, scan, bypass }) => {
-            let grant = Grant { actions: Actions { pull, push, delete, admin, scan, bypass }, tags };
+        Kind::Grant(log::SetGrant { prefix, grantee, pull, push, delete, tags, admin, scan, bypass, report }) => {
+            let grant = Grant { actions: Actions { pull, push, delete, admin, scan, bypass, report }, tags };
             AuthChange::Grant { prefix, grantee, grant: Some(grant).filter(|grant| !grant.actions.is_empty()) }
         }
         Kind::Identity(change) => AuthChange::Identity(read_identity_change(change)?),

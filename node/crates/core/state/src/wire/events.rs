@@ -40,6 +40,9 @@ pub(super) fn events(value: &EventsChange) -> log::Events {
             Kind::ReportSites(log::SiteReports { reports: reports.into_iter().map(site_report).collect() })
         }
         EventsChange::RemoveSite(site) => Kind::RemoveSite(site.to_string()),
+        EventsChange::ReportSiteUse(site, report) => {
+            Kind::ReportSiteUse(log::SiteUse { site: site.to_string(), row: super::gates::row(&report) })
+        }
     };
     log::Events { kind: Some(kind) }
 }
@@ -73,6 +76,9 @@ pub(super) fn read_events(log::Events { kind }: log::Events) -> Result<EventsCha
             EventsChange::ReportSites(reports.into_iter().map(read_site_report).collect::<Result<_, _>>()?)
         }
         Kind::RemoveSite(site) => EventsChange::RemoveSite(read_site(&site)?),
+        Kind::ReportSiteUse(log::SiteUse { site, row }) => {
+            EventsChange::ReportSiteUse(read_site(&site)?, super::gates::read_row(&row, "use")?)
+        }
     })
 }
 

@@ -12,11 +12,11 @@ use crate::codec::Row;
 use crate::command::{Evidence, GateChange, VerifiedSignature};
 use crate::outcome::{GateCause, GateDenial, GateError};
 
-fn row(value: &impl Row) -> Bytes {
+pub(super) fn row(value: &impl Row) -> Bytes {
     Bytes::from(value.encode())
 }
 
-fn read_row<R: Row>(bytes: &Bytes, field: &'static str) -> Result<R, Error> {
+pub(super) fn read_row<R: Row>(bytes: &Bytes, field: &'static str) -> Result<R, Error> {
     R::decode(bytes).map_err(|_| invalid_field(field))
 }
 
@@ -69,6 +69,12 @@ pub(super) fn change(value: &GateChange) -> log::GateChange {
             let repository = repository.to_string();
             Change::RemoveOverride(log::SetGateOverride { repository, digest: digest(image), ..Default::default() })
         }
+        GateChange::SetBlock { digest: image, import, reason, parts } => Change::SetBlock(log::SetBlock {
+            digest: digest(image),
+            import: import.clone(),
+            reason: reason.clone(),
+            parts: digests(parts),
+        }),
         GateChange::RecordFacts { repository, evidence: facts, checked, deferred, seen } => {
             Change::RecordFacts(log::RecordGateFacts {
                 repository: repository.to_string(),
@@ -101,6 +107,9 @@ pub(super) fn read_change(message: log::GateChange) -> Result<GateChange, Error>
         },
         Change::RemoveOverride(log::SetGateOverride { repository, digest, .. }) => {
             GateChange::RemoveOverride { repository: read_repository(&repository)?, digest: read_digest(&digest)? }
+        }
+        Change::SetBlock(log::SetBlock { digest, import, reason, parts }) => {
+            GateChange::SetBlock { digest: read_digest(&digest)?, import, reason, parts: read_digests(&parts)? }
         }
         Change::RecordFacts(log::RecordGateFacts { repository, evidence, checked, deferred, seen }) => {
             GateChange::RecordFacts {
@@ -169,6 +178,7 @@ fn cause(prefix: &str, value: &GateCause) -> log::GateCause {
     match value {
         GateCause::Unsigned { signers } => log::GateCause { signers: signers.clone(), ..plain },
         GateCause::ScanningOff | GateCause::DatabaseStale | GateCause::TooManyImages => plain,
+        GateCause::Blocked { reason } => log::GateCause { name: reason.clone(), ..plain },
         GateCause::ScanPending { image } | GateCause::Unassessed { image } | GateCause::MissingImage { image } => {
             log::GateCause { image: digest(image), ..plain }
         }
@@ -199,6 +209,7 @@ fn read_cause(message: log::GateCause) -> Result<(String, GateCause), Error> {
             GateCause::Vulnerable { image: read_digest(&image)?, severity, count, advisory: name }
         }
         "missing_image" => GateCause::MissingImage { image: read_digest(&image)? },
+        "blocked" => GateCause::Blocked { reason: name },
         "too_many_images" => GateCause::TooManyImages,
         _ => return Err(invalid_field("code")),
     };

@@ -222,6 +222,9 @@ fn limit_kind(value: LimitKind) -> log::Counted {
         LimitKind::GateSigners => log::Counted::GateSigners,
         LimitKind::GateOverrides => log::Counted::GateOverrides,
         LimitKind::GateFacts => log::Counted::GateFacts,
+        LimitKind::Blocks => log::Counted::Blocks,
+        LimitKind::Reporters => log::Counted::Reporters,
+        LimitKind::Deployments => log::Counted::Deployments,
     }
 }
 
@@ -280,6 +283,9 @@ fn read_limit_kind(value: i32) -> Result<LimitKind, Error> {
         Ok(log::Counted::GateSigners) => Ok(LimitKind::GateSigners),
         Ok(log::Counted::GateOverrides) => Ok(LimitKind::GateOverrides),
         Ok(log::Counted::GateFacts) => Ok(LimitKind::GateFacts),
+        Ok(log::Counted::Blocks) => Ok(LimitKind::Blocks),
+        Ok(log::Counted::Reporters) => Ok(LimitKind::Reporters),
+        Ok(log::Counted::Deployments) => Ok(LimitKind::Deployments),
         Ok(log::Counted::Unspecified) | Err(_) => Err(invalid_field("counted")),
     }
 }

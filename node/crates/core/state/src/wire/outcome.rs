@@ -58,6 +58,9 @@ fn encode_refusal(value: &Refusal) -> log::Refusal {
         Refusal::Denied => Kind::Denied(log::Nothing {}),
         Refusal::Remote(reason) => Kind::Remote(super::remote::refusal(reason.clone())),
         Refusal::Gated(denial) => Kind::Gated(super::gates::denial(denial)),
+        Refusal::Deployed { image, reporters } => {
+            Kind::Deployed(log::Deployed { image: image.clone(), reporters: reporters.clone() })
+        }
         Refusal::LastReplicas { count, bytes, digests: sample } => {
             Kind::LastCopies(log::LastCopies { count: *count, bytes: *bytes, digests: digests(sample) })
         }
@@ -128,6 +131,7 @@ fn read_refusal(log::Refusal { kind }: log::Refusal) -> Result<Refusal, Error> {
         Kind::Denied(log::Nothing {}) => Refusal::Denied,
         Kind::Remote(reason) => Refusal::Remote(super::remote::read_refusal(reason)?),
         Kind::Gated(denial) => Refusal::Gated(Box::new(super::gates::read_denial(denial)?)),
+        Kind::Deployed(log::Deployed { image, reporters }) => Refusal::Deployed { image, reporters },
         Kind::LastCopies(log::LastCopies { count, bytes, digests }) => {
             Refusal::LastReplicas { count, bytes, digests: read_digests(&digests)? }
         }

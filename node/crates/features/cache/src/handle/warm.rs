@@ -14,11 +14,12 @@ use proto::admin::{WarmUpstreamRequest, WarmUpstreamResponse};
 use registry::ReadOptions;
 use registry::manifest::StoredManifest;
 use remotes::OperationError;
+use state::outcome::GateDenial;
 use upstream::ErrorKind;
 
 use super::Handle;
 use super::manifests::unknown;
-use crate::answer::{Answer, Found, Mode, Query};
+use crate::answer::{Answer, Content, Found, Mode, Query};
 use crate::blob;
 use crate::health::{FailureKind, wait_for_rate_limit};
 use crate::lookup::parse_parts;
@@ -192,6 +193,13 @@ impl Handle {
                 break;
             }
             answer = self.lookups.ask(source, &query, Mode::Warm, None).await;
+        }
+        if let Found::Stored(digest) | Found::Unstored(Content { digest, .. }) = &answer.found
+            && let Some(block) = self.reads.local_view().and_then(|view| view.block_of(digest)).map_err(unavailable)?
+        {
+            return Err(OperationError::Conflict(
+                GateDenial::blocked(&source.repository, *digest, block.reason).to_string(),
+            ));
         }
         match answer {
             Answer { failure: Some(failure), .. } if failure.kind == FailureKind::RateLimited => {

@@ -55,9 +55,12 @@ impl SiteLag {
 
     /// The reported state, or [`SiteLag::SILENT`].
     pub fn state(&self, now_ms: u64) -> &'static str {
+        if SiteLag::is_silent(&self.contact, now_ms) { SiteLag::SILENT } else { self.contact.state.name() }
+    }
+
+    pub fn is_silent(contact: &SiteContact, now_ms: u64) -> bool {
         // Another node may have recorded the poll, so a small lead of its clock must not count.
-        let is_silent = now_ms.abs_diff(self.contact.at_ms) > SILENT_AFTER_MS;
-        if is_silent { SiteLag::SILENT } else { self.contact.state.name() }
+        now_ms.abs_diff(contact.at_ms) > SILENT_AFTER_MS
     }
 }
 

@@ -95,7 +95,7 @@ impl Buffer {
 }
 
 pub(super) struct Reporter {
-    metadata: consensus::Handle,
+    pub(super) metadata: consensus::Handle,
     buffer: Mutex<Buffer>,
     has_news: Notify,
 }

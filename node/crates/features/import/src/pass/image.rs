@@ -3,8 +3,10 @@
 use std::collections::HashSet;
 use std::sync::OnceLock;
 
+use domain::manifest::attachment::is_referrers_list;
 use domain::manifest::walk::{LimitExceeded, Limits, Visit, Walk};
 use domain::media_type::is_schema1;
+use domain::text::escape;
 use domain::{Digest, Reference, Tag};
 use futures_util::{StreamExt as _, TryFutureExt as _, stream};
 use registry::{Condition, ingest};
@@ -55,6 +57,8 @@ struct OpenManifest {
     prepared: Prepared,
     /// The image's writes before the first child.
     writes: u64,
+    /// It lists referrers, which may have been deleted since.
+    is_list: bool,
     /// The first failure among the children.
     outcome: Result<(), Failure>,
 }
@@ -304,6 +308,9 @@ impl ImageCopy<'_> {
     async fn open(&mut self, prepared: Prepared) -> Result<(), Failure> {
         let ImageCopy { pass, repository, writes, .. } = *self;
         let document = &prepared.document;
+        if let Some(block) = pass.view()?.block_of(&document.digest)? {
+            return Err(Failure::Skipped(format!("it is left out, because it is blocked: {}", escape(&block.reason))));
+        }
         if pass.mode == Mode::Verify && prepared.needs_put {
             return Err(Failure::Permanent(format!("manifest {} is missing here", document.digest)));
         }
@@ -323,7 +330,10 @@ impl ImageCopy<'_> {
         let blobs = stream::iter(document.blobs.clone()).map(|child| pass.visit_blob(repository, child));
         let mut blobs = blobs.buffer_unordered(CONCURRENT_BLOBS_MAX);
         let mut keeping = pass.keep_blobs(repository, document.blobs.clone());
-        self.walk.open(OpenManifest { prepared, writes, outcome: Ok(()) }, manifests);
+        let mut tags = pass.view()?.tags_of(&repository.target, &document.digest, 2)?;
+        tags.extend(prepared.tag.iter().map(|(tag, _)| tag.clone()));
+        let is_list = !manifests.is_empty() && is_referrers_list(&document.body, &document.digest, &tags);
+        self.walk.open(OpenManifest { prepared, writes, is_list, outcome: Ok(()) }, manifests);
         // A failure cancels no other download, because that would have to be repeated.
         loop {
             let next = tokio::select! {
@@ -343,7 +353,7 @@ impl ImageCopy<'_> {
     }
 
     async fn finish(&mut self, manifest: OpenManifest) -> Result<Prepared, Failure> {
-        let OpenManifest { mut prepared, writes, outcome } = manifest;
+        let OpenManifest { mut prepared, writes, outcome, .. } = manifest;
         outcome?;
         prepared.needs_put |= self.writes > writes;
         self.queue_referrers(prepared.document.digest).await?;
@@ -360,6 +370,9 @@ impl ImageCopy<'_> {
     fn record(&mut self, result: Result<(), Failure>) -> Result<(), Failure> {
         let failure = match result {
             Ok(()) => return Ok(()),
+            Err(Failure::Missing(_) | Failure::Skipped(_)) if self.walk.current().is_some_and(|it| it.is_list) => {
+                return Ok(());
+            }
             Err(Failure::Missing(_)) if self.pass.view()?.policy(&self.repository.target)?.1.sparse => return Ok(()),
             Err(failure @ (Failure::Outage(_) | Failure::MissingBase(_))) => return Err(failure),
             Err(failure) => failure,
@@ -400,7 +413,7 @@ impl ImageCopy<'_> {
                     let target = self.repository.target.as_str();
                     self.pass.report_failure(target, &referrer.to_string(), &format!("referrer: {reason}"));
                 }
-                Err(failure @ (Failure::Unavailable(_) | Failure::Unchecked(_))) => {
+                Err(failure @ (Failure::Unavailable(_) | Failure::Unchecked(_) | Failure::Skipped(_))) => {
                     self.pass.park::<()>(self.repository.target.as_str(), &referrer.to_string(), Err(failure))?;
                 }
                 other => other?,

@@ -226,6 +226,11 @@ impl Pass {
         if self.mode == Mode::Plan && self.is_protected(target, tag)? {
             return Err(Failure::Permanent("the source no longer has this tag, but it is immutable here".to_owned()));
         }
+        if let Some(reporter) = self.view()?.reporters_of_tag(target, tag)?.into_keys().next() {
+            return Err(Failure::Skipped(format!(
+                "the source no longer has this tag, but it is deployed at {reporter}"
+            )));
+        }
         self.announce(format_args!("deletes {target}:{tag}"));
         self.plan_tag(target, tag, None);
         let is_pruned = match self.mode {

@@ -8,7 +8,6 @@ use std::collections::HashMap;
 use domain::{Reference, RepositoryName, Tag};
 use registry::{Condition, ingest};
 use state::rows::TagRow;
-use state::view::tag_subject;
 
 use super::{ListedRepository, Pass};
 use crate::failure::Failure;
@@ -55,7 +54,10 @@ impl Pass {
         let tags = self.services.scan(move |view| view.tags_by_last_push(&scanned, ENTRIES_MAX)).await?;
         let mut ranked = Vec::new();
         // Retention does not rank signature tags.
-        for (tag, row) in tags.into_iter().filter(|(tag, _)| tag_subject(tag).is_none()) {
+        for (tag, row) in tags {
+            if self.view()?.attached_image(name, &tag, &row.digest)?.is_some() {
+                continue;
+            }
             tokio::task::coop::consume_budget().await;
             let rank = if self.view()?.is_tag_restored(name, &tag, &row)? {
                 Rank::Restored(positions.get(&Reference::Tag(tag.clone())).copied())

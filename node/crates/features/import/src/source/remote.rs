@@ -34,6 +34,7 @@ impl From<upstream::Error> for SourceError {
         let message = error.to_string();
         match error.kind {
             ErrorKind::NotFound => SourceError::NotFound(message),
+            _ if error.is_blocked => SourceError::Blocked(message),
             _ if error.status == Some(GONE) => SourceError::NotFound(message),
             ErrorKind::RateLimited => SourceError::RateLimited { message, retry_after: error.retry_after },
             ErrorKind::Unavailable => SourceError::Transient(message),

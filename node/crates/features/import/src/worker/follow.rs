@@ -47,10 +47,12 @@ impl Worker {
         let services = self.services.clone();
         let job = self.job.clone();
         let safeguards = self.safeguards.clone();
+        let (rules, seen_rules) = watch::channel(String::new());
         tokio::select! {
             biased;
             result = Box::pin(self.serve(&backlog)) => result,
-            never = Box::pin(feed::follow(&services, &job, &backlog, &safeguards)) => match never {},
+            never = Box::pin(feed::follow(&services, &job, &backlog, &safeguards, rules)) => match never {},
+            never = Box::pin(crate::uses::follow(&services, &job, seen_rules)) => match never {},
         }
     }
 

@@ -11,6 +11,7 @@ use crate::{Endpoint, ErrorKind, FeedCursor, FeedPoll, HistoryCheck};
 
 fn poll() -> FeedPoll {
     FeedPoll {
+        rules: String::new(),
         site: "ship".to_owned(),
         state: SiteState::Syncing,
         after: Some(FeedCursor { id: "c-1/7/0".to_owned(), epoch: "e".to_owned() }),

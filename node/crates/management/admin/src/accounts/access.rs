@@ -70,8 +70,8 @@ fn list_tag_globs(tags: TagFilter) -> Vec<String> {
     listed
 }
 
-pub fn actions_to_api(Actions { pull, push, delete, admin, scan, bypass }: Actions) -> ApiActions {
-    ApiActions { pull, push, delete, admin, scan, bypass }
+pub fn actions_to_api(Actions { pull, push, delete, admin, scan, bypass, report }: Actions) -> ApiActions {
+    ApiActions { pull, push, delete, admin, scan, bypass, report }
 }
 
 fn grant_to_api(prefix: &str, grantee: &str, actions: Actions, tags: Vec<String>) -> ApiGrant {

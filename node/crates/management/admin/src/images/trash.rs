@@ -12,6 +12,7 @@ use consensus::{Origin, ProposeError, ReadConsistency};
 use domain::{Reference, RepositoryName, Revision};
 use runtime::clock;
 use state::command::{Command, TrashChange};
+use state::level::IN_USE_LEVEL;
 use state::outcome::Refusal;
 use state::rows::{Actions, TrashAction, TrashReport};
 use state::{Outcome, Resource, View};
@@ -85,8 +86,8 @@ impl Mutation<TrashOperation> for TrashRequest {
             Scope::Tag(_) | Scope::Tags(_) => vec![change],
             _ => Vec::new(),
         };
-        let plan =
-            Plan::with_sentence(String::new(), self.command()).deleting(&preview::of_trash(context, changes).await?);
+        let command = self.command().flag_if(self.is_forced, "--force");
+        let plan = Plan::with_sentence(String::new(), command).deleting(&preview::of_trash(context, changes).await?);
         Ok(plan.returning(TrashOperation::default()))
     }
 
@@ -94,7 +95,9 @@ impl Mutation<TrashOperation> for TrashRequest {
         let (target, change) = self.target()?;
         let target = Target { visibility: context.visibility().clone(), ..target };
         let needed = if target.action == TrashAction::Restore { Actions::PUSH } else { Actions::DELETE };
-        let done = commit(context.services(), origin, &target, confine(context, change)?).await;
+        // Below that level nothing is deployed, and older nodes could not read the flag.
+        let is_forced = self.is_forced && context.require_level(IN_USE_LEVEL).is_ok();
+        let done = commit(context.services(), Origin { is_forced, ..origin }, &target, confine(context, change)?).await;
         let mut done = done.map_err(|error| context.explain_denial(&target.repository, needed, error))?;
         let change = &mut plan.change;
         // Clients of these operations read the warnings in the summary.

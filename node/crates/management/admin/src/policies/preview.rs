@@ -11,6 +11,7 @@ mod retag;
 mod scan;
 mod team;
 mod trash;
+mod uses;
 mod wording;
 
 use std::collections::BTreeMap;
@@ -99,9 +100,7 @@ pub async fn team_policies(
     changes: BTreeMap<String, TeamSettings>,
 ) -> Result<PreviewChangeResponse, Error> {
     let services = context.services();
-    let has_size_limit =
-        changes.values().flat_map(|settings| &settings.retention).any(|rules| rules.size_bytes.is_some());
-    if has_size_limit || services.registry.is_tracking_pulls() {
+    if changes.values().any(|settings| settings.retention.is_some()) || services.registry.is_tracking_pulls() {
         collect_pulls(services).await?;
     }
     let turn = take_turn().await?;
@@ -123,11 +122,11 @@ pub(crate) async fn take_turn() -> Result<tokio::sync::SemaphorePermit<'static>,
 
 fn depends_on_pulls(services: &Services, request: &PreviewChangeRequest) -> bool {
     let mut rules = request.policies.iter().filter_map(|change| change.retention.as_ref());
-    services.registry.is_tracking_pulls() || rules.any(|rule| rule.size_bytes.is_some())
+    services.registry.is_tracking_pulls() || rules.next().is_some()
 }
 
 /// Nodes report pulls in batches. A batch that arrived after the preview would change the order of eviction.
-async fn collect_pulls(services: &Services) -> Result<(), Error> {
+pub(crate) async fn collect_pulls(services: &Services) -> Result<(), Error> {
     if !services.metadata.quorum().has_quorum {
         return Ok(());
     }

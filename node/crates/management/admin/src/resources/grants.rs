@@ -22,7 +22,7 @@ pub struct Grant {
     pub prefix: String,
     /// A user or robot name, `@GROUP`, `*` for all clients, or `net:CIDR` for all clients in a network.
     pub grantee: String,
-    /// Any of `pull`, `push`, `delete`, `admin`, `scan` and `bypass`.
+    /// Any of `pull`, `push`, `delete`, `admin`, `report`, `scan` and `bypass`.
     pub permissions: Vec<String>,
     /// Globs that limit which tags may be pushed and deleted. Empty allows all tags.
     pub tags: Vec<String>,
@@ -63,7 +63,7 @@ pub struct PutGrant {
     /// `push` includes `pull`. `admin` includes those, `delete`, and the right to manage the grants under the prefix.
     /// Only an operator can grant or revoke `scan` and `bypass`, which include `pull`.
     #[schemars(length(min = 1))]
-    #[schemars(extend("items" = { "type": "string", "enum": ["pull", "push", "delete", "admin", "scan", "bypass"] }))]
+    #[schemars(extend("items" = { "type": "string", "enum": ["pull", "push", "delete", "admin", "scan", "bypass", "report"] }))]
     pub permissions: Vec<String>,
     /// Globs that limit which tags may be pushed and deleted. Empty allows all tags.
     #[serde(default)]
@@ -227,11 +227,12 @@ fn parse_permissions(names: &[String]) -> Result<Actions, Error> {
         "delete" => Some(auth::DELETE),
         "admin" => Some(Actions::ALL),
         "scan" => Some(Actions::SCAN.with_implied()),
+        "report" => Some(Actions::REPORT.with_implied()),
         "bypass" => Some(Actions::BYPASS.with_implied()),
         _ => None,
     };
     let actions = names.iter().map(parse).fold_options(Actions::NONE, Actions::union).filter(|all| !all.is_empty());
-    let hint = "choose any of pull, push, delete, admin, scan and bypass";
+    let hint = "choose any of pull, push, delete, admin, report, scan and bypass";
     actions.ok_or_else(|| Error::invalid("the permissions are invalid", hint))
 }
 

@@ -53,16 +53,16 @@ changes! {
     PreviewRollback(RollbackTagRequest), dry if true => result;
     RetagImage(RetagImageRequest), dry if request.dry_run => result;
     DeleteRepository(DeleteRepositoryRequest), dry if request.dry_run,
-        as Scope::Repository.of(request.repository) => result;
+        as Scope::Repository.of(request.repository).forced(request.force) => result;
     DeleteImage(DeleteImageRequest), dry if request.dry_run,
-        as Scope::Image(request.reference).of(request.repository) => result;
+        as Scope::Image(request.reference).of(request.repository).forced(request.force) => result;
     DeleteTags(DeleteTagsRequest), dry if request.dry_run,
-        as Scope::Tags(request.tags).of(request.repository) => result;
+        as Scope::Tags(request.tags).of(request.repository).forced(request.force) => result;
     RestoreTrash(RestoreTrashRequest), dry if request.dry_run,
         as Scope::Restore { reference: request.reference, since: request.since, earlier: request.earlier }
             .of(request.repository) => result;
     PurgeTrash(PurgeTrashRequest), dry if request.dry_run,
-        as Scope::Purge(request.reference).of(request.repository) => result;
+        as Scope::Purge(request.reference).of(request.repository).forced(request.force) => result;
     RequireLogin(RequireLoginRequest) => types::RequireLoginResponse { revision, warnings, ..result };
     SetPrincipal(SetPrincipalRequest) => types::SetPrincipalResponse { revision, ..result };
     SetUserDisabled(SetUserDisabledRequest) => types::SetUserDisabledResponse { revision };
@@ -75,6 +75,10 @@ changes! {
     SetSigner(SetSignerRequest), dry if request.dry_run => types::SetSignerResponse { revision, warnings, ..result };
     SetGate(SetGateRequest), dry if request.dry_run => types::SetGateResponse { revision, warnings, ..result };
     SetGateOverride(SetGateOverrideRequest) => types::SetGateOverrideResponse { revision, warnings };
+    SetBlock(SetBlockRequest), dry if request.dry_run => types::SetBlockResponse { revision, warnings, ..result };
+    ReportDeployments(ReportDeploymentsRequest), dry if request.dry_run
+        => types::ReportDeploymentsResponse { revision, warnings, ..result };
+    RemoveReporter(RemoveReporterRequest) => types::RemoveReporterResponse { revision, ..result };
     SetScanDatabase(SetScanDatabaseRequest) => types::SetScanDatabaseResponse { revision, warnings };
     RetryScans(RetryScansRequest) => types::RetryScansResponse { revision, ..result };
     CreateNamespace(CreateNamespaceRequest) => types::ChangeNamespaceResponse { revision };

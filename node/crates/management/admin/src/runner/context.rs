@@ -24,6 +24,8 @@ pub struct Backend {
     pub authorizer: Arc<auth::Authorizer>,
     pub monitor: Arc<crate::monitor::Monitor>,
     pub shutdown: CancellationToken,
+    /// Reads `upstream.local_names`, which a reload can change.
+    pub local_names: Box<dyn Fn() -> Vec<String> + Send + Sync>,
 }
 
 /// Whose view an answer is, and how old.

@@ -146,14 +146,15 @@ pub(super) async fn namespace_field(request: &PageRequest) -> Result<Field, Erro
 }
 
 /// The value, label and help of each permission beyond pull, push and delete. Only operators can grant the last two.
-const FURTHER_PERMISSIONS: [(&str, &str, &str); 3] = [
+const FURTHER_PERMISSIONS: [(&str, &str, &str); 4] = [
     ("admin", "Admin", " Admin includes push and delete, and lets users manage the namespace."),
+    ("report", "Report", " Report lets a cluster report the images that it runs."),
     ("scan", "Scan", " Scan is for scan workers."),
     ("bypass", "Bypass", " Bypass allows pulls that a gate would refuse."),
 ];
 
 fn grantable(request: &PageRequest) -> &'static [(&'static str, &'static str, &'static str)] {
-    if request.can_operate() { &FURTHER_PERMISSIONS } else { &FURTHER_PERMISSIONS[..1] }
+    if request.can_operate() { &FURTHER_PERMISSIONS } else { &FURTHER_PERMISSIONS[..2] }
 }
 
 pub(super) fn permission_fields(current: Option<&Grant>, further: &[(&'static str, &'static str, &str)]) -> [Field; 2] {

@@ -11,6 +11,7 @@ use admin::images::inventory::PAGE_WAIT;
 use admin::types::values::Actions;
 use admin::types::{ImageSummary, ShowImageRequest, ShowImageResponse};
 use api::Access;
+use health::images::describe_deployments;
 use health::images::{ImageState, image_name};
 use maud::{Markup, html};
 
@@ -168,6 +169,9 @@ fn details(
     };
     let mut facts = vec![("Tags", tags)];
     facts.extend((!retention.0.is_empty()).then_some(("Retention", retention)));
+    for (label, text) in [("Blocked", shown.blocked.clone()), ("Deployed at", describe_deployments(&shown.deployed))] {
+        facts.extend((!text.is_empty()).then(|| (label, html! { (ui::text(&text)) })));
+    }
     facts.extend(shown.contents.iter().flat_map(|contents| &contents.build).flat_map(inside::build_facts));
     facts.extend([("Type", kind), ("Digest", ui::copyable("digest", &image.digest))]);
     facts.extend(pull_by_digest.map(|command| ("Pull by digest", command)));

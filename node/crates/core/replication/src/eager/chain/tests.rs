@@ -133,7 +133,8 @@ fn client_waits_for_as_many_receivers_as_the_durability_needs() {
     upload.chain.record_ack(NodeId(1), 100 * MIB, 19 * MIB);
     upload.chain.record_ack(NodeId(2), 10 * MIB, 0);
     assert!(upload.chain.have(10 * MIB) && !upload.chain.have(10 * MIB + 1));
-    assert!(upload.chain.keep_up_with(31 * MIB) && !upload.chain.keep_up_with(32 * MIB));
+    // With two hops, the client leads by 4/3 of the first receiver's window.
+    assert!(upload.chain.keep_up_with(37 * MIB) && !upload.chain.keep_up_with(38 * MIB));
 }
 
 #[test]

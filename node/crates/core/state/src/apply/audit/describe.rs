@@ -169,6 +169,9 @@ impl ApplyContext<'_> {
             Command::Remote(change) => return Ok(change.is_audited().then(|| change.describe().into())),
             Command::Team(change) => return Ok(change.is_audited().then(|| change.describe().into())),
             Command::Gate(change) => return Ok(change.is_operator_change().then(|| change.describe().into())),
+            Command::ReportDeployments(report) if report.is_removal && report.removed.is_empty() => {
+                AuditRecord::new("reporter.remove", report.reporter.as_str())
+            }
             Command::Scan(change) => return Ok(change.is_audited().then(|| change.describe().into())),
             Command::Events(change) => {
                 let owner = self.has_changed_team_webhook.then_some("team");
@@ -195,6 +198,7 @@ impl ApplyContext<'_> {
             | Command::AdvancePlacementMove { .. }
             | Command::CountUsage { .. }
             | Command::CountPulls(_)
+            | Command::ReportDeployments(_)
             | Command::RecordPulls { .. } => return Ok(None),
         }))
     }
@@ -380,6 +384,7 @@ fn describe_events(change: &EventsChange) -> Option<AuditRecord> {
         EventsChange::RemoveSite(site) => AuditRecord::new("site.remove", site.as_str()),
         EventsChange::Claim(..)
         | EventsChange::ReportSites(_)
+        | EventsChange::ReportSiteUse(..)
         | EventsChange::Report(_)
         | EventsChange::ReportArrivals(..)
         | EventsChange::AdvanceTagScan(_) => return None,

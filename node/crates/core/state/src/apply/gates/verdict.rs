@@ -14,8 +14,10 @@ use crate::apply::retention::companion_subject;
 use crate::command::Evidence;
 use crate::glob;
 use crate::outcome::GateCause;
+use crate::rows::Block;
 use crate::rows::{Assessment, FindingCounts, Gate, GateRow, OpenFindings, ScanDatabase, ScanStatus, SignatureFact};
 use crate::table::Error;
+use crate::table::gates::block_of;
 use crate::table::gates::{
     AssessmentRow, active_notice, active_override, cluster_time_ms, image_key, signature_key, signer_revision,
 };
@@ -101,6 +103,11 @@ impl<S: ReadState> Examiner<'_, S> {
         purpose: GatePurpose<'_>,
     ) -> Result<Verdict, Error> {
         let mut verdict = Verdict::default();
+        // Security control: block-has-no-exemption
+        if let Some(Block { reason, .. }) = block_of(self.images.state, image)? {
+            verdict.gates.push(GateResult { causes: vec![GateCause::Blocked { reason }], ..GateResult::default() });
+            return Ok(verdict);
+        }
         for (prefix, row) in gates.iter().filter(|(_, row)| applies_to(&row.gate, purpose)) {
             let result = match purpose {
                 GatePurpose::Promotion(_) => self.examine(&row.gate, image, None)?,

@@ -1,22 +1,29 @@
 //! Lists the settings that belong to a namespace. The preview and the removal both use this list, so a new kind of
 //! setting that names a prefix or a team's account must be added here. The order is part of format level 16.
 
+use std::collections::BTreeMap;
+
+use domain::role::team_name;
 use domain::site::SiteId;
-use domain::{Digest, RepositoryName};
+use domain::{Digest, Reference, RepositoryName};
 use kv::database::Entry;
 
 use crate::access::{GROUP_PREFIX, covers};
 use crate::command::{
-    AuthChange, Command, EventsChange, GateChange, IdentityChange, RemoteChange, ScanChange, SetPolicy, TeamChange,
-    WebhookChange, WorkerChange,
+    AuthChange, Command, DeploymentReport, EventsChange, GateChange, IdentityChange, ImageName, RemoteChange,
+    ScanChange, SetPolicy, TeamChange, WebhookChange, WorkerChange,
 };
-use crate::rows::{Gate, ImportJob, NamespaceRemoval, PushMirror, ScanException, TeamPolicy, Upstream};
+use crate::rows::{Gate, ImportJob, NamespaceRemoval, PushMirror, Reporter, ScanException, TeamPolicy, Upstream};
 use crate::table::Error;
 use crate::table::access_control::ReadAccess;
+use crate::table::deployments::list_prefix;
 use crate::table::events::webhooks;
 use crate::table::identity::named;
 use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::space::{self, Space};
+
+/// Deployed images that are read at a time. It is more than one step removes.
+const LISTED_MAX: usize = 20_000;
 
 /// A setting that goes with its namespace.
 #[derive(Debug)]
@@ -47,6 +54,7 @@ pub(crate) fn belongings(state: &impl ReadAccess, namespace: &str) -> Result<Vec
     };
     add_connections(state, namespace, &mut add)?;
     add_access(state, namespace, &mut add)?;
+    add_reports(state, namespace, &mut add)?;
     add_rules(state, namespace, &mut |kind, name, removal| {
         items.push(Belonging { kind, name, stage: NamespaceRemoval::RULES, removal });
     })?;
@@ -121,6 +129,34 @@ fn add_access(state: &impl ReadAccess, namespace: &str, add: Add<'_>) -> Result<
         let site: SiteId = parse_key(&key, 1)?;
         if is_own(site.account()) {
             add("sites", site.to_string(), Command::Events(EventsChange::RemoveSite(site)));
+        }
+    }
+    Ok(())
+}
+
+/// The lists of the namespace's robots, and the entries for its repositories in other lists.
+fn add_reports(state: &impl ReadState, namespace: &str, add: Add<'_>) -> Result<(), Error> {
+    let mut lists = BTreeMap::<String, Vec<ImageName>>::new();
+    for (key, _) in entries_under(state, Space::Deployments, namespace, LISTED_MAX)? {
+        let (repository, rest): (RepositoryName, String) = parse_key(&key, 1)?;
+        if let Some((Ok(reference), id)) = rest.split_once('\0').map(|(text, id)| (Reference::parse(text), id)) {
+            lists.entry(id.to_owned()).or_default().push((repository, reference));
+        }
+    }
+    for id in prefixes_in(state, Space::Reporters, namespace)? {
+        if team_name(Reporter::split(&id).0).is_some_and(|(home, _)| covers(namespace, home)) {
+            lists.insert(id.clone(), state.keys(&list_prefix(&id).build(), None, LISTED_MAX)?);
+        }
+    }
+    for (reporter, names) in lists {
+        for part in names.chunks(DeploymentReport::CHANGES_MAX).chain(names.is_empty().then_some(&[][..])) {
+            let report = DeploymentReport {
+                reporter: reporter.clone(),
+                removed: part.to_vec(),
+                is_removal: true,
+                ..Default::default()
+            };
+            add("reports of deployed images", reporter.clone(), Command::ReportDeployments(Box::new(report)));
         }
     }
     Ok(())

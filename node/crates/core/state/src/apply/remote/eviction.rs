@@ -5,7 +5,7 @@
 use domain::{Digest, RepositoryName, Tag};
 
 use crate::apply::ApplyContext;
-use crate::apply::retention::companion_subject;
+use crate::apply::retention::attached_image;
 use crate::command::Eviction;
 use crate::level::SAFETY_LEVEL;
 use crate::rows::{Deletion, DeletionRules, Manifest, RemovedItem, TagGlobs};
@@ -17,8 +17,18 @@ use crate::table::space::{self, Space};
 use crate::table::undo::is_held;
 
 /// The images that a signature or another artifact is attached to, by its subject or by its tags.
-pub(crate) fn subjects(digest: &Digest, row: &Manifest, tags: &[Tag]) -> Vec<Digest> {
-    tags.iter().filter_map(companion_subject).chain(row.subject).filter(|subject| subject != digest).collect()
+pub(crate) fn subjects(
+    state: &impl ReadState,
+    repository: &RepositoryName,
+    (digest, row): (&Digest, &Manifest),
+    tags: &[Tag],
+) -> Result<Vec<Digest>, Error> {
+    let mut subjects = Vec::from_iter(row.subject);
+    for tag in tags {
+        subjects.extend(attached_image(state, repository, tag, digest)?);
+    }
+    subjects.retain(|subject| subject != digest);
+    Ok(subjects)
 }
 
 /// True if one of the tags is immutable or matches a retention policy's `matching` globs.
@@ -96,13 +106,14 @@ impl ApplyContext<'_> {
     fn is_evictable(&self, repository: &RepositoryName, digest: &Digest, last_use: u64) -> Result<bool, Error> {
         let Some(row) = self.state.manifest(repository, digest)? else { return Ok(false) };
         let (graph, tags) = (self.graph(repository), self.state.tags_of(repository, digest)?);
-        for subject in subjects(digest, &row, &tags) {
+        for subject in subjects(self.state, repository, (digest, &row), &tags)? {
             if graph.is_live(&subject)? {
                 return Ok(false);
             }
         }
         Ok(self.state.last_use(repository, digest)?.is_none_or(|used| used.number <= last_use)
             && !is_held(self.state, repository, digest)?
+            && self.deployments(repository)?.of_manifest(digest)?.is_empty()
             && graph.live_parents(digest, 1)?.is_empty()
             && !is_pinned(&pinning_rules(self.state, repository)?, &tags))
     }

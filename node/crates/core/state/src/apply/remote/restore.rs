@@ -105,6 +105,7 @@ impl ApplyContext<'_> {
         let pushed = last_push(self.state, repository, tag, &row)?;
         let conflict = RemoteRefusal::TagConflict { tag: tag.to_string() };
         require(is_restored(self.state, &row.actor, row.revision, pushed)?, conflict)?;
+        self.deployments(repository)?.check_all([tag], [])?;
         Ok(self.discard_tag(repository, tag, &row, &self.deletion(repository)?)?)
     }
 
@@ -116,6 +117,7 @@ impl ApplyContext<'_> {
         {
             return Err(Refusal::Referenced.into());
         }
+        self.deployments(repository)?.check_all([], [digest])?;
         Ok(self.discard_manifest(repository, (digest, &row), None, &self.deletion(repository)?)?)
     }
 }

@@ -19,6 +19,7 @@ fn user(name: &str, groups: &[&str]) -> Command {
 pub(super) fn grant(prefix: &str, grantee: &str, actions: &str, tags: &[&str]) -> Command {
     let is_allowed = |name| actions.split(',').any(|action| action == name);
     let actions = Actions {
+        report: is_allowed("report"),
         pull: is_allowed("pull"),
         push: is_allowed("push"),
         delete: is_allowed("delete"),

@@ -2,6 +2,7 @@
 
 mod consensus;
 mod gates;
+mod in_use;
 mod management;
 mod members;
 mod remote;
@@ -105,8 +106,9 @@ impl CommandGenerator {
 
     pub(super) fn command(&mut self, fixture: &Fixture) -> Command {
         let view = fixture.view();
-        match self.rng.below(165) {
-            161.. => self.gates(&view),
+        match self.rng.below(167) {
+            165.. => self.in_use(&view),
+            161..=164 => self.gates(&view),
             154..=160 => self.team(),
             152..=153 => self.grouping(&view),
             127..=151 => self.remote(&view),

@@ -21,7 +21,7 @@ use crate::wire::{decode_proposal, encode_proposal};
 
 const COMMANDS: usize = 10_000;
 /// Number of command variants other than `Genesis` and `Recover`.
-const COMMAND_KINDS: usize = 43;
+const COMMAND_KINDS: usize = 44;
 
 fn seed() -> u64 {
     let seed = std::env::var("LONGSHORE_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(20_240);

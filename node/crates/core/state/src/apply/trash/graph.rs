@@ -1,5 +1,6 @@
 //! Reads the manifests and tags of one repository, live or trashed, and the references between them.
 
+use domain::manifest::attachment::is_referrers_list;
 use domain::{Digest, RepositoryName, Revision, Tag};
 
 use crate::apply::retention::companion_subject;
@@ -93,6 +94,12 @@ impl<S: ReadState> Graph<'_, S> {
 
     pub(crate) fn live_parents(&self, digest: &Digest, limit: usize) -> Result<Vec<Digest>, Error> {
         self.state.keys(&space::parents_prefix(self.repository, digest), None, limit)
+    }
+
+    /// See [`is_referrers_list`]. False unless the manifest is live.
+    pub(crate) fn is_referrers_list(&self, digest: &Digest) -> Result<bool, Error> {
+        let Some(row) = self.state.body(self.repository, digest)? else { return Ok(false) };
+        Ok(is_referrers_list(&row.body, digest, &self.state.tags_of(self.repository, digest)?))
     }
 
     /// Live and trashed referrers.

@@ -139,6 +139,10 @@ impl ApplyContext<'_> {
         if action == TrashAction::Delete {
             self.state.repository(repository)?.ok_or(Refusal::UnknownRepository)?;
             check_tags_mutable(&graph, STEP_COST)?;
+            // The removal of a namespace has checked this before it began.
+            if self.state.namespace_removal(repository.as_str())?.is_none() {
+                self.deployments(repository)?.check_repository()?;
+            }
             report.period_ms = start.period_ms;
         } else if graph.timeline(since, None, 1)?.is_empty() {
             return Err(Refusal::UnknownManifest.into());
@@ -210,6 +214,10 @@ impl ApplyContext<'_> {
                 let mut plan = RemovalPlan::for_purge(graph, IMAGE_COST_MAX)?;
                 let add = |item| plan.add_item(graph, item).map(|()| plan.cost);
                 let has_more = scan(graph, job.since, &mut job.cursor, add)?;
+                // Only the first step knows whether the purge is forced.
+                if self.index == job.start.revision && self.state.namespace_removal(repository.as_str())?.is_none() {
+                    self.deployments(repository)?.check_all(plan.live_tags.keys(), &plan.manifests)?;
+                }
                 self.purge(repository, &plan)?;
                 plan.add_to(&mut job.report);
                 Ok(has_more)

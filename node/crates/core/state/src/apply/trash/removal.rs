@@ -10,6 +10,7 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::graph::{Graph, Node};
 use crate::apply::ApplyContext;
+use crate::apply::retention::attached_image;
 use crate::apply::retention::last_push;
 use crate::rows::{Deletion, RemovedItem, TagGlobs, TagRow, TrashReport};
 use crate::table::Error;
@@ -24,7 +25,7 @@ const PARENTS_MAX: usize = 256;
 pub(super) struct RemovalPlan {
     is_purge: bool,
     immutable: TagGlobs,
-    manifests: BTreeSet<Digest>,
+    pub(super) manifests: BTreeSet<Digest>,
     pub(super) live_tags: BTreeMap<Tag, TagRow>,
     trashed_tags: BTreeSet<(Tag, Digest)>,
     pub(super) cost: usize,
@@ -98,6 +99,7 @@ impl RemovalPlan {
                 && last_push(graph.state, graph.repository, &tag, &row)? < deleted
                 && last_restore(graph.state, graph.repository, &row.digest)?.revision < deleted
                 && !self.immutable.selects(tag.as_str())
+                && attached_image(graph.state, graph.repository, &tag, &row.digest)?.is_some()
             {
                 targets.push(row.digest);
                 self.live_tags.insert(tag, row);

@@ -456,7 +456,10 @@ fn next_refusal(refusal: &Refusal) -> Option<(&'static str, Refusal)> {
         }
         // `next_invalid` covers the variants of `Refusal::Invalid`.
         Refusal::QuotaExceeded { .. } => ("denied", Refusal::Denied),
-        Refusal::Denied | Refusal::Invalid(_) | Refusal::Remote(_) | Refusal::Gated(_) => return None,
+        Refusal::Denied => {
+            ("deployed", Refusal::Deployed { image: "team/api:v1".to_owned(), reporters: vec!["prod".to_owned()] })
+        }
+        Refusal::Deployed { .. } | Refusal::Invalid(_) | Refusal::Remote(_) | Refusal::Gated(_) => return None,
     })
 }
 

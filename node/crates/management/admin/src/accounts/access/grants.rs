@@ -29,8 +29,8 @@ pub(crate) fn subject(prefix: &str, grantee: &str) -> String {
 }
 
 fn to_row(request: &SetGrantRequest) -> Grant {
-    let ApiActions { pull, push, delete, admin, scan, bypass } = request.actions.unwrap_or_default();
-    Grant { actions: Actions { pull, push, delete, admin, scan, bypass }, tags: request.tags.clone() }
+    let ApiActions { pull, push, delete, admin, scan, bypass, report } = request.actions.unwrap_or_default();
+    Grant { actions: Actions { pull, push, delete, admin, scan, bypass, report }, tags: request.tags.clone() }
 }
 
 /// A grant without permissions is a revocation.
@@ -202,9 +202,10 @@ fn describe_unclaimed(access: &AccessControl, grantee: &str) -> String {
     format!("the grant is unclaimed: {reason}")
 }
 
-/// True if the response says that the grantee is unknown. A dry run is neither audited nor rate limited, so it tells
-/// a user without a role only about their own robots and those of their namespaces.
+/// True if the response says that the grantee is unknown. A dry run is not audited, so a user without a role
+/// can try only as many names with it as with real changes.
 fn appears_unclaimed(caller: &Context, grantee: &str) -> bool {
     let is_global = caller.namespace_of(grantee).is_none() && caller.owner_of(grantee).is_none();
-    caller.appears_unclaimed(grantee) && !(is_global && caller.is_dry_run() && !caller.has_role(Role::View))
+    let is_limited = is_global && caller.is_dry_run() && !caller.has_role(Role::View);
+    (!is_limited || caller.backend().authorizer.count_lookup(caller.viewer())) && caller.appears_unclaimed(grantee)
 }

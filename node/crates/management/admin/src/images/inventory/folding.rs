@@ -30,7 +30,7 @@ pub(super) fn is_attachment(
 
 fn holds_attachments(view: &View, repository: &RepositoryName, tag: &Tag) -> Result<bool, Error> {
     let Some((subject, row)) = tag_subject(tag).zip(view.tag(repository, tag)?) else { return Ok(false) };
-    if view.manifest(repository, &subject)?.is_none() {
+    if subject == row.digest || view.manifest(repository, &subject)?.is_none() {
         return Ok(false);
     }
     let document = Document::parse(&view.manifest_body(repository, &row.digest)?.unwrap_or_default());

@@ -128,6 +128,8 @@ fn read(
         partial: view.is_partly_fetched(&name, &digest)?,
         counting_since_ms: view.pulls_counted_since()?.unwrap_or(0),
         truncated: parents.len() > ITEMS_MAX,
+        deployed: crate::images::deployments::of_image(view, &name, &digest)?,
+        blocked: view.block_of(&digest)?.map(|block| block.reason).unwrap_or_default(),
         ..ShowImageResponse::default()
     };
     let mut details = Details { summarizer, tree, shared, response };

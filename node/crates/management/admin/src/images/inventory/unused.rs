@@ -130,7 +130,9 @@ fn examine(
     let Some(row) = reader.manifest(&digest)? else { return Ok(None) };
     let tags = reader.view.tags_of(reader.repository, &digest, LISTED_TAGS_MAX + 1)?;
     // A platform or attachment without a tag of its own is part of the image that owns it.
-    if tags.iter().all(|tag| tag_subject(tag).is_some()) && !owners(reader, digest)?.is_empty() {
+    if tags.iter().all(|tag| tag_subject(tag).is_some_and(|subject| subject != digest))
+        && !owners(reader, digest)?.is_empty()
+    {
         return Ok(None);
     }
     let Some(last_used_at_ms) = last_use_before(reader, digest, window)? else { return Ok(None) };

@@ -18,6 +18,8 @@ pub const TAGS_MAX: usize = 100;
 pub struct TrashRequest {
     pub repository: String,
     pub scope: Scope,
+    /// Also deletes deployed images.
+    pub is_forced: bool,
 }
 
 /// A reference is a tag or a digest. Without one, a restore or purge covers the whole repository.
@@ -38,11 +40,15 @@ pub enum Scope {
 
 impl Scope {
     pub fn of(self, repository: String) -> TrashRequest {
-        TrashRequest { repository, scope: self }
+        TrashRequest { repository, scope: self, is_forced: false }
     }
 }
 
 impl TrashRequest {
+    pub fn forced(self, is_forced: bool) -> TrashRequest {
+        TrashRequest { is_forced, ..self }
+    }
+
     pub(super) fn target(&self) -> Result<(Target, TrashChange), Error> {
         let (action, reference, since) = match &self.scope {
             Scope::Repository => (TrashAction::Delete, None, None),

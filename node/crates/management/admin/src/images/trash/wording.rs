@@ -17,6 +17,8 @@ use state::view::TrashJob;
 use crate::error::{Error, ErrorKind, Remedy, Step};
 use crate::visibility::Visibility;
 
+const DEPLOYED_HINT: &str = "to delete it anyway, add --force to the `cluster-cli` command";
+
 /// An action on an image, on some tags, or else on a whole repository.
 pub(super) struct Target {
     pub(super) action: TrashAction,
@@ -142,6 +144,7 @@ impl Target {
                 format!("{requested} more {resource} would exceed the quota of `{prefix}`"),
                 self.visibility.quota_advice(view, &refusal).into(),
             ),
+            Refusal::Deployed { .. } => conflict(refusal.to_string(), Remedy::command(DEPLOYED_HINT)),
             Refusal::Referenced => conflict("it is part of an index".to_owned(), "delete the index instead".into()),
             Refusal::Invalid(InvalidCommand::RepositoryBusy) => conflict(
                 refusal.to_string(),
@@ -170,15 +173,16 @@ impl Target {
 
     /// Names the tags that prevent a deletion, by reason. `None` if no refusal is about its tag.
     pub(super) fn explain_obstacles(&self, obstacles: &[(&Tag, Refusal)]) -> Option<String> {
-        let mut by_reason: BTreeMap<&str, Vec<&Tag>> = BTreeMap::new();
+        let mut by_reason: BTreeMap<String, Vec<&Tag>> = BTreeMap::new();
         for (tag, refusal) in obstacles {
             let reason = match refusal {
                 Refusal::UnknownManifest => "not found",
                 Refusal::Immutable { .. } => "immutable",
+                Refusal::Deployed { reporters, .. } => &format!("deployed at {}", reporters.join(", ")),
                 Refusal::Denied => "not covered by your `delete` permission",
                 _ => continue,
             };
-            by_reason.entry(reason).or_default().push(*tag);
+            by_reason.entry(reason.to_owned()).or_default().push(*tag);
         }
         let reasons = by_reason.iter().map(|(reason, tags)| format!("{reason}: `{}`", tags.iter().join("`, `")));
         let reasons = Some(Vec::from_iter(reasons).join("; ")).filter(|text| !text.is_empty())?;

@@ -96,7 +96,10 @@ impl<'a> Checker<'a> {
     pub(crate) fn child(&mut self, parent: Digest, child: Child) -> Result<ImageState, Error> {
         let Some(fault) = self.fault(child.digest)? else { return Ok(ImageState::Available) };
         let is_unneeded = match fault {
-            Fault::Absent => child.missing && self.is_external(parent, &child.digest)?,
+            Fault::Absent => {
+                child.missing && self.is_external(parent, &child.digest)?
+                    || self.view.is_referrers_list(self.repository, &parent)?
+            }
             // The same bytes can be both a blob and a manifest.
             _ => child.manifest && self.view.manifest(self.repository, &child.digest)?.is_some(),
         };

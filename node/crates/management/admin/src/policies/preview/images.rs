@@ -11,6 +11,7 @@ use state::view::forecast::{DeletionCause, DeletionOutcome, ForecastItem};
 use state::view::{Error, View};
 
 use super::scan::{Findings, ITEMS_MAX, PAGE_SIZE};
+use super::uses;
 
 /// Higher than [`ITEMS_MAX`], because a forecast includes deletions that the change does not cause.
 const FORECAST_ITEMS_MAX: usize = 20_000;
@@ -56,7 +57,8 @@ pub(super) fn add_deletions(
     findings.deletions.sort_by_key(|deletion| (!deletion.due, deletion.tag.is_empty()));
     findings.is_complete &= findings.deletions.len() <= ITEMS_MAX;
     findings.deletions.truncate(ITEMS_MAX);
-    Ok(())
+    uses::add_deployed(findings, after, prefix, has_new_rules)?;
+    uses::add_unseen(findings, after)
 }
 
 /// True if a period that could keep the item is shortened or removed. A forecast does not say when an item goes.
@@ -90,6 +92,7 @@ fn describe(view: &View, item: &ForecastItem) -> Result<PlannedDeletion, Error> 
         cause: cause.to_owned(),
         outcome: outcome.to_owned(),
         due: item.is_due,
+        last_used_at_ms: view.image_pulls(&item.repository, &item.digest)?.total().last_used_ms(),
     })
 }
 
@@ -130,6 +133,7 @@ pub(super) fn add_purged(findings: &mut Findings, view: &View, prefix: &str) -> 
                     cause: "purge".to_owned(),
                     outcome: "permanent".to_owned(),
                     due: true,
+                    last_used_at_ms: 0,
                 });
             }
         })?;

@@ -24,6 +24,10 @@ pub(super) struct Findings {
     pub(super) freed: HashMap<PlannedDeletion, u64>,
     /// The repositories in which retention deletes tags, and no rule deletes their images.
     pub(super) keeping_untagged: BTreeSet<String>,
+    /// Deployed images, each after its repository.
+    pub(super) deployed: Vec<(String, String)>,
+    /// Warnings about use that cannot be seen, each after a repository to which it applies.
+    pub(super) unseen: BTreeSet<(String, String)>,
     pub(super) unprotected: Vec<String>,
     pub(super) effects: Vec<PrefixEffect>,
     /// What applies on each changed prefix afterwards.
@@ -44,6 +48,8 @@ impl Findings {
             deletions: Vec::new(),
             freed: HashMap::new(),
             keeping_untagged: BTreeSet::new(),
+            deployed: Vec::new(),
+            unseen: BTreeSet::new(),
             unprotected: Vec::new(),
             effects: Vec::new(),
             effective: Vec::new(),
@@ -56,6 +62,8 @@ impl Findings {
     pub(super) fn retain_repositories(&mut self, is_shown: impl Fn(&str) -> bool) {
         self.deletions.retain(|deletion| is_shown(&deletion.repository));
         self.freed.retain(|deletion, _| is_shown(&deletion.repository));
+        self.deployed.retain(|(repository, _)| is_shown(repository));
+        self.unseen.retain(|(repository, _)| is_shown(repository));
         self.keeping_untagged.retain(|repository| is_shown(repository));
     }
 

@@ -1,13 +1,17 @@
 //! Puts the findings of a preview into words.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use health::units::{bytes, count, thousands};
+use itertools::Itertools as _;
 use proto::admin::{PlannedDeletion, PreviewChangeResponse};
+use runtime::clock;
 
 use super::scan::Findings;
 
 const NAMES_PER_WARNING_MAX: usize = 20;
+const RECENT_MS: u64 = 7 * 86_400_000;
 const DELETION_LINES_MAX: usize = 500;
 const KEEPS_UNTAGGED: &str = "Images that lose their tags stay and take up space. To free it, limit how long untagged \
                               images are kept, such as `untagged=7d`";
@@ -16,9 +20,9 @@ const INCOMPLETE: &str = "the preview stopped at its limit, so more images than 
 
 pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
     let summary = summary_lines(&findings);
-    let totals = [summary.clone(), replica_lines(&findings)].concat();
+    let totals = [summary.clone(), deployed_lines(&findings), replica_lines(&findings)].concat();
     let summary = if findings.is_complete && findings.deletions.is_empty() { Vec::new() } else { summary };
-    let details = [summary, deletion_lines(&findings), replica_lines(&findings)].concat();
+    let details = [summary, deployed_lines(&findings), deletion_lines(&findings), replica_lines(&findings)].concat();
     let [freed_bytes, freed_later_bytes] = [true, false].map(|is_due| findings.freed_bytes(is_due));
     let Findings {
         revision,
@@ -29,6 +33,7 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
         effective,
         is_complete,
         ends_protection,
+        unseen,
         ..
     } = findings;
     if !unprotected.is_empty() {
@@ -39,6 +44,8 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
         ));
     }
     warnings.extend(deletion_warnings(&deletions));
+    warnings.extend(recent_use_warning(&deletions, clock::wall_ms()));
+    warnings.extend(unseen.into_iter().map(|(_, warning)| warning).unique());
     warnings.extend((!is_complete).then(|| INCOMPLETE.to_owned()));
     let loses_images = deletions.iter().any(|deletion| deletion.outcome != "refetched");
     let destructive = loses_images || ends_protection || !unprotected.is_empty() || !is_complete;
@@ -90,6 +97,19 @@ fn deletion_warnings(deletions: &[PlannedDeletion]) -> Vec<String> {
         warnings.push(format!("{actor} would {action}{when}: {}", list(&names)));
     }
     warnings
+}
+
+/// Names the used images among the deletions, the most recent first. A cache would fetch its own again.
+fn recent_use_warning(deletions: &[PlannedDeletion], now_ms: u64) -> Option<String> {
+    let is_recent = |it: &&PlannedDeletion| it.outcome != "refetched" && it.last_used_at_ms + RECENT_MS > now_ms;
+    let used = deletions.iter().filter(is_recent).sorted_by_key(|it| Reverse(it.last_used_at_ms));
+    let names = Vec::from_iter(used.unique_by(|it| (&it.repository, &it.digest)).map(PlannedDeletion::image));
+    (!names.is_empty()).then(|| format!("of these, clients have used in the last 7 days: {}", list(&names)))
+}
+
+fn deployed_lines(findings: &Findings) -> Vec<String> {
+    let names = Vec::from_iter(findings.deployed.iter().map(|(_, name)| name.clone()).unique());
+    Vec::from_iter((!names.is_empty()).then(|| format!("Deployed images stay: {}", list(&names))))
 }
 
 fn summary_lines(findings: &Findings) -> Vec<String> {

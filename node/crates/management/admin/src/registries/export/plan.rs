@@ -86,6 +86,13 @@ impl Plan {
         }
     }
 
+    fn report_blocked(&mut self, detail: String) {
+        self.summary.blocked += 1;
+        if self.summary.blocked_details.len() < DETAILS_MAX {
+            self.summary.blocked_details.push(detail);
+        }
+    }
+
     pub(super) fn inventory(&self) -> String {
         let digests = self.manifests.keys().chain(self.blobs.keys()).chain(self.omitted.keys());
         archive::inventory::render(&self.provenance, digests.copied())
@@ -115,6 +122,15 @@ impl Planner<'_> {
                 continue;
             };
             if !is_backup && !times.is_empty() && self.is_superseded_database(name, digest, &body)? {
+                continue;
+            }
+            // Tools could not read it, so a current list replaces it.
+            if self.view.is_outdated_list(name, digest)? {
+                continue;
+            }
+            // Security control: block-export
+            if let Some(block) = self.view.block_within(name, *digest)? {
+                self.plan.report_blocked(format!("{name}@{digest}: {}", block.reason));
                 continue;
             }
             digests.push(*digest);
@@ -240,12 +256,17 @@ impl Planner<'_> {
     /// A layout has no referrers API, so tools read a tag instead (OCI distribution-spec, "Referrers Tag Schema").
     fn add_referrers_tag(&mut self, name: &RepositoryName, subject: &Digest) -> Result<(), Error> {
         let tag = referrers_tag(subject);
-        if self.view.tag(name, &tag)?.is_some() {
+        if let Some(row) = self.view.tag(name, &tag)?
+            && !self.view.is_outdated_list(name, &row.digest)?
+        {
             return Ok(());
         }
         let mut index = Builder::default();
         for referrer in self.view.referrers(name, subject, None)? {
             let rows::Referrer { digest, media_type, size, artifact_type, annotations } = referrer?;
+            if !self.plan.manifests.contains_key(&digest) {
+                continue;
+            }
             let mut entry = json!({ "mediaType": media_type, "digest": digest.to_string(), "size": size });
             if let Some(artifact_type) = artifact_type {
                 entry["artifactType"] = artifact_type.into();

@@ -84,6 +84,12 @@ impl Mutation for RemoveUpstreamRequest {
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         context.services().cache.refresh_usage().await;
         let before = stored(context, &self.name)?.ok_or_else(|| unknown(Upstream, &self.name))?;
+        let prefix = context.view().upstream(&self.name)?.ok_or_else(|| unknown(Upstream, &self.name))?.prefix;
+        let deployed = context.blocking(move |context| Ok(context.view().deployment_refusal(&prefix)?)).await?;
+        if let Some(refusal) = deployed.filter(|_| !self.keep_images) {
+            let hint = "add --keep-images; `cluster-cli repo delete --force` can then delete them";
+            return Err(Error::precondition(format!("cannot delete the cache's images: {refusal}"), hint));
+        }
         let images = Detail::Value(
             if self.keep_images { "kept" } else { "deleted" },
             health::remotes::upstream_summary(&before),

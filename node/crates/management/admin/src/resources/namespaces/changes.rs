@@ -284,6 +284,9 @@ fn plan_removal(context: &Context, request: &RemoveNamespaceRequest) -> Result<P
     let view = context.view();
     let name = request.namespace.as_str();
     let mut images = Images::read(view, name)?;
+    if let Some(Refusal::Deployed { image, reporters }) = view.deployment_refusal(name)? {
+        images.protections.insert(format!("the deployed image `{image}` ({})", reporters.join(", ")));
+    }
     let namespaces = Vec::from_iter(view.namespaces()?.into_keys().filter(|other| covers(name, other)));
     let trashed = Vec::from_iter(images.repositories_in_trash.iter().map(ToString::to_string));
     let lists = [("namespaces", &namespaces), ("repositories", &images.repositories), ("trash", &trashed)];

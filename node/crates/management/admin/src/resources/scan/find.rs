@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use boxed::boxed;
 
+use crate::images::deployments;
 use crate::supply_chain::scan::find::{self, REQUEST_WAIT};
 use crate::types::{FindImagesRequest, FindImagesResponse};
 use crate::{Context, Error};
@@ -15,7 +16,12 @@ pub async fn search(
     request: FindImagesRequest,
     wait: Duration,
 ) -> Result<FindImagesResponse, Error> {
-    find::find(context.services(), context.shared_view(), context.visibility(), request, wait).await
+    if request.deployed && !deployments::is_shown_to(context) {
+        context.require_account()?;
+    }
+    let mut found = find::find(context.services(), context.shared_view(), context.visibility(), request, wait).await?;
+    found.items.iter_mut().for_each(|image| deployments::redact(context, &mut image.deployed));
+    Ok(found)
 }
 
 #[boxed]

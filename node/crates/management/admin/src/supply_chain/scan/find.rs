@@ -10,7 +10,7 @@
 
 mod coverage;
 mod query;
-mod usage;
+pub(crate) mod usage;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -123,14 +123,17 @@ impl Search {
 
     /// Counts the matching images of a repository, and describes those that are on the page.
     fn add_images(&self, repository: &RepositoryName, hits: &[Hit<'_>], pass: &mut Pass) -> Result<(), Error> {
-        let Query { after, limit, usage, .. } = &*self.query;
+        let Query { after, limit, usage, is_deployed, .. } = &*self.query;
         let Pass { response, page_bytes, .. } = pass;
         let is_off_page = response.next.is_some() || after.as_ref().is_some_and(|(name, _)| name > repository);
-        if hits.is_empty() || (is_off_page && usage.is_none()) {
+        if hits.is_empty() || (is_off_page && usage.is_none() && !is_deployed) {
             response.total += hits.iter().map(|(set, _)| set.images).sum::<u64>();
             return Ok(());
         }
         let mut images = self.list_images(repository, hits)?;
+        if *is_deployed {
+            images = self.select_deployed(repository, images)?;
+        }
         response.total += images.len() as u64;
         if is_off_page {
             return Ok(());
@@ -195,6 +198,20 @@ impl Search {
             images.extend(entries.map(|entries| (digest, *entries)));
         }
         Ok(images)
+    }
+
+    fn select_deployed<T>(
+        &self,
+        repository: &RepositoryName,
+        images: Vec<(Digest, T)>,
+    ) -> Result<Vec<(Digest, T)>, Error> {
+        let mut deployed = Vec::new();
+        for image in images {
+            if self.view.reporters_of(repository, &image.0)?.values().any(|row| row.until_ms.is_none()) {
+                deployed.push(image);
+            }
+        }
+        Ok(deployed)
     }
 
     fn has_exceptions(&self, repository: &RepositoryName) -> Result<bool, Error> {

@@ -19,6 +19,7 @@ pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Marku
         prefix: namespace.to_owned(),
         used: request.get("used").to_owned(),
         region: String::new(),
+        deployed: false,
         after: request.get("after").to_owned(),
         limit: ROWS_PER_PAGE,
     };
@@ -51,7 +52,7 @@ fn results(request: &PageRequest, found: &FindImagesResponse) -> Markup {
     let rows = html! { @for image in &found.items { (row(image)) } };
     let body = html! {
         @if found.items.is_empty() { p.muted { "No searched image matches." } } @else {
-            (ui::table("Matching images", &["Image", "Packages", "Last used"], rows))
+            (ui::table("Matching images", &["Image", "Packages", "Last used", "Deployed at"], rows))
         }
         (ui::pager(request, "after", found.next.as_deref()))
     };
@@ -85,6 +86,7 @@ fn row(image: &FoundImage) -> Markup {
                 @for last in &image.used { div { (last.region) " " span.muted { (ui::ago(last.last_used_at_ms)) } } }
                 @if image.used.is_empty() { span.muted { "No pull recorded" } }
             }
+            td { (ui::text(&health::images::describe_deployments(&image.deployed))) }
         }
     }
 }

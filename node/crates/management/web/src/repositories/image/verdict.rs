@@ -81,7 +81,10 @@ fn next_step(repository: &RepositoryName, digest: &Digest, cause: &GateCause) ->
         GateCause::NotScanned { .. } => "see the reason below, or ask an operator for an override",
         GateCause::DatabaseStale => "ask an operator to update it",
         GateCause::Vulnerable { .. } => "fix the findings below, or ask an operator for an exception",
-        GateCause::Unassessed { .. } | GateCause::MissingImage { .. } | GateCause::TooManyImages => {
+        GateCause::Unassessed { .. }
+        | GateCause::MissingImage { .. }
+        | GateCause::TooManyImages
+        | GateCause::Blocked { .. } => {
             return cause.remedy(repository, digest);
         }
     };
@@ -89,6 +92,9 @@ fn next_step(repository: &RepositoryName, digest: &Digest, cause: &GateCause) ->
 }
 
 fn reasons(repository: &RepositoryName, digest: &Digest, gate: &GateResult) -> Markup {
+    if let [cause @ GateCause::Blocked { .. }] = &gate.causes[..] {
+        return html! { p { (ui::text(&ui::sentence(&cause.to_string()))) } };
+    }
     let name = Gate::label(&gate.prefix);
     let mode = if gate.is_observed { ", which does not refuse yet" } else { "" };
     html! {

@@ -15,7 +15,8 @@ use crate::view::invariants;
 const TRASH_MS: u64 = 600_000;
 
 /// History that the next team cannot read, and rows that the cluster deletes by itself.
-const LASTING: [Space; 9] = [
+const LASTING: [Space; 10] = [
+    Space::SiteUseTimes,
     Space::GateQueue,
     Space::Namespaces,
     Space::Activity,

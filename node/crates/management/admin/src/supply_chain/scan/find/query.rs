@@ -29,6 +29,7 @@ pub(super) struct Query {
     /// The visible part of the requested prefix.
     pub(super) prefixes: Vec<String>,
     pub(super) usage: Option<UsageFilter>,
+    pub(super) is_deployed: bool,
     pub(super) after: Option<(RepositoryName, Digest)>,
     pub(super) limit: usize,
 }
@@ -55,6 +56,7 @@ impl Query {
             package,
             prefixes: prefixes.into_iter().map(str::to_owned).collect(),
             usage: parse_usage(view, &request.used, &request.region)?,
+            is_deployed: request.deployed,
             after: parse_cursor(&request.after)?,
             limit: page_limit(request.limit)?,
         })

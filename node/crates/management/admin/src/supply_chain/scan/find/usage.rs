@@ -61,7 +61,7 @@ pub(super) fn with_children(
 }
 
 /// Everything about an image except its packages.
-pub(super) fn describe(view: &View, repository: &RepositoryName, image: Digest) -> Result<FoundImage, Error> {
+pub(crate) fn describe(view: &View, repository: &RepositoryName, image: Digest) -> Result<FoundImage, Error> {
     let mut tags = Vec::new();
     let mut last_used: BTreeMap<RegionId, u64> = BTreeMap::new();
     for digest in with_indexes(view, repository, image)? {
@@ -84,6 +84,7 @@ pub(super) fn describe(view: &View, repository: &RepositoryName, image: Digest) 
         has_more_tags: tags.len() > TAGS_MAX,
         tags: tags.iter().take(TAGS_MAX).map(ToString::to_string).collect(),
         used,
+        deployed: crate::images::deployments::of_image(view, repository, &image)?,
         ..FoundImage::default()
     })
 }

@@ -1,0 +1,183 @@
+//! `deployed`: reports the images that a cluster runs, and manages the reporters.
+
+mod kubernetes;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args, Subcommand};
+use domain::encoding;
+use domain::site::parse_site_name;
+use domain::text::escape;
+use proto::admin::{
+    ImageNames, ListDeploymentsRequest, ListDeploymentsResponse, ListReportersRequest, ListReportersResponse,
+    RemoveReporterRequest, ReportDeploymentsRequest, ReportDeploymentsResponse,
+};
+use workloads::Images;
+
+use crate::commands::listing::{self, ListOptions};
+use crate::failure::describe_io_error;
+use crate::output::table::Style;
+use crate::output::{Cell, table, units, warn};
+use crate::{Client, CommonArgs, Failure, WRITE};
+
+/// The objects of about 150,000 pods.
+const FILE_KIB_MAX: u64 = 2 << 20;
+/// Each request works for ten seconds.
+const REQUESTS_MAX: usize = 100;
+/// The names of other registries that the output shows.
+const SKIPPED_SHOWN_MAX: usize = 5;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DeployedCommand {
+    /// Replace the list of images that a cluster runs
+    Report(DeployedReport),
+    /// List the reporters, or the images of one
+    List(DeployedList),
+    /// Remove a reporter. Its images lose their protection immediately
+    Remove(DeployedRemove),
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(group = ArgGroup::new("input").required(true), after_help = "\
+Examples:
+  kubectl get pods,deployments,statefulsets,daemonsets,cronjobs -A -o json | cluster-cli deployed report prod-eu -f -
+  docker ps --format '{{.Image}}' | cluster-cli deployed report build-host -f -
+
+No rule deletes a reported image. One that leaves the list stays protected for 7 more days.")]
+pub(crate) struct DeployedReport {
+    /// Name of the reporter, such as the name of the cluster
+    #[arg(value_parser = parse_site_name)]
+    name: String,
+    /// Kubernetes objects as JSON or YAML, or image names; - is standard input (repeatable)
+    #[arg(short, long, value_name = "FILE", group = "input")]
+    file: Vec<PathBuf>,
+    /// Read the workloads from the API server of the Kubernetes cluster in which this command runs
+    #[arg(long, group = "input")]
+    in_cluster: bool,
+    /// Another address of this registry in the image names, such as that of a load balancer (repeatable)
+    #[arg(long = "host", value_name = "HOST[:PORT]")]
+    hosts: Vec<String>,
+    /// Show what would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DeployedList {
+    /// List the images of this reporter
+    #[arg(value_name = "[ACCOUNT/]NAME")]
+    reporter: Option<String>,
+    #[command(flatten)]
+    list: ListOptions,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct DeployedRemove {
+    /// The reporter. The account is needed if several have a reporter of that name
+    #[arg(value_name = "[ACCOUNT/]NAME")]
+    reporter: String,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+pub(crate) async fn run(command: DeployedCommand) -> Result<(), Failure> {
+    match command {
+        DeployedCommand::Report(options) => report(options).await,
+        DeployedCommand::List(DeployedList { reporter: None, list }) => {
+            list.print(|after, limit| ListReportersRequest { after, limit }, Client::list_reporters, render_reporters)
+                .await
+        }
+        DeployedCommand::List(DeployedList { reporter: Some(reporter), list }) => {
+            let request = |after, limit| ListDeploymentsRequest { reporter: reporter.clone(), after, limit };
+            list.print(request, Client::list_deployments, render_images).await
+        }
+        DeployedCommand::Remove(DeployedRemove { reporter, common }) => {
+            let request = RemoveReporterRequest { reporter };
+            for _ in 0..REQUESTS_MAX {
+                let removed = common.endpoints.call(WRITE, &request, Client::remove_reporter).await?;
+                if removed.remaining == 0 {
+                    return common.output.print(&removed, |_| format!("reporter {} removed\n", removed.reporter));
+                }
+            }
+            Err(unfinished())
+        }
+    }
+}
+
+fn unfinished() -> Failure {
+    Failure::unavailable("only a part of the change is made, because the cluster is slow", "run the command again")
+}
+
+async fn report(options: DeployedReport) -> Result<(), Failure> {
+    let DeployedReport { name, file, in_cluster, hosts, dry_run, common } = options;
+    let mut images = if in_cluster { kubernetes::read_workloads().await? } else { Images::default() };
+    for path in &file {
+        images.extend(read_file(path)?);
+    }
+    let request = ReportDeploymentsRequest { name, images: images.into_iter().collect(), hosts, dry_run };
+    let mut response = common.endpoints.call(WRITE, &request, Client::report_deployments).await?;
+    for _ in 0..REQUESTS_MAX {
+        if response.remaining == 0 {
+            warn(&response.warnings);
+            return common.output.print(&response, |_| render_report(&response, dry_run));
+        }
+        let next = common.endpoints.call(WRITE, &request, Client::report_deployments).await?;
+        (response.revision, response.remaining) = (next.revision, next.remaining);
+    }
+    Err(unfinished())
+}
+
+fn read_file(path: &Path) -> Result<Images, Failure> {
+    let (name, text) = match path.to_str() {
+        Some("-") => ("standard input".to_owned(), encoding::read_text(std::io::stdin(), FILE_KIB_MAX)),
+        _ => (path.display().to_string(), File::open(path).and_then(|file| encoding::read_text(file, FILE_KIB_MAX))),
+    };
+    let images = text.map_err(|error| describe_io_error(&error)).and_then(|text| workloads::parse(&text));
+    let hint = "pass the complete output of `kubectl get … -o json`, or one image name on each line";
+    images.map_err(|problem| Failure::usage(format!("cannot read {name}: {problem}; nothing was changed"), hint))
+}
+
+fn render_report(response: &ReportDeploymentsResponse, is_dry_run: bool) -> String {
+    let section = |title: &str, names: &Option<ImageNames>, shown_max: usize| {
+        let Some(ImageNames { count, names }) = names.as_ref().filter(|names| names.count > 0) else {
+            return String::new();
+        };
+        let shown = &names[..names.len().min(shown_max)];
+        let mut lines = Vec::from_iter(shown.iter().map(|name| format!("  {}\n", escape(name))));
+        if let more @ 1.. = count - shown.len() as u64 {
+            lines.push(format!("  and {} more\n", units::thousands(more)));
+        }
+        format!("{title} ({}):\n{}", units::thousands(*count), lines.concat())
+    };
+    let [added, released] = [response.added, response.released].map(units::thousands);
+    let verb = if is_dry_run { "Would update" } else { "Updated" };
+    [
+        section("Protected", &response.protected, usize::MAX),
+        section("Not found, or not yours to report", &response.not_found, usize::MAX),
+        section("Not image names", &response.invalid, usize::MAX),
+        section("Skipped, of other registries", &response.skipped, SKIPPED_SHOWN_MAX),
+        format!("{verb} the list of {}: {added} added, {released} kept for 7 more days.\n", response.reporter),
+    ]
+    .concat()
+}
+
+fn render_reporters(response: &ListReportersResponse, colour: bool) -> String {
+    let rows = response.items.iter().map(|item| {
+        let state =
+            if item.silent { Cell::styled("silent", Style::Warn) } else { Cell::styled("reporting", Style::Good) };
+        vec![Cell::from(&item.reporter), state, listing::number(item.images), listing::time(item.reported_at_ms).into()]
+    });
+    let empty = "no cluster reports its images; see docs/operating/deployed-images.md";
+    table::render_or(empty, &["REPORTER", "STATE", "IMAGES", "LAST REPORT (UTC)"], rows, colour)
+}
+
+fn render_images(response: &ListDeploymentsResponse, colour: bool) -> String {
+    let rows = response.items.iter().map(|item| {
+        let state = item.protected_for_ms.map(|ms| format!("protected for {}", units::duration_ms(ms)));
+        vec![Cell::from(&item.image), state.as_deref().unwrap_or("deployed").into()]
+    });
+    table::render_or("the reporter lists no image of this registry", &["IMAGE", "STATE"], rows, colour)
+}

@@ -1,0 +1,57 @@
+//! Records how far a site has reported its uses, and hands it the blocks.
+
+use consensus::{Origin, ProposeError};
+use domain::site::{SiteId, UseReply, UseReport, fingerprint};
+use state::command::{Command, EventsChange};
+use state::level::IN_USE_LEVEL;
+use state::rows::SiteUse;
+use state::view::{self, View};
+
+use super::Scope;
+
+/// Limits the log entries that one site can cause.
+const INTERVAL_MS_MIN: u64 = 500;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ExchangeError {
+    #[error(transparent)]
+    Read(#[from] view::Error),
+    #[error(transparent)]
+    Write(#[from] ProposeError),
+}
+
+pub(super) async fn exchange(
+    metadata: &consensus::Handle,
+    site: Option<SiteId>,
+    scope: &Scope,
+    report: &UseReport,
+) -> Result<UseReply, ExchangeError> {
+    let (reply, row) = decide(&metadata.reads.local_view()?, site.as_ref(), scope, report)?;
+    if let Some((site, row)) = site.zip(row).filter(|_| metadata.reads.format_level() >= IN_USE_LEVEL) {
+        metadata.writes.propose(Origin::system(), Command::Events(EventsChange::ReportSiteUse(site, row))).await?;
+    }
+    Ok(reply)
+}
+
+/// The reply, and the row to store, if any.
+fn decide(
+    view: &View,
+    site: Option<&SiteId>,
+    scope: &Scope,
+    report: &UseReport,
+) -> Result<(UseReply, Option<SiteUse>), view::Error> {
+    let stored = site.map(|site| view.site_use(site)).transpose()?.flatten();
+    let now_ms = view.cluster_time_ms()?;
+    let unreported_ms = stored.as_ref().map(|row| now_ms.saturating_sub(row.through_ms));
+    let blocks = Some(view.site_blocks(None)?).filter(|blocks| fingerprint(blocks) != report.blocks);
+    let stored = stored.unwrap_or_default();
+    let mut row = SiteUse { prefixes: scope.prefixes().map(str::to_owned).collect(), ..stored };
+    if row.prefixes.len() > SiteUse::PREFIXES_MAX {
+        row.prefixes = vec![String::new()];
+    }
+    if blocks.is_none() {
+        row.blocks = view.blocks_revision()?;
+    }
+    let is_due = report.complete && (row != stored || unreported_ms.is_none_or(|ms| ms >= INTERVAL_MS_MIN));
+    Ok((UseReply { interval_ms: 0, unreported_ms, blocks }, is_due.then_some(row)))
+}
