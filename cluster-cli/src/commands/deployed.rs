@@ -47,7 +47,7 @@ Examples:
 No rule deletes a reported image. One that leaves the list stays protected for 7 more days.")]
 pub(crate) struct DeployedReport {
     /// Name of the reporter, such as the name of the cluster
-    #[arg(value_parser = parse_site_name)]
+    #[arg(value_parser = reporter_name)]
     name: String,
     /// Kubernetes objects as JSON or YAML, or image names; - is standard input (repeatable)
     #[arg(short, long, value_name = "FILE", group = "input")]
@@ -105,6 +105,10 @@ pub(crate) async fn run(command: DeployedCommand) -> Result<(), Failure> {
             Err(unfinished())
         }
     }
+}
+
+fn reporter_name(text: &str) -> Result<String, String> {
+    parse_site_name(text).map_err(|problem| problem.replacen("site", "reporter", 1))
 }
 
 fn unfinished() -> Failure {

@@ -134,7 +134,7 @@ cases! {
         }
     }
 
-    async fn n_above_maximum_is_clamped_with_next_link(env) {
+    async fn page_has_1000_tags_unless_the_client_asks_for_more(env) {
         let repository = env.repository();
         let manifest_data = env.push_image(&repository, ALGORITHMS[0]).await;
         let tags: Vec<String> = (0..1001).map(|number| format!("t{number:04}")).collect();
@@ -143,12 +143,14 @@ cases! {
             let reference = format!("{}?{query}", manifest_data.digest);
             env.put(&repository, &reference, manifest_data.media_type, &manifest_data.body).await.created(&manifest_data.digest);
         }
-        for query in ["?n=5000", "?n=99999999999999999999", ""] {
-            let response = env.get(format!("/v2/{repository}/tags/list{query}")).await.is(200);
-            assert_eq!(names(&response, "tags"), tags[..1000]);
-            let rest = env.get(next_page(&response).expect("a next page")).await.is(200);
-            assert_eq!(names(&rest, "tags"), tags[1000..]);
-            assert_eq!(next_page(&rest), None);
+        let response = env.get(format!("/v2/{repository}/tags/list")).await.is(200);
+        assert_eq!(names(&response, "tags"), tags[..1000]);
+        let rest = env.get(next_page(&response).expect("a next page")).await.is(200);
+        assert_eq!((names(&rest, "tags"), next_page(&rest)), (tags[1000..].to_vec(), None));
+        // Renovate asks for 10,000, and reads at most 20 pages.
+        for query in ["?n=10000", "?n=99999999999999999999"] {
+            let all = env.get(format!("/v2/{repository}/tags/list{query}")).await.is(200);
+            assert_eq!((names(&all, "tags"), next_page(&all)), (tags.clone(), None));
         }
     }
 

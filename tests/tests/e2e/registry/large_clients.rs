@@ -209,19 +209,11 @@ fn manifest_errors_name_the_limit() {
 
 #[tokio::test]
 #[ignore = "ci"]
-async fn charliecloud_gets_absolute_locations_and_renovate_large_pages() {
+async fn charliecloud_gets_absolute_locations() {
     let cluster = Cluster::start(1, Options::default()).await;
     let registry = cluster.at(0);
     let start = HttpRequest::new(Method::POST, UPLOADS).header("user-agent", "python-requests/2.28.1");
     let opened = registry.expect(start, StatusCode::ACCEPTED).await.unwrap();
     assert!(opened.header("location").starts_with("http://"), "{opened:?}");
-    let index = tests::image::Manifest::index(&[]);
-    for batch in 0..11 {
-        let tags = String::from_iter((0..100).map(|number| format!("&tag=v{batch}.{number}")));
-        registry.put_manifest("app", &format!("{}?{}", index.digest, &tags[1..]), &index).await.unwrap();
-    }
-    let page =
-        registry.expect(HttpRequest::new(Method::GET, "/v2/app/tags/list?n=10000"), StatusCode::OK).await.unwrap();
-    assert_eq!((page.text().matches("\"v").count(), page.header("link")), (1_100, ""));
     cluster.finish().await;
 }

@@ -22,6 +22,7 @@ pub type Images = BTreeSet<String>;
 
 /// Takes Kubernetes objects as JSON or YAML, or a list of names. Input that is empty or incomplete is an error.
 pub fn parse(text: &str) -> Result<Images, String> {
+    let text = strip_fence(text).unwrap_or(text);
     let mut images = Images::new();
     // jsonpath prints `[a b]`.
     let start = text.trim_start();
@@ -35,4 +36,9 @@ pub fn parse(text: &str) -> Result<Images, String> {
         names::add_lines(text, &mut images)?;
     }
     if images.is_empty() { Err("it names no image".to_owned()) } else { Ok(images) }
+}
+
+/// The content of a Markdown code block.
+fn strip_fence(text: &str) -> Option<&str> {
+    Some(text.trim().strip_prefix("```")?.strip_suffix("```")?.split_once('\n')?.1)
 }

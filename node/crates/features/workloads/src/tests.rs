@@ -76,6 +76,7 @@ fn names_are_read_as_tools_print_them() {
     for text in [
         "a.example/x:1\nb:2\n",
         "a.example/x:1 b:2",
+        "```text\na.example/x:1 b:2\n```\n",
         "[a.example/x:1 b:2]",
         "IMAGE\r\na.example/x:1,b:2\r\n<none>\r\n",
         "      3 a.example/x:1\n     12 b:2\n",

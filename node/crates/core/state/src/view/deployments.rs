@@ -1,6 +1,6 @@
 //! Reads the reporters of deployed images, and what their lists protect.
 
-use domain::{Digest, RepositoryName, Tag};
+use domain::{Digest, Reference, RepositoryName, Tag};
 
 use super::{Error, View};
 use crate::apply::deployment_refusal;
@@ -35,8 +35,13 @@ impl View {
         let prefix = KeyBuilder::new(Space::Deployments).repository(name).build();
         let mut rows = self.rows.list::<String, Deployment>(&prefix, None, limit)?;
         rows.retain(|(_, row)| row.is_active(now_ms));
-        let pairs = rows.iter().filter_map(|(key, _)| key.split_once('\0'));
-        Ok(pairs.map(|(reference, reporter)| (reference.to_owned(), reporter.to_owned())).collect())
+        let mut stored = Vec::new();
+        for (reference, reporter) in rows.iter().filter_map(|(key, _)| key.split_once('\0')) {
+            if Reference::parse(reference).map_or(Ok(false), |reference| self.contains(name, &reference))? {
+                stored.push((reference.to_owned(), reporter.to_owned()));
+            }
+        }
+        Ok(stored)
     }
 
     pub fn reporters_of(&self, repository: &RepositoryName, digest: &Digest) -> Result<Reporters, Error> {

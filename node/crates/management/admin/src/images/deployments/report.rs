@@ -8,7 +8,7 @@ use boxed::boxed;
 use consensus::Origin;
 use domain::reference::image_name;
 use domain::site::is_site_name;
-use domain::{RepositoryName, Role};
+use domain::{Reference, RepositoryName, Role};
 use futures_util::future::try_join_all;
 use itertools::Itertools as _;
 use runtime::clock;
@@ -89,6 +89,10 @@ fn plan(context: &Context, request: &ReportDeploymentsRequest) -> Result<Plan<Re
     if found.protected.count == 0 {
         warnings.push("the report protects no image".to_owned());
     }
+    if found.trashed.count > 0 {
+        let names = found.trashed.names.iter().take(NAMED_MAX).join(", ");
+        warnings.push(format!("deployed images are in the trash, and expire unless you restore them: {names}"));
+    }
     if !found.similar_hosts.is_empty() {
         let hosts = found.similar_hosts.iter().take(NAMED_MAX).join(", ");
         warnings.push(format!(
@@ -124,6 +128,8 @@ struct Classifier {
     seen: HashSet<ImageName>,
     protected: ImageNames,
     not_found: ImageNames,
+    /// A part of `not_found`.
+    trashed: ImageNames,
     skipped: ImageNames,
     invalid: ImageNames,
     /// Other hosts with a repository name that this registry has too.
@@ -144,7 +150,11 @@ impl Classifier {
                     if self.seen.insert(image.clone()) {
                         let is_stored = is_reportable && context.view().contains(&repository, &image.1)?;
                         let names = if is_stored { &mut self.protected } else { &mut self.not_found };
-                        note(names, &image_name(repository.as_str(), &image.1.to_string()));
+                        let name = image_name(repository.as_str(), &image.1.to_string());
+                        note(names, &name);
+                        if !is_stored && is_trashed(context, &image)? {
+                            note(&mut self.trashed, &name);
+                        }
                         self.listed.extend(is_reportable.then_some(image));
                     }
                 }
@@ -162,6 +172,16 @@ fn is_reportable(context: &Context, repository: &RepositoryName) -> Result<bool,
         || viewer.is_registry_open()
         || viewer.permissions(repository).actions.includes(Actions::REPORT);
     Ok(is_allowed && context.view().repository(repository)?.is_some())
+}
+
+/// False if the caller may not see the repository's whole trash.
+fn is_trashed(context: &Context, (repository, reference): &ImageName) -> Result<bool, Error> {
+    let (view, visibility) = (context.view(), context.visibility());
+    let is_trashed = match reference {
+        Reference::Tag(tag) => view.trashed_tag(repository, tag)?.is_some(),
+        Reference::Digest(digest) => view.is_in_trash(repository, digest)?,
+    };
+    Ok(is_trashed && visibility.includes(repository) && visibility.trash_start(view, repository)?.is_none())
 }
 
 fn note(names: &mut ImageNames, name: &str) {
