@@ -262,8 +262,10 @@ async fn call_with_deadline<Q, T>(
 ) -> Result<T, Failure> {
     let client = client.map_err(|reason| {
         let start_hint = "start the node with `longshore-node --config FILE`, or pass its peer address with --node";
-        let hint = hint_from_status(&connect::unavailable_status(&reason)).unwrap_or_else(|| start_hint.to_owned());
-        Failure::unavailable(format!("cannot connect to the node at {endpoint}: {reason}"), hint)
+        let status = connect::unavailable_status(&reason);
+        let hint = hint_from_status(&status).unwrap_or_else(|| start_hint.to_owned());
+        let message = format!("cannot connect to the node at {endpoint}: {reason}");
+        Failure::new(failure_from_status(&status).exit, message, hint)
     })?;
     match tls::resolver::timeout(WRITE_DEADLINE, rpc(&client, request)).await {
         Ok(Ok(response)) => Ok(response),

@@ -316,7 +316,7 @@ async fn wait_names_a_missing_login_and_reports_an_outage() {
     let machine = Machine::new();
     let region = &fixture.cluster.regions[0];
     let wait = "wait --for complete=app:v1 --endpoint";
-    machine.fails(3, &format!("{wait} {}", region.peer), "cluster-cli login https://").await;
+    machine.fails(1, &format!("{wait} {}", region.peer), "cluster-cli login https://").await;
     let socket = machine.0.path().join("absent.sock");
     machine.fails(3, &format!("{wait} unix:{} --timeout 3s", socket.display()), "waiting: ").await;
 }

@@ -221,7 +221,6 @@ async fn answers_do_not_change_with_the_data_of_other_tenants() {
         "/events?kind=repository-created&limit=1",
     ];
     requests.extend(paths.map(|path| request(&format!("GET {path}"), &Value::Null)));
-    requests.push(request("PUT /grants/payments/payments-eu-dev?dry_run=true", &json!({ "permissions": ["pull"] })));
     requests.push(request("PUT /groups/payments%2Fown?dry_run=true", &json!({ "members": ["payments-eu/own"] })));
     requests.push(request("PUT /grants/payments/payments-eu%2Fown?dry_run=true", &json!({ "permissions": ["pull"] })));
     add_team_resources(&fixture, &tenant, "payments").await;

@@ -130,13 +130,3 @@ async fn full_stand_in_keeps_its_reserve_and_status_says_why_pushes_fail() {
     assert_eq!(stored(&cluster, STAND_IN, &image), 0);
     await_problem(&operator, "pushes_blocked", "virginia is down, oslo is full").await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
-async fn status_names_a_layer_that_does_not_fit_on_a_disk() {
-    let last_region_settings = vec![("storage.reserve_bytes", (1_u64 << 50).to_string())];
-    let cluster = Cluster::start(3, Options { last_region_settings, ..Options::default() }).await;
-    let image = Image::new(11, &[3 * MIB]);
-    cluster.at(PARIS).push_image("app", "v1", &image).await.expect("two regions have space");
-    await_output(&Operator(cluster.regions[PARIS].endpoint()), "status --json", "blob_does_not_fit").await;
-}

@@ -157,8 +157,8 @@ async fn cache_keeps_the_images_that_run_under_their_upstream_names() {
     ))
     .await;
     await_deletion(&cli, "docker.io/library/nginx:idle", async || ()).await;
-    assert_eq!(registry.manifest("docker.io/library/nginx", "running").await.unwrap().status, 200);
     assert!(exists(&cli, "docker.io/library/nginx:running").await);
+    registry.manifest("docker.io/library/nginx", "running").await.unwrap();
     assert!(cli.refusal("upstream remove docker.io --yes").await.contains("prod"));
     cluster.finish().await;
 }

@@ -57,6 +57,9 @@ async fn block_applies_in_every_region_and_repository_when_the_command_returns()
     cluster.at(1).pull_image("other/copy", "v1", &platform).await.unwrap();
     assert!(cli.run("audit").await.contains("block.remove"));
     cluster.restart(2);
+    cluster.assert_same_state(WAIT_TIMEOUT).await;
+    cluster.await_ready().await;
+    assert!(format!("{:?}", cluster.at(2).push_image("new", "v1", &unseen).await).contains("incident-42"));
     cluster.finish().await;
 }
 

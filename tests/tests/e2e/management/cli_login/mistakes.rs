@@ -20,7 +20,9 @@ async fn mistakes_are_named_and_removed_namespaces_are_not() {
     )
     .await;
     lead.write("config.json", "");
-    lead.fails(1, &format!("sync --node {}", cluster.regions[0].endpoint()), "not logged in").await;
+    for command in ["sync", "node reload", "uploads list", "doctor"] {
+        lead.fails(1, &format!("{command} --node {}", cluster.regions[0].peer), "not logged in").await;
+    }
     lead.fails(2, "repo rename pay/api pay/web", "migration.md#renaming-a-repository").await;
 
     lead.write("stdin", PASSWORD);

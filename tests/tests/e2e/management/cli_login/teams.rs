@@ -148,6 +148,6 @@ async fn refusal_names_the_least_right_that_suffices() {
     }
     dev.fails(1, "policy set payments --quota 1TB", "`operate`").await;
     let line = format!("tags list payments/api --endpoint {}", fixture.cluster.regions[0].peer);
-    let (_, errors) = Machine::new().exits_with(3, &line).await;
+    let (_, errors) = Machine::new().exits_with(1, &line).await;
     assert!(errors.contains("cluster-cli login https://") && !errors.contains("--role"), "{errors}");
 }

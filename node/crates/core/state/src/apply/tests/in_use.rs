@@ -208,7 +208,7 @@ fn retention_deletes_an_image_that_is_tagged_with_its_own_digest() {
 fn block_refuses_an_index_and_its_parts_until_the_last_block_goes() {
     let mut fixture = Fixture::one_region();
     let is_blocked = |fixture: &mut Fixture, number| {
-        let outcome = fixture.put(put("any/where", number, &[], &["v1"]));
+        let outcome = fixture.put(put("any/where", number, &[], &[]));
         matches!(outcome, Outcome::Refused(Refusal::Gated(denial)) if denial.to_string().contains("incident"))
     };
     fixture.run_ok(block(102, &[101], Some("incident 1")));
