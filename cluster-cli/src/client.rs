@@ -5,7 +5,6 @@ pub(crate) mod dry_run;
 pub(crate) mod fan_out;
 pub(crate) mod membership;
 pub(crate) mod older_node;
-pub(crate) mod operators;
 mod placement;
 mod plaintext;
 pub(crate) mod registry;

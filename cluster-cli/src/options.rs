@@ -23,17 +23,17 @@ pub(crate) struct Output {
 impl Output {
     /// Prints `value` as JSON, or else the text from `render`, whose argument says whether to use colour.
     pub(crate) fn print(self, value: &impl Serialize, render: impl FnOnce(bool) -> String) -> Result<(), Failure> {
-        self.print_each(&[value], render)
+        self.print_each([value], render)
     }
 
     /// Like [`Output::print`], with one line of JSON per item.
     pub(crate) fn print_each(
         self,
-        items: &[impl Serialize],
+        items: impl IntoIterator<Item: Serialize>,
         render: impl FnOnce(bool) -> String,
     ) -> Result<(), Failure> {
         if self.json {
-            return items.iter().try_for_each(print_json);
+            return items.into_iter().try_for_each(|item| print_json(&item));
         }
         out!("{}", render(should_use_colour()));
         Ok(())

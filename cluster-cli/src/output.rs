@@ -1,5 +1,6 @@
 //! Terminal output. Everything printed through this module has its control characters escaped.
 
+pub(crate) mod json;
 pub(crate) mod private_file;
 pub(crate) mod progress;
 pub(crate) mod prompt;
@@ -16,6 +17,7 @@ use std::sync::Mutex;
 use domain::text::{escape_json, escape_lines};
 use serde::Serialize;
 
+pub(crate) use self::json::Json;
 pub(crate) use self::table::{Cell, Style};
 use crate::failure::Failure;
 

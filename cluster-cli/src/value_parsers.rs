@@ -87,6 +87,12 @@ pub(crate) fn name_server(text: &str) -> Result<std::net::SocketAddr, &'static s
     parsed.map_err(|_| "expected an IP address, such as 192.0.2.53 or 192.0.2.53:5353")
 }
 
+pub(crate) fn is_dns_label(label: &str) -> bool {
+    (1..=63).contains(&label.len())
+        && label.trim_matches('-') == label
+        && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
 #[cfg(test)]
 mod tests {
 

@@ -5,11 +5,11 @@ pub(crate) mod rpc;
 
 use clap::{Args, Subcommand};
 use domain::RepositoryName;
-use proto::admin::{RemovePrincipalRequest, RequireLoginRequest};
+use proto::admin::{Grant, Principal, RemovePrincipalRequest, RequireLoginRequest, ShowAccessResponse};
 
 use self::permissions::{NETWORK_PREFIX, Permissions, parse_permissions, permission_names};
-use self::rpc::{AccessOverview, AccountInfo, GrantInfo, fetch_access};
-use crate::output::{self, errln, out, outln, print_json, table, units, warn};
+use self::rpc::{account_json, all_groups, fetch_access, grant_json, inactivity, rights};
+use crate::output::{self, Json, errln, out, outln, print_json, table, units, warn};
 use crate::value_parsers::repository;
 use crate::{Client, CommonArgs, Endpoints, Failure, WRITE};
 
@@ -97,10 +97,14 @@ async fn require_login(endpoints: Endpoints, required: bool) -> Result<(), Failu
 
 async fn show(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let access = fetch_access(&endpoints, None).await?;
-    output.print(&access, |colour| render_access(&access, colour))
+    let json = Json::default()
+        .with("login_required", access.login_required)
+        .with("principals", Vec::from_iter(access.principals.iter().map(account_json)))
+        .with("grants", Vec::from_iter(access.grants.iter().map(grant_json)));
+    output.print(&json, |colour| render_access(&access, colour))
 }
 
-fn render_access(access: &AccessOverview, colour: bool) -> String {
+fn render_access(access: &ShowAccessResponse, colour: bool) -> String {
     let mut text = if access.login_required {
         "login is required for registry clients\n".to_owned()
     } else {
@@ -122,18 +126,18 @@ fn render_access(access: &AccessOverview, colour: bool) -> String {
 pub(crate) async fn list_principals(options: CommonArgs, robots: bool) -> Result<(), Failure> {
     let mut principals = fetch_access(&options.endpoints, None).await?.principals;
     principals.retain(|principal| principal.is_robot == robots);
-    options.output.print_each(&principals, |colour| match (principals.is_empty(), robots) {
+    options.output.print_each(principals.iter().map(account_json), |colour| match (principals.is_empty(), robots) {
         (true, true) => "no robots found; create one with `cluster-cli robot create NAME`\n".to_owned(),
         (true, false) => "no users found; create one with `cluster-cli user create NAME`\n".to_owned(),
         (false, _) => principals_table(&principals, colour),
     })
 }
 
-fn principals_table(principals: &[AccountInfo], colour: bool) -> String {
+fn principals_table(principals: &[Principal], colour: bool) -> String {
     let mut headers = vec!["NAME", "KIND", "GROUPS", "EXPIRES IN", "SET BY"];
     let has_robots = principals.iter().any(|principal| principal.is_robot);
     headers.extend(has_robots.then_some("LAST USE"));
-    let row = |principal: &AccountInfo| {
+    let row = |principal: &Principal| {
         let mut cells = principal_row(principal);
         cells.extend(has_robots.then(|| table::Cell::from(last_use(principal))));
         cells
@@ -141,7 +145,7 @@ fn principals_table(principals: &[AccountInfo], colour: bool) -> String {
     table::render(&headers, principals.iter().map(row), colour)
 }
 
-fn last_use(account: &AccountInfo) -> String {
+fn last_use(account: &Principal) -> String {
     let time = |at_ms: Option<u64>| at_ms.map_or_else(|| "none recorded".to_owned(), units::timestamp);
     let previous = account.previous_secret.as_ref().map(|secret| {
         format!(
@@ -153,31 +157,31 @@ fn last_use(account: &AccountInfo) -> String {
     if account.is_robot { time(account.last_used_ms) + &previous.unwrap_or_default() } else { String::new() }
 }
 
-fn principal_row(principal: &AccountInfo) -> Vec<table::Cell> {
+fn principal_row(principal: &Principal) -> Vec<table::Cell> {
     let robot = if principal.namespace.is_empty() { "robot" } else { "team robot" };
-    let kind = match &principal.issuer {
-        Some(issuer) => format!("{robot} (OIDC: {issuer})"),
-        None if principal.is_robot => robot.to_owned(),
-        None if !principal.sso_issuer.is_empty() => format!("user (SSO: {})", principal.sso_issuer),
-        None => "user".to_owned(),
+    let kind = match principal.issuer.as_str() {
+        "" if principal.is_robot => robot.to_owned(),
+        "" if !principal.sso_issuer.is_empty() => format!("user (SSO: {})", principal.sso_issuer),
+        "" => "user".to_owned(),
+        issuer => format!("{robot} (OIDC: {issuer})"),
     };
     let remaining = match principal.left_ms {
         None => String::new(),
-        Some(0) => principal.inactivity().unwrap_or_else(|| "expired".to_owned()),
+        Some(0) => inactivity(principal).unwrap_or_else(|| "expired".to_owned()),
         Some(remaining) => units::duration_ms(remaining),
     };
-    let (AccountInfo { name, by, .. }, groups) = (principal, Vec::from_iter(principal.all_groups()));
-    vec![name.into(), kind.into(), groups.join(" ").into(), remaining.into(), by.into()]
+    let groups = Vec::from_iter(all_groups(principal)).join(" ");
+    vec![(&principal.name).into(), kind.into(), groups.into(), remaining.into(), (&principal.by).into()]
 }
 
-fn grants_table<'a>(grants: impl Iterator<Item = &'a GrantInfo>, colour: bool) -> String {
-    let row = |grant: &GrantInfo| {
+fn grants_table<'a>(grants: impl Iterator<Item = &'a Grant>, colour: bool) -> String {
+    let row = |grant: &Grant| {
         let prefix = if grant.prefix.is_empty() { "(all)" } else { &grant.prefix };
         let tags = if grant.tags.is_empty() { "(all)".to_owned() } else { grant.tags.join(" ") };
         let unclaimed = if grant.unclaimed { " (unclaimed)" } else { "" };
         let limited = if grant.limited_by_owner { " (limited by its user)" } else { "" };
-        let permissions = format!("{}{limited}", grant.rights.join(","));
-        vec![format!("{}{unclaimed}", grant.who).into(), permissions.into(), prefix.into(), tags.into()]
+        let permissions = format!("{}{limited}", rights(grant).join(","));
+        vec![format!("{}{unclaimed}", grant.grantee).into(), permissions.into(), prefix.into(), tags.into()]
     };
     table::render(&["GRANTEE", "PERMISSIONS", "PREFIX", "TAGS"], grants.map(row), colour)
 }
@@ -198,20 +202,20 @@ pub(crate) async fn explain(options: AccessExplain) -> Result<(), Failure> {
         return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
     }
     if output.json {
-        return print_json(&access.allowed);
+        return print_json(&access.allowed.as_ref().map(grant_json));
     }
-    let permissions = access.allowed.as_ref().map(|allowed| allowed.rights.join(", ")).unwrap_or_default();
+    let permissions = access.allowed.as_ref().map(|allowed| rights(allowed).join(", ")).unwrap_or_default();
     let permissions = if permissions.is_empty() { "none" } else { &permissions };
     let grantee = if principal_name.is_empty() { "anonymous clients" } else { &name };
     outln!("permissions of {grantee} on {repository}: {permissions}");
     if !access.login_required {
         outln!("permissions are not enforced because login is disabled: every client has full access");
     }
-    if let Some(reason) = principal.and_then(AccountInfo::inactivity) {
+    if let Some(reason) = principal.and_then(inactivity) {
         outln!("{name} cannot log in ({reason}), so only the grants to anonymous clients count");
     }
     let grants = matching_grants(&access, principal, repository.as_str());
-    for network in grants.iter().filter_map(|grant| grant.who.strip_prefix(NETWORK_PREFIX)) {
+    for network in grants.iter().filter_map(|grant| grant.grantee.strip_prefix(NETWORK_PREFIX)) {
         outln!("every client in {network} may pull");
     }
     if !grants.is_empty() {
@@ -232,11 +236,11 @@ pub(crate) async fn can_i(options: CanI) -> Result<(), Failure> {
         let hint = "run `cluster-cli access show` to list users and robots";
         return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
     }
-    if let Some(reason) = access.principals.iter().find_map(AccountInfo::inactivity).filter(|_| access.login_required) {
+    if let Some(reason) = access.principals.iter().find_map(inactivity).filter(|_| access.login_required) {
         let hint = "run `cluster-cli access show` to see the state of each account";
         return Err(Failure::failed(format!("no, {name} cannot log in ({reason})"), hint));
     }
-    let (permissions, tags) = access.allowed.map(|allowed| (allowed.rights, allowed.tags)).unwrap_or_default();
+    let (permissions, tags) = access.allowed.map(|allowed| (rights(&allowed), allowed.tags)).unwrap_or_default();
     let is_allowed = permission_names(permission).iter().all(|wanted| permissions.contains(wanted));
     if access.login_required && !is_allowed {
         let hint = "run `cluster-cli access explain NAME REPOSITORY` to see which grants apply";
@@ -252,21 +256,23 @@ pub(crate) async fn can_i(options: CanI) -> Result<(), Failure> {
 
 /// Returns the grants on `repository` that apply to a principal directly, or through a group, `*` or a network.
 fn matching_grants<'a>(
-    access: &'a AccessOverview,
-    principal: Option<&AccountInfo>,
+    access: &'a ShowAccessResponse,
+    principal: Option<&Principal>,
     repository: &str,
-) -> Vec<&'a GrantInfo> {
+) -> Vec<&'a Grant> {
     let covers = |prefix: &str, name: &str| policy::is_within(name, prefix);
-    let applies = |grant: &&GrantInfo| {
+    let applies = |grant: &&Grant| {
         // A grant inside a team group's namespace does not take a robot out of a nested one.
-        let team = grant.who.trim_start_matches('@').rsplit_once('/');
+        let team = grant.grantee.trim_start_matches('@').rsplit_once('/');
         let is_external = team.is_none_or(|(namespace, _)| !covers(namespace, &grant.prefix));
         let principal = principal.filter(|principal| is_external || covers(&principal.namespace, repository));
         let is_grantee = principal.is_some_and(|principal| {
-            let group = grant.who.strip_prefix('@');
-            principal.name == grant.who || group.is_some_and(|group| principal.all_groups().any(|name| name == group))
+            let group = grant.grantee.strip_prefix('@');
+            principal.name == grant.grantee
+                || group.is_some_and(|group| all_groups(principal).any(|name| name == group))
         });
-        covers(&grant.prefix, repository) && (is_grantee || grant.who == "*" || grant.who.starts_with(NETWORK_PREFIX))
+        covers(&grant.prefix, repository)
+            && (is_grantee || grant.grantee == "*" || grant.grantee.starts_with(NETWORK_PREFIX))
     };
     access.grants.iter().filter(applies).collect()
 }
@@ -283,23 +289,22 @@ mod tests {
 
     use super::*;
 
-    fn test_grant(grantee: &str, prefix: &str, permissions: &[&'static str], tags: &[&str]) -> GrantInfo {
+    fn test_grant(grantee: &str, prefix: &str, permissions: &[&'static str], tags: &[&str]) -> Grant {
         let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
-        let rights = permissions.to_vec();
-        GrantInfo { who: grantee.to_owned(), prefix: prefix.to_owned(), rights, tags, ..GrantInfo::default() }
+        let actions = parse_permissions(&permissions.join(",")).ok();
+        Grant { grantee: grantee.to_owned(), prefix: prefix.to_owned(), actions, tags, ..Grant::default() }
     }
 
-    fn test_access() -> AccessOverview {
-        let principal = |name: &str, is_robot, left_ms| AccountInfo {
+    fn test_access() -> ShowAccessResponse {
+        let principal = |name: &str, is_robot, left_ms| Principal {
             name: name.to_owned(),
             is_robot,
-            issuer: None,
             groups: vec!["dev".to_owned()],
             left_ms,
             by: "grace".to_owned(),
-            ..AccountInfo::default()
+            ..Principal::default()
         };
-        AccessOverview {
+        ShowAccessResponse {
             login_required: true,
             principals: vec![principal("ada", false, None), principal("ci", true, Some(0))],
             grants: vec![
@@ -308,7 +313,7 @@ mod tests {
                 test_grant("ada", "team", &["pull", "push"], &["v*", "rc"]),
                 test_grant("eve", "team", &["pull"], &[]),
             ],
-            allowed: None,
+            ..ShowAccessResponse::default()
         }
     }
 
@@ -331,14 +336,14 @@ mod tests {
 
     #[test]
     fn team_robot_gets_the_grants_of_its_groups_only_in_its_namespace() {
-        let robot = AccountInfo {
+        let robot = Principal {
             name: "team/eu/ci".to_owned(),
             namespace: "team/eu".to_owned(),
             team_groups: vec!["team/builders".to_owned()],
-            ..AccountInfo::default()
+            ..Principal::default()
         };
         let access =
-            AccessOverview { grants: vec![test_grant("@team/builders", "team", &["pull"], &[])], ..test_access() };
+            ShowAccessResponse { grants: vec![test_grant("@team/builders", "team", &["pull"], &[])], ..test_access() };
         let matching = ["team/eu/app", "team/us/app"].map(|name| matching_grants(&access, Some(&robot), name).len());
         assert_eq!(matching, [1, 0]);
     }
@@ -348,7 +353,7 @@ mod tests {
         let access = test_access();
         let grantees = |name: &str, repository: &str| -> Vec<&str> {
             let principal = access.principals.iter().find(|principal| principal.name == name);
-            matching_grants(&access, principal, repository).iter().map(|grant| grant.who.as_str()).collect()
+            matching_grants(&access, principal, repository).iter().map(|grant| grant.grantee.as_str()).collect()
         };
         assert_eq!(grantees("ada", "team/app"), ["@dev", "ada"]);
         assert_eq!(grantees("ada", "teams"), ["@dev"]);

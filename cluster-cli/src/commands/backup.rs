@@ -15,7 +15,7 @@ use tonic::Streaming;
 use crate::client::CallOptions;
 use crate::options::read_text;
 use crate::output::{errln, outln, print_json, units};
-use crate::{Client, Endpoints, Failure, Output};
+use crate::{Client, CommonArgs, Endpoints, Failure};
 
 /// The snapshot ends with a BLAKE3 hash of all preceding bytes.
 const TRAILER_BYTES: usize = 32;
@@ -41,9 +41,7 @@ pub(crate) struct Backup {
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 #[derive(Debug, Serialize)]
@@ -58,18 +56,18 @@ struct BackupSummary {
     sealed_secrets: Vec<String>,
 }
 
-pub(crate) async fn backup(Backup { file, key_file, endpoints, output }: Backup) -> Result<(), Failure> {
+pub(crate) async fn backup(Backup { file, key_file, common }: Backup) -> Result<(), Failure> {
     let key = key_file.as_deref().map(read_key).transpose()?;
     if file.exists() {
         let message = format!("{} already exists", file.display());
         return Err(Failure::usage(message, "choose a different file name"));
     }
     let temp_file = PathBuf::from(format!("{}.part", file.display()));
-    let summary = download(&endpoints, &file, &temp_file, key.as_ref()).await.inspect_err(|_| {
+    let summary = download(&common.endpoints, &file, &temp_file, key.as_ref()).await.inspect_err(|_| {
         // A partial backup cannot be restored.
         drop(std::fs::remove_file(&temp_file));
     })?;
-    if output.json {
+    if common.output.json {
         return print_json(&summary);
     }
     let BackupSummary { file, revision, is_newest, bytes, has_keys, sealed_secrets } = summary;

@@ -127,17 +127,7 @@ async fn manifests(ManifestArgs { common, count, gets, connections }: ManifestAr
         move |number: u64| build_manifest(&digests.0, &digests.1, run_id.len(), &format!("{run_id}-{number}"))
     };
     let size_bytes = make_manifest(0).len() as u64;
-    let mut workload = Workload {
-        operation: "manifest puts",
-        targets: common.targets.clone(),
-        connections,
-        first_job: 0,
-        count,
-        size_bytes,
-        time_limit: common.time_limit.map(Duration::from_millis),
-        server_pids: common.server_pid.clone(),
-        show_progress: !common.json,
-    };
+    let mut workload = new_workload(&common, "manifest puts", connections, count, size_bytes);
     let (make_manifest, tag) = (Arc::new(make_manifest), Arc::new(move |number: u64| format!("{run_id}-{number}")));
     let (put_repository, put_tag) = (Arc::clone(&repository), Arc::clone(&tag));
     let puts = run_and_report(&common, &workload, move |mut client: Client, number| {
@@ -208,17 +198,7 @@ fn prepare_blob_workload(
     operation: &'static str,
 ) -> Result<(Workload, Arc<BlobGenerator>, Arc<str>), Failure> {
     let BlobArgs { common, size, count, connections } = options;
-    let workload = Workload {
-        operation,
-        targets: common.targets.clone(),
-        connections: *connections,
-        first_job: 0,
-        count: *count,
-        size_bytes: *size as u64,
-        time_limit: common.time_limit.map(Duration::from_millis),
-        server_pids: common.server_pid.clone(),
-        show_progress: !common.json,
-    };
+    let workload = new_workload(common, operation, *connections, *count, *size as u64);
     let content = BlobGenerator::new(*size, generate_run_id()?.as_bytes());
     Ok((workload, Arc::new(content), common.repository.as_str().into()))
 }
@@ -249,6 +229,26 @@ fn print_machine_throughput(common: &CommonArgs, push_rate: Option<f64>) -> Resu
         outln!("push: {ratio:.2} × this machine's limit (the slower of sha256 and write+fsync)");
     }
     Ok(())
+}
+
+fn new_workload(
+    common: &CommonArgs,
+    operation: &'static str,
+    connections: u16,
+    count: u64,
+    size_bytes: u64,
+) -> Workload {
+    Workload {
+        operation,
+        targets: common.targets.clone(),
+        connections,
+        first_job: 0,
+        count,
+        size_bytes,
+        time_limit: common.time_limit.map(Duration::from_millis),
+        server_pids: common.server_pid.clone(),
+        show_progress: !common.json,
+    }
 }
 
 #[cfg(test)]

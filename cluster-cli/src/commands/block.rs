@@ -7,7 +7,7 @@ use proto::admin::{FoundImage, ListBlocksRequest, ListBlocksResponse, SetBlockRe
 
 use crate::commands::listing::{self, ListOptions};
 use crate::commands::scan::find::last_uses;
-use crate::output::units::{self, DASH};
+use crate::output::units;
 use crate::output::{Cell, table, warn};
 use crate::{Client, CommonArgs, Failure, WRITE};
 
@@ -16,7 +16,7 @@ pub(crate) enum BlockCommand {
     /// Refuse every pull and push of an image, and show where it is stored and deployed
     Create(BlockCreate),
     /// List the blocks
-    List(BlockList),
+    List(ListOptions),
     /// Serve a blocked image again
     Remove(Target),
 }
@@ -38,12 +38,6 @@ pub(crate) struct BlockCreate {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct BlockList {
-    #[command(flatten)]
-    list: ListOptions,
-}
-
-#[derive(Args, Clone, Debug)]
 pub(crate) struct Target {
     /// A digest, REPOSITORY:TAG or REPOSITORY@DIGEST
     #[arg(value_name = "IMAGE")]
@@ -59,10 +53,9 @@ pub(crate) async fn run(command: BlockCommand) -> Result<(), Failure> {
     let (Target { image, dry_run, common }, reason) = match command {
         BlockCommand::Create(BlockCreate { reason, target }) => (target, Some(reason)),
         BlockCommand::Remove(target) => (target, None),
-        BlockCommand::List(BlockList { list }) => {
-            return list
-                .print(|after, limit| ListBlocksRequest { after, limit }, Client::list_blocks, render_list)
-                .await;
+        BlockCommand::List(list) => {
+            let request = |after, limit| ListBlocksRequest { after, limit };
+            return list.print(request, Client::list_blocks, render_list).await;
         }
     };
     let request = SetBlockRequest { image, remove: reason.is_none(), reason: reason.unwrap_or_default(), dry_run };
@@ -99,12 +92,11 @@ fn render(request: &SetBlockRequest, response: &SetBlockResponse, colour: bool) 
 }
 
 fn place_row(image: &FoundImage) -> Vec<Cell> {
-    let or_dash = |text: String| Cell::from(if text.is_empty() { DASH } else { &text });
     vec![
         format!("{}@{}", image.repository, image.digest).into(),
         listing::names(&image.tags, image.has_more_tags).into(),
-        or_dash(last_uses(image)),
-        or_dash(describe_deployments(&image.deployed)),
+        Cell::or_dash(&last_uses(image)),
+        Cell::or_dash(&describe_deployments(&image.deployed)),
     ]
 }
 

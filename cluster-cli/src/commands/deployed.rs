@@ -33,9 +33,21 @@ pub(crate) enum DeployedCommand {
     /// Replace the list of images that a cluster runs
     Report(DeployedReport),
     /// List the reporters, or the images of one
-    List(DeployedList),
+    List {
+        /// List the images of this reporter
+        #[arg(value_name = "[ACCOUNT/]NAME")]
+        reporter: Option<String>,
+        #[command(flatten)]
+        list: ListOptions,
+    },
     /// Remove a reporter. Its images lose their protection immediately
-    Remove(DeployedRemove),
+    Remove {
+        /// The reporter. The account is needed if several have a reporter of that name
+        #[arg(value_name = "[ACCOUNT/]NAME")]
+        reporter: String,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -65,36 +77,18 @@ pub(crate) struct DeployedReport {
     common: CommonArgs,
 }
 
-#[derive(Args, Clone, Debug)]
-pub(crate) struct DeployedList {
-    /// List the images of this reporter
-    #[arg(value_name = "[ACCOUNT/]NAME")]
-    reporter: Option<String>,
-    #[command(flatten)]
-    list: ListOptions,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(crate) struct DeployedRemove {
-    /// The reporter. The account is needed if several have a reporter of that name
-    #[arg(value_name = "[ACCOUNT/]NAME")]
-    reporter: String,
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
 pub(crate) async fn run(command: DeployedCommand) -> Result<(), Failure> {
     match command {
         DeployedCommand::Report(options) => report(options).await,
-        DeployedCommand::List(DeployedList { reporter: None, list }) => {
+        DeployedCommand::List { reporter: None, list } => {
             list.print(|after, limit| ListReportersRequest { after, limit }, Client::list_reporters, render_reporters)
                 .await
         }
-        DeployedCommand::List(DeployedList { reporter: Some(reporter), list }) => {
+        DeployedCommand::List { reporter: Some(reporter), list } => {
             let request = |after, limit| ListDeploymentsRequest { reporter: reporter.clone(), after, limit };
             list.print(request, Client::list_deployments, render_images).await
         }
-        DeployedCommand::Remove(DeployedRemove { reporter, common }) => {
+        DeployedCommand::Remove { reporter, common } => {
             let request = RemoveReporterRequest { reporter };
             for _ in 0..REQUESTS_MAX {
                 let removed = common.endpoints.call(WRITE, &request, Client::remove_reporter).await?;

@@ -221,10 +221,7 @@ impl Session {
             name: member.plan.name.clone(),
             registry: member.plan.registry_address(),
             pid: member.pid(),
-            exit_reason: match &member.process {
-                process::ProcessState::Running(_) => None,
-                process::ProcessState::Exited(exit_reason) => Some(exit_reason.clone()),
-            },
+            exit_reason: member.exit_reason.clone(),
         };
         self.members.iter().map(line).collect()
     }
@@ -300,7 +297,7 @@ impl Session {
         let profile = self.options.profile.name();
         let mut any_restarted = false;
         for member in self.members.iter_mut().filter(|member| member.pid().is_none()) {
-            member.restart(&self.binary, profile)?;
+            *member = MemberProcess::start(member.plan.clone(), &self.binary, profile)?;
             any_restarted = true;
         }
         if !any_restarted {

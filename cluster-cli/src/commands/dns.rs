@@ -12,12 +12,12 @@ use dns_check::DELEGATION_TTL_S;
 pub(super) use dns_check::Record;
 use domain::text::escape;
 use proto::admin::set_dns_request::Change;
-use proto::admin::{DnsMapping, DnsMember, DnsNewKey, DnsRegion, DnsTexts, DnsWay, DnsWhy};
+use proto::admin::{DnsMapping, DnsMember, DnsName, DnsNewKey, DnsRegion, DnsTexts, DnsWay, DnsWhy, ShowDnsResponse};
 
 use self::args::{DnsCommand, DnsExplain, DnsMap, DnsRemoveKey, DnsTxt, DnsUnmap};
-use self::rpc::{DnsStatus, change_dns, dns_status};
-use crate::output::{Cell, Style, outln, print_json, table, units};
-use crate::{CommonArgs, Endpoints, Failure};
+use self::rpc::{change_dns, dns_status, status_json};
+use crate::output::{Cell, Style, outln, table, units};
+use crate::{CommonArgs, Endpoints, Failure, Output};
 
 /// `own_address` is the public address of this machine, if its node is behind NAT.
 pub(crate) async fn run(command: DnsCommand, own_address: Option<std::net::IpAddr>) -> Result<(), Failure> {
@@ -42,13 +42,13 @@ pub(crate) async fn run(command: DnsCommand, own_address: Option<std::net::IpAdd
 
 async fn show(options: CommonArgs) -> Result<(), Failure> {
     let status = dns_status(&options.endpoints, None).await?;
-    options.output.print(&status, |colour| render_status(&status, colour))
+    options.output.print(&status_json(&status), |colour| render_status(&status, colour))
 }
 
-async fn explain_routing(DnsExplain { client, endpoints, output }: DnsExplain) -> Result<(), Failure> {
-    let status = dns_status(&endpoints, Some(client)).await?;
+async fn explain_routing(DnsExplain { client, common }: DnsExplain) -> Result<(), Failure> {
+    let status = dns_status(&common.endpoints, Some(client)).await?;
     let routing = status.why.clone().unwrap_or_default();
-    output.print(&routing, |colour| render_routing(&client.to_string(), &status, &routing, colour))
+    common.output.print(&routing, |colour| render_routing(&client.to_string(), &status, &routing, colour))
 }
 
 async fn map(DnsMap { region, networks, endpoints }: DnsMap) -> Result<(), Failure> {
@@ -80,7 +80,7 @@ async fn set_txt_records(DnsTxt { name, texts, endpoints }: DnsTxt) -> Result<()
 async fn delegation(options: CommonArgs) -> Result<(), Failure> {
     let status = dns_status(&options.endpoints, None).await?;
     let records = delegation_records(&status)?;
-    print_records(&records, options.output.json)
+    print_records(&records, options.output)
 }
 
 async fn add_key(endpoints: Endpoints) -> Result<(), Failure> {
@@ -111,32 +111,30 @@ async fn remove_key(DnsRemoveKey { tag, ds_withdrawn, endpoints }: DnsRemoveKey)
 
 async fn ds(options: CommonArgs) -> Result<(), Failure> {
     let status = dns_status(&options.endpoints, None).await?;
-    let name = zone_name(&status)?;
+    let name = configured_zone(&status)?.name;
     let active = status.keys.iter().filter(|key| key.signs);
     let records: Vec<_> = active.map(|key| Record::new(&name, DELEGATION_TTL_S, "DS", &key.ds)).collect();
     if records.is_empty() {
         return Err(Failure::unavailable("no DNSSEC signing key is active", "run `cluster-cli dns create-key`"));
     }
-    print_records(&records, options.output.json)
+    print_records(&records, options.output)
 }
 
-/// Returns the registry's domain name in lower case.
-fn zone_name(status: &DnsStatus) -> Result<String, Failure> {
+/// Returns the settings of the registry's domain name, with the name in lower case.
+fn configured_zone(status: &ShowDnsResponse) -> Result<DnsName, Failure> {
     let not_configured = || Failure::unavailable("no DNS name is configured", "run `cluster-cli dns set NAME`");
-    status.name.as_deref().map(str::to_ascii_lowercase).ok_or_else(not_configured)
+    let mut zone = status.name.clone().ok_or_else(not_configured)?;
+    zone.name.make_ascii_lowercase();
+    Ok(zone)
 }
 
-fn print_records(records: &[Record], as_json: bool) -> Result<(), Failure> {
-    if as_json {
-        return print_json(&records);
-    }
-    records.iter().for_each(|record| outln!("{record}"));
-    Ok(())
+fn print_records(records: &[Record], output: Output) -> Result<(), Failure> {
+    output.print(&records, |_| records.iter().map(|record| format!("{record}\n")).collect())
 }
 
 /// Returns the NS and glue records for the parent zone.
-fn delegation_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
-    let name = zone_name(status)?;
+fn delegation_records(status: &ShowDnsResponse) -> Result<Vec<Record>, Failure> {
+    let name = configured_zone(status)?.name;
     let mut servers = Vec::new();
     for DnsRegion { region, servers: addresses, .. } in &status.regions {
         servers.extend(addresses.iter().map(|address| (region.as_str(), address.clone())));
@@ -148,21 +146,21 @@ fn delegation_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
 }
 
 /// What the parent zone needs: the delegation or, if no node serves DNS, the addresses of the registry.
-pub(super) fn parent_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
-    let name = zone_name(status)?;
+pub(super) fn parent_records(status: &ShowDnsResponse) -> Result<Vec<Record>, Failure> {
+    let DnsName { name, ttl_s, .. } = configured_zone(status)?;
     let mut addresses = Vec::new();
     for region in &status.regions {
         for owner in [name.clone(), format!("{}.{name}", region.region)] {
-            addresses.extend(rpc::all_addresses(region).map(|address| Record::address(&owner, status.ttl_s, address)));
+            addresses.extend(rpc::all_addresses(region).map(|address| Record::address(&owner, ttl_s, address)));
         }
     }
     Ok(delegation_records(status).unwrap_or(addresses))
 }
 
-fn render_status(status: &DnsStatus, colour: bool) -> String {
-    let DnsStatus { answered_by, listen, name, ttl_s, regions_per_answer, issuers, changed, .. } = status;
-    let mut page = match name {
-        Some(name) => {
+fn render_status(status: &ShowDnsResponse, colour: bool) -> String {
+    let ShowDnsResponse { answered_by, listen, name: zone, changed, .. } = status;
+    let mut page = match zone {
+        Some(DnsName { name, ttl_s, regions_per_answer, .. }) => {
             let region_count = units::count(u64::from(*regions_per_answer), "region");
             let revision = units::thousands(*changed);
             format!("{name}: {region_count} per answer, TTL {ttl_s} s, as of revision {revision}\n")
@@ -187,7 +185,7 @@ fn render_status(status: &DnsStatus, colour: bool) -> String {
         let state = if key.signs { "is active" } else { "is inactive: this node cannot decrypt it" };
         page += &format!("DNSSEC key {} {state}\n", key.tag);
     }
-    if !issuers.is_empty() {
+    if let Some(DnsName { issuers, .. }) = zone.as_ref().filter(|zone| !zone.issuers.is_empty()) {
         page += &format!("allowed CAs (CAA): {}\n", escape(&issuers.join(", ")));
     }
     page.extend(status.warnings.iter().map(|warning| format!("warning: {}\n", escape(warning))));
@@ -217,7 +215,7 @@ fn rows(region: &DnsRegion) -> Vec<Vec<Cell>> {
     rows
 }
 
-fn render_routing(client: &str, status: &DnsStatus, routing: &DnsWhy, colour: bool) -> String {
+fn render_routing(client: &str, status: &ShowDnsResponse, routing: &DnsWhy, colour: bool) -> String {
     let DnsWhy { network, rule, ways: routes, answered: selected } = routing;
     let reason = match rule.as_str() {
         "mapping" => "a static mapping matches",
@@ -246,7 +244,7 @@ mod tests {
 
     use super::*;
 
-    pub(super) fn test_status() -> DnsStatus {
+    pub(super) fn test_status() -> ShowDnsResponse {
         let region = |name: &str, server: &str, obstacle: &str| DnsRegion {
             region: name.to_owned(),
             addresses: vec!["192.0.2.1".to_owned()],
@@ -255,15 +253,15 @@ mod tests {
             obstacle: obstacle.to_owned(),
             members: Vec::new(),
         };
-        DnsStatus {
+        ShowDnsResponse {
             answered_by: "paris".to_owned(),
-            name: Some("registry.example.com".to_owned()),
+            name: Some(DnsName { name: "registry.example.com".to_owned(), ..DnsName::default() }),
             regions: vec![
                 region("paris", "192.0.2.53", ""),
                 region("tokyo", "2001:db8::53", "cordoned"),
                 region("oslo", "", ""),
             ],
-            ..DnsStatus::default()
+            ..ShowDnsResponse::default()
         }
     }
 
@@ -281,8 +279,8 @@ mod tests {
             "tokyo.ns.registry.example.com AAAA 2001:db8::53",
         ];
         assert_eq!(lines, expected);
-        assert!(delegation_records(&DnsStatus { name: None, ..test_status() }).is_err());
-        assert!(delegation_records(&DnsStatus { regions: Vec::new(), ..test_status() }).is_err());
+        assert!(delegation_records(&ShowDnsResponse { name: None, ..test_status() }).is_err());
+        assert!(delegation_records(&ShowDnsResponse { regions: Vec::new(), ..test_status() }).is_err());
     }
 
     #[test]

@@ -94,7 +94,7 @@ pub(crate) async fn grant(options: GrantSet) -> Result<(), Failure> {
 pub(crate) async fn revoke(GrantRevoke { grantee, prefix, networks, endpoints }: GrantRevoke) -> Result<(), Failure> {
     for_each(grantees(&grantee, &networks)?, async |grantee| {
         let access = access_for(&endpoints, &grantee).await?;
-        if !access.grants.iter().any(|grant| grant.who == grantee && grant.prefix == prefix) {
+        if !access.grants.iter().any(|grant| grant.grantee == grantee && grant.prefix == prefix) {
             if endpoints.is_registry() {
                 // The grant may be hidden. A dry run names the permission that the account lacks.
                 let request =

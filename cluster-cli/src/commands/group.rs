@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use domain::role::team_name;
-use proto::admin::SetGroupRequest;
+use proto::admin::{Principal, SetGroupRequest};
 use tonic::Code;
 
 use crate::client::dry_run;
-use crate::commands::access::rpc::{AccountInfo, access_for, fetch_access};
+use crate::commands::access::rpc::{access_for, all_groups, fetch_access};
 use crate::commands::user::{UserGroups, set_groups};
 use crate::output::{outln, table, units, warn};
 use crate::{Client, CommonArgs, Endpoints, Failure, WRITE};
@@ -66,7 +66,7 @@ async fn list_groups(CommonArgs { endpoints, output }: CommonArgs) -> Result<(),
     let access = fetch_access(&endpoints, None).await?;
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for principal in &access.principals {
-        principal.all_groups().for_each(|group| groups.entry(group).or_default().push(&principal.name));
+        all_groups(principal).for_each(|group| groups.entry(group).or_default().push(&principal.name));
     }
     let rows = groups.iter().map(|(&group, names)| vec![group.into(), names.join(" ").into()]);
     output.print(&groups, |colour| table::render_or("no groups found", &["GROUP", "ACCOUNTS"], rows, colour))
@@ -79,8 +79,7 @@ async fn set_group_membership(options: GroupMember, is_member: bool) -> Result<(
     // A team sees a user only while they are in one of its groups.
     let lacks_role = endpoints.lacks_role().await?;
     let found = access.principals.into_iter().find(|principal| principal.name == name);
-    let Some(AccountInfo { groups, sso_groups, team_groups, .. }) = found.or(lacks_role.then(AccountInfo::default))
-    else {
+    let Some(Principal { groups, sso_groups, team_groups, .. }) = found.or(lacks_role.then(Principal::default)) else {
         return Err(Failure::usage(format!("user or robot `{name}` not found"), hint));
     };
     let is_team_group = team_name(&group).is_some();

@@ -16,17 +16,12 @@ use crate::value_parsers::{image_target, repository};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ};
 
 /// An image reference: `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, derive_more::Display)]
+#[display("{}", image_name(repository.as_str(), reference))]
 pub(crate) struct Image {
     pub(crate) repository: RepositoryName,
     /// Tag or digest.
     pub(crate) reference: String,
-}
-
-impl std::fmt::Display for Image {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str(&image_name(self.repository.as_str(), &self.reference))
-    }
 }
 
 #[derive(Debug, Subcommand)]

@@ -9,29 +9,20 @@ use proto::admin::{
     ChangeImportRequest, ChangeRemoteResponse, CutoverImport, FinishImport, ImportStatus, PreviewChangeRequest,
     PreviewChangeResponse, ShowImportsRequest,
 };
-use serde::Serialize;
 
 use self::args::{ImportCommand, ImportStart};
 use super::policies::preview::Review;
 use super::remote::follow::{self, Job as _};
 use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change};
 use super::user::import::Accounts;
-use super::verify::{self, VerifyReport};
+use super::verify;
 use crate::client::CallOptions;
 use crate::output::units::{count, thousands};
-use crate::output::{shell_word, warn};
+use crate::output::{Json, shell_word, warn};
 use crate::{Client, CommonArgs, Failure, Progress, READ};
 
 /// The node opens the source before it answers, and may have to decompress it.
 const START: CallOptions = CallOptions { is_write: true, ..TRANSFER };
-
-/// The JSON output of `import verify`.
-#[derive(Serialize)]
-struct Verified<'a> {
-    #[serde(flatten)]
-    status: &'a ImportStatus,
-    integrity: &'a VerifyReport,
-}
 
 pub(crate) async fn run(command: ImportCommand) -> Result<(), Failure> {
     let (import, change, outcome) = match command {
@@ -180,7 +171,7 @@ async fn compare(import: &Named) -> Result<(), Failure> {
         None => "integrity of the whole registry:\n".to_owned(),
     };
     let text = |_| render::verification(&status, &[]) + &heading + &verify::render(&integrity);
-    import.common.output.print(&Verified { status: &status, integrity: &integrity }, text)?;
+    import.common.output.print(&Json::of(&status).with("integrity", verify::to_json(&integrity)), text)?;
     if result.difference_count > 0 {
         let message = format!("verification found {}", count(result.difference_count, "difference"));
         return Err(Failure::failed(message, retry_hint(&status)));

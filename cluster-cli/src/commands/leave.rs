@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use clap::Args;
 use domain::MemberName;
-use proto::admin::{CallOffLeaveRequest, LeaveRequest};
+use proto::admin::{CallOffLeaveRequest, LeaveRequest, LeaveResponse, Policy};
 
-use self::rpc::{DecommissionReport, leave_request, preview_leave, send_leave};
+use self::rpc::{impact_json, leave_request, preview_leave, send_leave};
 use crate::client::older_node::explain_older_node;
 use crate::cluster::Cluster;
 use crate::commands::dns::name::check_leave;
 use crate::commands::members::Scope;
-use crate::commands::policies::policy::rpc::{Policy, fetch_policies};
+use crate::commands::policies::policy::rpc::fetch_policies;
 use crate::output::prompt::require_answer;
 use crate::output::{errln, out, outln, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, Output, Progress, WRITE};
@@ -80,9 +80,11 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
     }
     let earlier = plan::earlier_members(&cluster, &scope);
     if dry_run {
-        let refusal = impact.refusal.as_ref().map(|refusal| format!("the removal would be refused: {refusal}\n"));
-        return output
-            .print(&impact, |_| describe_impact(&scope, &impact, force) + "\n" + &refusal.unwrap_or_default());
+        let mut text = describe_impact(&scope, &impact, force) + "\n";
+        if !impact.refusal.is_empty() {
+            text += &format!("the removal would be refused: {}\n", impact.refusal);
+        }
+        return output.print(&impact_json(&impact), |_| text);
     }
     if !earlier.is_empty() {
         plan::check_whole_region(&name, &impact, force)?;
@@ -101,7 +103,7 @@ pub(crate) async fn leave(options: Leave) -> Result<(), Failure> {
         "{name} removed from the cluster at revision {}; its {nodes} can be stopped\n",
         units::thousands(revision)
     );
-    output.print(&DecommissionReport { revision, ..impact }, |_| text)
+    output.print(&impact_json(&impact).with("revision", revision), |_| text)
 }
 
 async fn cancel_leave(endpoints: &Endpoints, scope: &Scope, output: Output) -> Result<(), Failure> {
@@ -121,7 +123,7 @@ struct Removal<'a> {
 
 impl Removal<'_> {
     /// Removes the `earlier` members, and then the rest of `scope`. Returns the revision of the last removal.
-    async fn run(&self, earlier: &[Scope], scope: &Scope, impact: &DecommissionReport) -> Result<u64, Failure> {
+    async fn run(&self, earlier: &[Scope], scope: &Scope, impact: &LeaveResponse) -> Result<u64, Failure> {
         let stopped_after = |removed: &[Scope], mut failure: Failure| {
             if !removed.is_empty() {
                 let names = removed.iter().map(Scope::name).collect::<Vec<_>>().join(", ");
@@ -131,7 +133,7 @@ impl Removal<'_> {
         };
         for (position, member) in earlier.iter().enumerate() {
             // The preview says nothing about this step, because the member's siblings still hold its blobs.
-            let removed = self.decommission(member, &DecommissionReport::default()).await;
+            let removed = self.decommission(member, &LeaveResponse::default()).await;
             let revision = removed.map_err(|failure| stopped_after(&earlier[..position], failure))?;
             if !self.is_quiet {
                 outln!("{member} removed at revision {}", units::thousands(revision));
@@ -141,7 +143,7 @@ impl Removal<'_> {
     }
 
     /// Removes one member, and waits until its node may stop.
-    async fn decommission(&self, scope: &Scope, impact: &DecommissionReport) -> Result<u64, Failure> {
+    async fn decommission(&self, scope: &Scope, impact: &LeaveResponse) -> Result<u64, Failure> {
         let is_interactive = Progress::stderr().is_visible();
         let mut status = send_leave(self.endpoints, leave_request(scope, self.force)).await?;
         let mut last_reported = None;
@@ -168,10 +170,10 @@ async fn leave_warnings(endpoints: &Endpoints, cluster: &Cluster, scope: &Scope)
         return Ok(Vec::from_iter(backups));
     }
     let policies = fetch_policies(endpoints, None).await?.policies;
-    let affected = policies.iter().filter(|policy| policy.placement.iter().any(|region| region == leaving));
+    let affected = policies.iter().filter(|policy| policy.regions.iter().any(|region| region == leaving));
     let warning = |policy: &Policy| {
         let stays = |region: &&str| *region != leaving && cluster.region(region).is_some();
-        let remaining: Vec<&str> = policy.placement.iter().map(String::as_str).filter(stays).collect();
+        let remaining: Vec<&str> = policy.regions.iter().map(String::as_str).filter(stays).collect();
         let replicas = match remaining[..] {
             [] => "no region to store it".to_owned(),
             [only] => format!("only one replica, in {only}"),
@@ -220,7 +222,7 @@ async fn with_progress<T>(
 }
 
 /// Describes what the decommission is waiting for.
-fn describe_stage(name: &str, vote_needed: bool, impact: &DecommissionReport) -> String {
+fn describe_stage(name: &str, vote_needed: bool, impact: &LeaveResponse) -> String {
     if vote_needed {
         format!("{name} is removed, but keep its node running: the cluster still needs its vote for quorum")
     } else if impact.last_copies > 0 {
@@ -231,10 +233,10 @@ fn describe_stage(name: &str, vote_needed: bool, impact: &DecommissionReport) ->
     }
 }
 
-fn describe_impact(scope: &Scope, impact: &DecommissionReport, force: bool) -> String {
+fn describe_impact(scope: &Scope, impact: &LeaveResponse, force: bool) -> String {
     let name = scope.to_string();
     let kind = scope.kind();
-    let DecommissionReport { copies: replicas, bytes, last_copies, last_copy_bytes, .. } = impact;
+    let LeaveResponse { copies: replicas, bytes, last_copies, last_copy_bytes, .. } = impact;
     let total = format!("{} ({})", units::count(*replicas, "blob"), units::bytes(*bytes));
     if *replicas == 0 {
         return format!("{name} holds no blobs");
@@ -254,9 +256,9 @@ fn describe_impact(scope: &Scope, impact: &DecommissionReport, force: bool) -> S
     )
 }
 
-fn example_lines(impact: &DecommissionReport) -> Vec<String> {
+fn example_lines(impact: &LeaveResponse) -> Vec<String> {
     let mut lines: Vec<String> =
-        impact.examples.iter().map(|(digest, bytes)| format!("{digest:.19}…  {:>9}", units::bytes(*bytes))).collect();
+        impact.examples.iter().map(|blob| format!("{:.19}…  {:>9}", blob.digest, units::bytes(blob.bytes))).collect();
     let listed = impact.examples.len() as u64;
     if impact.last_copies > listed {
         lines.push(format!("and {} more", units::thousands(impact.last_copies - listed)));
@@ -266,7 +268,7 @@ fn example_lines(impact: &DecommissionReport) -> Vec<String> {
 }
 
 /// Lists the repositories whose images would break if the sole replicas were lost.
-fn affected_repositories(impact: &DecommissionReport) -> Option<String> {
+fn affected_repositories(impact: &LeaveResponse) -> Option<String> {
     let names = impact.repositories.join(", ");
     let unlisted = impact.repositories_total.saturating_sub(impact.repositories.len() as u64);
     match (names.is_empty(), unlisted) {
@@ -277,7 +279,7 @@ fn affected_repositories(impact: &DecommissionReport) -> Option<String> {
 }
 
 /// Prompts for confirmation on a terminal. Scripts must pass `--yes`.
-fn confirm(scope: &Scope, impact: &DecommissionReport, force: bool) -> Result<(), Failure> {
+fn confirm(scope: &Scope, impact: &LeaveResponse, force: bool) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         let message = format!("permanently removing {scope} requires confirmation, but stdin is not a terminal");
         return Err(Failure::usage(message, "add --yes").with_details(vec![describe_impact(scope, impact, force)]));
@@ -289,39 +291,43 @@ fn confirm(scope: &Scope, impact: &DecommissionReport, force: bool) -> Result<()
 
 #[cfg(test)]
 mod tests {
-    use proto::admin::{LastCopy, LeaveResponse};
+    use proto::admin::LastCopy;
 
+    use super::rpc::merge_page;
     use super::*;
     use crate::commands::members::tests::scope;
 
-    fn test_impact(last_copies: u64) -> DecommissionReport {
-        DecommissionReport {
+    fn test_impact(last_copies: u64) -> LeaveResponse {
+        LeaveResponse {
             revision: 9,
             copies: 5,
             bytes: 3_000_000_000,
             last_copies,
             last_copy_bytes: 1_213_002_000,
-            examples: vec![("sha256:3f0011223344556677".to_owned(), 812_000_000)],
+            examples: vec![LastCopy { digest: "sha256:3f0011223344556677".to_owned(), bytes: 812_000_000 }],
             repositories: vec!["team/api".to_owned(), "team/web".to_owned()],
             repositories_total: 1236,
-            ..DecommissionReport::default()
+            ..LeaveResponse::default()
         }
     }
 
     #[test]
     fn scan_pages_are_merged() {
         let mut total = test_impact(3);
-        total.merge_page(LeaveResponse {
-            revision: 10,
-            copies: 5,
-            last_copies: 2,
-            examples: vec![LastCopy { digest: "sha256:aa".to_owned(), bytes: 900_000_000 }],
-            repositories_total: 1236,
-            ..LeaveResponse::default()
-        });
+        merge_page(
+            &mut total,
+            LeaveResponse {
+                revision: 10,
+                copies: 5,
+                last_copies: 2,
+                examples: vec![LastCopy { digest: "sha256:aa".to_owned(), bytes: 900_000_000 }],
+                repositories_total: 1236,
+                ..LeaveResponse::default()
+            },
+        );
         assert_eq!((total.copies, total.last_copies, total.repositories_total, total.revision), (10, 5, 2472, 10));
         assert_eq!(total.examples.len(), 2);
-        assert_eq!(total.examples[0], ("sha256:aa".to_owned(), 900_000_000));
+        assert_eq!(total.examples[0], LastCopy { digest: "sha256:aa".to_owned(), bytes: 900_000_000 });
         assert_eq!(
             scan_progress("tokyo", 1_200_000),
             "scanning tokyo for blobs stored nowhere else: 1,200,000 blobs checked"
@@ -347,7 +353,7 @@ used by team/api, team/web and 1,234 more";
     fn lists_affected_repositories_if_any() {
         let render = |repositories_total, names: &[&str]| {
             let repositories = names.iter().map(|&name| name.to_owned()).collect();
-            affected_repositories(&DecommissionReport { repositories, repositories_total, ..test_impact(3) })
+            affected_repositories(&LeaveResponse { repositories, repositories_total, ..test_impact(3) })
         };
         assert_eq!(render(0, &[]), None);
         assert_eq!(render(1, &["team/api"]).as_deref(), Some("used by team/api"));
@@ -362,7 +368,7 @@ used by team/api, team/web and 1,234 more";
 
     #[test]
     fn dry_run_promises_no_fetch_without_a_target() {
-        let text = describe_impact(&scope("tokyo", None), &DecommissionReport { stranded: 3, ..test_impact(3) }, false);
+        let text = describe_impact(&scope("tokyo", None), &LeaveResponse { stranded: 3, ..test_impact(3) }, false);
         assert!(text.contains("tokyo cannot leave") && !text.contains("fetch first"), "{text}");
     }
 
@@ -374,10 +380,10 @@ used by team/api, team/web and 1,234 more";
 
     #[test]
     fn refusal_of_the_first_page_is_kept() {
-        let mut total = DecommissionReport::default();
-        total.merge_page(LeaveResponse { refusal: "no quorum".to_owned(), ..LeaveResponse::default() });
-        total.merge_page(LeaveResponse::default());
-        assert_eq!(total.refusal.as_deref(), Some("no quorum"));
+        let mut total = LeaveResponse::default();
+        merge_page(&mut total, LeaveResponse { refusal: "no quorum".to_owned(), ..LeaveResponse::default() });
+        merge_page(&mut total, LeaveResponse::default());
+        assert_eq!(total.refusal, "no quorum");
     }
 
     #[test]

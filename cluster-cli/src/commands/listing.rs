@@ -18,7 +18,7 @@ pub(crate) const QUERY: CallOptions = CallOptions { deadline: std::time::Duratio
 const PAGE_ITEMS: u32 = 500;
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct ListOptions {
+pub(crate) struct ListOptions {
     /// Maximum number of entries to show. Default: all
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,

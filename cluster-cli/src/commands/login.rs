@@ -6,18 +6,18 @@ mod oidc_device_flow;
 use clap::Args;
 use domain::token::OidcLoginToken;
 use domain::{Token, TokenKind};
-use proto::admin::{Believed as WireMembership, EnrolRequest, EnrolResponse};
-use serde::Serialize;
+use proto::admin::{EnrolRequest, EnrolResponse};
+use serde_json::json;
 use tls::{PeerTrust, sign_token_proof};
 use tonic::Status;
 
 use self::account::AccountOptions;
 use self::oidc_device_flow::fetch_id_token;
 use crate::client::membership::{apply_report, save_and_select_cluster};
-use crate::client::operators::operator_overview;
 use crate::client::registry::{is_url, registry_url};
 use crate::client::{connect, endpoint_failure, failure_from_status};
 use crate::cluster::short_cluster_id;
+use crate::commands::token::fetch_trust;
 use crate::output::{outln, print_json, units};
 use crate::value_parsers::host_port;
 use crate::{Client, CommonArgs, ConfigDirectory, Failure, Output, WRITE};
@@ -61,21 +61,13 @@ fn login_token(text: &str) -> Result<LoginMethod, String> {
     Token::parse(TokenKind::Login, text).map(LoginMethod::EnrollmentToken).map_err(|error| error.to_string())
 }
 
-/// The JSON output of `whoami`.
-#[derive(Serialize)]
-struct WhoamiOutput {
-    name: String,
-    role: String,
-    key: String,
-}
-
 pub(crate) async fn whoami(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     if endpoints.is_registry() {
         let identity = endpoints.get("/whoami").await?;
         return output.print(&identity, |_| account::describe(&identity) + "\n");
     }
     let key = ConfigDirectory::find()?.load_or_create_key()?.id().to_string();
-    let trust = operator_overview(&endpoints).await?;
+    let trust = fetch_trust(&endpoints).await?;
     let operator = trust.operators.into_iter().find(|operator| operator.key == key);
     let (name, role) = match operator {
         Some(operator) => (operator.name, operator.role),
@@ -83,7 +75,7 @@ pub(crate) async fn whoami(CommonArgs { endpoints, output }: CommonArgs) -> Resu
         None => ("anybody".to_owned(), "own".to_owned()),
     };
     let text = format!("{name} (role: {role})\n");
-    output.print(&WhoamiOutput { name, role, key }, |_| text)
+    output.print(&json!({ "name": name, "role": role, "key": key }), |_| text)
 }
 
 pub(crate) async fn login(Login { address, token, account, output }: Login) -> Result<(), Failure> {
@@ -100,10 +92,10 @@ pub(crate) async fn login(Login { address, token, account, output }: Login) -> R
         Some(LoginMethod::Oidc(login_token)) => log_in_with_oidc(&home, &member, &login_token).await?,
         None => renew_oidc_login(&home, &member).await?,
     };
+    let EnrolResponse { name, role, cluster, left_ms, .. } = session;
     if output.json {
-        return print_json(&session);
+        return print_json(&json!({ "name": name, "role": role, "cluster": cluster, "left_ms": left_ms }));
     }
-    let LoginResult { name, role, cluster, left_ms } = session;
     let remaining = left_ms.map_or(String::new(), |ms| format!("; the session expires in {}", units::duration_ms(ms)));
     outln!("logged in as {name} to cluster {} (role: {role}){remaining}", short_cluster_id(&cluster));
     outln!("commands without --endpoint now use this cluster");
@@ -111,17 +103,8 @@ pub(crate) async fn login(Login { address, token, account, output }: Login) -> R
     Ok(())
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct LoginResult {
-    name: String,
-    role: String,
-    cluster: String,
-    /// Time until the login expires. `None` if it never expires.
-    left_ms: Option<u64>,
-}
-
 /// Enrolls this user's key with an enrollment token, through any cluster member.
-async fn log_in(home: &ConfigDirectory, member: &str, token: &Token) -> Result<LoginResult, Failure> {
+async fn log_in(home: &ConfigDirectory, member: &str, token: &Token) -> Result<EnrolResponse, Failure> {
     let admin = connect_to_cluster(home, member, PeerTrust::CaFingerprint(token.ca_key_id)).await?;
     // Send a proof of possession instead of the secret, because the server could be a removed node.
     let token_proof = sign_token_proof(&token.secret, home.load_or_create_key()?.id()).into();
@@ -134,7 +117,7 @@ async fn log_in_with_oidc(
     home: &ConfigDirectory,
     member: &str,
     oidc_login: &OidcLoginToken,
-) -> Result<LoginResult, Failure> {
+) -> Result<EnrolResponse, Failure> {
     let trust_anchors = || PeerTrust::CaFingerprint(oidc_login.ca_key_id);
     // Reject a node of another cluster before the user opens a browser.
     drop(connect_to_cluster(home, member, trust_anchors()).await?);
@@ -156,7 +139,7 @@ fn oidc_enroll_request(
 
 /// Repeats an OIDC login with the saved settings. Identifies the cluster by its stored node keys, because the CA may
 /// have been rotated.
-async fn renew_oidc_login(home: &ConfigDirectory, member: &str) -> Result<LoginResult, Failure> {
+async fn renew_oidc_login(home: &ConfigDirectory, member: &str) -> Result<EnrolResponse, Failure> {
     let connect_failure = |reason: connect::ConnectError| {
         let is_untrusted = matches!(reason, connect::ConnectError::Untrusted);
         let hint = if is_untrusted {
@@ -176,9 +159,9 @@ async fn renew_oidc_login(home: &ConfigDirectory, member: &str) -> Result<LoginR
         reconnected.filter(|reconnected| identity.is_some_and(|identity| identity.cluster == reconnected.cluster));
     let identity =
         identity.ok_or_else(|| connect_failure("the address now belongs to a different cluster".to_owned().into()))?;
-    let (login, membership) = send_enroll(member, &admin, oidc_enroll_request(home, &oidc_login, id_token)?).await?;
+    let mut login = send_enroll(member, &admin, oidc_enroll_request(home, &oidc_login, id_token)?).await?;
     // The server could be a removed node, so check its membership report against the other nodes.
-    apply_report(&identity, membership).await;
+    apply_report(&identity, login.believed.take()).await;
     home.select_cluster(Some(&identity.cluster))?;
     Ok(login)
 }
@@ -205,20 +188,14 @@ async fn enroll(
     member: &str,
     admin: Client,
     request: EnrolRequest,
-) -> Result<LoginResult, Failure> {
-    let (login, membership) = send_enroll(member, &admin, request).await?;
-    save_and_select_cluster(home, &login.cluster, member, membership)?;
+) -> Result<EnrolResponse, Failure> {
+    let mut login = send_enroll(member, &admin, request).await?;
+    save_and_select_cluster(home, &login.cluster, member, login.believed.take())?;
     Ok(login)
 }
 
-async fn send_enroll(
-    member: &str,
-    admin: &Client,
-    request: EnrolRequest,
-) -> Result<(LoginResult, Option<WireMembership>), Failure> {
+async fn send_enroll(member: &str, admin: &Client, request: EnrolRequest) -> Result<EnrolResponse, Failure> {
     let response = tokio::time::timeout(WRITE.deadline, admin.enrol(request)).await;
     let response = response.map_err(|_| endpoint_failure(member, &Status::deadline_exceeded("request timed out")))?;
-    let EnrolResponse { name, role, believed: membership, cluster, left_ms, .. } =
-        response.map_err(|status| failure_from_status(&status))?;
-    Ok((LoginResult { name, role, cluster, left_ms }, membership))
+    response.map_err(|status| failure_from_status(&status))
 }

@@ -38,17 +38,11 @@ pub(crate) enum NamespaceCommand {
         keep_trash: bool,
     },
     /// List namespaces and their admins
-    List(List),
+    List(ListOptions),
     /// Show a namespace's admins, size and settings
     Show(Target),
     /// Remove a namespace with its robots, groups, grants, webhooks and settings. Its images go to the trash
     Remove(Remove),
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct List {
-    #[command(flatten)]
-    options: ListOptions,
 }
 
 #[derive(Args, Debug)]
@@ -97,7 +91,7 @@ pub(crate) async fn run(command: NamespaceCommand) -> Result<(), Failure> {
             let revision = units::thousands(response.revision);
             output.print(&response, |_| format!("created the namespace {} at revision {revision}\n", request.namespace))
         }
-        NamespaceCommand::List(List { options }) => {
+        NamespaceCommand::List(options) => {
             let request = |after, limit| ListNamespacesRequest { after, limit };
             options.print(request, Client::list_namespaces, render_list).await
         }

@@ -2,10 +2,10 @@
 
 use clap::{Args, Subcommand};
 use proto::admin::{ReloadRequest, ReloadResponse};
-use serde::Serialize;
 
 use crate::client::call_node;
 use crate::client::wire::optional_node_id;
+use crate::output::Json;
 use crate::value_parsers::host_port;
 use crate::{Client, Failure, Output};
 
@@ -32,15 +32,13 @@ pub(crate) struct NodeReload {
 
 pub(crate) async fn run(command: NodeCommand) -> Result<(), Failure> {
     let NodeCommand::Reload(NodeReload { node, output }) = command;
-    let ReloadResponse { node, file, adopted, after_restart } =
-        call_node(&node, ReloadRequest {}, Client::reload).await?;
-    let result = ReloadResult { node: optional_node_id(node), file, adopted, after_restart };
-    output.print(&result, |_| describe(&result) + "\n")
+    let result = call_node(&node, ReloadRequest {}, Client::reload).await?;
+    output.print(&Json::of(&result).null_if_default(&["node"]), |_| describe(&result) + "\n")
 }
 
-fn describe(result: &ReloadResult) -> String {
-    let ReloadResult { node, file, adopted: applied, after_restart } = result;
-    let node_label = node.map_or("the node".to_owned(), |node| format!("node {node}"));
+fn describe(result: &ReloadResponse) -> String {
+    let ReloadResponse { node, file, adopted: applied, after_restart } = result;
+    let node_label = optional_node_id(*node).map_or("the node".to_owned(), |node| format!("node {node}"));
     let mut text = match applied.as_slice() {
         [] => format!("{node_label} reloaded {file}; no changes applied"),
         applied => format!("{node_label} reloaded {file}; applied: {}", applied.join(", ")),
@@ -49,16 +47,6 @@ fn describe(result: &ReloadResult) -> String {
         text.push_str(&format!("\nrestart required for: {}", after_restart.join(", ")));
     }
     text
-}
-
-/// Result of a configuration reload. Settings are named `section.key`.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct ReloadResult {
-    /// `None` if the node has not joined a cluster.
-    node: Option<u64>,
-    file: String,
-    adopted: Vec<String>,
-    after_restart: Vec<String>,
 }
 
 #[cfg(test)]
@@ -71,7 +59,7 @@ mod tests {
         let render = |applied: &[&str], after_restart: &[&str]| {
             let to_strings = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect();
             let (applied, after_restart) = (to_strings(applied), to_strings(after_restart));
-            describe(&ReloadResult { node: Some(2), file: "node.toml".to_owned(), adopted: applied, after_restart })
+            describe(&ReloadResponse { node: 2, file: "node.toml".to_owned(), adopted: applied, after_restart })
         };
         assert_eq!(
             render(&["log.level"], &["http.listen", "raft.profile"]),

@@ -8,14 +8,13 @@ use credentials::Federation;
 use domain::token::OidcLoginToken;
 use domain::{KeyId, Role};
 use itertools::Itertools as _;
-use proto::admin::{AppointRequest, Appointment, Operator, RemoveOperatorRequest, UninviteRequest};
-use serde::Serialize;
+use proto::admin::{AppointRequest, Appointment, Operator, RemoveOperatorRequest, ShowTrustResponse, UninviteRequest};
+use serde_json::json;
 use tls::token_id_from_secret;
 
-use crate::client::operators::{OperatorOverview, operator_overview};
-use crate::commands::token::{TokenOutput, issue_token, new_secret, parse_ca_key_id, short_id};
+use crate::commands::token::{fetch_trust, issue_token, new_secret, parse_ca_key_id, short_id};
 use crate::failure::describe_io_error;
-use crate::output::{self, errln, out, outln, print_json, table, units};
+use crate::output::{Json, errln, outln, print_json, table, units};
 use crate::value_parsers::{claim, duration_ms};
 use crate::{Client, CommonArgs, Endpoints, Exit, Failure, Output, WRITE};
 
@@ -54,9 +53,7 @@ pub(crate) struct OperatorInvite {
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration_ms)]
     ttl: u64,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -86,9 +83,7 @@ pub(crate) struct OperatorBind {
     #[arg(long = "claim", value_name = "NAME=VALUE", required = true, value_parser = claim)]
     claims: Vec<(String, String)>,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -134,11 +129,12 @@ pub(crate) async fn run(command: OperatorCommand) -> Result<(), Failure> {
     }
 }
 
-async fn invite_operator(OperatorInvite { name, role, ttl, endpoints, output }: OperatorInvite) -> Result<(), Failure> {
-    let (token, member) = issue_token(&endpoints, Some((&name, role)), "", Duration::from_millis(ttl), None).await?;
+async fn invite_operator(OperatorInvite { name, role, ttl, common }: OperatorInvite) -> Result<(), Failure> {
+    let operator = Some((name.as_str(), role));
+    let (token, member) = issue_token(&common.endpoints, operator, "", Duration::from_millis(ttl), None).await?;
     let token = token.reveal();
-    if output.json {
-        return print_json(&TokenOutput { token, ttl_ms: ttl });
+    if common.output.json {
+        return print_json(&json!({ "token": token, "ttl_ms": ttl }));
     }
     outln!("{token}");
     errln!("enrollment token for {name}: single use, expires in {}", units::duration_ms(ttl));
@@ -154,11 +150,12 @@ pub(crate) async fn recover_admin(options: RecoverAdmin) -> Result<(), Failure> 
         Failure::usage(message, "run this command on the host of a running node, as the node's user or as root")
     })?;
     let endpoints = Endpoints::new(vec![format!("unix:{}", socket.display())]);
-    invite_operator(OperatorInvite { name, role: Role::Own, ttl: TTL_MS, endpoints, output }).await
+    let common = CommonArgs { endpoints, output };
+    invite_operator(OperatorInvite { name, role: Role::Own, ttl: TTL_MS, common }).await
 }
 
 async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Failure> {
-    let OperatorBind { name, role, issuer, client_id: client, claims, endpoints, output } = options;
+    let OperatorBind { name, role, issuer, client_id: client, claims, common } = options;
     let login = Federation { issuer, audience: client.clone(), claims: claims.into_iter().collect() };
     let secret = new_secret()?;
     let mut login_token =
@@ -171,10 +168,11 @@ async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Failure> {
     // At login, the operator needs `secret` as well as the OIDC identity.
     let pass = token_id_from_secret(&secret).as_bytes().to_vec().into();
     let request = AppointRequest { name: login_token.name.clone(), role: role.to_string(), kept: login.encode(), pass };
-    login_token.ca_key_id = parse_ca_key_id(&endpoints.call(WRITE, &request, Client::appoint).await?.authority)?;
+    let response = common.endpoints.call(WRITE, &request, Client::appoint).await?;
+    login_token.ca_key_id = parse_ca_key_id(&response.authority)?;
     let token = login_token.reveal();
-    if output.json {
-        return print_json(&serde_json::json!({ "token": token }));
+    if common.output.json {
+        return print_json(&json!({ "token": token }));
     }
     outln!("{token}");
     errln!(
@@ -187,16 +185,12 @@ async fn bind_oidc_operator(options: OperatorBind) -> Result<(), Failure> {
 }
 
 async fn list_operators(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
-    let trust = operator_overview(&endpoints).await?;
-    if output.json {
-        let oidc_bindings = trust.appointed.iter().map(OperatorOutput::Oidc);
-        return print_json(&trust.operators.iter().map(OperatorOutput::Key).chain(oidc_bindings).collect::<Vec<_>>());
-    }
-    out!("{}", operators_table(&trust, output::should_use_colour()));
-    Ok(())
+    let trust = fetch_trust(&endpoints).await?;
+    let entries = trust.operators.iter().map(Json::of).chain(trust.appointments.iter().map(Json::of));
+    output.print(&entries.collect_vec(), |colour| operators_table(&trust, colour))
 }
 
-fn operators_table(trust: &OperatorOverview, colour: bool) -> String {
+fn operators_table(trust: &ShowTrustResponse, colour: bool) -> String {
     if !trust.has_certificates {
         return "this cluster has no certificates (mTLS is off): \
                 any client that can reach a peer port has full control\n"
@@ -206,24 +200,13 @@ fn operators_table(trust: &OperatorOverview, colour: bool) -> String {
         let (since, remaining) = (units::timestamp(*at_ms), left_ms.map(units::duration_ms).unwrap_or_default());
         vec![name.into(), role.into(), short_id(key).into(), since.into(), remaining.into(), by.into()]
     };
-    let mut text = table::render(
-        &["NAME", "ROLE", "KEY", "SINCE", "EXPIRES IN", "ADDED BY"],
-        trust.operators.iter().map(row),
-        colour,
-    );
-    if !trust.appointed.is_empty() {
-        let row = |operator: &Appointment| {
-            let Appointment { name, role, issuer, at_ms, by } = operator.clone();
-            vec![name.into(), role.into(), issuer.into(), units::timestamp(at_ms).into(), by.into()]
-        };
-        text.push('\n');
-        text.push_str(&table::render(
-            &["NAME", "ROLE", "ISSUER URL", "SINCE", "ADDED BY"],
-            trust.appointed.iter().map(row),
-            colour,
-        ));
-    }
-    text
+    let binding_row = |Appointment { name, role, issuer, at_ms, by }: &Appointment| {
+        vec![name.into(), role.into(), issuer.into(), units::timestamp(*at_ms).into(), by.into()]
+    };
+    let heading = ["NAME", "ROLE", "KEY", "SINCE", "EXPIRES IN", "ADDED BY"];
+    let binding_heading = ["NAME", "ROLE", "ISSUER URL", "SINCE", "ADDED BY"];
+    table::render(&heading, trust.operators.iter().map(row), colour)
+        + &table::section(&binding_heading, trust.appointments.iter().map(binding_row), colour)
 }
 
 async fn remove_operator(OperatorRemove { name, endpoints }: OperatorRemove) -> Result<(), Failure> {
@@ -233,8 +216,7 @@ async fn remove_operator(OperatorRemove { name, endpoints }: OperatorRemove) -> 
         result => result?.revision,
     };
     outln!("operator {name} removed at revision {}", units::thousands(revision));
-    let remaining =
-        operator_overview(&endpoints).await.map(|trust| operators_added_by(&trust, &name)).unwrap_or_default();
+    let remaining = fetch_trust(&endpoints).await.map(|trust| operators_added_by(&trust, &name)).unwrap_or_default();
     if !remaining.is_empty() {
         errln!(
             "operators added by {name} still have access: {}; to remove them: cluster-cli operator remove NAME",
@@ -246,9 +228,9 @@ async fn remove_operator(OperatorRemove { name, endpoints }: OperatorRemove) -> 
 
 /// Revokes the tokens of an operator who was invited but has not enrolled. Fails with `refusal` for any other name.
 async fn revoke_invitations(endpoints: &Endpoints, name: &str, refusal: Failure) -> Result<(), Failure> {
-    let OperatorOverview { operators, appointed, mut invitations, .. } = operator_overview(endpoints).await?;
-    invitations.retain(|token| token.role.is_some() && token.name.as_deref() == Some(name));
-    let is_operator = operators.iter().any(|key| key.name == name) || appointed.iter().any(|oidc| oidc.name == name);
+    let ShowTrustResponse { operators, appointments, mut invitations, .. } = fetch_trust(endpoints).await?;
+    invitations.retain(|token| !token.role.is_empty() && !token.name.is_empty() && token.name == name);
+    let is_operator = operators.iter().any(|key| key.name == name) || appointments.iter().any(|oidc| oidc.name == name);
     if is_operator || invitations.is_empty() {
         return Err(refusal);
     }
@@ -259,18 +241,10 @@ async fn revoke_invitations(endpoints: &Endpoints, name: &str, refusal: Failure)
     Ok(())
 }
 
-/// One entry in the JSON output of `operator list`.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum OperatorOutput<'a> {
-    Key(&'a Operator),
-    Oidc(&'a Appointment),
-}
-
 /// Returns the names and roles of the operators that `by` added.
-fn operators_added_by(trust: &OperatorOverview, by: &str) -> Vec<String> {
+fn operators_added_by(trust: &ShowTrustResponse, by: &str) -> Vec<String> {
     let keys = trust.operators.iter().map(|operator| (&operator.name, &operator.role, &operator.by));
-    let all = keys.chain(trust.appointed.iter().map(|operator| (&operator.name, &operator.role, &operator.by)));
+    let all = keys.chain(trust.appointments.iter().map(|operator| (&operator.name, &operator.role, &operator.by)));
     let added = all.filter(|(_, _, added_by)| *added_by == by);
     added.map(|(name, role, _)| format!("{name} ({role})")).sorted().dedup().collect()
 }
@@ -278,19 +252,20 @@ fn operators_added_by(trust: &OperatorOverview, by: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
 
+    use proto::admin::Invitation;
+
     use super::*;
-    use crate::client::operators::PendingToken;
     use crate::commands::token::tokens_table;
 
     #[test]
     fn renders_token_and_operator_tables() {
-        let token = |role: Option<&str>, name: Option<&str>| PendingToken {
+        let token = |role: Option<&str>, name: Option<&str>| Invitation {
             id: "0123456789abcdef".to_owned(),
-            role: role.map(str::to_owned),
-            name: name.map(str::to_owned),
+            role: role.unwrap_or_default().to_owned(),
+            name: name.unwrap_or_default().to_owned(),
             left_ms: 3_000_000,
             by: "ada".to_owned(),
-            uses_left: None,
+            uses_left: 0,
         };
         let operator = Operator {
             name: "ada".to_owned(),
@@ -308,11 +283,12 @@ mod tests {
             by: "ada".to_owned(),
         };
         let tokens = vec![token(None, None), token(None, Some("tokyo")), token(Some("view"), Some("bob"))];
-        let mut trust = OperatorOverview {
+        let mut trust = ShowTrustResponse {
             has_certificates: true,
             operators: vec![operator],
-            appointed: vec![binding],
+            appointments: vec![binding],
             invitations: tokens,
+            believed: None,
         };
         let expected = "  \
   ID            FOR              EXPIRES IN  CREATED BY

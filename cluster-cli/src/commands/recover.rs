@@ -14,7 +14,7 @@ use crate::client::connect::is_untrusted;
 use crate::client::{endpoint_failure, request_node_status};
 use crate::cluster::Node;
 use crate::output::{Cell, table, units};
-use crate::{Endpoints, Failure, Output};
+use crate::{CommonArgs, Failure};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -40,9 +40,7 @@ pub(crate) struct Recover {
     #[arg(long, requires = "confirm")]
     yes: bool,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 /// The surviving nodes, sorted with the most recent log first.
@@ -53,7 +51,8 @@ struct SurvivorReport {
     silent: Vec<String>,
 }
 
-pub(crate) async fn recover(Recover { confirm, dry_run, yes, endpoints, output }: Recover) -> Result<(), Failure> {
+pub(crate) async fn recover(Recover { confirm, dry_run, yes, common }: Recover) -> Result<(), Failure> {
+    let CommonArgs { endpoints, output } = common;
     if confirm {
         return confirm::run(&endpoints, output, dry_run, yes).await;
     }

@@ -1,26 +1,14 @@
 //! `regions`: lists the cluster's regions and their members.
 
 use itertools::Itertools as _;
-use serde::Serialize;
+use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Member, MemberEntry, Region, RegionState};
+use crate::cluster::{Cluster, Member, MemberEntry, Region};
 use crate::commands::account;
 use crate::commands::status::regions::Row;
 use crate::output::units::DASH;
-use crate::output::{self, Cell, out, print_json, table};
+use crate::output::{Cell, table};
 use crate::{CommonArgs, Failure};
-
-#[derive(Serialize)]
-struct RegionOutput<'a> {
-    id: u32,
-    name: &'a str,
-    state: RegionState,
-    cordoned: bool,
-    up: bool,
-    registry_url: &'a str,
-    nodes: Vec<u64>,
-    members: Vec<&'a str>,
-}
 
 pub(crate) async fn regions(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     if endpoints.lacks_role().await? {
@@ -29,23 +17,20 @@ pub(crate) async fn regions(CommonArgs { endpoints, output }: CommonArgs) -> Res
             .print_each(account::items(&status["regions"]), |colour| account::render_regions(&status, colour));
     }
     let cluster = endpoints.cluster().await?;
-    if output.json {
-        let line = |region: &'_ Region| -> Result<(), Failure> {
-            print_json(&RegionOutput {
-                id: region.id,
-                name: &region.name,
-                state: region.state,
-                cordoned: region.cordoned,
-                up: region.node().is_some(),
-                registry_url: &region.registry_url,
-                nodes: region.nodes.iter().map(|member| member.node).collect(),
-                members: region.members().map(|entry| entry.name).collect(),
-            })
-        };
-        return cluster.regions.iter().try_for_each(line);
-    }
-    out!("{}", regions_table(&cluster, output::should_use_colour()));
-    Ok(())
+    output.print_each(cluster.regions.iter().map(region_json), |colour| regions_table(&cluster, colour))
+}
+
+fn region_json(region: &Region) -> Value {
+    json!({
+        "id": region.id,
+        "name": region.name,
+        "state": region.state,
+        "cordoned": region.cordoned,
+        "up": region.node().is_some(),
+        "registry_url": region.registry_url,
+        "nodes": region.nodes.iter().map(|member| member.node).collect_vec(),
+        "members": region.members().map(|entry| entry.name).collect_vec(),
+    })
 }
 
 fn regions_table(cluster: &Cluster, colour: bool) -> String {

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use credentials::{Federation, new_robot_secret};
 use domain::role::team_name;
 use proto::admin::{Groups, Principal, SetPrincipalRequest};
-use serde::Serialize;
+use serde_json::json;
 
 use crate::client::dry_run;
 use crate::commands::access::rpc::{find_account, set_principal};
@@ -89,23 +89,6 @@ pub(crate) async fn run(command: RobotCommand) -> Result<(), Failure> {
     }
 }
 
-/// JSON output for a robot that logs in with a secret.
-#[derive(Serialize)]
-struct RobotSecretOutput {
-    name: String,
-    secret: String,
-    ttl_ms: u64,
-}
-
-/// JSON output for a robot that logs in with OIDC tokens.
-#[derive(Serialize)]
-struct OidcRobotOutput {
-    name: String,
-    issuer: String,
-    audience: String,
-    ttl_ms: u64,
-}
-
 /// Warns when renewing without `--ttl` extends a robot's lifetime, because the robot may be meant to be short-lived.
 fn warn_if_ttl_extended(Principal { name, left_ms, .. }: &Principal) {
     const TOLERANCE_MS: u64 = 86_400_000;
@@ -157,7 +140,7 @@ async fn set_robot_credential(options: RobotSecret, is_new: bool, overlap_ms: u6
         let Federation { issuer, audience, .. } = login;
         let audience = if audience.is_empty() { service } else { audience };
         if output.json {
-            return print_json(&OidcRobotOutput { name, issuer, audience, ttl_ms: ttl });
+            return print_json(&json!({ "name": name, "issuer": issuer, "audience": audience, "ttl_ms": ttl }));
         }
         outln!("{name} can log in with OIDC tokens from {issuer} for {}", units::duration_ms(ttl));
         outln!("the required token audience is {audience}");
@@ -169,7 +152,7 @@ async fn set_robot_credential(options: RobotSecret, is_new: bool, overlap_ms: u6
     let (secret, credential) = new_robot_secret();
     set_principal(&endpoints, &SetPrincipalRequest { kept: credential, ..request }).await?;
     if output.json {
-        return print_json(&RobotSecretOutput { name, secret, ttl_ms: ttl });
+        return print_json(&json!({ "name": name, "secret": secret, "ttl_ms": ttl }));
     }
     outln!("{secret}");
     errln!("this secret for {name} expires in {}; save it now, because it is not shown again", units::duration_ms(ttl));

@@ -29,9 +29,16 @@ pub(crate) enum SignerCommand {
     #[command(after_help = ADD_HELP)]
     Create(SignerAdd),
     /// List the signers, and the gates that name them
-    List(SignerList),
+    List(ListOptions),
     /// Remove a signer. Its signatures stop counting immediately, in every region
-    Remove(SignerRemove),
+    Remove {
+        /// The signer's name
+        name: String,
+        #[command(flatten)]
+        review: Review,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -61,30 +68,14 @@ pub(crate) struct SignerAdd {
     common: CommonArgs,
 }
 
-#[derive(Args, Clone, Debug)]
-pub(crate) struct SignerList {
-    #[command(flatten)]
-    list: ListOptions,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(crate) struct SignerRemove {
-    /// The signer's name
-    name: String,
-    #[command(flatten)]
-    review: Review,
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
 pub(crate) async fn run(command: SignerCommand) -> Result<(), Failure> {
     match command {
         SignerCommand::Create(options) => add(options).await,
-        SignerCommand::List(SignerList { list }) => {
+        SignerCommand::List(list) => {
             let request = |after, limit| ListSignersRequest { after, limit, with_trust: false };
             list.print(request, Client::list_signers, render_list).await
         }
-        SignerCommand::Remove(SignerRemove { name, review, common }) => {
+        SignerCommand::Remove { name, review, common } => {
             change(SetSignerRequest { name, remove: true, ..SetSignerRequest::default() }, review, common).await
         }
     }

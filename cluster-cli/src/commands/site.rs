@@ -13,7 +13,16 @@ pub(crate) enum SiteCommand {
     /// List edge sites with their lag
     List(SiteList),
     /// Remove a retired site from the list. It keeps its access, and appears again if it still polls
-    Remove(SiteRemove),
+    Remove {
+        /// Site name
+        #[arg(value_parser = parse_site_name)]
+        name: String,
+        /// The site's account. Needed if several accounts have a site of that name
+        #[arg(long, value_name = "ACCOUNT")]
+        account: Option<String>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -35,30 +44,14 @@ pub(crate) struct SiteList {
     list: ListOptions,
 }
 
-#[derive(Args, Clone, Debug)]
-pub(crate) struct SiteRemove {
-    /// Site name
-    #[arg(value_parser = parse_site_name)]
-    name: String,
-    /// The site's account. Needed if several accounts have a site of that name
-    #[arg(long, value_name = "ACCOUNT")]
-    account: Option<String>,
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
 pub(crate) async fn run(command: SiteCommand) -> Result<(), Failure> {
     match command {
         SiteCommand::List(SiteList { behind, filter, list }) => {
             let q = filter.unwrap_or_default();
-            list.print(
-                |after, limit| ListSitesRequest { q: q.clone(), behind, after, limit },
-                Client::list_sites,
-                render,
-            )
-            .await
+            let request = |after, limit| ListSitesRequest { q: q.clone(), behind, after, limit };
+            list.print(request, Client::list_sites, render).await
         }
-        SiteCommand::Remove(SiteRemove { name, account, common }) => {
+        SiteCommand::Remove { name, account, common } => {
             let request = RemoveSiteRequest { name, account: account.unwrap_or_default() };
             let removed = common.endpoints.call(WRITE, &request, Client::remove_site).await?;
             let revision = units::thousands(removed.revision);

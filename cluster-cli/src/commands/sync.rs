@@ -5,12 +5,10 @@ use std::time::Duration;
 use clap::Args;
 use health::cluster::member_name;
 use proto::admin::{ComparisonRequest, ComparisonResponse, RegionCompared, SyncRequest, SyncResponse};
-use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::client::call_node;
-use crate::cluster::ScrubProgress;
-use crate::output::{self, Cell, Style, out, outln, print_json, table, units};
+use crate::output::{self, Cell, Json, Style, out, outln, print_json, table, units};
 use crate::value_parsers::host_port;
 use crate::{Client, Failure, Output, Progress};
 
@@ -42,26 +40,16 @@ pub(crate) struct SyncNode {
     output: Output,
 }
 
-/// The JSON output of `sync`.
-#[derive(Serialize)]
-struct SyncOutput {
-    #[serde(flatten)]
-    started: SyncAck,
-    #[serde(flatten)]
-    comparison: SyncReport,
-}
-
 pub(crate) async fn sync(SyncNode { node, confirm_loss, scrub, output }: SyncNode) -> Result<(), Failure> {
     let request = SyncRequest { confirm_loss, read_again: scrub };
-    let SyncResponse { node: id, region, member, was_asked, number } = call_node(&node, request, Client::sync).await?;
-    let member = member_name(&region, &member).to_owned();
-    let started = SyncAck { node: id, region, member, was_asked, confirmed: confirm_loss, number };
+    let mut started = call_node(&node, request, Client::sync).await?;
+    started.member = member_name(&started.region, &started.member).to_owned();
     if !output.json {
-        outln!("{}", describe_start(&started));
+        outln!("{}", describe_start(&started, confirm_loss));
     }
     let comparison = wait_for_comparison(&node, started.number).await?;
     if output.json {
-        return print_json(&SyncOutput { started, comparison });
+        return print_json(&to_json(&started, confirm_loss, &comparison));
     }
     out!("{}", render_comparison(&comparison, output::should_use_colour()));
     if scrub {
@@ -71,12 +59,15 @@ pub(crate) async fn sync(SyncNode { node, confirm_loss, scrub, output }: SyncNod
 }
 
 /// Waits for a comparison newer than run `number` to finish, and returns its result.
-async fn wait_for_comparison(node: &str, number: u64) -> Result<SyncReport, Failure> {
+async fn wait_for_comparison(node: &str, number: u64) -> Result<ComparisonResponse, Failure> {
     let started = Instant::now();
     let progress = Progress::stderr();
     loop {
-        let comparison = last_sync_report(node).await?;
+        let mut comparison = call_node(node, ComparisonRequest {}, Client::comparison).await?;
         if comparison.number > number {
+            for peer in &mut comparison.regions {
+                peer.member = member_name(&peer.region, &peer.member).to_owned();
+            }
             return Ok(comparison);
         }
         let (seconds, replicas) = (started.elapsed().as_secs(), units::thousands(comparison.held));
@@ -85,8 +76,8 @@ async fn wait_for_comparison(node: &str, number: u64) -> Result<SyncReport, Fail
     }
 }
 
-fn describe_start(started: &SyncAck) -> String {
-    let SyncAck { node, region: _, member, was_asked: needs_confirmation, confirmed, number: _ } = started;
+fn describe_start(started: &SyncResponse, confirmed: bool) -> String {
+    let SyncResponse { node, member, was_asked: needs_confirmation, .. } = started;
     let message = match (confirmed, needs_confirmation) {
         (true, true) => "loss confirmed, re-replicating missing and corrupt blobs from other regions",
         (true, false) => "any number of missing or corrupt blobs found in the next hour will be re-replicated",
@@ -98,8 +89,8 @@ fn describe_start(started: &SyncAck) -> String {
     format!("{member}: node {node} is checking its blob store against the metadata; {message}")
 }
 
-fn render_comparison(comparison: &SyncReport, colour: bool) -> String {
-    let SyncReport { number: _, held, missing, took_ms, confirm_loss, regions, scrub: _ } = comparison;
+fn render_comparison(comparison: &ComparisonResponse, colour: bool) -> String {
+    let ComparisonResponse { number: _, held, missing, took_ms, confirm_loss, regions, scrub: _ } = comparison;
     let missing = match (missing, confirm_loss) {
         (0, _) => "none missing".to_owned(),
         (missing, true) => {
@@ -118,12 +109,12 @@ fn render_comparison(comparison: &SyncReport, colour: bool) -> String {
     page
 }
 
-fn peer_row(peer: &RegionComparison) -> Vec<Cell> {
+fn peer_row(peer: &RegionCompared) -> Vec<Cell> {
     let number =
         |number: u64| Cell::number(if number == 0 { units::DASH.to_owned() } else { units::thousands(number) });
-    if let Some(failed) = &peer.failed {
+    if !peer.failed.is_empty() {
         let unknown = || Cell::number(units::DASH);
-        return vec![peer.member.clone().into(), unknown(), unknown(), Cell::styled(failed.clone(), Style::Warn)];
+        return vec![peer.member.clone().into(), unknown(), unknown(), Cell::styled(&peer.failed, Style::Warn)];
     }
     let parts = [
         (peer.missing, "missing here"),
@@ -150,76 +141,14 @@ fn peer_row(peer: &RegionComparison) -> Vec<Cell> {
     ]
 }
 
-/// A node's acknowledgement that it has started an anti-entropy run.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct SyncAck {
-    node: u64,
-    region: String,
-    member: String,
-    /// Whether the node was waiting for `--confirm-loss`.
-    was_asked: bool,
-    /// Whether this request confirmed the loss.
-    confirmed: bool,
-    /// Number of runs completed before this one.
-    #[serde(skip)]
-    number: u64,
-}
-
-/// Result of an anti-entropy run. `held` and `missing` count blobs.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct SyncReport {
-    #[serde(skip)]
-    number: u64,
-    held: u64,
-    missing: u64,
-    took_ms: u64,
-    confirm_loss: bool,
-    regions: Vec<RegionComparison>,
-    scrub: ScrubProgress,
-}
-
-/// Result of comparing the node's blob store with another member's.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct RegionComparison {
-    region: String,
-    member: String,
-    /// The error, if the comparison failed.
-    failed: Option<String>,
-    only_here: u64,
-    only_there: u64,
-    missing: u64,
-    coming: u64,
-    elsewhere: u64,
-    missing_there: u64,
-    bytes: u64,
-    round_trips: u64,
-    took_ms: u64,
-    age_ms: u64,
-}
-
-/// Returns the result of a node's latest anti-entropy run.
-async fn last_sync_report(endpoint: &str) -> Result<SyncReport, Failure> {
-    let response = call_node(endpoint, ComparisonRequest {}, Client::comparison).await?;
-    let ComparisonResponse { number, held, missing, took_ms, regions, scrub, confirm_loss } = response;
-    let regions = regions.into_iter().map(comparison_from_wire).collect();
-    let scrub = scrub.unwrap_or_default();
-    Ok(SyncReport { number, held, missing, took_ms, confirm_loss, regions, scrub })
-}
-
-fn comparison_from_wire(region: RegionCompared) -> RegionComparison {
-    #[rustfmt::skip]
-    let RegionCompared {
-        region, failed, only_here, only_there, missing, coming, elsewhere, missing_there, bytes, round_trips, took_ms,
-        age_ms, member,
-    } = region;
-    let member = member_name(&region, &member).to_owned();
-    let failed = (!failed.is_empty()).then_some(failed);
-    #[rustfmt::skip]
-    let comparison = RegionComparison {
-        region, failed, only_here, only_there, missing, coming, elsewhere, missing_there, bytes, round_trips, took_ms,
-        age_ms, member,
-    };
-    comparison
+fn to_json(started: &SyncResponse, confirmed: bool, comparison: &ComparisonResponse) -> Json {
+    let peer_json = |peer| Json::of(peer).null_if_default(&["failed"]);
+    Json::of(started)
+        .with("confirmed", confirmed)
+        .flatten(comparison)
+        .omit(&["number"])
+        .with("regions", Vec::from_iter(comparison.regions.iter().map(peer_json)))
+        .with("scrub", comparison.scrub.unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -230,14 +159,14 @@ mod tests {
     #[test]
     fn reports_pending_loss_confirmation() {
         let render = |needs_confirmation, confirmed| {
-            describe_start(&SyncAck {
+            let started = SyncResponse {
                 node: 3,
                 region: "tokyo".to_owned(),
                 member: "tokyo".to_owned(),
                 was_asked: needs_confirmation,
-                confirmed,
                 number: 0,
-            })
+            };
+            describe_start(&started, confirmed)
         };
         assert!(
             render(true, false)
@@ -250,18 +179,18 @@ mod tests {
 
     #[test]
     fn lists_differences_per_region() {
-        let peer = |region: &str, failed: Option<&str>, only_there, missing, coming| RegionComparison {
+        let peer = |region: &str, failed: Option<&str>, only_there, missing, coming| RegionCompared {
             region: region.to_owned(),
             member: region.to_owned(),
-            failed: failed.map(str::to_owned),
+            failed: failed.unwrap_or_default().to_owned(),
             only_there,
             missing,
             coming,
             bytes: 354,
             round_trips: 1,
-            ..RegionComparison::default()
+            ..RegionCompared::default()
         };
-        let comparison = SyncReport {
+        let comparison = ComparisonResponse {
             held: 12_000,
             missing: 500,
             took_ms: 800,
@@ -270,7 +199,7 @@ mod tests {
                 peer("oslo", None, 0, 0, 0),
                 peer("virginia", Some("unreachable"), 0, 0, 0),
             ],
-            ..SyncReport::default()
+            ..ComparisonResponse::default()
         };
         let expected = "
 12,000 replicas: 500 missing (0.8 s)

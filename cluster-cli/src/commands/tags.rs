@@ -5,14 +5,12 @@ mod list;
 
 use clap::{Args, Subcommand};
 use domain::{RepositoryName, Tag};
-use proto::admin::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagMove as WireMove};
-use serde::Serialize;
+use proto::admin::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagMove};
 
 use super::delete;
-use crate::client::wire::non_empty;
-use crate::output::{Cell, Style, table, units};
+use crate::output::{Cell, Json, Style, table, units};
 use crate::value_parsers::{repository_and_tag, tag};
-use crate::{Client, CommonArgs, Endpoints, Failure, Output, READ, WRITE};
+use crate::{Client, CommonArgs, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TagsCommand {
@@ -61,9 +59,7 @@ pub(crate) struct TagsHistory {
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -96,16 +92,12 @@ pub(crate) async fn run(command: TagsCommand) -> Result<(), Failure> {
     }
 }
 
-async fn history(TagsHistory { name, limit, endpoints, output }: TagsHistory) -> Result<(), Failure> {
+async fn history(TagsHistory { name, limit, common }: TagsHistory) -> Result<(), Failure> {
     let (repository, tag) = name.into_parts()?;
     let request = TagHistoryRequest { repository: repository.to_string(), tag: tag.to_string(), limit };
-    let from_wire = |wire| {
-        let WireMove { revision, digest, stored, at_ms, actor, actor_type, region } = wire;
-        TagMove { revision, digest: non_empty(digest), stored, at_ms, actor, actor_type, region }
-    };
-    let response = endpoints.call(READ, &request, Client::tag_history).await?;
-    let moves: Vec<_> = response.moves.into_iter().map(from_wire).collect();
-    output.print_each(&moves, |colour| history_table(&moves, colour))
+    let moves = common.endpoints.call(READ, &request, Client::tag_history).await?.moves;
+    let to_json = |entry| Json::of(entry).null_if_default(&["digest"]);
+    common.output.print_each(moves.iter().map(to_json), |colour| history_table(&moves, colour))
 }
 
 async fn rollback(
@@ -113,39 +105,39 @@ async fn rollback(
 ) -> Result<(), Failure> {
     let (repository, tag) = name.into_parts()?;
     let request = RollbackTagRequest { repository: repository.to_string(), tag: tag.to_string(), to };
-    let RollbackTagResponse { revision, from, to } = if dry_run {
+    let result = if dry_run {
         endpoints.call(super::listing::QUERY, &request, Client::preview_rollback).await?
     } else {
         endpoints.call(WRITE, &request, Client::rollback_tag).await?
     };
-    let result = RollbackResult { revision, from: non_empty(from), to };
+    let json = Json::of(&result).null_if_default(&["from"]);
     let describe = if dry_run { describe_dry_run } else { describe_rollback };
-    output.print(&result, |_| format!("{repository}:{tag}: {}\n", describe(&result)))
+    output.print(&json, |_| format!("{repository}:{tag}: {}\n", describe(&result)))
 }
 
-fn describe_dry_run(RollbackResult { from, to, .. }: &RollbackResult) -> String {
-    match from {
-        Some(from) if from == to => format!("already points to {to}"),
-        Some(from) => format!("would be rolled back from {from} to {to}"),
-        None => format!("the deleted tag would be restored to {to}"),
+fn describe_dry_run(RollbackTagResponse { from, to, .. }: &RollbackTagResponse) -> String {
+    match from.as_str() {
+        "" => format!("the deleted tag would be restored to {to}"),
+        from if from == to => format!("already points to {to}"),
+        from => format!("would be rolled back from {from} to {to}"),
     }
 }
 
-fn describe_rollback(RollbackResult { revision, from, to }: &RollbackResult) -> String {
+fn describe_rollback(RollbackTagResponse { revision, from, to }: &RollbackTagResponse) -> String {
     let revision = units::thousands(*revision);
-    match from {
-        Some(from) if from == to => format!("already points to {to}, since revision {revision}"),
-        Some(from) => format!("rolled back from {from} to {to} at revision {revision}"),
-        None => format!("deleted tag restored to {to} at revision {revision}"),
+    match from.as_str() {
+        "" => format!("deleted tag restored to {to} at revision {revision}"),
+        from if from == to => format!("already points to {to}, since revision {revision}"),
+        from => format!("rolled back from {from} to {to} at revision {revision}"),
     }
 }
 
 fn history_table(moves: &[TagMove], colour: bool) -> String {
     let row = |TagMove { revision, digest, stored, at_ms, actor, actor_type, region }: &TagMove| {
-        let digest = match (digest, stored) {
-            (None, _) => Cell::styled("deleted", Style::Dim),
-            (Some(digest), true) => digest.clone().into(),
-            (Some(digest), false) => Cell::styled(format!("{digest} (manifest deleted)"), Style::Dim),
+        let digest = match (digest.as_str(), stored) {
+            ("", _) => Cell::styled("deleted", Style::Dim),
+            (digest, true) => digest.into(),
+            (digest, false) => Cell::styled(format!("{digest} (manifest deleted)"), Style::Dim),
         };
         // Omit thousands separators, so that the revision can be pasted into `--to`.
         let revision = Cell::number(revision.to_string());
@@ -153,28 +145,6 @@ fn history_table(moves: &[TagMove], colour: bool) -> String {
         vec![revision, units::timestamp(*at_ms).into(), actor.into(), region.clone().into(), digest]
     };
     table::render(&["REVISION", "TIME", "ACTOR", "REGION", "DIGEST"], moves.iter().map(row), colour)
-}
-
-/// One entry in a tag's history.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct TagMove {
-    revision: u64,
-    /// `None` if this entry records the tag's deletion.
-    digest: Option<String>,
-    /// Whether the manifest still exists.
-    stored: bool,
-    at_ms: u64,
-    actor: String,
-    actor_type: String,
-    region: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct RollbackResult {
-    revision: u64,
-    /// The digest before the rollback. `None` if the tag had been deleted.
-    from: Option<String>,
-    to: String,
 }
 
 #[cfg(test)]
@@ -186,7 +156,7 @@ mod tests {
     fn history_marks_deleted_tags_and_manifests() {
         let step = |revision, digest: Option<&str>, stored| TagMove {
             revision,
-            digest: digest.map(str::to_owned),
+            digest: digest.unwrap_or_default().to_owned(),
             stored,
             at_ms: 1_763_757_296_000,
             actor: "anonymous".to_owned(),
@@ -206,7 +176,11 @@ mod tests {
     #[test]
     fn rollback_reports_old_and_new_digest() {
         let render = |from: Option<&str>| {
-            describe_rollback(&RollbackResult { revision: 1234, from: from.map(str::to_owned), to: "b".to_owned() })
+            describe_rollback(&RollbackTagResponse {
+                revision: 1234,
+                from: from.unwrap_or_default().to_owned(),
+                to: "b".to_owned(),
+            })
         };
         assert_eq!(render(Some("a")), "rolled back from a to b at revision 1,234");
         assert_eq!(render(Some("b")), "already points to b, since revision 1,234");

@@ -7,19 +7,17 @@ use clap::{Args, Subcommand};
 use domain::limits::JOIN_TOKEN_USES_MAX;
 use domain::{KeyId, RegionName, Role, Token, TokenKind};
 use health::cluster::member_options;
-use proto::admin::{InviteRequest, InviteResponse, UninviteRequest};
+use proto::admin::{Invitation, InviteRequest, InviteResponse, ShowTrustRequest, ShowTrustResponse, UninviteRequest};
 use ring::rand::{SecureRandom as _, SystemRandom};
-use serde::Serialize;
 use tls::token_id_from_secret;
 
-use crate::client::operators::{OperatorOverview, PendingToken, operator_overview};
 use crate::client::wire::non_empty;
 use crate::cluster::Region;
 use crate::options::read_text;
 use crate::output::private_file::PrivateFile;
-use crate::output::{errln, outln, print_json, shell_word, table, units};
+use crate::output::{Json, errln, outln, print_json, shell_word, table, units};
 use crate::value_parsers::{duration_ms, host_port, region_name};
-use crate::{Client, CommonArgs, Endpoints, Failure, Output, WRITE};
+use crate::{Client, CommonArgs, Endpoints, Failure, Output, READ, WRITE};
 
 pub(super) const NODE_ADVICE: &str = "add --node HOST:PORT if the new node's peer port is not 7000";
 
@@ -118,13 +116,6 @@ pub(crate) async fn run(command: TokenCommand) -> Result<(), Failure> {
     }
 }
 
-/// JSON output for a new enrollment token.
-#[derive(Serialize)]
-pub(crate) struct TokenOutput {
-    pub(crate) token: String,
-    pub(crate) ttl_ms: u64,
-}
-
 async fn create_token(options: TokenCreate) -> Result<(), Failure> {
     let TokenCreate { join: _, region, uses, ttl, output_file, node, quiet, endpoints, output } = options;
     let file = output_file.as_deref().map(PrivateFile::prepare).transpose()?;
@@ -198,21 +189,25 @@ async fn revoke_token(TokenRevoke { id, endpoints }: TokenRevoke) -> Result<(), 
     Ok(())
 }
 
-async fn list_tokens(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
-    let trust = operator_overview(&endpoints).await?;
-    output.print(&trust.invitations, |colour| tokens_table(&trust, colour))
+/// Returns the cluster's operators, OIDC bindings and unused tokens.
+pub(crate) async fn fetch_trust(endpoints: &Endpoints) -> Result<ShowTrustResponse, Failure> {
+    endpoints.call(READ, &ShowTrustRequest {}, Client::show_trust).await
 }
 
-pub(crate) fn tokens_table(trust: &OperatorOverview, colour: bool) -> String {
+async fn list_tokens(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
+    let trust = fetch_trust(&endpoints).await?;
+    let to_json = |token| Json::of(token).null_if_default(&["role", "name", "uses_left"]);
+    output.print(&Vec::from_iter(trust.invitations.iter().map(to_json)), |colour| tokens_table(&trust, colour))
+}
+
+pub(crate) fn tokens_table(trust: &ShowTrustResponse, colour: bool) -> String {
     let empty = "no active tokens";
-    let row = |token: &PendingToken| {
-        let purpose = match (&token.role, &token.name) {
-            (Some(role), Some(name)) => format!("{name} ({role})"),
-            (None, Some(region)) => match token.uses_left {
-                Some(uses) => format!("{} in {region}", units::count(u64::from(uses), "new member")),
-                None => format!("a node in {region}"),
-            },
-            (_, None) => "any node".to_owned(),
+    let row = |token: &Invitation| {
+        let purpose = match (token.role.as_str(), token.name.as_str(), token.uses_left) {
+            (_, "", _) => "any node".to_owned(),
+            ("", region, 0) => format!("a node in {region}"),
+            ("", region, uses) => format!("{} in {region}", units::count(u64::from(uses), "new member")),
+            (role, name, _) => format!("{name} ({role})"),
         };
         let remaining = units::duration_ms(token.left_ms);
         vec![short_id(&token.id).into(), purpose.into(), remaining.into(), token.by.clone().into()]

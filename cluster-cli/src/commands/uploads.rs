@@ -2,10 +2,9 @@
 
 use clap::{Args, Subcommand};
 use proto::admin::{CancelUploadsRequest, ListUploadsRequest, Upload};
-use serde::Serialize;
 
 use crate::client::call_node;
-use crate::output::{Cell, outln, table, units};
+use crate::output::{Cell, Json, outln, table, units};
 use crate::value_parsers::host_port;
 use crate::{Client, Failure, Output};
 
@@ -54,7 +53,8 @@ pub(crate) async fn run(command: UploadsCommand) -> Result<(), Failure> {
 
 async fn list(UploadsList { node, output }: UploadsList) -> Result<(), Failure> {
     let uploads = fetch_uploads(&node).await?;
-    output.print_each(&uploads, |colour| uploads_table(&uploads, colour))
+    let to_json = |upload| Json::of(upload).null_if_default(&["client", "owner", "digest"]);
+    output.print_each(uploads.iter().map(to_json), |colour| uploads_table(&uploads, colour))
 }
 
 async fn cancel(UploadsCancel { uuids, node }: UploadsCancel) -> Result<(), Failure> {
@@ -68,53 +68,29 @@ async fn cancel(UploadsCancel { uuids, node }: UploadsCancel) -> Result<(), Fail
     Err(Failure::usage("upload not found on this node", hint).with_details(unknown))
 }
 
-fn uploads_table(uploads: &[UploadSession], colour: bool) -> String {
-    let row = |upload: &UploadSession| {
-        let UploadSession { uuid, repository, bytes, client, silent_ms: idle_ms, is_copy, owner, .. } = upload;
+fn uploads_table(uploads: &[Upload], colour: bool) -> String {
+    let row = |upload: &Upload| {
+        let Upload { uuid, repository, bytes, client, silent_ms: idle_ms, is_copy, owner, .. } = upload;
         let idle = Cell::number(units::duration_ms(*idle_ms));
-        let absent = if *is_copy { format!("({})", owner.as_deref().unwrap_or("copy")) } else { "–".to_owned() };
-        let client = client.clone().unwrap_or(absent);
+        let client = match (client.as_str(), owner.as_str()) {
+            ("", "") if *is_copy => "(copy)".to_owned(),
+            ("", owner) if *is_copy => format!("({owner})"),
+            ("", _) => "–".to_owned(),
+            (client, _) => client.to_owned(),
+        };
         let repository = if repository.is_empty() { "–" } else { repository };
         vec![uuid.clone().into(), Cell::number(units::bytes(*bytes)), idle, client.into(), repository.into()]
     };
     table::render(&["UPLOAD", "BYTES", "IDLE", "CLIENT", "REPOSITORY"], uploads.iter().map(row), colour)
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct UploadSession {
-    uuid: String,
-    /// Empty for a copy whose upload was not found.
-    repository: String,
-    /// Bytes received so far.
-    bytes: u64,
-    /// `None` if the node has restarted since the client's last request.
-    client: Option<String>,
-    silent_ms: u64,
-    /// The bytes belong to no session on this node.
-    is_copy: bool,
-    /// Set for a transfer that is no upload, such as `import old`.
-    owner: Option<String>,
-    /// The blob of that transfer.
-    digest: Option<String>,
-}
-
 /// Lists a node's upload sessions, most recently active first.
-async fn fetch_uploads(endpoint: &str) -> Result<Vec<UploadSession>, Failure> {
-    let from_wire = |Upload { uuid, repository, bytes, client, silent_ms, is_copy, owner, digest }| UploadSession {
-        uuid,
-        repository,
-        bytes,
-        client: (!client.is_empty()).then_some(client),
-        silent_ms,
-        is_copy,
-        owner: (!owner.is_empty()).then_some(owner),
-        digest: (!digest.is_empty()).then_some(digest),
-    };
+async fn fetch_uploads(endpoint: &str) -> Result<Vec<Upload>, Failure> {
     let (mut all, mut from) = (Vec::new(), String::new());
     loop {
         let request = ListUploadsRequest { from: Some(from.clone()) };
         let page = call_node(endpoint, request, Client::list_uploads).await?;
-        all.extend(page.uploads.into_iter().map(from_wire));
+        all.extend(page.uploads);
         if page.next <= from {
             all.sort_by_key(|upload| upload.silent_ms);
             return Ok(all);
@@ -130,15 +106,13 @@ mod tests {
 
     #[test]
     fn lists_uploads_with_size_idle_time_and_client() {
-        let upload = |bytes, client: Option<&str>, idle_ms| UploadSession {
+        let upload = |bytes, client: Option<&str>, idle_ms| Upload {
             uuid: "abababab-abab-abab-abab-abababababab".to_owned(),
             repository: "team/api".to_owned(),
             bytes,
-            client: client.map(str::to_owned),
+            client: client.unwrap_or_default().to_owned(),
             silent_ms: idle_ms,
-            is_copy: false,
-            owner: None,
-            digest: None,
+            ..Upload::default()
         };
         let table = uploads_table(&[upload(1, Some("10.0.0.7"), 300_000), upload(61_400_000, None, 0)], false);
         let lines: Vec<&str> = table.lines().collect();

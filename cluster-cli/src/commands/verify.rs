@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use clap::Args;
 use health::cluster::member_name;
-use proto::admin::{VerifyRequest, VerifyResponse};
-use serde::Serialize;
+use proto::admin::{Break, VerifyRequest, VerifyResponse};
 
-use crate::client::wire::non_empty;
 use crate::client::{BLOB_READ, CallOptions};
 use crate::commands::listing;
-use crate::output::{outln, units};
-use crate::{Client, CommonArgs, Endpoints, Failure, Output, Progress};
+use crate::output::{Json, outln, units};
+use crate::{Client, CommonArgs, Failure, Progress};
 
 /// A batch may end with hundreds of requests to a bucket, or with thousands of reads from a cold disk.
 const VERIFY: CallOptions = CallOptions { deadline: Duration::from_secs(20), is_write: false };
@@ -37,15 +35,13 @@ pub(crate) struct Verify {
     #[arg(long)]
     repair: bool,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
     let progress = Progress::stderr();
-    let on_progress = |partial: &VerifyReport, problems: &[IntegrityProblem]| {
-        if !options.output.json && !problems.is_empty() {
+    let on_progress = |partial: &VerifyResponse, problems: &[Break]| {
+        if !options.common.output.json && !problems.is_empty() {
             progress.clear();
             problems.iter().for_each(|problem| outln!("{}", format_problem(problem)));
         }
@@ -57,32 +53,31 @@ pub(crate) async fn verify(options: Verify) -> Result<(), Failure> {
         let message = format!("no repository matches {0} or {0}/*", options.repo);
         return Err(Failure::usage(message, "specify a repository name or a prefix of complete path segments"));
     }
-    options.output.print(&report, |_| summary(&report) + "\n")?;
+    options.common.output.print(&to_json(&report), |_| summary(&report) + "\n")?;
     check_report(&report, options.repair)
 }
 
 /// Checks the repositories under `repo` without reading blob contents.
-pub(super) async fn scan_prefix(
-    repo: String,
-    CommonArgs { endpoints, output }: CommonArgs,
-) -> Result<VerifyReport, Failure> {
-    let (options, progress) = (Verify { repo, deep: false, repair: false, endpoints, output }, Progress::stderr());
+pub(super) async fn scan_prefix(repo: String, common: CommonArgs) -> Result<VerifyResponse, Failure> {
+    let options = Verify { repo, deep: false, repair: false, common };
+    let progress = Progress::stderr();
     scan_integrity(&options, |partial, _| progress.show(&summary(partial))).await
 }
 
-pub(super) fn render(report: &VerifyReport) -> String {
+pub(super) fn render(report: &VerifyResponse) -> String {
     report.breaks.iter().map(format_problem).chain([summary(report)]).map(|line| line + "\n").collect()
 }
 
-fn format_problem(problem: &IntegrityProblem) -> String {
-    let IntegrityProblem { repository, digest, region: _, member, what: message, tags } = problem;
-    let member = member.as_deref().map_or(String::new(), |member| format!("{member}: "));
+fn format_problem(problem: &Break) -> String {
+    let Break { repository, digest, region, member, what: message, tags } = problem;
+    let member = member_name(region, member);
+    let member = if member.is_empty() { String::new() } else { format!("{member}: ") };
     let images: Vec<String> = tags.iter().map(|tag| format!("{repository}:{tag}")).collect();
     let used_by = if images.is_empty() { String::new() } else { format!("; affects {}", images.join(", ")) };
     format!("{member}{repository}@{digest}: {message}{used_by}")
 }
 
-fn summary(report: &VerifyReport) -> String {
+fn summary(report: &VerifyResponse) -> String {
     let partial =
         if report.partial == 0 { String::new() } else { format!(" ({} partial)", units::thousands(report.partial)) };
     format!(
@@ -100,7 +95,7 @@ fn summary(report: &VerifyReport) -> String {
     )
 }
 
-pub(super) fn check_report(report: &VerifyReport, repair: bool) -> Result<(), Failure> {
+pub(super) fn check_report(report: &VerifyResponse, repair: bool) -> Result<(), Failure> {
     if report.broken > 0 {
         let message = format!("verification found {}", units::count(report.broken, "problem"));
         let hint = if report.unrepairable >= report.broken {
@@ -123,67 +118,34 @@ pub(super) fn check_report(report: &VerifyReport, repair: bool) -> Result<(), Fa
     Ok(())
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct VerifyReport {
-    revision: u64,
-    repositories: u64,
-    tags: u64,
-    manifests: u64,
-    /// Manifests that are partly cached, or sparse on purpose.
-    partial: u64,
-    blobs: u64,
-    /// Number of blob replicas checked across all regions.
-    copies: u64,
-    broken: u64,
-    /// The problems that `--repair` cannot solve, because no region has the content.
-    unrepairable: u64,
-    /// Up to `PROBLEMS_MAX` problems. `broken` is the total count.
-    breaks: Vec<IntegrityProblem>,
-    /// Regions with a member that did not respond.
-    silent: Vec<String>,
-    /// Those members.
-    silent_members: Vec<String>,
+pub(super) fn to_json(report: &VerifyResponse) -> Json {
+    // A problem without a region affects all regions.
+    let problem_json = |problem: &Break| {
+        let member = member_name(&problem.region, &problem.member);
+        Json::of(problem).with("member", member).null_if_default(&["region", "member"])
+    };
+    Json::of(report).omit(&["next"]).with("breaks", Vec::from_iter(report.breaks.iter().map(problem_json)))
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct IntegrityProblem {
-    repository: String,
-    digest: String,
-    /// The affected region. `None` if the problem affects all regions.
-    region: Option<String>,
-    /// The member of that region whose replica is affected.
-    member: Option<String>,
-    what: String,
-    /// Tags of the repository whose images contain the digest.
-    tags: Vec<String>,
-}
+/// Merges a page into the report and returns that page's problems.
+fn add_page(report: &mut VerifyResponse, page: VerifyResponse) -> Vec<Break> {
+    report.revision = page.revision;
+    report.repositories += page.repositories;
+    report.tags += page.tags;
+    report.manifests += page.manifests;
+    report.partial += page.partial;
+    report.blobs += page.blobs;
+    report.copies += page.copies;
+    report.broken += page.broken;
+    report.unrepairable += page.unrepairable;
+    // An older node names only regions, which have one member each.
+    let members = if page.silent_members.is_empty() { &page.silent } else { &page.silent_members };
+    add_names(&mut report.silent_members, members);
+    add_names(&mut report.silent, &page.silent);
 
-impl VerifyReport {
-    /// Merges a page into the report and returns that page's problems.
-    fn add_page(&mut self, page: VerifyResponse) -> Vec<IntegrityProblem> {
-        self.revision = page.revision;
-        self.repositories += page.repositories;
-        self.tags += page.tags;
-        self.manifests += page.manifests;
-        self.partial += page.partial;
-        self.blobs += page.blobs;
-        self.copies += page.copies;
-        self.broken += page.broken;
-        self.unrepairable += page.unrepairable;
-        // An older node names only regions, which have one member each.
-        let members = if page.silent_members.is_empty() { &page.silent } else { &page.silent_members };
-        add_names(&mut self.silent_members, members);
-        add_names(&mut self.silent, &page.silent);
-        let problems = page.breaks.into_iter().map(|problem| {
-            let proto::admin::Break { repository, digest, region, member, what, tags } = problem;
-            let member = non_empty(member_name(&region, &member).to_owned());
-            IntegrityProblem { repository, digest, region: non_empty(region), member, what, tags }
-        });
-        let problems: Vec<IntegrityProblem> = problems.collect();
-        let remaining = PROBLEMS_MAX.saturating_sub(self.breaks.len());
-        self.breaks.extend(problems.iter().take(remaining).cloned());
-        problems
-    }
+    let remaining = PROBLEMS_MAX.saturating_sub(report.breaks.len());
+    report.breaks.extend(page.breaks.iter().take(remaining).cloned());
+    page.breaks
 }
 
 fn add_names(list: &mut Vec<String>, names: &[String]) {
@@ -197,15 +159,15 @@ fn add_names(list: &mut Vec<String>, names: &[String]) {
 /// Runs an integrity check. Calls `on_progress` after each page with the report so far and that page's problems.
 async fn scan_integrity(
     options: &Verify,
-    mut on_progress: impl FnMut(&VerifyReport, &[IntegrityProblem]),
-) -> Result<VerifyReport, Failure> {
-    let Verify { repo, deep, repair, endpoints, .. } = options;
+    mut on_progress: impl FnMut(&VerifyResponse, &[Break]),
+) -> Result<VerifyResponse, Failure> {
+    let Verify { repo, deep, repair, common } = options;
     let mut request = VerifyRequest { prefix: repo.clone(), deep: *deep, repair: *repair, ..Default::default() };
-    let mut report = VerifyReport::default();
+    let mut report = VerifyResponse::default();
     loop {
-        let page = endpoints.call(if *deep { BLOB_READ } else { VERIFY }, &request, Client::verify).await?;
+        let page = common.endpoints.call(if *deep { BLOB_READ } else { VERIFY }, &request, Client::verify).await?;
         request.after = page.next.clone();
-        let problems = report.add_page(page);
+        let problems = add_page(&mut report, page);
         on_progress(&report, &problems);
         if request.after.is_empty() {
             return Ok(report);
@@ -221,22 +183,22 @@ mod tests {
 
     #[test]
     fn exit_code_reflects_result() {
-        let mut report = VerifyReport { silent: vec!["oslo".to_owned()], ..VerifyReport::default() };
+        let mut report = VerifyResponse { silent: vec!["oslo".to_owned()], ..VerifyResponse::default() };
         assert_eq!(check_report(&report, false).unwrap_err().exit, Exit::Unavailable);
         report.broken = 1;
         assert_eq!(check_report(&report, false).unwrap_err().message, "verification found 1 problem");
         assert_eq!(check_report(&report, false).unwrap_err().exit, Exit::Failed);
-        assert_eq!(check_report(&VerifyReport::default(), false), Ok(()));
+        assert_eq!(check_report(&VerifyResponse::default(), false), Ok(()));
     }
 
     #[test]
     fn report_names_the_member_with_the_bad_or_unchecked_replica() {
-        let mut report = VerifyReport::default();
-        let problem = proto::admin::Break { region: "paris".into(), member: "paris-2".into(), ..Default::default() };
+        let mut report = VerifyResponse::default();
+        let problem = Break { region: "paris".into(), member: "paris-2".into(), ..Default::default() };
         let silent = vec!["paris".to_owned()];
         let silent_members = vec!["paris-3".to_owned()];
-        report.add_page(VerifyResponse { breaks: vec![problem], silent, silent_members, ..Default::default() });
-        report.add_page(VerifyResponse { silent: vec!["oslo".to_owned()], ..Default::default() });
+        add_page(&mut report, VerifyResponse { breaks: vec![problem], silent, silent_members, ..Default::default() });
+        add_page(&mut report, VerifyResponse { silent: vec!["oslo".to_owned()], ..Default::default() });
         let text = render(&report);
         assert!(text.starts_with("paris-2: ") && text.ends_with("not checked in paris-3 and oslo\n"), "{text}");
     }

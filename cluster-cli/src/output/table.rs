@@ -51,6 +51,11 @@ impl Cell {
         Cell { text: escape(&text.into()).into_owned(), style, align_right: false }
     }
 
+    /// Creates a cell that shows a dash if `text` is empty.
+    pub(crate) fn or_dash(text: &str) -> Self {
+        Cell::from(if text.is_empty() { super::units::DASH } else { text })
+    }
+
     /// Creates a right-aligned cell.
     pub(crate) fn number(text: impl Into<String>) -> Self {
         Cell { text: escape(&text.into()).into_owned(), style: Style::Plain, align_right: true }
@@ -82,6 +87,12 @@ pub(crate) fn render(heading: &[&str], rows: impl IntoIterator<Item = Vec<Cell>>
         column.set_padding((2, 0));
     }
     table.trim_fmt() + "\n"
+}
+
+/// Like [`render`], after a blank line. Returns nothing if there are no rows.
+pub(crate) fn section(heading: &[&str], rows: impl IntoIterator<Item = Vec<Cell>>, colour: bool) -> String {
+    let rows = Vec::from_iter(rows);
+    if rows.is_empty() { String::new() } else { format!("\n{}", render(heading, rows, colour)) }
 }
 
 /// Like [`render`], but returns the line `empty` if there are no rows.

@@ -1,6 +1,5 @@
 //! Registry addresses, as users type them and as clients send them.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use http::uri::Authority;
@@ -19,7 +18,8 @@ pub(crate) fn host_of(address: &str) -> String {
 }
 
 /// A server that may receive credentials: any over HTTPS, or this machine over plain HTTP.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, derive_more::Display)]
+#[display("{}://{host}", if *is_plain { "http" } else { "https" })]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Origin {
     pub(crate) host: String,
@@ -62,12 +62,6 @@ fn is_valid_host(host: &str) -> bool {
         && host.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[')
         && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte))
         && host.parse().is_ok_and(|authority: Authority| authority.host() == host || authority.port_u16().is_some())
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}://{}", if self.is_plain { "http" } else { "https" }, self.host)
-    }
 }
 
 impl TryFrom<String> for Origin {

@@ -128,9 +128,9 @@ async fn fetch_latest(endpoints: &Endpoints, filter: &AuditRequest, last: usize)
     let (mut records, mut before) = (Vec::new(), None);
     while records.len() < last {
         let page = audit_page(endpoints, &AuditRequest { before, ..filter.clone() }).await?;
-        records.extend(page.records);
-        before = page.last_scanned;
-        if !page.has_more {
+        records.extend(page.records.into_iter().map(AuditRecord::from));
+        before = page.looked_at;
+        if !page.more {
             break;
         }
     }
@@ -161,10 +161,11 @@ async fn print_records_after(
             Err(failure) => return Err(failure),
         };
         if !page.records.is_empty() {
-            print_records(&page.records, json, std::mem::take(&mut with_heading))?;
+            let records = Vec::from_iter(page.records.into_iter().map(AuditRecord::from));
+            print_records(&records, json, std::mem::take(&mut with_heading))?;
         }
-        after = page.last_scanned.unwrap_or(after);
-        if !follow && !page.has_more {
+        after = page.looked_at.unwrap_or(after);
+        if !follow && !page.more {
             return Ok(());
         }
     }

@@ -7,13 +7,12 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use domain::event::Kind;
 use domain::text::escape;
 use proto::admin::events_request::Start;
-use proto::admin::{EventKinds, EventsRequest, EventsResponse, SetEventsRequest, SetEventsResponse, WebhookEgress};
-use serde::Serialize;
+use proto::admin::{EventKinds, EventsRequest, EventsResponse, SetEventsRequest, SetEventsResponse};
 use serde_json::Value;
 
 use crate::client::CallOptions;
 use crate::commands::listing;
-use crate::output::{errln, outln, print_json, units};
+use crate::output::{Json, errln, outln, print_json, units};
 use crate::value_parsers::duration_ms;
 use crate::{Client, CommonArgs, Endpoints, Exit, Failure, WRITE};
 
@@ -84,11 +83,11 @@ pub(crate) async fn run(options: Events) -> Result<(), Failure> {
     let EventRetention { keep: age_ms_max, keep_events: events_max, record } = options.keep;
     let record = record.map(|kinds| EventKinds { names: kind_names(&kinds) });
     let request = SetEventsRequest { events_max, age_ms_max, record, ..Default::default() };
-    let rules = set_events(&endpoints, &request).await?;
+    let rules = endpoints.call(WRITE, &request, Client::set_events).await?;
 
     let (events, age) = (units::thousands(rules.events_max), units::duration_ms(rules.age_ms_max));
     let kinds = if rules.recorded.is_empty() { "none".to_owned() } else { rules.recorded.join(", ") };
-    options.common.output.print(&rules, |_| {
+    options.common.output.print(&settings_json(&rules), |_| {
         format!("event retention: at most {events} events and {age}\nrecorded event kinds: {kinds}\n")
     })
 }
@@ -152,13 +151,8 @@ fn format_event(event: &Value) -> String {
 }
 
 /// Event retention settings and the webhook egress allowlist.
-#[derive(Serialize)]
-pub(crate) struct EventSettings {
-    pub(crate) events_max: u64,
-    pub(crate) age_ms_max: u64,
-    pub(crate) recorded: Vec<String>,
-    #[serde(flatten)]
-    pub(crate) egress: WebhookEgress,
+pub(crate) fn settings_json(settings: &SetEventsResponse) -> Json {
+    Json::of(settings).omit(&["egress"]).flatten(&settings.egress.clone().unwrap_or_default())
 }
 
 pub(crate) fn kind_names(kinds: &[Kind]) -> Vec<String> {
@@ -183,10 +177,4 @@ async fn fetch_events(
         prefix: options.prefix.clone().unwrap_or_default(),
     };
     endpoints.call(LONG_POLL, request, Client::events).await
-}
-
-pub(crate) async fn set_events(endpoints: &Endpoints, request: &SetEventsRequest) -> Result<EventSettings, Failure> {
-    let SetEventsResponse { events_max, age_ms_max, recorded, egress } =
-        endpoints.call(WRITE, request, Client::set_events).await?;
-    Ok(EventSettings { events_max, age_ms_max, recorded, egress: egress.unwrap_or_default() })
 }

@@ -1,26 +1,28 @@
 //! `webhook`: manages webhooks, their deliveries, and the destinations they are allowed to reach.
 
 pub(crate) mod args;
-mod rpc;
 
 use domain::event::{Format, Kind};
 use domain::text::escape;
+use health::cluster::{describe_member, member_name};
 use policy::webhooks::default_kinds;
 use proto::admin::change_webhook_request::Change;
-use proto::admin::{AddWebhook, RedeliverEvents, SetEventsRequest, WebhookAttempt, WebhookEgress, WebhookSettings};
+use proto::admin::{
+    AddWebhook, ChangeWebhookRequest, RedeliverEvents, SetEventsRequest, ShowWebhooksRequest, Webhook, WebhookAttempt,
+    WebhookEgress, WebhookSettings,
+};
 
 use self::args::{Preset, WebhookAdd, WebhookAllow, WebhookCommand, WebhookSelector};
-use self::rpc::{WebhookStatus, change_webhook, fetch_webhooks};
-use crate::commands::activity::events::{kind_names, set_events};
+use crate::commands::activity::events::{kind_names, settings_json};
 use crate::options::{read_ca, read_text, warn_about_secret};
-use crate::output::{self, Cell, Style, out, outln, print_json, table, units};
-use crate::{CommonArgs, Failure};
+use crate::output::{self, Cell, Json, Style, out, outln, print_json, table, units};
+use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
 /// Maximum number of dead-lettered events that `webhook history` lists.
 const DEAD_LETTERS_LISTED_MAX: usize = 20;
 
 pub(crate) async fn run(command: WebhookCommand) -> Result<(), Failure> {
-    let (WebhookSelector { name, common }, request, outcome) = match command {
+    let (WebhookSelector { name, common }, change, outcome) = match command {
         WebhookCommand::List(common) => return list(common).await,
         WebhookCommand::History(hook) => return history(hook).await,
         WebhookCommand::Allow(options) => return update_allowlist(options, false).await,
@@ -47,9 +49,10 @@ pub(crate) async fn run(command: WebhookCommand) -> Result<(), Failure> {
         }
         WebhookCommand::Remove(hook) => (hook, Change::Remove(true), "is removed"),
     };
-    let response = change_webhook(&common.endpoints, &name, request).await?;
+    let request = ChangeWebhookRequest { name: name.clone(), change: Some(change) };
+    let response = common.endpoints.call(WRITE, &request, Client::change_webhook).await?;
     if common.output.json {
-        return print_json(&response);
+        return print_json(&Json::of(&response).omit_if_default(&["secret", "pinged"]));
     }
     match response.pinged.as_str() {
         "" => outln!("webhook {name} {outcome} as of revision {}", units::thousands(response.revision)),
@@ -108,13 +111,14 @@ async fn update_allowlist(options: WebhookAllow, forbid: bool) -> Result<(), Fai
     let ports = options.ports.into_iter().map(u32::from).collect();
     let egress = Some(WebhookEgress { networks, ports, plain: options.plain });
     let request = SetEventsRequest { egress, forbid, ..Default::default() };
-    let rules = set_events(&options.common.endpoints, &request).await?;
+    let rules = options.common.endpoints.call(WRITE, &request, Client::set_events).await?;
     if options.common.output.json {
-        return print_json(&rules);
+        return print_json(&settings_json(&rules));
     }
-    let networks: String = rules.egress.networks.iter().map(|network| format!(", {network}")).collect();
-    let ports: String = rules.egress.ports.iter().map(|port| format!(", {port}")).collect();
-    let (schemes, http_port) = if rules.egress.plain { ("https:// and http://", "80, ") } else { ("https://", "") };
+    let allowed = rules.egress.unwrap_or_default();
+    let networks: String = allowed.networks.iter().map(|network| format!(", {network}")).collect();
+    let ports: String = allowed.ports.iter().map(|port| format!(", {port}")).collect();
+    let (schemes, http_port) = if allowed.plain { ("https:// and http://", "80, ") } else { ("https://", "") };
     outln!(
         "allowed webhook destinations:\n  schemes: {schemes}\n  networks: public addresses{networks}\n  ports: \
          {http_port}443, 8443{ports}"
@@ -122,36 +126,41 @@ async fn update_allowlist(options: WebhookAllow, forbid: bool) -> Result<(), Fai
     Ok(())
 }
 
+async fn fetch_webhooks(endpoints: &Endpoints) -> Result<Vec<Webhook>, Failure> {
+    Ok(endpoints.call(READ, &ShowWebhooksRequest {}, Client::show_webhooks).await?.webhooks)
+}
+
+fn webhook_json(hook: &Webhook) -> Json {
+    Json::of(hook)
+        .omit(&["settings", "attempts", "namespace"])
+        .with("owner_member", member_name(&hook.owner, &hook.owner_member))
+        .flatten(&hook.settings.clone().unwrap_or_default())
+}
+
 async fn list(common: CommonArgs) -> Result<(), Failure> {
     let hooks = fetch_webhooks(&common.endpoints).await?;
-    if common.output.json {
-        return hooks.iter().try_for_each(print_json);
-    }
-    if hooks.is_empty() {
-        outln!("no webhooks are configured; add one with `cluster-cli webhook create NAME URL`");
-        return Ok(());
-    }
-    let row = |hook: &WebhookStatus| {
+    let row = |hook: &Webhook| {
         let state = match hook.attempts.last().filter(|last| !last.delivered) {
             Some(last) => Cell::styled(format!("{} ({})", hook.state, last.result), Style::Bad),
             None => Cell::styled(&hook.state, if hook.state == "active" { Style::Good } else { Style::Warn }),
         };
-        let owner = health::cluster::describe_member(&hook.owner, &hook.owner_member);
-        let labels =
-            [&hook.name, &hook.receiver, &hook.settings.format, &owner].map(|text| Cell::styled(text, Style::Plain));
+        let owner = describe_member(&hook.owner, &hook.owner_member);
+        let format = hook.settings.clone().unwrap_or_default().format;
+        let labels = [&hook.name, &hook.receiver, &format, &owner].map(Cell::from);
         let numbers =
             [hook.behind, hook.delivered, hook.parked.len() as u64, hook.gaps].map(units::thousands).map(Cell::number);
         labels.into_iter().chain([state]).chain(numbers).collect()
     };
     let heading = ["NAME", "RECEIVER", "FORMAT", "SENT FROM", "STATE", "PENDING", "DELIVERED", "DEAD-LETTERED", "GAPS"];
-    out!("{}", table::render(&heading, hooks.iter().map(row), output::should_use_colour()));
-    Ok(())
+    let empty = "no webhooks are configured; add one with `cluster-cli webhook create NAME URL`";
+    let render = |colour| table::render_or(empty, &heading, hooks.iter().map(row), colour);
+    common.output.print_each(hooks.iter().map(webhook_json), render)
 }
 
 async fn history(WebhookSelector { name, common }: WebhookSelector) -> Result<(), Failure> {
     let hook = fetch_webhooks(&common.endpoints).await?.into_iter().find(|hook| hook.name == name);
     let not_found = || Failure::usage(format!("webhook `{name}` not found"), "see `cluster-cli webhook list`");
-    let WebhookStatus { attempts, parked: dead_letters, .. } = hook.ok_or_else(not_found)?;
+    let Webhook { attempts, parked: dead_letters, .. } = hook.ok_or_else(not_found)?;
     if common.output.json {
         return attempts.iter().try_for_each(print_json);
     }
@@ -163,14 +172,8 @@ async fn history(WebhookSelector { name, common }: WebhookSelector) -> Result<()
             Cell::styled(result, if delivered { Style::Good } else { Style::Bad }),
         ]
     };
-    out!(
-        "{}",
-        table::render(
-            &["EVENT", "TIME", "DURATION", "RESULT"],
-            attempts.into_iter().map(row),
-            output::should_use_colour()
-        )
-    );
+    let heading = ["EVENT", "TIME", "DURATION", "RESULT"];
+    out!("{}", table::render(&heading, attempts.into_iter().map(row), output::should_use_colour()));
     if !dead_letters.is_empty() {
         let more = if dead_letters.len() > DEAD_LETTERS_LISTED_MAX { " …" } else { "" };
         outln!("dead-lettered: {}{more}", dead_letters[..dead_letters.len().min(DEAD_LETTERS_LISTED_MAX)].join(" "));

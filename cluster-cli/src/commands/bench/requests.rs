@@ -1,6 +1,7 @@
 //! The OCI distribution requests that the benchmarks send.
 
 use bytes::Bytes;
+use domain::digest::Algorithm;
 use http::{StatusCode, header};
 use ring::digest::{Context, SHA256};
 
@@ -36,9 +37,7 @@ pub(crate) async fn push_blob(client: &mut Client, repository: &str, blob: &Blob
 
 /// Pushes `bytes` as a blob and returns the digest.
 pub(crate) async fn push_bytes(client: &mut Client, repository: &str, bytes: Bytes) -> Result<String, Failure> {
-    let mut context = Context::new(&SHA256);
-    context.update(&bytes);
-    let digest = finish_digest(context);
+    let digest = Algorithm::Sha256.digest(&bytes).to_string();
     push(client, repository, &digest, bytes.len(), full(bytes)).await?;
     Ok(digest)
 }

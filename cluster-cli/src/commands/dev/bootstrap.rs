@@ -7,7 +7,7 @@ use domain::Durability;
 
 use super::process::MemberProcess;
 use crate::client::node_status;
-use crate::cluster::{Cluster, Node, Phase};
+use crate::cluster::{Cluster, Phase};
 use crate::commands::init::init_node;
 use crate::commands::join::{JoinOptions, join_node};
 use crate::commands::token::issue_token;
@@ -119,12 +119,9 @@ fn node_to_replace(cluster: &Cluster, member: &str) -> Option<u64> {
 }
 
 async fn fetch_phases(members: &[MemberProcess]) -> Vec<Option<Phase>> {
-    let fetch_status = |member: &MemberProcess| {
-        let peer = member.plan.peer_address();
-        async move { node_status(&peer, STATUS_TIMEOUT).await.ok() }
-    };
-    let statuses: Vec<Option<Node>> = futures_util::future::join_all(members.iter().map(fetch_status)).await;
-    statuses.into_iter().map(|node| node.map(|node| node.phase)).collect()
+    let fetch_phase =
+        async |member: &MemberProcess| Some(node_status(&member.plan.peer_address(), STATUS_TIMEOUT).await.ok()?.phase);
+    futures_util::future::join_all(members.iter().map(fetch_phase)).await
 }
 
 pub(crate) fn check_running(members: &mut [MemberProcess]) -> Result<(), Failure> {

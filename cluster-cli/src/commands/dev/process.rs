@@ -20,55 +20,35 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 const PER_NODE_ENV_PREFIXES: [&str; 5] =
     ["LONGSHORE_HTTP_", "LONGSHORE_METRICS_", "LONGSHORE_OPERATOR_", "LONGSHORE_PEER_", "LONGSHORE_STORAGE_"];
 
-pub(crate) enum ProcessState {
-    Running(Box<RunningNode>),
-    /// Holds a description of the exit status.
-    Exited(String),
-}
-
-/// A running node. Its stdin pipe is held open but never written. The node exits when the pipe closes, which also
-/// happens if this process is killed.
-pub(crate) struct RunningNode {
-    child: Child,
-    _stdin: Option<ChildStdin>,
-}
-
 /// A member and its process.
 pub(crate) struct MemberProcess {
     pub(crate) plan: MemberPlan,
-    pub(crate) process: ProcessState,
+    /// Describes the exit status, once the node has exited.
+    pub(crate) exit_reason: Option<String>,
+    child: Child,
+    /// Held open but never written. The node exits when the pipe closes, which also happens if this process is killed.
+    _stdin: Option<ChildStdin>,
 }
 
 impl MemberProcess {
     /// Writes the configuration and starts the node, appending its output to the log file.
     pub(crate) fn start(plan: MemberPlan, binary: &Path, profile: &str) -> Result<Self, Failure> {
-        let process = ProcessState::Running(Box::new(spawn(&plan, binary, profile)?));
-        Ok(MemberProcess { plan, process })
-    }
-
-    pub(crate) fn restart(&mut self, binary: &Path, profile: &str) -> Result<(), Failure> {
-        self.process = ProcessState::Running(Box::new(spawn(&self.plan, binary, profile)?));
-        Ok(())
+        let mut child = spawn(&plan, binary, profile)?;
+        Ok(MemberProcess { plan, exit_reason: None, _stdin: child.stdin.take(), child })
     }
 
     /// The process id, or `None` after the node has exited.
     pub(crate) fn pid(&self) -> Option<u32> {
-        match &self.process {
-            ProcessState::Running(running) => running.child.id(),
-            ProcessState::Exited(_) => None,
-        }
+        self.child.id().filter(|_| self.exit_reason.is_none())
     }
 
     /// Checks without blocking whether the node has exited. Returns the exit reason only on the call that detects it.
     pub(crate) fn poll_exit(&mut self) -> Option<String> {
-        let ProcessState::Running(running) = &mut self.process else { return None };
-        let exit_reason = match running.child.try_wait() {
-            Ok(None) => return None,
-            Ok(Some(status)) => describe_exit(status),
-            Err(error) => format!("exit status unknown: {error}"),
-        };
-        self.process = ProcessState::Exited(exit_reason.clone());
-        Some(exit_reason)
+        if self.exit_reason.is_some() {
+            return None;
+        }
+        self.exit_reason = self.child.try_wait().transpose().map(describe_exit);
+        self.exit_reason.clone()
     }
 
     /// Sends `signal` to the node if it is running.
@@ -82,17 +62,18 @@ impl MemberProcess {
 
     /// Waits for the node to exit. Returns false if it timed out and had to be killed.
     pub(crate) async fn wait(&mut self) -> bool {
-        let ProcessState::Running(running) = &mut self.process else { return true };
-        let (status, graceful) = match tokio::time::timeout(STOP_TIMEOUT, running.child.wait()).await {
+        if self.exit_reason.is_some() {
+            return true;
+        }
+        let (status, graceful) = match tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await {
             Ok(status) => (status, true),
             Err(_) => {
                 // An error means that the process has already exited. `wait` returns its status either way.
-                let _ignored = running.child.start_kill();
-                (running.child.wait().await, false)
+                let _ignored = self.child.start_kill();
+                (self.child.wait().await, false)
             }
         };
-        self.process =
-            ProcessState::Exited(status.map_or_else(|error| format!("exit status unknown: {error}"), describe_exit));
+        self.exit_reason = Some(describe_exit(status));
         graceful
     }
 
@@ -105,7 +86,7 @@ impl MemberProcess {
     }
 }
 
-fn spawn(plan: &MemberPlan, binary: &Path, profile: &str) -> Result<RunningNode, Failure> {
+fn spawn(plan: &MemberPlan, binary: &Path, profile: &str) -> Result<Child, Failure> {
     let fail = |action: &str, error: &std::io::Error| {
         let message = format!("cannot {action} for {}: {}", plan.name, describe_io_error(error));
         Failure::failed(message, format!("check {}, or choose another directory with --data", plan.directory.display()))
@@ -126,14 +107,14 @@ fn spawn(plan: &MemberPlan, binary: &Path, profile: &str) -> Result<RunningNode,
             command.env_remove(key);
         }
     }
-    let mut child = command
-        .spawn()
-        .map_err(|error| Failure::io("run", binary, &error, "pass a working binary with --node-binary"))?;
-    let stdin = child.stdin.take();
-    Ok(RunningNode { child, _stdin: stdin })
+    command.spawn().map_err(|error| Failure::io("run", binary, &error, "pass a working binary with --node-binary"))
 }
 
-fn describe_exit(status: ExitStatus) -> String {
+fn describe_exit(status: std::io::Result<ExitStatus>) -> String {
+    let status = match status {
+        Ok(status) => status,
+        Err(error) => return format!("exit status unknown: {error}"),
+    };
     match (status.code(), status.signal()) {
         (Some(0), _) => "stopped".to_owned(),
         (Some(code), _) => format!("exited with code {code}"),

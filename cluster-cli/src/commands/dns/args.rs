@@ -9,7 +9,7 @@ use super::check::DnsCheck;
 use super::export::DnsExport;
 use super::push::DnsPush;
 use crate::value_parsers::{duration_ms, region_name};
-use crate::{CommonArgs, Endpoints, Output};
+use crate::{CommonArgs, Endpoints};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DnsCommand {
@@ -120,9 +120,7 @@ pub(crate) struct DnsExplain {
     #[arg(value_name = "ADDRESS")]
     pub(crate) client: IpAddr,
     #[command(flatten)]
-    pub(crate) endpoints: Endpoints,
-    #[command(flatten)]
-    pub(crate) output: Output,
+    pub(crate) common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug)]

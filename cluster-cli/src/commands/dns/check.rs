@@ -7,13 +7,14 @@ use clap::Args;
 use dns_check::{Delegation, NameServer, Server, Zone};
 use dns_wire::base::iana::Rtype;
 use futures_util::future::join_all;
+use proto::admin::ShowDnsResponse;
 use serde::Serialize;
 
-use super::rpc::{DnsStatus, all_addresses, current_dns_status, dns_status};
-use super::{delegation_records, zone_name};
-use crate::output::{outln, print_json, warn};
+use super::rpc::{all_addresses, current_dns_status, dns_status, healthy_regions};
+use super::{configured_zone, delegation_records};
+use crate::output::warn;
 use crate::value_parsers::name_server;
-use crate::{Endpoints, Failure, Output};
+use crate::{CommonArgs, Endpoints, Failure};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DnsCheck {
@@ -28,9 +29,7 @@ pub(crate) struct DnsCheck {
     #[arg(long, value_name = "PORT", default_value_t = 53)]
     pub(crate) port: u16,
     #[command(flatten)]
-    pub(crate) endpoints: Endpoints,
-    #[command(flatten)]
-    pub(crate) output: Output,
+    pub(crate) common: CommonArgs,
 }
 
 /// The problems found on one server. The server passed if there are none.
@@ -49,13 +48,13 @@ impl ServerReport {
 /// The expected DNS data, read from the cluster.
 struct ExpectedZone {
     zone: Zone,
-    status: DnsStatus,
+    status: ShowDnsResponse,
     /// One sample client address per static mapping, with the regions it should be routed to.
     mapped_clients: Vec<(IpAddr, Vec<String>)>,
 }
 
 pub(crate) async fn run(options: DnsCheck, own: Option<IpAddr>) -> Result<(), Failure> {
-    let DnsCheck { parents, resolver, port, endpoints, output } = options;
+    let DnsCheck { parents, resolver, port, common: CommonArgs { endpoints, output } } = options;
     let expected = &ExpectedZone::fetch(&endpoints).await?;
     let name = &expected.zone.name;
     let resolvers = &resolver.map_or_else(dns_check::system_resolvers, |resolver| vec![resolver]);
@@ -92,13 +91,10 @@ pub(crate) async fn run(options: DnsCheck, own: Option<IpAddr>) -> Result<(), Fa
     let (nodes, registries) = tokio::join!(join_all(nodes), check_registries(&expected.status, own));
     reports.extend(nodes.into_iter().chain(registries));
     warn(&expected.status.warnings);
-    if output.json {
-        print_json(&reports)?;
-    } else {
-        for ServerReport { server, problems } in &reports {
-            outln!("{server}: {}", if problems.is_empty() { "ok".to_owned() } else { problems.join("\n  ") });
-        }
-    }
+    let line = |ServerReport { server, problems }: &ServerReport| {
+        format!("{server}: {}\n", if problems.is_empty() { "ok".to_owned() } else { problems.join("\n  ") })
+    };
+    output.print(&reports, |_| reports.iter().map(line).collect())?;
     if reports.iter().all(|report| report.problems.is_empty()) {
         return Ok(());
     }
@@ -108,7 +104,7 @@ pub(crate) async fn run(options: DnsCheck, own: Option<IpAddr>) -> Result<(), Fa
 }
 
 /// Connects to each registry address that this machine has a route to, except its `own`.
-async fn check_registries(status: &DnsStatus, own: Option<IpAddr>) -> Vec<ServerReport> {
+async fn check_registries(status: &ShowDnsResponse, own: Option<IpAddr>) -> Vec<ServerReport> {
     let mut checks = Vec::new();
     for member in status.regions.iter().flat_map(|region| &region.members) {
         let Ok(port @ 1..) = u16::try_from(member.port) else { continue };
@@ -134,7 +130,7 @@ impl ExpectedZone {
             mapped_clients.extend(routing.map(|routing| (client, routing.answered)));
         }
         delegation_records(&status)?;
-        let mut zone = Zone { name: zone_name(&status)?, ..Zone::default() };
+        let mut zone = Zone { name: configured_zone(&status)?.name, ..Zone::default() };
         zone.ds = status.keys.iter().filter(|key| key.signs).map(|key| key.ds.clone()).collect();
         for region in &status.regions {
             let server = |address| Server { region: region.region.clone(), address, is_required: true };
@@ -167,7 +163,7 @@ impl ExpectedZone {
         }
         let unused_keys = status.keys.iter().filter(|key| !soa.data(name, Rtype::RRSIG).contains(&key.tag.to_string()));
         problems.extend(unused_keys.map(|key| format!("no signature from DNSSEC key {}", key.tag)));
-        let mut healthy: Vec<_> = status.healthy_regions().map(|region| region.region.clone()).collect();
+        let mut healthy: Vec<_> = healthy_regions(status).map(|region| region.region.clone()).collect();
         if healthy.is_empty() {
             // For example before the first certificate. Any region is then better than none.
             healthy.extend(status.regions.iter().map(|region| region.region.clone()));

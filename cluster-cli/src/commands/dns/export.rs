@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
+use proto::admin::{DnsName, ShowDnsResponse};
 use serde_json::{Value, json};
 
 use super::nearest::args::RoutingArgs;
-use super::rpc::{DnsStatus, current_dns_status};
-use super::{Record, nearest, print_records, zone_name};
+use super::rpc::{current_dns_status, healthy_regions};
+use super::{Record, configured_zone, nearest, print_records};
 use crate::output::print_json;
 use crate::{CommonArgs, Failure};
 
@@ -35,33 +36,30 @@ pub(crate) async fn run(DnsExport { routing, options }: DnsExport) -> Result<(),
     }
     let status = current_dns_status(&options.endpoints).await?;
     let as_json = options.output.json;
-    let (name, mut records) = (zone_name(&status)?, address_records(&status)?);
-    records.extend(
-        status.issuers.iter().map(|issuer| Record::new(&name, status.ttl_s, "CAA", &format!("0 issue \"{issuer}\""))),
-    );
+    let DnsName { name, ttl_s, issuers, .. } = configured_zone(&status)?;
+    let mut records = address_records(&status)?;
+    records.extend(issuers.iter().map(|issuer| Record::new(&name, ttl_s, "CAA", &format!("0 issue \"{issuer}\""))));
     for txt_records in &status.texts {
         let owner = if txt_records.name.is_empty() { name.clone() } else { format!("{}.{name}", txt_records.name) };
-        records.extend(
-            txt_records.texts.iter().map(|text| Record::new(&owner, status.ttl_s, "TXT", &quote_txt(text, as_json))),
-        );
+        records
+            .extend(txt_records.texts.iter().map(|text| Record::new(&owner, ttl_s, "TXT", &quote_txt(text, as_json))));
     }
-    if as_json { print_json(&change_batch(&records)) } else { print_records(&records, false) }
+    if as_json { print_json(&change_batch(&records)) } else { print_records(&records, options.output) }
 }
 
 /// Returns A and AAAA records: the registry's name points to all healthy regions, and each region has its own
 /// subdomain. Fails if the registry's name would have no address.
-pub(crate) fn address_records(status: &DnsStatus) -> Result<Vec<Record>, Failure> {
-    let name = zone_name(status)?;
-    let healthy: BTreeSet<_> = status.healthy_regions().flat_map(|region| &region.addresses).collect();
+pub(crate) fn address_records(status: &ShowDnsResponse) -> Result<Vec<Record>, Failure> {
+    let DnsName { name, ttl_s, .. } = configured_zone(status)?;
+    let healthy: BTreeSet<_> = healthy_regions(status).flat_map(|region| &region.addresses).collect();
     if healthy.is_empty() {
         let hint = "run `cluster-cli dns show` to see why";
         return Err(Failure::unavailable("no region is available for DNS routing", hint));
     }
-    let mut records: Vec<_> =
-        healthy.into_iter().map(|address| Record::address(&name, status.ttl_s, address)).collect();
+    let mut records: Vec<_> = healthy.into_iter().map(|address| Record::address(&name, ttl_s, address)).collect();
     for region in &status.regions {
         let owner = format!("{}.{name}", region.region);
-        records.extend(region.addresses.iter().map(|address| Record::address(&owner, status.ttl_s, address)));
+        records.extend(region.addresses.iter().map(|address| Record::address(&owner, ttl_s, address)));
     }
     Ok(records)
 }

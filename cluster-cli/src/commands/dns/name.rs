@@ -3,11 +3,11 @@
 use health::cluster::{MemberEntry, RegionState};
 use health::name::{CERTIFICATE, DELEGATION, Outcome};
 use itertools::Itertools as _;
-use proto::admin::DnsName;
 use proto::admin::set_dns_request::Change;
+use proto::admin::{DnsName, ShowDnsResponse};
 
 use super::args::{DnsRemoveName, DnsSet, DnsStop};
-use super::rpc::{DnsStatus, change_dns, dns_status};
+use super::rpc::{change_dns, dns_status};
 use crate::Failure;
 use crate::cluster::Cluster;
 use crate::output::prompt::confirm_on_terminal;
@@ -19,8 +19,8 @@ pub(in crate::commands) fn new_zone(name: &str) -> DnsName {
 }
 
 /// The registry's name and its former names.
-pub(in crate::commands) fn served_names(status: &DnsStatus) -> impl Iterator<Item = &String> {
-    status.name.iter().chain(&status.former_names)
+pub(in crate::commands) fn served_names(status: &ShowDnsResponse) -> impl Iterator<Item = &String> {
+    status.name.iter().map(|zone| &zone.name).chain(&status.former_names)
 }
 
 pub(super) async fn set(options: DnsSet) -> Result<(), Failure> {
@@ -29,14 +29,13 @@ pub(super) async fn set(options: DnsSet) -> Result<(), Failure> {
     if name.is_empty() {
         return Err(Failure::usage("the domain name is empty", "specify a name such as registry.example.com"));
     }
-    let old = dns_status(&endpoints, None).await?;
-    if let Some(current) = old.name.as_ref().filter(|current| !current.eq_ignore_ascii_case(&name) && !yes) {
+    let old = dns_status(&endpoints, None).await?.name;
+    if let Some(DnsName { name: current, .. }) =
+        old.as_ref().filter(|old| !old.name.eq_ignore_ascii_case(&name) && !yes)
+    {
         confirm_on_terminal(&format!("This changes the registry's name from {current} to {name}."))?;
     }
-    let mut zone = new_zone(&name);
-    if old.name.is_some() {
-        zone = DnsName { ttl_s: old.ttl_s, regions_per_answer: old.regions_per_answer, issuers: old.issuers, ..zone };
-    }
+    let mut zone = old.map_or_else(|| new_zone(&name), |old| DnsName { name: name.clone(), ..old });
     zone.ttl_s = ttl.map_or(zone.ttl_s, |ms| u32::try_from(ms / 1000).unwrap_or(u32::MAX));
     zone.regions_per_answer = regions_per_answer.unwrap_or(zone.regions_per_answer);
     if !issuers.is_empty() {
@@ -85,7 +84,7 @@ pub(super) async fn remove(DnsRemoveName { name, force, endpoints }: DnsRemoveNa
     Ok(())
 }
 
-fn removal_obstacles(cluster: &Cluster, status: &DnsStatus, name: &str) -> Vec<String> {
+fn removal_obstacles(cluster: &Cluster, status: &ShowDnsResponse, name: &str) -> Vec<String> {
     let ends_with_name = |address: &str| {
         let host = address.parse::<http::Uri>().unwrap_or_default().host().unwrap_or_default().to_ascii_lowercase();
         let enclosing = served_names(status).filter(|zone| dns_check::is_within(&host, &zone.to_ascii_lowercase()));

@@ -10,11 +10,11 @@ mod target;
 mod tests;
 
 use domain::Coordinates;
-use proto::admin::{ClusterStatusRequest, ClusterStatusResponse, RegionState, RegionStatus};
+use proto::admin::{ClusterStatusRequest, ClusterStatusResponse, RegionState, RegionStatus, ShowDnsResponse};
 
 use self::args::{Provider, RoutingArgs};
 use self::plan::{Plan, Region};
-use super::rpc::{DnsStatus, all_addresses, dns_status};
+use super::rpc::{all_addresses, dns_status};
 use crate::output::{errln, warn};
 use crate::{Client, CommonArgs, Failure, READ};
 
@@ -39,7 +39,7 @@ pub(super) async fn run(provider: Provider, options: &RoutingArgs, common: &Comm
     Ok(())
 }
 
-fn regions(cluster: &ClusterStatusResponse, dns: &DnsStatus) -> Vec<Region> {
+fn regions(cluster: &ClusterStatusResponse, dns: &ShowDnsResponse) -> Vec<Region> {
     let region = |row: &RegionStatus| {
         let nodes = cluster.members.iter().filter(|node| node.region == row.id);
         let addresses = dns.regions.iter().filter(|entry| entry.region == row.name).flat_map(all_addresses);

@@ -15,7 +15,7 @@ use dns_wire::rdata::tsig::Time48;
 use dns_wire::tsig::{ClientTransaction, Key};
 
 use super::export;
-use super::rpc::current_dns_status;
+use super::rpc::{current_dns_status, healthy_regions};
 use crate::options::read_text;
 use crate::output::{errln, outln};
 use crate::value_parsers::name_server;
@@ -96,7 +96,7 @@ impl ExternalZone {
             let address = self.server.address;
             let hint = "check --zone and the TSIG key, and that the server allows the key to update these names";
             self.push(records).await.map_err(|reason| Failure::failed(format!("{address}: {reason}"), hint))?;
-            let healthy: Vec<_> = status.healthy_regions().map(|region| region.region.as_str()).collect();
+            let healthy: Vec<_> = healthy_regions(&status).map(|region| region.region.as_str()).collect();
             outln!("{address} now routes clients to {}", healthy.join(", "));
         }
         Ok(())

@@ -22,21 +22,18 @@ pub(super) fn list(response: &ListImagesResponse, colour: bool) -> String {
 pub(super) fn show(name: &str, response: &ShowImageResponse, colour: bool) -> String {
     let mut page = format!("{name} · revision {}\n\n{}", units::thousands(response.revision), facts(response));
     page += &contents::facts(response);
-    let mut add_table = |heading: &[&str], rows: Vec<Vec<Cell>>| {
-        if !rows.is_empty() {
-            page += &format!("\n{}", table::render(heading, rows, colour));
-        }
-    };
-    add_table(&["REGION", "STATUS", "PULLS", "CHECKS", "LAST USE"], response.regions.iter().map(region_row).collect());
-    add_table(&["CONTENT", "DIGEST", "SIZE", "NOTE"], response.manifests.iter().flat_map(manifest_rows).collect());
+    let regions = response.regions.iter().map(region_row);
+    page += &table::section(&["REGION", "STATUS", "PULLS", "CHECKS", "LAST USE"], regions, colour);
+    let manifests = response.manifests.iter().flat_map(manifest_rows);
+    page += &table::section(&["CONTENT", "DIGEST", "SIZE", "NOTE"], manifests, colour);
     let attachments = response.attachments.iter().map(|item| {
         let manifest = response.manifests.iter().find(|manifest| manifest.digest == item.subject);
         let subject = manifest.map(|manifest| manifest.platform.as_str()).filter(|platform| !platform.is_empty());
         [&item.kind, &item.digest, subject.unwrap_or("image"), &item.artifact_type].map(Cell::from).into()
     });
-    add_table(&["ATTACHED", "DIGEST", "TO", "TYPE"], attachments.collect());
+    page += &table::section(&["ATTACHED", "DIGEST", "TO", "TYPE"], attachments, colour);
     let annotations = response.annotations.iter().map(|item| vec![Cell::from(&item.name), Cell::from(&item.value)]);
-    add_table(&["ANNOTATION", "VALUE"], annotations.collect());
+    page += &table::section(&["ANNOTATION", "VALUE"], annotations, colour);
     page += &contents::sections(response);
     page + if response.truncated {
         "\nLong lists and values were shortened. The manifest has all of them.\n"

@@ -4,13 +4,12 @@ use clap::{Args, Subcommand};
 use health::leases::{LeaseState, ReadLease};
 use itertools::Itertools as _;
 use proto::admin::set_consensus_request::Change;
-use serde::Serialize;
 
 use super::rpc;
 use crate::cluster::{Cluster, Member, MemberEntry, Region};
 use crate::commands::members::{Scope, render_member_table};
 use crate::output::units::{self, DASH};
-use crate::output::{Cell, Style};
+use crate::output::{Cell, Json, Style};
 use crate::{CommonArgs, Failure};
 
 #[derive(Debug, Subcommand)]
@@ -31,39 +30,20 @@ pub(crate) struct LeaseArgs {
     common: CommonArgs,
 }
 
-#[derive(Serialize)]
-struct LeaseOutput<'a> {
-    region: &'a str,
-    #[serde(flatten)]
-    lease: &'a ReadLease,
-    nodes: Vec<MemberLeaseOutput<'a>>,
-}
-
-#[derive(Serialize)]
-struct MemberLeaseOutput<'a> {
-    node: u64,
-    member: &'a str,
-    #[serde(flatten)]
-    lease: &'a ReadLease,
-}
-
-impl<'a> LeaseOutput<'a> {
-    fn new(region: &'a Region) -> Self {
-        let node = |member: &'a Member| MemberLeaseOutput {
-            node: member.node,
-            member: &member.name,
-            lease: &member.read_lease,
-        };
-        LeaseOutput { region: &region.name, lease: &region.read_lease, nodes: region.nodes.iter().map(node).collect() }
-    }
+/// The lease of a region, and those of its members.
+fn region_json(region: &Region) -> Json {
+    let member_json = |member: &Member| {
+        Json::default().with("node", member.node).with("member", &member.name).flatten(&member.read_lease)
+    };
+    let nodes = region.nodes.iter().map(member_json).collect_vec();
+    Json::default().with("region", &region.name).flatten(&region.read_lease).with("nodes", nodes)
 }
 
 pub(crate) async fn run(command: LeaseCommand) -> Result<(), Failure> {
     match command {
         LeaseCommand::List(CommonArgs { endpoints, output }) => {
             let cluster = endpoints.cluster().await?;
-            let leases = cluster.regions.iter().map(LeaseOutput::new).collect_vec();
-            output.print_each(&leases, |colour| render_table(&cluster, colour))
+            output.print_each(cluster.regions.iter().map(region_json), |colour| render_table(&cluster, colour))
         }
         LeaseCommand::Exclude(LeaseArgs { scope, common }) => {
             let (region, member) = scope.to_wire();
@@ -121,7 +101,7 @@ fn render_table(cluster: &Cluster, colour: bool) -> String {
         };
         let note = lease.reason.as_deref().or(lease.excluded.then_some("excluded when it does not lead"));
         Some(vec![
-            Cell::styled(lease.state.as_str(), if lease.held { Style::Good } else { Style::Warn }),
+            Cell::styled(lease.state.to_string(), if lease.held { Style::Good } else { Style::Warn }),
             Cell::number(lease.round_trip_us.map_or(DASH.to_owned(), units::round_trip)),
             wait.into(),
             note.unwrap_or(DASH).into(),

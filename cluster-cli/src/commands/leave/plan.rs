@@ -2,8 +2,8 @@
 
 use domain::MemberName;
 use itertools::Itertools as _;
+use proto::admin::LeaveResponse;
 
-use super::rpc::DecommissionReport;
 use crate::Failure;
 use crate::cluster::{Cluster, MemberEntry, RegionState};
 use crate::commands::members::Scope;
@@ -39,16 +39,16 @@ fn rank(cluster: &Cluster, entry: MemberEntry<'_>) -> [bool; 6] {
 }
 
 /// Fails if the removal of a region with several members would stop halfway.
-pub(super) fn check_whole_region(name: &str, impact: &DecommissionReport, force: bool) -> Result<(), Failure> {
-    let failure = match &impact.refusal {
-        Some(refusal) => Failure::refused(refusal, &impact.refusal_hint),
-        None if impact.stranded > 0 && !force => {
+pub(super) fn check_whole_region(name: &str, impact: &LeaveResponse, force: bool) -> Result<(), Failure> {
+    let failure = match impact.refusal.as_str() {
+        "" if impact.stranded > 0 && !force => {
             let blobs = units::count(impact.stranded, "blob");
             let message = format!("{name} cannot leave: no other region can take {blobs} that only it holds");
             let hint = "start another region, or add one to their placement; --force discards these blobs";
             Failure::refused(message, hint)
         }
-        None => return Ok(()),
+        "" => return Ok(()),
+        refusal => Failure::refused(refusal, &impact.refusal_hint),
     };
     Err(failure.with_details(vec![format!("no member of {name} was removed")]))
 }
@@ -97,11 +97,10 @@ mod tests {
 
     #[test]
     fn region_is_refused_before_its_first_member_goes() {
-        let stranded = DecommissionReport { stranded: 1, ..DecommissionReport::default() };
+        let stranded = LeaveResponse { stranded: 1, ..LeaveResponse::default() };
         assert_eq!(check_whole_region("paris", &stranded, false).unwrap_err().exit, Exit::Refused);
         assert_eq!(check_whole_region("paris", &stranded, true), Ok(()));
-        let last =
-            DecommissionReport { refusal: Some("it is the last region".into()), ..DecommissionReport::default() };
+        let last = LeaveResponse { refusal: "it is the last region".into(), ..LeaveResponse::default() };
         assert_eq!(check_whole_region("paris", &last, true).unwrap_err().message, "it is the last region");
     }
 }

@@ -1,60 +1,43 @@
 //! Admin API calls for `leave`.
 
 use proto::admin::{LeaveRequest, LeaveResponse};
-use serde::Serialize;
 
 use crate::client::older_node::explain_older_node;
 use crate::commands::members::Scope;
+use crate::output::Json;
 use crate::{Client, Endpoints, Failure, WRITE};
 
-/// Limit on the example blobs, and on the repositories, listed in a [`DecommissionReport`].
+/// Limit on the example blobs, and on the repositories, that a preview lists.
 const LISTED_MAX: usize = 20;
 
-/// The replicas that the cluster would lose by removing a region or a member.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct DecommissionReport {
-    pub(crate) revision: u64,
-    pub(crate) copies: u64,
-    pub(crate) bytes: u64,
-    pub(crate) last_copies: u64,
-    pub(crate) last_copy_bytes: u64,
-    pub(crate) examples: Vec<(String, u64)>,
-    /// The first repositories, in name order, that reference the last replicas.
-    pub(crate) repositories: Vec<String>,
-    pub(crate) repositories_total: u64,
-    /// Last replicas that no remaining member can fetch.
-    pub(crate) stranded: u64,
-    /// One sentence for each member whose replicas do not count.
-    pub(crate) uncounted: Vec<String>,
-    /// The protections that end.
-    pub(crate) warnings: Vec<String>,
-    /// Why the removal of a region with several members would stop halfway.
-    pub(crate) refusal: Option<String>,
-    #[serde(skip)]
-    pub(crate) refusal_hint: String,
+/// The JSON output of `leave`: the replicas that the cluster loses with a region or a member.
+pub(super) fn impact_json(impact: &LeaveResponse) -> Json {
+    let examples = Vec::from_iter(impact.examples.iter().map(|blob| (&blob.digest, blob.bytes)));
+    Json::of(impact)
+        .omit(&["under_way", "vote_needed", "next", "refusal_hint"])
+        .null_if_default(&["refusal"])
+        .with("examples", examples)
 }
 
-impl DecommissionReport {
-    pub(crate) fn merge_page(&mut self, page: LeaveResponse) {
-        self.revision = page.revision;
-        self.copies += page.copies;
-        self.bytes += page.bytes;
-        self.last_copies += page.last_copies;
-        self.last_copy_bytes += page.last_copy_bytes;
-        self.examples.extend(page.examples.into_iter().map(|copy| (copy.digest, copy.bytes)));
-        // Keep the largest blobs across all pages.
-        self.examples.sort_by(|left, right| (right.1, &right.0).cmp(&(left.1, &left.0)));
-        self.examples.truncate(LISTED_MAX);
-        self.repositories.extend(page.repositories);
-        self.repositories.truncate(LISTED_MAX);
-        self.repositories_total += page.repositories_total;
-        self.stranded += page.stranded;
-        self.uncounted = page.uncounted;
-        self.warnings.extend(page.warnings);
-        if !page.refusal.is_empty() {
-            self.refusal = Some(page.refusal);
-            self.refusal_hint = page.refusal_hint;
-        }
+pub(crate) fn merge_page(total: &mut LeaveResponse, page: LeaveResponse) {
+    total.revision = page.revision;
+    total.copies += page.copies;
+    total.bytes += page.bytes;
+    total.last_copies += page.last_copies;
+    total.last_copy_bytes += page.last_copy_bytes;
+    total.examples.extend(page.examples);
+    // Keep the largest blobs across all pages.
+    total.examples.sort_by(|left, right| (right.bytes, &right.digest).cmp(&(left.bytes, &left.digest)));
+    total.examples.truncate(LISTED_MAX);
+    total.repositories.extend(page.repositories);
+    total.repositories.truncate(LISTED_MAX);
+    total.repositories_total += page.repositories_total;
+    total.stranded += page.stranded;
+    total.uncounted = page.uncounted;
+    total.warnings.extend(page.warnings);
+    if !page.refusal.is_empty() {
+        total.refusal = page.refusal;
+        total.refusal_hint = page.refusal_hint;
     }
 }
 
@@ -70,13 +53,13 @@ pub(crate) async fn preview_leave(
     scope: &Scope,
     force: bool,
     on_progress: impl Fn(u64),
-) -> Result<DecommissionReport, Failure> {
+) -> Result<LeaveResponse, Failure> {
     let mut request = LeaveRequest { dry_run: true, ..leave_request(scope, force) };
-    let mut total = DecommissionReport::default();
+    let mut total = LeaveResponse::default();
     loop {
         let page = send_leave(endpoints, request.clone()).await?;
         request.after = page.next.clone();
-        total.merge_page(page);
+        merge_page(&mut total, page);
         if request.after.is_empty() {
             return Ok(total);
         }

@@ -227,13 +227,13 @@ async fn execute(endpoints: &Endpoints, show_secrets: bool, report: &mut Report)
     Ok(())
 }
 
-fn print_plan(Report { plan, effects, preview, .. }: &Report) {
+fn print_plan(Report { plan, preview, .. }: &Report) {
     let colour = should_use_colour();
     out!("{}", diff::render_changes(plan, colour));
     out!("{}", preview::render(preview));
-    for effect in effects {
-        if let Effect::Placement { prefix, preview } = effect {
-            outln!("{}", render_scan(&format!("replicas under {prefix:?}"), preview, colour));
+    for effect in &preview.effects {
+        if let Some(scan) = &effect.replicas {
+            outln!("{}", render_scan(&format!("replicas under {:?}", effect.prefix), scan, colour));
         }
     }
     warn(&plan.warnings);

@@ -4,11 +4,10 @@ pub(crate) mod retention;
 
 use clap::{Args, Subcommand};
 use proto::admin::{RemovalsRequest, RemovalsResponse, Removed, RemovedKind, RunGcRequest, RunGcResponse};
-use serde::Serialize;
 
-use self::retention::{preview_retention, render_preview};
+use self::retention::{preview_json, preview_retention, render_preview};
 use crate::commands::listing;
-use crate::output::{self, Cell, out, outln, print_json, table, units};
+use crate::output::{Cell, Json, table, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
 #[derive(Debug, Subcommand)]
@@ -95,58 +94,38 @@ pub(crate) fn describe_next_run(next_retention_ms: Option<u64>) -> String {
 
 async fn preview(GcPreview { prefix, common: CommonArgs { endpoints, output } }: GcPreview) -> Result<(), Failure> {
     let preview = preview_retention(&endpoints, &prefix, None).await?;
-    output.print(&preview, |_| render_preview(&preview) + &describe_next_run(preview.next_retention_ms) + "\n")
+    output.print(&preview_json(&preview), |_| {
+        render_preview(&preview) + &describe_next_run(preview.next_retention_ms) + "\n"
+    })
 }
 
 async fn report(GcReport { prefix, limit, common: CommonArgs { endpoints, output } }: GcReport) -> Result<(), Failure> {
     let (deletions, next_run_ms) = fetch_deletions(&endpoints, &prefix, limit as usize).await?;
-    if output.json {
-        return deletions.iter().try_for_each(print_json);
-    }
-    if deletions.is_empty() {
-        outln!("garbage collection has not deleted anything yet");
-    } else {
-        out!("{}", deletions_table(&deletions, output::should_use_colour()));
-    }
-    outln!("{}", describe_next_run(next_run_ms));
-    Ok(())
+    output.print_each(deletions.iter().map(deletion_json), |colour| {
+        deletions_table(&deletions, colour) + &describe_next_run(next_run_ms) + "\n"
+    })
 }
 
-fn deletions_table(deletions: &[DeletionRecord], colour: bool) -> String {
+fn deletions_table(deletions: &[Removed], colour: bool) -> String {
     const EVICTED: &str = "evicted by a size limit or from a cache";
-    let row = |DeletionRecord { revision, at_ms, kind, repository, tag, digest, bytes, evicted }: &DeletionRecord| {
-        let (item, reason) = match *kind {
-            "tag" if *evicted => (format!("{repository}:{tag}"), EVICTED),
-            "manifest" if *evicted => (repository.clone(), EVICTED),
-            "tag" => (format!("{repository}:{tag}"), "tag matched no retention rule"),
-            "manifest" => (repository.clone(), "unreferenced manifest"),
-            "link" => (repository.clone(), "blob not used by any manifest"),
+    let row = |deletion: &Removed| {
+        let Removed { revision, at_ms, repository, tag, digest, bytes, evicted, .. } = deletion;
+        let (item, reason) = match deletion.kind() {
+            RemovedKind::Tag if *evicted => (format!("{repository}:{tag}"), EVICTED),
+            RemovedKind::Manifest if *evicted => (repository.clone(), EVICTED),
+            RemovedKind::Tag => (format!("{repository}:{tag}"), "tag matched no retention rule"),
+            RemovedKind::Manifest => (repository.clone(), "unreferenced manifest"),
+            RemovedKind::Link => (repository.clone(), "blob not used by any manifest"),
             _ => (units::bytes(*bytes), "blob not in any repository"),
         };
         let revision = Cell::number(revision.to_string());
         vec![revision, units::timestamp(*at_ms).into(), item.into(), reason.into(), digest.clone().into()]
     };
-    table::render(&["REVISION", "TIME", "ITEM", "REASON", "DIGEST"], deletions.iter().map(row), colour)
+    let empty = "garbage collection has not deleted anything yet";
+    table::render_or(empty, &["REVISION", "TIME", "ITEM", "REASON", "DIGEST"], deletions.iter().map(row), colour)
 }
 
-/// An item deleted by retention or garbage collection.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct DeletionRecord {
-    revision: u64,
-    at_ms: u64,
-    /// `tag`, `manifest`, `link` or `blob`.
-    kind: &'static str,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    repository: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    tag: String,
-    digest: String,
-    /// Size, if the item is a blob.
-    bytes: u64,
-    evicted: bool,
-}
-
-fn deletion_from_wire(removed: Removed) -> DeletionRecord {
+fn deletion_json(removed: &Removed) -> Json {
     let kind = match removed.kind() {
         RemovedKind::Tag => "tag",
         RemovedKind::Manifest => "manifest",
@@ -154,8 +133,7 @@ fn deletion_from_wire(removed: Removed) -> DeletionRecord {
         RemovedKind::Blob => "blob",
         RemovedKind::Unspecified => "something newer",
     };
-    let Removed { revision, at_ms, repository, tag, digest, kind: _, bytes, evicted } = removed;
-    DeletionRecord { revision, at_ms, kind, repository, tag, digest, bytes, evicted }
+    Json::of(removed).with("kind", kind).omit_if_default(&["repository", "tag"])
 }
 
 /// Returns up to `limit` deletions under a prefix, newest first, and the time until the next retention run.
@@ -163,14 +141,14 @@ async fn fetch_deletions(
     endpoints: &Endpoints,
     prefix: &str,
     limit: usize,
-) -> Result<(Vec<DeletionRecord>, Option<u64>), Failure> {
+) -> Result<(Vec<Removed>, Option<u64>), Failure> {
     let mut request = RemovalsRequest { prefix: prefix.to_owned(), before: 0 };
     let (mut all, mut next_run_ms) = (Vec::new(), None);
     loop {
         let RemovalsResponse { removed, next, next_retention_ms } =
             endpoints.call(READ, &request, Client::removals).await?;
         next_run_ms = next_run_ms.or(next_retention_ms);
-        all.extend(removed.into_iter().map(deletion_from_wire));
+        all.extend(removed);
         if next == 0 || all.len() >= limit {
             all.truncate(limit);
             return Ok((all, next_run_ms));
@@ -186,10 +164,10 @@ mod tests {
 
     #[test]
     fn report_lists_deletions_with_reasons() {
-        let deletion = |kind, repository: &str, tag: &str| DeletionRecord {
+        let deletion = |kind: RemovedKind, repository: &str, tag: &str| Removed {
             revision: 12,
             at_ms: 1_763_757_296_000,
-            kind,
+            kind: kind.into(),
             repository: repository.to_owned(),
             tag: tag.to_owned(),
             digest: "sha256:ab".to_owned(),
@@ -201,7 +179,7 @@ mod tests {
         12  2025-11-21 20:34:56  team/api:v1  tag matched no retention rule  sha256:ab
         12  2025-11-21 20:34:56  2.00 kB      blob not in any repository     sha256:ab
 ";
-        let all = [deletion("tag", "team/api", "v1"), deletion("blob", "", "")];
+        let all = [deletion(RemovedKind::Tag, "team/api", "v1"), deletion(RemovedKind::Blob, "", "")];
         assert_eq!(String::from("\n") + &deletions_table(&all, false), expected);
     }
 

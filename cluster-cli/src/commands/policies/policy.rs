@@ -8,14 +8,14 @@ use domain::units::{exact_size, parse_size};
 use itertools::Itertools as _;
 use policy::{EVERYWHERE, PolicySettings, Setting};
 use proto::admin::{
-    PreviewChangeRequest, PreviewChangeResponse, Quota, QuotaInForce, Retention, SetPolicyRequest, SurveyPolicyRequest,
-    TeamPolicy,
+    Policy, PreviewChangeRequest, PreviewChangeResponse, Quota, QuotaInForce, Retention, SetPolicyRequest,
+    SurveyPolicyRequest, TeamPolicy,
 };
 use serde_json::json;
 
 use self::args::{Admission, PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow};
-use self::placement::{placement_report, render_scan};
-use self::rpc::{Policy, PolicyList, acts_for_team, fetch_policies, set_policy, set_policy_in_turn};
+use self::placement::{placement_report, render_scan, scan_json};
+use self::rpc::{PolicyList, acts_for_team, fetch_policies, set_policy, set_policy_in_turn};
 use crate::commands::policies::gc::describe_next_run;
 use crate::commands::policies::gc::retention::{preview_retention, render_preview};
 use crate::commands::policies::preview::{self, Review};
@@ -117,7 +117,7 @@ async fn print_surveys(
     let print =
         |prefix: &str, scan| out!("\n{}", render_scan(&describe_prefix(prefix), &scan, output::should_use_colour()));
     for effect in preview.effects {
-        effect.replicas.into_iter().for_each(|replicas| print(&effect.prefix, replicas.into()));
+        effect.replicas.into_iter().for_each(|replicas| print(&effect.prefix, replicas));
     }
     for request in requests.iter().filter(|_| preview.revision == 0) {
         let SetPolicyRequest { prefix, retention, placement, durability, .. } = request.clone();
@@ -132,21 +132,23 @@ async fn print_surveys(
     Ok(())
 }
 
-async fn explain(PolicyExplain { repository, endpoints, output }: PolicyExplain) -> Result<(), Failure> {
+async fn explain(PolicyExplain { repository, common }: PolicyExplain) -> Result<(), Failure> {
     // The survey needs more permissions than the policy, so its denial comes first.
     let request = SurveyPolicyRequest { prefix: repository.to_string(), ..Default::default() };
-    let scan = placement_report(&endpoints, request).await?;
-    let PolicyList { policies, .. } = fetch_policies(&endpoints, Some(&repository)).await?;
+    let scan = placement_report(&common.endpoints, request).await?;
+    let PolicyList { policies, .. } = fetch_policies(&common.endpoints, Some(&repository)).await?;
     let title = policies.first().map(|policy| {
-        let regions = if policy.placement.is_empty() { "every region".to_owned() } else { policy.placement.join(", ") };
+        let regions = if policy.regions.is_empty() { "every region".to_owned() } else { policy.regions.join(", ") };
         let policy_scope = describe_prefix(policy.sources.get("durability").unwrap_or(&policy.prefix));
-        let only = if policy.strict_residency { " (strict residency)" } else { "" };
+        let only = if policy.strict_residency() { " (strict residency)" } else { "" };
         format!(
             "{repository} is stored in {regions}{only}; durability {} (policy for {policy_scope})",
             policy.durability
         )
     });
-    output.print(&scan, |colour| render_scan(&title.unwrap_or_else(|| repository.to_string()), &scan, colour))
+    common
+        .output
+        .print(&scan_json(&scan), |colour| render_scan(&title.unwrap_or_else(|| repository.to_string()), &scan, colour))
 }
 
 fn describe_target(change: &SetPolicyRequest) -> String {
@@ -220,8 +222,7 @@ fn switch_table(
         return String::new();
     }
     let row = |policy: &Policy| Some(vec![describe_prefix(&policy.prefix).into(), describe(value(policy)?).into()]);
-    let rows: Vec<_> = policies.iter().filter_map(row).collect();
-    format!("\n{}", table::render(&[heading, ""], rows, colour))
+    table::section(&[heading, ""], policies.iter().filter_map(row), colour)
 }
 
 fn describe_trash(period_ms: u64) -> String {
@@ -234,10 +235,9 @@ fn describe_trash(period_ms: u64) -> String {
 
 /// Renders trash periods. Returns an empty string if there are none.
 fn trash_table(policies: &[Policy], colour: bool) -> String {
-    let periods = policies.iter().filter_map(|policy| policy.trash_prefix.as_ref().zip(policy.trash_ms)).unique();
-    let rows: Vec<_> =
-        periods.map(|(prefix, ms)| vec![describe_prefix(prefix).into(), describe_trash(ms).into()]).collect();
-    if rows.is_empty() { String::new() } else { format!("\n{}", table::render(&["TRASH", ""], rows, colour)) }
+    let periods = policies.iter().filter_map(|policy| Some((&policy.trash_prefix, policy.trash_ms?))).unique();
+    let rows = periods.map(|(prefix, ms)| vec![describe_prefix(prefix).into(), describe_trash(ms).into()]);
+    table::section(&["TRASH", ""], rows, colour)
 }
 
 /// A limit is never rounded, so `10GiB` stays as it was entered.
@@ -290,33 +290,28 @@ fn quotas_table(policies: &[Policy], colour: bool) -> String {
             Cell::number(units::bytes(*trash_bytes)),
         ]
     };
-    let rows: Vec<_> = policies.iter().flat_map(|policy| &policy.quotas).map(row).collect();
-    if rows.is_empty() {
-        return String::new();
-    }
-    format!("\n{}", table::render(&["QUOTAS", "SIZE", "MANIFESTS", "TAGS", "REPOSITORIES", "IN TRASH"], rows, colour))
+    let rows = policies.iter().flat_map(|policy| &policy.quotas).map(row);
+    table::section(&["QUOTAS", "SIZE", "MANIFESTS", "TAGS", "REPOSITORIES", "IN TRASH"], rows, colour)
 }
 
 /// Renders retention rules. Returns an empty string if there are none.
 fn retentions_table(policies: &[Policy], colour: bool) -> String {
     let row = |policy: &Policy| {
-        let (prefix, retention) = policy.retention_prefix.as_ref().zip(policy.retention.as_ref())?;
-        Some(vec![describe_prefix(prefix).into(), describe_retention(retention).into()])
+        let retention = describe_retention(policy.retention.as_ref()?);
+        Some(vec![describe_prefix(&policy.retention_prefix).into(), retention.into()])
     };
-    let rows: Vec<_> = policies.iter().filter_map(row).collect();
-    if rows.is_empty() { String::new() } else { format!("\n{}", table::render(&["RETENTION", ""], rows, colour)) }
+    table::section(&["RETENTION", ""], policies.iter().filter_map(row), colour)
 }
 
 /// Renders what teams have set in addition. Returns an empty string if they have set nothing.
-fn teams_table(policies: &[Policy], colour: bool) -> String {
+fn teams_table(list: &PolicyList, colour: bool) -> String {
     let row = |TeamPolicy { prefix, immutable_tags, trash_ms, retention, scan }: &TeamPolicy| {
         let scan = scan.then(|| describe_scanning(true));
         let immutable = (!immutable_tags.is_empty()).then(|| format!("immutable tags {}", immutable_tags.join(" ")));
         let settings = [immutable, trash_ms.map(describe_trash), retention.as_ref().map(describe_retention), scan];
         vec![describe_prefix(prefix).into(), settings.into_iter().flatten().join("; ").into()]
     };
-    let rows: Vec<Vec<Cell>> = policies.iter().flat_map(|policy| &policy.teams).map(row).collect();
-    if rows.is_empty() { String::new() } else { format!("\n{}", table::render(&["SET BY TEAMS", ""], rows, colour)) }
+    table::section(&["SET BY TEAMS", ""], list.teams.values().flatten().map(row), colour)
 }
 
 fn effective_table(TeamPolicy { immutable_tags, trash_ms, retention, scan, .. }: &TeamPolicy, colour: bool) -> String {
@@ -327,32 +322,32 @@ fn effective_table(TeamPolicy { immutable_tags, trash_ms, retention, scan, .. }:
         rows.extend([("retention", describe_retention(retention)), ("scanning", describe_scanning(*scan))]);
     }
     let rows = rows.into_iter().map(|(setting, value)| vec![Cell::from(setting), Cell::from(value)]);
-    format!("\n{}", table::render(&["IN EFFECT", ""], rows, colour))
+    table::section(&["IN EFFECT", ""], rows, colour)
 }
 
-async fn show(PolicyShow { repository, endpoints, output }: PolicyShow) -> Result<(), Failure> {
-    let PolicyList { policies, moving_prefix, next_run_ms, .. } =
-        fetch_policies(&endpoints, repository.as_ref()).await?;
+async fn show(PolicyShow { repository, common: CommonArgs { endpoints, output } }: PolicyShow) -> Result<(), Failure> {
+    let list = fetch_policies(&endpoints, repository.as_ref()).await?;
     if output.json {
-        return policies.iter().try_for_each(print_json);
+        return list.to_json().try_for_each(|policy| print_json(&policy));
     }
+    let PolicyList { policies, effective, moving_prefix, next_run_ms, .. } = &list;
     let colour = output::should_use_colour();
-    out!("{}", policies_table(&policies, colour));
-    out!("{}{}", quotas_table(&policies, colour), retentions_table(&policies, colour));
-    out!("{}", switch_table(&policies, "SCHEMA 1", |policy| policy.schema1, describe_schema1, colour));
-    out!("{}", switch_table(&policies, "SCANNING", |policy| policy.scan, describe_scanning, colour));
-    out!("{}", trash_table(&policies, colour));
-    out!("{}", teams_table(&policies, colour));
-    for effective in policies.iter().flat_map(|policy| &policy.effective) {
+    out!("{}", policies_table(policies, colour));
+    out!("{}{}", quotas_table(policies, colour), retentions_table(policies, colour));
+    out!("{}", switch_table(policies, "SCHEMA 1", |policy| policy.schema1, describe_schema1, colour));
+    out!("{}", switch_table(policies, "SCANNING", |policy| policy.scan, describe_scanning, colour));
+    out!("{}", trash_table(policies, colour));
+    out!("{}", teams_table(&list, colour));
+    if let Some(effective) = effective {
         out!("{}", effective_table(effective, colour));
     }
     if repository.is_some() {
-        out!("{}", sources_table(&policies, colour));
+        out!("{}", sources_table(policies, colour));
     }
     if let Some(prefix) = moving_prefix {
-        outln!("  a placement change for {} is in progress", describe_prefix(&prefix));
+        outln!("  a placement change for {} is in progress", describe_prefix(prefix));
     }
-    outln!("{}", describe_next_run(next_run_ms));
+    outln!("{}", describe_next_run(*next_run_ms));
     Ok(())
 }
 
@@ -374,7 +369,7 @@ fn sources_table(policies: &[Policy], colour: bool) -> String {
             ]);
         }
     }
-    if rows.is_empty() { String::new() } else { format!("\n{}", table::render(&["SOURCES", "", ""], rows, colour)) }
+    table::section(&["SOURCES", "", ""], rows, colour)
 }
 
 fn describe_prefix(prefix: &str) -> String {
@@ -386,7 +381,7 @@ fn policies_table(policies: &[Policy], colour: bool) -> String {
         let sparse = if policy.sparse { "accept" } else { "refuse" };
         let immutable =
             if policy.immutable_tags.is_empty() { units::DASH.to_owned() } else { policy.immutable_tags.join(" ") };
-        let residency = if policy.strict_residency { " (strict residency)" } else { "" };
+        let residency = if policy.strict_residency() { " (strict residency)" } else { "" };
         let grace = policy.gc_grace_ms.map_or(units::DASH.to_owned(), units::duration_ms);
         vec![
             describe_prefix(&policy.prefix).into(),
@@ -394,8 +389,7 @@ fn policies_table(policies: &[Policy], colour: bool) -> String {
             sparse.into(),
             immutable.into(),
             grace.into(),
-            if policy.placement.is_empty() { EVERYWHERE.to_owned() } else { policy.placement.join(" ") + residency }
-                .into(),
+            if policy.regions.is_empty() { EVERYWHERE.to_owned() } else { policy.regions.join(" ") + residency }.into(),
         ]
     };
     let heading = ["REPOSITORIES", "DURABILITY", "SPARSE", "IMMUTABLE TAGS", "GC GRACE", "PLACEMENT"];
@@ -438,11 +432,10 @@ mod tests {
             sparse: false,
             immutable_tags: vec![],
             gc_grace_ms: prefix.is_empty().then_some(86_400_000),
-            placement: if prefix.is_empty() { vec![] } else { vec!["oslo".to_owned()] },
+            regions: if prefix.is_empty() { vec![] } else { vec!["oslo".to_owned()] },
             quotas: vec![],
             retention: None,
             trash_ms: None,
-            trash_prefix: None,
             schema1: None,
             ..Policy::default()
         };
@@ -475,13 +468,10 @@ mod tests {
             sparse: false,
             immutable_tags: vec![],
             gc_grace_ms: None,
-            placement: vec![],
             quotas: vec![quota("team", Some(1_000_000), false), quota("", None, true)],
             retention: Some(Retention { last: Some(2), ..Retention::default() }),
             trash_ms: None,
-            trash_prefix: None,
             schema1: None,
-            retention_prefix: Some(String::new()),
             ..Policy::default()
         };
         let expected = "

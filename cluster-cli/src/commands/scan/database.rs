@@ -16,7 +16,13 @@ pub(crate) enum DatabaseCommand {
     /// Show the database in use, its age, and who can replace it
     Show(CommonArgs),
     /// Accept a database that was rejected because it lacks advisories of the active one
-    Accept(DatabaseAccept),
+    Accept {
+        /// The rejected database, as `scan database show` names it
+        #[arg(value_parser = Digest::parse)]
+        digest: Digest,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
     /// Stop using a database. Scans wait until another one is set
     Remove(CommonArgs),
 }
@@ -43,15 +49,6 @@ pub(crate) struct DatabaseSet {
     common: CommonArgs,
 }
 
-#[derive(Args, Clone, Debug)]
-pub(crate) struct DatabaseAccept {
-    /// The rejected database, as `scan database show` names it
-    #[arg(value_parser = Digest::parse)]
-    digest: Digest,
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
 pub(super) async fn run(command: DatabaseCommand) -> Result<(), Failure> {
     match command {
         DatabaseCommand::Set(DatabaseSet { artifact, java, max_age, common }) => {
@@ -59,7 +56,7 @@ pub(super) async fn run(command: DatabaseCommand) -> Result<(), Failure> {
             let settings = Some(ScanDatabaseSettings { artifact, java, max_age_ms: max_age.unwrap_or(0) });
             change(SetScanDatabaseRequest { settings, ..Default::default() }, common).await
         }
-        DatabaseCommand::Accept(DatabaseAccept { digest, common }) => {
+        DatabaseCommand::Accept { digest, common } => {
             change(SetScanDatabaseRequest { accept: digest.to_string(), ..Default::default() }, common).await
         }
         DatabaseCommand::Show(common) => show(common).await,

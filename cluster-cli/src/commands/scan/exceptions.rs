@@ -38,7 +38,16 @@ pub(crate) enum ExceptionCommand {
         common: CommonArgs,
     },
     /// List the exceptions
-    List(ExceptionList),
+    List {
+        /// Only those that can apply to a repository under this prefix
+        #[arg(value_parser = listing::prefix)]
+        prefix: Option<String>,
+        /// Only those of this advisory
+        #[arg(long, value_name = "ID")]
+        advisory: Option<String>,
+        #[command(flatten)]
+        list: ListOptions,
+    },
     /// Remove an exception
     Remove {
         #[command(flatten)]
@@ -48,18 +57,6 @@ pub(crate) enum ExceptionCommand {
     },
     /// Create exceptions from the `not_affected` and `fixed` statements of an OpenVEX document
     Import(Import),
-}
-
-#[derive(Args, Clone, Debug)]
-pub(crate) struct ExceptionList {
-    /// Only those that can apply to a repository under this prefix
-    #[arg(value_parser = listing::prefix)]
-    prefix: Option<String>,
-    /// Only those of this advisory
-    #[arg(long, value_name = "ID")]
-    advisory: Option<String>,
-    #[command(flatten)]
-    list: ListOptions,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -116,7 +113,7 @@ pub(super) async fn run(command: ExceptionCommand) -> Result<(), Failure> {
             let done = format!("exception for {} is removed", describe(&key));
             change(SetScanExceptionsRequest { set: Vec::new(), remove: vec![key] }, &done, common).await
         }
-        ExceptionCommand::List(ExceptionList { prefix, advisory, list }) => {
+        ExceptionCommand::List { prefix, advisory, list } => {
             let request = |after, limit| ListScanExceptionsRequest {
                 prefix: prefix.clone().unwrap_or_default(),
                 advisory: advisory.clone().unwrap_or_default(),

@@ -78,15 +78,14 @@ pub(crate) fn last_uses(image: &FoundImage) -> String {
 }
 
 fn row(image: &FoundImage, found: &FoundPackage) -> Vec<Cell> {
-    let or_dash = |text: &str| Cell::from(if text.is_empty() { DASH } else { text });
     vec![
         format!("{}@{}", image.repository, image.digest).into(),
         listing::names(&image.tags, image.has_more_tags).into(),
         Cell::from(&found.package),
-        or_dash(&found.version),
-        or_dash(&found.fixed_version),
+        Cell::or_dash(&found.version),
+        Cell::or_dash(&found.fixed_version),
         if found.severity.is_empty() { DASH.into() } else { severity_cell(&found.severity, found.excepted) },
-        or_dash(&last_uses(image)),
-        or_dash(&describe_deployments(&image.deployed)),
+        Cell::or_dash(&last_uses(image)),
+        Cell::or_dash(&describe_deployments(&image.deployed)),
     ]
 }

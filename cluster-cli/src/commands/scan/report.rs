@@ -6,7 +6,7 @@ use proto::admin::{ReadScanSbomRequest, ScanDatabaseAge, ScanFinding, ShowScanRe
 
 use crate::commands::image::{Image, image};
 use crate::commands::listing::{self, ListOptions, QUERY};
-use crate::output::units::{self, DASH};
+use crate::output::units;
 use crate::output::{Cell, Style, table, write_raw};
 use crate::{Client, Endpoints, Failure};
 
@@ -128,7 +128,7 @@ fn finding_row(finding: &ScanFinding) -> Vec<Cell> {
         Cell::from(&finding.advisory),
         Cell::from(&finding.package),
         Cell::from(&finding.version),
-        if finding.fixed_version.is_empty() { DASH.into() } else { Cell::from(&finding.fixed_version) },
+        Cell::or_dash(&finding.fixed_version),
         notes.join(" · ").into(),
     ]
 }

@@ -59,19 +59,12 @@ fn render(status: &ScanStatusResponse, colour: bool) -> String {
         let heading = ["WORKER", "ACCOUNT", "REGION", "SCANNER", "ISOLATION", "LAST SEEN"];
         text += &table::render(&heading, status.workers.iter().map(worker_row), colour);
     }
-    if !status.waits.is_empty() {
-        text.push('\n');
-        text += &table::render(&["REPOSITORY", "JOBS", "OLDEST", "REASON"], status.waits.iter().map(wait_row), colour);
-    }
+    text += &table::section(&["REPOSITORY", "JOBS", "OLDEST", "REASON"], status.waits.iter().map(wait_row), colour);
     if status.more {
         text += "more jobs are waiting than are listed\n";
     }
-    if !status.scheduled_refusals.is_empty() {
-        let rows = status.scheduled_refusals.iter().map(refusal_row);
-        text.push('\n');
-        text += &table::render(&["IMAGE", "PULLS REFUSED IN", "REASON"], rows, colour);
-    }
-    text
+    let refusals = status.scheduled_refusals.iter().map(refusal_row);
+    text + &table::section(&["IMAGE", "PULLS REFUSED IN", "REASON"], refusals, colour)
 }
 
 fn describe_queue(status: &ScanStatusResponse) -> String {

@@ -24,6 +24,7 @@ use crate::commands::members::NewMemberArgs;
 use crate::commands::role::set_role;
 use crate::commands::token::new_secret;
 use crate::output::{outln, print_json};
+use crate::value_parsers::is_dns_label;
 use crate::{Client, Endpoints, Failure, Output, READ, WRITE};
 
 const LETS_ENCRYPT_CAA: &str = "letsencrypt.org";
@@ -49,13 +50,9 @@ pub(crate) struct FirstMachine {
 
 fn dns_name(text: &str) -> Result<String, &'static str> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
-    let is_label = |label: &str| {
-        (1..64).contains(&label.len())
-            && label.trim_matches('-') == label
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-    };
+
     let is_valid =
-        name.len() <= NAME_CHARS_MAX && name.split('.').all(is_label) && name.parse::<std::net::IpAddr>().is_err();
+        name.len() <= NAME_CHARS_MAX && name.split('.').all(is_dns_label) && name.parse::<std::net::IpAddr>().is_err();
     is_valid.then_some(name).ok_or("expected a DNS name of up to 217 characters, such as registry.example.com")
 }
 

@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, MemberEntry, Node, PeerLink, ScrubProgress, short_
 use crate::commands::latency::{lease, timing};
 use crate::commands::members::render_member_table;
 use crate::commands::remote;
-use crate::output::table::{Cell, Style, render};
+use crate::output::table::{Cell, Style, render, section};
 use crate::output::units::{self, DASH};
 
 /// Renders the headline, region table and warnings. `verbose` adds the node, timeout and link tables.
@@ -67,13 +67,10 @@ fn count_up(up: usize, total: usize, noun: &str, colour: bool) -> String {
 }
 
 fn render_remotes(cluster: &Cluster, colour: bool) -> String {
-    if cluster.remotes.is_empty() {
-        return String::new();
-    }
     let rows = cluster.remotes.iter().cloned().map(|line| {
         vec![line.kind.into(), line.name.into(), remote::state_cell(&line.state), line.url.into(), line.summary.into()]
     });
-    format!("\n{}", render(&["KIND", "NAME", "STATE", "ADDRESS", "SUMMARY"], rows, colour))
+    section(&["KIND", "NAME", "STATE", "ADDRESS", "SUMMARY"], rows, colour)
 }
 
 /// One line for each build that is running, with its members if the builds differ.

@@ -5,7 +5,7 @@ use domain::{RepositoryName, Tag};
 use proto::admin::RetagImageRequest;
 
 use crate::output::warn;
-use crate::{Client, Endpoints, Failure, Output, WRITE, value_parsers};
+use crate::{Client, CommonArgs, Failure, WRITE, value_parsers};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -26,9 +26,7 @@ pub(crate) struct TagsCopy {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 fn parse_target(text: &str) -> Result<(RepositoryName, Tag), String> {
@@ -36,7 +34,7 @@ fn parse_target(text: &str) -> Result<(RepositoryName, Tag), String> {
     Ok((repository, tag.ok_or("expected REPOSITORY:TAG")?))
 }
 
-pub(super) async fn copy(TagsCopy { image, target, dry_run, endpoints, output }: TagsCopy) -> Result<(), Failure> {
+pub(super) async fn copy(TagsCopy { image, target, dry_run, common }: TagsCopy) -> Result<(), Failure> {
     let request = RetagImageRequest {
         repository: image.0.to_string(),
         reference: image.1,
@@ -44,7 +42,7 @@ pub(super) async fn copy(TagsCopy { image, target, dry_run, endpoints, output }:
         tag: target.1.to_string(),
         dry_run,
     };
-    let response = endpoints.call(WRITE, &request, Client::retag_image).await?;
+    let response = common.endpoints.call(WRITE, &request, Client::retag_image).await?;
     warn(&response.warnings);
-    output.print(&response, |_| format!("{}\n", response.summary))
+    common.output.print(&response, |_| format!("{}\n", response.summary))
 }

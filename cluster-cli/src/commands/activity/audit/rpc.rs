@@ -3,7 +3,7 @@
 use domain::Revision;
 use domain::audit::{ChainHash, Record};
 use domain::digest::encode_hex;
-use proto::admin::{AuditDetail, AuditRecord as WireRecord, AuditRequest};
+use proto::admin::{AuditDetail, AuditRecord as WireRecord, AuditRequest, AuditResponse};
 use serde::{Deserialize, Serialize};
 
 use crate::{Client, Endpoints, Failure, READ};
@@ -35,32 +35,16 @@ impl AuditRecord {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct AuditPage {
-    pub(crate) records: Vec<AuditRecord>,
-    /// The last revision scanned. `None` if there were no records to scan.
-    pub(crate) last_scanned: Option<u64>,
-    /// Whether more records exist beyond `last_scanned`.
-    pub(crate) has_more: bool,
-    /// The chain hash that precedes the oldest retained record.
-    pub(crate) base_hash: ChainHash,
-    pub(crate) latest_hash: ChainHash,
-}
-
-fn record_from_wire(record: WireRecord) -> AuditRecord {
-    let WireRecord { revision, at_ms, actor, region, address, request, action, target, details, link } = record;
-    let details = details.into_iter().map(|AuditDetail { name, value }| (name, value)).collect();
-    AuditRecord { revision, at_ms, actor, region, address, request, action, target, details, link: encode_hex(&link) }
+impl From<WireRecord> for AuditRecord {
+    fn from(record: WireRecord) -> AuditRecord {
+        let WireRecord { revision, at_ms, actor, region, address, request, action, target, details, link } = record;
+        let details = details.into_iter().map(|AuditDetail { name, value }| (name, value)).collect();
+        let link = encode_hex(&link);
+        AuditRecord { revision, at_ms, actor, region, address, request, action, target, details, link }
+    }
 }
 
 /// With `after`, returns records oldest first. Otherwise returns them newest first.
-pub(crate) async fn audit_page(endpoints: &Endpoints, request: &AuditRequest) -> Result<AuditPage, Failure> {
-    let page = endpoints.call(READ, request, Client::audit).await?;
-    Ok(AuditPage {
-        records: page.records.into_iter().map(record_from_wire).collect(),
-        last_scanned: page.looked_at,
-        has_more: page.more,
-        base_hash: ChainHash::try_from(&page.before[..]).unwrap_or_default(),
-        latest_hash: ChainHash::try_from(&page.newest[..]).unwrap_or_default(),
-    })
+pub(crate) async fn audit_page(endpoints: &Endpoints, request: &AuditRequest) -> Result<AuditResponse, Failure> {
+    endpoints.call(READ, request, Client::audit).await
 }

@@ -84,13 +84,14 @@ pub(crate) async fn verify_cluster_log(
 ) -> Result<ChainReport, Failure> {
     let after = |revision| AuditRequest { after: Some(revision), ..AuditRequest::default() };
     let mut page = audit_page(endpoints, &after(0)).await?;
-    let mut verifier = ChainVerifier::new(Some(page.base_hash), checkpoint);
+    let chain_hash = |bytes: &[u8]| ChainHash::try_from(bytes).unwrap_or_default();
+    let mut verifier = ChainVerifier::new(Some(chain_hash(&page.before)), checkpoint);
     loop {
-        page.records.iter().for_each(|record| verifier.add_record(record));
-        if !page.has_more {
-            return Ok(verifier.finish(Some(page.latest_hash)));
+        page.records.into_iter().for_each(|record| verifier.add_record(&record.into()));
+        if !page.more {
+            return Ok(verifier.finish(Some(chain_hash(&page.newest))));
         }
-        page = audit_page(endpoints, &after(page.last_scanned.unwrap_or(0))).await?;
+        page = audit_page(endpoints, &after(page.looked_at.unwrap_or(0))).await?;
     }
 }
 

@@ -1,7 +1,7 @@
 //! Generates an OCI image that any client can pull and unpack. It has one file of random bytes, and no program.
 
 use bytes::Bytes;
-use ring::digest::{SHA256, digest};
+use domain::digest::Algorithm;
 use serde_json::{Value, json};
 
 use crate::commands::bench::requests::MANIFEST_MEDIA_TYPE;
@@ -45,8 +45,7 @@ impl Image {
 
 impl Blob {
     fn new(bytes: Vec<u8>) -> Blob {
-        let hex = domain::digest::encode_hex(digest(&SHA256, &bytes).as_ref());
-        Blob { digest: format!("sha256:{hex}"), bytes: bytes.into() }
+        Blob { digest: Algorithm::Sha256.digest(&bytes).to_string(), bytes: bytes.into() }
     }
 
     fn descriptor(&self, media_type: &str) -> Value {

@@ -7,12 +7,12 @@ use std::net::IpAddr;
 
 use domain::Coordinates;
 use itertools::Itertools as _;
+use proto::admin::{DnsName, ShowDnsResponse};
 
 use super::args::{Provider, RoutingArgs};
 use super::cloud_regions;
 use super::target::{Target, Url};
 use crate::Failure;
-use crate::commands::dns::rpc::DnsStatus;
 use crate::value_parsers::coordinates;
 
 /// Not `?for=push`, with which a lost quorum would fail every region.
@@ -57,7 +57,7 @@ impl Plan {
     pub(super) fn new(
         provider: Provider,
         options: &RoutingArgs,
-        dns: &DnsStatus,
+        dns: &ShowDnsResponse,
         regions: &[Region],
     ) -> Result<Plan, Failure> {
         let mut warnings = Vec::new();
@@ -78,7 +78,7 @@ impl Plan {
             let hint = "add these options, or omit a region with --exclude REGION";
             return Err(Failure::usage("cannot route clients to every region", hint).with_details(problems));
         }
-        let ttl_s = options.ttl_s.unwrap_or(if dns.name.is_some() { dns.ttl_s } else { DEFAULT_TTL_S });
+        let ttl_s = options.ttl_s.unwrap_or(dns.name.as_ref().map_or(DEFAULT_TTL_S, |zone| zone.ttl_s));
         let mut plan = Plan { url, ttl_s, routes, warnings };
         plan.check_targets()?;
         plan.check_record_types(provider, options.zone.as_deref())?;
@@ -143,7 +143,7 @@ impl Plan {
         Err(Failure::usage(message, format!("use IP addresses: {flags}")))
     }
 
-    fn add_warnings(&mut self, provider: Provider, dns: &DnsStatus) {
+    fn add_warnings(&mut self, provider: Provider, dns: &ShowDnsResponse) {
         let mut warnings = Vec::new();
         for (family, record_type, other_type) in [("IPv4", "A", "AAAA"), ("IPv6", "AAAA", "A")] {
             let present = self.regions_with(record_type);
@@ -160,7 +160,7 @@ impl Plan {
                 ));
             }
         }
-        if !(dns.mappings.is_empty() && dns.texts.is_empty() && dns.issuers.is_empty()) {
+        if !(dns.mappings.is_empty() && dns.texts.is_empty() && dns.name.iter().all(|zone| zone.issuers.is_empty())) {
             warnings.push("the cluster's network mappings, TXT and CAA records are not exported".to_owned());
         }
         self.warnings.extend(warnings);
@@ -201,7 +201,7 @@ fn select_regions<'a>(
     Ok(selected)
 }
 
-fn registry_url(options: &RoutingArgs, dns: &DnsStatus, regions: &[&Region]) -> Result<Url, Failure> {
+fn registry_url(options: &RoutingArgs, dns: &ShowDnsResponse, regions: &[&Region]) -> Result<Url, Failure> {
     let unknown = |reason: &str| {
         let hint = "pass the URL that clients use, such as --url https://registry.example.com";
         Failure::usage(format!("cannot determine the registry's URL: {reason}"), hint)
@@ -209,7 +209,7 @@ fn registry_url(options: &RoutingArgs, dns: &DnsStatus, regions: &[&Region]) -> 
     let url = match (&options.url, &dns.name) {
         (Some(url), _) => url.clone(),
         (None, None) => return Err(unknown("no DNS name is configured")),
-        (None, Some(name)) => {
+        (None, Some(DnsName { name, .. })) => {
             let host = Target::parse(name).map_err(|_| unknown(&format!("{name} is not a valid hostname")))?;
             let urls = regions.iter().flat_map(|region| &region.public_urls);
             let listener = |url: &String| Url::parse(url).ok().map(|url| (url.is_https, url.port));

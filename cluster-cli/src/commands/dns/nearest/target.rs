@@ -1,7 +1,8 @@
 //! Validated hostnames, addresses and URLs. They contain nothing that a template language or a shell would expand.
 
-use std::fmt;
 use std::net::IpAddr;
+
+use crate::value_parsers::is_dns_label;
 
 /// Reserves space, within the 253 characters of a domain name, for the labels that a template adds.
 const HOSTNAME_CHARS_MAX: usize = 220;
@@ -9,21 +10,17 @@ const HOSTNAME_CHARS_MAX: usize = 220;
 /// Returns the name in lower case, without a trailing dot.
 pub(super) fn hostname(text: &str) -> Result<String, String> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.trim_matches('-') == label
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-    };
+
     // A numeric last label is a mistyped IPv4 address.
     let is_numeric = name.rsplit('.').take(1).flat_map(str::bytes).all(|byte| byte.is_ascii_digit());
-    if name.len() > HOSTNAME_CHARS_MAX || is_numeric || !name.split('.').all(is_label) {
+    if name.len() > HOSTNAME_CHARS_MAX || is_numeric || !name.split('.').all(is_dns_label) {
         return Err(format!("expected a hostname of up to {HOSTNAME_CHARS_MAX} ASCII letters, digits, `-` and `.`"));
     }
     Ok(name)
 }
 
 /// What a record points to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub(super) enum Target {
     Address(IpAddr),
     Hostname(String),
@@ -59,15 +56,6 @@ impl Target {
             Target::Hostname(name) => name
                 .rsplit_once('.')
                 .is_some_and(|(_, last)| !["localhost", "local", "internal", "svc", "arpa"].contains(&last)),
-        }
-    }
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Target::Address(address) => write!(formatter, "{address}"),
-            Target::Hostname(name) => formatter.write_str(name),
         }
     }
 }

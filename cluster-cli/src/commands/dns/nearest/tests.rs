@@ -28,7 +28,10 @@ fn region(name: &str, addresses: &str) -> Region {
 
 fn export(flags: &str, regions: &[Region]) -> Result<Plan, Failure> {
     let options = Command::try_parse_from(format!("export {flags}").split(' ')).unwrap().options;
-    let dns = DnsStatus { name: Some("set.example.com".to_owned()), ttl_s: 5, ..DnsStatus::default() };
+    let dns = ShowDnsResponse {
+        name: Some(crate::commands::dns::name::new_zone("set.example.com")),
+        ..ShowDnsResponse::default()
+    };
     Plan::new(options.provider.unwrap(), &options, &dns, regions)
 }
 
@@ -163,5 +166,5 @@ fn every_member_is_a_target_also_while_it_is_down() {
     };
     let paris = RegionStatus { name: "eu-west-3".into(), members: vec![member(1), member(2)], ..Default::default() };
     let cluster = ClusterStatusResponse { regions: vec![paris], ..Default::default() };
-    assert_eq!(targets(ROUTE53, &regions(&cluster, &DnsStatus::default())), ["m1.example.com", "m2.example.com"]);
+    assert_eq!(targets(ROUTE53, &regions(&cluster, &ShowDnsResponse::default())), ["m1.example.com", "m2.example.com"]);
 }

@@ -1,12 +1,12 @@
 //! Parses TOML or JSON into one kind of tree, in which every value knows its line.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use domain::text::strip_bom;
-use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use toml::de::{DeTable, DeValue};
+
+use crate::output::json::parse_members;
 
 /// Deeper than any valid file.
 const JSON_DEPTH_MAX: usize = 8;
@@ -105,7 +105,7 @@ impl Source<'_> {
         let value = match text.as_bytes().first() {
             _ if depth > JSON_DEPTH_MAX => return Err(serde::de::Error::custom("values are nested too deeply")),
             Some(b'{') => {
-                let members = serde_json::Deserializer::from_str(text).deserialize_map(Members)?.into_iter();
+                let members = parse_members(text)?.into_iter();
                 Value::Table(members.map(|(key, child)| Ok((key, convert(child)?))).collect::<serde_json::Result<_>>()?)
             }
             Some(b'[') => {
@@ -117,21 +117,6 @@ impl Source<'_> {
             _ => Value::Scalar(text.to_owned()),
         };
         Ok(Node { line: self.line(text.as_ptr().addr() - self.text.as_ptr().addr()), value })
-    }
-}
-
-/// Reads a JSON object and keeps repeated keys, so that they can be reported.
-struct Members;
-
-impl<'de> Visitor<'de> for Members {
-    type Value = Vec<(String, &'de RawValue)>;
-
-    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        std::iter::from_fn(|| map.next_entry().transpose()).collect()
     }
 }
 

@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 
 use policy::ancestors;
-use proto::admin::{PlannedDeletion, PreviewChangeResponse};
+use proto::admin::{ExpiringRepository, ExpiringTag, PlannedDeletion, PreviewChangeResponse, SurveyRetentionResponse};
 use serde::Serialize;
 
-use crate::commands::policies::gc::retention::{RetentionCandidates, RetentionPreview};
-use crate::commands::policies::policy::placement::PlacementReport;
+use crate::commands::policies::gc::retention::preview_json;
+use crate::commands::policies::policy::placement::scan_json;
+use crate::output::Json;
 
 #[derive(Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub(crate) enum Effect {
-    Retention { prefix: String, preview: RetentionPreview },
-    Placement { prefix: String, preview: PlacementReport },
+    Retention { prefix: String, preview: Json },
+    Placement { prefix: String, preview: Json },
 }
 
 pub(crate) fn by_prefix(all: &PreviewChangeResponse, next_retention_ms: Option<u64>) -> Vec<Effect> {
@@ -21,7 +22,7 @@ pub(crate) fn by_prefix(all: &PreviewChangeResponse, next_retention_ms: Option<u
     for deletion in &all.deletions {
         deletions.entry(&deletion.repository).or_default().push(deletion);
     }
-    let mut retained = BTreeMap::<&str, Vec<RetentionCandidates>>::new();
+    let mut retained = BTreeMap::<&str, Vec<ExpiringRepository>>::new();
     let has_rules = |prefix: &&str| all.effects.iter().any(|effect| effect.new_retention && effect.prefix == *prefix);
     for (repository, deletions) in deletions {
         let found = candidates(repository, &deletions);
@@ -36,30 +37,27 @@ pub(crate) fn by_prefix(all: &PreviewChangeResponse, next_retention_ms: Option<u
         let prefix = effect.prefix.clone();
         if effect.new_retention {
             let repositories = retained.remove(prefix.as_str()).unwrap_or_default();
-            let preview = RetentionPreview {
+            let preview = SurveyRetentionResponse {
                 revision: all.revision,
                 looked_at: effect.repositories,
                 repositories,
                 next_retention_ms,
+                next: String::new(),
             };
-            effects.push(Effect::Retention { prefix: prefix.clone(), preview });
+            effects.push(Effect::Retention { prefix: prefix.clone(), preview: preview_json(&preview) });
         }
-        effects.extend(effect.replicas.clone().map(|replicas| Effect::Placement { prefix, preview: replicas.into() }));
+        effects.extend(effect.replicas.as_ref().map(|scan| Effect::Placement { prefix, preview: scan_json(scan) }));
     }
     effects
 }
 
-fn candidates(repository: &str, deletions: &[&PlannedDeletion]) -> RetentionCandidates {
-    let mut found = RetentionCandidates {
-        repository: repository.to_owned(),
-        tags: Vec::new(),
-        manifests: Vec::new(),
-        untagged: 0,
-        freed_bytes: None,
-    };
+fn candidates(repository: &str, deletions: &[&PlannedDeletion]) -> ExpiringRepository {
+    let mut found = ExpiringRepository { repository: repository.to_owned(), ..Default::default() };
     for PlannedDeletion { tag, digest, pushed_at_ms, due, .. } in deletions {
         match (tag.is_empty(), due) {
-            (false, true) => found.tags.push((tag.clone(), digest.clone(), *pushed_at_ms)),
+            (false, true) => {
+                found.tags.push(ExpiringTag { tag: tag.clone(), digest: digest.clone(), at_ms: *pushed_at_ms })
+            }
             (false, false) => {}
             (true, true) => found.manifests.push(digest.clone()),
             (true, false) => found.untagged += 1,

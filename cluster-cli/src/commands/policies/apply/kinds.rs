@@ -73,7 +73,7 @@ pub(crate) struct Settings {
     pub(crate) scan_database: Entries<ScanDatabaseSettings>,
     pub(crate) scan_exceptions: Entries<NewScanException>,
     /// In a cluster, only those that were created as such.
-    pub(crate) namespaces: Entries<namespaces::Namespace>,
+    pub(crate) namespaces: Entries<()>,
     pub(crate) removed_namespaces: Names,
     /// A file cannot declare users. An imported one can have a name that looks like that of a user's or team's robot.
     pub(crate) users: Names,
@@ -139,8 +139,7 @@ impl Objection {
 pub(crate) trait Kind {
     /// Adds one entry to `file`. It must accept whatever [`Kind::entries`] can write, so a rule that a stored value may
     /// break belongs in [`Kind::validate`].
-    fn read(&self, table: &mut Table<'_, '_>, environment: &Environment<'_>, file: &mut Settings)
-    -> Option<ResourceId>;
+    fn read(&self, table: &mut Table, environment: &Environment, file: &mut Settings) -> Option<ResourceId>;
 
     /// The resources as a file spells them, without secrets. A resource changes if these differ.
     fn entries(&self, settings: &Settings) -> Entries<Fields>;

@@ -6,8 +6,8 @@ use policy::TeamSettings;
 use proto::admin::{
     CheckSettingRequest, CheckSettingResponse, ForeignSetting, ListForeignSettingsRequest, ListForeignSettingsResponse,
     ListGatesRequest, ListNamespacesRequest, ListRateLimitsRequest, ListRolesRequest, ListScanExceptionsRequest,
-    ListSignersRequest, SetRoleRequest, ShowAccessRequest, ShowMirrorsRequest, ShowScanDatabaseRequest,
-    ShowUpstreamsRequest, ShowWebhooksRequest, TeamPolicy,
+    ListSignersRequest, SetRoleRequest, ShowMirrorsRequest, ShowScanDatabaseRequest, ShowUpstreamsRequest,
+    ShowWebhooksRequest, TeamPolicy,
 };
 use tonic::Code;
 
@@ -19,6 +19,7 @@ use super::resource::Section;
 use super::steps::Request;
 use crate::client::{CallOptions, failure_from_status};
 use crate::cluster::RegionState;
+use crate::commands::access::rpc::fetch_access;
 use crate::commands::listing::fetch_pages;
 use crate::commands::policies::policy::rpc::{acts_for_team, fetch_policies, set_policy_in_turn};
 use crate::commands::remote::CONNECT;
@@ -115,7 +116,7 @@ async fn read_team(endpoints: &Endpoints, mut administered: Names) -> Result<Sna
     }
     let mut settings = Settings { is_team: true, administered, ..Settings::default() };
     let listed = fetch_policies(endpoints, None).await?;
-    for team in listed.policies.into_iter().flat_map(|nearest| nearest.teams) {
+    for team in listed.teams.into_values().flatten() {
         let TeamPolicy { prefix, immutable_tags, trash_ms, retention, scan } = team;
         let own = TeamSettings { immutable_tags, trash_ms, retention: retention.map(Into::into), scan };
         settings.policies.own.insert(prefix, own.into());
@@ -135,10 +136,7 @@ async fn read_webhooks(endpoints: &Endpoints, settings: &mut Settings) -> Result
 
 /// Call this after [`read_cluster`], so that it covers every change that the settings show.
 pub(crate) async fn read_owners(endpoints: &Endpoints, teams: &Names, settings: &mut Settings) -> Result<(), Failure> {
-    let list = async |client: &Client, request: ListForeignSettingsRequest| match client
-        .list_foreign_settings(request)
-        .await
-    {
+    let list = async |client: &Client, request| match client.list_foreign_settings(request).await {
         // The node runs an earlier release.
         Err(status) if status.code() == Code::Unimplemented => Ok(ListForeignSettingsResponse::default()),
         listed => listed,
@@ -162,7 +160,7 @@ async fn read_namespaces(endpoints: &Endpoints, settings: &mut Settings) -> Resu
         if found.state != "active" {
             settings.removed_namespaces.insert(found.name);
         } else if found.created {
-            settings.namespaces.insert(namespaces::SECTION.id(&found.name), namespaces::Namespace { name: found.name });
+            settings.namespaces.insert(namespaces::SECTION.id(&found.name), ());
         }
     }
     Ok(())
@@ -187,26 +185,23 @@ async fn read_gates(endpoints: &Endpoints, settings: &mut Settings) -> Result<()
 }
 
 async fn read_access(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {
-    let mut request = ShowAccessRequest { after: Some(String::new()), ..ShowAccessRequest::default() };
-    while request.after.is_some() {
-        let page = endpoints.call(READ, &request, Client::show_access).await?;
-        for account in page.principals {
-            let names = if settings.is_team { &account.team_groups } else { &account.groups };
-            for group in names {
-                settings.groups.entry(groups::SECTION.id(group)).or_default().insert(account.name.clone());
-            }
-            if account.is_robot {
-                settings.robots.insert(robots::SECTION.id(&account.name), robots::Robot::stored(account));
-            } else {
-                settings.users.insert(account.name);
-            }
+    let access = fetch_access(endpoints, None).await?;
+    for account in access.principals {
+        let names = if settings.is_team { &account.team_groups } else { &account.groups };
+        for group in names {
+            settings.groups.entry(groups::SECTION.id(group)).or_default().insert(account.name.clone());
         }
-        for grant in page.grants {
-            let id = grants::SECTION.id(&grant.grantee).with_prefix(&grant.prefix);
-            settings.grants.insert(id, grants::Grant::stored(grant.actions.unwrap_or_default(), grant.tags));
+        if account.is_robot {
+            settings.robots.insert(robots::SECTION.id(&account.name), robots::Robot::stored(account));
+        } else {
+            settings.users.insert(account.name);
         }
-        request.after = Some(page.next).filter(|next| !next.is_empty());
     }
+    for grant in access.grants {
+        let id = grants::SECTION.id(&grant.grantee).with_prefix(&grant.prefix);
+        settings.grants.insert(id, grants::Grant::stored(grant.actions.unwrap_or_default(), grant.tags));
+    }
+
     Ok(())
 }
 

@@ -27,7 +27,7 @@ impl Environment<'_> {
     /// Reads the secret that `KEY_env` or `KEY_file` refers to.
     pub(crate) fn secret(
         &self,
-        table: &mut Table<'_, '_>,
+        table: &mut Table,
         key: &str,
         parse: impl Fn(&str) -> Result<String, String>,
     ) -> Option<String> {

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use proto::admin::{ExpiringRepository, Retention, SurveyRetentionRequest, SurveyRetentionResponse};
-use serde::Serialize;
+use proto::admin::{ExpiringRepository, ExpiringTag, Retention, SurveyRetentionRequest, SurveyRetentionResponse};
 
 use crate::client::CallOptions;
-use crate::output::units;
+use crate::output::{Json, units};
 use crate::{Client, Endpoints, Failure, Progress};
 
 /// One batch reads at least a whole repository, and everything under a size limit.
@@ -15,8 +14,8 @@ const SURVEY: CallOptions = CallOptions { deadline: Duration::from_mins(10), is_
 const LISTED_MAX: usize = 20;
 
 /// Lists what would be deleted, grouped by repository.
-pub(crate) fn render_preview(preview: &RetentionPreview) -> String {
-    let sum = |count: fn(&RetentionCandidates) -> u64| preview.repositories.iter().map(count).sum::<u64>();
+pub(crate) fn render_preview(preview: &SurveyRetentionResponse) -> String {
+    let sum = |count: fn(&ExpiringRepository) -> u64| preview.repositories.iter().map(count).sum::<u64>();
     let tags = units::count(sum(|expiring| expiring.tags.len() as u64), "tag");
     let manifests = units::count(sum(|expiring| expiring.manifests.len() as u64), "manifest");
     let scanned = units::count(preview.looked_at, "repository");
@@ -24,9 +23,9 @@ pub(crate) fn render_preview(preview: &RetentionPreview) -> String {
     if preview.repositories.iter().any(|expiring| expiring.freed_bytes.is_some()) {
         page.push_str(&format!("This frees {}\n", units::bytes(sum(|expiring| expiring.freed_bytes.unwrap_or(0)))));
     }
-    for RetentionCandidates { repository, tags, manifests, untagged, .. } in &preview.repositories {
+    for ExpiringRepository { repository, tags, manifests, untagged, .. } in &preview.repositories {
         page.push_str(&format!("\n{repository}\n"));
-        for (tag, digest, at_ms) in tags.iter().take(LISTED_MAX) {
+        for ExpiringTag { tag, digest, at_ms } in tags.iter().take(LISTED_MAX) {
             page.push_str(&format!("  {tag}  {digest}  pushed {}\n", units::timestamp(*at_ms)));
         }
         for digest in manifests.iter().take(LISTED_MAX) {
@@ -44,34 +43,13 @@ pub(crate) fn render_preview(preview: &RetentionPreview) -> String {
     page
 }
 
-/// The tags and manifests that retention would delete from one repository.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct RetentionCandidates {
-    pub(crate) repository: String,
-    /// Name, digest and last update time of each tag.
-    pub(crate) tags: Vec<(String, String, u64)>,
-    /// Digests of unreferenced manifests whose retention period has expired.
-    pub(crate) manifests: Vec<String>,
-    /// Number of unreferenced manifests whose retention period would start now.
-    pub(crate) untagged: u64,
-    /// Absent if the node does not report it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) freed_bytes: Option<u64>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct RetentionPreview {
-    pub(crate) revision: u64,
-    /// Number of repositories scanned.
-    pub(crate) looked_at: u64,
-    pub(crate) repositories: Vec<RetentionCandidates>,
-    pub(crate) next_retention_ms: Option<u64>,
-}
-
-fn candidates_from_wire(wire: ExpiringRepository) -> RetentionCandidates {
-    let ExpiringRepository { repository, tags, manifests, untagged, freed_bytes } = wire;
-    let tags = tags.into_iter().map(|tag| (tag.tag, tag.digest, tag.at_ms)).collect();
-    RetentionCandidates { repository, tags, manifests, untagged, freed_bytes }
+pub(crate) fn preview_json(preview: &SurveyRetentionResponse) -> Json {
+    let repository_json = |expiring: &ExpiringRepository| {
+        let tags = Vec::from_iter(expiring.tags.iter().map(|tag| (&tag.tag, &tag.digest, tag.at_ms)));
+        Json::of(expiring).with("tags", tags).omit_if_null(&["freed_bytes"])
+    };
+    let repositories = Vec::from_iter(preview.repositories.iter().map(repository_json));
+    Json::of(preview).omit(&["next"]).with("repositories", repositories)
 }
 
 /// Previews what retention would delete under a prefix. If given, `retention` overrides the current rules.
@@ -79,10 +57,10 @@ pub(crate) async fn preview_retention(
     endpoints: &Endpoints,
     prefix: &str,
     retention: Option<Retention>,
-) -> Result<RetentionPreview, Failure> {
+) -> Result<SurveyRetentionResponse, Failure> {
     let mut request =
         SurveyRetentionRequest { prefix: prefix.to_owned(), below: true, retention, after: String::new() };
-    let mut preview = RetentionPreview::default();
+    let mut preview = SurveyRetentionResponse::default();
     let progress = Progress::stderr();
     loop {
         let SurveyRetentionResponse { revision, repositories, looked_at, next, next_retention_ms } =
@@ -90,7 +68,7 @@ pub(crate) async fn preview_retention(
         preview.revision = revision;
         preview.next_retention_ms = preview.next_retention_ms.or(next_retention_ms);
         preview.looked_at += looked_at;
-        preview.repositories.extend(repositories.into_iter().map(candidates_from_wire));
+        preview.repositories.extend(repositories);
         if next.is_empty() {
             return Ok(preview);
         }
@@ -106,13 +84,14 @@ mod tests {
 
     #[test]
     fn preview_lists_expired_tags_and_manifests() {
-        let preview = RetentionPreview {
+        let preview = SurveyRetentionResponse {
             next_retention_ms: None,
+            next: String::new(),
             revision: 9,
             looked_at: 3,
-            repositories: vec![RetentionCandidates {
+            repositories: vec![ExpiringRepository {
                 repository: "team/api".to_owned(),
-                tags: vec![("v1".to_owned(), "sha256:ab".to_owned(), 1_763_757_296_000)],
+                tags: vec![ExpiringTag { tag: "v1".into(), digest: "sha256:ab".into(), at_ms: 1_763_757_296_000 }],
                 manifests: vec!["sha256:cd".to_owned(); 21],
                 untagged: 1,
                 freed_bytes: Some(500),

@@ -4,10 +4,10 @@ use clap::{Args, Subcommand, ValueEnum};
 use domain::{Durability, RepositoryName};
 use policy::{QuotaLimits, RetentionRules, Setting, parse_trash};
 
+use crate::CommonArgs;
 use crate::commands::listing;
 use crate::commands::policies::preview::Review;
 use crate::value_parsers::{durability, duration_ms, repository};
-use crate::{CommonArgs, Endpoints, Output};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -18,9 +18,7 @@ pub(crate) struct PolicyExplain {
     #[arg(value_name = "REPOSITORY", value_parser = repository)]
     pub(crate) repository: RepositoryName,
     #[command(flatten)]
-    pub(crate) endpoints: Endpoints,
-    #[command(flatten)]
-    pub(crate) output: Output,
+    pub(crate) common: CommonArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -153,7 +151,5 @@ pub(crate) struct PolicyShow {
     #[arg(value_name = "REPOSITORY", value_parser = repository)]
     pub(crate) repository: Option<RepositoryName>,
     #[command(flatten)]
-    pub(crate) endpoints: Endpoints,
-    #[command(flatten)]
-    pub(crate) output: Output,
+    pub(crate) common: CommonArgs,
 }

@@ -1,16 +1,15 @@
 //! Reports which blobs each region stores, has to fetch and has to drop.
 
 use proto::admin::{RegionSurvey, SurveyPolicyRequest, SurveyPolicyResponse};
-use serde::Serialize;
 
-use crate::output::{Cell, table, units};
+use crate::output::{Cell, Json, table, units};
 use crate::{Client, Endpoints, Failure, Progress, READ};
 
 /// Maximum number of under-replicated images listed in a report.
 const EXAMPLES_MAX: usize = 20;
 
 /// Shows how many blobs each region stores, has to fetch and has to drop.
-pub(crate) fn render_scan(title: &str, scan: &PlacementReport, colour: bool) -> String {
+pub(crate) fn render_scan(title: &str, scan: &SurveyPolicyResponse, colour: bool) -> String {
     let all = format!("{} · {}", units::count(scan.blobs, "blob"), units::bytes(scan.bytes));
     let amount = |blobs: u64, bytes: u64| match blobs {
         0 => units::DASH.to_owned(),
@@ -38,44 +37,23 @@ pub(crate) fn render_scan(title: &str, scan: &PlacementReport, colour: bool) -> 
     page
 }
 
-/// Current and desired blob placement for a set of repositories.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct PlacementReport {
-    pub(crate) revision: u64,
-    pub(crate) repositories: u64,
-    pub(crate) blobs: u64,
-    pub(crate) bytes: u64,
-    pub(crate) regions: Vec<RegionSurvey>,
-    /// Number of blobs with fewer replicas than the durability policy requires.
-    pub(crate) below_blobs: u64,
-    pub(crate) below_bytes: u64,
-    /// Examples of under-replicated images.
-    pub(crate) below: Vec<String>,
+pub(crate) fn scan_json(scan: &SurveyPolicyResponse) -> Json {
+    Json::of(scan).omit(&["next"])
 }
 
-impl From<SurveyPolicyResponse> for PlacementReport {
-    fn from(page: SurveyPolicyResponse) -> Self {
-        let mut report = PlacementReport::default();
-        report.add_page(page);
-        report
-    }
-}
-
-impl PlacementReport {
-    fn add_page(&mut self, page: SurveyPolicyResponse) {
-        self.revision = page.revision;
-        self.repositories += page.repositories;
-        self.blobs += page.blobs;
-        self.bytes += page.bytes;
-        self.below_blobs += page.below_blobs;
-        self.below_bytes += page.below_bytes;
-        self.below.extend(page.below);
-        self.below.truncate(EXAMPLES_MAX);
-        for counts in page.regions {
-            match self.regions.iter_mut().find(|region| region.region == counts.region) {
-                Some(region) => add_counts(region, &counts),
-                None => self.regions.push(counts),
-            }
+fn add_page(report: &mut SurveyPolicyResponse, page: SurveyPolicyResponse) {
+    report.revision = page.revision;
+    report.repositories += page.repositories;
+    report.blobs += page.blobs;
+    report.bytes += page.bytes;
+    report.below_blobs += page.below_blobs;
+    report.below_bytes += page.below_bytes;
+    report.below.extend(page.below);
+    report.below.truncate(EXAMPLES_MAX);
+    for counts in page.regions {
+        match report.regions.iter_mut().find(|region| region.region == counts.region) {
+            Some(region) => add_counts(region, &counts),
+            None => report.regions.push(counts),
         }
     }
 }
@@ -94,13 +72,13 @@ fn add_counts(total: &mut RegionSurvey, page: &RegionSurvey) {
 pub(crate) async fn placement_report(
     endpoints: &Endpoints,
     mut request: SurveyPolicyRequest,
-) -> Result<PlacementReport, Failure> {
-    let mut report = PlacementReport::default();
+) -> Result<SurveyPolicyResponse, Failure> {
+    let mut report = SurveyPolicyResponse::default();
     let progress = Progress::stderr();
     loop {
         let page = endpoints.call(READ, &request, Client::survey_policy).await?;
         request.after = page.next.clone();
-        report.add_page(page);
+        add_page(&mut report, page);
         if request.after.is_empty() {
             return Ok(report);
         }

@@ -6,88 +6,29 @@ use std::time::Duration;
 use domain::RepositoryName;
 use policy::{Policies, Setting};
 use proto::admin::{
-    ListForeignSettingsRequest, ListTrashRequest, Policy as WirePolicy, PreviewChangeRequest, QuotaInForce, Retention,
-    SetPolicyRequest, ShowMirrorsRequest, ShowPoliciesRequest, ShowScanDatabaseRequest, TeamPolicy,
+    ListForeignSettingsRequest, ListTrashRequest, Policy, PreviewChangeRequest, SetPolicyRequest, ShowMirrorsRequest,
+    ShowPoliciesRequest, ShowPoliciesResponse, ShowScanDatabaseRequest, TeamPolicy,
 };
-use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::output::errln;
+use crate::output::{Json, errln};
 use crate::{Client, Endpoints, Failure, READ, WRITE};
 
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PLACEMENT_WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// The policy of a repository prefix, as `policy show --json` prints it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Policy {
-    pub(crate) prefix: String,
-    pub(crate) durability: String,
-    pub(crate) sparse: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) schema1: Option<bool>,
-    pub(crate) immutable_tags: Vec<String>,
-    /// A registry-wide setting, present only on the policy of the empty prefix.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) gc_grace_ms: Option<u64>,
-    /// Regions that store the blobs. Empty means all regions.
-    pub(crate) placement: Vec<String>,
-    /// This prefix's quota or, if the request named a repository, all quotas that apply to it.
-    pub(crate) quotas: Vec<QuotaInForce>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) retention: Option<Retention>,
-    /// The prefix that defines the retention rules.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) retention_prefix: Option<String>,
-    /// The effective trash period, where 0 means off.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) trash_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) trash_prefix: Option<String>,
-    pub(crate) strict_residency: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) scan: Option<bool>,
-    /// The prefix that decides each setting. A setting that is absent has its default.
-    pub(crate) sources: BTreeMap<String, String>,
-    /// The team policies for which this is the nearest policy or, if the request named a repository, all that apply.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) teams: Vec<TeamPolicy>,
-    /// What applies to the named repository, if team policies or gates add to this policy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) effective: Option<TeamPolicy>,
-}
-
-fn policy_from_wire(policy: WirePolicy) -> Policy {
-    Policy {
-        prefix: policy.prefix,
-        durability: policy.durability,
-        schema1: policy.schema1,
-        sparse: policy.sparse,
-        immutable_tags: policy.immutable_tags,
-        gc_grace_ms: policy.gc_grace_ms,
-        placement: policy.regions,
-        quotas: policy.quotas,
-        retention_prefix: policy.retention.is_some().then_some(policy.retention_prefix),
-        trash_ms: policy.trash_ms,
-        trash_prefix: policy.trash_ms.map(|_| policy.trash_prefix),
-        retention: policy.retention,
-        strict_residency: policy.strict_residency.unwrap_or_default(),
-        scan: policy.scan,
-        sources: policy.sources,
-        teams: Vec::new(),
-        effective: None,
-    }
-}
-
-/// `policies` is sorted by prefix. The first takes the teams that are under none of them.
-fn attach_teams(policies: &mut [Policy], teams: Vec<TeamPolicy>) {
+/// Groups `teams` by the prefix of the nearest policy. `policies` is sorted by prefix. The first takes the teams that
+/// are under none of them.
+fn group_teams(policies: &[Policy], teams: Vec<TeamPolicy>) -> BTreeMap<String, Vec<TeamPolicy>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
     for team in teams {
         let position = |above: &str| policies.binary_search_by(|policy| policy.prefix.as_str().cmp(above)).ok();
         let nearest = policy::ancestors(&team.prefix).find_map(position).unwrap_or(0);
-        if let Some(policy) = policies.get_mut(nearest) {
-            policy.teams.push(team);
+        if let Some(policy) = policies.get(nearest) {
+            groups.entry(policy.prefix.clone()).or_default().push(team);
         }
     }
+    groups
 }
 
 /// Applies a partial policy update and returns the revision.
@@ -131,11 +72,33 @@ pub(crate) async fn acts_for_team(endpoints: &Endpoints) -> Result<bool, Failure
 
 pub(crate) struct PolicyList {
     pub(crate) policies: Vec<Policy>,
+    /// The team policies, by the prefix of the nearest policy.
+    pub(crate) teams: BTreeMap<String, Vec<TeamPolicy>>,
+    /// What applies to the named repository, if team policies or gates add to its policy.
+    pub(crate) effective: Option<TeamPolicy>,
     /// Complete only if no repository was named.
     pub(crate) model: Policies,
     /// The prefix whose placement change is still in progress, if any.
     pub(crate) moving_prefix: Option<String>,
     pub(crate) next_run_ms: Option<u64>,
+}
+
+impl PolicyList {
+    /// The lines of `policy show --json`.
+    pub(crate) fn to_json(&self) -> impl Iterator<Item = Json> {
+        self.policies.iter().enumerate().map(|(position, policy)| {
+            Json::of(policy)
+                .with("placement", &policy.regions)
+                .with("retention_prefix", policy.retention.as_ref().map(|_| &policy.retention_prefix))
+                .with("trash_prefix", policy.trash_ms.map(|_| &policy.trash_prefix))
+                .with("strict_residency", policy.strict_residency())
+                .with("teams", self.teams.get(&policy.prefix))
+                .with("effective", self.effective.as_ref().filter(|_| position == 0))
+                .omit(&["regions", "placement_prefix", "inherited"])
+                .omit_if_null(&["schema1", "gc_grace_ms", "retention", "retention_prefix", "trash_ms", "trash_prefix"])
+                .omit_if_null(&["scan", "teams", "effective"])
+        })
+    }
 }
 
 /// Returns all policies, or the effective policy of a repository.
@@ -154,12 +117,9 @@ pub(crate) async fn fetch_policies(
         all.next = page.next;
     }
     let model = Policies::from_listing(&all);
-    let mut policies: Vec<Policy> = all.policies.into_iter().map(policy_from_wire).collect();
-    attach_teams(&mut policies, all.teams);
-    if let Some(policy) = policies.first_mut() {
-        policy.effective = all.effective;
-    }
-    Ok(PolicyList { policies, model, moving_prefix: all.moving, next_run_ms: all.next_retention_ms })
+    let teams = group_teams(&all.policies, all.teams);
+    let ShowPoliciesResponse { policies, effective, moving, next_retention_ms, .. } = all;
+    Ok(PolicyList { policies, teams, effective, model, moving_prefix: moving, next_run_ms: next_retention_ms })
 }
 
 /// Like [`set_policy`], for one of several requests.

@@ -2,6 +2,7 @@
 //!
 //! A member without a lease is slower but correct, so nothing here counts as a health problem.
 
+use derive_more::Display;
 use proto::admin::{
     ClusterStatusResponse, FollowerLease, NodeStatusResponse, Phase, RegionMember, RegionState, RegionStatus,
 };
@@ -35,7 +36,8 @@ pub struct ReadLease {
 }
 
 /// Which lease a member holds, or why it has none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, Display, PartialEq, Eq, Serialize, JsonSchema)]
+#[display(rename_all = "lowercase")]
 #[serde(rename_all = "lowercase")]
 pub enum LeaseState {
     Leader,
@@ -50,24 +52,6 @@ pub enum LeaseState {
     Expired,
     #[default]
     Pending,
-}
-
-impl LeaseState {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            LeaseState::Leader => "leader",
-            LeaseState::Held => "held",
-            LeaseState::Excluded => "excluded",
-            LeaseState::Ineligible => "ineligible",
-            LeaseState::Disabled => "disabled",
-            LeaseState::Unsupported => "unsupported",
-            LeaseState::Unreachable => "unreachable",
-            LeaseState::Suspended => "suspended",
-            LeaseState::Lagging => "lagging",
-            LeaseState::Expired => "expired",
-            LeaseState::Pending => "pending",
-        }
-    }
 }
 
 impl ReadLease {

@@ -38,7 +38,7 @@ impl Connection {
         Connection { settings, request: None }
     }
 
-    pub(crate) fn read(table: &mut Table<'_, '_>, environment: &Environment<'_>) -> Connection {
+    pub(crate) fn read(table: &mut Table, environment: &Environment) -> Connection {
         let password = environment.secret(table, "password", |text| parse_password(text).map_err(|it| it.message));
         if password.is_some() {
             table.require(&["username"]);

@@ -21,7 +21,7 @@ fn has_signer(settings: &Settings, name: &str) -> bool {
 }
 
 impl Kind for GateKind {
-    fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, _: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["prefix"]);
         let gate = GateSettings {
             tags: table.list("tags", word).unwrap_or_default(),

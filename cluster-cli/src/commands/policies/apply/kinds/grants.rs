@@ -49,7 +49,7 @@ impl Grant {
 pub(crate) struct GrantKind;
 
 impl Kind for GrantKind {
-    fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, _: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["grantee", "prefix", "permissions"]);
         let words: Option<Vec<String>> = table.list("permissions", word);
         let parsed = words.map(|words| parse_permissions(&words.join(",").replace(", ", ",").to_ascii_lowercase()));

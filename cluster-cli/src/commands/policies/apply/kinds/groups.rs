@@ -15,7 +15,7 @@ pub(crate) const SECTION: Section = Section { name: "group", label: "group", ide
 pub(crate) struct GroupKind;
 
 impl Kind for GroupKind {
-    fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, _: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(KEYS);
         let members = table.list("members", values::account).unwrap_or_default();
         let id = SECTION.id(&table.value("name", parse_name)?);

@@ -18,7 +18,7 @@ pub(crate) const SECTION: Section = Section { name: "limit", label: "limit for",
 pub(crate) struct LimitKind;
 
 impl Kind for LimitKind {
-    fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, _: &Environment, file: &mut Settings) -> Option<ResourceId> {
         let earlier_problems = table.problems.len();
         table.require(&["subject"]);
         let limit = RateLimit {

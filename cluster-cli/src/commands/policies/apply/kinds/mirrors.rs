@@ -54,12 +54,7 @@ impl Mirror {
 pub(crate) struct MirrorKind;
 
 impl Kind for MirrorKind {
-    fn read(
-        &self,
-        table: &mut Table<'_, '_>,
-        environment: &Environment<'_>,
-        file: &mut Settings,
-    ) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, environment: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["prefix"]);
         let name = table.value("name", word);
         let connection = Connection::read(table, environment);

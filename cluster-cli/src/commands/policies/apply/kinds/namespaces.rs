@@ -17,11 +17,6 @@ pub(crate) const SECTION: Section = Section { name: "namespace", label: "namespa
 
 pub(crate) struct NamespaceKind;
 
-#[derive(Clone)]
-pub(crate) struct Namespace {
-    pub(crate) name: String,
-}
-
 /// Takes the policies and gates of removed and pruned namespaces out of the run. The cluster removes them in its own
 /// time, because they protect the images and keep the trash in its regions.
 pub(crate) fn leave_rules_to_removals(cluster: &mut Settings, file: &Settings, is_pruning: bool) {
@@ -33,11 +28,10 @@ pub(crate) fn leave_rules_to_removals(cluster: &mut Settings, file: &Settings, i
 }
 
 impl Kind for NamespaceKind {
-    fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, _: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(KEYS);
-        let name = table.value("name", parse_name)?;
-        let id = SECTION.id(&name);
-        file.namespaces.insert(id.clone(), Namespace { name });
+        let id = SECTION.id(&table.value("name", parse_name)?);
+        file.namespaces.insert(id.clone(), ());
         Some(id)
     }
 
@@ -51,13 +45,13 @@ impl Kind for NamespaceKind {
 
     fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
         let mut steps = Vec::new();
-        for (id, _, new) in transition.writes(|all| &all.namespaces) {
-            let request = CreateNamespaceRequest { namespace: new.name.clone(), may_exist: true, ..Default::default() };
+        for (id, ..) in transition.writes(|all| &all.namespaces) {
+            let request = CreateNamespaceRequest { namespace: id.name.clone(), may_exist: true, ..Default::default() };
             steps.push(Step::new(id, Phase::CreateNamespaces, Request::Namespace(request)));
         }
         // A nested namespace would be gone after its parent.
-        for (id, old) in transition.removals(|all| &all.namespaces).into_iter().rev() {
-            let request = RemoveNamespaceRequest { namespace: old.name.clone(), ..Default::default() };
+        for (id, _) in transition.removals(|all| &all.namespaces).into_iter().rev() {
+            let request = RemoveNamespaceRequest { namespace: id.name.clone(), ..Default::default() };
             steps.push(Step::new(id, Phase::RemoveNamespaces, Request::RemoveNamespace(request)));
         }
         steps
@@ -66,7 +60,7 @@ impl Kind for NamespaceKind {
     /// Refuses to prune a namespace that another entry of the file is in.
     fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
         let removals = transition.removals(|all| &all.namespaces);
-        let pruned = BTreeSet::from_iter(removals.iter().map(|(_, old)| old.name.as_str()));
+        let pruned = BTreeSet::from_iter(removals.iter().map(|(id, _)| id.name.as_str()));
         let mut objections = Vec::new();
         for (id, fields) in KINDS.iter().filter(|_| !pruned.is_empty()).flat_map(|it| it.1.entries(transition.file)) {
             let values = id.keys().chain(fields.iter().filter_map(|(key, value)| Some((*key, value.as_str()?))));

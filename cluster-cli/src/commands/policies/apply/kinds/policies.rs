@@ -27,7 +27,7 @@ pub(crate) const SECTION: Section = Section { name: "policy", label: "policy", i
 pub(crate) struct PolicyKind;
 
 impl Kind for PolicyKind {
-    fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, _: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["prefix"]);
         let durability = table.value("durability", |text| durability(text.strip_suffix(".0").unwrap_or(text)));
         let settings = PolicySettings {
@@ -149,7 +149,7 @@ fn requests(transition: &Transition<'_>) -> Vec<SetPolicyRequest> {
     requests
 }
 
-fn read_placement(table: &mut Table<'_, '_>) -> Option<Vec<String>> {
+fn read_placement(table: &mut Table) -> Option<Vec<String>> {
     let regions: Names = table.list("placement", word)?;
     if regions.is_empty() {
         table.reject("placement", "expected either \"everywhere\" or a list of at least one region");
@@ -158,7 +158,7 @@ fn read_placement(table: &mut Table<'_, '_>) -> Option<Vec<String>> {
     Some(if is_everywhere { Vec::new() } else { Vec::from_iter(regions) })
 }
 
-fn read_quota(entry: &mut Table<'_, '_>) -> Option<QuotaLimits> {
+fn read_quota(entry: &mut Table) -> Option<QuotaLimits> {
     let node = entry.get("quota")?;
     if matches!(node.value, document::Value::Scalar(_)) {
         return entry.value("quota", QuotaLimits::parse);
@@ -167,7 +167,7 @@ fn read_quota(entry: &mut Table<'_, '_>) -> Option<QuotaLimits> {
     Some(read_rules(&mut table, QuotaLimits::KEYS, QuotaLimits::set))
 }
 
-fn read_retention(entry: &mut Table<'_, '_>) -> Option<RetentionRules> {
+fn read_retention(entry: &mut Table) -> Option<RetentionRules> {
     let node = entry.get("retention")?;
     if matches!(node.value, document::Value::Scalar(_)) {
         return entry.value("retention", RetentionRules::parse);
@@ -180,11 +180,7 @@ fn read_retention(entry: &mut Table<'_, '_>) -> Option<RetentionRules> {
     Some(rules)
 }
 
-fn read_rules<T: Default>(
-    table: &mut Table<'_, '_>,
-    keys: &[&str],
-    set: fn(&mut T, &str, &str) -> Result<(), String>,
-) -> T {
+fn read_rules<T: Default>(table: &mut Table, keys: &[&str], set: fn(&mut T, &str, &str) -> Result<(), String>) -> T {
     let mut rules = T::default();
     for key in keys {
         let values =

@@ -91,12 +91,7 @@ impl Robot {
 pub(crate) struct RobotKind;
 
 impl Kind for RobotKind {
-    fn read(
-        &self,
-        table: &mut Table<'_, '_>,
-        environment: &Environment<'_>,
-        file: &mut Settings,
-    ) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, environment: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["name"]);
         let robot = Robot {
             identity: read_identity(table),
@@ -189,7 +184,7 @@ impl Kind for RobotKind {
 }
 
 /// A token must match these values exactly, so they keep their spaces.
-fn read_identity(table: &mut Table<'_, '_>) -> Option<Federation> {
+fn read_identity(table: &mut Table) -> Option<Federation> {
     let mut claims = BTreeMap::new();
     for (name, node) in table.pairs("claims", "{ repository = \"example/app\" }") {
         claims.extend(table.record("claims", node.verbatim(word)).map(|value| (name.clone(), value)));

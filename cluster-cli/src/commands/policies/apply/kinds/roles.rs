@@ -16,7 +16,7 @@ pub(crate) const SECTION: Section = Section { name: "role", label: "role of", id
 pub(crate) struct RoleKind;
 
 impl Kind for RoleKind {
-    fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, _: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(KEYS);
         let role = table.value("role", parse_role).unwrap_or_default();
         let id = SECTION.id(&table.value("grantee", values::account_or_group)?);

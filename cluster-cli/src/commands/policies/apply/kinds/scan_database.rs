@@ -21,7 +21,7 @@ fn artifact(text: &str) -> Result<String, String> {
 }
 
 impl Kind for ScanDatabaseKind {
-    fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, _: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["artifact"]);
         let settings = ScanDatabaseSettings {
             artifact: table.value("artifact", artifact).unwrap_or_default(),

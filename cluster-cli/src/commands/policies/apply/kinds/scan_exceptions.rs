@@ -44,7 +44,7 @@ fn parse_expiry(text: &str) -> Result<u64, String> {
 }
 
 impl Kind for ScanExceptionKind {
-    fn read(&self, table: &mut Table<'_, '_>, _: &Environment<'_>, file: &mut Settings) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, _: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["advisory", "scope", "reason", "expires"]);
         let advisory = table.value("advisory", word);
         let scope = table.value("scope", parse_scope);

@@ -21,7 +21,7 @@ pub(crate) fn stored(trust: SignerTrust) -> SignerTrust {
 }
 
 /// Reads `KEY`, or the file that `KEY_file` names. Empty without either.
-fn read_inline_or_file(table: &mut Table<'_, '_>, environment: &Environment<'_>, key: &str) -> String {
+fn read_inline_or_file(table: &mut Table, environment: &Environment, key: &str) -> String {
     let file_key = format!("{key}_file");
     if table.has(key) && table.has(&file_key) {
         table.reject(&file_key, &format!("`{key}` is also set; remove one"));
@@ -31,12 +31,7 @@ fn read_inline_or_file(table: &mut Table<'_, '_>, environment: &Environment<'_>,
 }
 
 impl Kind for SignerKind {
-    fn read(
-        &self,
-        table: &mut Table<'_, '_>,
-        environment: &Environment<'_>,
-        file: &mut Settings,
-    ) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, environment: &Environment, file: &mut Settings) -> Option<ResourceId> {
         let earlier_problems = table.problems.len();
         table.require(&["name"]);
         let trust = normalize_trust(&SignerTrust {

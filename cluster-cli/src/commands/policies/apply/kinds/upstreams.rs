@@ -88,12 +88,7 @@ impl Upstream {
 pub(crate) struct UpstreamKind;
 
 impl Kind for UpstreamKind {
-    fn read(
-        &self,
-        table: &mut Table<'_, '_>,
-        environment: &Environment<'_>,
-        file: &mut Settings,
-    ) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, environment: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["name"]);
         let follows = table.value("gone", |text| values::switch(text, FOLLOW, KEEP)).unwrap_or_default();
         let settings = UpstreamSettings {

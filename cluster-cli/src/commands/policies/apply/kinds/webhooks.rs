@@ -88,12 +88,7 @@ fn default_names(settings: &WebhookSettings) -> Vec<String> {
 pub(crate) struct WebhookKind;
 
 impl Kind for WebhookKind {
-    fn read(
-        &self,
-        table: &mut Table<'_, '_>,
-        environment: &Environment<'_>,
-        file: &mut Settings,
-    ) -> Option<ResourceId> {
+    fn read(&self, table: &mut Table, environment: &Environment, file: &mut Settings) -> Option<ResourceId> {
         table.require(&["name"]);
         let format = table.value("format", Format::from_str).unwrap_or(Format::CloudEvents);
         let region = table.value("region", word);
@@ -182,7 +177,7 @@ impl Kind for WebhookKind {
     }
 }
 
-fn read_destination(table: &mut Table<'_, '_>, environment: &Environment<'_>) -> Destination {
+fn read_destination(table: &mut Table, environment: &Environment) -> Destination {
     let variable = |name: &str| environment.require_variable(name).map(|value| value.trim().to_owned());
     let checked = |url: String| receiver(&url).map(|_| url);
     let literal = table.value("url", |url| match url.contains('?') {
