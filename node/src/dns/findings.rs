@@ -1,8 +1,8 @@
 //! What a node's status says about DNS.
 
 use admin::Services;
-use admin::problem::ProblemCode;
 use admin::types::{NodeStatusResponse, Problem};
+use health::codes::ProblemCode;
 
 use super::{DnsServer, Exclusion, RegionStatus, ZoneStatus};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use admin::Services;
-use admin::problem::ProblemCode;
 use admin::types::{CheckResult, Finding, NodeStatusResponse};
+use health::codes::ProblemCode;
 use http::Uri;
 
 use crate::certificate::Certificate;

@@ -117,8 +117,8 @@ fn render_page() -> String {
     }
     let globals: String = root.get_arguments().map(render_argument).collect();
     page += &format!("\n## Global options\n\n{globals}{CONVENTIONS}");
-    for (code, meaning) in health::problems::CODES {
-        page += &format!("| `{code}` | {meaning} |\n");
+    for code in health::codes::DEFINITIONS.iter().filter(|code| code.section == health::codes::Section::Cluster) {
+        page += &format!("| `{}` | {} |\n", code.name, code.meaning);
     }
     let shared = shared_options(&root);
     page += "\n## Shared options\n\nThe section of each command names the shared options that it accepts.\n\n";

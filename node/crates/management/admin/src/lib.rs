@@ -25,7 +25,7 @@
 //! local                          indexes and other data in memory
 //! replica_scan                   the search for sole replicas
 //! members, paging, syntax        the member that a request names; paged listings; patterns of names
-//! error, problem                 errors with remedies; codes of status problems
+//! error                          errors with remedies
 //! visibility                     the repositories that a caller may see
 //! operation, types               the role that each operation requires; requests and responses
 //! ```
@@ -48,7 +48,6 @@ pub mod parse;
 mod peers;
 pub mod phase;
 pub mod policies;
-pub mod problem;
 pub mod readiness;
 pub mod registries;
 mod replica_scan;
@@ -62,10 +61,11 @@ pub mod types;
 pub mod visibility;
 
 // The types that most modules share. They import them from the crate root.
+use health::codes::ProblemCode;
+
 pub use crate::error::{Error, ErrorKind};
 pub use crate::peers::request_status;
 pub use crate::phase::Services;
-use crate::problem::ProblemCode;
 use crate::resources::paging::{Listing, NoInput, Page};
 use crate::runner::{Action, Change, CliCommand, Context, Detail, Mutation, Operation, Plan, Secret, Settings};
 use crate::visibility::Visibility;

@@ -11,6 +11,7 @@
 //! name                             combines the nodes' checks of the registry's DNS name
 //! cluster, images                  status types; the name of an image, and whether it can be pulled
 //! leases, units, cloud_regions     read lease states; formatting of figures; locations of cloud regions
+//! codes                            the status codes, with their meanings and next steps
 //! aggregate                        derives a region's status from its members
 //! ```
 
@@ -18,6 +19,7 @@ pub mod aggregate;
 pub mod backups;
 pub mod cloud_regions;
 pub mod cluster;
+pub mod codes;
 pub mod fault_tolerance;
 #[cfg(test)]
 mod fixtures;

@@ -4,6 +4,7 @@ use itertools::Itertools as _;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, Member, MemberEntry, Node, NodeProblem, Region, RegionState};
+use crate::codes::ProblemCode as Code;
 use crate::fault_tolerance::FaultTolerance;
 use crate::links::broken_links;
 use crate::name::{self, NameCheck, Outcome};
@@ -16,53 +17,11 @@ const CLOCK_SKEW_MS_MIN: u64 = 30_000;
 /// Other nodes may not have reconnected to a node that started more recently.
 const RECONNECT_MS_MAX: u64 = 10_000;
 
-macro_rules! codes {
-    ($($variant:ident = $code:literal: $meaning:literal,)*) => {
-        #[derive(Clone, Copy)]
-        enum Code { $($variant,)* }
-
-        /// The stable codes of what this module finds, with their meanings. They appear in the CLI reference.
-        pub const CODES: &[(&str, &str)] = &[$(($code, $meaning),)*];
-    };
-}
-
-codes! {
-    WritesUnavailable = "writes_unavailable":
-        "Problem: writes are unavailable, and the node sent no code for the cause",
-    RegionWithoutNode = "region_without_node": "Problem: a region has no node",
-    RegionWithoutVoter = "region_without_voter": "Problem: a ready region has no Raft voter",
-    MemberWithoutNode = "member_without_node": "Problem: a member of a region with named members has no node",
-    MemberWithoutVote = "member_without_vote": "Problem: a ready member is due to become a Raft voter, but is not yet",
-    NodeUnreachable = "node_unreachable": "Problem: a node did not respond",
-    SiblingUnreachable = "sibling_unreachable": "Problem: a member cannot connect to a running member of its region",
-    LinkBroken = "link_broken": "Problem: two nodes are running, but one cannot connect to the other",
-    NoReadyNode = "no_ready_node": "Problem: every member that could serve clients is cordoned",
-    ClockSkew = "clock_skew": "Problem: a node's clock differs from the others by at least 30 seconds",
-    BlobsLost = "blobs_lost": "Problem: images need blobs that have no replica in any active region",
-    StateHashMismatch = "state_hash_mismatch": "Problem: two nodes have different metadata at the same revision",
-    DelegationBroken = "delegation_broken":
-        "Problem: the parent zone delegates the registry's name to wrong servers, to only one region, or not at all",
-    NameServerUnreachable = "name_server_unreachable": "Problem: a running member's name server does not answer",
-    RegistryUnreachable = "registry_unreachable": "Problem: a running member's registry does not answer at its address",
-    PrivateAddress = "private_address": "Problem: a member of a public cluster has only a private address",
-    DelegationIncomplete = "delegation_incomplete": "Warning: the parent zone's records differ from `dns delegation`",
-    UnderReplicated = "under_replicated": "Warning: replication lags, and some blobs exist in only one region",
-    QuorumContactLost = "quorum_contact_lost":
-        "Warning: a node has no contact with a quorum, so its permissions may be out of date",
-    SharedBucket = "shared_bucket": "Warning: several regions share a bucket and count as one replica",
-    MixedRaftProfiles = "mixed_raft_profiles": "Warning: `raft.profile` differs between nodes",
-    InsecurePeers = "insecure_peers": "Warning: a node runs without mTLS",
-    TwoRegions = "two_regions": "Warning: the cluster has two regions, so losing one of them can stop writes",
-    CheckingImages = "checking_images": "Warning: the search for images that cannot be pulled has not finished",
-    Unclassified = "unclassified": "A problem or warning from an older node, which sends no codes",
-}
-
-pub const BLOBS_LOST: &str = CODES[Code::BlobsLost as usize].0;
-pub const PUSHES_BLOCKED: &str = "pushes_blocked";
+pub const PUSHES_BLOCKED: &str = Code::PushesBlocked.definition().name;
 pub const NO_QUORUM_CAUSE: &str = "a majority of the regions is unreachable";
 const NOT_A_VOTER: &str = "the node is not a voter yet and does not count towards quorum";
 /// One node reports these for the whole cluster. Their messages name any region that they concern.
-const CLUSTER_WIDE: [&str; 2] = ["residency_pending", "policy_weaker"];
+const CLUSTER_WIDE: [Code; 2] = [Code::ResidencyPending, Code::PolicyWeaker];
 
 #[derive(Debug, Serialize)]
 pub struct Problem {
@@ -75,7 +34,7 @@ pub struct Problem {
 
 impl Problem {
     fn new(code: Code, message: impl Into<String>) -> Self {
-        let code = CODES[code as usize].0.to_owned();
+        let code = code.definition().name.to_owned();
         Problem { code, region: None, member: None, message: message.into() }
     }
 
@@ -102,7 +61,7 @@ impl Problem {
 fn reported(entry: MemberEntry<'_>, messages: &[String], coded: &[NodeProblem]) -> Vec<Problem> {
     let pair = |(index, message): (usize, &String)| {
         let code = coded.get(index).map(|found| &found.code);
-        if code.is_some_and(|code| CLUSTER_WIDE.contains(&code.as_str())) {
+        if code.is_some_and(|code| CLUSTER_WIDE.contains(&Code::from_name(code))) {
             Problem::new(Code::Unclassified, message).with_code(code)
         } else {
             Problem::in_member(Code::Unclassified, entry, message).with_code(code)
@@ -320,8 +279,7 @@ fn member_problems(cluster: &Cluster, entry: MemberEntry<'_>) -> Vec<Problem> {
     };
     let mut problems = Vec::new();
     if unreachable.is_some() && entry.member.is_some_and(|member| is_starting(cluster, member)) {
-        let joining = Problem::in_member(Code::Unclassified, entry, format!("joining: node {node} is starting"));
-        problems.push(Problem { code: "region_joining".to_owned(), ..joining });
+        problems.push(Problem::in_member(Code::RegionJoining, entry, format!("joining: node {node} is starting")));
     } else if let Some(reason) = unreachable {
         let message = format!("node {node} at {peer_address}: {reason}");
         problems.push(Problem::in_member(Code::NodeUnreachable, entry, message));

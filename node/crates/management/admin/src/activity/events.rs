@@ -12,10 +12,10 @@ use state::command::{Command, EventsChange};
 use state::rows::{Attempt, Egress, EventData};
 use state::view::{self, Freshness, View};
 
+use crate::ProblemCode;
 use crate::error::Error;
 use crate::members::nodes_of;
 use crate::phase::Services;
-use crate::problem::ProblemCode;
 use crate::runner::{Context, Operation};
 use crate::types::{
     EventsRequest, EventsResponse, Problem, SetEventsRequest, SetEventsResponse, ShowWebhooksResponse, Webhook,

@@ -11,11 +11,11 @@ use health::units;
 use replication::handle::CopyOwner;
 use state::rows::{ImportJob, Upstream};
 
+use crate::ProblemCode;
 use crate::activity::audit::record_action;
 use crate::error::Error;
 use crate::paging::keep_page;
 use crate::phase::Services;
-use crate::problem::ProblemCode;
 use crate::types::{
     CancelUploadsRequest, CancelUploadsResponse, ListUploadsRequest, ListUploadsResponse, Problem, Upload,
 };

@@ -10,12 +10,12 @@ use registry::residency::RegionReport;
 use state::rows::Placement;
 use state::view::{Error as StateError, View, Zone, Zones};
 
+use crate::ProblemCode;
 use crate::error::{Error, Remedy};
 use crate::members::{nodes_of, shares_bucket};
 use crate::parse::parse_repository;
 use crate::peers::fetch_status;
 use crate::phase::Services;
-use crate::problem::ProblemCode;
 use crate::types::{LocateRequest, LocateResponse, Problem};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::{Digest, NodeId, RegionId, RepositoryName};
 use health::units::{bytes, count, thousands};
 use itertools::Itertools as _;
-use proto::admin::{AvailabilityStatus, Problem, RegionStatus};
+use proto::admin::{AvailabilityStatus, RegionStatus};
 use state::rows::{ImportJob, ImportPhase, MemberState, Region};
 use state::view::{Error, View};
 
@@ -216,7 +216,7 @@ fn add_lost(report: &mut Report, view: &View, group: &Group, at_least: &str) -> 
         advise_on_loss(view, &regions, group)?
     );
     report.status.lost_blobs = lost;
-    report.status.problems.push(Problem { code: health::problems::BLOBS_LOST.to_owned(), message });
+    report.status.problems.push(ProblemCode::BlobsLost.with(message));
     Ok(())
 }
 

@@ -16,7 +16,7 @@ use state::{Batch, Journal, Outcome, TABLE, View};
 
 use super::content::Checker;
 use super::*;
-use crate::problem::ProblemCode;
+use crate::ProblemCode;
 
 const NODE: NodeId = NodeId(1);
 const REPLICA: ReplicaId = ReplicaId([2; 16]);
