@@ -25,10 +25,14 @@ use crate::registries::export::Options;
 use crate::registries::{remotes, sites};
 use crate::resources::namespaces::{NamespaceName, overview};
 use crate::resources::{self, inventory};
-use crate::runner::Access;
+use crate::runner::{Access, Intent};
 use crate::supply_chain::blocks;
 use crate::supply_chain::{gates, scan, signers};
 use crate::{Context, Error, ErrorKind, Operation, types};
+
+/// What `cluster-cli` expects of a change.
+const CLI_INTENT: Intent =
+    Intent { always_commit: true, skip_preview: true, skip_password_warning: true, fall_back_to_team_policy: true };
 
 /// Takes an encoded request, and returns the encoded response.
 type Query = fn(Context, Bytes) -> BoxFuture<'static, Result<Vec<u8>, Error>>;
@@ -70,7 +74,8 @@ queries! {
     |context, request|
 
     DryRun(DryRunRequest) for Anyone => dry_run(context, request).await;
-    CheckSetting(CheckSettingRequest) for RoleOrTeam => crate::check_setting::check(context.for_rpc(), request).await;
+    CheckSetting(CheckSettingRequest) for RoleOrTeam =>
+        crate::check_setting::check(context.with_intent(CLI_INTENT), request).await;
 
     ListRepositories(ListRepositoriesRequest) for Anyone =>
         inventory::repositories(&current(context).await?, request).await;
@@ -145,7 +150,7 @@ pub fn has_method(method: &str) -> bool {
 #[boxed]
 pub async fn call(context: Context, method: &str, request: Bytes) -> Result<Bytes, Error> {
     if let Some(change) = changes::find(method) {
-        let (response, report) = change(context.for_rpc(), request).await?;
+        let (response, report) = change(context.with_intent(CLI_INTENT), request).await?;
         // Concatenated protobuf messages decode as one.
         return Ok([response, report.encode_to_vec()].concat().into());
     }

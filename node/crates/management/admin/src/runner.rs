@@ -14,6 +14,7 @@ mod write;
 pub use self::access::Access;
 pub use self::change::{Action, Change, Detail, Secret, Summary, Warning};
 pub use self::cli_command::CliCommand;
+pub(crate) use self::context::Intent;
 pub use self::context::{AsOf, Backend, Context};
 pub use self::plan::Plan;
 pub use self::precondition::Precondition;

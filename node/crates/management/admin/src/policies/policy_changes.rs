@@ -26,8 +26,8 @@ pub(crate) fn authorize(context: &Context, prefix: &str, operation: Operation) -
 #[boxed]
 impl Mutation for SetPolicyRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
-        // The CLI changes the team's policy for a caller without the role.
-        if team::is_target(caller, self) || (caller.is_rpc && !caller.may(Operation::SetPolicy)) {
+        let falls_back = caller.intent.fall_back_to_team_policy && !caller.may(Operation::SetPolicy);
+        if team::is_target(caller, self) || falls_back {
             return team::authorize(caller, self, Operation::SetPolicy);
         }
         authorize(caller, &self.prefix, Operation::SetPolicy)
@@ -46,7 +46,7 @@ impl Mutation for SetPolicyRequest {
         }
         let request = self.clone();
         let plan = context.blocking(move |context| describe(context.view(), &request)).await?;
-        if context.is_rpc {
+        if context.intent.skip_preview {
             return Ok(plan);
         }
         let change = PreviewChangeRequest { policies: vec![self.clone()], ..Default::default() };
@@ -142,7 +142,7 @@ impl Mutation for PutTeamPolicy {
         team::check(context, namespace, settings)?;
         context.count_change()?;
         let plan = plan.proposing(team::to_command(namespace, settings.clone()));
-        if context.is_rpc && !context.is_dry_run() {
+        if context.intent.skip_preview && !context.is_dry_run() {
             return Ok(plan);
         }
         let preview = preview::team_policies(context, [(namespace.clone(), settings.clone())].into()).await?;

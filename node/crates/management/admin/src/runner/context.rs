@@ -53,9 +53,20 @@ pub struct Context {
     host: String,
     pub(crate) address: String,
     pub precondition: Precondition,
-    /// Set for the gRPC method of a change. Its clients expect a revision even if nothing changes, and they preview
-    /// policies with a request of their own.
-    pub(crate) is_rpc: bool,
+    pub(crate) intent: Intent,
+}
+
+/// How a client wants its changes to be run, where that differs from the default.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Intent {
+    /// Commit even if nothing changes, because the client expects a revision.
+    pub(crate) always_commit: bool,
+    /// Leave out the effects of a policy, because the client previews them with a request of its own.
+    pub(crate) skip_preview: bool,
+    /// The client has already warned about a doubtful password, when it read it.
+    pub(crate) skip_password_warning: bool,
+    /// A caller who may not change the operators' policy means the team's.
+    pub(crate) fall_back_to_team_policy: bool,
 }
 
 impl Context {
@@ -81,14 +92,14 @@ impl Context {
             host: String::new(),
             address: address.to_owned(),
             precondition: Precondition::default(),
-            is_rpc: false,
+            intent: Intent::default(),
         })
     }
 
     /// The same request, with the newest local state and permissions.
     pub fn refreshed(&self) -> Result<Context, Error> {
         let context = Context::new(&self.backend, self.viewer.clone(), &self.address)?;
-        let context = Context { host: self.host.clone(), is_rpc: self.is_rpc, ..context };
+        let context = Context { host: self.host.clone(), intent: self.intent, ..context };
         Ok(context.with_dry_run(self.is_dry_run).with_precondition(self.precondition.clone()))
     }
 
@@ -107,8 +118,8 @@ impl Context {
         Context { is_dry_run, ..self }
     }
 
-    pub fn for_rpc(self) -> Context {
-        Context { is_rpc: true, ..self }
+    pub(crate) fn with_intent(self, intent: Intent) -> Context {
+        Context { intent, ..self }
     }
 
     pub fn with_precondition(self, precondition: Precondition) -> Context {

@@ -167,12 +167,12 @@ impl Write {
         self.is_pinned |= plan.is_pinned;
         plan.change.dry_run = self.is_dry_run();
         plan.change.etag = self.observed_etag();
-        if plan.change.changed || self.is_rpc {
+        if plan.change.changed || self.intent.always_commit {
             if plan.is_rate_limited {
                 self.count_change()?;
             }
             let revision = input.commit(self, self.origin(), &mut plan).await.map_err(|error| self.refused(error))?;
-            if self.is_rpc || (plan.change.changed && !self.is_dry_run()) {
+            if self.intent.always_commit || (plan.change.changed && !self.is_dry_run()) {
                 plan.change.revision = (revision > 0).then_some(revision);
                 plan.change.etag = self.current_etag()?;
             }

@@ -72,7 +72,7 @@ impl Mutation for SetGrantRequest {
             let differences = settings(&grant).diff(old.map(settings).as_ref());
             Plan::put(old.is_some(), &subject, differences, command.options("--tags", &grant.tags))
         };
-        if plan.change.changed || context.is_rpc {
+        if plan.change.changed || context.intent.always_commit {
             validate(context, &prefix, &grantee, &grant)?;
             let metadata = &context.services().metadata;
             plan.change.warnings =

@@ -62,8 +62,8 @@ pub(super) fn put(
     details.extend(dropped_options(connection, stored));
     let access = connection.as_ref().map(connection_options).unwrap_or_default();
     let command = access.append_to(settings.append_to(command)).flag_if(before.is_some(), "--replace");
-    // The CLI warns when it reads the password.
-    let doubt = connection.as_ref().filter(|_| !context.is_rpc).and_then(|given| secret_warning(&given.password));
+    let unchecked = connection.as_ref().filter(|_| !context.intent.skip_password_warning);
+    let doubt = unchecked.and_then(|given| secret_warning(&given.password));
     Plan::put(before.is_some(), subject, details, command)
         .warn(WarningCode::Remote, doubt.map(|problem| format!("the password for the other registry {problem}")))
 }
