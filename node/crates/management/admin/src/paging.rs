@@ -3,7 +3,7 @@
 use domain::limits::PAGE_ROWS_MAX;
 use serde::de::DeserializeOwned;
 
-use crate::{Error, ErrorKind};
+use crate::Error;
 
 /// The largest kind of item, a policy, is smaller than 8 KiB.
 const PAGE_ITEMS: usize = 400;
@@ -19,7 +19,7 @@ pub(crate) fn page_limit(limit: u32) -> Result<usize, Error> {
 }
 
 pub(crate) fn unknown_cursor() -> Error {
-    Error::new(ErrorKind::NotFound, "`after` names no page", "pass the `next` of the previous page")
+    Error::not_found("`after` names no page", "pass the `next` of the previous page")
 }
 
 /// The items that follow the cursor `after`, and the cursor of the next page. `sorted` is in the order of `key`, which

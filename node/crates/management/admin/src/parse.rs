@@ -1,6 +1,7 @@
 //! Parses the arguments of admin requests, and attaches a hint to each error.
 
-use domain::{Durability, RegionId, RegionName, RepositoryName, Tag};
+use domain::{Digest, Durability, Reference, RegionId, RegionName, RepositoryName, Tag};
+use state::{View, view};
 
 use crate::error::REGIONS_HINT;
 use crate::{Error, Services};
@@ -24,4 +25,25 @@ pub fn resolve_region(services: &Services, name: &str) -> Result<RegionId, Error
     let parsed = RegionName::parse(name).map_err(|error| Error::invalid(error, REGIONS_HINT))?;
     let found = services.metadata.local_view().and_then(|view| view.region_by_name(&parsed))?;
     found.map(|region| region.id).ok_or_else(|| Error::unknown_region(name))
+}
+
+pub(crate) fn parse_reference(text: &str) -> Result<Reference, Error> {
+    Reference::parse(text).map_err(|error| Error::invalid(error, "use a tag or a digest"))
+}
+
+/// A prefix is a repository name, or empty for all repositories.
+pub(crate) fn check_prefix(text: &str) -> Result<(), Error> {
+    if text.is_empty() { Ok(()) } else { parse_repository(text).map(drop) }
+}
+
+/// The digest of the stored manifest that `reference` names.
+pub(crate) fn resolve_reference(
+    view: &View,
+    name: &RepositoryName,
+    reference: &Reference,
+) -> Result<Option<Digest>, view::Error> {
+    Ok(match reference {
+        Reference::Tag(tag) => view.tag(name, tag)?.map(|row| row.digest),
+        Reference::Digest(digest) => view.manifest(name, digest)?.map(|_| *digest),
+    })
 }

@@ -17,8 +17,7 @@ use tonic::Code;
 
 use crate::accounts::{rate_limits, roles, sso};
 use crate::activity::events;
-use crate::images::deployments;
-use crate::images::{image, tags, trash};
+use crate::images::{deployments, image, tags, trash};
 use crate::phase::{Phase, PhaseCell};
 use crate::policies::{policy, preview, retention};
 use crate::registries::export::Options;
@@ -26,8 +25,7 @@ use crate::registries::{remotes, sites};
 use crate::resources::namespaces::{NamespaceName, overview};
 use crate::resources::{self, inventory};
 use crate::runner::{Access, Intent};
-use crate::supply_chain::blocks;
-use crate::supply_chain::{gates, scan, signers};
+use crate::supply_chain::{blocks, gates, scan, signers};
 use crate::{Context, Error, ErrorKind, Operation, types};
 
 /// What `cluster-cli` expects of a change.

@@ -267,7 +267,8 @@ problem_codes! {
             "Metadata has diverged" =>
                 "Compare the hashes in `cluster-cli status --verbose`, and replace the node that differs.";
         DelegationBroken = "delegation_broken":
-            "Problem: the parent zone delegates the registry's name to wrong servers, to only one region, or not at all",
+            "Problem: the parent zone delegates the registry's name to wrong servers, to only one region, \
+             or not at all",
             "The parent zone's records differ" => "Run `cluster-cli dns check` to list every difference.";
         NameServerUnreachable = "name_server_unreachable": "Problem: a running member's name server does not answer",
             "A name server does not answer" => "Confirm the repair with `cluster-cli doctor`.";

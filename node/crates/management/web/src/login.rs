@@ -24,9 +24,7 @@ use http::{Method, Response, StatusCode};
 
 use self::common::{caller, console_path, query, with_cookie};
 use self::page::LoginPage;
-use crate::params::Params;
-use crate::route::Route;
-use crate::{response, ui};
+use crate::{Params, Route, response, ui};
 
 const FIELD_BYTES_MAX: usize = 1024;
 

@@ -10,18 +10,21 @@ mod trash;
 mod vulnerabilities;
 mod webhooks;
 
-use crate::Route;
+use api::Access;
+
+use crate::{NamespaceTab, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    let tabs = [
-        activity::routes(),
-        members::routes(),
-        overview::routes(),
-        policy::routes(),
-        robots::routes(),
-        trash::routes(),
-        vulnerabilities::routes(),
-        webhooks::routes(),
+    let mut routes = vec![
+        Route::page(NamespaceTab::Activity.path(), Access::Account, activity::page),
+        Route::page(NamespaceTab::Members.path(), Access::Account, members::page),
+        Route::page(NamespaceTab::Robots.path(), Access::Account, robots::page),
+        Route::page(NamespaceTab::Trash.path(), Access::Account, trash::page),
+        Route::page(NamespaceTab::Vulnerabilities.path(), Access::Account, vulnerabilities::page),
+        Route::page(NamespaceTab::Webhooks.path(), Access::Account, webhooks::page),
     ];
-    tabs.into_iter().flatten().collect()
+    routes.extend(overview::routes());
+    routes.extend(policy::routes());
+    routes.extend(vulnerabilities::exceptions::routes());
+    routes
 }

@@ -61,12 +61,8 @@ pub async fn create_token(
     let revision = services.change_auth(origin, AuthChange::CreateToken { token: token_id, purpose, ttl_ms }).await?;
     let local_node = services.metadata.local_view().and_then(|view| view.node(services.metadata.identity().node));
     let peer_address = local_node?.map(|row| row.peer_address).unwrap_or_default();
-    Ok(CreateTokenResponse {
-        revision,
-        authority: keys.anchor().key_id().as_bytes().to_vec().into(),
-        peer_address,
-        uses,
-    })
+    let authority = keys.anchor().key_id().as_bytes().to_vec().into();
+    Ok(CreateTokenResponse { revision, authority, peer_address, uses })
 }
 
 /// `name` is the operator's if there is a role, and otherwise the region's. `apply` checks the limit on `uses`.
@@ -270,14 +266,8 @@ pub fn show(services: &Services) -> Result<ShowTrustResponse, Error> {
             TokenPurpose::JoinMany { region, .. } => (String::new(), region.to_string()),
             TokenPurpose::Enroll { name, role } => (role.to_string(), name),
         };
-        ApiPendingToken {
-            id: id.to_string(),
-            role,
-            name,
-            left_ms: expires_ms.saturating_sub(now_ms),
-            by: actor,
-            uses_left,
-        }
+        let left_ms = expires_ms.saturating_sub(now_ms);
+        ApiPendingToken { id: id.to_string(), role, name, left_ms, by: actor, uses_left }
     };
     let is_active = |row: &Operator| row.until_ms.is_none_or(|until| until > now_ms);
     Ok(ShowTrustResponse {

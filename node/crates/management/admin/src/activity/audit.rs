@@ -13,11 +13,10 @@ use state::rows::{AuditChain, AuditEntry, AuditRetention};
 use state::view::{Error as StateError, View};
 use tracing::warn;
 
-use crate::error::Error;
-use crate::phase::Services;
 use crate::types::{
     AuditDetail, AuditRecord, AuditRequest, AuditResponse, SetAuditRetentionRequest, SetAuditRetentionResponse,
 };
+use crate::{Error, Services};
 
 const RESPONSE_RECORDS_MAX: usize = 200;
 /// Bounds the work per request when the filter matches few records.

@@ -12,15 +12,12 @@ use state::command::{Command, EventsChange};
 use state::rows::{Attempt, Egress, EventData};
 use state::view::{self, Freshness, View};
 
-use crate::ProblemCode;
-use crate::error::Error;
 use crate::members::nodes_of;
-use crate::phase::Services;
-use crate::runner::{Context, Operation};
 use crate::types::{
     EventsRequest, EventsResponse, Problem, SetEventsRequest, SetEventsResponse, ShowWebhooksResponse, Webhook,
     WebhookAttempt, WebhookEgress, WebhookSettings, events_request,
 };
+use crate::{Context, Error, Operation, ProblemCode, Services};
 
 /// Maximum duration of a long poll. It is short because shutdown waits for it.
 const WAIT_MAX: Duration = Duration::from_secs(3);

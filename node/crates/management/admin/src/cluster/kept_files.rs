@@ -115,12 +115,8 @@ pub async fn confirm_restore(
     let calls = members.into_iter().map(|(node, member)| async move {
         let answer = confirm_at(services, node, dry_run).await;
         let store = answer.unwrap_or_else(|error| UnconfirmedStore { error, ..UnconfirmedStore::default() });
-        UnconfirmedStore {
-            node: node.0,
-            region: member.region_name.to_string(),
-            member: member.name.to_string(),
-            ..store
-        }
+        let region = member.region_name.to_string();
+        UnconfirmedStore { node: node.0, region, member: member.name.to_string(), ..store }
     });
     let stores = join_all(calls).await;
     let confirmed: Vec<&str> = stores.iter().filter(|store| store.unconfirmed).map(|store| &*store.member).collect();

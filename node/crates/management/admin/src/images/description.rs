@@ -6,10 +6,9 @@ use state::Resource;
 use state::command::{Command, TeamChange};
 use state::rows::{Actions, Description};
 
-use crate::error::Error;
 use crate::parse::parse_repository;
-use crate::runner::{Action, CliCommand, Context, Mutation, Operation, Plan};
 use crate::types::SetDescriptionRequest;
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan};
 
 const SUMMARY_CHARS_MAX: usize = 100;
 

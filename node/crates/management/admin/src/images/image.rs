@@ -16,6 +16,7 @@ use crate::error::{Error, ErrorKind, Step};
 use crate::local::availability::conditions::Conditions;
 use crate::local::availability::content::Checker;
 use crate::members::nodes_of;
+use crate::parse::resolve_reference;
 use crate::runner::{Context, Operation};
 use crate::types::{ImageInRegion, ImageStatusRequest, ImageStatusResponse};
 
@@ -84,14 +85,10 @@ fn read_status(
     repository: &RepositoryName,
     reference: &Reference,
 ) -> Result<StoredStatus, Error> {
-    let digest = match reference {
-        Reference::Tag(tag) => view.tag(repository, tag)?.map(|row| row.digest),
-        Reference::Digest(digest) => view.manifest(repository, digest)?.map(|_| *digest),
-    };
-    let Some(digest) = digest else {
+    let Some(digest) = resolve_reference(view, repository, reference)? else {
         let message = format!("there is no image `{}` in repository `{repository}`", reference);
         let hint = Step::Tags.by("see the tags with `cluster-cli tags list REPOSITORY`");
-        return Err(Error::new(ErrorKind::NotFound, message, hint));
+        return Err(Error::not_found(message, hint));
     };
     let Some(tree) = collect_tree(view, repository, digest)? else {
         let message = format!("the image references more than {REFERENCES_MAX} manifests and blobs");

@@ -156,7 +156,7 @@ fn describe(request: &Request, report: &Report, is_dry_run: bool) -> RetagImageR
 
 fn explain(context: &Context, request: &Request, error: &retag::Error) -> Error {
     let cause = match error {
-        retag::Error::UnknownImage => Error::new(ErrorKind::NotFound, error, "check the repository's list of tags"),
+        retag::Error::UnknownImage => Error::not_found(error, "check the repository's list of tags"),
         retag::Error::ReservedTag => Error::precondition(error, "promote the signed image, which copies such tags"),
         retag::Error::TooLarge { .. } | retag::Error::Confined => Error::precondition(error, CLIENT_HINT),
         retag::Error::Corrupt(_) | retag::Error::Read(_) => Error::unavailable(error, "retry, or use another region"),

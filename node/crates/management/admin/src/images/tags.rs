@@ -6,7 +6,7 @@ use boxed::boxed;
 use consensus::Origin;
 use domain::actor::Actor;
 use domain::limits::TAG_HISTORY_MAX;
-use domain::{Digest, Reference, RegionId, RepositoryName, Revision, Tag};
+use domain::{Reference, RegionId, RepositoryName, Revision, Tag};
 use health::images::image_name;
 use registry::WriteFault;
 use registry::history::{self, HistoryEntry, NoTarget, Rollback};
@@ -15,11 +15,10 @@ use state::rows::Actions;
 use state::view::TagExpiry;
 use state::{Resource, View};
 
-use crate::error::{Error, ErrorKind};
 use crate::parse::{parse_repository, parse_tag};
 use crate::policies::preview;
-use crate::runner::{Action, CliCommand, Context, Mutation, Operation, Plan};
 use crate::types::{RollbackTagRequest, RollbackTagResponse, TagChange, TagHistoryRequest, TagHistoryResponse};
+use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan};
 
 /// The `expiry` and `expires_at_ms` of a tag in a response.
 pub fn describe_expiry(expiry: TagExpiry) -> (&'static str, Option<u64>) {
@@ -113,25 +112,21 @@ impl Mutation<RollbackTagResponse> for RollbackTagRequest {
 
     async fn plan(&self, context: &Context) -> Result<Plan<RollbackTagResponse>, Error> {
         let trial = Origin { is_dry_run: true, ..context.viewer().origin("") };
-        let Rollback { from, to, revision } = roll_back(context, self, trial).await?;
+        let rollback = roll_back(context, self, trial).await?;
         let repository = parse_repository(&self.repository)?;
         let image = image_name(&self.repository, &self.tag);
         let command =
             CliCommand::new("tags rollback").arg(format!("{repository}:{}", self.tag)).options("--to", self.to);
-        let response = to_response(from, to, revision);
+        let response = to_response(&rollback);
         let mut plan = match (response.from.as_str(), &response.to) {
             ("", to) => Plan::new(Action::Restore, format!("the deleted tag {image} to {to:.19}"), command),
             (from, to) if from == to => Plan::new(Action::Leave, format!("{image} at {to:.19}"), command),
             (from, to) => Plan::new(Action::Roll, format!("{image} back from {from:.19} to {to:.19}"), command),
         };
-        plan.change.changed = from != Some(to);
+        plan.change.changed = rollback.from != Some(rollback.to);
         let tag = parse_tag(&self.tag)?;
-        let retag = registry::retag::Request {
-            source: repository.clone(),
-            reference: Reference::Digest(to),
-            target: repository,
-            tag,
-        };
+        let reference = Reference::Digest(rollback.to);
+        let retag = registry::retag::Request { source: repository.clone(), reference, target: repository, tag };
         Ok(plan.deleting(&preview::of_retag(context, retag).await?).returning(response))
     }
 
@@ -141,13 +136,12 @@ impl Mutation<RollbackTagResponse> for RollbackTagRequest {
         origin: Origin,
         plan: &mut Plan<RollbackTagResponse>,
     ) -> Result<u64, Error> {
-        let Rollback { from, to, revision } = roll_back(context, self, origin).await?;
-        plan.change.result = to_response(from, to, revision);
-        Ok(revision.0)
+        plan.change.result = to_response(&roll_back(context, self, origin).await?);
+        Ok(plan.change.result.revision)
     }
 }
 
-fn to_response(from: Option<Digest>, to: Digest, revision: Revision) -> RollbackTagResponse {
+fn to_response(Rollback { from, to, revision }: &Rollback) -> RollbackTagResponse {
     let from = from.map(|digest| digest.to_string()).unwrap_or_default();
     RollbackTagResponse { revision: revision.0, from, to: to.to_string() }
 }

@@ -19,12 +19,10 @@ use state::{Outcome, Resource, View};
 
 use self::request::parse_target;
 use self::wording::{Target, describe_job};
-use crate::error::{Error, ErrorKind, Remedy, Step};
+use crate::error::{Remedy, Step};
 use crate::parse::{parse_repository, parse_tag};
-use crate::phase::Services;
 use crate::policies::preview;
-use crate::runner::{Context, Mutation, Operation, Plan};
-use crate::visibility::Visibility;
+use crate::{Context, Error, ErrorKind, Mutation, Operation, Plan, Services, Visibility};
 pub use proto::admin::{ListTrashRequest, ListTrashResponse, ShowTrashOperationRequest, TrashItem, TrashOperation};
 
 pub use self::listing::{find, page};
@@ -182,11 +180,7 @@ pub fn operation(view: &View, visibility: &Visibility, repository: &RepositoryNa
     let is_visible = visibility.includes_at(view, repository, Revision(revision))?;
     let job = view.trash_job(repository, Revision(revision))?.filter(|_| is_visible).ok_or_else(|| {
         let message = format!("no operation on `{repository}` started at revision {revision}");
-        Error::new(
-            ErrorKind::NotFound,
-            message,
-            Step::Trash.by("only the last 100 results are kept; see `cluster-cli trash list`"),
-        )
+        Error::not_found(message, Step::Trash.by("only the last 100 results are kept; see `cluster-cli trash list`"))
     })?;
     Ok(describe_job(view, job))
 }

@@ -11,14 +11,12 @@ use health::units;
 use replication::handle::CopyOwner;
 use state::rows::{ImportJob, Upstream};
 
-use crate::ProblemCode;
 use crate::activity::audit::record_action;
-use crate::error::Error;
 use crate::paging::keep_page;
-use crate::phase::Services;
 use crate::types::{
     CancelUploadsRequest, CancelUploadsResponse, ListUploadsRequest, ListUploadsResponse, Problem, Upload,
 };
+use crate::{Error, ProblemCode, Services};
 
 fn to_api(session: SessionKey, bytes: u64, idle: Duration) -> Upload {
     let silent_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);

@@ -18,12 +18,11 @@ use serde::{Deserialize, Serialize};
 use state::rows::ReplicaAccess;
 use state::view::{Error as StateError, View};
 
-use crate::error::Error;
 use crate::local::availability::conditions::Conditions;
 use crate::local::availability::content::{Checker, Dependents};
 use crate::paging::decode_cursor;
-use crate::phase::Services;
 use crate::types::{IntegrityProblem, VerifyRequest, VerifyResponse};
+use crate::{Error, Services};
 
 /// Time budget of one request. The last round may exceed it.
 const BATCH_DURATION: Duration = Duration::from_secs(1);
@@ -340,12 +339,8 @@ impl Batch<'_> {
             // Clients delete an untagged index and its platforms in any order.
             if !self.affected_tags(repository, &digest).is_empty() {
                 self.response.unrepairable += 1;
-                self.report_problem(
-                    repository,
-                    &digest,
-                    None,
-                    &format!("references {child}, which the repository lacks"),
-                );
+                let message = format!("references {child}, which the repository lacks");
+                self.report_problem(repository, &digest, None, &message);
             }
         }
         for (digest, error) in unreadable {

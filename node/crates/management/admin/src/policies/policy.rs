@@ -19,13 +19,11 @@ use state::view::{Error as StateError, View};
 pub use self::model::read;
 use self::model::storage_regions;
 pub use self::survey::dry_run;
-use crate::ProblemCode;
-use crate::error::Error;
 use crate::paging::keep_page;
 use crate::parse::parse_repository;
-use crate::phase::Services;
 use crate::policies::retention;
 use crate::types::{Policy, Problem, ShowPoliciesRequest, ShowPoliciesResponse, TeamPolicy};
+use crate::{Error, ProblemCode, Services};
 
 /// Maximum number of prefixes that `status` lists for one kind of warning.
 const LISTED_MAX: usize = 20;

@@ -7,12 +7,11 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use state::{Command, Resource, View};
 
-use crate::error::Error;
 use crate::policies::policy::{explain_refusal, model, team};
 use crate::policies::preview;
-use crate::runner::{Action, CliCommand, Context, Mutation, Operation, Plan, Settings};
 use crate::syntax::{REPOSITORY, describe_prefix};
 use crate::types::{PreviewChangeRequest, SetPolicyRequest};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings};
 
 /// Points the admins of a namespace to the route that they may use.
 pub(crate) fn authorize(context: &Context, prefix: &str, operation: Operation) -> Result<(), Error> {

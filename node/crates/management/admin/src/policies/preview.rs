@@ -26,13 +26,11 @@ use state::command::TrashChange;
 use tokio::sync::Semaphore;
 
 use self::scan::Findings;
-use crate::error::{Error, ErrorKind};
 use crate::members::nodes_of;
 use crate::peers::{fetch_status, request_pull_report};
-use crate::phase::Services;
 use crate::policies::policy::{explain_refusal, team as team_policy};
-use crate::runner::{Context, Operation};
 use crate::types::ReportPullsResponse;
+use crate::{Context, Error, ErrorKind, Operation, Services};
 pub use proto::admin::{PreviewChangeRequest, PreviewChangeResponse};
 
 const POLICY_CHANGES_MAX: usize = 10_000;

@@ -10,13 +10,12 @@ use registry::residency::RegionReport;
 use state::rows::Placement;
 use state::view::{Error as StateError, View, Zone, Zones};
 
-use crate::ProblemCode;
-use crate::error::{Error, Remedy};
+use crate::error::Remedy;
 use crate::members::{nodes_of, shares_bucket};
-use crate::parse::parse_repository;
+use crate::parse::check_prefix;
 use crate::peers::fetch_status;
-use crate::phase::Services;
 use crate::types::{LocateRequest, LocateResponse, Problem};
+use crate::{Error, ProblemCode, Services};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A region counts as down after this many polls in a row have failed.
@@ -39,9 +38,7 @@ fn occupied_zones<'a>(view: &View, zones: &'a Zones, prefix: &str) -> Result<Vec
 /// The nodes that should transfer the blobs under a prefix.
 #[boxed]
 pub async fn locate(services: &Services, request: LocateRequest) -> Result<LocateResponse, Error> {
-    if !request.prefix.is_empty() {
-        parse_repository(&request.prefix)?;
-    }
+    check_prefix(&request.prefix)?;
     let view = services.metadata.local_view()?;
     let own = services.metadata.region();
     let residency = services.registry.residency().clone();

@@ -13,7 +13,7 @@ use state::view::{Error as StateError, View};
 
 use crate::activity::audit::record_action;
 use crate::error::{Error, Remedy};
-use crate::parse::parse_repository;
+use crate::parse::{check_prefix, parse_repository};
 use crate::peers::fetch_status;
 use crate::phase::Services;
 use crate::types::{
@@ -173,9 +173,7 @@ fn expiring_to_api(
 #[boxed]
 pub async fn removals(services: &Services, request: RemovalsRequest) -> Result<RemovalsResponse, Error> {
     let RemovalsRequest { prefix, before } = request;
-    if !prefix.is_empty() {
-        parse_repository(&prefix)?;
-    }
+    check_prefix(&prefix)?;
     let before = Some(Revision(before)).filter(|before| before.0 > 0);
     let metadata = services.metadata.clone();
     let steps = spawn_blocking(move || metadata.local_view()?.removals(before, REMOVALS_PAGE_SIZE)).await??;

@@ -24,7 +24,7 @@ use self::plan::Plan;
 use self::send::{Sender, Stop};
 use crate::activity::audit::record_action;
 use crate::local::export_activity::RUNNING_MAX;
-use crate::parse::parse_repository;
+use crate::parse::check_prefix;
 use crate::policies::residency::check_export;
 use crate::{Error, ErrorKind, Services};
 pub use proto::admin::{ExportPart, ExportRequest};
@@ -38,9 +38,7 @@ pub type ExportStream = BoxStream<'static, Result<ExportPart, Error>>;
 
 #[boxed]
 pub async fn export(services: &Services, origin: Origin, options: Options) -> Result<ExportStream, Error> {
-    if !options.prefix.is_empty() {
-        parse_repository(&options.prefix)?;
-    }
+    check_prefix(&options.prefix)?;
     let options = Arc::new(options);
     if !options.sends_content() {
         let (plan, _slot) = plan(services, &options).await?;

@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 use state::View;
 
 use crate::peers::fetch_status;
+use crate::runner::non_empty;
 use crate::types::{
     ShowImportsRequest, ShowImportsResponse, ShowMirrorsRequest, ShowMirrorsResponse, ShowUpstreamsRequest,
     ShowUpstreamsResponse,
@@ -24,10 +25,6 @@ async fn current_view(services: &Services) -> Result<View, Error> {
     Ok(services.metadata.view(ReadConsistency::Pull, None).await?)
 }
 
-fn selection(name: &str) -> Option<&str> {
-    (!name.is_empty()).then_some(name)
-}
-
 /// Asks every node for its activity.
 #[boxed]
 pub async fn upstreams(services: &Services, request: ShowUpstreamsRequest) -> Result<ShowUpstreamsResponse, Error> {
@@ -36,7 +33,7 @@ pub async fn upstreams(services: &Services, request: ShowUpstreamsRequest) -> Re
     services.cache.refresh_usage().await;
     let (mut upstreams, mut peers, members) = {
         let view = services.metadata.local_view()?;
-        (services.cache.statuses(&view, selection(&request.name))?, view.nodes()?, view.members()?)
+        (services.cache.statuses(&view, non_empty(&request.name))?, view.nodes()?, view.members()?)
     };
     peers.retain(|node| !upstreams.is_empty() && !node.removed && node.id != services.metadata.identity().node);
     let answers = join_all(peers.iter().map(|node| fetch_status(services, node.id))).await;
@@ -55,11 +52,11 @@ pub async fn upstreams(services: &Services, request: ShowUpstreamsRequest) -> Re
 #[boxed]
 pub async fn imports(services: &Services, request: ShowImportsRequest) -> Result<ShowImportsResponse, Error> {
     let view = current_view(services).await?;
-    Ok(ShowImportsResponse { imports: services.imports.statuses(&view, selection(&request.name))? })
+    Ok(ShowImportsResponse { imports: services.imports.statuses(&view, non_empty(&request.name))? })
 }
 
 #[boxed]
 pub async fn mirrors(services: &Services, request: ShowMirrorsRequest) -> Result<ShowMirrorsResponse, Error> {
     let view = current_view(services).await?;
-    Ok(ShowMirrorsResponse { mirrors: services.mirrors.statuses(&view, selection(&request.name))? })
+    Ok(ShowMirrorsResponse { mirrors: services.mirrors.statuses(&view, non_empty(&request.name))? })
 }

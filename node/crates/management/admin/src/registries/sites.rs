@@ -8,7 +8,7 @@ use itertools::Itertools as _;
 use state::command::{Command, EventsChange};
 
 use crate::types::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest, RemoveSiteResponse, SiteStatus};
-use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Services};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services};
 
 const PAGE_ROWS_DEFAULT: usize = 100;
 const ACCOUNTS_SHOWN_MAX: usize = 10;
@@ -77,7 +77,7 @@ fn find(sites: &[SiteLag], RemoveSiteRequest { name, account }: &RemoveSiteReque
         [] => {
             let owner = if account.is_empty() { String::new() } else { format!(" of the account `{account:.200}`") };
             let message = format!("there is no site `{name:.200}`{owner}");
-            Err(Error::new(ErrorKind::NotFound, message, "run `cluster-cli site list` to check the name"))
+            Err(Error::not_found(message, "run `cluster-cli site list` to check the name"))
         }
         _ => {
             let accounts = found.iter().take(ACCOUNTS_SHOWN_MAX).map(|site| site.account()).join(", ");
@@ -93,6 +93,7 @@ mod tests {
     use state::rows::SiteContact;
 
     use super::*;
+    use crate::ErrorKind;
 
     const NOW_MS: u64 = 1_000_000;
 

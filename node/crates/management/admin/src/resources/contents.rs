@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use super::inventory;
 use crate::images::inventory::{REQUEST_WAIT, add_contents, download_blob};
+use crate::parse::parse_reference;
 use crate::resources::download::Download;
 use crate::types::{ShowImageRequest, ShowImageResponse};
 use crate::{Context, Error};
@@ -50,8 +51,7 @@ pub async fn get_image(context: &Context, request: ShowImageRequest) -> Result<S
 /// The digest and the bytes of a manifest, which may embed blobs.
 #[boxed]
 pub async fn manifest(context: &Context, request: ShowImageRequest) -> Result<(Digest, Bytes), Error> {
-    let reference =
-        Reference::parse(&request.reference).map_err(|error| Error::invalid(error, "use a tag or a digest"))?;
+    let reference = parse_reference(&request.reference)?;
     let repository = authorize_pull(context, &request.repository)?;
     let read = move |context: &Context| {
         let view = context.view();

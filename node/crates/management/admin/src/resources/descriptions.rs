@@ -5,14 +5,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::{Resource, rows};
 
+use super::deletions::RepositoryInput;
 use crate::images::description::summary;
 use crate::types::SetDescriptionRequest;
 use crate::{Change, Context, Error};
-
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
-pub struct DescriptionName {
-    pub repository: String,
-}
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct RepositoryDescription {
@@ -33,7 +29,7 @@ pub struct PutDescription {
 }
 
 #[boxed]
-pub async fn get(context: &Context, input: DescriptionName) -> Result<RepositoryDescription, Error> {
+pub async fn get(context: &Context, input: RepositoryInput) -> Result<RepositoryDescription, Error> {
     let name = context.existing_repository(&input.repository)?;
     let row = context.view().description(&name)?;
     Ok(RepositoryDescription {

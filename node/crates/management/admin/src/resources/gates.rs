@@ -57,16 +57,8 @@ impl From<GateSettings> for GateRules {
 impl From<GateRules> for GateSettings {
     fn from(rules: GateRules) -> GateSettings {
         let GateRules { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe } = rules;
-        GateSettings {
-            tags,
-            signed_by,
-            deny: deny.unwrap_or_default(),
-            fixable,
-            allow_unscanned,
-            allow_artifacts,
-            pulls,
-            observe,
-        }
+        let deny = deny.unwrap_or_default();
+        GateSettings { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe }
     }
 }
 

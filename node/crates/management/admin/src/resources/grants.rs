@@ -12,6 +12,7 @@ use state::access::{GROUP_PREFIX, covers, is_public_grantee};
 use state::rows::{self, Actions};
 
 use crate::accounts::access::grants::{is_editable, subject};
+use crate::accounts::access::{actions_to_api, groups_of};
 use crate::syntax::{GLOB, GRANTEE, PREFIX};
 use crate::types::SetGrantRequest;
 use crate::{Change, Context, Error, Listing, Operation, Page};
@@ -101,7 +102,7 @@ struct Scope<'a> {
 impl Scope<'_> {
     fn of(context: &Context) -> Result<Scope<'_>, Error> {
         let (name, access) = (context.require_account()?, context.viewer().access());
-        let groups = access.principal(name).into_iter().flat_map(crate::accounts::access::groups_of);
+        let groups = access.principal(name).into_iter().flat_map(groups_of);
         let groups = groups.map(|group| format!("{GROUP_PREFIX}{group}")).collect();
         Ok(Scope { context, name, groups })
     }
@@ -155,14 +156,7 @@ impl GrantName {
     async fn set(self, context: &Context, actions: Actions, tags: Vec<String>) -> Result<Change, Error> {
         let GrantName { prefix, grantee } = self;
         PREFIX.check(&prefix).and(GRANTEE.check(&grantee))?;
-        context
-            .run(&SetGrantRequest {
-                prefix,
-                grantee,
-                actions: Some(crate::accounts::access::actions_to_api(actions)),
-                tags,
-            })
-            .await
+        context.run(&SetGrantRequest { prefix, grantee, actions: Some(actions_to_api(actions)), tags }).await
     }
 }
 
@@ -185,7 +179,7 @@ pub(crate) fn retain_visible(context: &Context, grants: &mut Vec<crate::types::G
     grants.retain_mut(|grant| {
         let name = GrantName { prefix: grant.prefix.clone(), grantee: grant.grantee.clone() };
         let row = name.find(context).and_then(|row| scope.visible(row));
-        grant.actions = row.map(|row| crate::accounts::access::actions_to_api(row.actions));
+        grant.actions = row.map(|row| actions_to_api(row.actions));
         grant.unclaimed = context.appears_unclaimed(&grant.grantee);
         row.is_some()
     });
@@ -237,10 +231,8 @@ fn parse_permissions(names: &[String]) -> Result<Actions, Error> {
 }
 
 #[boxed]
-pub async fn put(
-    context: &Context,
-    PutGrant { prefix, grantee, permissions, tags }: PutGrant,
-) -> Result<Change, Error> {
+pub async fn put(context: &Context, input: PutGrant) -> Result<Change, Error> {
+    let PutGrant { prefix, grantee, permissions, tags } = input;
     GrantName { prefix, grantee }.set(context, parse_permissions(&permissions)?, tags).await
 }
 

@@ -6,9 +6,10 @@ mod history;
 use boxed::boxed;
 use domain::image_name::{HOST_HINT, Pasted};
 
+pub use super::deletions::TagInput;
 use crate::images::inventory;
 use crate::{Context, Error, ErrorKind, types};
-pub use history::{TagInput, TagTarget, history, rollback, tag};
+pub use history::{TagTarget, history, rollback, tag};
 
 const ATTEMPTS_MAX: usize = 4;
 

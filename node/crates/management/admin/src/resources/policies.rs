@@ -9,12 +9,10 @@ use serde::Deserialize;
 use state::Resource;
 
 use self::model::PolicyRows;
-use crate::error::Error;
 use crate::policies::policy_changes::{authorize, subject, to_command};
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Change, Context, Operation, Plan};
 use crate::syntax::PREFIX;
 use crate::types::SetPolicyRequest;
+use crate::{Change, Context, Error, Listing, Operation, Page, Plan};
 pub use policy::{PolicySettings, QuotaLimits, RetentionRules};
 
 pub use self::model::{InheritedValues, Policy, PolicyLayer, PolicyUsage, SetBy};

@@ -13,10 +13,9 @@ use state::access::{GROUP_PREFIX, client_actor, covers};
 use state::outcome::QuotaResource;
 use state::rows::{Policy, PushRefusalCause, RefusedPush};
 
-use crate::error::Error;
-use crate::resources::paging::{Page, page_size};
-use crate::runner::{Context, Operation};
+use crate::resources::paging::page_size;
 use crate::syntax::EVENT;
+use crate::{Context, Error, Operation, Page};
 
 /// Stands in for a name that would reveal another namespace.
 const FOREIGN_ROBOT: &str = "a robot of another namespace";

@@ -12,6 +12,8 @@ use crate::syntax::NAME;
 use crate::types::{self, SetSignerRequest, SignerTrust};
 use crate::{Change, Context, Error, Listing, Operation, Page};
 
+pub use policy::gates::refuse_private_key;
+
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "TrustedSigner")]
 pub struct Signer {
@@ -50,10 +52,6 @@ pub struct PutSigner {
     pub identity: Option<String>,
     /// A Sigstore trusted root, as JSON text. The default is that of the public Sigstore instance.
     pub trusted_root: Option<String>,
-}
-
-pub fn refuse_private_key(text: &str) -> Result<(), Error> {
-    Ok(policy::gates::refuse_private_key(text)?)
 }
 
 fn find(context: &Context, name: &str) -> Result<rows::Signer, Error> {

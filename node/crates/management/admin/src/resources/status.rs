@@ -34,13 +34,8 @@ pub fn summary(context: &Context) -> Result<Summary, Error> {
     let unreachable = regions.filter_map(|region| Some((region.name.clone(), outage(region)?))).collect();
     let pulls = describe_pulls(context, &overview.cluster);
     let are_pushes_blocked = overview.verdict == Verdict::Degraded && Pushes::of(&overview.cluster).is_total;
-    Ok(Summary {
-        verdict: overview.verdict,
-        sentence: overview.summary.clone(),
-        pulls,
-        are_pushes_blocked,
-        unreachable,
-    })
+    let sentence = overview.summary.clone();
+    Ok(Summary { verdict: overview.verdict, sentence, pulls, are_pushes_blocked, unreachable })
 }
 
 /// Without a quorum, a node serves pulls from its own state, unless it is set to refuse a stale manifest HEAD.

@@ -48,12 +48,8 @@ pub fn find(context: &Context, repository: &str, reference: &str) -> Result<Opti
 
 #[boxed]
 pub async fn operation(context: &Context, input: OperationInput) -> Result<TrashOperation, Error> {
-    trash::operation(
-        context.view(),
-        context.visibility(),
-        &context.visible_repository(&input.repository)?,
-        input.revision,
-    )
+    let repository = context.visible_repository(&input.repository)?;
+    trash::operation(context.view(), context.visibility(), &repository, input.revision)
 }
 
 #[boxed]

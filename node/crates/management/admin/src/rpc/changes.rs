@@ -5,8 +5,7 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 
 use crate::images::trash::Scope;
-use crate::runner::{Change, Context};
-use crate::{Error, types};
+use crate::{Change, Context, Error, types};
 
 /// Takes an encoded request. Returns the encoded response without its field `change`, and that field.
 type Method = fn(Context, Bytes) -> BoxFuture<'static, Result<(Vec<u8>, types::ChangeReport), Error>>;

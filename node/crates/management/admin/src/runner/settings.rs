@@ -20,11 +20,8 @@ enum Spelling {
 impl Settings {
     /// The order of the values does not count.
     pub(crate) fn with(mut self, name: &'static str, values: impl IntoIterator<Item: ToString>) -> Settings {
-        self.0.push((
-            name,
-            values.into_iter().map(|value| value.to_string()).sorted().dedup().collect(),
-            Spelling::WithValue,
-        ));
+        let values = values.into_iter().map(|value| value.to_string()).sorted().dedup().collect();
+        self.0.push((name, values, Spelling::WithValue));
         self
     }
 

@@ -52,12 +52,8 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
     let table = ui::table("CI identity providers", &["Issuer URL", "Approved for", ""], rows);
     let explanation =
         "Approve the identity provider of a CI system, and teams can create robots that log in without a secret.";
-    Ok(parts::paged(
-        request,
-        &page,
-        table,
-        ui::empty(Icon::Shield, "No approved identity providers yet", explanation, html! {}),
-    ))
+    let empty = ui::empty(Icon::Shield, "No approved identity providers yet", explanation, html! {});
+    Ok(parts::paged(request, &page, table, empty))
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {

@@ -73,12 +73,7 @@ fn is_editable(request: &PageRequest, robot: &Robot) -> bool {
 pub(super) async fn list(request: &PageRequest, owner: Option<&str>) -> Result<Markup, Error> {
     let listing = if owner.is_some() { api::Listing::default() } else { input::listing(request) };
     let page = robots::list(&request.api, ListRobots { owner: owner.map(str::to_owned), listing }).await?;
-    let listing = api::Listing {
-        q: owner.map(str::to_owned).or(request.optional("q")),
-        after: None,
-        limit: Some(GRANTS_READ_MAX),
-    };
-    let granted = api::resources::grants::list(&request.api, ListGrants { listing, ..ListGrants::default() }).await?;
+    let granted = grants_matching(request, owner.map(str::to_owned).or(request.optional("q"))).await?;
     let table = table(request, &page.items, &granted);
     Ok(match owner {
         None => parts::paged(request, &page, table, empty()),
@@ -92,9 +87,13 @@ pub(crate) async fn list_in(request: &PageRequest, namespace: &str) -> Result<Ma
     let query = NamespaceListing { namespace: namespace.to_owned(), listing: input::listing(request) };
     let page = access::robots(&request.api, query).await?;
     // The cursor of a grant is `PREFIX,GRANTEE`, so this selects the grants to the namespace's robots.
-    let listing = api::Listing { q: Some(format!(",{namespace}/")), after: None, limit: Some(GRANTS_READ_MAX) };
-    let granted = api::resources::grants::list(&request.api, ListGrants { listing, ..ListGrants::default() }).await?;
+    let granted = grants_matching(request, Some(format!(",{namespace}/"))).await?;
     Ok(parts::paged(request, &page, table(request, &page.items, &granted), empty()))
+}
+
+async fn grants_matching(request: &PageRequest, q: Option<String>) -> Result<api::Page<Grant>, Error> {
+    let listing = api::Listing { q, after: None, limit: Some(GRANTS_READ_MAX) };
+    api::resources::grants::list(&request.api, ListGrants { listing, ..ListGrants::default() }).await
 }
 
 fn empty() -> Markup {

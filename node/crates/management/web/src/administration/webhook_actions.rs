@@ -29,11 +29,7 @@ pub(super) fn actions() -> impl Iterator<Item = Route> {
 
 /// The form for a team's new webhook has the namespace as a parameter, and asks only for the rest of the name.
 pub(super) fn name(request: &PageRequest) -> WebhookName {
-    let name = request.get("name");
-    match request.optional("namespace").map(|namespace| format!("{namespace}/")) {
-        Some(start) if !name.starts_with(&start) => WebhookName { webhook: start + name },
-        _ => WebhookName { webhook: name.to_owned() },
-    }
+    WebhookName { webhook: input::name_in_namespace(request, request.get("name")) }
 }
 
 /// The menu entry and the list that a webhook belongs to.

@@ -8,10 +8,7 @@ use http::{Response, StatusCode};
 use maud::{Markup, html};
 
 use super::common::query;
-use crate::form::Field;
-use crate::params::Params;
-use crate::ui::{self, Tone};
-use crate::{layout, response};
+use crate::{Field, Params, Tone, layout, response, ui};
 
 /// The name and label of each issuer.
 pub(super) fn issuers(backend: &Backend) -> Vec<(String, String)> {

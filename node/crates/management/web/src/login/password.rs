@@ -14,9 +14,7 @@ use maud::html;
 
 use super::common::{caller, with_cookie};
 use super::page::LoginPage;
-use crate::form::Field;
-use crate::params::Params;
-use crate::{error_page, layout, response, ui};
+use crate::{Field, Params, error_page, layout, response, ui};
 
 pub(super) const PATH: &str = "/console/account/password";
 const ACCOUNT: &str = "/console/account";

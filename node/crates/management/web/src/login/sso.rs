@@ -14,8 +14,7 @@ use http::{Response, StatusCode, header};
 
 use super::common::{caller, console_path, query, with_cookie};
 use super::page::{self, LoginPage};
-use crate::params::Params;
-use crate::{layout, response, ui};
+use crate::{Params, layout, response, ui};
 
 const INVALID_LINK: &str = "this login link is incomplete; copy the whole link from your terminal";
 

@@ -1,12 +1,12 @@
 //! What happened in a namespace, including refused pushes with their reasons.
 
+use api::Error;
 use api::resources::namespaces::activity::{self, Activity, ListActivity, REFUSED_PUSH};
-use api::{Access, Error};
 use maud::{Markup, html};
 
 use super::frame;
 use crate::administration::input;
-use crate::{Field, Icon, NamespaceTab, Page, PageRequest, Route, Tone, ui};
+use crate::{Field, Icon, NamespaceTab, Page, PageRequest, Tone, ui};
 
 /// A longer value appears only in the details of its entry.
 const CHIP_BYTES_MAX: usize = 60;
@@ -23,11 +23,7 @@ const FILTERS: [(&str, &str); 7] = [
     ("Webhooks", "webhook"),
 ];
 
-pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(NamespaceTab::Activity.path(), Access::Account, page)]
-}
-
-async fn page(request: PageRequest) -> Result<Page, Error> {
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let namespace = frame::namespace(&request)?;
     let query = ListActivity {
         namespace: namespace.clone(),

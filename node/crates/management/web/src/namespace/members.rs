@@ -1,21 +1,17 @@
 //! The Access tab: the grants that reach a namespace, and its team groups.
 
 use api::resources::namespaces::{NamespaceListing, access};
-use api::{Access, Error, Listing};
+use api::{Error, Listing};
 use maud::{Markup, html};
 
 use super::frame;
 use crate::administration::{grants, groups, input, parts};
-use crate::{Icon, NamespaceTab, Page, PageRequest, Route, ui};
+use crate::{Icon, NamespaceTab, Page, PageRequest, ui};
 
 /// The cursor of the groups. That of the members is `after`.
 const GROUPS_CURSOR: &str = "groups_after";
 
-pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(NamespaceTab::Members.path(), Access::Account, page)]
-}
-
-async fn page(request: PageRequest) -> Result<Page, Error> {
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let namespace = frame::namespace(&request)?;
     let members = members_card(&request, &namespace).await?;
     let groups = groups_card(&request, &namespace).await?;

@@ -1,17 +1,13 @@
 //! The Robots tab: a namespace's team robots, and the issuers whose CI identities it may use.
 
-use api::{Access, Error};
+use api::Error;
 use maud::{Markup, html};
 
 use super::frame;
 use crate::administration::{issuers, parts, robot_actions, robots};
-use crate::{Icon, NamespaceTab, Page, PageRequest, Route, ui};
+use crate::{Icon, NamespaceTab, Page, PageRequest, ui};
 
-pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(NamespaceTab::Robots.path(), Access::Account, page)]
-}
-
-async fn page(request: PageRequest) -> Result<Page, Error> {
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let namespace = frame::namespace(&request)?;
     let list = robots::list_in(&request, &namespace).await?;
     let approved = issuers::urls_for(&request, &namespace).await?;

@@ -1,18 +1,14 @@
 //! The Trash tab: what was deleted in a namespace, and can still be restored.
 
 use admin::images::trash::ListTrashRequest;
-use api::{Access, Error};
+use api::Error;
 use maud::html;
 
 use super::frame;
 use crate::administration::{input, trash};
-use crate::{Icon, NamespaceTab, Page, PageRequest, Route, ui};
+use crate::{Icon, NamespaceTab, Page, PageRequest, ui};
 
-pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(NamespaceTab::Trash.path(), Access::Account, page)]
-}
-
-async fn page(request: PageRequest) -> Result<Page, Error> {
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let namespace = frame::namespace(&request)?;
     let query = ListTrashRequest {
         prefix: namespace.clone(),

@@ -1,28 +1,21 @@
 //! The Vulnerabilities tab: a search of the namespace's images, its exceptions and its gates.
 
-mod exceptions;
+pub(super) mod exceptions;
 mod search;
 
 use admin::types::values::{Gate, GateRow};
+use api::Error;
 use api::resources::scan::verdicts;
-use api::{Access, Error};
 use maud::{Markup, html};
 
 use super::frame;
 use crate::administration::parts;
 use crate::administration::supply_chain::gates::{TEAM_EDIT, team_buttons};
-use crate::{NamespaceTab, Page, PageRequest, Route, ui};
+use crate::{NamespaceTab, Page, PageRequest, ui};
 
 const GATES_MAX: usize = 100;
 
-pub(super) fn routes() -> Vec<Route> {
-    [Route::page(NamespaceTab::Vulnerabilities.path(), Access::Account, page)]
-        .into_iter()
-        .chain(exceptions::routes())
-        .collect()
-}
-
-async fn page(request: PageRequest) -> Result<Page, Error> {
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let namespace = frame::namespace(&request)?;
     let search = search::card(&request, &namespace).await?;
     let exceptions = exceptions::card(&request, &namespace).await?;

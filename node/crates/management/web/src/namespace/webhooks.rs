@@ -1,18 +1,14 @@
 //! The webhooks of a namespace.
 
+use api::Error;
 use api::resources::namespaces::{self, NamespaceListing};
-use api::{Access, Error};
 use maud::html;
 
 use super::frame;
 use crate::administration::{input, webhook_actions, webhooks};
-use crate::{Icon, NamespaceTab, Page, PageRequest, Route, ui};
+use crate::{Icon, NamespaceTab, Page, PageRequest, ui};
 
-pub(super) fn routes() -> Vec<Route> {
-    vec![Route::page(NamespaceTab::Webhooks.path(), Access::Account, page)]
-}
-
-async fn page(request: PageRequest) -> Result<Page, Error> {
+pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let namespace = frame::namespace(&request)?;
     let listing = NamespaceListing { namespace: namespace.clone(), listing: input::listing(&request) };
     let hooks = namespaces::webhooks::list(&request.api, listing).await?;

@@ -32,11 +32,8 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let body = match status.region(name) {
         // The form lists the names that were taken when it was opened.
         Some(_) if request.get("taken").split(' ').any(|taken| taken == name) => {
-            return Ok(form(
-                &request,
-                &status,
-                Some(&format!("The region `{name}` already exists. Choose another name.")),
-            ));
+            let error = format!("The region `{name}` already exists. Choose another name.");
+            return Ok(form(&request, &status, Some(&error)));
         }
         Some(region) => follow(&status, region),
         None => html! {

@@ -12,32 +12,13 @@ use crate::{Form, Nav, Outcome, Page, PageRequest, Route, action, ui};
 const PATH: &str = "/console/admin/regions";
 
 pub(super) fn routes() -> Vec<Route> {
+    let access = Access::Role(Operation::Cordon);
     vec![
         Route::page(PATH, Access::Role(Operation::ClusterStatus), page),
-        action::route(
-            "/console/admin/regions/cordon",
-            Access::Role(Operation::Cordon),
-            |it| form(it, "Cordon"),
-            |it| cordon(it, true),
-        ),
-        action::route(
-            "/console/admin/regions/uncordon",
-            Access::Role(Operation::Cordon),
-            |it| form(it, "Uncordon"),
-            |it| cordon(it, false),
-        ),
-        action::route(
-            "/console/admin/regions/pause",
-            Access::Role(Operation::Cordon),
-            |it| form(it, "Pause"),
-            |it| pause(it, true),
-        ),
-        action::route(
-            "/console/admin/regions/resume",
-            Access::Role(Operation::Cordon),
-            |it| form(it, "Resume"),
-            |it| pause(it, false),
-        ),
+        action::route("/console/admin/regions/cordon", access, |it| form(it, "Cordon"), |it| cordon(it, true)),
+        action::route("/console/admin/regions/uncordon", access, |it| form(it, "Uncordon"), |it| cordon(it, false)),
+        action::route("/console/admin/regions/pause", access, |it| form(it, "Pause"), |it| pause(it, true)),
+        action::route("/console/admin/regions/resume", access, |it| form(it, "Resume"), |it| pause(it, false)),
     ]
 }
 

@@ -2,7 +2,8 @@
 
 use admin::types::values::{Actions, Resource};
 use api::Access;
-use api::resources::descriptions::{self, DescriptionName, PutDescription};
+use api::resources::deletions::RepositoryInput;
+use api::resources::descriptions::{self, PutDescription};
 use maud::{Markup, html};
 
 use super::{markdown, parts};
@@ -31,7 +32,7 @@ pub(super) fn card(request: &PageRequest, repository: &str, text: &str) -> Marku
 
 async fn form(request: PageRequest) -> Result<Form, api::Error> {
     let name = request.get("repository");
-    let current = descriptions::get(&request.api, DescriptionName { repository: name.to_owned() }).await?;
+    let current = descriptions::get(&request.api, RepositoryInput { repository: name.to_owned() }).await?;
     let resource = Resource::Description(request.api.visible_repository(name)?);
     let help = "Markdown of up to 16 KiB, without HTML. Images become links. `docker search` shows the first line. \
                 Leave it empty to remove the description.";

@@ -11,8 +11,7 @@ use admin::images::inventory::PAGE_WAIT;
 use admin::types::values::Actions;
 use admin::types::{ImageSummary, ShowImageRequest, ShowImageResponse};
 use api::Access;
-use health::images::describe_deployments;
-use health::images::{ImageState, image_name};
+use health::images::{ImageState, describe_deployments, image_name};
 use maud::{Markup, html};
 
 use super::{history, parts, retag, tag_list, trashed};

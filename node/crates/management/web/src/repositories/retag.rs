@@ -64,9 +64,7 @@ async fn run(request: PageRequest) -> Result<Outcome, api::Error> {
         target_repository: Some(target).filter(|target| !target.is_empty()),
     };
     let change = retag::retag(&request.api, input).await?;
-    let details = html! {
-        (ui::warnings(&change))
-    };
+    let details = ui::warnings(&change);
     let outcome = Outcome::new(change.summary.to_string(), change.command).details(details);
     Ok(outcome.next("Open the image", ui::image_url(&change.result.repository, &change.result.tag)))
 }

@@ -104,12 +104,8 @@ impl Mutation for SetGroupRequest {
             // The command replaces all members, so an addition or a removal is a compare-and-set.
             plan.proposing(Command::Team(TeamChange::SetGroup { name: group, members: new })).pinned()
         } else {
-            plan.proposing(Command::Auth(AuthChange::Identity(IdentityChange::SetGroup {
-                group,
-                replace,
-                add,
-                remove,
-            })))
+            let change = IdentityChange::SetGroup { group, replace, add, remove };
+            plan.proposing(Command::Auth(AuthChange::Identity(change)))
         })
     }
 }

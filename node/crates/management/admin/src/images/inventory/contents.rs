@@ -16,11 +16,10 @@ use state::rows::Blob;
 use tokio::sync::Semaphore;
 
 use super::document::IMAGE_CONFIGS;
-use crate::error::Error;
 use crate::local::contents::cache::{Absence, Content, Kind, Outcome};
 use crate::local::contents::{config, source};
 use crate::parse::parse_repository;
-use crate::phase::Services;
+use crate::{Error, Services};
 
 /// How long the first view of a page waits for a blob. A working disk or bucket needs less.
 pub const PAGE_WAIT: Duration = Duration::from_millis(250);

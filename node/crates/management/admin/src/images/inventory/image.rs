@@ -17,7 +17,6 @@ use super::query::{self, require_repository};
 use super::replicas::{self, Replicas};
 use super::summary::Summarizer;
 use super::tree::Tree;
-use crate::error::{Error, ErrorKind};
 use crate::images::transfer::TransferQuery;
 use crate::local::availability::conditions::Conditions;
 use crate::local::contents::source;
@@ -25,8 +24,8 @@ use crate::local::inventory_index::bundles::Bundles;
 use crate::local::inventory_index::cache::IndexGuard;
 use crate::local::inventory_index::platforms::Configs;
 use crate::local::inventory_index::sizes::Sizer;
-use crate::phase::Services;
-use crate::visibility::Visibility;
+use crate::parse::parse_reference;
+use crate::{Error, ErrorKind, Services, Visibility};
 
 const READS_MAX: u64 = 200_000;
 const TAGS_MAX: usize = 1000;
@@ -89,12 +88,11 @@ fn read(
     bundles: &Bundles,
     request: &ShowImageRequest,
 ) -> Result<(ShowImageResponse, Configs, Vec<TransferQuery>), Error> {
-    let reference =
-        Reference::parse(&request.reference).map_err(|error| Error::invalid(error, "use a tag or a digest"))?;
+    let reference = parse_reference(&request.reference)?;
     let name = require_repository(view, visibility, &request.repository)?;
     let unknown = || {
         let message = format!("there is no image `{reference}` in repository `{name}`");
-        Error::new(ErrorKind::NotFound, message, "check the repository's list of tags")
+        Error::not_found(message, "check the repository's list of tags")
     };
     let (digest, tag) = match &reference {
         Reference::Tag(tag) => view.tag(&name, tag)?.map(|row| (row.digest, Some(row))).ok_or_else(unknown)?,

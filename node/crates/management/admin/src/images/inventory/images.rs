@@ -13,11 +13,9 @@ use super::page::{Page, PageRequest, SortKey, check_choice, is_match, parse_quer
 use super::query::{self, require_repository};
 use super::summary::{LISTED_TAGS_MAX, Summarizer};
 use super::{folding, version_order};
-use crate::error::Error;
 use crate::images::tags::describe_expiry;
 use crate::local::inventory_index::index::TagEntry;
-use crate::phase::Services;
-use crate::visibility::Visibility;
+use crate::{Error, Services, Visibility};
 
 /// A larger image is listed without its size.
 const IMAGE_READS_MAX: u64 = 10_000;

@@ -9,13 +9,11 @@ use state::View;
 use state::rows::{Pulls, QuotaRow};
 use tokio_util::sync::CancellationToken;
 
-use crate::error::{Error, ErrorKind};
 use crate::local::inventory_index::bundles::Bundles;
 use crate::local::inventory_index::cache::{IndexGuard, Select};
 use crate::local::inventory_index::index::Selection;
 use crate::parse::parse_repository;
-use crate::phase::Services;
-use crate::visibility::Visibility;
+use crate::{Error, Services, Visibility};
 
 pub(super) async fn run<T: Send + 'static>(
     services: &Services,
@@ -86,7 +84,7 @@ pub(super) fn require_repository(view: &View, visibility: &Visibility, name: &st
 pub(super) fn unknown_repository(name: &RepositoryName) -> Error {
     let message = format!("there is no repository `{name}`");
     let hint = "check the full name, and that you may pull from it; a deleted repository may be in the trash";
-    Error::new(ErrorKind::NotFound, message, hint)
+    Error::not_found(message, hint)
 }
 
 pub(super) fn pull_totals(pulls: Pulls) -> PullTotals {

@@ -15,8 +15,7 @@ use super::tree::{Reader, Tree};
 use crate::images::transfer::TransferQuery;
 use crate::local::availability::conditions::Conditions;
 use crate::local::availability::content::Checker;
-use crate::phase::Services;
-use crate::visibility::Visibility;
+use crate::{Services, Visibility};
 
 pub(super) struct Replicas {
     pub(super) regions: Vec<ImageRegion>,

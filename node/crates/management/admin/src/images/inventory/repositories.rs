@@ -13,13 +13,11 @@ use state::{Resource, View};
 
 use super::page::{Page, PageRequest, SortKey, is_match, parse_prefix, parse_query};
 use super::query::{self, pull_totals, quota_usage, require_repository, unknown_repository};
-use crate::error::Error;
 use crate::local::inventory_index::cache::Select;
 use crate::local::inventory_index::index::{Repository, Selection};
 use crate::local::inventory_index::sizes::Sizer;
 use crate::parse::parse_repository;
-use crate::phase::Services;
-use crate::visibility::Visibility;
+use crate::{Error, Services, Visibility};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 

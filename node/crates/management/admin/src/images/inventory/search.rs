@@ -7,11 +7,9 @@ use state::View;
 
 use super::page::{PageRequest, SortKey, check_choice, is_match, parse_prefix, parse_query};
 use super::query;
-use crate::error::Error;
 use crate::local::inventory_index::index::{Index, ManifestEntry, Repository, ShortDigest, TagEntry};
 use crate::parse::parse_repository;
-use crate::phase::Services;
-use crate::visibility::Visibility;
+use crate::{Error, Services, Visibility};
 
 pub const SEARCH_KINDS: [&str; 4] = ["repository", "tag", "manifest", "blob"];
 /// Without an algorithm, shorter hex text is more likely a word or a number than a digest.

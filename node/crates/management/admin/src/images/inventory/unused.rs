@@ -19,12 +19,10 @@ use super::page::{PageRequest, SortKey, parse_prefix};
 use super::query;
 use super::summary::LISTED_TAGS_MAX;
 use super::tree::Reader;
-use crate::error::Error;
 use crate::local::inventory_index::index::Index;
 use crate::local::inventory_index::sizes::Sizer;
 use crate::parse::parse_repository;
-use crate::phase::Services;
-use crate::visibility::Visibility;
+use crate::{Error, Services, Visibility};
 
 const WINDOW_DEFAULT: &str = "90d";
 /// An image with more related manifests, tags and blobs is never listed.

@@ -8,11 +8,9 @@ use proto::admin::{PrefixUsage, ShowUsageRequest, ShowUsageResponse};
 
 use super::page::{Page, PageRequest, SortKey, check_choice, parse_prefix};
 use super::query::{self, quota_usage};
-use crate::error::Error;
 use crate::local::inventory_index::index::Repository;
 use crate::local::inventory_index::sizes::Sizer;
-use crate::phase::Services;
-use crate::visibility::Visibility;
+use crate::{Error, Services, Visibility};
 
 #[boxed]
 pub async fn usage(

@@ -9,8 +9,7 @@ use state::Outcome;
 use state::command::{Command, TrashChange};
 use state::rows::{TrashAction, TrashReport};
 
-use crate::error::Error;
-use crate::phase::Services;
+use crate::{Error, Services};
 
 /// For all tags of one restore.
 const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,9 +9,8 @@ use state::rows::Deletion;
 use state::view::TrashedImage;
 
 use super::wording::describe_job;
-use crate::error::Error;
-use crate::parse::{parse_repository, parse_tag};
-use crate::visibility::Visibility;
+use crate::parse::{check_prefix, parse_tag};
+use crate::{Error, Visibility};
 
 const ITEMS_DEFAULT: usize = 100;
 const ITEMS_MAX: usize = 1_000;
@@ -22,9 +21,7 @@ const COST_MAX: usize = 10_000;
 /// Returns one page. Its cursor is `REPOSITORY:POSITION`, and any other text starts at that name.
 pub fn page(view: &View, visibility: &Visibility, request: &ListTrashRequest) -> Result<ListTrashResponse, Error> {
     let prefix = request.prefix.trim_end_matches('/');
-    if !prefix.is_empty() {
-        parse_repository(prefix)?;
-    }
+    check_prefix(prefix)?;
     let repositories = visibility.trash_usage_under(view, prefix)?;
     let mut jobs = view.trash_jobs()?;
     jobs.retain(|job| visibility.includes(&job.repository) && state::access::covers(prefix, job.repository.as_str()));

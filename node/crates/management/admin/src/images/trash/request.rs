@@ -7,10 +7,8 @@ use state::command::TrashChange;
 use state::rows::TrashAction;
 
 use super::wording::Target;
-use crate::error::Error;
 use crate::parse::{parse_repository, parse_tag};
-use crate::runner::CliCommand;
-use crate::visibility::Visibility;
+use crate::{CliCommand, Error, Visibility};
 
 /// Tags in one deletion.
 pub const TAGS_MAX: usize = 100;
@@ -99,11 +97,6 @@ pub(super) fn parse_target(action: TrashAction, repository: &str, reference: Opt
         Some(text) => Some(Reference::Tag(parse_tag(text)?)),
         None => None,
     };
-    Ok(Target {
-        action,
-        repository: parse_repository(repository)?,
-        reference,
-        tags: Vec::new(),
-        visibility: Visibility::none(),
-    })
+    let repository = parse_repository(repository)?;
+    Ok(Target { action, repository, reference, tags: Vec::new(), visibility: Visibility::none() })
 }

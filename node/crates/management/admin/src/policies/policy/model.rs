@@ -13,7 +13,7 @@ use state::rows::{Placement, Quota};
 use state::view::{Error as StateError, View};
 
 use crate::error::{Error, ErrorKind, Step};
-use crate::parse::{parse_durability, parse_repository};
+use crate::parse::{check_prefix, parse_durability, parse_repository};
 use crate::policies::retention;
 use crate::types::SetPolicyRequest;
 
@@ -73,9 +73,7 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
         let kind = if prefix.is_empty() { ErrorKind::Rejected } else { ErrorKind::UnknownTarget };
         return Err(Error::new(kind, message, Step::Policy.by("run `cluster-cli policy show` to list the policies")));
     }
-    if !prefix.is_empty() {
-        parse_repository(prefix)?;
-    }
+    check_prefix(prefix)?;
     let mut named = PolicySettings::from_request(request);
     check_inherit(request, &named)?;
     named.check()?;

@@ -11,11 +11,10 @@ use state::rows::{Placement, Region};
 use state::view::{Error as StateError, View};
 
 use super::model::parse_placement;
-use crate::error::Error;
 use crate::paging::decode_cursor;
 use crate::parse::{parse_durability, parse_repository};
-use crate::phase::Services;
 use crate::types::{PreviewPolicyRequest, PreviewPolicyResponse, RegionPreview};
+use crate::{Error, Services};
 
 /// Time budget of one request.
 const BATCH_DURATION: Duration = Duration::from_secs(1);

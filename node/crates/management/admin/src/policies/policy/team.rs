@@ -7,11 +7,10 @@ use state::glob;
 use state::rows::{Authority, PolicyLayer, Retention, TeamPolicy, TeamPolicyRow};
 use state::view::{Error as StateError, View};
 
-use crate::error::Error;
 use crate::parse::parse_repository;
 use crate::policies::retention::{rule_from_api, rule_to_api};
-use crate::runner::{Context, Operation};
 use crate::types::SetPolicyRequest;
+use crate::{Context, Error, Operation};
 
 /// The prefixes of operators, and of teams, that are listed below a namespace.
 const BELOW_MAX: usize = 100;

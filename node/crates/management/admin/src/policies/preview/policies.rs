@@ -9,11 +9,10 @@ use state::outcome::{InvalidCommand, Refusal};
 
 use super::scan::{Findings, outermost};
 use super::{images, ineffective, replicas, team};
-use crate::error::Error;
 use crate::policies::policy::effective_to_api;
 use crate::policies::policy::model::{read, storage_regions, to_command};
 use crate::types::SetPolicyRequest;
-use crate::visibility::Visibility;
+use crate::{Error, Visibility};
 
 /// A refusal, and the change that caused it if that is known.
 pub(super) type Refused = (Refusal, Box<SetPolicy>);

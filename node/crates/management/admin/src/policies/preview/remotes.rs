@@ -8,7 +8,7 @@ use state::rows::QuotaRow;
 
 use super::scan::Findings;
 use super::{images, ineffective};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::policies::policy::{model, team};
 
 const IMPORTED_MAX: usize = 10_000;
@@ -95,5 +95,5 @@ fn invalid(error: OperationError) -> Error {
 }
 
 fn not_found(kind: &str, name: &str) -> Error {
-    Error::new(ErrorKind::NotFound, format!("{kind} `{name:.128}` not found"), format!("see `cluster-cli {kind} list`"))
+    Error::not_found(format!("{kind} `{name:.128}` not found"), format!("see `cluster-cli {kind} list`"))
 }

@@ -7,9 +7,8 @@ use state::View;
 
 use super::scan::{Findings, outermost};
 use super::{images, ineffective};
-use crate::error::Error;
 use crate::policies::policy::{effective_to_api, team};
-use crate::visibility::Visibility;
+use crate::{Error, Visibility};
 
 const WARNINGS_MAX: usize = 20;
 

@@ -24,18 +24,7 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
     let summary = if findings.is_complete && findings.deletions.is_empty() { Vec::new() } else { summary };
     let details = [summary, deployed_lines(&findings), deletion_lines(&findings), replica_lines(&findings)].concat();
     let [freed_bytes, freed_later_bytes] = [true, false].map(|is_due| findings.freed_bytes(is_due));
-    let Findings {
-        revision,
-        mut warnings,
-        deletions,
-        unprotected,
-        effects,
-        effective,
-        is_complete,
-        ends_protection,
-        unseen,
-        ..
-    } = findings;
+    let Findings { mut warnings, deletions, unprotected, is_complete, .. } = findings;
     if !unprotected.is_empty() {
         warnings.push(format!(
             "{} would no longer be immutable: {}",
@@ -45,23 +34,23 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
     }
     warnings.extend(deletion_warnings(&deletions));
     warnings.extend(recent_use_warning(&deletions, clock::wall_ms()));
-    warnings.extend(unseen.into_iter().map(|(_, warning)| warning).unique());
+    warnings.extend(findings.unseen.into_iter().map(|(_, warning)| warning).unique());
     warnings.extend((!is_complete).then(|| INCOMPLETE.to_owned()));
     let loses_images = deletions.iter().any(|deletion| deletion.outcome != "refetched");
-    let destructive = loses_images || ends_protection || !unprotected.is_empty() || !is_complete;
+    let destructive = loses_images || findings.ends_protection || !unprotected.is_empty() || !is_complete;
     PreviewChangeResponse {
-        revision,
+        revision: findings.revision,
         details,
         warnings,
         deletions,
         unprotected,
-        effects,
+        effects: findings.effects,
         complete: is_complete,
         destructive,
         totals,
         freed_bytes,
         freed_later_bytes,
-        effective,
+        effective: findings.effective,
     }
 }
 

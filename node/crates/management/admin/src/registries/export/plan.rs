@@ -321,7 +321,7 @@ fn check_content(summary: &ExportSummary, options: &Options) -> Result<(), Error
             "" => "the registry has no images".to_owned(),
             prefix => format!("there are no images under `{prefix}`"),
         };
-        return Err(Error::new(ErrorKind::NotFound, message, "run `cluster-cli repo list` to see the repositories"));
+        return Err(Error::not_found(message, "run `cluster-cli repo list` to see the repositories"));
     }
     if summary.missing > 0 && !options.allow_incomplete {
         let details = &summary.missing_details[..summary.missing_details.len().min(DETAILS_IN_ERROR_MAX)];

@@ -17,8 +17,8 @@ pub(super) fn explain(services: &Services, command: &str, error: OperationError)
     let list_hint = format!("see `cluster-cli {command} list`");
     match error {
         OperationError::Invalid { message, hint } => Error::invalid(message, hint),
-        OperationError::UnknownImport(_) => Error::new(ErrorKind::NotFound, error, ""),
-        OperationError::NotFound(message) => Error::new(ErrorKind::NotFound, message, &list_hint),
+        OperationError::UnknownImport(_) => Error::not_found(error, ""),
+        OperationError::NotFound(message) => Error::not_found(message, &list_hint),
         OperationError::Conflict(message) => Error::precondition(message, ""),
         // Not `Unavailable`, which would make the CLI repeat a wrong password on every node.
         OperationError::Remote(error) => {
@@ -46,12 +46,11 @@ pub(super) fn check_address(context: &Context, connection: &Option<RemoteConnect
 /// Describes new settings. `before` are those that they replace, in the row of this kind and name.
 pub(super) fn put(
     context: &Context,
-    subject: &str,
+    (kind, name): (RemoteKind, &str),
     command: CliCommand,
     connection: &Option<RemoteConnection>,
     settings: &Settings,
     before: Option<Settings>,
-    (kind, name): (RemoteKind, &str),
 ) -> Plan {
     let mut details = Vec::from_iter(url(connection).map(|url| Detail::Value("address", url.to_owned())));
     details.extend(settings.diff(before.as_ref()));
@@ -64,7 +63,7 @@ pub(super) fn put(
     let command = access.append_to(settings.append_to(command)).flag_if(before.is_some(), "--replace");
     let unchecked = connection.as_ref().filter(|_| !context.intent.skip_password_warning);
     let doubt = unchecked.and_then(|given| secret_warning(&given.password));
-    Plan::put(before.is_some(), subject, details, command)
+    Plan::put(before.is_some(), &format!("the {kind} {name}"), details, command)
         .warn(WarningCode::Remote, doubt.map(|problem| format!("the password for the other registry {problem}")))
 }
 

@@ -97,15 +97,7 @@ impl Mutation for StartImportRequest {
         let before = before.and_then(|status| status.settings);
         let command = CliCommand::new("import start").arg(&self.name).options("--from", url(&self.connection));
         let settings = options(&self.settings.clone().unwrap_or_default());
-        Ok(put(
-            context,
-            &format!("the import {}", self.name),
-            command,
-            &self.connection,
-            &settings,
-            before.as_ref().map(options),
-            (Import, &self.name),
-        ))
+        Ok(put(context, (Import, &self.name), command, &self.connection, &settings, before.as_ref().map(options)))
     }
 
     async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {

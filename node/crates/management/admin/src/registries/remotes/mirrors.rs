@@ -38,20 +38,11 @@ impl Mutation for AddMirrorRequest {
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         check_address(context, &self.connection)?;
         let status = find(context, &self.name)?.filter(|_| self.replace);
-        let before = status.and_then(|status| status.settings);
+        let before = status.and_then(|status| status.settings).as_ref().map(options);
         let settings = self.settings.clone().unwrap_or_default();
         let command = CliCommand::new("mirror create").prefix(&settings.prefix);
         let command = url(&self.connection).into_iter().fold(command, CliCommand::arg).option("--name", &self.name);
-        let subject = format!("the mirror {}", self.name);
-        Ok(put(
-            context,
-            &subject,
-            command,
-            &self.connection,
-            &options(&settings),
-            before.as_ref().map(options),
-            (Mirror, &self.name),
-        ))
+        Ok(put(context, (Mirror, &self.name), command, &self.connection, &options(&settings), before))
     }
 
     async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {

@@ -50,18 +50,10 @@ impl Mutation for AddUpstreamRequest {
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         check_address(context, &self.connection)?;
         let status = stored(context, &self.name)?.filter(|_| self.replace);
-        let before = status.and_then(|status| status.settings);
+        let before = status.and_then(|status| status.settings).as_ref().map(options);
         let command = CliCommand::new("upstream create").arg(&self.name).options("--url", url(&self.connection));
         let settings = options(&self.settings.clone().unwrap_or_default());
-        let plan = put(
-            context,
-            &format!("the upstream {}", self.name),
-            command,
-            &self.connection,
-            &settings,
-            before.as_ref().map(options),
-            (Upstream, &self.name),
-        );
+        let plan = put(context, (Upstream, &self.name), command, &self.connection, &settings, before);
         let change = PreviewChangeRequest { add_upstream: Some(self.clone()), ..Default::default() };
         Ok(with_preview(plan, context, change).await)
     }

@@ -13,7 +13,7 @@ const REASON_BYTES_MAX: usize = rows::GateOverride::REASON_BYTES_MAX;
 const TTL_MS_MAX: u64 = rows::GateOverride::TTL_MS_MAX;
 
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
-pub struct OverrideName {
+pub struct ImageDigest {
     pub repository: String,
     pub digest: String,
 }
@@ -44,6 +44,6 @@ pub async fn put(context: &Context, input: PutOverride) -> Result<Change, Error>
 }
 
 #[boxed]
-pub async fn delete(context: &Context, OverrideName { repository, digest }: OverrideName) -> Result<Change, Error> {
+pub async fn delete(context: &Context, ImageDigest { repository, digest }: ImageDigest) -> Result<Change, Error> {
     context.run(&SetGateOverrideRequest { repository, digest, remove: true, ..Default::default() }).await
 }

@@ -3,18 +3,13 @@
 use boxed::boxed;
 use domain::{RepositoryName, Tag};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use state::Resource;
 
 use crate::images::tags::unknown_tag;
+use crate::resources::deletions::TagInput;
 use crate::types::{RollbackTagRequest, RollbackTagResponse, TagHistoryRequest, TagHistoryResponse};
 use crate::{Change, Context, Error};
-
-#[derive(Clone, Debug, Deserialize, JsonSchema)]
-pub struct TagInput {
-    pub repository: String,
-    pub tag: String,
-}
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct TagTarget {

@@ -4,14 +4,12 @@ use boxed::boxed;
 use state::access::covers;
 
 use super::NamespaceListing;
-use crate::error::Error;
 use crate::resources::grants::{self, Grant};
 use crate::resources::groups::Group;
-use crate::resources::paging::Page;
 use crate::resources::robots::Robot;
 use crate::resources::{self, ci_issuers};
-use crate::runner::{Context, Operation};
 use crate::types::ApprovedIssuer;
+use crate::{Context, Error, Operation, Page};
 
 /// The grants on the namespace's parents, on the namespace and under it.
 #[boxed]

@@ -13,11 +13,10 @@ use serde::{Deserialize, Serialize};
 use state::View;
 use state::access::client_name;
 
-use crate::error::Error;
-use crate::resources::paging::{Page, page_size};
+use crate::resources::paging::page_size;
 use crate::resources::refusals::{Refusal, account_type, describe_for_admin, parse_cursor, visible_account};
-use crate::runner::{Context, Operation};
 use crate::syntax::EVENT;
+use crate::{Context, Error, Operation, Page};
 
 pub const REFUSED_PUSH: &str = "push.refused";
 /// Bounds the work per request when the filter matches few records.

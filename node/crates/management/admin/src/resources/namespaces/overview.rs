@@ -6,13 +6,11 @@ use boxed::boxed;
 use state::view::Belonging;
 
 use super::NamespaceName;
-use crate::error::Error;
 use crate::resources::inventory;
-use crate::resources::paging::{Listing, Page};
-use crate::runner::{Context, Operation};
 use crate::types::{
     ListNamespacesRequest, ListNamespacesResponse, Namespace, NamespaceSettings, NamespaceSummary, ShowUsageRequest,
 };
+use crate::{Context, Error, Listing, Operation, Page};
 
 /// Names that are listed for one kind of thing.
 pub(super) const NAMES_MAX: usize = 100;

@@ -9,10 +9,9 @@ use state::Resource;
 use state::rows::{Placement, Quota, QuotaRow};
 
 use super::NamespaceName;
-use crate::error::Error;
 use crate::policies::policy::team;
 use crate::resources::policies::{PolicyLayer, PolicyUsage};
-use crate::runner::{Change, Context, Operation};
+use crate::{Change, Context, Error, Operation};
 pub use policy::TeamSettings;
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]

@@ -3,10 +3,8 @@
 use boxed::boxed;
 
 use super::NamespaceListing;
-use crate::error::Error;
-use crate::resources::paging::Page;
 use crate::resources::webhooks::{Webhook, describe};
-use crate::runner::{Context, Operation};
+use crate::{Context, Error, Operation, Page};
 
 #[boxed]
 pub async fn list(context: &Context, input: NamespaceListing) -> Result<Page<Webhook>, Error> {

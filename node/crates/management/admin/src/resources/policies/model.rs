@@ -7,8 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::{Resource, View, rows};
 
-use crate::error::Error;
-use crate::runner::Context;
+use crate::{Context, Error};
 
 const TEAMS_LISTED_MAX: usize = 1_000;
 
@@ -130,6 +129,7 @@ impl PolicyRows {
         if prefix.is_empty() {
             settings.fill([Setting::Placement, Setting::Retention, Setting::Trash], &parent);
         }
+        let quota = context.view().stored_policy(prefix)?.and_then(|stored| stored.quota);
         Ok(Policy {
             prefix: prefix.to_owned(),
             settings,
@@ -140,12 +140,7 @@ impl PolicyRows {
             },
             effective: self.policies.effective(prefix),
             sources: self.policies.sources(prefix),
-            usage: context
-                .view()
-                .stored_policy(prefix)?
-                .and_then(|stored| stored.quota)
-                .map(|row| PolicyUsage::read(context, prefix, &row))
-                .transpose()?,
+            usage: quota.map(|row| PolicyUsage::read(context, prefix, &row)).transpose()?,
             moving: context.view().placement_move()?.is_some_and(|moving| moving.prefix == prefix),
             teams: self.teams.get(prefix).cloned().unwrap_or_default(),
             etag: context.etag(&Resource::Policy(prefix.to_owned()))?,

@@ -86,11 +86,8 @@ pub async fn put(context: &Context, input: PutUpstream) -> Result<Change, Error>
 }
 
 #[boxed]
-pub async fn delete(
-    context: &Context,
-    DeleteUpstream { upstream, keep_images }: DeleteUpstream,
-) -> Result<Change, Error> {
-    context.run(&RemoveUpstreamRequest { name: upstream, keep_images }).await
+pub async fn delete(context: &Context, input: DeleteUpstream) -> Result<Change, Error> {
+    context.run(&RemoveUpstreamRequest { name: input.upstream, keep_images: input.keep_images }).await
 }
 
 /// A dry run does not contact the upstream.

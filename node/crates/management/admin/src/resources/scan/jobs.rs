@@ -7,11 +7,13 @@ use consensus::Origin;
 use http::Method;
 use scans::protocol::{Claim, ClaimRequest, DatabaseCheck, Extension};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::resources::download::Download;
+use crate::resources::gates::overrides::ImageDigest;
 use crate::runner::Write;
 use crate::supply_chain::scan::worker::Worker;
+use crate::supply_chain::scan::{database, documents, jobs, results};
 use crate::{Context, Error, ErrorKind};
 
 const RESULTS_PATH: &str = "/api/v1/scan/jobs/results";
@@ -21,12 +23,6 @@ pub const SUBMISSION_BYTES_MAX: usize = scans::document::COMPRESSED_BYTES_MAX;
 /// The request has taken effect.
 #[derive(Serialize, JsonSchema)]
 pub struct Accepted {}
-
-#[derive(Deserialize, JsonSchema)]
-pub struct DocumentName {
-    repository: String,
-    digest: String,
-}
 
 /// True for the one request whose body may exceed the API's limit.
 pub fn is_submission(method: &Method, path: &str) -> bool {
@@ -55,20 +51,20 @@ async fn current_worker(context: &Context) -> Result<Worker, Error> {
 #[boxed]
 pub async fn claim(context: &Context, request: ClaimRequest) -> Result<Claim, Error> {
     let worker = worker(context)?;
-    crate::supply_chain::scan::jobs::claim(context.services(), &worker, request).await
+    jobs::claim(context.services(), &worker, request).await
 }
 
 #[boxed]
 pub async fn extend(context: &Context, extension: Extension) -> Result<Accepted, Error> {
     let worker = current_worker(context).await?;
-    crate::supply_chain::scan::jobs::extend(context.services(), &worker, extension).await?;
+    jobs::extend(context.services(), &worker, extension).await?;
     Ok(Accepted {})
 }
 
 #[boxed]
 pub async fn submit(context: &Context, body: Bytes) -> Result<Accepted, Error> {
     let worker = current_worker(context).await?;
-    let submitted = crate::supply_chain::scan::results::submit(context.services(), &worker, body).await;
+    let submitted = results::submit(context.services(), &worker, body).await;
     submitted.map(|()| Accepted {}).map_err(|error| match error.kind {
         ErrorKind::OutOfRange => Error { kind: ErrorKind::TooLarge, ..error },
         _ => error,
@@ -76,17 +72,16 @@ pub async fn submit(context: &Context, body: Bytes) -> Result<Accepted, Error> {
 }
 
 #[boxed]
-pub async fn download(context: &Context, DocumentName { repository, digest }: DocumentName) -> Result<Download, Error> {
+pub async fn download(context: &Context, ImageDigest { repository, digest }: ImageDigest) -> Result<Download, Error> {
     let worker = worker(context)?;
     context.try_catch_up().await;
-    let (size, chunks) =
-        crate::supply_chain::scan::documents::download(context.services(), &worker, &repository, &digest).await?;
+    let (size, chunks) = documents::download(context.services(), &worker, &repository, &digest).await?;
     Ok(Download { name: "document.gz".to_owned(), size: Some(size), body: chunks })
 }
 
 #[boxed]
 pub async fn check(context: &Context, report: DatabaseCheck) -> Result<Accepted, Error> {
     let worker = current_worker(context).await?;
-    crate::supply_chain::scan::database::check(context.services(), &worker, report).await?;
+    database::check(context.services(), &worker, report).await?;
     Ok(Accepted {})
 }

@@ -52,10 +52,8 @@ pub struct SbomInput {
 }
 
 #[boxed]
-pub async fn download_sbom(
-    context: &Context,
-    SbomInput { repository, reference }: SbomInput,
-) -> Result<Download, Error> {
+pub async fn download_sbom(context: &Context, input: SbomInput) -> Result<Download, Error> {
+    let SbomInput { repository, reference } = input;
     let name = authorize_pull(context, &repository)?;
     let (image, json) = report::sbom(context.services(), context.shared_view(), name, reference).await?;
     Ok(Download::of(file_name(&repository, &image, "cdx.json"), json.into()))

@@ -11,9 +11,9 @@ use state::rows::Gate;
 use state::view::{GateExemption, GateResult, Verdict};
 
 use super::overrides;
-use crate::parse::{parse_repository, parse_tag};
+use crate::parse::{parse_reference, parse_repository, parse_tag, resolve_reference};
 use crate::types::{CheckGateRequest, CheckGateResponse, CheckedSignature, GateCause, GateDecision, GateVerdict};
-use crate::{Error, ErrorKind, Services};
+use crate::{Error, Services};
 
 /// For signatures and findings that another region holds.
 const WAIT: Duration = Duration::from_secs(5);
@@ -30,8 +30,7 @@ pub async fn check(
 ) -> Result<CheckGateResponse, Error> {
     let repository = parse_repository(&request.repository)?;
     let tag = (!request.tag.is_empty()).then(|| parse_tag(&request.tag)).transpose()?;
-    let reference =
-        Reference::parse(&request.reference).map_err(|error| Error::invalid(error, "use a tag or a digest"))?;
+    let reference = parse_reference(&request.reference)?;
     let source = services.cache.source(&repository)?.filter(|_| may_fetch);
     let mut view = view.clone();
     let mut failure = None;
@@ -75,16 +74,11 @@ pub async fn check(
 
 fn resolve(view: &View, repository: &RepositoryName, reference: &Reference) -> Result<Digest, Error> {
     if view.repository(repository)?.is_none() {
-        let message = format!("there is no repository `{repository}`");
-        return Err(Error::new(ErrorKind::NotFound, message, "check the name, and that you may pull from it"));
+        return Err(Error::unknown_repository(repository));
     }
-    let digest = match reference {
-        Reference::Tag(tag) => view.tag(repository, tag)?.map(|row| row.digest),
-        Reference::Digest(digest) => view.manifest(repository, digest)?.map(|_| *digest),
-    };
-    digest.ok_or_else(|| {
+    resolve_reference(view, repository, reference)?.ok_or_else(|| {
         let message = format!("there is no image `{reference}` in repository `{repository}`");
-        Error::new(ErrorKind::NotFound, message, "a refused push is not stored; push the image by digest first")
+        Error::not_found(message, "a refused push is not stored; push the image by digest first")
     })
 }
 

@@ -28,16 +28,8 @@ const READY_POLL: Duration = Duration::from_millis(50);
 fn parse(settings: GateSettings) -> Result<rows::Gate, Error> {
     let GateSettings { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe } =
         normalize_gate(settings)?;
-    Ok(rows::Gate {
-        tags,
-        signed_by,
-        deny: parse_deny(&deny)?,
-        fixable,
-        allow_unscanned,
-        allow_artifacts,
-        pulls,
-        observe,
-    })
+    let deny = parse_deny(&deny)?;
+    Ok(rows::Gate { tags, signed_by, deny, fixable, allow_unscanned, allow_artifacts, pulls, observe })
 }
 
 pub fn to_message(gate: rows::Gate) -> GateSettings {
@@ -128,6 +120,7 @@ impl Mutation<SetGateResponse> for SetGateRequest {
         let kind = if is_team { "team gate" } else { "gate" };
         let subject = format!("the {kind} for {}", crate::syntax::describe_prefix(&prefix));
         let mut response = SetGateResponse::default();
+        let command = |name| CliCommand::new(name).prefix(&prefix).flag_if(is_team, "--team");
         let plan = if let Some(gate) = &gate {
             let old = context.view().gate(&id)?.map(|row| options(&to_message(row.gate)));
             let new = options(&to_message(gate.clone()));
@@ -135,18 +128,9 @@ impl Mutation<SetGateResponse> for SetGateRequest {
                 let _turn = if context.acts_for_team() { Some(take_turn().await?) } else { None };
                 response.preview = Some(Box::pin(preview::run(context.services(), &prefix, gate.clone())).await?);
             }
-            Plan::put(
-                old.is_some(),
-                &subject,
-                new.diff(old.as_ref()),
-                new.append_to(CliCommand::new("gate set").prefix(&prefix).flag_if(is_team, "--team")),
-            )
+            Plan::put(old.is_some(), &subject, new.diff(old.as_ref()), new.append_to(command("gate set")))
         } else {
-            Plan::new(
-                Action::Remove,
-                subject,
-                CliCommand::new("gate remove").prefix(&prefix).flag_if(is_team, "--team"),
-            )
+            Plan::new(Action::Remove, subject, command("gate remove"))
         };
         let plan = plan.warn(WarningCode::Gate, warnings(context.view(), &id, gate.as_ref())?).rate_limited();
         Ok(plan.proposing(Command::Gate(GateChange::SetGate { prefix: id, gate })).returning(response))

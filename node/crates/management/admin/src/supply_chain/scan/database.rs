@@ -18,6 +18,7 @@ use state::view::{Error as StateError, View};
 
 use super::worker::{Worker, explain, parse_digest, refused};
 use crate::error::VERSION_HINT;
+use crate::parse::resolve_reference;
 use crate::runner::{WarningCode, non_empty};
 use crate::types::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseResponse};
 use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings};
@@ -50,14 +51,6 @@ pub(super) fn references(source: &DatabaseSource) -> Vec<&DatabaseReference> {
     std::iter::once(&source.advisories).chain(&source.java).collect()
 }
 
-/// The digest of an image that exists.
-pub(super) fn resolve(view: &View, name: &RepositoryName, reference: &Reference) -> Result<Option<Digest>, StateError> {
-    Ok(match reference {
-        Reference::Tag(tag) => view.tag(name, tag)?.map(|row| row.digest),
-        Reference::Digest(digest) => view.manifest(name, digest)?.map(|_| *digest),
-    })
-}
-
 /// The archive in a manifest. Trivy's databases have exactly one layer.
 fn only_layer(manifest: &[u8]) -> Option<Digest> {
     #[derive(Deserialize)]
@@ -82,7 +75,7 @@ enum Target {
 }
 
 fn target(view: &View, DatabaseReference { repository, reference }: &DatabaseReference) -> Result<Target, StateError> {
-    let Some(manifest) = resolve(view, repository, reference)? else { return Ok(Target::Missing) };
+    let Some(manifest) = resolve_reference(view, repository, reference)? else { return Ok(Target::Missing) };
     let Some(layer) = view.manifest_body(repository, &manifest)?.and_then(|body| only_layer(&body)) else {
         return Ok(Target::NotDatabase);
     };

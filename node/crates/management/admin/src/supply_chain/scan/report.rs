@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use boxed::boxed;
 use bytes::Bytes;
-use domain::{Digest, Reference, RepositoryName, Severity};
+use domain::{Digest, RepositoryName, Severity};
 use futures_util::{StreamExt as _, stream};
 use itertools::Itertools as _;
 use runtime::clock;
@@ -24,11 +24,11 @@ use state::rows::ScanDatabase;
 use self::status::{Combined, Platform, Status};
 use crate::error::Remedy;
 use crate::paging::{page_limit, unknown_cursor};
-use crate::parse::parse_repository;
+use crate::parse::{parse_reference, parse_repository, resolve_reference};
 use crate::types::{
     ReadScanSbomRequest, ReadScanSbomResponse, ScanDatabaseAge, SeverityCounts, ShowScanRequest, ShowScanResponse,
 };
-use crate::{Error, ErrorKind, Services};
+use crate::{Error, Services};
 
 /// How long a client without live updates waits for a document.
 pub const REQUEST_WAIT: Duration = Duration::from_secs(10);
@@ -70,18 +70,13 @@ async fn resolve(
     repository: &RepositoryName,
     reference: &str,
 ) -> Result<(Digest, Vec<Platform>), Error> {
-    let reference = Reference::parse(reference).map_err(|error| Error::invalid(error, "use a tag or a digest"))?;
+    let reference = parse_reference(reference)?;
     if view.repository(repository)?.is_none() {
-        let message = format!("there is no repository `{repository}`");
-        return Err(Error::new(ErrorKind::NotFound, message, "check the name, and that you may pull from it"));
+        return Err(Error::unknown_repository(repository));
     }
-    let digest = match &reference {
-        Reference::Tag(tag) => view.tag(repository, tag)?.map(|row| row.digest),
-        Reference::Digest(digest) => view.manifest(repository, digest)?.map(|_| *digest),
-    };
-    let digest = digest.ok_or_else(|| {
+    let digest = resolve_reference(view, repository, &reference)?.ok_or_else(|| {
         let message = format!("there is no image `{reference}` in repository `{repository}`");
-        Error::new(ErrorKind::NotFound, message, "check the repository's list of tags")
+        Error::not_found(message, "check the repository's list of tags")
     })?;
     let view = Arc::clone(view);
     let repository = repository.clone();
@@ -184,7 +179,7 @@ async fn read_sbom(
     let Some((image, sbom)) = platform.and_then(|platform| Some((platform.digest, platform.sbom?))) else {
         let status = platform.map_or(Status::Unsupported, |platform| platform.status).code();
         let message = format!("the scanner has generated no SBOM for this image, whose scan status is {status}");
-        return Err(Error::new(ErrorKind::NotFound, message, "see the image's scan for the reason"));
+        return Err(Error::not_found(message, "see the image's scan for the reason"));
     };
     Ok((image, sbom, services.gates.scan_documents().bytes(repository, sbom, REQUEST_WAIT).await?))
 }

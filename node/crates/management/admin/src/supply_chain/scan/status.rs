@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
 use consensus::Origin;
-use domain::{Reference, RegionId, RepositoryName};
+use domain::{RegionId, RepositoryName};
 use futures_util::future::join_all;
 use health::images::image_name;
 use health::units::{count, duration_ms};
@@ -18,12 +18,12 @@ use state::view::{Error as StateError, View};
 use super::database;
 use super::worker::{deleted_image, explain};
 use crate::local::scan_activity::LISTED_MS;
-use crate::parse::parse_repository;
+use crate::parse::{parse_reference, parse_repository, resolve_reference};
 use crate::peers::fetch_status;
 use crate::types::{
     Problem, RetryScansRequest, RetryScansResponse, ScanStatusResponse, ScanWait, ScanWorker, ScheduledRefusal,
 };
-use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, ProblemCode, Services};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, ProblemCode, Services};
 
 const JOBS_EXAMINED_MAX: usize = 50_000;
 const WAITS_LISTED_MAX: usize = 100;
@@ -257,16 +257,12 @@ fn plan_retry(view: &View, request: RetryScansRequest) -> Result<(ScanChange, u6
     let RetryScansRequest { repository: prefix, reference, all } = request;
     if !reference.is_empty() {
         let repository = parse_repository(&prefix)?;
-        let reference = Reference::parse(&reference).map_err(|error| Error::invalid(error, "use a tag or a digest"))?;
-        let digest = database::resolve(view, &repository, &reference)?.ok_or_else(deleted_image)?;
+        let reference = parse_reference(&reference)?;
+        let digest = resolve_reference(view, &repository, &reference)?.ok_or_else(deleted_image)?;
         return Ok((ScanChange::RescanImage { repository, digest }, 1));
     }
     if !prefix.is_empty() && view.next_repository_under(parse_repository(&prefix)?.as_str(), None)?.is_none() {
-        return Err(Error::new(
-            ErrorKind::NotFound,
-            format!("there is no repository under `{prefix}`"),
-            "check the name",
-        ));
+        return Err(Error::not_found(format!("there is no repository under `{prefix}`"), "check the name"));
     }
     let mut images = 0;
     for (_, ScanCounts { statuses, .. }) in view.repository_scan_counts(&prefix)? {

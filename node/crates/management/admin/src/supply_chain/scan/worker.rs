@@ -72,7 +72,7 @@ pub(super) fn refused(refusal: ScanRefusal) -> Error {
 }
 
 pub(super) fn deleted_image() -> Error {
-    Error::new(ErrorKind::NotFound, "the image does not exist, or has been deleted", "there is nothing to scan")
+    Error::not_found("the image does not exist, or has been deleted", "there is nothing to scan")
 }
 
 pub(super) fn parse_digest(text: &str) -> Result<Digest, Error> {

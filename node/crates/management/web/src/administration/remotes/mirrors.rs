@@ -65,17 +65,11 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
 async fn page(request: PageRequest) -> Result<Page, Error> {
     let mirror = find(&request).await?;
     let next_step = "Repair the target or correct the connection. The mirror retries automatically.";
+    let pending = ui::plural(mirror.pending_events, "event pending", "events pending");
+    let deletions = ui::plural(mirror.deleted, "deletion", "deletions");
     let figures = ui::stats([
-        ui::stat(
-            "Lag",
-            seconds(mirror.lag_seconds),
-            ui::plural(mirror.pending_events, "event pending", "events pending"),
-        ),
-        ui::stat(
-            "Manifests pushed",
-            ui::count(mirror.manifests_pushed),
-            ui::plural(mirror.deleted, "deletion", "deletions"),
-        ),
+        ui::stat("Lag", seconds(mirror.lag_seconds), pending),
+        ui::stat("Manifests pushed", ui::count(mirror.manifests_pushed), deletions),
         ui::stat("Uploaded", ui::size(mirror.bytes_pushed), ui::plural(mirror.blobs_pushed, "blob", "blobs")),
         ui::stat("Last full sync", ui::ago(mirror.last_full_sync_ms), "Compares every tag"),
     ]);

@@ -20,16 +20,14 @@ const REMOVE: &str = "/console/admin/upstream/remove";
 const WARM: &str = "/console/admin/upstream/warm";
 
 pub(super) fn routes() -> Vec<Route> {
-    let mut routes = vec![
+    vec![
         Route::page(UPSTREAMS, Access::Role(Operation::ShowUpstreams), list),
         Route::page(UPSTREAM, Access::Role(Operation::ShowUpstreams), page),
-    ];
-    routes
-        .extend([NEW, EDIT].map(|path| action::route(path, Access::Role(Operation::AddUpstream), settings_form, save)));
-    routes.extend(
-        [REMOVE, WARM].map(|path| action::route(path, Access::Role(Operation::RemoveUpstream), control_form, control)),
-    );
-    routes
+        action::route(NEW, Access::Role(Operation::AddUpstream), settings_form, save),
+        action::route(EDIT, Access::Role(Operation::AddUpstream), settings_form, save),
+        action::route(REMOVE, Access::Role(Operation::RemoveUpstream), control_form, control),
+        action::route(WARM, Access::Role(Operation::RemoveUpstream), control_form, control),
+    ]
 }
 
 async fn find(request: &PageRequest) -> Result<UpstreamStatus, Error> {

@@ -1,7 +1,7 @@
 //! Lists, adds and revokes the overrides of gates.
 
 use admin::types::GateOverride;
-use api::resources::gates::overrides::{self, OverrideName, PutOverride};
+use api::resources::gates::overrides::{self, ImageDigest, PutOverride};
 use api::{Access, Error, Operation};
 use maud::{Markup, html};
 
@@ -58,8 +58,8 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
     ]))
 }
 
-fn name(request: &PageRequest) -> OverrideName {
-    OverrideName { repository: request.get("repository").to_owned(), digest: request.get("digest").to_owned() }
+fn name(request: &PageRequest) -> ImageDigest {
+    ImageDigest { repository: request.get("repository").to_owned(), digest: request.get("digest").to_owned() }
 }
 
 async fn add(request: PageRequest) -> Result<Outcome, Error> {

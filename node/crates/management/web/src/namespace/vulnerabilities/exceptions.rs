@@ -14,7 +14,7 @@ const REMOVE: &str = "/console/exception/remove";
 /// The parameter with the list's cursor. `after` is that of the search.
 const CURSOR: &str = "exceptions";
 
-pub(super) fn routes() -> [Route; 3] {
+pub(crate) fn routes() -> [Route; 3] {
     [
         action::route(NEW, Access::Role(Operation::SetScanExceptions), form, add),
         action::route(IMPORT, Access::Role(Operation::SetScanExceptions), form, import),
