@@ -7,12 +7,11 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use state::{Command, Resource, View};
 
-use crate::error::Error;
 use crate::policies::policy::{explain_refusal, model, team};
 use crate::policies::preview;
-use crate::runner::{Action, CliCommand, Context, Mutation, Operation, Plan, Settings};
 use crate::syntax::{REPOSITORY, describe_prefix};
 use crate::types::{PreviewChangeRequest, SetPolicyRequest};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings};
 
 /// Points the admins of a namespace to the route that they may use.
 pub(crate) fn authorize(context: &Context, prefix: &str, operation: Operation) -> Result<(), Error> {
@@ -26,8 +25,8 @@ pub(crate) fn authorize(context: &Context, prefix: &str, operation: Operation) -
 #[boxed]
 impl Mutation for SetPolicyRequest {
     fn authorize(&self, caller: &Context) -> Result<(), Error> {
-        // The CLI changes the team's policy for a caller without the role.
-        if team::is_target(caller, self) || (caller.is_rpc && !caller.may(Operation::SetPolicy)) {
+        let falls_back = caller.intent.fall_back_to_team_policy && !caller.may(Operation::SetPolicy);
+        if team::is_target(caller, self) || falls_back {
             return team::authorize(caller, self, Operation::SetPolicy);
         }
         authorize(caller, &self.prefix, Operation::SetPolicy)
@@ -46,7 +45,7 @@ impl Mutation for SetPolicyRequest {
         }
         let request = self.clone();
         let plan = context.blocking(move |context| describe(context.view(), &request)).await?;
-        if context.is_rpc {
+        if context.intent.skip_preview {
             return Ok(plan);
         }
         let change = PreviewChangeRequest { policies: vec![self.clone()], ..Default::default() };
@@ -142,7 +141,7 @@ impl Mutation for PutTeamPolicy {
         team::check(context, namespace, settings)?;
         context.count_change()?;
         let plan = plan.proposing(team::to_command(namespace, settings.clone()));
-        if context.is_rpc && !context.is_dry_run() {
+        if context.intent.skip_preview && !context.is_dry_run() {
             return Ok(plan);
         }
         let preview = preview::team_policies(context, [(namespace.clone(), settings.clone())].into()).await?;
