@@ -1,6 +1,7 @@
 //! Tests of bootstrapping a node.
 
 use std::path::Path;
+use std::time::Duration;
 
 use domain::{AvailabilityZone, MemberName, RegionName};
 use futures_util::FutureExt as _;
