@@ -17,11 +17,10 @@ use registry::blob::{BlobInfo, ReadError};
 use registry::{AsOf, Consistency, ReadFault};
 use state::view::Extent;
 
-use super::access;
 use super::byteranges::{MultipartLayout, content_range, merge_ranges};
 use super::error::{ApiError, HttpResult};
 use super::rate_limit::Charge;
-use super::{RequestContext, caching, header_names, headers, ollama, parse_digest};
+use super::{RequestContext, access, caching, header_names, headers, ollama, parse_digest};
 
 /// Serving a smaller blob directly is faster than a redirect.
 const REDIRECTED_BYTES_MIN: u64 = 4 * 1024 * 1024;

@@ -15,10 +15,9 @@ use domain::query::Query;
 use domain::{RepositoryName, Revision};
 use events::{FeedError, FeedStart, Notice, Page};
 use futures_util::stream::{self, StreamExt as _};
-use http::Method;
 use http::request::Parts;
 use http::response::Builder;
-use http::{Response, header};
+use http::{Method, Response, header};
 use registry::{AsOf, Consistency};
 use runtime::clock::{self, Instant};
 use serde_json::{Value, json};
@@ -29,8 +28,7 @@ use super::body::RequestBody;
 use super::error::{ApiError, HttpResult, Overload};
 use super::fair_share::{Account, Holder};
 use super::pools::Pool;
-use super::site_uses;
-use super::{HttpState, access, headers, hold_permit, request_source, site_feed};
+use super::{HttpState, access, headers, hold_permit, request_source, site_feed, site_uses};
 
 const EVENT_STREAM: &str = "text/event-stream";
 /// Maximum duration of a long poll.

@@ -53,10 +53,8 @@ impl Report {
     /// Keeps the times that the `previous` report of the same member had, and this one lacks.
     pub(super) fn following(self, previous: &Report, now: Instant) -> Report {
         let earlier = previous.all_times(now);
-        let mut lapsed = RttByNetwork::new();
-        for (network, ms) in earlier.filter(|(network, _)| !self.times.contains_key(network)).take(LAPSED_MAX) {
-            lapsed.insert(*network, *ms);
-        }
+        let missing = earlier.filter(|(network, _)| !self.times.contains_key(network));
+        let lapsed: RttByNetwork = missing.take(LAPSED_MAX).map(|(network, ms)| (*network, *ms)).collect();
         let has_lost_more = previous.times.keys().any(|network| !self.times.contains_key(network));
         let until = if has_lost_more { Some(now + LAPSED_AGE_MAX) } else { previous.lapsed.as_ref().map(|it| it.1) };
         Report { lapsed: until.map(|until| (lapsed, until)), ..self }

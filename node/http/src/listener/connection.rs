@@ -23,15 +23,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use super::TLS_HANDSHAKE_BYTE;
 use super::backpressure::Backpressure;
 use super::header_timer::HeaderTimer;
 use super::parse_errors::{ErrorRewriter, ResponseTracker};
-use super::proxy_protocol;
 use super::read_limit::ReadLimit;
 use super::receive_buffer::{ReceiveBuffer, UploadCount};
 use super::socket::ClientSocket;
 use super::windows::WindowBudget;
+use super::{TLS_HANDSHAKE_BYTE, proxy_protocol};
 use crate::body::{self, ObservedBody};
 use crate::connection_limit::ConnectionPermit;
 use crate::limits::Limits;

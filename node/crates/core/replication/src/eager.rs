@@ -19,8 +19,7 @@ use domain::fair_share::FairSharePool;
 use domain::{Algorithm, Digest, NodeId, RepositoryName};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
-use runtime::TaskKind;
-use runtime::clock;
+use runtime::{TaskKind, clock};
 use tokio::sync::watch;
 
 use self::chain::Chain;

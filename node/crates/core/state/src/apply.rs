@@ -68,7 +68,7 @@ use self::admission::JoinAttempt;
 use self::remote::ingest::{check_imported_put, check_writer};
 use crate::command::{Command, Evidence, Ingest, LegacyInput, Proposal, PutManifest};
 use crate::level::{AUDIT_LEVEL, LEGACY_RULES, MIGRATED_INCARNATION, Rules, rules};
-use crate::outcome::{GroupingRefusal, InvalidCommand, LimitKind, Outcome, Refusal, TeamRefusal};
+use crate::outcome::{GroupingRefusal, InvalidCommand, LimitKind, Outcome, Refusal, RemoteRefusal, TeamRefusal};
 use crate::rows::{EventData, Meta};
 use crate::table::cluster::Marker;
 use crate::table::read::ReadState;
@@ -208,27 +208,11 @@ pub(crate) use takeover::is_takeover_pending;
 /// The reason a command did not complete.
 #[derive(derive_more::From)]
 enum ApplyError {
+    #[from(Refusal, InvalidCommand, GroupingRefusal, RemoteRefusal, TeamRefusal)]
     Refused(Refusal),
     /// Reading or writing the state failed.
+    #[from]
     Storage(Error),
-}
-
-impl From<InvalidCommand> for ApplyError {
-    fn from(invalid: InvalidCommand) -> Self {
-        ApplyError::Refused(Refusal::Invalid(invalid))
-    }
-}
-
-impl From<GroupingRefusal> for ApplyError {
-    fn from(refusal: GroupingRefusal) -> Self {
-        ApplyError::Refused(refusal.into())
-    }
-}
-
-impl From<TeamRefusal> for ApplyError {
-    fn from(refusal: TeamRefusal) -> Self {
-        ApplyError::Refused(refusal.into())
-    }
 }
 
 type ApplyResult = Result<Outcome, ApplyError>;

@@ -48,9 +48,9 @@ pub use durability::{FailureDomains, MemberDomain, Requirement};
 pub use events::{
     Attempt, Deliveries, DeliveryProgress, Egress, Event, EventData, EventLog, EventOrigin, Subscription, Webhook,
 };
-pub use gate::Block;
 pub use gate::{
-    Assessment, Gate, GateOverride, GateRow, LastChange, OpenFindings, PullNotice, SignatureFact, Signer, SignerTrust,
+    Assessment, Block, Gate, GateOverride, GateRow, LastChange, OpenFindings, PullNotice, SignatureFact, Signer,
+    SignerTrust,
 };
 pub use identity::{EndedSessions, PreviousSecret, RobotUses, SsoAttempt, SsoIssuer, SsoUser};
 pub use name_map::NameMap;
@@ -74,8 +74,7 @@ pub use scan_database::{
 };
 pub use scan_exceptions::{ExceptionKey, ScanException};
 pub use shared_bucket::ReplicaAccess;
-pub use sites::SiteUse;
-pub use sites::{SITE_KINDS, Site, SiteContact, SiteCounts};
+pub use sites::{SITE_KINDS, Site, SiteContact, SiteCounts, SiteUse};
 pub use team::{ApprovedIssuer, Authority, Description, PushRefusalCause, RefusedPush, TeamPolicy, TeamPolicyRow};
 pub use trash::{Deletion, TagSample, TrashAction, TrashReport, TrashUsage};
 

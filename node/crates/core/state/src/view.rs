@@ -57,14 +57,12 @@ pub use trash::{TrashScanStep, TrashedImage};
 pub use uses::{Extent, Part};
 pub use zones::{ReplicasOutside, Zone, Zones, job_regions};
 
-use crate::apply;
 pub use crate::apply::gates::query::{GateExemption, GatePurpose, GateQuery, GateResult, MissingFacts, Verdict};
 pub use crate::apply::namespace_removal::belongings::Belonging;
 use crate::command::{Proposal, PutManifest};
 use crate::condition::{Resource, Version};
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{self, BacklogEntry, TagMove};
-use crate::table;
 use crate::table::cluster::HashRow;
 use crate::table::content::{ChildKind, HeldRow, ReferrerRow, TagMoveRow};
 use crate::table::hash::StateHasher;
@@ -72,6 +70,7 @@ use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, KeyBuilder, KeyPart, Space};
 pub use crate::table::trash::TrashJob;
+use crate::{apply, table};
 
 /// The consistency guarantee of a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

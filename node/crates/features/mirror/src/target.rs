@@ -4,10 +4,9 @@ mod deletion;
 
 use std::collections::HashMap;
 
-use domain::Algorithm;
 use domain::manifest::attachment::is_referrers_list;
 use domain::reference::referrers_tag;
-use domain::{Digest, Reference, RepositoryName, Tag};
+use domain::{Algorithm, Digest, Reference, RepositoryName, Tag};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use state::rows::PushMirror;

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use boxed::boxed;
 use domain::event::{Kind, Position, Watermark};
-use domain::site::SiteState;
-use domain::site::{UseReply, UseReport};
+use domain::site::{SiteState, UseReply, UseReport};
 use domain::{Digest, RepositoryName, Tag};
 use http::{Method, StatusCode};
 use runtime::clock;

@@ -3,8 +3,7 @@
 use boxed::boxed;
 use bytes::Bytes;
 use domain::manifest::digest_of;
-use domain::{Digest, Tag};
-use domain::{Reference, RepositoryName};
+use domain::{Digest, Reference, RepositoryName, Tag};
 use http::Method;
 
 use crate::client::Client;

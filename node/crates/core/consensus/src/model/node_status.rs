@@ -23,7 +23,8 @@ pub struct Identity {
 }
 
 /// This node's member and its region, which a merge changes. Displays as `region paris` or `member paris-2`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{} {name}", self.noun())]
 pub struct OwnMember {
     pub name: MemberName,
     pub region: RegionId,
@@ -42,12 +43,6 @@ impl OwnMember {
     /// The value of `--member`, or `None` if a join needs no such option.
     pub fn member_option(&self) -> Option<&MemberName> {
         (self.name.as_str() != self.region_name.as_str()).then_some(&self.name)
-    }
-}
-
-impl fmt::Display for OwnMember {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} {}", self.noun(), self.name)
     }
 }
 

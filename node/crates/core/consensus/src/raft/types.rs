@@ -8,18 +8,13 @@ use openraft::impls::BasicNode;
 use state::outcome::Outcome;
 
 /// An encoded `Proposal`. The proposer encodes it once, and each node decodes it when applying it.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{self:?}")]
 pub(crate) struct EntryData(pub(crate) Bytes);
 
 impl fmt::Debug for EntryData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
-    }
-}
-
-impl fmt::Display for EntryData {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
     }
 }
 

@@ -46,11 +46,7 @@ impl Disks {
         let context = &self.context;
         let mut nodes: Vec<NodeId> = context.cluster.peers().unwrap_or_default().iter().map(|peer| peer.node).collect();
         nodes.retain(|node| context.cluster.round_trip(*node).is_some());
-        let mut calls = Vec::new();
-        for node in &nodes {
-            calls.push(network::disk_space(context, *node));
-        }
-        let answers = join_all(calls).await;
+        let answers = join_all(nodes.iter().map(|node| network::disk_space(context, *node))).await;
         *self.answers.lock() =
             nodes.iter().zip(answers).filter_map(|(node, answer)| Some((*node, answer.ok()??))).collect();
     }

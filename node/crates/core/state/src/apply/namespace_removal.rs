@@ -14,8 +14,7 @@ use crate::access::covers;
 use crate::command::{
     AuthChange, Command, EventsChange, GateChange, RemoteChange, ScanChange, TeamChange, TrashChange, WebhookChange,
 };
-use crate::level::IN_USE_LEVEL;
-use crate::level::OWNERSHIP_LEVEL;
+use crate::level::{IN_USE_LEVEL, OWNERSHIP_LEVEL};
 use crate::outcome::{InvalidCommand, Outcome, TeamRefusal};
 use crate::rows::{Gate, NamespaceRemoval, NamespaceRow, TrashAction};
 use crate::table::Error;

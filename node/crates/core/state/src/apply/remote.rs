@@ -25,12 +25,6 @@ const NAME_BYTES_MAX: usize = 128;
 const SETTINGS_BYTES_MAX: usize = 256 * 1024;
 const PROGRESS_BYTES_MAX: usize = 64 * 1024;
 
-impl From<RemoteRefusal> for ApplyError {
-    fn from(refusal: RemoteRefusal) -> Self {
-        ApplyError::Refused(refusal.into())
-    }
-}
-
 fn require(condition: bool, refusal: RemoteRefusal) -> Result<(), ApplyError> {
     if condition { Ok(()) } else { Err(refusal.into()) }
 }

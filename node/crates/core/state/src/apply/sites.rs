@@ -1,23 +1,20 @@
 //! Keeps the latest poll of each edge site, for a bounded number of sites.
 
 use domain::event::Position;
-use domain::site::SiteId;
+use domain::site::{SiteId, SiteState};
 
 use super::{ApplyContext, ApplyError, check_limit};
 use crate::command::SiteReport;
 use crate::outcome::LimitKind;
-use crate::rows::SiteUse;
-use crate::rows::{Site, SiteContact, SiteCounts};
+use crate::rows::{Site, SiteContact, SiteCounts, SiteUse};
 use crate::table::Error;
 use crate::table::cluster::Marker;
 use crate::table::events::event_log;
 use crate::table::identity::named;
 use crate::table::read::ReadState;
-use crate::table::sites::use_time_keys;
-use crate::table::sites::{SiteCountRow, site_count_key, site_counts, site_key};
+use crate::table::sites::{SiteCountRow, site_count_key, site_counts, site_key, use_time_keys};
 use crate::table::space::Space;
 use domain::Revision;
-use domain::site::SiteState;
 
 /// The row after a poll. Nodes report independently, so a poll may arrive after a later one.
 fn after_contact(before: Site, contact: SiteContact, newest: Position) -> Site {

@@ -4,8 +4,7 @@ use domain::event::{Kinds, Position};
 use domain::site::SiteId;
 use domain::{MemberId, NodeId, RepositoryName, Revision, Tag};
 
-use crate::rows::SiteUse;
-use crate::rows::{Deliveries, Egress, SiteContact, Subscription};
+use crate::rows::{Deliveries, Egress, SiteContact, SiteUse, Subscription};
 
 /// Reports that a tag is no longer pending in a member.
 #[derive(Clone, Debug, PartialEq, Eq)]

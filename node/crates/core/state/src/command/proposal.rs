@@ -4,8 +4,7 @@ use domain::{MemberId, RequestId, Revision};
 
 use super::{Command, Evidence, Ingest};
 use crate::condition::Condition;
-use crate::level::IN_USE_LEVEL;
-use crate::level::{GATES_LEVEL, MANAGEMENT_LEVEL, NAMESPACES_LEVEL, REMOTE_LEVEL};
+use crate::level::{GATES_LEVEL, IN_USE_LEVEL, MANAGEMENT_LEVEL, NAMESPACES_LEVEL, REMOTE_LEVEL};
 
 /// A command with its request metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,9 +7,9 @@ use super::identity::named;
 use super::read::ReadState;
 use super::space::{KeyBuilder, Space};
 use crate::codec::{DecodeError, Field, Reader, Row, Writer, impl_row};
-use crate::rows::Block;
 use crate::rows::{
-    Assessment, Gate, GateOverride, GateRow, LastChange, OpenFindings, Policy, PullNotice, SignatureFact, SignerTrust,
+    Assessment, Block, Gate, GateOverride, GateRow, LastChange, OpenFindings, Policy, PullNotice, SignatureFact,
+    SignerTrust,
 };
 
 /// The latest assessment of an image. From format level 15, a [`PullNotice`] replaces `is_complete` and `graces`.

@@ -7,8 +7,7 @@ use super::identity::named;
 use super::read::ReadState;
 use super::space::{KeyPart, Space};
 use crate::codec::{DecodeError, Field, Reader, Writer, impl_row};
-use crate::rows::{Policy, SiteUse};
-use crate::rows::{Site, SiteContact, SiteCounts};
+use crate::rows::{Policy, Site, SiteContact, SiteCounts, SiteUse};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SiteCountRow(pub(crate) u32);

@@ -3,8 +3,7 @@
 use domain::site::SiteId;
 
 use super::{Error, View};
-use crate::rows::SiteUse;
-use crate::rows::{Site, SiteCounts};
+use crate::rows::{Site, SiteCounts, SiteUse};
 use crate::table::identity::named;
 use crate::table::read::ReadState;
 use crate::table::sites::{site_counts, site_key};

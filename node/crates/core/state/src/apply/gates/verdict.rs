@@ -14,12 +14,12 @@ use crate::apply::retention::companion_subject;
 use crate::command::Evidence;
 use crate::glob;
 use crate::outcome::GateCause;
-use crate::rows::Block;
-use crate::rows::{Assessment, FindingCounts, Gate, GateRow, OpenFindings, ScanDatabase, ScanStatus, SignatureFact};
+use crate::rows::{
+    Assessment, Block, FindingCounts, Gate, GateRow, OpenFindings, ScanDatabase, ScanStatus, SignatureFact,
+};
 use crate::table::Error;
-use crate::table::gates::block_of;
 use crate::table::gates::{
-    AssessmentRow, active_notice, active_override, cluster_time_ms, image_key, signature_key, signer_revision,
+    AssessmentRow, active_notice, active_override, block_of, cluster_time_ms, image_key, signature_key, signer_revision,
 };
 use crate::table::read::ReadState;
 use crate::table::scan::ReadScans as _;
