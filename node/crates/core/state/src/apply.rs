@@ -225,6 +225,11 @@ fn check_limit(kind: LimitKind, given: usize, allowed: usize) -> Result<(), Appl
     Err(InvalidCommand::TooMany { kind, given: given as u64, allowed: allowed as u64 }.into())
 }
 
+/// Refuses the command unless `prefix` is empty or a repository name.
+fn check_prefix(prefix: &str) -> Result<(), ApplyError> {
+    if prefix.is_empty() || names::is_repository(prefix) { Ok(()) } else { Err(InvalidCommand::Prefix.into()) }
+}
+
 /// The context for applying one log entry. Submodules add the command handlers as methods.
 struct ApplyContext<'a> {
     state: &'a mut Batch,

@@ -7,7 +7,7 @@ use domain::{Digest, RepositoryName, Tag};
 
 use super::namespaces::check_inside;
 use super::roles::is_content_change;
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit, names};
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit, check_prefix};
 use crate::access::{effective_permissions, grantee_network, is_grantee, union_of_grants};
 use crate::command::{AuthChange, Command, GateChange, NO_EXPIRY, SetPrincipal, TeamChange};
 use crate::condition::Resource;
@@ -212,9 +212,7 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn set_grant(&mut self, prefix: &str, grantee: &str, grant: Option<&Grant>) -> ApplyResult {
-        if !prefix.is_empty() && !names::is_repository(prefix) {
-            return Err(InvalidCommand::Prefix.into());
-        }
+        check_prefix(prefix)?;
         let owner = self.robot_owner(grantee);
         let is_network = grantee_network(grantee).is_some();
         let namespace = self.namespace_of(grantee)?;

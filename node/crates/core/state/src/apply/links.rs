@@ -214,9 +214,7 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn unlink_blob(&mut self, repository: &RepositoryName, digest: &Digest) -> ApplyResult {
-        if self.state.repository(repository)?.is_none() {
-            return Err(Refusal::UnknownRepository.into());
-        }
+        self.state.repository(repository)?.ok_or(Refusal::UnknownRepository)?;
         let Some(before) = self.state.link(repository, digest)?.filter(|link| link.present || link.is_hidden()) else {
             // Clients delete an image's blobs after its manifest, which has already moved them to the trash.
             if self.state.contains_key(&trash::link_key(repository, digest))? {

@@ -220,9 +220,7 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn delete_manifest(&mut self, repository: &RepositoryName, digest: &Digest) -> ApplyResult {
-        if self.state.repository(repository)?.is_none() {
-            return Err(Refusal::UnknownRepository.into());
-        }
+        self.state.repository(repository)?.ok_or(Refusal::UnknownRepository)?;
         let row = self.state.manifest(repository, digest)?.ok_or(Refusal::UnknownManifest)?;
         let immutability = Immutability::of(self.state, repository)?;
         let tags = self.state.tags_of(repository, digest)?;

@@ -4,7 +4,7 @@ use domain::event::Kind;
 
 use super::durability::{check_policies_satisfiable, check_replica_count};
 use super::trash::PERIOD_MS_MAX;
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit, names};
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit, check_prefix};
 use crate::command::SetPolicy;
 use crate::glob;
 use crate::level::{MANAGEMENT_LEVEL, NAMESPACES_LEVEL, PLACEMENT_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
@@ -21,9 +21,7 @@ impl ApplyContext<'_> {
     /// `placement` is the new placement, whether requested or inherited.
     fn check_policy(&self, change: &SetPolicy, placement: Option<&Placement>) -> Result<(), ApplyError> {
         let prefix = change.prefix.as_str();
-        if !prefix.is_empty() && !names::is_repository(prefix) {
-            return Err(InvalidCommand::Prefix.into());
-        }
+        check_prefix(prefix)?;
         let durability = if change.inherit.durability {
             Some(self.state.inherited_policy(prefix)?.durability)
         } else {

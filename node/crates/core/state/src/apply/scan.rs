@@ -22,7 +22,7 @@ mod reuse;
 mod stored_reason;
 mod workers;
 
-use super::{ApplyContext, ApplyError, ApplyResult, names};
+use super::{ApplyContext, ApplyError, ApplyResult, check_prefix};
 use crate::command::ScanChange;
 use crate::outcome::{InvalidCommand, Outcome, Refusal, ScanRefusal};
 use crate::rows::Actions;
@@ -41,10 +41,6 @@ fn require(is_met: bool, refusal: ScanRefusal) -> Result<(), ApplyError> {
 
 fn check_size(given: usize, allowed: usize) -> Result<(), ApplyError> {
     require(given <= allowed, ScanRefusal::TooLarge)
-}
-
-fn check_prefix(prefix: &str) -> Result<(), ApplyError> {
-    if prefix.is_empty() || names::is_repository(prefix) { Ok(()) } else { Err(InvalidCommand::Prefix.into()) }
 }
 
 impl ApplyContext<'_> {

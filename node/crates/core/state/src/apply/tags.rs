@@ -84,9 +84,7 @@ impl ApplyContext<'_> {
         tag: &Tag,
         condition: Option<&Precondition>,
     ) -> ApplyResult {
-        if self.state.repository(repository)?.is_none() {
-            return Err(Refusal::UnknownRepository.into());
-        }
+        self.state.repository(repository)?.ok_or(Refusal::UnknownRepository)?;
         let before = self.state.tag(repository, tag)?.ok_or(Refusal::UnknownManifest)?;
         Immutability::of(self.state, repository)?.check_tag_deletion(tag)?;
         self.deployments(repository)?.check_all([tag], [])?;

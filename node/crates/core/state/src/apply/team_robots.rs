@@ -3,7 +3,7 @@
 use domain::role::team_name;
 
 use super::namespaces::first_component;
-use super::{ApplyContext, ApplyError, check_limit, names};
+use super::{ApplyContext, ApplyError, check_limit, check_prefix};
 use crate::command::SetPrincipal;
 use crate::outcome::{InvalidCommand, LimitKind, TeamRefusal};
 use crate::rows::{ApprovedIssuer, Principal};
@@ -56,9 +56,7 @@ impl ApplyContext<'_> {
         if !is_issuer_url(url) {
             return Err(TeamRefusal::IssuerUrl.into());
         }
-        if !prefix.is_empty() && !names::is_repository(prefix) {
-            return Err(InvalidCommand::Prefix.into());
-        }
+        check_prefix(prefix)?;
         let key = issuer_key(url, prefix);
         if self.state.contains_key(&key)? == is_approved {
             return Ok(());

@@ -10,7 +10,7 @@ use domain::event::{Kind, Kinds, Position};
 use domain::role::team_name;
 
 use super::namespaces::check_inside;
-use super::{ApplyContext, ApplyError, check_limit, names};
+use super::{ApplyContext, ApplyError, check_limit, check_prefix, names};
 use crate::command::{DeliveryReport, EventsChange, WebhookChange};
 use crate::level::WEBHOOK_GAPS_LEVEL;
 use crate::outcome::{InvalidCommand, LimitKind, Refusal, TeamRefusal};
@@ -150,9 +150,7 @@ impl ApplyContext<'_> {
         if !names::is_repository(name) {
             return Err(InvalidCommand::WebhookName.into());
         }
-        if !prefix.is_empty() && !names::is_repository(prefix) {
-            return Err(InvalidCommand::Prefix.into());
-        }
+        check_prefix(prefix)?;
         check_limit(LimitKind::WebhookBytes, receiver.len() + sealed.len(), self.rules.webhook_bytes_max)?;
         self.check_globs(tags)
     }
