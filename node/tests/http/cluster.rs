@@ -78,7 +78,7 @@ impl TestCluster {
     async fn wait_until_ready(&self) {
         let deadline = runtime::clock::now() + TIMEOUT;
         for node in &self.nodes {
-            node.metadata.wait_for_claim().await;
+            node.metadata.writes.wait_for_claim().await;
             loop {
                 let view = node.metadata.local_view().unwrap();
                 let members = view.members().unwrap();

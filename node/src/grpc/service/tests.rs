@@ -44,7 +44,7 @@ async fn gc_run_reports_deletions_and_is_audited() {
         digest: Digest::Sha256([1; 32]),
         size: 7,
         root: Blake3Root([2; 32]),
-        claim: services.metadata.wait_for_claim().await,
+        claim: services.metadata.writes.wait_for_claim().await,
         replica: ReplicaId(Default::default()),
         is_repair: false,
     })

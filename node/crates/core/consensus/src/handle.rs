@@ -349,11 +349,6 @@ impl Handle {
         self.writes.claim()
     }
 
-    #[boxed]
-    pub async fn wait_for_claim(&self) -> StoreClaim {
-        self.writes.wait_for_claim().await
-    }
-
     pub fn channel(&self, node: NodeId, class: ChannelClass) -> Option<Channel> {
         self.peers.channel(node, class)
     }

@@ -41,10 +41,6 @@ pub enum Error {
 }
 
 impl Error {
-    pub fn is_retryable(&self) -> bool {
-        !matches!(self, Error::Refused(_) | Error::Content { .. })
-    }
-
     fn unavailable(detail: impl ToString) -> Self {
         Error::Unavailable { detail: detail.to_string() }
     }

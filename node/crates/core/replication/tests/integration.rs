@@ -136,7 +136,7 @@ impl Node {
         };
         let session = upload().await;
         let (placed, pin) = self.blobs.complete(session, digest).await.unwrap();
-        let claim = self.metadata.wait_for_claim().await;
+        let claim = self.metadata.writes.wait_for_claim().await;
         let (size, root, replica) = (placed.size, placed.root, placed.copy);
         let command = Command::RecordBlob {
             repository: repository.clone(),
@@ -269,7 +269,7 @@ async fn sweep_reinstates_last_replica() {
     let store = a.blobs.store();
     let copy = a.metadata.local_view().unwrap().replica_in(&digest, store).unwrap().unwrap();
     let copies = vec![ReplicaRef { digest, replica: copy }];
-    let lost = Command::ReplicasLost { claim: a.metadata.wait_for_claim().await, replicas: copies };
+    let lost = Command::ReplicasLost { claim: a.metadata.writes.wait_for_claim().await, replicas: copies };
     a.metadata.propose(origin(), lost).await.unwrap();
     a.until("the replica is reinstated", |view| view.replica_in(&digest, store).unwrap() == Some(copy)).await;
     assert!(a.read(digest).await == bytes);
@@ -286,7 +286,7 @@ async fn reconciliation_reinstates_last_replica() {
     let store = a.blobs.store();
     let copy = a.metadata.local_view().unwrap().replica_in(&digest, store).unwrap().unwrap();
     let lost = Command::ReplicasLost {
-        claim: a.metadata.wait_for_claim().await,
+        claim: a.metadata.writes.wait_for_claim().await,
         replicas: vec![ReplicaRef { digest, replica: copy }],
     };
     a.metadata.propose(origin(), lost).await.unwrap();

@@ -59,9 +59,9 @@ pub use zones::{ReplicasOutside, Zone, Zones, job_regions};
 
 pub use crate::apply::gates::query::{GateExemption, GatePurpose, GateQuery, GateResult, MissingFacts, Verdict};
 pub use crate::apply::namespace_removal::belongings::Belonging;
-use crate::command::{Proposal, PutManifest};
+use crate::command::Proposal;
 use crate::condition::{Resource, Version};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::Outcome;
 use crate::rows::{self, BacklogEntry, TagMove};
 use crate::table::cluster::HashRow;
 use crate::table::content::{ChildKind, HeldRow, ReferrerRow, TagMoveRow};
@@ -330,11 +330,6 @@ impl View {
     /// Lists up to `limit` tags that point to a manifest.
     pub fn tags_of(&self, repository: &RepositoryName, digest: &Digest, limit: usize) -> Result<Vec<Tag>, Error> {
         Ok(self.rows.keys(&space::tagged_prefix(repository, digest), None, limit)?)
-    }
-    /// Returns the refusal that `apply` would give on this state, if any. This lets a push wait for durability without
-    /// sending its body through the log.
-    pub fn dry_run_put(&self, put: &PutManifest, origin_member: MemberId) -> Result<Option<Refusal>, Error> {
-        self.dry_run_ingest(put, origin_member, None, &[])
     }
     /// Iterates over a subject's referrers after `last`, in digest order. Reads lazily, because annotations can be
     /// megabytes.

@@ -43,7 +43,7 @@ pub(crate) async fn start_single_node(dir: &std::path::Path, configure: impl FnO
     let tasks = Tasks::new();
     let format: FormatStore = Box::new(|_, _| Ok(StoreId([1; 16]).into()));
     let handle = Handle::init(config, node, Durability::Local, format, tasks.clone()).await.expect("init succeeds");
-    handle.wait_for_claim().await;
+    handle.writes.wait_for_claim().await;
     (handle, tasks)
 }
 

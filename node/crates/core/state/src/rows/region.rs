@@ -1,6 +1,6 @@
 //! A region, which is derived from the rows of its members.
 
-use domain::{Coordinates, MemberName, RegionId, RegionName};
+use domain::{Coordinates, RegionId, RegionName};
 
 use super::{Member, MemberState};
 
@@ -27,10 +27,6 @@ impl Region {
             }
         }
         regions
-    }
-
-    pub fn member(&self, name: &MemberName) -> Option<&Member> {
-        self.members.iter().find(|member| member.name == *name)
     }
 
     /// The members that have not been removed. If there are none, all members, which then describe the region.

@@ -145,7 +145,8 @@ impl View {
         Ok(apply::push_refusal(&self.rows, repository)?)
     }
 
-    /// Like [`View::dry_run_put`], for any writer. Stand-ins count for the members that are `down`.
+    /// Returns the refusal that `apply` would give on this state, if any. This lets a push wait for durability without
+    /// sending its body through the log. Stand-ins count for the members that are `down`.
     pub fn dry_run_ingest(
         &self,
         put: &PutManifest,

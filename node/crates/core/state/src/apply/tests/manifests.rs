@@ -321,7 +321,7 @@ fn dry_run_matches_apply() {
     let mut fixture = Fixture::three_regions();
     fixture.record("r", 1, 1);
     let put = put("r", 100, &[1], &["t"]);
-    let dry_run = |fixture: &Fixture, put| fixture.view().dry_run_put(put, fixture.member).unwrap();
+    let dry_run = |fixture: &Fixture, put| fixture.view().dry_run_ingest(put, fixture.member, None, &[]).unwrap();
     let not_durable = Refusal::NotYetDurable { digests: vec![digest(1)], have: 1, need: 2 };
     assert_eq!(dry_run(&fixture, &put), Some(not_durable.clone()));
     assert_eq!(fixture.put_refused(put.clone()), not_durable);

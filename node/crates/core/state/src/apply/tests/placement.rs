@@ -153,7 +153,7 @@ fn only_placement_regions_count_for_durability() {
     let mut fixture = Fixture::three_regions();
     fixture.set_placement("eu", regions(&[1, 2]));
     fixture.record("eu", 7, 3);
-    let refusal = fixture.view().dry_run_put(&put("eu", 100, &[7], &["t"]), MemberId(3)).unwrap();
+    let refusal = fixture.view().dry_run_ingest(&put("eu", 100, &[7], &["t"]), MemberId(3), None, &[]).unwrap();
     assert_eq!(refusal, Some(Refusal::NotYetDurable { digests: vec![digest(7)], have: 0, need: 2 }));
     fixture.replicate(1, &[7]);
     fixture.replicate(2, &[7]);
