@@ -57,14 +57,12 @@ pub use trash::{TrashScanStep, TrashedImage};
 pub use uses::{Extent, Part};
 pub use zones::{ReplicasOutside, Zone, Zones, job_regions};
 
-use crate::apply;
 pub use crate::apply::gates::query::{GateExemption, GatePurpose, GateQuery, GateResult, MissingFacts, Verdict};
 pub use crate::apply::namespace_removal::belongings::Belonging;
-use crate::command::{Proposal, PutManifest};
+use crate::command::Proposal;
 use crate::condition::{Resource, Version};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::Outcome;
 use crate::rows::{self, BacklogEntry, TagMove};
-use crate::table;
 use crate::table::cluster::HashRow;
 use crate::table::content::{ChildKind, HeldRow, ReferrerRow, TagMoveRow};
 use crate::table::hash::StateHasher;
@@ -72,6 +70,7 @@ use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, KeyBuilder, KeyPart, Space};
 pub use crate::table::trash::TrashJob;
+use crate::{apply, table};
 
 /// The consistency guarantee of a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -331,11 +330,6 @@ impl View {
     /// Lists up to `limit` tags that point to a manifest.
     pub fn tags_of(&self, repository: &RepositoryName, digest: &Digest, limit: usize) -> Result<Vec<Tag>, Error> {
         Ok(self.rows.keys(&space::tagged_prefix(repository, digest), None, limit)?)
-    }
-    /// Returns the refusal that `apply` would give on this state, if any. This lets a push wait for durability without
-    /// sending its body through the log.
-    pub fn dry_run_put(&self, put: &PutManifest, origin_member: MemberId) -> Result<Option<Refusal>, Error> {
-        self.dry_run_ingest(put, origin_member, None, &[])
     }
     /// Iterates over a subject's referrers after `last`, in digest order. Reads lazily, because annotations can be
     /// megabytes.
