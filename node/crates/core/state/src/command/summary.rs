@@ -188,6 +188,10 @@ fn dns(change: &DnsChange) -> (&'static str, Fields) {
     }
 }
 
+fn tick(elapsed_ms: u64, hash_index: domain::Revision, hash: &[u8]) -> (&'static str, Fields) {
+    ("tick", fields![elapsed_ms: elapsed_ms, hash_index: hash_index, hash: encode_hex(hash)])
+}
+
 fn events(change: &EventsChange) -> (&'static str, Fields) {
     match change {
         EventsChange::SetRetention { events_max, age_ms_max, kinds } => {
@@ -284,9 +288,7 @@ impl Command {
             Command::Genesis { node: first, cluster, durability, .. } => {
                 ("genesis", [node(first), fields![cluster: cluster, durability: durability]].concat())
             }
-            Command::Tick { elapsed_ms, hash_index, hash } => {
-                ("tick", fields![elapsed_ms: elapsed_ms, hash_index: hash_index, hash: encode_hex(hash)])
-            }
+            Command::Tick { elapsed_ms, hash_index, hash } => tick(*elapsed_ms, *hash_index, hash),
             Command::AdmitNode { node: new, replace, witness, .. } => ("mint_node", admission(new, *replace, *witness)),
             Command::OpenStore { store, node, member, .. } => {
                 ("open_store", fields![store: store, node: node, region_id: member])
@@ -346,7 +348,7 @@ impl Command {
             Command::Remote(change) => remote(change),
             Command::Team(change) => team(change),
             Command::Gate(change) => described("gate", change.describe()),
-            Command::ReportDeployments(report) => ("report_deployments", vec![("reporter", report.reporter.clone())]),
+            Command::ReportDeployments(report) => ("report_deployments", fields![reporter: report.reporter]),
             Command::Scan(change) => described("scan", change.describe()),
             Command::Events(change) => events(change),
             Command::RaiseFormat { level } => ("raise_format", fields![level: level]),

@@ -26,6 +26,9 @@ pub struct ScheduledRefusal {
     pub remaining_ms: u64,
 }
 
+/// The digest, and the import that has copied the block. This cluster's own blocks have no import.
+type BlockId = (Digest, String);
+
 impl View {
     /// Sorted by name.
     pub fn signers(&self) -> Result<Vec<Signer>, Error> {
@@ -62,8 +65,7 @@ impl View {
         Ok(active.map(|((repository, digest), row)| (repository, digest, row)).collect())
     }
 
-    /// All blocks by their digest, and by the import that has copied them. This cluster's own have none.
-    pub fn blocks(&self) -> Result<Vec<((Digest, String), Block)>, Error> {
+    pub fn blocks(&self) -> Result<Vec<(BlockId, Block)>, Error> {
         Ok(self.rows.all(Space::Blocks)?)
     }
 
@@ -92,7 +94,7 @@ impl View {
         let mut blocks = self.blocks()?;
         blocks.retain(|((_, import), _)| only.is_none_or(|only| only == import));
         blocks.dedup_by_key(|((digest, _), _)| *digest);
-        let describe = |((digest, _), Block { reason, parts, .. }): ((Digest, String), Block)| SiteBlock {
+        let describe = |((digest, _), Block { reason, parts, .. }): (BlockId, Block)| SiteBlock {
             digest: digest.to_string(),
             reason,
             parts: parts.iter().map(Digest::to_string).collect(),

@@ -282,8 +282,7 @@ fn auth_change() -> impl Strategy<Value = AuthChange> {
         any::<(String, String, bool, bool, Vec<String>)>().prop_map(|(prefix, grantee, push, delete, tags)| {
             let actions =
                 Actions { pull: true, push, delete, admin: push && delete, scan: !push, bypass: !delete, report: push };
-            let grant = Grant { actions, tags };
-            AuthChange::Grant { prefix, grantee, grant: Some(grant) }
+            AuthChange::Grant { prefix, grantee, grant: Some(Grant { actions, tags }) }
         }),
     ]
 }
