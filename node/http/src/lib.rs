@@ -14,6 +14,7 @@
 //! blobs, manifests, uploads                         pushes and pulls
 //! base, listings, referrers                         the version check; lists
 //! account, token, feed                              logins; the event feed
+//! site_uses                                         the uses that edge sites report
 //! admission, refusals, site_feed                    waits for a permit; records refused pushes; polls of edge sites
 //! limits, names                                     the limits of a listener; names of mirrored repositories
 //! ollama, repeat                                    responses for Ollama; redirects that extend a wait

@@ -143,7 +143,7 @@ impl Management {
         Ok(api::Request { parts, body, address, client, origin, viewer })
     }
 
-    /// Buffers a large body only for a worker or reporter. The API refuses other callers, and checks the credentials again.
+    /// Buffers a large body only for a caller who may send it. The API refuses others, and checks the login again.
     async fn receive_submission(
         &self,
         parts: Parts,

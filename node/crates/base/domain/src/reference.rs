@@ -1,5 +1,7 @@
 //! Manifest references in request URLs.
 
+use serde::Deserialize;
+
 use crate::{Digest, Tag, digest, tag};
 
 /// A tag or a digest.
@@ -47,4 +49,29 @@ pub fn image_name(repository: &str, reference: &str) -> String {
         digest if digest.contains(':') => format!("{repository}@{digest}"),
         tag => format!("{repository}:{tag}"),
     }
+}
+
+/// True for an index that lists the referrers of an image, for clients that do not use the referrers API. Its entries
+/// may have been deleted since. `tags` are those of the index; a newer list leaves it without any.
+pub fn is_referrers_list(body: &[u8], digest: &Digest, tags: &[Tag]) -> bool {
+    #[derive(Deserialize)]
+    struct Platform {
+        os: Option<String>,
+    }
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Entry {
+        platform: Option<Platform>,
+        artifact_type: Option<String>,
+    }
+    #[derive(Deserialize)]
+    struct Index {
+        manifests: Vec<Entry>,
+    }
+    let is_listed = |entry: &Entry| {
+        let os = entry.platform.as_ref().and_then(|platform| platform.os.as_deref());
+        os.is_none_or(|os| os == "unknown") && (entry.artifact_type.is_some() || !tags.is_empty())
+    };
+    tags.iter().all(|tag| is_referrers_tag(tag) && *tag != referrers_tag(digest))
+        && serde_json::from_slice::<Index>(body).is_ok_and(|index| index.manifests.iter().all(is_listed))
 }

@@ -14,7 +14,8 @@
 //! gate                            the trait through which pushes and pulls consult gates
 //! repair                          the images that only a new push can repair
 //! deletion                        deletions that wait for durability
-//! pulls, pull_counts, logins      batched reports of pull times for retention, pull statistics and logins
+//! pulls                           batched reports of the images that are used
+//! pull_counts, logins             batched reports of pull statistics and logins
 //! permissions                     self-service permission changes
 //! read                            metadata reads and their consistency rules
 //! lookup_cache                    caches lookups until the next commit

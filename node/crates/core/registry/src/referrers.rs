@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use boxed::boxed;
 use domain::limits::{PAGE_BYTES_MAX, PAGE_ROWS_MAX};
-use domain::manifest::attachment::is_referrers_list;
+use domain::reference::is_referrers_list;
 use domain::reference::referrers_tag;
 use domain::{Digest, RepositoryName, manifest};
 use state::rows::Referrer;

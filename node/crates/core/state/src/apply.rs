@@ -9,6 +9,7 @@ mod accounts;
 mod activity;
 mod actor;
 mod admission;
+pub(crate) mod attached_tags;
 mod audit;
 mod auth;
 mod backfill;

@@ -312,7 +312,7 @@ impl View {
     }
     /// The image to which a tag such as `sha256-….sig` attaches its `target`. `None` for the tag of an image.
     pub fn attached_image(&self, name: &RepositoryName, tag: &Tag, target: &Digest) -> Result<Option<Digest>, Error> {
-        Ok(crate::apply::retention::attached_image(&self.rows, name, tag, target)?)
+        Ok(crate::apply::attached_tags::attached_image(&self.rows, name, tag, target)?)
     }
     /// True for an index that lists referrers, some of which may have been deleted.
     pub fn is_referrers_list(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {

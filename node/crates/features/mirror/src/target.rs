@@ -4,7 +4,7 @@ mod deletion;
 
 use std::collections::HashMap;
 
-use domain::manifest::attachment::is_referrers_list;
+use domain::reference::is_referrers_list;
 use domain::reference::referrers_tag;
 use domain::{Algorithm, Digest, Reference, RepositoryName, Tag};
 use futures_util::FutureExt as _;

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! json, yaml   documents, one Kubernetes object at a time
-//! names        lists of names, as people paste them
 //! object       the images of one object
+//! names        lists of names, as people paste them
 //! ```
 
 mod json;

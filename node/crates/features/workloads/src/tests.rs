@@ -1,3 +1,5 @@
+//! Tests the forms of input, and their errors.
+
 use serde_json::json;
 
 use super::*;

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor, SessionKey};
+use blobs::handle::{ReadError, ReplicaDescriptor, SessionKey};
 use boxed::boxed;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use consensus::CallerIdentity;
-use domain::{ByteRange, Digest, ReplicaId, limits};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use domain::{Digest, ReplicaId, limits};
 use proto::blobs as wire;
 use proto::blobs::blobs_server::{Blobs, BlobsServer};
 use runtime::{TaskKind, clock};
@@ -16,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::server_queue::{Opened, ReadQueue, check_range, send, send_opened};
+use super::server_queue::{OpenReplica, ReadQueue, check_range, collect, into_opened, open, send, send_opened};
 use super::server_relay::{self, send_upload};
 use super::sketches::{self, Cells};
 use super::{BUCKET_WAIT_MAX, REOPEN_PAUSE, ServeState, presign, server_sibling, unavailable};
@@ -159,39 +158,6 @@ impl Server {
             }
         }
     }
-}
-
-/// The chunk hashes, if requested, and the data, if the range is not empty.
-type OpenReplica = (Bytes, Option<ByteStream<ReadError>>);
-
-pub(super) async fn open(
-    shared: &ServeState,
-    stored: ReplicaDescriptor,
-    request: &ReadRequest,
-) -> Result<OpenReplica, ReadError> {
-    let ReadRequest { start, end, with_hashes, slice, .. } = *request;
-    let hashes = if with_hashes { shared.context.blobs.chunk_hashes(stored).await? } else { Bytes::new() };
-    let bytes =
-        if start == end { None } else { Some(shared.context.blobs.read(stored, ByteRange { start, end }).await?) };
-    let Some(slice) = slice else { return Ok((hashes, bytes)) };
-    let chunk = collect(bytes).await?;
-    let proof = runtime::spawn_blocking(move || blobs::prove_slice(&chunk, slice)).await;
-    let proof = proof.map_err(|error| ReadError::Storage { detail: error.to_string() })?;
-    Ok((hashes, Some(Box::pin(stream::iter([Ok(proof)])))))
-}
-
-async fn collect(bytes: Option<ByteStream<ReadError>>) -> Result<Bytes, ReadError> {
-    let Some(mut bytes) = bytes else { return Ok(Bytes::new()) };
-    let mut buffer = BytesMut::new();
-    while let Some(piece) = bytes.next().await {
-        buffer.extend_from_slice(&piece?);
-    }
-    Ok(buffer.freeze())
-}
-
-pub(super) fn into_opened(shared: Arc<ServeState>, stored: ReplicaDescriptor, (hashes, bytes): OpenReplica) -> Opened {
-    let body = stream::iter(bytes).flatten().map_err(move |failure| shared.fail(stored, failure)).boxed();
-    Opened { size: stored.size, hashes, body }
 }
 
 #[boxed]

@@ -1,15 +1,17 @@
 //! Sends responses to a peer with a bounded message size and a timeout.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use blobs::handle::ByteStream;
-use bytes::Bytes;
-use domain::{ReplicaId, limits};
-use futures_util::StreamExt as _;
+use blobs::handle::{ByteStream, ReadError, ReplicaDescriptor};
+use bytes::{Bytes, BytesMut};
+use domain::{ByteRange, ReplicaId, limits};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use proto::blobs as wire;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use super::ServeState;
 use crate::peers::wire::{Header, Part, ReadRequest};
 
 /// How long a peer may leave a stream unread.
@@ -61,4 +63,37 @@ pub(super) async fn send_all(queue: &ReadQueue, mut bytes: Bytes, part: fn(Bytes
 
 pub(super) fn check_range(request: &ReadRequest, size: u64) -> Result<(), Status> {
     if request.end > size { Err(Status::out_of_range(format!("blob has {size} bytes"))) } else { Ok(()) }
+}
+
+/// The chunk hashes, if requested, and the data, if the range is not empty.
+pub(super) type OpenReplica = (Bytes, Option<ByteStream<ReadError>>);
+
+pub(super) async fn open(
+    shared: &ServeState,
+    stored: ReplicaDescriptor,
+    request: &ReadRequest,
+) -> Result<OpenReplica, ReadError> {
+    let ReadRequest { start, end, with_hashes, slice, .. } = *request;
+    let hashes = if with_hashes { shared.context.blobs.chunk_hashes(stored).await? } else { Bytes::new() };
+    let bytes =
+        if start == end { None } else { Some(shared.context.blobs.read(stored, ByteRange { start, end }).await?) };
+    let Some(slice) = slice else { return Ok((hashes, bytes)) };
+    let chunk = collect(bytes).await?;
+    let proof = runtime::spawn_blocking(move || blobs::prove_slice(&chunk, slice)).await;
+    let proof = proof.map_err(|error| ReadError::Storage { detail: error.to_string() })?;
+    Ok((hashes, Some(Box::pin(stream::iter([Ok(proof)])))))
+}
+
+pub(super) async fn collect(bytes: Option<ByteStream<ReadError>>) -> Result<Bytes, ReadError> {
+    let Some(mut bytes) = bytes else { return Ok(Bytes::new()) };
+    let mut buffer = BytesMut::new();
+    while let Some(piece) = bytes.next().await {
+        buffer.extend_from_slice(&piece?);
+    }
+    Ok(buffer.freeze())
+}
+
+pub(super) fn into_opened(shared: Arc<ServeState>, stored: ReplicaDescriptor, (hashes, bytes): OpenReplica) -> Opened {
+    let body = stream::iter(bytes).flatten().map_err(move |failure| shared.fail(stored, failure)).boxed();
+    Opened { size: stored.size, hashes, body }
 }

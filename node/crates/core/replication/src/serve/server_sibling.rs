@@ -17,8 +17,8 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::follower::{Follower, POLL_INTERVAL, decline};
-use super::server_queue::{Opened, ReadQueue, check_range, send, send_all, send_header};
-use super::{ServeState, reader, server, unavailable};
+use super::server_queue::{Opened, ReadQueue, check_range, into_opened, open, send, send_all, send_header};
+use super::{ServeState, reader, unavailable};
 use crate::fetch::inflight::InflightFetch;
 use crate::fetch::{siblings, transfer};
 use crate::model::config::UNCOMMITTED_MAX;
@@ -107,12 +107,8 @@ impl Response {
 
     async fn open_replica(&self, replica: ReplicaDescriptor) -> Result<Opened, Status> {
         check_range(&self.request, replica.size)?;
-        let parts = server::open(&self.shared, replica, &self.request).await;
-        Ok(server::into_opened(
-            self.shared.clone(),
-            replica,
-            parts.map_err(|failure| self.shared.fail(replica, failure))?,
-        ))
+        let parts = open(&self.shared, replica, &self.request).await;
+        Ok(into_opened(self.shared.clone(), replica, parts.map_err(|failure| self.shared.fail(replica, failure))?))
     }
 
     /// Returns `None` if the caller should look again.

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::site::is_site_name;
 use domain::{Digest, Reference, RepositoryName, Tag};
 
+use super::attached_tags::attached_image;
 use super::immutability::{ANCESTORS_MAX, is_signature, is_signature_tag};
-use super::retention::attached_image;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
 use crate::command::{DeploymentReport, ImageName};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use domain::{Digest, RepositoryName, Tag};
 
-use super::retention::attached_image;
+use super::attached_tags::attached_image;
 use super::{ApplyError, into_refusal};
 use crate::level::SAFETY_LEVEL;
 use crate::outcome::Refusal;

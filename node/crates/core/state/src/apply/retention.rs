@@ -9,10 +9,9 @@
 use std::collections::BTreeSet;
 
 use domain::injected::{Bug, is_active};
-use domain::manifest::attachment::is_referrers_list;
-use domain::reference::is_referrers_tag;
 use domain::{Digest, RepositoryName, Revision, Tag};
 
+use super::attached_tags::attached_image;
 use super::deployments::Deployments;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
 use crate::command::{Command, ExpireRequest};
@@ -198,30 +197,6 @@ pub(super) fn pulls_tracked_since(before: &RetentionRow, after: &Retention, now_
     // A shorter window needs more precise tracking, so earlier data is only usable if the window does not shrink.
     let is_tracked = before.retention.pulled_ms.is_some_and(|before_ms| before_ms <= pulled_ms);
     Some(before.pulls_tracked_since_ms.filter(|_| is_tracked).unwrap_or(now_ms))
-}
-
-/// Returns the image that a tag such as `sha256-….sig` belongs to. Clients without referrers support attach signatures
-/// and other artifacts through such companion tags.
-pub(crate) fn companion_subject(tag: &Tag) -> Option<Digest> {
-    let (algorithm, rest) = tag.as_str().split_once('-')?;
-    let hex = rest.split('.').next().unwrap_or_default();
-    Digest::parse(&format!("{algorithm}:{hex}")).ok()
-}
-
-/// Like [`companion_subject`], but the tag's `target` decides. Some tools name an image itself after its digest.
-pub(crate) fn attached_image(
-    state: &impl ReadState,
-    repository: &RepositoryName,
-    tag: &Tag,
-    target: &Digest,
-) -> Result<Option<Digest>, Error> {
-    let image = companion_subject(tag);
-    if image.is_none() || !state.is_level_active(IN_USE_LEVEL)? {
-        return Ok(image);
-    }
-    let body = if is_referrers_tag(tag) { state.body(repository, target)? } else { None };
-    let is_image = body.is_some_and(|row| !is_referrers_list(&row.body, target, std::slice::from_ref(tag)));
-    Ok(image.filter(|image| image != target && !is_image))
 }
 
 /// The shortest period for which a rule keeps what is used. `None` if no rule needs the times of uses.

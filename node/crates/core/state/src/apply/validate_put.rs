@@ -11,8 +11,8 @@ use domain::manifest::{UNKNOWN_SIZE, annotated_layers};
 use domain::media_type::is_schema1;
 use domain::{Digest, MemberId, Tag};
 
+use super::attached_tags::companion_subject;
 use super::immutability::Immutability;
-use super::retention::companion_subject;
 use super::{ApplyError, check_limit, quota};
 use crate::command::{Ingest, PutManifest};
 use crate::level::{Rules, SAFEGUARDS_LEVEL, SAFETY_LEVEL};

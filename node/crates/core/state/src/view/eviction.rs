@@ -8,9 +8,10 @@ use domain::{Digest, RegionId, RepositoryName, Tag};
 
 use self::plan::{Content, Node, Recency};
 use super::{Error, View};
+use crate::apply::attached_tags::companion_subject;
 use crate::apply::deployments::Deployments;
 use crate::apply::remote::eviction::{is_pinned, pinning_rules, subjects};
-use crate::apply::retention::{companion_subject, expired_before, use_window_ms};
+use crate::apply::retention::{expired_before, use_window_ms};
 use crate::command::{Eviction, EvictionRule, Ingest};
 use crate::level::PULL_REPORTS_PER_WINDOW;
 use crate::rows::{DeletionRules, EvictionLimits, Link, Manifest, RegionPulls};

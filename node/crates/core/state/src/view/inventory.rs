@@ -7,7 +7,7 @@ use domain::{Algorithm, Digest, RepositoryName, Revision, StoreId, Tag};
 use kv::database::prefix_end;
 
 use super::{Error, View};
-use crate::apply::retention::companion_subject;
+use crate::apply::attached_tags::companion_subject;
 use crate::glob;
 use crate::rows::{Blob, Child, Link, Manifest, Policy, Repository, TagRow};
 use crate::table::TABLE;

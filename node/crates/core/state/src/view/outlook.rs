@@ -4,9 +4,10 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::retention::RetentionScan;
 use super::{Error, View};
+use crate::apply::attached_tags::attached_image;
 use crate::apply::deployments::Deployments;
 use crate::apply::immutability::Immutability;
-use crate::apply::retention::{RetentionEvaluator, attached_image, last_push};
+use crate::apply::retention::{RetentionEvaluator, last_push};
 use crate::level::PULL_REPORTS_PER_WINDOW;
 use crate::rows::{DeletionRules, RetentionRow, TagRow};
 use crate::table::read::ReadState;

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::{Error, View};
-use crate::apply::retention::{RetentionEvaluator, attached_image, is_referenced, last_push};
+use crate::apply::attached_tags::attached_image;
+use crate::apply::retention::{RetentionEvaluator, is_referenced, last_push};
 use crate::command::ExpireRequest;
 use crate::rows::{Manifest, QuotaRow, Removal, Retention, RetentionRow, TagRow};
 use crate::table::read::{ReadState, decode, parse_key};

@@ -6,7 +6,7 @@ use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use kv::database::Snapshot;
 
 use super::{Error, View};
-use crate::apply::retention::companion_subject;
+use crate::apply::attached_tags::companion_subject;
 use crate::apply::trash::graph::Graph;
 use crate::apply::trash::restore::RestorePlan;
 use crate::apply::trash::{expired_items, jobs};

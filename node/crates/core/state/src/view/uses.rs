@@ -1,8 +1,8 @@
 //! Decides which images a client has used, from the manifests and blobs that it has read.
 //!
-//! Reading any part of an image uses it. But a pull of one image also reads the layers and platforms that it shares with
-//! others, which must not keep those. So a part that is read whole counts only for one of its images. A client that
-//! reads ranges of a layer may be running any of them.
+//! Reading any part of an image uses it. But a pull of one image also reads the layers and platforms that it shares
+//! with others, which must not keep those. So a part that is read whole counts only for one of its images. A client
+//! that reads ranges of a layer may be running any of them.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};

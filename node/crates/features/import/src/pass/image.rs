@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 use std::sync::OnceLock;
 
-use domain::manifest::attachment::is_referrers_list;
 use domain::manifest::walk::{LimitExceeded, Limits, Visit, Walk};
 use domain::media_type::is_schema1;
+use domain::reference::is_referrers_list;
 use domain::text::escape;
 use domain::{Digest, Reference, Tag};
 use futures_util::{StreamExt as _, TryFutureExt as _, stream};

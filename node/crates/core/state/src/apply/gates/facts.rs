@@ -6,7 +6,7 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::images::Images;
 use super::verdict::Examiner;
-use crate::apply::retention::companion_subject;
+use crate::apply::attached_tags::companion_subject;
 use crate::apply::validate_put::is_append_only;
 use crate::apply::{ApplyContext, ApplyError, check_limit};
 use crate::command::{Command, Evidence, PutManifest, TrashChange, VerifiedSignature};

@@ -10,7 +10,7 @@ use domain::{Digest, RepositoryName, Severity};
 
 use super::images::Images;
 use super::query::{GateExemption, GatePurpose, GateResult, MissingFacts, Verdict};
-use crate::apply::retention::companion_subject;
+use crate::apply::attached_tags::companion_subject;
 use crate::command::Evidence;
 use crate::glob;
 use crate::outcome::GateCause;

@@ -5,7 +5,7 @@
 use domain::{Digest, RepositoryName, Tag};
 
 use crate::apply::ApplyContext;
-use crate::apply::retention::attached_image;
+use crate::apply::attached_tags::attached_image;
 use crate::command::Eviction;
 use crate::level::SAFETY_LEVEL;
 use crate::rows::{Deletion, DeletionRules, Manifest, RemovedItem, TagGlobs};

@@ -1,9 +1,9 @@
 //! Reads the manifests and tags of one repository, live or trashed, and the references between them.
 
-use domain::manifest::attachment::is_referrers_list;
+use domain::reference::is_referrers_list;
 use domain::{Digest, RepositoryName, Revision, Tag};
 
-use crate::apply::retention::companion_subject;
+use crate::apply::attached_tags::companion_subject;
 use crate::rows::{Manifest, TrashUsage};
 use crate::table::Error;
 use crate::table::content::BodyRow;

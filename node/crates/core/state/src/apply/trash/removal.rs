@@ -10,7 +10,8 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::graph::{Graph, Node};
 use crate::apply::ApplyContext;
-use crate::apply::retention::{attached_image, last_push};
+use crate::apply::attached_tags::attached_image;
+use crate::apply::retention::last_push;
 use crate::rows::{Deletion, RemovedItem, TagGlobs, TagRow, TrashReport};
 use crate::table::Error;
 use crate::table::read::ReadState;
