@@ -65,13 +65,13 @@ pub(crate) async fn run(command: BlockCommand) -> Result<(), Failure> {
 }
 
 fn render(request: &SetBlockRequest, response: &SetBlockResponse, colour: bool) -> String {
-    let verb = match (request.dry_run, request.remove) {
+    let action = match (request.dry_run, request.remove) {
         (false, false) => "Blocked",
         (false, true) => "Unblocked",
         (true, false) => "Would block",
         (true, true) => "Would unblock",
     };
-    let mut text = format!("{verb} {}", response.digest);
+    let mut text = format!("{action} {}", response.digest);
     if !response.parts.is_empty() {
         text += &format!(" and {} in it", units::count(response.parts.len() as u64, "manifest"));
     }

@@ -151,13 +151,13 @@ fn render_report(response: &ReportDeploymentsResponse, is_dry_run: bool) -> Stri
         format!("{title} ({}):\n{}", units::thousands(*count), lines.concat())
     };
     let [added, released] = [response.added, response.released].map(units::thousands);
-    let verb = if is_dry_run { "Would update" } else { "Updated" };
+    let action = if is_dry_run { "Would update" } else { "Updated" };
     [
         section("Protected", &response.protected, usize::MAX),
         section("Not found, or not yours to report", &response.not_found, usize::MAX),
         section("Not image names", &response.invalid, usize::MAX),
         section("Skipped, of other registries", &response.skipped, SKIPPED_SHOWN_MAX),
-        format!("{verb} the list of {}: {added} added, {released} kept for 7 more days.\n", response.reporter),
+        format!("{action} the list of {}: {added} added, {released} kept for 7 more days.\n", response.reporter),
     ]
     .concat()
 }

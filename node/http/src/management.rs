@@ -26,7 +26,7 @@ use super::{access, compression, framing, hold_permit, timed_out};
 
 const BODY_BYTES_MAX: usize = 256 * 1024;
 const BODY_TIME_MAX: Duration = Duration::from_secs(10);
-/// Scan results and reports of deployed images above that size that are buffered at once.
+/// Scan results and reports of deployed images above that size that are buffered at the same time.
 const SUBMISSIONS_MAX: usize = 16;
 const SUBMISSION_TIME_MAX: Duration = Duration::from_secs(60);
 

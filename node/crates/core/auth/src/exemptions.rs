@@ -20,7 +20,11 @@ pub struct Exemptions {
 impl Authorizer {
     /// For a client that has logged in, or is anonymous.
     pub fn exemptions(&self, client: &Client, repository: &RepositoryName) -> Result<Exemptions, ReadFault> {
-        let actions = self.registry.access()?.permissions(client.name(), repository).actions;
+        let access = self.registry.access()?;
+        if !access.has_reserved_grants() {
+            return Ok(Exemptions::default());
+        }
+        let actions = access.permissions(client.name(), repository).actions;
         Ok(Exemptions { is_scanner: actions.scan, may_bypass: actions.scan || actions.bypass })
     }
 
@@ -28,7 +32,7 @@ impl Authorizer {
     /// caller. Wrong ones leave it anonymous.
     #[boxed]
     pub async fn identify_reader(&self, caller: &Caller<'_>, repository: &RepositoryName) -> Option<Client> {
-        let access = self.registry.access().ok()?;
+        let access = self.registry.access().ok().filter(|access| access.has_reserved_grants())?;
         // Checking a password is expensive, and a wrong one is recorded.
         if let Credentials::Secret { name, .. } = &caller.credentials
             && access.permissions(Some(name.as_str()), repository).actions.reserved().is_empty()

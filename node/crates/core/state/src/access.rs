@@ -213,12 +213,19 @@ pub struct AccessControl {
     principals: HashTrieMapSync<String, Principal>,
     /// By prefix, and then by grantee.
     grants: HashTrieMapSync<String, SortedMap<Grant>>,
+    /// The number of grants with `scan` or `bypass`.
+    reserved_grants: usize,
     /// The user who made each grant.
     authors: SortedMap<String>,
     pub(crate) indexes: Indexes,
 }
 
 impl AccessControl {
+    /// False if no account can have `scan` or `bypass`. This saves each pull a lookup.
+    pub fn has_reserved_grants(&self) -> bool {
+        self.reserved_grants > 0
+    }
+
     /// Cluster time of the snapshot.
     pub fn now_ms(&self) -> u64 {
         self.now_ms.0.load(Ordering::Relaxed)

@@ -100,6 +100,8 @@ impl AccessControl {
     pub(crate) fn set_grant(&mut self, prefix: &str, grantee: &str, grant: Option<Grant>) {
         self.indexes.prefixes_by_grantee.set(grantee.to_owned(), prefix, grant.is_some());
         let mut grants = self.grants.get(prefix).cloned().unwrap_or_default();
+        let count = |grant: Option<&Grant>| usize::from(grant.is_some_and(|it| !it.actions.reserved().is_empty()));
+        self.reserved_grants = self.reserved_grants + count(grant.as_ref()) - count(grants.get(grantee));
         set_entry(&mut grants, grantee, grant);
         if grants.is_empty() {
             self.grants.remove_mut(prefix);
