@@ -3,10 +3,11 @@
 //! ```text
 //! throughput, chain, sharing, latency, remotes, checks   the sections
 //! clients, reference                                     images and real clients; plain TCP and Distribution
-//! plot                                                   throughput against packet loss, as SVG
+//! plot, chart                                            the plots of the README; a line chart as SVG
 //! ```
 
 mod chain;
+mod chart;
 mod checks;
 mod clients;
 mod latency;
@@ -66,6 +67,13 @@ pub(crate) struct Options {
     /// Draw the section `throughput` as SVG, for the links that differ from the first one only in their loss
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
+    /// Draw the section `chain` as SVG, beside copies into one Distribution registry for each region
+    #[arg(long, value_name = "FILE")]
+    plot_regions: Option<PathBuf>,
+}
+
+fn write_plot(file: &std::path::Path, svg: &str) -> Result<(), String> {
+    std::fs::write(file, svg).map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
 pub(crate) async fn measure(host: &Host, options: &Options) -> Result<(), String> {
@@ -74,18 +82,25 @@ pub(crate) async fn measure(host: &Host, options: &Options) -> Result<(), String
     if options.plot.is_some() && !sections.contains(&Section::Throughput) {
         return Err("--plot draws the section `throughput`, which is not selected; add it to the command".to_owned());
     }
+    if options.plot_regions.is_some() && !sections.contains(&Section::Chain) {
+        return Err("--plot-regions draws the section `chain`, which is not selected; add it to the command".to_owned());
+    }
     for section in sections {
         match section {
             Section::Throughput => {
                 let speeds = throughput::measure(host, paths, *seconds).await?;
                 if let Some(file) = &options.plot {
-                    let svg = plot::draw(&speeds)?;
-                    std::fs::write(file, svg).map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+                    write_plot(file, &plot::packet_loss(&speeds)?)?;
                 }
             }
             Section::Latency => latency::measure(host).await?,
             Section::Sharing => sharing::measure(host).await?,
-            Section::Chain => chain::measure(host).await?,
+            Section::Chain => {
+                let seconds = chain::measure(host).await?;
+                if let Some(file) = &options.plot_regions {
+                    write_plot(file, &plot::regions(&chain::compare_with_distribution(host, seconds).await?)?)?;
+                }
+            }
             Section::Idle => sharing::idle_traffic(host).await?,
             Section::Remotes => remotes::measure(host, paths).await?,
             Section::Docker => checks::docker(host, paths).await?,

@@ -1,4 +1,4 @@
-//! What other programs achieve between the first two hosts.
+//! What other programs achieve on the same network.
 
 use serde_json::{Value, json};
 
@@ -20,10 +20,10 @@ pub(super) async fn iperf(regions: &Regions, connections: u32, control: &str, se
     Ok(bits.ok_or_else(|| format!("iperf3 failed: {}", report["error"]))? / 1e6)
 }
 
-/// Starts Distribution on the second host, and returns its address on the simulated network.
-pub(super) async fn distribution(regions: &Regions) -> Result<(Daemon, String), String> {
-    let host = regions.member(1).command_prefix();
-    let address = format!("{}:5001", regions.member(1).peer.ip());
+/// Starts Distribution on a host, and returns its address on the simulated network.
+pub(super) async fn distribution(regions: &Regions, index: usize) -> Result<(Daemon, String), String> {
+    let host = regions.member(index).command_prefix();
+    let address = format!("{}:5001", regions.member(index).peer.ip());
     let storage = json!({ "filesystem": { "rootdirectory": "$DIR" } });
     let config = json!({ "version": "0.1", "storage": storage, "http": { "addr": address } }).to_string();
     let line = format!("{host} env OTEL_TRACES_EXPORTER=none registry serve config");

@@ -41,7 +41,7 @@ async fn cache(host: &Host) -> Result<(), String> {
     let path = Path::new(400, 20, 0.0);
     let regions = Regions::create(host, 2, path)?;
     regions.form_cluster(1).await?;
-    let (_server, upstream) = distribution(&regions).await?;
+    let (_server, upstream) = distribution(&regions, 1).await?;
     regions.cli(0, &format!("upstream add far --prefix far --url http://{upstream} {ALLOWED}")).await?;
     let [near, far] = [0, 1].map(|index| regions.member(index).command_prefix());
     let pull = async |registry: &str, tag: String| -> Result<Duration, String> {

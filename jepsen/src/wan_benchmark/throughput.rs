@@ -42,7 +42,7 @@ fn layer_bytes(mbit: f64, seconds: u64) -> u64 {
 
 /// crane pushes across the link, over one CUBIC connection. The layer grows until that takes most of `seconds`.
 async fn copy_into_distribution(regions: &Regions, seconds: u64) -> Result<f64, String> {
-    let (_server, address) = distribution(regions).await?;
+    let (_server, address) = distribution(regions, 1).await?;
     let push = format!("{} crane push --insecure . {address}/copy:v1", regions.member(0).command_prefix());
     let mut bytes = MIB;
     loop {

@@ -43,9 +43,13 @@ struct Contender<'a> {
 }
 
 impl Contender<'_> {
-    /// nginx verifies nothing that it stores, so only its reads are comparable.
+    /// nginx verifies nothing that it stores, so only its reads are comparable. zot's `commit` affects only writes.
     fn supports(&self, access: Access) -> bool {
-        access == Access::Read || !matches!(self.product, Product::Nginx(_))
+        match self.product {
+            Product::Nginx(_) => access == Access::Read,
+            Product::ZotWithCommit(_) => access == Access::Write,
+            _ => true,
+        }
     }
 }
 
@@ -57,11 +61,13 @@ pub(crate) async fn registries(options: &Options) -> Vec<(&'static str, Product)
         Product::Longshore(cluster::Options { first_binary, profile: "lan", ..default_cluster() })
     });
     let distribution = announce("Distribution", tools::DISTRIBUTION.install(options).await);
+    let zot = announce("zot", tools::find("zot").await);
     let products = [
         ("Longshore", Some(Product::Longshore(default_cluster()))),
         ("Baseline", baseline),
         ("Distribution", distribution.map(Product::Distribution)),
-        ("zot", announce("zot", tools::find("zot").await).map(Product::Zot)),
+        ("zot", zot.clone().map(Product::Zot)),
+        ("zot with `commit`", zot.map(Product::ZotWithCommit)),
         ("nginx", announce("nginx", tools::find("nginx").await).map(Product::Nginx)),
     ];
     products.into_iter().filter_map(|(name, product)| Some((name, product?))).collect()

@@ -41,6 +41,8 @@ pub(crate) enum Product {
     /// With the parameters of its storage driver.
     DistributionWithS3(PathBuf, Value),
     Zot(PathBuf),
+    /// With `"commit": true`, without which zot acknowledges a push before it is on the disk.
+    ZotWithCommit(PathBuf),
     Nginx(PathBuf),
 }
 
@@ -49,7 +51,10 @@ impl Product {
     pub(crate) fn login(&self) -> &'static str {
         match self {
             Product::Longshore(_) => "a bearer token on every request",
-            Product::Distribution(_) | Product::DistributionWithS3(..) | Product::Zot(_) => {
+            Product::Distribution(_)
+            | Product::DistributionWithS3(..)
+            | Product::Zot(_)
+            | Product::ZotWithCommit(_) => {
                 "no login, because htpasswd runs a slow hash for every request, and tokens need a separate server"
             }
             Product::Nginx(_) => "Basic authentication on every request, against an unhashed password",
@@ -91,7 +96,10 @@ impl Server {
             Product::DistributionWithS3(program, parameters) => {
                 (program, &["serve"][..], distribution_config(address, json!({ "s3": parameters }), secrets))
             }
-            Product::Zot(program) => (program, &["serve"][..], zot_config(address, &data, secrets)),
+            Product::Zot(program) | Product::ZotWithCommit(program) => {
+                let storage = json!({ "rootDirectory": data, "gc": false, "commit": matches!(product, Product::ZotWithCommit(_)) });
+                (program, &["serve"][..], zot_config(address, &storage, secrets))
+            }
             Product::Nginx(program) => (program, &["-p", ".", "-c"][..], nginx_config(address, secrets)),
         };
         secrets.map(write_secrets).transpose()?;
@@ -242,10 +250,10 @@ fn distribution_config(address: SocketAddr, mut storage: Value, secrets: Option<
 }
 
 /// The keys are those of `pkg/api/config/config.go` in zot's source.
-fn zot_config(address: SocketAddr, data: &Path, secrets: Option<&Path>) -> String {
+fn zot_config(address: SocketAddr, storage: &Value, secrets: Option<&Path>) -> String {
     let mut config = json!({
         "log": { "level": "error" },
-        "storage": { "rootDirectory": data, "gc": false },
+        "storage": storage,
         "http": { "address": address.ip(), "port": address.port().to_string() },
     });
     if let Some(secrets) = secrets {

@@ -80,12 +80,17 @@ async fn observe(cluster: &Cluster, victim: usize, checks: &mut Checks) -> Resul
     while started.elapsed() < unready_after.map_or(WAIT_TIMEOUT, |after| after + OBSERVATION) {
         for (index, client) in clients.iter().enumerate() {
             let response = client.send(HttpRequest::new(Method::GET, "/readyz")).await;
-            let is_ready = response.is_ok_and(|response| response.status == StatusCode::OK);
+            let is_ready = response.as_ref().is_ok_and(|response| response.status == StatusCode::OK);
             if index == victim && !is_ready {
                 unready_after.get_or_insert(started.elapsed());
             }
             checks.total += 1;
-            checks.wrong += u64::from(is_ready == (index == victim && unready_after.is_some()));
+            if is_ready == (index == victim && unready_after.is_some()) {
+                checks.wrong += 1;
+                let answer = response.map(|response| String::from_utf8_lossy(&response.body).trim().to_owned());
+                let victim = &cluster.regions[victim].name;
+                eprintln!("a check flapped {:.2?} after the fault of {victim}: {answer:?}", started.elapsed());
+            }
         }
         sleep(POLL_INTERVAL).await;
     }
