@@ -1,6 +1,6 @@
 //! Generates the keys and commands in `docs/reference/configuration.md`.
 
-use clap::{Command, CommandFactory as _};
+use clap::{Arg, Command, CommandFactory as _};
 
 use crate::arguments::Arguments;
 use crate::config::keys::SECTIONS;
@@ -49,11 +49,18 @@ fn key_row(key: &Key) -> String {
     format!("| `{path}`<br>`{}` | {type_name} | {default} | {reloadable} | {description} |\n", variable(path))
 }
 
-fn push_command(page: &mut String, command: &mut Command) {
-    let help = command.clone().mut_args(|argument| argument.hide_env_values(true)).render_help();
+/// Options that subcommands share are printed only for the program itself.
+fn push_command(page: &mut String, command: &mut Command, is_subcommand: bool) {
+    let adapt = |argument: Arg| {
+        let is_repeated =
+            is_subcommand && ["config", "allow_unknown_config", "help"].contains(&argument.get_id().as_str());
+        let is_hidden = argument.is_hide_set() || is_repeated;
+        argument.hide_env_values(true).hide(is_hidden)
+    };
+    let help = command.clone().mut_args(adapt).render_help();
     let name = command.get_bin_name().unwrap_or(command.get_name());
     *page += &format!("\n### `{name}`\n\n```text\n{help}```\n");
-    command.get_subcommands_mut().for_each(|subcommand| push_command(page, subcommand));
+    command.get_subcommands_mut().for_each(|subcommand| push_command(page, subcommand, true));
 }
 
 #[test]
@@ -64,9 +71,9 @@ fn configuration_page_is_up_to_date() {
         page += "| Key and variable | Type | Default | Reloadable | Description |\n| --- | --- | --- | --- | --- |\n";
         page.extend(section.keys.iter().map(key_row));
     }
-    page += "\n## Commands and exit codes\n";
+    page += "\n## Commands and exit codes\n\nSubcommands that read the configuration also accept `--config` and `--allow-unknown-config`.\n";
     let mut command = Arguments::command().term_width(120).disable_help_subcommand(true);
     command.build();
-    push_command(&mut page, &mut command);
+    push_command(&mut page, &mut command, false);
     assert_generated("configuration.md", &page);
 }

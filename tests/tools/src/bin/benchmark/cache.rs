@@ -1,4 +1,8 @@
 //! Pulls through the cache, compared with pulls from the upstream and pulls of a pushed image.
+//!
+//! crane pulls from one region, whose upstream is Distribution. The two pulls of each pair alternate in order. A cold
+//! pull is slower than a direct one on plain loopback, where the node hashes, stores and serves every byte on the cores
+//! that the client and the upstream also need.
 
 use std::path::{Path, PathBuf};
 

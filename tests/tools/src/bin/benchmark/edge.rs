@@ -1,4 +1,8 @@
 //! An edge site that follows a central registry over a slow link: its delay, its idle traffic, and the cost of cuts.
+//!
+//! Both have one node, and a proxy between them adds the delay. The time for a new tag runs from the response to the
+//! manifest's PUT until the site serves the tag, so it includes the transfer. The bytes for a layer are all that the
+//! site receives, divided by the layer's size. A site that is killed repeats the parallel ranges that were in memory.
 
 use std::time::Duration;
 

@@ -1,6 +1,8 @@
 //! What gates add to a tag PUT and to a tag GET.
 //!
 //! Requests alternate between a repository under a gate and one without, so noise affects both equally.
+//!
+//! Each image is signed with a key in the leader's region, and tagged at a follower. The CPU time is the follower's.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Imports from CNCF Distribution: the speed beside `skopeo sync`, and how time and memory grow with the source.
+//!
+//! Each figure is one run into a new cluster of one region. The source keeps its storage in memory. Images share their
+//! large layers, so the ratio reflects the cost per image. With large distinct layers, bandwidth limits both tools.
 
 use std::collections::HashMap;
 use std::fs::{self, File};

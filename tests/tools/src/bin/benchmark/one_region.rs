@@ -1,4 +1,9 @@
 //! Compares servers on one machine: throughput, ratios, and CPU time per operation.
+//!
+//! Each round has new stores. The servers alternate for each operation, and ratios are computed within a round.
+//! Absolute figures vary by a factor of two on shared cores, so run a control with the same build as `--baseline`
+//! before you compare two builds. CPU time is the user and system time of the server's processes during the timed
+//! requests. It excludes the kernel's background writeback.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,12 @@
 //! A fleet that pulls one image, and jobs that each push one, against a new server in each situation.
+//!
+//! Each layer has its own connection and its own rate. The sockets have small buffers and Ethernet's segment size, so
+//! the server notices that its clients are slow. The rates add up to more than two cores can deliver, so the duration
+//! also reflects CPU time. With TLS, the load generator saturates a core, so it can check its deadlines late.
+//!
+//! The clients share the kernel's TCP memory with the node. Above the pressure threshold of `net.ipv4.tcp_mem`, the
+//! kernel drops packets that arrive at full sockets. On slow cores, handshakes are already close to the clients' time
+//! limit, so a retransmission can fail a few pulls. Small receive buffers in the clients avoid that.
 
 mod probes;
 mod table;

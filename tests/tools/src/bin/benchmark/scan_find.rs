@@ -1,4 +1,7 @@
 //! Measures `scan find` on a large registry. The findings are invented, so it needs no scanner.
+//!
+//! No two images of a repository have the same packages. The first search builds the index, and the later rows are the
+//! p95 of repeated requests.
 
 use domain::Severity;
 use futures_util::{StreamExt as _, stream};

@@ -1,4 +1,7 @@
 //! The memory that open live views take on a node.
+//!
+//! The result is the median growth of resident memory. It is larger on a node that has served no pushes since its
+//! start.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! The time and compressed size of pages and searches, for an operator and for a namespace's admin.
+//!
+//! Requests are sent one at a time, and each follows a push. The images share few blobs. More blobs make the inventory
+//! index larger and slower to build.
 
 use http::{Method, StatusCode};
 use serde_json::json;

@@ -1,4 +1,7 @@
 //! The pull bandwidth of one member and of three, when a link limits each of them.
+//!
+//! A proxy before each member limits all its responses together. The clients pull and verify an image, first spread
+//! over the members, and then all from one. The result is the ratio of the two times.
 
 use futures_util::future::try_join_all;
 use tests::cluster::Cluster;

@@ -1,4 +1,7 @@
 //! How long writes pause when one of a region's three zones is killed or stopped.
+//!
+//! One client moves a tag back to back at a follower, while another node gets SIGKILL or SIGTERM. The result is the
+//! longest gap between two writes.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Two regions 100 ms apart, which grow from one member each to three.
+//!
+//! Proxies count every byte into a region until no member has a backlog, including Raft and TLS. The members of a
+//! region receive the manifest PUTs in turn, and one client pushes while the members join.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Watches a server during a rollout: its resources, its health checks, a second tenant, and Raft.
+//!
+//! Memory is the server's peak resident memory, which excludes the kernel's socket buffers. Each probe repeats on a new
+//! connection. The read lease is sampled at the same interval, so a shorter gap can go unnoticed. A bucket's figures
+//! include the second tenant's pulls.
 
 use std::cell::Cell;
 use std::time::Duration;

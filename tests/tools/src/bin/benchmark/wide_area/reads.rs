@@ -1,4 +1,7 @@
 //! The latency and throughput of linearizable tag GETs at a follower.
+//!
+//! For latency, GETs are sent at a fixed rate without waiting for earlier responses, and the times include the client's
+//! own work. For throughput, the connections alternate between the follower and a separate cluster of one region.
 
 use std::cell::Cell;
 use std::time::Duration;
