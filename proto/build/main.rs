@@ -38,7 +38,8 @@ const OPENAPI_MESSAGES: [&str; 13] = [
     "RollbackTagResponse",
 ];
 /// Response messages that appear in the OpenAPI document, with their names there. Their schemas allow unknown fields.
-const OPENAPI_NAMES: [(&str, &str); 6] = [
+const OPENAPI_NAMES: [(&str, &str); 7] = [
+    ("AvailabilityStatus", "Availability"),
     ("Namespace", "Namespace"),
     ("NamespaceSummary", "NamespaceSummary"),
     ("Link", "PeerLink"),
@@ -67,6 +68,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     config.btree_map(["."]);
     config.service_generator(Box::new(services::Generator { change_responses }));
     derive_serde(&mut config, &descriptors);
+    // The JSON status lists these among the cluster's other problems.
+    config.field_attribute(format!(".{ADMIN_PACKAGE}.AvailabilityStatus.problems"), "#[serde(skip)]");
     config.compile_fds(descriptors)?;
     Ok(())
 }

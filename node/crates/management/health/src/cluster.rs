@@ -1,6 +1,8 @@
 //! Cluster status types. The CLI and the management API print them as JSON, so the field names must stay stable.
 
-pub use proto::admin::{Link as PeerLink, Problem as NodeProblem, Scrub as ScrubProgress};
+pub use proto::admin::{
+    AvailabilityStatus as Availability, Link as PeerLink, Problem as NodeProblem, Scrub as ScrubProgress,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -74,30 +76,6 @@ pub struct Cluster {
     pub remotes: Vec<proto::admin::RemoteOverview>,
     /// What cannot be pulled or pushed. Older nodes do not send it.
     pub availability: Option<Availability>,
-}
-
-/// What cannot be pulled or pushed, as the answering node sees it.
-#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
-pub struct Availability {
-    /// Tags whose image cannot be pulled.
-    pub unavailable_images: u64,
-    /// The first 1000, as `REPOSITORY:TAG`.
-    pub images: Vec<String>,
-    /// Prefixes that cannot take pushes.
-    pub blocked_prefixes: u64,
-    /// The first 1000.
-    pub prefixes: Vec<String>,
-    /// Blobs of images that have no replica.
-    pub lost_blobs: u64,
-    /// Blobs of images whose replicas are all damaged or unreachable.
-    pub unreadable_blobs: u64,
-    /// The numbers of images and blobs are lower bounds.
-    pub is_truncated: bool,
-    /// A scan is running, and may find more.
-    pub is_checking: bool,
-    /// Printed with the cluster's other problems.
-    #[serde(skip)]
-    pub problems: Vec<NodeProblem>,
 }
 
 /// The cluster-wide timing. Nodes with the profile `lan` or `wan` ignore it.

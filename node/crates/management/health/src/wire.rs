@@ -2,13 +2,13 @@
 
 use itertools::Itertools as _;
 use proto::admin::{
-    AvailabilityStatus, ClusterStatusResponse, MemberStatus, NodeStatusResponse, Phase as WirePhase, RegionMember,
+    ClusterStatusResponse, MemberStatus, NodeStatusResponse, Phase as WirePhase, RegionMember,
     RegionState as WireState, RegionStatus,
 };
 
 use crate::cluster::{
-    Availability, BackupSchedule, Cluster, LeaderPlacement, Member, Node, Phase, Region, RegionState, Timeouts,
-    TimingSetting, member_name,
+    BackupSchedule, Cluster, LeaderPlacement, Member, Node, Phase, Region, RegionState, Timeouts, TimingSetting,
+    member_name,
 };
 use crate::leases::ReadLease;
 
@@ -45,7 +45,7 @@ pub fn cluster_from_wire(mut response: ClusterStatusResponse) -> Cluster {
         leader_placement,
         regions,
         remotes: response.remotes,
-        availability: response.availability.map(availability_from_wire),
+        availability: response.availability,
     }
 }
 
@@ -72,20 +72,6 @@ fn add_implicit_members(response: &mut ClusterStatusResponse) {
         for node in response.members.iter_mut().filter(|node| node.region == region.id) {
             node.member = region.id;
         }
-    }
-}
-
-fn availability_from_wire(status: AvailabilityStatus) -> Availability {
-    Availability {
-        unavailable_images: status.unavailable_images,
-        images: status.images,
-        blocked_prefixes: status.blocked_prefixes,
-        prefixes: status.prefixes,
-        lost_blobs: status.lost_blobs,
-        unreadable_blobs: status.unreadable_blobs,
-        is_truncated: status.is_truncated,
-        is_checking: status.is_checking,
-        problems: status.problems,
     }
 }
 
