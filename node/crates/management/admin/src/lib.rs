@@ -67,5 +67,5 @@ pub use crate::error::{Error, ErrorKind};
 pub use crate::peers::request_status;
 pub use crate::phase::Services;
 use crate::resources::paging::{Listing, NoInput, Page};
-use crate::runner::{Action, Change, CliCommand, Context, Detail, Mutation, Operation, Plan, Secret, Settings};
+use crate::runner::{Action, Change, CliCommand, Context, Detail, Mutation, Operation, Plan, Secret, Settings, Write};
 use crate::visibility::Visibility;

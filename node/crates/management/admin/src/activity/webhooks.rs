@@ -1,7 +1,6 @@
 //! Changes webhooks. The admins of a namespace manage their team's, which are named `NAMESPACE/NAME`.
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::Revision;
 use domain::event::{Kind, Kinds, Position};
 use domain::role::team_name;
@@ -13,6 +12,7 @@ use state::command::WebhookChange;
 use state::outcome::{InvalidCommand, Refusal};
 use state::rows::Subscription;
 
+use crate::Write;
 use crate::activity::events::{from_events, invalid_argument, parse_all};
 use crate::error::{Error, ErrorKind, Step};
 use crate::parse::resolve_region;
@@ -68,14 +68,10 @@ impl Mutation<ChangeWebhookResponse> for ChangeWebhookRequest {
         Ok(plan.pinned().rate_limited().returning(ChangeWebhookResponse::default()))
     }
 
-    async fn commit(
-        &self,
-        context: &Context,
-        origin: Origin,
-        plan: &mut Plan<ChangeWebhookResponse>,
-    ) -> Result<u64, Error> {
+    async fn commit(&self, write: &Write, plan: &mut Plan<ChangeWebhookResponse>) -> Result<u64, Error> {
         let name = &self.name;
-        let services = context.services();
+        let origin = write.origin();
+        let services = write.services();
         let hooks = &services.events;
         let without_secret = |revision| (revision, None);
         let changed = match self.change.clone().ok_or_else(|| invalid_argument("the request contains no change"))? {
@@ -86,7 +82,7 @@ impl Mutation<ChangeWebhookResponse> for ChangeWebhookRequest {
                 }
                 return Ok(0);
             }
-            Change::Add(add) => hooks.add(origin, name, new_webhook(services, complete(context, name, add)?.0)?).await,
+            Change::Add(add) => hooks.add(origin, name, new_webhook(services, complete(write, name, add)?.0)?).await,
             Change::FinishRotation(finish) => hooks.rotate(origin, name, finish).await,
             Change::Redeliver(selection) => {
                 hooks.redeliver(origin, name, parse_all(&selection.events)?).await.map(without_secret)
@@ -99,7 +95,7 @@ impl Mutation<ChangeWebhookResponse> for ChangeWebhookRequest {
             Change::Discard(_) => hooks.change(origin, name, WebhookChange::Discard).await.map(without_secret),
         };
         let (revision, secret) = changed.map_err(|error| from_events(services, error))?;
-        plan.change.result.secret = secret.filter(|_| !context.is_dry_run()).unwrap_or_default();
+        plan.change.result.secret = secret.filter(|_| !write.is_dry_run()).unwrap_or_default();
         Ok(revision.0)
     }
 }

@@ -4,7 +4,6 @@ mod names;
 mod report;
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::reference::image_name;
 use domain::role::team_name;
 use domain::{Digest, RepositoryName};
@@ -21,7 +20,7 @@ use crate::types::{
     DeployedImage, Deployment, ListDeploymentsRequest, ListDeploymentsResponse, ListReportersRequest,
     ListReportersResponse, Problem, RemoveReporterRequest, RemoveReporterResponse, Reporter, WarningCode,
 };
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, ProblemCode};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, ProblemCode, Write};
 
 const SILENCE_MS_MAX: u64 = 86_400_000;
 /// Reporters that a message names.
@@ -139,13 +138,8 @@ impl Mutation<RemoveReporterResponse> for RemoveReporterRequest {
         context.blocking(move |context| plan_removal(context, find(context, &name)?)).await
     }
 
-    async fn commit(
-        &self,
-        context: &Context,
-        origin: Origin,
-        plan: &mut Plan<RemoveReporterResponse>,
-    ) -> Result<u64, Error> {
-        let (revision, remaining) = report::propose(context, &origin, &plan.commands).await?;
+    async fn commit(&self, write: &Write, plan: &mut Plan<RemoveReporterResponse>) -> Result<u64, Error> {
+        let (revision, remaining) = report::propose(write, &plan.commands).await?;
         plan.change.result.remaining = remaining;
         Ok(revision)
     }

@@ -12,6 +12,7 @@ use state::Resource;
 use state::outcome::{GateCause, InvalidCommand, LimitKind, Refusal, RemoteRefusal};
 use state::rows::Actions;
 
+use crate::Write;
 use crate::error::{Error, ErrorKind};
 use crate::parse::{parse_repository, parse_tag};
 use crate::policies::preview;
@@ -66,22 +67,18 @@ impl Mutation<RetagImageResponse> for RetagImageRequest {
         Ok(plan.deleting(&preview::of_retag(context, request).await?).returning(RetagImageResponse::default()))
     }
 
-    async fn commit(
-        &self,
-        context: &Context,
-        origin: Origin,
-        plan: &mut Plan<RetagImageResponse>,
-    ) -> Result<u64, Error> {
+    async fn commit(&self, write: &Write, plan: &mut Plan<RetagImageResponse>) -> Result<u64, Error> {
         let request = parse(self)?;
+        let origin = write.origin();
         // Security control: promotion-uses-grants
         let uses_role = origin.uses_role && request.source == request.target;
-        let report = context.services().registry.manifests().retag(&request, &Origin { uses_role, ..origin }).await;
-        let report = report.map_err(|error| match explain(context, &request, &error) {
+        let report = write.services().registry.manifests().retag(&request, &Origin { uses_role, ..origin }).await;
+        let report = report.map_err(|error| match explain(write, &request, &error) {
             // A retry would undo the push that the request lost against.
-            error if context.should_retry(&error) => Error { kind: ErrorKind::FailedPrecondition, ..error },
-            error => context.explain_denial(&request.target, Actions::PUSH, error),
+            error if write.should_retry(&error) => Error { kind: ErrorKind::FailedPrecondition, ..error },
+            error => write.explain_denial(&request.target, Actions::PUSH, error),
         })?;
-        let response = describe(&request, &report, context.is_dry_run());
+        let response = describe(&request, &report, write.is_dry_run());
         let change = &mut plan.change;
         change.changed = response.changed;
         change.created = report.previous.is_none();

@@ -18,7 +18,7 @@ use state::{Resource, View};
 use crate::parse::{parse_repository, parse_tag};
 use crate::policies::preview;
 use crate::types::{RollbackTagRequest, RollbackTagResponse, TagChange, TagHistoryRequest, TagHistoryResponse};
-use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan};
+use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Write};
 
 /// The `expiry` and `expires_at_ms` of a tag in a response.
 pub fn describe_expiry(expiry: TagExpiry) -> (&'static str, Option<u64>) {
@@ -130,13 +130,8 @@ impl Mutation<RollbackTagResponse> for RollbackTagRequest {
         Ok(plan.deleting(&preview::of_retag(context, retag).await?).returning(response))
     }
 
-    async fn commit(
-        &self,
-        context: &Context,
-        origin: Origin,
-        plan: &mut Plan<RollbackTagResponse>,
-    ) -> Result<u64, Error> {
-        plan.change.result = to_response(&roll_back(context, self, origin).await?);
+    async fn commit(&self, write: &Write, plan: &mut Plan<RollbackTagResponse>) -> Result<u64, Error> {
+        plan.change.result = to_response(&roll_back(write, self, write.origin()).await?);
         Ok(plan.change.result.revision)
     }
 }

@@ -22,7 +22,7 @@ use self::wording::{Target, describe_job};
 use crate::error::{Remedy, Step};
 use crate::parse::{parse_repository, parse_tag};
 use crate::policies::preview;
-use crate::{Context, Error, ErrorKind, Mutation, Operation, Plan, Services, Visibility};
+use crate::{Context, Error, ErrorKind, Mutation, Operation, Plan, Services, Visibility, Write};
 pub use proto::admin::{ListTrashRequest, ListTrashResponse, ShowTrashOperationRequest, TrashItem, TrashOperation};
 
 pub use self::listing::{find, page};
@@ -89,14 +89,15 @@ impl Mutation<TrashOperation> for TrashRequest {
         Ok(plan.returning(TrashOperation::default()))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan<TrashOperation>) -> Result<u64, Error> {
+    async fn commit(&self, write: &Write, plan: &mut Plan<TrashOperation>) -> Result<u64, Error> {
         let (target, change) = self.target()?;
-        let target = Target { visibility: context.visibility().clone(), ..target };
+        let target = Target { visibility: write.visibility().clone(), ..target };
         let needed = if target.action == TrashAction::Restore { Actions::PUSH } else { Actions::DELETE };
         // Below that level nothing is deployed, and older nodes could not read the flag.
-        let is_forced = self.is_forced && context.require_level(IN_USE_LEVEL).is_ok();
-        let done = commit(context.services(), Origin { is_forced, ..origin }, &target, confine(context, change)?).await;
-        let mut done = done.map_err(|error| context.explain_denial(&target.repository, needed, error))?;
+        let is_forced = self.is_forced && write.require_level(IN_USE_LEVEL).is_ok();
+        let origin = Origin { is_forced, ..write.origin() };
+        let done = commit(write.services(), origin, &target, confine(write, change)?).await;
+        let mut done = done.map_err(|error| write.explain_denial(&target.repository, needed, error))?;
         let change = &mut plan.change;
         // Clients of these operations read the warnings in the summary.
         done.summary.extend(change.warnings.drain(..).map(|warning| format!(" Afterwards, {warning}.")));

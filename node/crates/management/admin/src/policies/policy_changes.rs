@@ -1,7 +1,6 @@
 //! Sets and removes the policies of operators and of teams.
 
 use boxed::boxed;
-use consensus::Origin;
 use policy::{PolicySettings, QuotaLimits, Setting, TeamSettings};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -11,7 +10,7 @@ use crate::policies::policy::{explain_refusal, model, team};
 use crate::policies::preview;
 use crate::syntax::{REPOSITORY, describe_prefix};
 use crate::types::{PreviewChangeRequest, SetPolicyRequest};
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings, Write};
 
 /// Points the admins of a namespace to the route that they may use.
 pub(crate) fn authorize(context: &Context, prefix: &str, operation: Operation) -> Result<(), Error> {
@@ -53,14 +52,12 @@ impl Mutation for SetPolicyRequest {
         Ok(plan.deleting(&preview).effects(preview.details))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        context.propose(origin, &plan.commands).await.map_err(|error| {
-            match (error.cause.clone(), plan.commands.first()) {
-                (Some(refusal), Some(Command::SetPolicy(change))) => {
-                    explain_refusal(context.services(), (*refusal).into(), change)
-                }
-                _ => error,
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        write.propose(&plan.commands).await.map_err(|error| match (error.cause.clone(), plan.commands.first()) {
+            (Some(refusal), Some(Command::SetPolicy(change))) => {
+                explain_refusal(write.services(), (*refusal).into(), change)
             }
+            _ => error,
         })
     }
 }

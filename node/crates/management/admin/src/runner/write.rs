@@ -41,10 +41,10 @@ pub trait Mutation<T: Send = ()>: Sync {
     /// Validates the input and describes the change. It writes nothing.
     async fn plan(&self, context: &Context) -> Result<Plan<T>, Error>;
 
-    /// Proposes the plan's commands, and returns the last revision. In a dry run, `origin` makes `consensus` check each
-    /// proposal and write nothing, so an implementation must use it for every write.
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan<T>) -> Result<u64, Error> {
-        context.propose(origin, &plan.commands).await
+    /// Proposes the plan's commands, and returns the last revision. In a dry run, `Write::origin` makes `consensus`
+    /// check each proposal and write nothing, so an implementation must use it for every write.
+    async fn commit(&self, write: &Write, plan: &mut Plan<T>) -> Result<u64, Error> {
+        write.propose(&plan.commands).await
     }
 }
 
@@ -95,14 +95,6 @@ impl Context {
     /// Counts against the limit of an account without a role. A costly plan calls this itself, before its work.
     pub(crate) fn count_change(&self) -> Result<(), Error> {
         if self.is_dry_run() { Ok(()) } else { Ok(self.backend().authorizer.count_change(self.viewer())?) }
-    }
-
-    pub(crate) async fn propose(&self, origin: Origin, commands: &[Command]) -> Result<u64, Error> {
-        let mut revision = 0;
-        for command in commands {
-            revision = self.services().execute(origin.clone(), command.clone()).await?;
-        }
-        Ok(revision)
     }
 
     /// Includes recent changes from other regions in the local state, if the leader answers soon.
@@ -171,7 +163,7 @@ impl Write {
             if plan.is_rate_limited {
                 self.count_change()?;
             }
-            let revision = input.commit(self, self.origin(), &mut plan).await.map_err(|error| self.refused(error))?;
+            let revision = input.commit(self, &mut plan).await.map_err(|error| self.refused(error))?;
             if self.intent.always_commit || (plan.change.changed && !self.is_dry_run()) {
                 plan.change.revision = (revision > 0).then_some(revision);
                 plan.change.etag = self.current_etag()?;
@@ -211,9 +203,18 @@ impl Write {
     }
 
     /// The origin of the commands, with which `apply` checks the caller and the resource's version again.
-    fn origin(&self) -> Origin {
+    pub(crate) fn origin(&self) -> Origin {
         let condition = self.observed.clone().filter(|_| self.is_conditional());
         Origin { is_dry_run: self.is_dry_run(), condition, ..self.viewer().origin(self.address.clone()) }
+    }
+
+    /// Proposes the commands in order, and returns the last revision.
+    pub(crate) async fn propose(&self, commands: &[Command]) -> Result<u64, Error> {
+        let mut revision = 0;
+        for command in commands {
+            revision = self.services().execute(self.origin(), command.clone()).await?;
+        }
+        Ok(revision)
     }
 
     /// Converts the refusal of a well-formed request, which can only conflict with the cluster's state or rules.

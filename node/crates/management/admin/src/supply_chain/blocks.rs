@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::{Digest, Reference, RepositoryName, Revision, image_name};
 use events::SiteLag;
 use futures_util::future::join_all;
@@ -19,7 +18,7 @@ use crate::paging::page_after;
 use crate::peers::fetch_status;
 use crate::policies::preview::collect_pulls;
 use crate::types::{Block, ListBlocksRequest, ListBlocksResponse, SetBlockRequest, SetBlockResponse, WarningCode};
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Write};
 
 const STORED_MAX: usize = 1_000;
 /// How long a change waits for the members and sites that are in contact.
@@ -53,15 +52,15 @@ impl Mutation<SetBlockResponse> for SetBlockRequest {
         context.refreshed()?.blocking(move |context| plan(context.view(), request)).await
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan<SetBlockResponse>) -> Result<u64, Error> {
-        let revision = context.propose(origin, &plan.commands).await?;
-        let (awaited, wait) = if context.is_dry_run() {
-            (context.view().blocks_revision()?, Duration::ZERO)
+    async fn commit(&self, write: &Write, plan: &mut Plan<SetBlockResponse>) -> Result<u64, Error> {
+        let revision = write.propose(&plan.commands).await?;
+        let (awaited, wait) = if write.is_dry_run() {
+            (write.view().blocks_revision()?, Duration::ZERO)
         } else {
             (Revision(revision), CONFIRMATION_WAIT)
         };
         let deadline = clock::now() + wait;
-        let services = context.services();
+        let services = write.services();
         (plan.change.result.pending_members, plan.change.result.pending_sites) =
             tokio::try_join!(await_members(services, awaited, deadline), await_sites(services, awaited, deadline))?;
         Ok(revision)

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use auth::Viewer;
 use boxed::boxed;
-use consensus::Origin;
 use domain::reference::image_name;
 use domain::site::is_site_name;
 use domain::{Reference, RepositoryName, Role};
@@ -19,7 +18,7 @@ use state::rows::{Actions, Deployment};
 use super::NAMED_MAX;
 use super::names::{Resolved, Resolver};
 use crate::types::{ImageNames, ReportDeploymentsRequest, ReportDeploymentsResponse, WarningCode};
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Write};
 
 /// 100,000 images, each with a tag and two names of its digest.
 const IMAGES_MAX: usize = 300_000;
@@ -63,13 +62,8 @@ impl Mutation<ReportDeploymentsResponse> for ReportDeploymentsRequest {
         context.blocking(move |context| plan(context, &request)).await
     }
 
-    async fn commit(
-        &self,
-        context: &Context,
-        origin: Origin,
-        plan: &mut Plan<ReportDeploymentsResponse>,
-    ) -> Result<u64, Error> {
-        let (revision, remaining) = propose(context, &origin, &plan.commands).await?;
+    async fn commit(&self, write: &Write, plan: &mut Plan<ReportDeploymentsResponse>) -> Result<u64, Error> {
+        let (revision, remaining) = propose(write, &plan.commands).await?;
         plan.change.result.remaining = remaining;
         Ok(revision)
     }
@@ -224,14 +218,14 @@ pub(super) fn split(change: DeploymentReport) -> Vec<Command> {
 }
 
 /// Returns the last revision, and the number of commands that are left. The last command follows all others.
-pub(super) async fn propose(context: &Context, origin: &Origin, commands: &[Command]) -> Result<(u64, u64), Error> {
+pub(super) async fn propose(write: &Write, commands: &[Command]) -> Result<(u64, u64), Error> {
     let deadline = clock::now() + DURATION_MAX;
     let (others, last) = commands.split_at(commands.len().saturating_sub(1));
-    for (number, batch) in others.chunks(CONCURRENCY).enumerate().filter(|_| !origin.is_dry_run) {
+    for (number, batch) in others.chunks(CONCURRENCY).enumerate().filter(|_| !write.is_dry_run()) {
         if clock::now() > deadline {
-            return Ok((context.applied_revision(), (commands.len() - number * CONCURRENCY) as u64));
+            return Ok((write.applied_revision(), (commands.len() - number * CONCURRENCY) as u64));
         }
-        try_join_all(batch.iter().map(|command| context.services().execute(origin.clone(), command.clone()))).await?;
+        try_join_all(batch.iter().map(|command| write.services().execute(write.origin(), command.clone()))).await?;
     }
-    Ok((context.propose(origin.clone(), last).await?, 0))
+    Ok((write.propose(last).await?, 0))
 }

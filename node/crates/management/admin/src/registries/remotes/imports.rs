@@ -1,7 +1,6 @@
 //! Starts and changes imports.
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::Role;
 use domain::units::exact_duration;
 use state::Resource;
@@ -16,7 +15,7 @@ use crate::types::{
     ChangeImportRequest, CutoverImport, ImportSettings, ImportStatus, PlanImportResponse, PreviewChangeRequest,
     RemoteConnection, StartImportRequest,
 };
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings, Write};
 
 /// The status fills these in, so they count as not set when settings are compared.
 const CONCURRENCY_DEFAULT: u32 = 32;
@@ -100,8 +99,8 @@ impl Mutation for StartImportRequest {
         Ok(put(context, (Import, &self.name), command, &self.connection, &settings, before.as_ref().map(options)))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        report(plan, context, "import", context.services().imports.start(origin, self.clone()).await)
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, write, "import", write.services().imports.start(write.origin(), self.clone()).await)
     }
 }
 
@@ -154,11 +153,11 @@ impl Mutation for ChangeImportRequest {
         Ok(with_preview(plan, context, PreviewChangeRequest { end_import, ..Default::default() }).await)
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        if origin.is_dry_run && self.change == Some(Change::Pause(false)) {
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        if write.is_dry_run() && self.change == Some(Change::Pause(false)) {
             let preview = Self { name: self.name.clone(), change: Some(Change::PreviewResume(true)) };
-            add_next_pass(plan, context.services().imports.change(origin.clone(), preview)).await;
+            add_next_pass(plan, write.services().imports.change(write.origin(), preview)).await;
         }
-        report(plan, context, "import", context.services().imports.change(origin, self.clone()).await)
+        report(plan, write, "import", write.services().imports.change(write.origin(), self.clone()).await)
     }
 }

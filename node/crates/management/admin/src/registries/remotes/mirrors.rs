@@ -1,7 +1,6 @@
 //! Adds and changes mirrors.
 
 use boxed::boxed;
-use consensus::Origin;
 use state::Resource;
 use state::rows::RemoteKind::Mirror;
 
@@ -11,7 +10,7 @@ use crate::runner::non_empty;
 use crate::syntax::describe_prefix;
 use crate::types::change_mirror_request::Change;
 use crate::types::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, MirrorStatus};
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings, Write};
 
 pub(crate) fn find(context: &Context, name: &str) -> Result<Option<MirrorStatus>, Error> {
     Ok(context.services().mirrors.statuses(context.view(), Some(name))?.pop())
@@ -45,8 +44,8 @@ impl Mutation for AddMirrorRequest {
         Ok(put(context, (Mirror, &self.name), command, &self.connection, &options(&settings), before))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        report(plan, context, "mirror", context.services().mirrors.add(origin, self.clone()).await)
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, write, "mirror", write.services().mirrors.add(write.origin(), self.clone()).await)
     }
 }
 
@@ -75,11 +74,11 @@ impl Mutation for ChangeMirrorRequest {
         Ok(plan.unchanged_if(self.change == Some(Change::Pause(before.state == "paused")), &subject))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        if origin.is_dry_run && self.change == Some(Change::Pause(false)) {
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        if write.is_dry_run() && self.change == Some(Change::Pause(false)) {
             let preview = Self { name: self.name.clone(), change: Some(Change::PreviewResume(true)) };
-            add_next_pass(plan, context.services().mirrors.change(origin.clone(), preview)).await;
+            add_next_pass(plan, write.services().mirrors.change(write.origin(), preview)).await;
         }
-        report(plan, context, "mirror", context.services().mirrors.change(origin, self.clone()).await)
+        report(plan, write, "mirror", write.services().mirrors.change(write.origin(), self.clone()).await)
     }
 }

@@ -1,7 +1,6 @@
 //! Adds and removes the upstreams of the pull-through cache, and fills the cache.
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::units::{exact_duration, exact_size};
 use health::images::image_name;
 use state::Resource;
@@ -13,7 +12,7 @@ use crate::types::{
     AddUpstreamRequest, PreviewChangeRequest, RemoveUpstreamRequest, UpstreamSettings, UpstreamStatus,
     WarmUpstreamRequest, WarmUpstreamResponse,
 };
-use crate::{Action, CliCommand, Context, Detail, Error, Mutation, Operation, Plan, Settings};
+use crate::{Action, CliCommand, Context, Detail, Error, Mutation, Operation, Plan, Settings, Write};
 
 /// A default counts as not set, because the status fills the defaults in.
 fn options(settings: &UpstreamSettings) -> Settings {
@@ -58,8 +57,8 @@ impl Mutation for AddUpstreamRequest {
         Ok(with_preview(plan, context, change).await)
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        report(plan, context, "upstream", context.services().cache.add(origin, self.clone()).await)
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, write, "upstream", write.services().cache.add(write.origin(), self.clone()).await)
     }
 }
 
@@ -92,8 +91,8 @@ impl Mutation for RemoveUpstreamRequest {
         Ok(with_preview(plan, context, change).await)
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        report(plan, context, "upstream", context.services().cache.remove(origin, self.clone()).await)
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, write, "upstream", write.services().cache.remove(write.origin(), self.clone()).await)
     }
 }
 
@@ -110,14 +109,9 @@ impl Mutation<WarmUpstreamResponse> for WarmUpstreamRequest {
         Ok(Plan::new(Action::Cache, image, command).returning(WarmUpstreamResponse::default()))
     }
 
-    async fn commit(
-        &self,
-        context: &Context,
-        origin: Origin,
-        plan: &mut Plan<WarmUpstreamResponse>,
-    ) -> Result<u64, Error> {
-        let warmed = context.services().cache.warm(origin, self.clone()).await;
-        plan.change.result = warmed.map_err(|error| explain(context.services(), "upstream", error))?;
+    async fn commit(&self, write: &Write, plan: &mut Plan<WarmUpstreamResponse>) -> Result<u64, Error> {
+        let warmed = write.services().cache.warm(write.origin(), self.clone()).await;
+        plan.change.result = warmed.map_err(|error| explain(write.services(), "upstream", error))?;
         Ok(0)
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::units::exact_duration;
 use domain::{RepositoryName, Revision, Tag};
 use health::units::{count, thousands};
@@ -22,7 +21,7 @@ use crate::parse::parse_repository;
 use crate::resources::grants::{self, PutGrant};
 use crate::syntax::{GRANTEE, GRANTEE_CHARS_MAX, REPOSITORY};
 use crate::types::{CreateNamespaceRequest, RemoveNamespaceRequest, WarningCode};
-use crate::{Action, Change, CliCommand, Context, Detail, Error, Mutation, Operation, Plan};
+use crate::{Action, Change, CliCommand, Context, Detail, Error, Mutation, Operation, Plan, Write};
 
 /// The trash period of a removal where no policy sets one.
 const DEFAULT_TRASH_MS: u64 = 7 * 86_400_000;
@@ -142,13 +141,13 @@ impl Mutation for CreateNamespaceRequest {
 
     /// The namespace is recorded last, so that a request can be repeated if it fails before the grant. A removed
     /// namespace has to come first, because it accepts no settings.
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
         let (before, after) = plan.commands.split_at(if self.keep_trash { plan.commands.len() } else { 0 });
-        let mut revision = context.propose(origin.clone(), before).await?;
-        if !context.is_dry_run() {
-            revision = set_up(context, self).await?.revision.unwrap_or(revision);
+        let mut revision = write.propose(before).await?;
+        if !write.is_dry_run() {
+            revision = set_up(write, self).await?.revision.unwrap_or(revision);
         }
-        Ok(revision.max(context.propose(origin, after).await?))
+        Ok(revision.max(write.propose(after).await?))
     }
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use boxed::boxed;
-use consensus::Origin;
 use policy::describe_prefix;
 use policy::gates::{normalize_gate, parse_deny};
 use runtime::clock;
@@ -19,7 +18,7 @@ use crate::policies::preview::take_turn;
 use crate::types::{
     Gate, GateSettings, ListGatesRequest, ListGatesResponse, SetGateRequest, SetGateResponse, WarningCode,
 };
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings, Visibility};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings, Visibility, Write};
 
 /// How long a change waits for the first pass of a pull gate. That is enough for a few thousand images.
 const READY_WAIT: Duration = Duration::from_secs(3);
@@ -136,9 +135,9 @@ impl Mutation<SetGateResponse> for SetGateRequest {
         Ok(plan.proposing(Command::Gate(GateChange::SetGate { prefix: id, gate })).returning(response))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan<SetGateResponse>) -> Result<u64, Error> {
-        let revision = context.propose(origin, &plan.commands).await?;
-        if !context.is_dry_run() && !wait_until_prepared(context.services(), &target(context, self)?).await? {
+    async fn commit(&self, write: &Write, plan: &mut Plan<SetGateResponse>) -> Result<u64, Error> {
+        let revision = write.propose(&plan.commands).await?;
+        if !write.is_dry_run() && !wait_until_prepared(write.services(), &target(write, self)?).await? {
             plan.change
                 .warn(WarningCode::Gate, ["the gate refuses pulls only after it has checked the existing images"]);
         }

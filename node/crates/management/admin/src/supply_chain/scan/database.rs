@@ -3,7 +3,7 @@
 //! The tag's digest is a *candidate* until a worker has checked it. `apply` then activates or rejects it.
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::ReadConsistency;
 use domain::units::exact_duration;
 use domain::{Digest, Reference, RepositoryName};
 use itertools::Itertools as _;
@@ -21,7 +21,7 @@ use crate::error::VERSION_HINT;
 use crate::parse::resolve_reference;
 use crate::runner::{WarningCode, non_empty};
 use crate::types::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseResponse};
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings, Write};
 
 const GRANTS_LISTED_MAX: usize = 10;
 
@@ -217,8 +217,8 @@ impl Mutation for SetScanDatabaseRequest {
         Ok(plan.proposing(Command::Scan(ScanChange::SetDatabase(Some(Box::new(source))))))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        context.propose(origin, &plan.commands).await.map_err(explain)
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        write.propose(&plan.commands).await.map_err(explain)
     }
 }
 

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::{RegionId, RepositoryName};
 use futures_util::future::join_all;
 use health::images::image_name;
@@ -23,7 +22,7 @@ use crate::peers::fetch_status;
 use crate::types::{
     Problem, RetryScansRequest, RetryScansResponse, ScanStatusResponse, ScanWait, ScanWorker, ScheduledRefusal,
 };
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, ProblemCode, Services};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, ProblemCode, Services, Write};
 
 const JOBS_EXAMINED_MAX: usize = 50_000;
 const WAITS_LISTED_MAX: usize = 100;
@@ -242,13 +241,8 @@ impl Mutation<RetryScansResponse> for RetryScansRequest {
         Ok(plan.returning(RetryScansResponse { revision: 0, queued }))
     }
 
-    async fn commit(
-        &self,
-        context: &Context,
-        origin: Origin,
-        plan: &mut Plan<RetryScansResponse>,
-    ) -> Result<u64, Error> {
-        context.propose(origin, &plan.commands).await.map_err(explain)
+    async fn commit(&self, write: &Write, plan: &mut Plan<RetryScansResponse>) -> Result<u64, Error> {
+        write.propose(&plan.commands).await.map_err(explain)
     }
 }
 
