@@ -4,14 +4,15 @@ mod remedy;
 
 pub use self::remedy::{Remedy, Step};
 use consensus::{ProposeError, ReadError, TransferError, bootstrap};
-use domain::Rejection;
 use domain::text::shorten;
+use domain::{Reference, Rejection, RepositoryName};
 use registry::manifest::PutError;
 use registry::{ReadFault, WriteFault, history};
 use state::outcome::{GroupingRefusal, InvalidCommand, Refusal, RemoteRefusal};
 use state::view::View;
 
 pub(crate) const LOGIN_HINT: &str = "log in, or send the name and secret of a user or robot with Basic authentication";
+pub(crate) const TAGS_HINT: &str = "check the repository's list of tags";
 const RETRY_HINT: &str = "retry, or use another region";
 const LOG_HINT: &str = "ask an operator to check the node's log";
 pub(crate) const STATUS_HINT: Remedy = Remedy::fixed_command("run `cluster-cli status` to see regions and nodes");
@@ -127,6 +128,14 @@ impl Error {
     /// The answer for both a missing and a hidden repository.
     pub fn unknown_repository(name: impl std::fmt::Display) -> Error {
         Error::not_found(format!("there is no repository `{name}`"), "check the name, and that you may pull from it")
+    }
+
+    pub(crate) fn unknown_image(name: &RepositoryName, reference: &Reference, remedy: impl Into<Remedy>) -> Error {
+        Error::not_found(format!("there is no image `{reference}` in repository `{name}`"), remedy)
+    }
+
+    pub(crate) fn no_change() -> Error {
+        Error::invalid("the request contains no change", VERSION_HINT)
     }
 
     pub fn invalid(message: impl ToString, remedy: impl Into<Remedy>) -> Error {

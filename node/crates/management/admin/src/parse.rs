@@ -36,6 +36,17 @@ pub(crate) fn check_prefix(text: &str) -> Result<(), Error> {
     if text.is_empty() { Ok(()) } else { parse_repository(text).map(drop) }
 }
 
+/// Like [`resolve_reference`], but fails if the repository is missing, and with `hint` if the image is.
+pub(crate) fn require_image(
+    view: &View,
+    name: &RepositoryName,
+    image: &Reference,
+    hint: &str,
+) -> Result<Digest, Error> {
+    view.repository(name)?.ok_or_else(|| Error::unknown_repository(name))?;
+    resolve_reference(view, name, image)?.ok_or_else(|| Error::unknown_image(name, image, hint))
+}
+
 /// The digest of the stored manifest that `reference` names.
 pub(crate) fn resolve_reference(
     view: &View,

@@ -7,7 +7,6 @@ use state::Resource;
 use state::access::{AccessControl, GROUP_PREFIX};
 use state::command::{AuthChange, Command, IdentityChange};
 
-use crate::error::VERSION_HINT;
 use crate::types::set_rate_limit_request::Change;
 use crate::types::{ListRateLimitsRequest, ListRateLimitsResponse, SetRateLimitRequest, WarningCode};
 use crate::{Action, CliCommand, Context, Error, ErrorKind, Mutation, Operation, Plan, Services, Settings};
@@ -55,7 +54,7 @@ fn parse(request: &SetRateLimitRequest) -> Result<(String, Option<RateLimit>), E
     let (subject, limit) = match &request.change {
         Some(Change::Set(rule)) => (&rule.subject, Some(from_message(rule))),
         Some(Change::Remove(subject)) => (subject, None),
-        None => return Err(Error::invalid("the request contains no change", VERSION_HINT)),
+        None => return Err(Error::no_change()),
     };
     Ok((parse_subject(subject).map_err(|reason| Error::invalid(reason, RULE_HINT))?, limit))
 }

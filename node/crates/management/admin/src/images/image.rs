@@ -86,9 +86,8 @@ fn read_status(
     reference: &Reference,
 ) -> Result<StoredStatus, Error> {
     let Some(digest) = resolve_reference(view, repository, reference)? else {
-        let message = format!("there is no image `{}` in repository `{repository}`", reference);
         let hint = Step::Tags.by("see the tags with `cluster-cli tags list REPOSITORY`");
-        return Err(Error::not_found(message, hint));
+        return Err(Error::unknown_image(repository, reference, hint));
     };
     let Some(tree) = collect_tree(view, repository, digest)? else {
         let message = format!("the image references more than {REFERENCES_MAX} manifests and blobs");

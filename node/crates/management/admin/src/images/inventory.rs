@@ -33,7 +33,7 @@ mod usage;
 mod version_order;
 
 pub use contents::{PAGE_WAIT, REQUEST_WAIT, add_contents, download_blob};
-pub use image::{image, image_as_operator};
+pub use image::image;
 pub use images::{TAG_ORDERS, images, tags};
 pub use page::QUERY_CHARS_MAX;
 pub(crate) use page::parse_prefix;

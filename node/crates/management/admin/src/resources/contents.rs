@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::inventory;
+use crate::error::TAGS_HINT;
 use crate::images::inventory::{REQUEST_WAIT, add_contents, download_blob};
 use crate::parse::parse_reference;
 use crate::resources::download::Download;
@@ -56,10 +57,7 @@ pub async fn manifest(context: &Context, request: ShowImageRequest) -> Result<(D
     let read = move |context: &Context| {
         let view = context.view();
         view.repository(&repository)?.ok_or_else(|| Error::unknown_repository(&repository))?;
-        let unknown = || {
-            let message = format!("there is no image `{reference}` in repository `{repository}`");
-            Error::not_found(message, "check the repository's list of tags")
-        };
+        let unknown = || Error::unknown_image(&repository, &reference, TAGS_HINT);
         let digest = match &reference {
             Reference::Tag(tag) => view.tag(&repository, tag)?.ok_or_else(unknown)?.digest,
             Reference::Digest(digest) => *digest,
@@ -94,7 +92,7 @@ pub async fn download_sbom(context: &Context, input: SbomInput) -> Result<Downlo
     let sbom = sbom.ok_or_else(|| Error::not_found("the image has no such SBOM", hint))?;
     let digest = Digest::parse(&sbom.digest).map_err(Error::internal)?;
     let name = file_name(&shown.repository, &digest, sbom_suffix(&sbom.media_type));
-    let (size, chunks) = download_blob(context.services(), &repository, digest, context.is_dry_run()).await?;
+    let (size, chunks) = download_blob(context, &repository, digest).await?;
     Ok(Download { name, size: Some(size), body: chunks })
 }
 

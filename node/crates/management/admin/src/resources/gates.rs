@@ -9,10 +9,12 @@ use state::Resource;
 use state::rows::{self, GateRow};
 
 use super::namespaces::NamespaceName;
-use crate::supply_chain::gates::{check, settings};
+use crate::supply_chain::gates::settings;
 use crate::syntax::{NAME, POLICY_GLOB, PREFIX, REPOSITORY};
-use crate::types::{self, CheckGateRequest, CheckGateResponse, GatePreview, GateSettings, SetGateRequest};
+use crate::types::{self, GatePreview, GateSettings, SetGateRequest};
 use crate::{Change, Context, Error, Listing, Operation, Page};
+
+pub use crate::supply_chain::gates::check::check as verdict;
 
 /// A gate needs `signed_by`, `deny` or both.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -166,13 +168,4 @@ pub async fn delete_of_team(context: &Context, NamespaceName { namespace }: Name
     REPOSITORY.check(&namespace)?;
     let request = SetGateRequest { prefix: namespace, remove: true, team: true, ..Default::default() };
     Ok(context.run(&request).await?.map(drop))
-}
-
-#[boxed]
-pub async fn verdict(context: &Context, request: CheckGateRequest) -> Result<CheckGateResponse, Error> {
-    // Security control: verdict-visibility
-    context.visible_repository(&request.repository)?;
-    let repository = crate::parse::parse_repository(&request.repository)?;
-    let may_fetch = context.viewer().is_operator() || context.viewer().permissions(&repository).actions.pull;
-    check::check(context.services(), context.view(), request, may_fetch).await
 }

@@ -8,7 +8,7 @@ use domain::image_name::{HOST_HINT, Pasted};
 
 pub use super::deletions::TagInput;
 use crate::images::inventory;
-use crate::{Context, Error, ErrorKind, types};
+use crate::{Context, Error, types};
 pub use history::{TagTarget, history, rollback, tag};
 
 const ATTEMPTS_MAX: usize = 4;
@@ -34,14 +34,15 @@ macro_rules! queries {
     ($($name:ident($request:ident) -> $response:ident;)*) => {$(
         #[boxed]
         pub async fn $name(context: &Context, request: types::$request) -> Result<types::$response, Error> {
-            let mut visibility = context.visibility().clone();
+            let mut context = context.clone();
             for _ in 0..ATTEMPTS_MAX {
-                let result = inventory::$name(context.services(), &visibility, request.clone()).await;
-                if std::mem::replace(&mut visibility, context.refreshed()?.visibility().clone()) == visibility {
+                let result = inventory::$name(&context, request.clone()).await;
+                let newer = context.refreshed()?;
+                if std::mem::replace(&mut context, newer).visibility() == context.visibility() {
                     return result;
                 }
             }
-            Err(Error::new(ErrorKind::Unavailable, "your permissions kept changing during the request", "retry"))
+            Err(Error::unavailable("your permissions kept changing during the request", "retry"))
         }
     )*};
 }

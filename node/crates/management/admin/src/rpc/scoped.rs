@@ -30,11 +30,17 @@ fn reaches_caller(context: &Context, prefix: &str) -> bool {
     context.may_read_namespace(prefix) || context.administered_prefixes().iter().any(|own| covers(prefix, own))
 }
 
+/// An operator gets the config or the chart if they may read blobs.
 pub(super) async fn image(context: &Context, request: ShowImageRequest) -> Result<ShowImageResponse, Error> {
-    if context.viewer().is_operator() {
-        return inventory::image_as_operator(context.services(), context.may(Operation::Export), request).await;
+    if !context.viewer().is_operator() {
+        return contents::get_image(context, request).await;
     }
-    contents::get_image(context, request).await
+    let mut response = inventory::image(context, request).await?;
+    // Security control: contents-operator-role
+    if context.may(Operation::Export) {
+        inventory::add_contents(context.services(), &mut response, inventory::REQUEST_WAIT).await?;
+    }
+    Ok(response)
 }
 
 pub(super) async fn sbom_part(context: &Context, request: ReadScanSbomRequest) -> Result<ReadScanSbomResponse, Error> {
@@ -42,7 +48,7 @@ pub(super) async fn sbom_part(context: &Context, request: ReadScanSbomRequest) -
         // Security control: rpc-sbom-needs-pull
         contents::authorize_pull(context, &request.repository)?;
     }
-    report::sbom_part(context.services(), context.shared_view(), request).await
+    report::sbom_part(context, request).await
 }
 
 pub(super) fn issuers(context: &Context) -> ListApprovedIssuersResponse {

@@ -19,7 +19,7 @@ use super::document::IMAGE_CONFIGS;
 use crate::local::contents::cache::{Absence, Content, Kind, Outcome};
 use crate::local::contents::{config, source};
 use crate::parse::parse_repository;
-use crate::{Error, Services};
+use crate::{Context, Error, Services};
 
 /// How long the first view of a page waits for a blob. A working disk or bucket needs less.
 pub const PAGE_WAIT: Duration = Duration::from_millis(250);
@@ -189,17 +189,17 @@ fn parse(kind: Kind, body: &[u8]) -> Result<Content, &'static str> {
 /// The size and the verified bytes of a blob. A dry run reads nothing.
 #[boxed]
 pub async fn download_blob(
-    services: &Services,
+    context: &Context,
     repository: &RepositoryName,
     digest: Digest,
-    is_dry_run: bool,
 ) -> Result<(u64, BoxStream<'static, Result<Bytes, Error>>), Error> {
     let refused = |reason: String| Error::precondition(format!("the file cannot be downloaded here: {reason}"), "");
-    let blob = locate(services, repository, &digest)?.map_err(refused)?;
+    let blob = locate(context.services(), repository, &digest)?.map_err(refused)?;
     let size = blob.size;
-    let range = ByteRange { start: 0, end: if is_dry_run { 0 } else { size } };
+    let range = ByteRange { start: 0, end: if context.is_dry_run() { 0 } else { size } };
     // The cause would name nodes and their addresses.
     let failure = || Error::unavailable(format!("the file cannot be downloaded: {UNREACHABLE}"), "retry later");
-    let chunks = Box::pin(services.replication.read_for_job(digest, blob, range)).await.map_err(|_| failure())?;
+    let chunks =
+        Box::pin(context.services().replication.read_for_job(digest, blob, range)).await.map_err(|_| failure())?;
     Ok((size, chunks.map_err(move |_| failure()).boxed()))
 }

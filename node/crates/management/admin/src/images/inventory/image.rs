@@ -11,12 +11,13 @@ use proto::admin::{
 use state::View;
 
 use super::attachments::{self, ATTACHMENTS_MAX, Attachment};
-use super::contents::{self, REQUEST_WAIT};
+use super::contents;
 use super::document::{Descriptor, Document};
 use super::query::{self, require_repository};
 use super::replicas::{self, Replicas};
 use super::summary::Summarizer;
 use super::tree::Tree;
+use crate::error::TAGS_HINT;
 use crate::images::transfer::TransferQuery;
 use crate::local::availability::conditions::Conditions;
 use crate::local::contents::source;
@@ -25,7 +26,7 @@ use crate::local::inventory_index::cache::IndexGuard;
 use crate::local::inventory_index::platforms::Configs;
 use crate::local::inventory_index::sizes::Sizer;
 use crate::parse::parse_reference;
-use crate::{Error, ErrorKind, Services, Visibility};
+use crate::{Context, Error, ErrorKind, Visibility};
 
 const READS_MAX: u64 = 200_000;
 const TAGS_MAX: usize = 1000;
@@ -35,31 +36,13 @@ const LAYERS_MAX: usize = 1000;
 const ITEMS_MAX: usize = 100;
 const ANNOTATION_CHARS_MAX: usize = 2048;
 
-/// Like [`image`], for an operator. It includes the config or the chart if they may read blobs.
-#[boxed]
-pub async fn image_as_operator(
-    services: &Services,
-    may_read_blobs: bool,
-    request: ShowImageRequest,
-) -> Result<ShowImageResponse, Error> {
-    let mut response = image(services, &Visibility::all(), request).await?;
-    // Security control: contents-operator-role
-    if may_read_blobs {
-        contents::add_contents(services, &mut response, REQUEST_WAIT).await?;
-    }
-    Ok(response)
-}
-
 /// Shows nothing of a blob except the platform. See [`contents::add_contents`].
 #[boxed]
-pub async fn image(
-    services: &Services,
-    visibility: &Visibility,
-    request: ShowImageRequest,
-) -> Result<ShowImageResponse, Error> {
+pub async fn image(context: &Context, request: ShowImageRequest) -> Result<ShowImageResponse, Error> {
+    let services = context.services();
     let conditions = services.availability.conditions();
     let name = request.repository.clone();
-    let reading = query::run_with_bundles(services, visibility, &name, move |view, index, visibility, bundles| {
+    let reading = query::run_with_bundles(context, &name, move |view, index, visibility, bundles| {
         read(view, &conditions, index, visibility, bundles, &request)
     });
     let (mut response, mut configs, transfers) = reading.await?;
@@ -90,10 +73,7 @@ fn read(
 ) -> Result<(ShowImageResponse, Configs, Vec<TransferQuery>), Error> {
     let reference = parse_reference(&request.reference)?;
     let name = require_repository(view, visibility, &request.repository)?;
-    let unknown = || {
-        let message = format!("there is no image `{reference}` in repository `{name}`");
-        Error::not_found(message, "check the repository's list of tags")
-    };
+    let unknown = || Error::unknown_image(&name, &reference, TAGS_HINT);
     let (digest, tag) = match &reference {
         Reference::Tag(tag) => view.tag(&name, tag)?.map(|row| (row.digest, Some(row))).ok_or_else(unknown)?,
         Reference::Digest(digest) => (*digest, None),

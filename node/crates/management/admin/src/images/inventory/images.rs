@@ -15,7 +15,7 @@ use super::summary::{LISTED_TAGS_MAX, Summarizer};
 use super::{folding, version_order};
 use crate::images::tags::describe_expiry;
 use crate::local::inventory_index::index::TagEntry;
-use crate::{Error, Services, Visibility};
+use crate::{Context, Error};
 
 /// A larger image is listed without its size.
 const IMAGE_READS_MAX: u64 = 10_000;
@@ -26,17 +26,14 @@ const PAGE_READS_MAX: u64 = 200_000;
 pub const TAG_ORDERS: [&str; 3] = ["name", "pushed", "version"];
 
 #[boxed]
-pub async fn tags(
-    services: &Services,
-    visibility: &Visibility,
-    request: ListTagsRequest,
-) -> Result<ListTagsResponse, Error> {
+pub async fn tags(context: &Context, request: ListTagsRequest) -> Result<ListTagsResponse, Error> {
     check_choice("sort", &request.sort, &TAG_ORDERS)?;
     let text = parse_query(domain::image_name::split(&request.q).1.unwrap_or(&request.q))?;
     let page = PageRequest::parse(&request.after, request.limit)?;
+    let services = context.services();
     let conditions = services.availability.conditions();
     let name = request.repository.clone();
-    let listing = query::run_with_bundles(services, visibility, &name, move |view, index, visibility, bundles| {
+    let listing = query::run_with_bundles(context, &name, move |view, index, visibility, bundles| {
         let name = require_repository(view, visibility, &request.repository)?;
         let mut response = ListTagsResponse { revision: view.revision().0, ..ListTagsResponse::default() };
         let mut matches = Vec::new();
@@ -121,15 +118,12 @@ fn describe_tags(
 }
 
 #[boxed]
-pub async fn images(
-    services: &Services,
-    visibility: &Visibility,
-    request: ListImagesRequest,
-) -> Result<ListImagesResponse, Error> {
+pub async fn images(context: &Context, request: ListImagesRequest) -> Result<ListImagesResponse, Error> {
     let page = PageRequest::parse(&request.after, request.limit)?;
+    let services = context.services();
     let conditions = services.availability.conditions();
     let name = request.repository.clone();
-    let listing = query::run_with_bundles(services, visibility, &name, move |view, index, visibility, bundles| {
+    let listing = query::run_with_bundles(context, &name, move |view, index, visibility, bundles| {
         let name = require_repository(view, visibility, &request.repository)?;
         let manifests = index.repository(&name).into_iter().flat_map(|entry| &entry.manifests);
         let Page { items, total, mut next } =

@@ -13,23 +13,23 @@ use crate::local::inventory_index::bundles::Bundles;
 use crate::local::inventory_index::cache::{IndexGuard, Select};
 use crate::local::inventory_index::index::Selection;
 use crate::parse::parse_repository;
-use crate::{Error, Services, Visibility};
+use crate::{Context, Error, Services, Visibility};
 
 pub(super) async fn run<T: Send + 'static>(
-    services: &Services,
-    visibility: &Visibility,
+    context: &Context,
     query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    run_on(services, visibility, None, query).await
+    run_on(context, None, query).await
 }
 
 /// Like [`run`], for a query that reads only the repositories of `select`. It need not wait for the whole index.
 pub(super) async fn run_on<T: Send + 'static>(
-    services: &Services,
-    visibility: &Visibility,
+    context: &Context,
     select: Option<Select>,
     query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
+    let services = context.services();
+    let visibility = context.visibility();
     // A client that may pull nothing must not be able to make the node build or keep the index.
     if visibility.prefixes_within("").is_empty() {
         return query(&services.metadata.local_view()?, IndexGuard::Partial(Box::default()), visibility);
@@ -42,17 +42,17 @@ pub(super) async fn run_on<T: Send + 'static>(
 
 /// Runs a query that describes images of one repository. If it meets new bundles, reads them and runs it again.
 pub(super) async fn run_with_bundles<T: Send + 'static>(
-    services: &Services,
-    visibility: &Visibility,
+    context: &Context,
     repository: &str,
     query: impl Fn(&View, IndexGuard, &Visibility, &Bundles) -> Result<T, Error> + Send + Sync + 'static,
 ) -> Result<T, Error> {
+    let services = context.services();
     let bundles = Arc::new(Bundles::new(&services.inventory.predicates));
     let query = Arc::new(query);
     let attempt = || {
         let query = Arc::clone(&query);
         let bundles = Arc::clone(&bundles);
-        run_on(services, visibility, select_repository(repository), move |view, index, visibility| {
+        run_on(context, select_repository(repository), move |view, index, visibility| {
             query(view, index, visibility, &bundles)
         })
     };

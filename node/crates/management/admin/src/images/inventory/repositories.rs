@@ -17,29 +17,27 @@ use crate::local::inventory_index::cache::Select;
 use crate::local::inventory_index::index::{Repository, Selection};
 use crate::local::inventory_index::sizes::Sizer;
 use crate::parse::parse_repository;
-use crate::{Error, Services, Visibility};
+use crate::{Context, Error};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 #[boxed]
 pub async fn repositories(
-    services: &Services,
-    visibility: &Visibility,
+    context: &Context,
     request: ListRepositoriesRequest,
 ) -> Result<ListRepositoriesResponse, Error> {
     let (prefix, text) = (parse_prefix(&request.prefix)?, parse_query(&request.q)?);
     let page = PageRequest::parse(&request.after, request.limit)?;
     // A client that asks for a second page probably reads them all, which is cheapest with the whole index.
     let select = request.after.is_empty().then(|| select_first_page(prefix.clone(), text.clone(), page.limit));
-    let access = services.metadata.access()?;
-    query::run_on(services, visibility, select, move |view, index, visibility| {
+    let access = context.services().metadata.access()?;
+    query::run_on(context, select, move |view, index, visibility| {
         let matches = index.repositories(visibility, &prefix).filter(|(name, _)| is_match(name, &text));
         let Page { items, total, next } = page.select(matches.map(|(name, entry)| (SortKey(0, name, &[]), entry)));
         let mut sizer = Sizer::new(&index, visibility);
-        let items = items
-            .into_iter()
-            .map(|(key, entry)| summarize(view, &access, &mut sizer, &parse_repository(key.1)?, entry));
-        let items = items.collect::<Result<_, _>>()?;
+        let describe =
+            |(key, entry): (SortKey<'_>, _)| summarize(view, &access, &mut sizer, &parse_repository(key.1)?, entry);
+        let items = items.into_iter().map(describe).collect::<Result<_, _>>()?;
         Ok(ListRepositoriesResponse { revision: view.revision().0, items, total, next })
     })
     .await
@@ -60,14 +58,10 @@ fn select_first_page(prefix: String, text: String, limit: usize) -> Select {
 }
 
 #[boxed]
-pub async fn repository(
-    services: &Services,
-    visibility: &Visibility,
-    request: ShowRepositoryRequest,
-) -> Result<ShowRepositoryResponse, Error> {
+pub async fn repository(context: &Context, request: ShowRepositoryRequest) -> Result<ShowRepositoryResponse, Error> {
     let select = query::select_repository(&request.repository);
-    let access = services.metadata.access()?;
-    query::run_on(services, visibility, select, move |view, index, visibility| {
+    let access = context.services().metadata.access()?;
+    query::run_on(context, select, move |view, index, visibility| {
         let name = require_repository(view, visibility, &request.repository)?;
         let entry = index.repository(&name).ok_or_else(|| unknown_repository(&name))?;
         let unreferenced = entry.links.iter().filter(|link| !link.is_referenced);

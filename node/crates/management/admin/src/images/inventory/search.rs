@@ -9,7 +9,7 @@ use super::page::{PageRequest, SortKey, check_choice, is_match, parse_prefix, pa
 use super::query;
 use crate::local::inventory_index::index::{Index, ManifestEntry, Repository, ShortDigest, TagEntry};
 use crate::parse::parse_repository;
-use crate::{Error, Services, Visibility};
+use crate::{Context, Error};
 
 pub const SEARCH_KINDS: [&str; 4] = ["repository", "tag", "manifest", "blob"];
 /// Without an algorithm, shorter hex text is more likely a word or a number than a digest.
@@ -97,15 +97,11 @@ enum Hit<'a> {
 }
 
 #[boxed]
-pub async fn search(
-    services: &Services,
-    visibility: &Visibility,
-    request: SearchRequest,
-) -> Result<SearchResponse, Error> {
+pub async fn search(context: &Context, request: SearchRequest) -> Result<SearchResponse, Error> {
     check_choice("kind", &request.kind, &SEARCH_KINDS)?;
     let (prefix, text) = (parse_prefix(&request.prefix)?, parse_query(&request.q)?);
     let page = PageRequest::parse(&request.after, request.limit)?;
-    query::run(services, visibility, move |view, index, visibility| {
+    query::run(context, move |view, index, visibility| {
         let is_in_a_name = |part: &str| index.repositories(visibility, &prefix).any(|(name, _)| name.contains(part));
         let terms = Terms::parse(strip_host(&text, is_in_a_name), &request.kind);
         let repositories = index.repositories(visibility, &prefix).filter(|(name, _)| is_match(name, terms.within));

@@ -22,7 +22,7 @@ use super::tree::Reader;
 use crate::local::inventory_index::index::Index;
 use crate::local::inventory_index::sizes::Sizer;
 use crate::parse::parse_repository;
-use crate::{Error, Services, Visibility};
+use crate::{Context, Error, Visibility};
 
 const WINDOW_DEFAULT: &str = "90d";
 /// An image with more related manifests, tags and blobs is never listed.
@@ -38,19 +38,15 @@ struct Window {
 }
 
 #[boxed]
-pub async fn unused(
-    services: &Services,
-    visibility: &Visibility,
-    request: ListUnusedRequest,
-) -> Result<ListUnusedResponse, Error> {
+pub async fn unused(context: &Context, request: ListUnusedRequest) -> Result<ListUnusedResponse, Error> {
     let window_ms = parse_duration_ms(if request.window.is_empty() { WINDOW_DEFAULT } else { &request.window })
         .map_err(|error| Error::invalid(format!("invalid window: {error}"), "use a duration such as 90d"))?;
     if window_ms == 0 {
         return Err(Error::invalid("the window is empty", "use a duration such as 90d"));
     }
     let (prefix, page) = (parse_prefix(&request.prefix)?, PageRequest::parse(&request.after, request.limit)?);
-    let has_quorum = services.metadata.quorum().has_quorum;
-    query::run(services, visibility, move |view, index, visibility| {
+    let has_quorum = context.services().metadata.quorum().has_quorum;
+    query::run(context, move |view, index, visibility| {
         let window = Window {
             unix_ms: clock::wall_ms().saturating_sub(window_ms),
             cluster_ms: view.cluster_time_ms()?.saturating_sub(window_ms),

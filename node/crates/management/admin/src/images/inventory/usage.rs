@@ -10,20 +10,16 @@ use super::page::{Page, PageRequest, SortKey, check_choice, parse_prefix};
 use super::query::{self, quota_usage};
 use crate::local::inventory_index::index::Repository;
 use crate::local::inventory_index::sizes::Sizer;
-use crate::{Error, Services, Visibility};
+use crate::{Context, Error};
 
 #[boxed]
-pub async fn usage(
-    services: &Services,
-    visibility: &Visibility,
-    request: ShowUsageRequest,
-) -> Result<ShowUsageResponse, Error> {
+pub async fn usage(context: &Context, request: ShowUsageRequest) -> Result<ShowUsageResponse, Error> {
     check_choice("sort", &request.sort, &["name", "size"])?;
     let (prefix, is_by_size) = (parse_prefix(&request.prefix)?, request.sort == "size");
     let page = PageRequest::parse(&request.after, request.limit)?;
-    let access = services.metadata.access()?;
-    let stand_ins = if visibility.is_all() { services.availability.held() } else { Vec::new() };
-    query::run(services, visibility, move |view, index, visibility| {
+    let access = context.services().metadata.access()?;
+    let stand_ins = if context.visibility().is_all() { context.services().availability.held() } else { Vec::new() };
+    query::run(context, move |view, index, visibility| {
         let mut sizer = Sizer::new(&index, visibility);
         let below = index.repositories(visibility, &prefix).filter(|(name, _)| name.len() > prefix.len());
         let branches = below.chunk_by(|(name, _)| branch(&prefix, name));

@@ -8,7 +8,6 @@ use state::rows::RemoteKind::Import;
 
 use super::allowlist;
 use super::changes::{add_next_pass, check_address, explain, put, report, unknown, url, with_preview};
-use crate::error::VERSION_HINT;
 use crate::runner::non_empty;
 use crate::types::change_import_request::Change;
 use crate::types::{
@@ -124,8 +123,7 @@ impl Mutation for ChangeImportRequest {
 
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         let name = &self.name;
-        let change =
-            self.change.as_ref().ok_or_else(|| Error::invalid("the request contains no change", VERSION_HINT))?;
+        let change = self.change.as_ref().ok_or_else(Error::no_change)?;
         let before = find(context, name)?.ok_or_else(|| unknown(Import, name))?;
         let command = |action| CliCommand::new("import").flag(action).arg(name);
         let (action, what, command) = match change {

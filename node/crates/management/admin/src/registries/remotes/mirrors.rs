@@ -5,7 +5,6 @@ use state::Resource;
 use state::rows::RemoteKind::Mirror;
 
 use super::changes::{add_next_pass, check_address, put, report, unknown, url};
-use crate::error::VERSION_HINT;
 use crate::runner::non_empty;
 use crate::syntax::describe_prefix;
 use crate::types::change_mirror_request::Change;
@@ -67,7 +66,7 @@ impl Mutation for ChangeMirrorRequest {
             Some(Change::PreviewResume(_)) => (Action::Preview, "", "resume --dry-run"),
             Some(Change::Sync(_)) => (Action::Start, "a full sync of ", "sync"),
             Some(Change::Remove(_)) => (Action::Remove, "", "remove"),
-            None => return Err(Error::invalid("the request contains no change", VERSION_HINT)),
+            None => return Err(Error::no_change()),
         };
         let subject = format!("{what}the mirror {}", self.name);
         let plan = Plan::new(action, &subject, CliCommand::new("mirror").flag(command).arg(&self.name));

@@ -54,7 +54,7 @@ pub struct ImportExceptions {
 
 #[boxed]
 pub async fn list(context: &Context, request: ListScanExceptionsRequest) -> Result<ListScanExceptionsResponse, Error> {
-    context.blocking(move |context| exceptions::page(context.view(), context.visibility(), &request)).await
+    context.blocking(move |context| exceptions::page(context, &request)).await
 }
 
 #[boxed]

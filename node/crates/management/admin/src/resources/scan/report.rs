@@ -1,7 +1,6 @@
 //! The scan of one image. Whoever may see the image may see its findings, but its SBOM needs permission to pull.
 
 use std::collections::{HashMap, HashSet};
-use std::time::Duration;
 
 use boxed::boxed;
 use domain::Digest;
@@ -14,13 +13,7 @@ use crate::supply_chain::scan::report::{self, Overview, REQUEST_WAIT};
 use crate::types::{ShowScanRequest, ShowScanResponse};
 use crate::{Context, Error};
 
-/// Waits up to `wait` for the findings. If they are not read by then, a warning says so.
-#[boxed]
-pub async fn show(context: &Context, request: ShowScanRequest, wait: Duration) -> Result<ShowScanResponse, Error> {
-    // Security control: scan-report-visibility
-    context.visible_repository(&request.repository)?;
-    report::show(context.services(), context.shared_view(), request, wait).await
-}
+pub use crate::supply_chain::scan::report::show;
 
 #[boxed]
 pub async fn get(context: &Context, request: ShowScanRequest) -> Result<ShowScanResponse, Error> {
@@ -55,6 +48,6 @@ pub struct SbomInput {
 pub async fn download_sbom(context: &Context, input: SbomInput) -> Result<Download, Error> {
     let SbomInput { repository, reference } = input;
     let name = authorize_pull(context, &repository)?;
-    let (image, json) = report::sbom(context.services(), context.shared_view(), name, reference).await?;
+    let (image, json) = report::sbom(context, &name, &reference).await?;
     Ok(Download::of(file_name(&repository, &image, "cdx.json"), json.into()))
 }

@@ -5,34 +5,32 @@ use std::time::Duration;
 use boxed::boxed;
 use domain::{Digest, Reference, RepositoryName};
 use gates::{Explanation, SignatureCheck};
-use state::View;
 use state::outcome::GateCause as Cause;
 use state::rows::Gate;
 use state::view::{GateExemption, GateResult, Verdict};
 
 use super::overrides;
-use crate::parse::{parse_reference, parse_repository, parse_tag, resolve_reference};
+use crate::parse::{parse_reference, parse_repository, parse_tag, require_image};
 use crate::types::{CheckGateRequest, CheckGateResponse, CheckedSignature, GateCause, GateDecision, GateVerdict};
-use crate::{Error, Services};
+use crate::{Context, Error};
 
 /// For signatures and findings that another region holds.
 const WAIT: Duration = Duration::from_secs(5);
 /// For each gate. An index can have a cause for each of its children.
 const CAUSES_MAX: usize = 50;
 
-/// The caller must have checked that the repository is visible. `may_fetch` requires the permission to pull.
+/// A cache fetches only for a caller who may pull.
 #[boxed]
-pub async fn check(
-    services: &Services,
-    view: &View,
-    request: CheckGateRequest,
-    may_fetch: bool,
-) -> Result<CheckGateResponse, Error> {
+pub async fn check(context: &Context, request: CheckGateRequest) -> Result<CheckGateResponse, Error> {
+    // Security control: verdict-visibility
+    context.visible_repository(&request.repository)?;
+    let services = context.services();
     let repository = parse_repository(&request.repository)?;
+    let may_fetch = context.viewer().is_operator() || context.viewer().permissions(&repository).actions.pull;
     let tag = (!request.tag.is_empty()).then(|| parse_tag(&request.tag)).transpose()?;
     let reference = parse_reference(&request.reference)?;
     let source = services.cache.source(&repository)?.filter(|_| may_fetch);
-    let mut view = view.clone();
+    let mut view = context.view().clone();
     let mut failure = None;
     let digest = if let Some(source) = source {
         let digest = services.cache.resolve(&repository, &reference).await?.digest;
@@ -40,7 +38,7 @@ pub async fn check(
         view = services.metadata.local_view()?;
         digest
     } else {
-        resolve(&view, &repository, &reference)?
+        require_image(&view, &repository, &reference, "a refused push is not stored; push the image by digest first")?
     };
     let pulled_tag = if let Reference::Tag(tag) = &reference { Some(tag) } else { None };
     let Explanation { promotion, is_undecided, pull, signatures, mut problems, now_ms } =
@@ -69,16 +67,6 @@ pub async fn check(
         pull: Some(subject.describe(&pull)),
         signatures: signatures.into_iter().map(describe_signature).collect(),
         problems,
-    })
-}
-
-fn resolve(view: &View, repository: &RepositoryName, reference: &Reference) -> Result<Digest, Error> {
-    if view.repository(repository)?.is_none() {
-        return Err(Error::unknown_repository(repository));
-    }
-    resolve_reference(view, repository, reference)?.ok_or_else(|| {
-        let message = format!("there is no image `{reference}` in repository `{repository}`");
-        Error::not_found(message, "a refused push is not stored; push the image by digest first")
     })
 }
 

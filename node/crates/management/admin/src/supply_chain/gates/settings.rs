@@ -79,17 +79,16 @@ pub fn cursor(prefix: &str) -> String {
 #[boxed]
 pub async fn list(context: &Context, request: ListGatesRequest) -> Result<ListGatesResponse, Error> {
     let scope = Visibility::under(&[parse_prefix(&request.prefix)?].into());
-    let visibility = context.visibility().clone();
-    let view = context.shared_view();
-    let read = move || -> Result<ListGatesResponse, Error> {
+    let read = move |context: &Context| {
+        let view = context.view();
         let mut gates = view.gates()?;
-        gates.retain(|(prefix, _)| is_visible(&scope, prefix) && is_visible(&visibility, prefix));
+        gates.retain(|(prefix, _)| is_visible(&scope, prefix) && is_visible(context.visibility(), prefix));
         gates.retain(|(id, _)| request.with_teams || !rows::Gate::is_team(id));
         let (page, next) = page_after(gates, &request.after, request.limit, |(prefix, _)| cursor(prefix))?;
-        let items = page.into_iter().map(|(prefix, row)| describe(&view, &prefix, row)).collect::<Result<_, _>>()?;
+        let items = page.into_iter().map(|(prefix, row)| describe(view, &prefix, row)).collect::<Result<_, _>>()?;
         Ok(ListGatesResponse { items, next })
     };
-    runtime::spawn_blocking(read).await?
+    context.blocking(read).await
 }
 
 /// See [`rows::Gate::id`]. A team can only mean its own gate.
@@ -138,8 +137,8 @@ impl Mutation<SetGateResponse> for SetGateRequest {
     async fn commit(&self, write: &Write, plan: &mut Plan<SetGateResponse>) -> Result<u64, Error> {
         let revision = write.propose(&plan.commands).await?;
         if !write.is_dry_run() && !wait_until_prepared(write.services(), &target(write, self)?).await? {
-            plan.change
-                .warn(WarningCode::Gate, ["the gate refuses pulls only after it has checked the existing images"]);
+            let warning = "the gate refuses pulls only after it has checked the existing images";
+            plan.change.warn(WarningCode::Gate, [warning]);
         }
         Ok(revision)
     }

@@ -17,7 +17,6 @@ use state::rows::{DatabaseArtifact, DatabaseCandidate, DatabaseReference, Databa
 use state::view::{Error as StateError, View};
 
 use super::worker::{Worker, explain, parse_digest, refused};
-use crate::error::VERSION_HINT;
 use crate::parse::resolve_reference;
 use crate::runner::{WarningCode, non_empty};
 use crate::types::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseResponse};
@@ -204,8 +203,7 @@ impl Mutation for SetScanDatabaseRequest {
                 .unchanged_if(old.is_none(), subject);
             return Ok(plan.warn(WarningCode::Gate, [warning]).proposing(Command::Scan(ScanChange::SetDatabase(None))));
         }
-        let new =
-            self.settings.as_ref().ok_or_else(|| Error::invalid("the request contains no change", VERSION_HINT))?;
+        let new = self.settings.as_ref().ok_or_else(Error::no_change)?;
         let source = parse_source(new)?;
         let differences = options(new).diff(old.as_ref().map(options).as_ref());
         let command = options(new).append_to(CliCommand::new("scan database set").arg(&new.artifact));

@@ -19,7 +19,6 @@ use state::access::covers;
 use state::command::{Command, NewException, ScanChange};
 use state::rows::{self, ExceptionKey};
 
-use crate::error::VERSION_HINT;
 use crate::images::inventory::parse_prefix;
 use crate::paging::{page_limit, unknown_cursor};
 use crate::parse::parse_repository;
@@ -27,7 +26,7 @@ use crate::types::{
     ImportScanExceptionsRequest, ImportScanExceptionsResponse, ListScanExceptionsRequest, ListScanExceptionsResponse,
     NewScanException, ScanException, ScanExceptionKey, SetScanExceptionsRequest, WarningCode,
 };
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Visibility};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan};
 
 pub const ADVISORY_BYTES_MAX: usize = rows::NewAdvisory::ID_BYTES_MAX;
 pub const PACKAGE_BYTES_MAX: usize = rows::ScanException::PACKAGE_BYTES_MAX;
@@ -139,7 +138,7 @@ impl Mutation for SetScanExceptionsRequest {
         let remove: Vec<_> = self.remove.iter().map(parse_key).try_collect()?;
         let set: Vec<_> = self.set.iter().map(|new| parse_new(new.clone(), now_ms)).try_collect()?;
         let plan = match (self.set.as_slice(), self.remove.as_slice()) {
-            ([], []) => return Err(Error::invalid("the request contains no change", VERSION_HINT)),
+            ([], []) => return Err(Error::no_change()),
             ([], [key]) => Plan::new(
                 Action::Remove,
                 format!("the exception for {}", phrase(key)),
@@ -240,17 +239,14 @@ impl Mutation<ImportScanExceptionsResponse> for ImportScanExceptionsRequest {
 }
 
 /// Lists the exceptions that can apply to a visible repository. This is a scan, so use `spawn_blocking`.
-pub fn page(
-    view: &View,
-    visibility: &Visibility,
-    request: &ListScanExceptionsRequest,
-) -> Result<ListScanExceptionsResponse, Error> {
+pub fn page(context: &Context, request: &ListScanExceptionsRequest) -> Result<ListScanExceptionsResponse, Error> {
+    let view = context.view();
     let limit = page_limit(request.limit)?;
     let after = decode_hex_bytes(&request.after).ok_or_else(unknown_cursor)?;
     let prefix = parse_prefix(&request.prefix)?;
     let mut sorted = BTreeMap::new();
     // Security control: scan-exception-visibility
-    let prefixes = visibility.prefixes_within(&prefix);
+    let prefixes = context.visibility().prefixes_within(&prefix);
     for prefix in prefixes {
         let mut inherited = view.inherited_scan_exceptions(prefix)?;
         inherited.retain(|exception| exception.key.digest.is_none() || covers(prefix, &exception.key.prefix));

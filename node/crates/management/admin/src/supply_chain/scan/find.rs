@@ -24,11 +24,12 @@ use state::rows::ScanException;
 
 use self::query::Query;
 pub use self::query::TERM_CHARS_MAX;
+use crate::images::deployments;
 use crate::local::findings_index::Tables;
 use crate::local::findings_index::summaries::{SetSummary, Summary};
 use crate::local::findings_index::terms::{Entry, Terms};
 use crate::types::{FindImagesRequest, FindImagesResponse, FoundImage, FoundPackage, ScanCoverage};
-use crate::{Error, Services, Visibility};
+use crate::{Context, Error};
 
 /// How long a client without live updates waits for the index.
 pub const REQUEST_WAIT: Duration = Duration::from_secs(20);
@@ -46,19 +47,20 @@ struct Pass {
     page_bytes: usize,
 }
 
-/// Waits up to `wait` for documents that are not in the index yet.
+/// Waits up to `wait` for documents that are not in the index yet. The coverage counts the images that it still lacks.
 #[boxed]
-pub async fn find(
-    services: &Services,
-    view: Arc<View>,
-    visibility: &Visibility,
-    request: FindImagesRequest,
-    wait: Duration,
-) -> Result<FindImagesResponse, Error> {
-    let query = Arc::new(Query::parse(&view, visibility, &request)?);
+pub async fn find(context: &Context, request: FindImagesRequest, wait: Duration) -> Result<FindImagesResponse, Error> {
+    if request.deployed && !deployments::is_shown_to(context) {
+        context.require_account()?;
+    }
+    let services = context.services();
+    let query = Arc::new(Query::parse(context.view(), context.visibility(), &request)?);
     let search = || {
-        let search =
-            Search { view: Arc::clone(&view), query: Arc::clone(&query), replication: services.replication.clone() };
+        let search = Search {
+            view: context.shared_view(),
+            query: Arc::clone(&query),
+            replication: services.replication.clone(),
+        };
         services.findings.read(move |tables| search.run(tables))
     };
     let mut pass = search().await?;
@@ -71,7 +73,8 @@ pub async fn find(
             pass.coverage.unavailable += std::mem::take(&mut pass.coverage.indexing);
         }
     }
-    coverage::explain(&view, &query, pass.coverage, pass.response)
+    pass.response.items.iter_mut().for_each(|image| deployments::redact(context, &mut image.deployed));
+    coverage::explain(context.view(), &query, pass.coverage, pass.response)
 }
 
 struct Search {

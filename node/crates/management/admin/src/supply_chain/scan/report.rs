@@ -9,7 +9,6 @@ mod findings;
 mod status;
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
 use std::time::Duration;
 
 use boxed::boxed;
@@ -22,13 +21,13 @@ use state::View;
 use state::rows::ScanDatabase;
 
 use self::status::{Combined, Platform, Status};
-use crate::error::Remedy;
+use crate::error::{Remedy, TAGS_HINT};
 use crate::paging::{page_limit, unknown_cursor};
-use crate::parse::{parse_reference, parse_repository, resolve_reference};
+use crate::parse::{parse_reference, parse_repository, require_image};
 use crate::types::{
     ReadScanSbomRequest, ReadScanSbomResponse, ScanDatabaseAge, SeverityCounts, ShowScanRequest, ShowScanResponse,
 };
-use crate::{Error, Services};
+use crate::{Context, Error, Services};
 
 /// How long a client without live updates waits for a document.
 pub const REQUEST_WAIT: Duration = Duration::from_secs(10);
@@ -65,42 +64,28 @@ pub(super) fn database_age(database: &ScanDatabase) -> Option<ScanDatabaseAge> {
 }
 
 /// The digest of an image, and its runnable manifests.
-async fn resolve(
-    view: &Arc<View>,
-    repository: &RepositoryName,
-    reference: &str,
-) -> Result<(Digest, Vec<Platform>), Error> {
-    let reference = parse_reference(reference)?;
-    if view.repository(repository)?.is_none() {
-        return Err(Error::unknown_repository(repository));
-    }
-    let digest = resolve_reference(view, repository, &reference)?.ok_or_else(|| {
-        let message = format!("there is no image `{reference}` in repository `{repository}`");
-        Error::not_found(message, "check the repository's list of tags")
-    })?;
-    let view = Arc::clone(view);
-    let repository = repository.clone();
-    Ok((digest, runtime::spawn_blocking(move || status::platforms(&view, &repository, digest)).await??))
+async fn resolve(context: &Context, name: &RepositoryName, reference: &str) -> Result<(Digest, Vec<Platform>), Error> {
+    let digest = require_image(context.view(), name, &parse_reference(reference)?, TAGS_HINT)?;
+    let name = name.clone();
+    context.blocking(move |context| Ok((digest, status::platforms(context.view(), &name, digest)?))).await
 }
 
-/// Waits up to `wait` for the findings. The caller must have checked that the repository is visible.
+/// Waits up to `wait` for the findings. If they are not read by then, a warning says so.
 #[boxed]
-pub async fn show(
-    services: &Services,
-    view: Arc<View>,
-    request: ShowScanRequest,
-    wait: Duration,
-) -> Result<ShowScanResponse, Error> {
+pub async fn show(context: &Context, request: ShowScanRequest, wait: Duration) -> Result<ShowScanResponse, Error> {
+    // Security control: scan-report-visibility
+    context.visible_repository(&request.repository)?;
     let repository = parse_repository(&request.repository)?;
     let limit = page_limit(request.limit)?;
     let start: usize =
         if request.after.is_empty() { 0 } else { request.after.parse().map_err(|_| unknown_cursor())? };
-    let (digest, platforms) = resolve(&view, &repository, &request.reference).await?;
-    let (documents, problem) = read_findings(services, &repository, &platforms, wait).await;
-    let describe = move || -> Result<ShowScanResponse, Error> {
+    let (digest, platforms) = resolve(context, &repository, &request.reference).await?;
+    let (documents, problem) = read_findings(context.services(), &repository, &platforms, wait).await;
+    let describe = move |context: &Context| {
+        let view = context.view();
         let database = view.scan_database()?;
         let combined = Combined::of(&platforms, &database);
-        let merged = findings::merge(&view, &repository, digest, &platforms, &documents)?;
+        let merged = findings::merge(view, &repository, digest, &platforms, &documents)?;
         // Without all documents, the rows have the better counts.
         let (counts, excepted) = if problem.is_some() { (combined.counts, 0) } else { findings::count(&merged) };
         let [unknown, low, medium, high, critical] = counts;
@@ -124,7 +109,7 @@ pub async fn show(
             next: (end < merged.len()).then(|| end.to_string()),
         })
     };
-    runtime::spawn_blocking(describe).await?
+    context.blocking(describe).await
 }
 
 /// The documents that list findings, and why some are missing.
@@ -164,12 +149,11 @@ async fn read_findings(
 
 /// The image's only runnable manifest, and the digest and stored bytes of its SBOM.
 async fn read_sbom(
-    services: &Services,
-    view: &Arc<View>,
-    repository: &RepositoryName,
+    context: &Context,
+    name: &RepositoryName,
     reference: &str,
 ) -> Result<(Digest, Digest, Bytes), Error> {
-    let (_, platforms) = resolve(view, repository, reference).await?;
+    let (_, platforms) = resolve(context, name, reference).await?;
     if platforms.len() > 1 {
         let choices = platforms.iter().take(8).map(|child| format!("{} {}", child.name, child.digest)).join(", ");
         let message = format!("the image is an index of {} platforms, and each has its own SBOM", platforms.len());
@@ -181,18 +165,13 @@ async fn read_sbom(
         let message = format!("the scanner has generated no SBOM for this image, whose scan status is {status}");
         return Err(Error::not_found(message, "see the image's scan for the reason"));
     };
-    Ok((image, sbom, services.gates.scan_documents().bytes(repository, sbom, REQUEST_WAIT).await?))
+    Ok((image, sbom, context.services().gates.scan_documents().bytes(name, sbom, REQUEST_WAIT).await?))
 }
 
 /// An image's runnable manifest, and its SBOM as JSON. The caller must have checked the permission to pull.
 #[boxed]
-pub async fn sbom(
-    services: &Services,
-    view: Arc<View>,
-    repository: RepositoryName,
-    reference: String,
-) -> Result<(Digest, Vec<u8>), Error> {
-    let (image, _, stored) = read_sbom(services, &view, &repository, &reference).await?;
+pub async fn sbom(context: &Context, repository: &RepositoryName, reference: &str) -> Result<(Digest, Vec<u8>), Error> {
+    let (image, _, stored) = read_sbom(context, repository, reference).await?;
     let json = runtime::spawn_blocking(move || scans::decompress(&stored)).await?;
     let hint = Remedy::command("scan the image again with `cluster-cli scan retry`");
     Ok((image, json.map_err(|error| Error::precondition(format!("the stored SBOM is unreadable: {error}"), hint))?))
@@ -200,13 +179,9 @@ pub async fn sbom(
 
 /// One part of a compressed SBOM. The caller must have checked the permission to pull.
 #[boxed]
-pub async fn sbom_part(
-    services: &Services,
-    view: Arc<View>,
-    request: ReadScanSbomRequest,
-) -> Result<ReadScanSbomResponse, Error> {
+pub async fn sbom_part(context: &Context, request: ReadScanSbomRequest) -> Result<ReadScanSbomResponse, Error> {
     let repository = parse_repository(&request.repository)?;
-    let (_, document, stored) = read_sbom(services, &view, &repository, &request.reference).await?;
+    let (_, document, stored) = read_sbom(context, &repository, &request.reference).await?;
     let start = usize::try_from(request.offset).unwrap_or(usize::MAX).min(stored.len());
     let data = stored.slice(start..stored.len().min(start + SBOM_PART_BYTES));
     Ok(ReadScanSbomResponse { document: document.to_string(), size: stored.len() as u64, data })
