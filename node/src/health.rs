@@ -73,7 +73,7 @@ async fn readyz(State(state): State<HealthState>, RawQuery(query): RawQuery) -> 
         "ready": readiness.ready,
         "region": own.as_ref().map(|own| own.region_name.as_str()),
         "member": own.as_ref().map(|own| own.name.as_str()),
-        "service": health.confirmed_level().name(),
+        "service": health.confirmed_level().to_string(),
         "impaired": messages,
         "problems": problems,
     });

@@ -261,7 +261,7 @@ impl Session {
                     return Err(Failure::failed(message, hint));
                 }
                 let members = cluster.members().filter_map(|entry| entry.member);
-                states = members.map(|member| format!("{} {}  ", member.name, member.state.as_str())).collect();
+                states = members.map(|member| format!("{} {}  ", member.name, member.state)).collect();
             }
             bootstrap::check_running(&mut self.members)?;
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -291,7 +291,7 @@ fn check_ready(cluster: &Cluster, scope: &Scope) -> Result<Option<String>, Failu
     if states.contains(&RegionState::Ready) {
         return Ok(None);
     }
-    Ok(Some(format!("{scope} is {}", states.first().map_or("down", |state| state.as_str()))))
+    Ok(Some(format!("{scope} is {}", states.first().map_or("down".to_owned(), ToString::to_string))))
 }
 
 fn check_synced(cluster: &Cluster, scope: Option<&Scope>) -> Result<Option<String>, Failure> {

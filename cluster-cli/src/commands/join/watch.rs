@@ -225,7 +225,7 @@ fn progress_line(member: &Member, cluster: &Cluster) -> String {
         RegionState::Ready if member.votes => "  vote       waiting for the promotion of another member".to_owned(),
         RegionState::Ready => "  vote       caught up, waiting for promotion to voter".to_owned(),
         RegionState::Leaving | RegionState::Unknown => {
-            format!("  {}", member.state.as_str())
+            format!("  {}", member.state)
         }
     }
 }

@@ -54,7 +54,7 @@ impl<'a> Row<'a> {
             return Cell::styled(format!("outdated{flags}"), Style::Bad);
         }
         let is_in_service = self.state == RegionState::Ready && !self.cordoned && !self.paused;
-        Cell::styled(format!("{}{flags}", self.state.as_str()), if is_in_service { Style::Good } else { Style::Warn })
+        Cell::styled(format!("{}{flags}", self.state), if is_in_service { Style::Good } else { Style::Warn })
     }
 
     /// The LAG column: the age of the oldest blob in the backlog, or else the number of unapplied revisions.

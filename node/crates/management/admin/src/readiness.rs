@@ -17,14 +17,7 @@ use crate::phase::{Phase, Services};
 use crate::types::Problem;
 
 /// The node's [`Phase`] without the service handles.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Lifecycle {
-    #[default]
-    Unjoined,
-    Starting,
-    Member,
-    Draining,
-}
+pub use proto::admin::Phase as Lifecycle;
 
 /// The inputs of the readiness decision.
 #[derive(Clone, Debug, Default)]
@@ -378,7 +371,9 @@ impl HealthSnapshot {
         }
         let noun = self.noun();
         Some(match (self.lifecycle, self.member) {
-            (Lifecycle::Unjoined, _) => ProblemCode::NodeUnjoined.with("not serving: the node is not in a cluster yet"),
+            (Lifecycle::Unspecified | Lifecycle::Unjoined, _) => {
+                ProblemCode::NodeUnjoined.with("not serving: the node is not in a cluster yet")
+            }
             (Lifecycle::Starting, _) => ProblemCode::NodeStarting.with("not serving: the node is starting"),
             (Lifecycle::Draining, _) => ProblemCode::NodeDraining.with("draining: the node is shutting down"),
             (Lifecycle::Member, _) if self.is_setting_up => {

@@ -1,5 +1,6 @@
 //! Cluster status types. The CLI and the management API print them as JSON, so the field names must stay stable.
 
+use derive_more::Display;
 pub use proto::admin::{
     AvailabilityStatus as Availability, Link as PeerLink, Problem as NodeProblem, Scrub as ScrubProgress,
 };
@@ -9,7 +10,8 @@ use serde::Serialize;
 use crate::leases::ReadLease;
 
 /// Lifecycle state of a member. A region has the state of its most advanced member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Display, PartialEq, Eq, Serialize, JsonSchema)]
+#[display(rename_all = "lowercase")]
 #[serde(rename_all = "lowercase")]
 pub enum RegionState {
     /// Its node is catching up on metadata.
@@ -22,18 +24,6 @@ pub enum RegionState {
     Leaving,
     /// A state this release does not know.
     Unknown,
-}
-
-impl RegionState {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            RegionState::Joining => "joining",
-            RegionState::Backfilling => "backfilling",
-            RegionState::Ready => "ready",
-            RegionState::Leaving => "leaving",
-            RegionState::Unknown => "unknown",
-        }
-    }
 }
 
 /// Lifecycle phase of a node process.

@@ -5,8 +5,10 @@ use proto::admin::{Deployment, ImageTransfer};
 
 use crate::units;
 
-/// Ordered from best to worst. An image has the state of its worst part.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// Ordered from best to worst. An image has the state of its worst part. `Display` gives the value of the
+/// `availability` fields.
+#[derive(Clone, Copy, Debug, derive_more::Display, PartialEq, Eq, PartialOrd, Ord)]
+#[display(rename_all = "snake_case")]
 pub enum ImageState {
     Available,
     /// The rest is fetched from another registry when a client asks for it.
@@ -20,17 +22,6 @@ pub enum ImageState {
 }
 
 impl ImageState {
-    /// The value of the `availability` fields.
-    pub fn code(self) -> &'static str {
-        match self {
-            ImageState::Available => "available",
-            ImageState::PartlyCached => "partly_cached",
-            ImageState::Sparse => "sparse",
-            ImageState::MissingLayers => "missing_layers",
-            ImageState::Unavailable => "unavailable",
-        }
-    }
-
     /// An older node sends no code.
     pub fn from_code(code: &str) -> ImageState {
         match code {

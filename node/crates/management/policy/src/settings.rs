@@ -226,9 +226,7 @@ impl PolicySettings {
             trash_ms: self.trash_ms,
             scan: self.scan,
             gc_grace_ms: self.gc_grace_ms,
-            inherit: Vec::new(),
-            remove: false,
-            team: false,
+            ..SetPolicyRequest::default()
         }
     }
 

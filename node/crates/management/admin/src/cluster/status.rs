@@ -22,8 +22,8 @@ use crate::policies::{policy, retention};
 use crate::readiness::HealthSnapshot;
 use crate::registries::remotes::report;
 use crate::types::{
-    ClusterStatusResponse, Coordinates, MemberStatus, NodeStatusResponse, Phase as ApiPhase, Problem, RegionMember,
-    RegionState, RegionStatus, Scrub as ApiScrub,
+    ClusterStatusResponse, Coordinates, MemberStatus, NodeStatusResponse, Problem, RegionMember, RegionState,
+    RegionStatus, Scrub as ApiScrub,
 };
 use crate::{Error, ProblemCode, Services, availability_watch};
 
@@ -31,15 +31,9 @@ use crate::{Error, ProblemCode, Services, availability_watch};
 pub fn node_status(phase: &Phase, process: NodeStatusResponse) -> NodeStatusResponse {
     let health = HealthSnapshot::gather(phase);
     let mut status = NodeStatusResponse {
-        phase: match phase {
-            Phase::Unjoined => ApiPhase::Unjoined,
-            Phase::Starting => ApiPhase::Starting,
-            Phase::Member(_) => ApiPhase::Member,
-            Phase::Draining(_) => ApiPhase::Draining,
-        }
-        .into(),
+        phase: health.lifecycle.into(),
         store_open: health.store_open,
-        service: health.confirmed_level().name().to_owned(),
+        service: health.confirmed_level().to_string(),
         problems: [health.degraded_reasons(), process.problems].concat(),
         ..process
     };
@@ -138,16 +132,13 @@ fn fill_replication(status: &mut NodeStatusResponse, services: &Services) {
 #[boxed]
 pub async fn cluster_status(phase: &PhaseCell, local: &NodeStatusResponse) -> Result<ClusterStatusResponse, Error> {
     let services = &*phase.get().require_services()?;
-    let (mut response, nodes, domains) = {
-        // Drop the view before the first await, because it pins pages of the state file.
-        let view = services.metadata.local_view()?;
-        let believed = Some(trust_anchors(services, &view)?);
-        (
-            ClusterStatusResponse { believed, ..replicated_status(services, &view)? },
-            view.nodes()?,
-            view.failure_domains()?,
-        )
-    };
+    let view = services.metadata.local_view()?;
+    let believed = Some(trust_anchors(services, &view)?);
+    let mut response = ClusterStatusResponse { believed, ..replicated_status(services, &view)? };
+    let nodes = view.nodes()?;
+    let domains = view.failure_domains()?;
+    // Drop the view before the first await, because it pins pages of the state file.
+    drop(view);
     let requests = nodes.into_iter().filter(|node| !node.removed).map(|node| async {
         let is_local = node.id == services.metadata.identity().node;
         let answer = if is_local { Ok(local.clone()) } else { fetch_status(services, node.id).await };
@@ -299,17 +290,13 @@ pub(crate) fn member_status(
     domains: &rows::FailureDomains,
     response: Result<NodeStatusResponse, String>,
 ) -> MemberStatus {
-    let (status, unreachable) = match response {
-        Ok(status) => (Some(status), String::new()),
-        Err(reason) => (None, reason),
-    };
     MemberStatus {
         node: row.id.0,
         region: domains.region_of(row.member).map_or(0, |region| region.0),
         member: row.member.0,
         peer_address: row.peer_address,
-        status,
-        unreachable,
+        unreachable: response.as_ref().err().cloned().unwrap_or_default(),
+        status: response.ok(),
         ..MemberStatus::default()
     }
 }

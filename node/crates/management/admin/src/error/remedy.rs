@@ -54,20 +54,8 @@ impl Remedy {
     }
 }
 
-impl From<&str> for Remedy {
-    fn from(advice: &str) -> Remedy {
-        Remedy::from(advice.to_owned())
-    }
-}
-
-impl From<String> for Remedy {
-    fn from(advice: String) -> Remedy {
-        Remedy::Advice(advice.into())
-    }
-}
-
-impl From<&String> for Remedy {
-    fn from(advice: &String) -> Remedy {
-        Remedy::from(advice.clone())
+impl<T: Into<String>> From<T> for Remedy {
+    fn from(advice: T) -> Remedy {
+        Remedy::Advice(Cow::Owned(advice.into()))
     }
 }

@@ -147,7 +147,7 @@ fn count_replicas(
 ) -> Result<StoredStatus, StateError> {
     let state = Checker::new(view, conditions, name)?.image(digest)?;
     let mut response = ImageStatusResponse {
-        availability: state.code().to_owned(),
+        availability: state.to_string(),
         revision: view.revision().0,
         digest: digest.to_string(),
         blobs: tree.blobs.len() as u64,

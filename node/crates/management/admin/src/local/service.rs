@@ -4,8 +4,9 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 
-/// Ordered from worst to best.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// Ordered from worst to best. Nodes exchange the names of the variants, so never rename one.
+#[derive(Clone, Copy, Debug, Default, derive_more::Display, PartialEq, Eq, PartialOrd, Ord)]
+#[display(rename_all = "snake_case")]
 pub enum ServiceLevel {
     #[default]
     None,
@@ -20,21 +21,9 @@ pub enum ServiceLevel {
 }
 
 impl ServiceLevel {
-    /// Nodes exchange these names, so never rename one.
-    pub fn name(self) -> &'static str {
-        match self {
-            ServiceLevel::None => "none",
-            ServiceLevel::OutdatedPulls => "outdated_pulls",
-            ServiceLevel::StalePulls => "stale_pulls",
-            ServiceLevel::RemotePulls => "remote_pulls",
-            ServiceLevel::Pulls => "pulls",
-            ServiceLevel::Full => "full",
-        }
-    }
-
     pub fn parse(name: &str) -> Option<Self> {
         let all = [Self::None, Self::OutdatedPulls, Self::StalePulls, Self::RemotePulls, Self::Pulls, Self::Full];
-        all.into_iter().find(|level| level.name() == name)
+        all.into_iter().find(|level| level.to_string() == name)
     }
 }
 

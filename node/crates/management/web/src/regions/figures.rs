@@ -104,7 +104,7 @@ impl<'a> Progress<'a> {
             RegionState::Leaving => (self.leaving_permille.into(), 1000, "Handing over its blobs".to_owned()),
             RegionState::Ready | RegionState::Unknown => return None,
         };
-        let label = format!("{} is {}", self.name, self.state.as_str());
+        let label = format!("{} is {}", self.name, self.state);
         Some(html! {
             div.region-progress {
                 p { strong { (label) } span { (done.saturating_mul(100) / total.max(1)) " %" } }

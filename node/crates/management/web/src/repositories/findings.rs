@@ -45,7 +45,7 @@ pub(super) fn status_badge(status: &str, is_clean: bool, worst: Option<Severity>
 pub(super) fn overview_cell(overview: &Overview) -> Markup {
     html! {
         @if overview.status == "unsupported" { (ui::none()) } @else {
-            (status_badge(overview.status, overview.is_clean, overview.worst, &overview.summary))
+            (status_badge(&overview.status, overview.is_clean, overview.worst, &overview.summary))
         }
         @if !overview.signers.is_empty() { span.sub { "Signed by " (ui::text(&overview.signers.join(", "))) } }
     }

@@ -125,7 +125,7 @@ pub async fn images(context: &Context, request: ListImagesRequest) -> Result<Lis
     let name = request.repository.clone();
     let listing = query::run_with_bundles(context, &name, move |view, index, visibility, bundles| {
         let name = require_repository(view, visibility, &request.repository)?;
-        let manifests = index.repository(&name).into_iter().flat_map(|entry| &entry.manifests);
+        let manifests = index.repository(&name).into_iter().flat_map(|entry| entry.manifests.iter());
         let Page { items, total, mut next } =
             page.select(manifests.map(|entry| (SortKey(u64::MAX - entry.revision, "", &entry.digest), entry.digest)));
         let manifests = items.into_iter().map(|(key, digest)| (key.to_cursor(), digest)).collect_vec();

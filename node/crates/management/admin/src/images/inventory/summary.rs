@@ -95,7 +95,7 @@ impl<'a> Summarizer<'a> {
         let tags = view.tags_of(repository, &digest, tags_max + 1)?;
         let state = tree.map(|_| self.checker.image(digest)).transpose()?;
         Ok(ImageSummary {
-            availability: state.map(|state| state.code().to_owned()).unwrap_or_default(),
+            availability: state.map(|state| state.to_string()).unwrap_or_default(),
             digest: digest.to_string(),
             kind: document.kind().to_owned(),
             bytes: tree.map(Tree::bytes),

@@ -1,6 +1,7 @@
 //! What each node can read and write, as far as its status says.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use domain::{Digest, MemberId, NodeId, ReplicaId};
 use proto::admin::DamagedReplica;
@@ -10,7 +11,8 @@ use state::view::{Error, View};
 use crate::members::nodes_of;
 use crate::types::NodeStatusResponse;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The default is a healthy node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeCondition {
     /// Why the node serves no blob. Completes a sentence that starts with the member's name.
     pub(super) read_fault: Option<&'static str>,
@@ -26,19 +28,12 @@ pub(crate) struct NodeCondition {
 
 pub(super) const DOWN: &str = "is down";
 
-static HEALTHY: NodeCondition = NodeCondition {
-    read_fault: None,
-    write_fault: None,
-    is_repair_paused: false,
-    broken_links: Vec::new(),
-    damaged: BTreeSet::new(),
-    has_unlisted_damage: false,
-};
+static HEALTHY: LazyLock<NodeCondition> = LazyLock::new(NodeCondition::default);
 
 impl NodeCondition {
     pub(super) fn of(status: Option<&NodeStatusResponse>) -> NodeCondition {
         let Some(status) = status else {
-            return NodeCondition { read_fault: Some(DOWN), write_fault: Some(DOWN), ..HEALTHY.clone() };
+            return NodeCondition { read_fault: Some(DOWN), write_fault: Some(DOWN), ..NodeCondition::default() };
         };
         let codes = || status.problems.iter().map(|problem| problem.code.as_str());
         let parse = |DamagedReplica { digest, replica }: &DamagedReplica| {

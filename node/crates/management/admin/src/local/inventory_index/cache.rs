@@ -1,7 +1,6 @@
 //! Builds the index when queries need it, keeps it current, and drops it when they stop.
 
 use std::collections::BTreeSet;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
@@ -27,22 +26,13 @@ const PARTIAL_ROWS_MAX: u64 = 250_000;
 /// Finds the repositories that a query needs.
 pub(crate) type Select = Box<dyn FnOnce(&View) -> Result<Selection, StateError> + Send>;
 
+#[derive(derive_more::Deref)]
+#[deref(forward)]
 pub(crate) enum IndexGuard {
     /// Other queries wait while this exists.
     Whole(OwnedMappedMutexGuard<Option<Index>, Index>),
     /// Built for one query.
     Partial(Box<Index>),
-}
-
-impl Deref for IndexGuard {
-    type Target = Index;
-
-    fn deref(&self) -> &Index {
-        match self {
-            IndexGuard::Whole(index) => index,
-            IndexGuard::Partial(index) => index,
-        }
-    }
 }
 
 /// The node-local data of the inventory. It holds nothing that the state and the blob store cannot provide again.

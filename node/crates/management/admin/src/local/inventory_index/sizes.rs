@@ -23,7 +23,7 @@ impl<'a> Sizer<'a> {
     pub(crate) fn new(index: &'a Index, visibility: &Visibility) -> Self {
         let visible_links = (!visibility.is_all()).then(|| {
             let mut counts = vec![0; index.blobs.slot_count()];
-            let links = index.repositories(visibility, "").flat_map(|(_, repository)| &repository.links);
+            let links = index.repositories(visibility, "").flat_map(|(_, repository)| repository.links.iter());
             links.for_each(|link| counts[link.slot as usize] += 1);
             counts
         });
@@ -45,7 +45,7 @@ impl<'a> Sizer<'a> {
         for repository in set {
             // Each repository stores its own copy of a manifest.
             bytes += repository.manifests.iter().map(|manifest| manifest.bytes).sum::<u64>();
-            for link in &repository.links {
+            for link in repository.links.iter() {
                 self.set_links[link.slot as usize] += 1;
                 if self.set_links[link.slot as usize] == 1 {
                     self.set_slots.push(link.slot);

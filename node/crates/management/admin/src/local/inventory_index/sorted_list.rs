@@ -1,8 +1,6 @@
 //! A sorted list in chunks. It is nearly as compact as a vector, but a change moves the entries of only one chunk.
 
 use std::cmp::Ordering;
-use std::iter::Flatten;
-use std::slice;
 
 const CHUNK_ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 1_024 };
 
@@ -17,15 +15,6 @@ impl<T> Default for SortedList<T> {
     }
 }
 
-impl<'a, T> IntoIterator for &'a SortedList<T> {
-    type Item = &'a T;
-    type IntoIter = Flatten<slice::Iter<'a, Vec<T>>>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.iter()
-    }
-}
-
 /// Most repositories are small, and the default growth starts with four entries.
 fn reserve_entry<T>(entries: &mut Vec<T>) {
     if entries.len() == entries.capacity() {
@@ -34,7 +23,7 @@ fn reserve_entry<T>(entries: &mut Vec<T>) {
 }
 
 impl<T> SortedList<T> {
-    pub(crate) fn iter(&self) -> Flatten<slice::Iter<'_, Vec<T>>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
         self.chunks.iter().flatten()
     }
 

@@ -13,6 +13,7 @@ pub(super) const ITEMS_MAX: usize = 3_000;
 pub(super) const PAGE_SIZE: usize = 500;
 const DURATION_MAX: Duration = Duration::from_secs(10);
 
+#[derive(Default)]
 pub(super) struct Findings {
     pub(super) revision: u64,
     pub(super) warnings: Vec<String>,
@@ -35,28 +36,13 @@ pub(super) struct Findings {
     /// The regions that changed placements list.
     pub(super) targets: BTreeSet<String>,
     pub(super) is_complete: bool,
-    deadline: Instant,
+    deadline: Option<Instant>,
 }
 
 impl Findings {
     pub(super) fn new(view: &View) -> Findings {
-        Findings {
-            revision: view.revision().0,
-            warnings: Vec::new(),
-            ends_protection: false,
-            has_forecast: false,
-            deletions: Vec::new(),
-            freed: HashMap::new(),
-            keeping_untagged: BTreeSet::new(),
-            deployed: Vec::new(),
-            unseen: BTreeSet::new(),
-            unprotected: Vec::new(),
-            effects: Vec::new(),
-            effective: Vec::new(),
-            targets: BTreeSet::new(),
-            is_complete: true,
-            deadline: clock::now() + DURATION_MAX,
-        }
+        let deadline = Some(clock::now() + DURATION_MAX);
+        Findings { revision: view.revision().0, is_complete: true, deadline, ..Findings::default() }
     }
 
     pub(super) fn retain_repositories(&mut self, is_shown: impl Fn(&str) -> bool) {
@@ -72,7 +58,7 @@ impl Findings {
     }
 
     pub(super) fn has_time(&self) -> bool {
-        clock::now() < self.deadline
+        self.deadline.is_some_and(|deadline| clock::now() < deadline)
     }
 
     /// Call this only while work remains: without room or time, it marks the preview as incomplete.

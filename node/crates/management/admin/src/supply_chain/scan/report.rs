@@ -38,7 +38,7 @@ const SBOM_PART_BYTES: usize = 2 << 20;
 
 /// What the state alone says about an image. It does not consider exceptions.
 pub struct Overview {
-    pub status: &'static str,
+    pub status: String,
     pub summary: String,
     pub is_clean: bool,
     pub worst: Option<Severity>,
@@ -49,7 +49,7 @@ pub struct Overview {
 pub fn overview(view: &View, repository: &RepositoryName, digest: Digest) -> Result<Overview, Error> {
     let combined = Combined::of(&status::platforms(view, repository, digest)?, &view.scan_database()?);
     Ok(Overview {
-        status: combined.status.code(),
+        status: combined.status.to_string(),
         summary: combined.summary(combined.counts, 0),
         is_clean: combined.is_clean(),
         worst: Severity::ALL.into_iter().rfind(|severity| combined.counts[*severity as usize] > 0),
@@ -95,7 +95,7 @@ pub async fn show(context: &Context, request: ShowScanRequest, wait: Duration) -
             revision: view.revision().0,
             repository: repository.to_string(),
             digest: digest.to_string(),
-            status: combined.status.code().to_owned(),
+            status: combined.status.to_string(),
             clean: combined.is_clean(),
             summary: combined.summary(counts, excepted),
             warnings: problem.into_iter().chain(combined.warnings()).collect(),
@@ -161,7 +161,7 @@ async fn read_sbom(
     }
     let platform = platforms.first();
     let Some((image, sbom)) = platform.and_then(|platform| Some((platform.digest, platform.sbom?))) else {
-        let status = platform.map_or(Status::Unsupported, |platform| platform.status).code();
+        let status = platform.map_or(Status::Unsupported, |platform| platform.status);
         let message = format!("the scanner has generated no SBOM for this image, whose scan status is {status}");
         return Err(Error::not_found(message, "see the image's scan for the reason"));
     };

@@ -20,8 +20,9 @@ const MANIFESTS_MAX: usize = 1000;
 /// The severities that a summary names.
 const SEVERITIES_SHOWN: usize = 2;
 
-/// An index has the last of these that any of its platforms has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// An index has the last of these that any of its platforms has. `Display` gives the code in a response.
+#[derive(Clone, Copy, Debug, derive_more::Display, PartialEq, Eq, PartialOrd, Ord)]
+#[display(rename_all = "snake_case")]
 pub(super) enum Status {
     Scanned,
     Unsupported,
@@ -33,18 +34,6 @@ pub(super) enum Status {
 }
 
 impl Status {
-    pub(super) fn code(self) -> &'static str {
-        match self {
-            Status::Scanned => "scanned",
-            Status::Unsupported => "unsupported",
-            Status::NoPackages => "no_packages",
-            Status::Incomplete => "incomplete",
-            Status::Failed => "failed",
-            Status::NotScanned => "not_scanned",
-            Status::Pending => "pending",
-        }
-    }
-
     fn label(self) -> &'static str {
         match self {
             Status::Scanned => "scanned",
@@ -126,7 +115,7 @@ impl Platform {
         ScanPlatform {
             digest: self.digest.to_string(),
             platform: self.name.clone(),
-            status: self.status.code().to_owned(),
+            status: self.status.to_string(),
             reason: self.reason.clone(),
             scanner: self.scanner.clone(),
             outdated: self.is_outdated(generation),
