@@ -6,25 +6,6 @@ use serde::Serialize;
 
 use crate::cluster::{Cluster, Node, Region, RegionState};
 
-/// A node that has one of these problems refuses pushes.
-pub const BLOCKING_CODES: [&str; 15] = [
-    "no_quorum",
-    "leader_unreachable",
-    "log_stalled",
-    "no_state_majority",
-    "state_corrupt",
-    "state_diverged",
-    "state_outdated",
-    "raft_stopped",
-    "disk_fault",
-    "disk_unreadable",
-    "disk_unwritable",
-    "storage_full",
-    "bucket_unreadable",
-    "bucket_unwritable",
-    "certificate_invalid",
-];
-
 /// Whether pushes work in the regions that are up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Pushes {
@@ -73,14 +54,20 @@ fn region_fault(region: &Region) -> Option<&'static str> {
 }
 
 fn node_fault(node: &Node) -> Option<&'static str> {
-    let code = node.problems.iter().map(|problem| problem.code.as_str()).find(|code| BLOCKING_CODES.contains(code))?;
+    node.problems.iter().find_map(|problem| describe_blocker(&problem.code))
+}
+
+/// Completes a sentence about a node that has this problem. `None` if the node still takes pushes.
+pub fn describe_blocker(code: &str) -> Option<&'static str> {
     Some(match code {
         "storage_full" => "is full",
         "no_quorum" | "leader_unreachable" => "is cut off",
         "log_stalled" => "has a stalled log",
         "certificate_invalid" => "has no valid certificate",
         "no_state_majority" | "state_corrupt" | "state_diverged" | "state_outdated" => "has faulty metadata",
-        _ => "has failing storage",
+        "raft_stopped" | "disk_fault" | "disk_unreadable" | "disk_unwritable" | "bucket_unreadable"
+        | "bucket_unwritable" => "has failing storage",
+        _ => return None,
     })
 }
 

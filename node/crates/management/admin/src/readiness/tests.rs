@@ -314,5 +314,5 @@ fn stalled_log_takes_no_pushes_and_fails_the_headline() {
     assert!(after(4).readiness(Traffic::Push).ready, "a failed lease holder can delay a write this long");
     assert!(!after(8).readiness(Traffic::Push).ready && after(8).readiness(Traffic::Pull).ready);
     assert_eq!(after(8).write_blocker(true).unwrap().code, "log_stalled");
-    assert!(health::pushes::BLOCKING_CODES.contains(&after(8).degraded_reasons()[0].code.as_str()));
+    assert!(health::pushes::describe_blocker(&after(8).degraded_reasons()[0].code).is_some());
 }
