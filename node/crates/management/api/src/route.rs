@@ -51,89 +51,92 @@ pub(crate) struct Route {
     pub(crate) access: Access,
     /// The schema of all parameters and body fields, without references.
     pub(crate) input: Value,
-    pub(crate) output: fn(&mut SchemaGenerator) -> Schema,
+    pub(crate) output: DeriveSchema,
     /// Fields of the GET response that a PUT accepts and ignores.
     pub(crate) read_only: Vec<String>,
     pub(crate) handler: Responder,
 }
 
+type DeriveSchema = fn(&mut SchemaGenerator) -> Schema;
+
+/// The part of a route that follows from the types of its resource function.
+pub(crate) struct Endpoint {
+    method: Method,
+    input: DeriveSchema,
+    output: DeriveSchema,
+    handler: Responder,
+}
+
+/// Makes a resource function take its input as JSON.
+fn decoding<I: DeserializeOwned + Send + 'static, O: 'static>(
+    handler: impl for<'a> Handler<'a, I, O>,
+) -> BoxedHandler<O> {
+    Box::new(move |context, input| {
+        let input = serde_json::from_value(input).map_err(|error| Error::invalid(error, SCHEMA_HINT));
+        Box::pin(async move { handler(&context, input?).await })
+    })
+}
+
+/// Makes a handler respond with JSON.
+fn encoding<I: 'static, O: Serialize + 'static>(handler: BoxedHandler<O, I>) -> BoxedHandler<Value, I> {
+    Box::new(move |context, input| {
+        let output = handler(context, input);
+        Box::pin(async move { serde_json::to_value(output.await?).map_err(Error::internal) })
+    })
+}
+
 macro_rules! constructors {
     ($($name:ident $method:ident),*) => {$(
-        pub(crate) fn $name<I, O, F>(
-            access: Access, path: &str, id: &'static str, summary: &'static str, handler: F,
-        ) -> Route
+        pub(crate) fn $name<I, O>(handler: impl for<'a> Handler<'a, I, O>) -> Endpoint
         where
             I: DeserializeOwned + JsonSchema + Send + 'static,
             O: Serialize + JsonSchema + 'static,
-            F: for<'a> Handler<'a, I, O>,
         {
-            Route {
-                method: Method::$method,
-                path: format!("{BASE_PATH}{path}"),
-                id,
-                summary,
-                access,
-                input: input_schema(path, I::json_schema),
-                output: SchemaGenerator::subschema_for::<O>,
-                read_only: Vec::new(),
-                handler: Responder::Json(Box::new(move |context, input| Box::pin(async move {
-                    let input = serde_json::from_value(input).map_err(|error| Error::invalid(error, SCHEMA_HINT))?;
-                    serde_json::to_value(handler(&context, input).await?).map_err(Error::internal)
-                }))),
-            }
+            let output = SchemaGenerator::subschema_for::<O>;
+            let handler = Responder::Json(encoding(decoding(handler)));
+            Endpoint { method: Method::$method, input: I::json_schema, output, handler }
         }
     )*};
 }
 
-impl Route {
+impl Endpoint {
     constructors!(get GET, put PUT, post POST, delete DELETE);
 
     /// A GET that streams a file. For a HEAD, the resource function gets a dry run.
-    pub(crate) fn file<I, F>(
+    pub(crate) fn file<I>(media_type: &'static str, handler: impl for<'a> Handler<'a, I, Download>) -> Endpoint
+    where
+        I: DeserializeOwned + JsonSchema + Send + 'static,
+    {
+        let handler = Responder::File(media_type, decoding(handler));
+        Endpoint { method: Method::GET, input: I::json_schema, output: SchemaGenerator::subschema_for::<()>, handler }
+    }
+
+    /// A POST whose body is not JSON.
+    pub(crate) fn upload<O: Serialize + JsonSchema + 'static>(handler: impl for<'a> Handler<'a, Bytes, O>) -> Endpoint {
+        let handler: BoxedHandler<O, Bytes> =
+            Box::new(move |context, body| Box::pin(async move { handler(&context, body).await }));
+        let output = SchemaGenerator::subschema_for::<O>;
+        Endpoint {
+            method: Method::POST,
+            input: NoInput::json_schema,
+            output,
+            handler: Responder::Upload(encoding(handler)),
+        }
+    }
+}
+
+impl Route {
+    pub(crate) fn new(
         access: Access,
         path: &str,
         id: &'static str,
         summary: &'static str,
-        kind: &'static str,
-        handler: F,
-    ) -> Route
-    where
-        I: DeserializeOwned + JsonSchema + Send + 'static,
-        F: for<'a> Handler<'a, I, Download>,
-    {
-        let handler = Responder::File(
-            kind,
-            Box::new(move |context, input| {
-                Box::pin(async move {
-                    let input = serde_json::from_value(input).map_err(|error| Error::invalid(error, SCHEMA_HINT))?;
-                    handler(&context, input).await
-                })
-            }),
-        );
-        let (input, output) = (input_schema(path, I::json_schema), SchemaGenerator::subschema_for::<()>);
-        let (method, path) = (Method::GET, format!("{BASE_PATH}{path}"));
+        endpoint: Endpoint,
+    ) -> Route {
+        let Endpoint { method, input, output, handler } = endpoint;
+        let input = schema::complete_input(input(&mut inlining(SchemaSettings::draft2020_12())), path);
+        let path = format!("{BASE_PATH}{path}");
         Route { method, path, id, summary, access, input, output, read_only: Vec::new(), handler }
-    }
-
-    /// A POST whose body is not JSON.
-    pub(crate) fn upload<O, F>(access: Access, path: &str, id: &'static str, summary: &'static str, handler: F) -> Route
-    where
-        O: Serialize + JsonSchema + 'static,
-        F: for<'a> Handler<'a, Bytes, O>,
-    {
-        Route {
-            method: Method::POST,
-            path: format!("{BASE_PATH}{path}"),
-            id,
-            summary,
-            access,
-            input: input_schema(path, NoInput::json_schema),
-            output: SchemaGenerator::subschema_for::<O>,
-            read_only: Vec::new(),
-            handler: Responder::Upload(Box::new(move |context, body| {
-                Box::pin(async move { serde_json::to_value(handler(&context, body).await?).map_err(Error::internal) })
-            })),
-        }
     }
 
     /// For a route that another protocol defines. Its path is absolute, and it ignores unknown parameters.
@@ -165,8 +168,4 @@ impl Route {
 
 fn inlining(settings: SchemaSettings) -> SchemaGenerator {
     settings.with(|settings| settings.inline_subschemas = true).into_generator()
-}
-
-fn input_schema(path: &str, derive: fn(&mut SchemaGenerator) -> Schema) -> Value {
-    schema::complete_input(derive(&mut inlining(SchemaSettings::draft2020_12())), path)
 }

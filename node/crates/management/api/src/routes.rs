@@ -12,7 +12,7 @@ use admin::supply_chain::scan::find::TERM_CHARS_MAX;
 use admin::syntax::WINDOW;
 use serde_json::json;
 
-use crate::route::Route;
+use crate::route::{Endpoint, Route};
 
 macro_rules! routes {
     ($(
@@ -22,7 +22,7 @@ macro_rules! routes {
         pub(crate) fn routes() -> Vec<Route> {
             let routes = vec![$({
                 let access = Access::$access $((Operation::$operation))?;
-                Route::$method(access, $path, stringify!($id), $summary, $($media_type,)? $handler)
+                Route::new(access, $path, stringify!($id), $summary, Endpoint::$method($($media_type,)? $handler))
             }),*];
             routes.into_iter().map(complete).collect()
         }

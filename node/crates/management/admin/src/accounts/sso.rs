@@ -103,25 +103,13 @@ fn check_text(what: &str, text: &str) -> Result<(), Error> {
 }
 
 fn parse_issuer(request: &AddSsoIssuerRequest) -> Result<(String, rows::SsoIssuer, Settings), Error> {
-    let SsoIssuer {
-        name,
-        url,
-        label,
-        client_id,
-        username_claim,
-        groups_claim,
-        group_mappings,
-        required_claims: claims,
-        scopes,
-        exact_scopes: has_exact_scopes,
-        login_ttl_ms,
-        robot_grace_ms,
-        ..
-    } = request.issuer.clone().unwrap_or_default();
-    for (what, text) in [("the URL", &url), ("the label", &label), ("the client id", &client_id)] {
+    let issuer = request.issuer.clone().unwrap_or_default();
+    let SsoIssuer { url, group_mappings, required_claims: claims, scopes, login_ttl_ms, robot_grace_ms, .. } = issuer;
+    for (what, text) in [("the URL", &url), ("the label", &issuer.label), ("the client id", &issuer.client_id)] {
         check_text(what, text)?;
     }
-    let texts = claims.iter().flat_map(|claim| [&claim.name, &claim.value]).chain([&username_claim, &groups_claim]);
+    let texts = claims.iter().flat_map(|claim| [&claim.name, &claim.value]);
+    let texts = texts.chain([&issuer.username_claim, &issuer.groups_claim]);
     let texts = texts.chain(group_mappings.iter().map(|mapping| &mapping.claim_value));
     texts.chain(&scopes).try_for_each(|text| check_text("each claim, value and scope", text))?;
     let is_address = |rest: &str| !rest.is_empty() && !rest.starts_with('/') && !rest.contains(['@', '?', '#', ' ']);
@@ -144,22 +132,21 @@ fn parse_issuer(request: &AddSsoIssuerRequest) -> Result<(String, rows::SsoIssue
     }
     let mut required_claims = BTreeMap::<_, Vec<_>>::new();
     claims.into_iter().for_each(|SsoClaim { name, value }| required_claims.entry(name).or_default().push(value));
-    let ca_pem = request.ca_pem.clone();
     let settings = Settings {
-        label,
-        client_id,
-        ca_pem,
-        username_claim,
-        groups_claim,
+        label: issuer.label,
+        client_id: issuer.client_id,
+        ca_pem: request.ca_pem.clone(),
+        username_claim: issuer.username_claim,
+        groups_claim: issuer.groups_claim,
         required_claims,
         scopes,
-        has_exact_scopes,
+        has_exact_scopes: issuer.exact_scopes,
         login_ttl_ms,
     };
     let group_mappings = group_mappings.into_iter().map(|mapping| (mapping.claim_value, mapping.group)).collect();
     let row =
         rows::SsoIssuer { url, settings: settings.encode(), group_mappings, robot_grace_ms, ..Default::default() };
-    Ok((name, row, settings))
+    Ok((issuer.name, row, settings))
 }
 
 /// The URLs under which clients reach the cluster: those of its members, and its DNS names on the same ports.

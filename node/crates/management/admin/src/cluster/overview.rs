@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use boxed::boxed;
 use domain::NodeId;
 use futures_util::future::BoxFuture;
 use health::aggregate::summarize_regions;
@@ -18,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Services;
 use crate::cluster::status::{fill_availability, fill_quorum, member_status, node_status, replicated_status};
-use crate::monitor::at_risk::Report;
 use crate::monitor::{Check, Monitor, Overview};
 use crate::phase::Phase;
 use crate::types::NodeStatusResponse;
@@ -64,12 +62,6 @@ impl Monitor {
     pub fn peers(&self, view: &View) -> Result<Vec<NodeStatusResponse>, StateError> {
         self.poller.demand.record();
         Ok(view.nodes()?.iter().filter_map(|node| self.poller.latest(node.id)?.answer.ok()).collect())
-    }
-
-    /// What each region's loss would cost, or `None` until the first scan ends. A call keeps the scans running.
-    #[boxed]
-    pub async fn at_risk(&self) -> Option<Arc<Report>> {
-        self.scanner.report().await
     }
 
     /// Like [`Monitor::overview`], but waits up to `wait` until every node has been checked once.

@@ -250,20 +250,15 @@ fn read_manifests(view: &View, repository: &RepositoryName, digests: &[Digest]) 
     let mut checker = Checker::new(view, &conditions, repository)?;
     let mut page = ManifestPage { count: digests.len() as u64, ..ManifestPage::default() };
     for digest in digests {
-        if let Err(error) = read_manifest(view, &mut checker, repository, digest, &mut page) {
+        if let Err(error) = read_manifest(&mut checker, digest, &mut page) {
             page.unreadable.push((*digest, error));
         }
     }
     Ok(page)
 }
 
-fn read_manifest(
-    view: &View,
-    checker: &mut Checker<'_>,
-    repository: &RepositoryName,
-    digest: &Digest,
-    page: &mut ManifestPage,
-) -> Result<(), StateError> {
+fn read_manifest(checker: &mut Checker<'_>, digest: &Digest, page: &mut ManifestPage) -> Result<(), StateError> {
+    let Checker { view, repository, .. } = *checker;
     page.tags += view.tags_of(repository, digest, usize::MAX)?.len() as u64;
     if view.manifest_body(repository, digest)?.is_none_or(|body| digest_of(digest.algorithm(), &body) != *digest) {
         page.suspects.push(*digest);

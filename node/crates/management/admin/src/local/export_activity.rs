@@ -28,7 +28,7 @@ impl Exports {
     }
 
     pub fn activity(&self) -> ExportActivity {
-        self.activity.snapshot()
+        self.activity.0.lock().clone()
     }
 }
 
@@ -42,10 +42,6 @@ pub(crate) struct Run {
 }
 
 impl Activity {
-    pub(crate) fn snapshot(&self) -> ExportActivity {
-        self.0.lock().clone()
-    }
-
     pub(crate) fn start(&self, prefix: &str, incremental: bool, actor: &str) -> Run {
         let runs = &mut self.0.lock().runs;
         let id = runs.first().map_or(1, |newest| newest.id + 1);

@@ -37,6 +37,7 @@ pub(crate) struct Scanner {
 }
 
 impl Scanner {
+    /// What each region's loss would cost, or `None` until the first scan ends. A call keeps the scans running.
     pub(crate) async fn report(&self) -> Option<Arc<Report>> {
         let mut reports = self.latest.subscribe();
         if self.demand.record() {

@@ -113,7 +113,7 @@ pub async fn at_risk(context: &Context, input: GetRegion) -> Result<AtRisk, Erro
     }
     let id = resolve(context, &input.region)?.id;
     let monitor = &context.backend().monitor;
-    let scan = monitor.at_risk().await.and_then(|report| {
+    let scan = monitor.scanner.report().await.and_then(|report| {
         let loss = report.losses.get(&id)?.clone();
         Some(LossScan { revision: report.revision.0, age_ms: clock::elapsed_ms(report.at), loss })
     });

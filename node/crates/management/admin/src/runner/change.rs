@@ -130,19 +130,9 @@ pub struct Warning {
 impl<T> Change<T> {
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Change<U> {
         let Change {
-            dry_run,
-            changed,
-            created,
-            summary,
-            details,
-            warnings,
-            deletions,
-            command,
-            revision,
-            etag,
-            result,
+            dry_run, changed, created, summary, details, warnings, deletions, command, revision, etag, ..
         } = self;
-        let result = convert(result);
+        let result = convert(self.result);
         Change { dry_run, changed, created, summary, details, warnings, deletions, command, revision, etag, result }
     }
 

@@ -40,10 +40,6 @@ impl CliCommand {
         values.into_iter().fold(self, |command, value| command.option(name, value))
     }
 
-    pub(super) fn into_text(self) -> String {
-        self.0
-    }
-
     /// Runs `next` if this command succeeds.
     pub fn and(self, next: CliCommand) -> CliCommand {
         CliCommand(format!("{self} && {next}"))

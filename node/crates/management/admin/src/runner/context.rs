@@ -188,10 +188,7 @@ impl Context {
 
     /// Fails unless the caller's role permits the operation.
     pub fn authorize(&self, operation: Operation) -> Result<(), Error> {
-        self.require_role(operation.role())
-    }
-
-    fn require_role(&self, role: Role) -> Result<(), Error> {
+        let role = operation.role();
         if self.has_role(role) {
             return Ok(());
         }

@@ -28,7 +28,7 @@ impl Plan {
     /// For an operation that words its own summary.
     pub(crate) fn with_sentence(subject: String, command: CliCommand) -> Plan {
         let summary = Summary { action: None, subject };
-        let change = Change { changed: true, summary, command: command.into_text(), ..Change::default() };
+        let change = Change { changed: true, summary, command: command.to_string(), ..Change::default() };
         Plan { change, ..Plan::default() }
     }
 

@@ -1,6 +1,6 @@
 //! Recognizes the tags that only attach signatures, attestations and SBOMs to an image of their repository.
 
-use domain::{Digest, RepositoryName, Tag};
+use domain::{RepositoryName, Tag};
 use state::view::{Error, View, tag_subject};
 
 use super::document::Document;
@@ -37,15 +37,7 @@ fn holds_attachments(view: &View, repository: &RepositoryName, tag: &Tag) -> Res
     if tag.as_str().contains('.') {
         return Ok(tag.has_cosign_suffix() && !matches!(document.kind(), "image" | "index" | "chart"));
     }
-    lists_only_referrers(view, repository, &document, subject)
-}
-
-fn lists_only_referrers(
-    view: &View,
-    repository: &RepositoryName,
-    document: &Document,
-    subject: Digest,
-) -> Result<bool, Error> {
+    // A fallback tag may list only referrers of its subject.
     let Some(entries) = &document.manifests else { return Ok(false) };
     for digest in entries.iter().take(ENTRIES_MAX).filter_map(|entry| entry.digest()) {
         if view.manifest(repository, &digest)?.is_some_and(|row| row.subject != Some(subject)) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use consensus::Origin;
 use domain::{Digest, Reference, RepositoryName, Revision, Tag};
-use runtime::clock::{self, Instant};
+use runtime::clock;
 use state::Outcome;
 use state::command::{Command, TrashChange};
 use state::rows::{TrashAction, TrashReport};
@@ -54,31 +54,20 @@ pub(super) async fn restore_skipped(
         if report.digest.is_some_and(|image| image != digest) || clock::now() >= deadline {
             continue;
         }
-        if let Some(revision) = restore_tag(services, origin, repository, tag, digest, since, deadline).await {
+        let evidence = services.gates.evidence_for_tag(repository, &tag, digest, deadline).await;
+        // The restore has already changed the version that the request was conditional on.
+        let origin = Origin { evidence, condition: None, ..origin.clone() };
+        let reference = Reference::Tag(tag);
+        let change =
+            TrashChange::Image { action: TrashAction::Restore, repository: repository.clone(), reference, since };
+        let Ok(applied) = services.metadata.propose(origin, Command::Trash(change)).await else { continue };
+        if matches!(applied.outcome, Outcome::Trash(restored) if restored.tags.count > 0) {
             report.skipped.count -= 1;
             report.skipped.names.retain(|other| *other != name);
             report.tags.count += 1;
             report.tags.names.push(name);
-            last = Some(revision);
+            last = Some(applied.revision);
         }
     }
     Ok(last)
-}
-
-async fn restore_tag(
-    services: &Services,
-    origin: &Origin,
-    repository: &RepositoryName,
-    tag: Tag,
-    digest: Digest,
-    since: Option<Revision>,
-    deadline: Instant,
-) -> Option<Revision> {
-    let evidence = services.gates.evidence_for_tag(repository, &tag, digest, deadline).await;
-    // The restore has already changed the version that the request was conditional on.
-    let origin = Origin { evidence, condition: None, ..origin.clone() };
-    let reference = Reference::Tag(tag);
-    let change = TrashChange::Image { action: TrashAction::Restore, repository: repository.clone(), reference, since };
-    let applied = services.metadata.propose(origin, Command::Trash(change)).await.ok()?;
-    matches!(applied.outcome, Outcome::Trash(report) if report.tags.count > 0).then_some(applied.revision)
 }

@@ -43,9 +43,9 @@ pub(super) fn blob_fault(view: &View, conditions: &Conditions, digest: &Digest) 
 
 /// Checks the content of one repository at one revision.
 pub(crate) struct Checker<'a> {
-    view: &'a View,
+    pub(crate) view: &'a View,
     pub(crate) conditions: &'a Conditions,
-    repository: &'a RepositoryName,
+    pub(crate) repository: &'a RepositoryName,
     is_cache: bool,
     /// The source of a cut-over still supplies what was imported from it.
     has_fallback: bool,

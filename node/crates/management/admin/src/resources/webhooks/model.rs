@@ -1,6 +1,7 @@
 //! The JSON form of webhooks and their deliveries.
 
 use domain::event::Format;
+use health::wire::non_empty;
 use policy::webhooks::{BACKOFF_MS, THRESHOLD, TIMEOUT_MS};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -56,13 +57,13 @@ impl From<types::WebhookSettings> for WebhookSettings {
             kinds,
             prefix,
             tags,
-            region,
             timeout_ms,
             threshold,
             backoff_ms,
             skip_backfill,
+            ..
         } = settings;
-        let region = Some(region).filter(|name| !name.is_empty());
+        let region = non_empty(settings.region);
         Self { format, kinds, prefix, tags, region, timeout_ms, threshold, backoff_ms, skip_backfill }
     }
 }
@@ -109,7 +110,7 @@ impl Webhook {
         let settings = WebhookSettings::from(webhook.settings.unwrap_or_default());
         Webhook {
             name: webhook.name,
-            namespace: Some(webhook.namespace).filter(|namespace| !namespace.is_empty()),
+            namespace: non_empty(webhook.namespace),
             receiver: webhook.receiver,
             settings,
             state: webhook.state,

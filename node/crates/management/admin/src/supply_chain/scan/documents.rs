@@ -69,18 +69,12 @@ impl Document {
         let body = stream::iter([Ok::<Bytes, String>(self.bytes.clone())]).boxed();
         let ingester = services.registry.ingest();
         match Box::pin(ingester.store_blob(origin, repository, self.digest, size, None, body)).await {
-            Ok(_) => self.await_durable(services, repository, deadline).await,
-            Err(ingest::Error::Refused(refusal)) => Err(refusal.into()),
-            Err(error) => Err(Error::unavailable(format!("the result was not stored: {error}"), "submit it again")),
+            Ok(_) => {}
+            Err(ingest::Error::Refused(refusal)) => return Err(refusal.into()),
+            Err(error) => {
+                return Err(Error::unavailable(format!("the result was not stored: {error}"), "submit it again"));
+            }
         }
-    }
-
-    async fn await_durable(
-        &self,
-        services: &Services,
-        repository: &RepositoryName,
-        deadline: Instant,
-    ) -> Result<(), Error> {
         let requirement = DurabilityRequirement::of(&services.metadata.local_view()?, repository)?;
         let tenant = TenantId::of(ScanChange::DOCUMENT_ACTOR);
         let digests = [self.digest];
