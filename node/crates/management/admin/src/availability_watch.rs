@@ -4,11 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use proto::admin::{DamagedReplica, ReplicaDamage};
 use runtime::clock;
 
-use crate::peers::fetch_status;
 use crate::phase::Phase;
 use crate::readiness::HealthSnapshot;
 use crate::types::NodeStatusResponse;
@@ -52,14 +50,6 @@ pub(crate) async fn run(services: &Arc<Services>) {
 /// Brings the report up to date for a request. Returns false if that failed or takes too long.
 pub(crate) async fn refresh(services: &Services) -> bool {
     matches!(tokio::time::timeout(REFRESH_WAIT_MAX, step(services)).await, Ok(Ok(())))
-}
-
-/// Asks the other nodes for their status now.
-pub(crate) async fn poll_peers(services: &Services) -> Result<(), Error> {
-    let mut peers = services.metadata.local_view()?.nodes()?;
-    peers.retain(|node| !node.removed && node.id != services.metadata.identity().node);
-    join_all(peers.into_iter().map(|node| fetch_status(services, node.id))).await;
-    Ok(())
 }
 
 pub(crate) fn local_damage(services: &Services) -> ReplicaDamage {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use boxed::boxed;
 use consensus::ChannelClass;
 use domain::{ClusterId, NodeId};
+use futures_util::future::join_all;
 use proto::admin::{AdminClient, HINT_KEY};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
@@ -29,6 +30,12 @@ pub(crate) async fn fetch_status(services: &Services, node: NodeId) -> Result<No
     let answer = request_status(services, node).await;
     services.availability.observe(node, answer.as_ref().ok());
     answer
+}
+
+/// Asks the other nodes for their status now, and returns the answers.
+pub(crate) async fn poll_peers(services: &Services) -> Result<Vec<NodeStatusResponse>, Error> {
+    let answers = join_all(services.peer_nodes()?.into_iter().map(|node| fetch_status(services, node.id))).await;
+    Ok(answers.into_iter().flatten().collect())
 }
 
 /// Asks another node for its status, with a deadline.

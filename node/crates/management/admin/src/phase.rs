@@ -61,6 +61,13 @@ impl Services {
         self.execute(origin, Command::Auth(change)).await
     }
 
+    /// The other nodes that have not been removed.
+    pub(crate) fn peer_nodes(&self) -> Result<Vec<state::rows::Node>, Error> {
+        let mut nodes = self.metadata.local_view()?.nodes()?;
+        nodes.retain(|node| !node.removed && node.id != self.metadata.identity().node);
+        Ok(nodes)
+    }
+
     pub(crate) fn explain(&self, error: ProposeError) -> Error {
         match self.metadata.local_view() {
             Ok(view) => Error::with_names(error, &view),

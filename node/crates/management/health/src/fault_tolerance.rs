@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, Member, Region, RegionState};
+use crate::units::series;
 
 /// The format level from which a witness can hold blobs for a region that is down.
 const STAND_IN_LEVEL: u32 = 19;
@@ -31,7 +32,7 @@ pub struct FaultTolerance {
 }
 
 /// An availability zone. Zones of different regions are unrelated, even if they have the same name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, JsonSchema)]
 pub struct RegionZone {
     pub region: String,
     pub zone: String,
@@ -89,21 +90,18 @@ impl FaultTolerance {
             return tolerance;
         };
         tolerance.spare_voters = spare_voters;
-        for (region, member) in up {
-            if spare_voters == 0 {
-                tolerance.critical_members.push(member.name.clone());
-            }
-            if let Some(zone) = &member.zone
-                && !has_quorum_without(cluster, |other, lost| other.id == region.id && lost.zone == member.zone)
-            {
-                let zone = RegionZone { region: region.name.clone(), zone: zone.clone() };
-                push_unique(&mut tolerance.critical_zones, zone);
-            }
-            if !has_quorum_without(cluster, |other, _| other.id == region.id) {
-                push_unique(&mut tolerance.critical_regions, region.name.clone());
-            }
+        if spare_voters == 0 {
+            tolerance.critical_members = up.iter().map(|(_, member)| member.name.clone()).collect();
         }
-        let fatal = format!("losing {} would stop writes", alternatives(&tolerance.fatal_losses(cluster)));
+        let critical_zone = |(region, member): &(&Region, &Member)| {
+            let zone = RegionZone { region: region.name.clone(), zone: member.zone.clone()? };
+            let is_lost = |other: &Region, lost: &Member| other.id == region.id && lost.zone == member.zone;
+            (!has_quorum_without(cluster, is_lost)).then_some(zone)
+        };
+        tolerance.critical_zones = up.iter().filter_map(critical_zone).unique().collect();
+        let critical = up.iter().filter(|(region, _)| !has_quorum_without(cluster, |other, _| other.id == region.id));
+        tolerance.critical_regions = critical.map(|(region, _)| region.name.clone()).unique().collect();
+        let fatal = format!("losing {} would stop writes", series(&tolerance.fatal_losses(cluster), "or"));
         tolerance.summary = match tolerance.tolerated_losses(cluster).join(", or of ").as_str() {
             "" => fatal,
             tolerated => format!("writes survive the loss of {tolerated}; {fatal}"),
@@ -143,20 +141,6 @@ impl FaultTolerance {
             losses.push(format!("any {}{more} voters", self.spare_voters + 1));
         }
         losses
-    }
-}
-
-fn push_unique<T: PartialEq>(list: &mut Vec<T>, item: T) {
-    if !list.contains(&item) {
-        list.push(item);
-    }
-}
-
-/// Formats "a, b or c".
-fn alternatives(items: &[String]) -> String {
-    match items {
-        [] | [_] => items.concat(),
-        [others @ .., last] => format!("{} or {last}", others.join(", ")),
     }
 }
 

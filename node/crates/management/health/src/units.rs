@@ -1,6 +1,10 @@
 //! Human-readable formatting of counts, sizes, rates and times.
 
+use std::fmt::Display;
+
+pub use domain::calendar::format_utc as timestamp;
 pub use domain::units::format_size as bytes;
+use itertools::Itertools as _;
 
 /// Formats `128417` as `128,417`.
 pub fn thousands(number: u64) -> String {
@@ -45,11 +49,6 @@ pub fn round_trip(us: u64) -> String {
     format!("{:.1} ms", us as f64 / 1000.0)
 }
 
-/// Formats milliseconds since the Unix epoch as UTC: `2025-11-21 20:34:56`.
-pub fn timestamp(at_ms: u64) -> String {
-    domain::calendar::format_utc(at_ms)
-}
-
 /// Formats a percentage: `61 %`. Returns a dash if `total` is zero.
 pub fn percent(part: u64, total: u64) -> String {
     if total == 0 { DASH.to_owned() } else { format!("{:.0} %", part as f64 * 100.0 / total as f64) }
@@ -62,6 +61,20 @@ pub fn count(number: u64, noun: &str) -> String {
         (_, "repository") => format!("{} repositories", thousands(number)),
         _ => format!("{} {noun}s", thousands(number)),
     }
+}
+
+/// Formats `a, b and c`, or the same with another conjunction.
+pub(crate) fn series(items: &[impl Display], conjunction: &str) -> String {
+    match items {
+        [others @ .., last] if !others.is_empty() => format!("{} {conjunction} {last}", others.iter().join(", ")),
+        _ => items.iter().join(""),
+    }
+}
+
+/// Names the first `limit` items, and counts the rest: `a, b and 3 more`.
+pub fn name_some(items: &[impl Display], limit: usize) -> String {
+    let named = items.iter().take(limit).join(", ");
+    if items.len() > limit { format!("{named} and {} more", thousands((items.len() - limit) as u64)) } else { named }
 }
 
 /// Placeholder for a missing value.

@@ -9,6 +9,7 @@ use crate::links::broken_links;
 use crate::problems::{PUSHES_BLOCKED, Problem, health_problems, is_starting};
 use crate::pushes::Pushes;
 use crate::rotation::is_in_rotation;
+use crate::units::series;
 
 /// More regions or members than this are counted instead of named.
 const NAMES_MAX: usize = 3;
@@ -144,11 +145,7 @@ fn clauses(
 
 /// Formats "a, b and c".
 pub fn enumerate<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
-    match items.into_iter().collect_vec().as_slice() {
-        [] => String::new(),
-        [only] => (*only).clone(),
-        [others @ .., last] => format!("{} and {last}", others.iter().join(", ")),
-    }
+    series(&items.into_iter().collect_vec(), "and")
 }
 
 #[cfg(test)]

@@ -11,12 +11,12 @@ use state::rows::Child;
 use state::view::{Error as StateError, View};
 
 use super::transfer::TransferQuery;
-use crate::availability_watch::poll_peers;
 use crate::error::{Error, ErrorKind, Step};
 use crate::local::availability::conditions::Conditions;
 use crate::local::availability::content::Checker;
 use crate::members::nodes_of;
 use crate::parse::resolve_reference;
+use crate::peers::poll_peers;
 use crate::runner::{Context, Operation};
 use crate::types::{ImageInRegion, ImageStatusRequest, ImageStatusResponse};
 

@@ -77,20 +77,15 @@ impl Poller {
 
     pub(crate) fn lasting_outages(&self) -> Vec<u64> {
         let is_lasting = |outage: Outage| clock::wall_ms().abs_diff(outage.since_ms) >= LASTING_OUTAGE_MS;
-        self.polls
-            .lock()
-            .iter()
-            .filter(|(_, poll)| poll.reported_outage().is_some_and(is_lasting))
-            .map(|(id, _)| id.0)
-            .collect()
+        let polls = self.polls.lock();
+        polls.iter().filter(|(_, poll)| poll.reported_outage().is_some_and(is_lasting)).map(|(id, _)| id.0).collect()
     }
 
     pub(crate) async fn run(&self, services: &Services) {
         loop {
             let next_round = clock::now() + INTERVAL;
             // Requests report an unreadable state themselves.
-            let mut peers = services.metadata.local_view().and_then(|view| view.nodes()).unwrap_or_default();
-            peers.retain(|node| !node.removed && node.id != services.metadata.identity().node);
+            let mut peers = services.peer_nodes().unwrap_or_default();
             self.polls.lock().retain(|id, _| peers.iter().any(|node| node.id == *id));
             if !self.demand.is_active()
                 && services.metadata.quorum().has_quorum

@@ -164,7 +164,7 @@ pub fn policies(
         caches: all.caches.iter().cloned().collect(),
         inherits_all: !all.stores_copies,
         effective: name.map(|name| effective_if_other(view, name.as_str(), &teams)).transpose()?.flatten(),
-        teams: teams.into_iter().map(team_to_api).collect(),
+        teams: teams.into_iter().map(|layer| team_to_api(layer.prefix, team::to_settings(layer.settings))).collect(),
     })
 }
 
@@ -186,18 +186,11 @@ fn effective_if_other(view: &View, name: &str, teams: &[PolicyLayer]) -> Result<
 
 /// What applies on a prefix, from all policies and gates together.
 pub(crate) fn effective_to_api(view: &View, prefix: &str) -> Result<TeamPolicy, StateError> {
-    let TeamSettings { immutable_tags, trash_ms, retention, scan } = team::effective(view, prefix)?;
-    Ok(TeamPolicy { prefix: prefix.to_owned(), immutable_tags, trash_ms, retention: retention.map(Into::into), scan })
+    Ok(team_to_api(prefix.to_owned(), team::effective(view, prefix)?))
 }
 
-fn team_to_api(PolicyLayer { prefix, settings, .. }: PolicyLayer) -> TeamPolicy {
-    TeamPolicy {
-        prefix,
-        immutable_tags: settings.immutable_tags,
-        trash_ms: settings.trash_ms,
-        scan: settings.scan,
-        retention: settings.retention.map(retention::rule_to_api),
-    }
+fn team_to_api(prefix: String, TeamSettings { immutable_tags, trash_ms, retention, scan }: TeamSettings) -> TeamPolicy {
+    TeamPolicy { prefix, immutable_tags, trash_ms, retention: retention.map(Into::into), scan }
 }
 
 #[cfg(test)]

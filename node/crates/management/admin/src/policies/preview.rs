@@ -128,9 +128,8 @@ pub(crate) async fn collect_pulls(services: &Services) -> Result<(), Error> {
     if !services.metadata.quorum().has_quorum {
         return Ok(());
     }
-    let nodes = services.metadata.local_view()?.nodes()?;
-    let peers = nodes.iter().filter(|node| !node.removed && node.id != services.metadata.identity().node);
-    let requests = peers.map(|node| request_pull_report(services, node.id, REPORT_TIMEOUT));
+    let requests =
+        services.peer_nodes()?.into_iter().map(|node| request_pull_report(services, node.id, REPORT_TIMEOUT));
     tokio::join!(join_all(requests), report_pulls(services));
     services.metadata.view(ReadConsistency::Pull, None).await?;
     Ok(())
@@ -180,20 +179,12 @@ fn describe_visible(context: &Context, mut findings: Findings, is_shared: bool) 
 async fn unreachable_targets(services: &Services, findings: &Findings) -> Result<Vec<String>, Error> {
     let nodes = services.metadata.local_view()?.nodes()?;
     let regions = services.metadata.local_view()?.regions()?;
-    let mut names = Vec::new();
     let mut probes = Vec::new();
     for region in regions.iter().filter(|region| findings.targets.contains(region.name.as_str())) {
         let calls: Vec<_> = nodes_of(&nodes, region).map(|node| fetch_status(services, node.id)).collect();
         if !calls.is_empty() && region.id != services.metadata.region() {
-            names.push(region.name.to_string());
-            probes.push(join_all(calls));
+            probes.push(async { join_all(calls).await.iter().all(Result::is_err).then(|| region.name.to_string()) });
         }
     }
-    let answers = join_all(probes).await;
-    Ok(names
-        .into_iter()
-        .zip(answers)
-        .filter(|(_, answers)| answers.iter().all(Result::is_err))
-        .map(|(name, _)| name)
-        .collect())
+    Ok(join_all(probes).await.into_iter().flatten().collect())
 }

@@ -92,6 +92,16 @@ pub(crate) fn quota_to_api((prefix, row): (String, QuotaRow), trash_bytes: u64) 
     EffectiveQuota { prefix, allowed: Some(allowed), used: Some(used), counting: cursor.is_some(), trash_bytes }
 }
 
+/// The name, the limit and the usage of each resource.
+pub(crate) fn quota_resources(QuotaRow { allowed, used, .. }: &QuotaRow) -> [(&'static str, Option<u64>, u64); 4] {
+    [
+        ("bytes", allowed.bytes, used.bytes),
+        ("manifests", allowed.manifests, used.manifests),
+        ("tags", allowed.tags, used.tags),
+        ("repositories", allowed.repositories, used.repositories),
+    ]
+}
+
 pub(crate) fn rule_from_api(retention: ApiRetention) -> Retention {
     let ApiRetention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = retention;
     Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }

@@ -143,22 +143,14 @@ pub(super) fn describe_for_admin(context: &Context, namespace: &str, position: P
     refusal
 }
 
-/// Cuts a page from one item more than it holds, newest first.
-fn page_of<T>(mut items: Vec<(Position, T)>, limit: usize) -> Page<(Position, T)> {
-    let has_more = items.len() > limit;
-    items.truncate(limit);
-    let next = items.last().filter(|_| has_more).map(|(position, _)| position.to_string());
-    Page { items, next }
-}
-
 #[boxed]
 pub async fn list_in_namespace(context: &Context, input: ListNamespaceRefusals) -> Result<Page<Refusal>, Error> {
     let ListNamespaceRefusals { namespace, after, limit } = input;
     context.authorize_namespace(&namespace, Operation::Audit)?;
     let before = parse_cursor(after.as_deref())?;
-    let limit = page_size(limit);
     let scan = move |context: &Context| {
-        let page = page_of(context.view().refusals_in(&namespace, before, limit + 1)?, limit);
+        let found = context.view().refusals_in(&namespace, before, page_size(limit) + 1)?;
+        let page = Page::of(found, None, limit, |(position, _)| position.to_string());
         page.try_map(|(position, push)| Ok::<_, Error>(describe_for_admin(context, &namespace, position, push)))
     };
     context.blocking(scan).await
@@ -274,7 +266,7 @@ pub async fn list_own(context: &Context, input: ListOwnRefusals) -> Result<Page<
         let mut all = own(context, &account, repository.as_deref())?;
         all.retain(|(_, push)| prefix.as_deref().is_none_or(|prefix| covers(prefix, push.repository.as_str())));
         all.retain(|(position, _)| before.is_none_or(|before| *position < before));
-        let page = page_of(all, page_size(limit));
+        let page = Page::of(all, None, limit, |(position, _)| position.to_string());
         page.try_map(|(position, push)| Ok::<_, Error>(describe_own(context, position, push)))
     };
     context.blocking(scan).await

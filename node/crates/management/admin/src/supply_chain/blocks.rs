@@ -154,23 +154,17 @@ fn find_places(
 
 /// The members that have not applied `revision` by the deadline.
 async fn await_members(services: &Services, revision: Revision, deadline: Instant) -> Result<Vec<String>, Error> {
-    let nodes = services.metadata.local_view()?.nodes()?;
+    let peers = services.peer_nodes()?;
     let members = services.metadata.local_view()?.members()?;
-    let waits =
-        nodes.iter().filter(|node| !node.removed && node.id != services.metadata.identity().node).map(|node| async {
-            loop {
-                match fetch_status(services, node.id).await {
-                    Ok(status) if status.applied >= revision.0 => return None,
-                    Ok(_) if clock::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
-                    _ => {
-                        return members
-                            .iter()
-                            .find(|member| member.id == node.member)
-                            .map(|member| member.name.to_string());
-                    }
-                }
+    let waits = peers.iter().map(|node| async {
+        loop {
+            match fetch_status(services, node.id).await {
+                Ok(status) if status.applied >= revision.0 => return None,
+                Ok(_) if clock::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
+                _ => return members.iter().find(|row| row.id == node.member).map(|row| row.name.to_string()),
             }
-        });
+        }
+    });
     Ok(join_all(waits).await.into_iter().flatten().collect())
 }
 

@@ -13,6 +13,7 @@ use crate::local::inventory_index::bundles::Bundles;
 use crate::local::inventory_index::cache::{IndexGuard, Select};
 use crate::local::inventory_index::index::Selection;
 use crate::parse::parse_repository;
+use crate::policies::retention::quota_resources;
 use crate::{Context, Error, Services, Visibility};
 
 pub(super) async fn run<T: Send + 'static>(
@@ -93,16 +94,9 @@ pub(super) fn pull_totals(pulls: Pulls) -> PullTotals {
 
 /// The limits of a quota. Its usage includes everything under the prefix, so all of that must be visible.
 pub(super) fn quota_usage(visibility: &Visibility, prefix: &str, row: &QuotaRow) -> Vec<QuotaUsage> {
-    let QuotaRow { allowed, used, cursor } = row;
-    let limits = [
-        ("bytes", allowed.bytes, used.bytes),
-        ("manifests", allowed.manifests, used.manifests),
-        ("tags", allowed.tags, used.tags),
-        ("repositories", allowed.repositories, used.repositories),
-    ];
     let usage = |(resource, limit, used): (&str, Option<u64>, u64)| {
         let (prefix, resource) = (prefix.to_owned(), resource.to_owned());
-        Some(QuotaUsage { prefix, resource, used, limit: limit?, counting: cursor.is_some() })
+        Some(QuotaUsage { prefix, resource, used, limit: limit?, counting: row.cursor.is_some() })
     };
-    if visibility.covers(prefix) { limits.into_iter().filter_map(usage).collect() } else { Vec::new() }
+    if visibility.covers(prefix) { quota_resources(row).into_iter().filter_map(usage).collect() } else { Vec::new() }
 }

@@ -6,6 +6,7 @@ use domain::repository::prefix_argument;
 use domain::{Durability, MemberId, RegionId, RepositoryName};
 use health::units::{bytes, count, thousands};
 use itertools::Itertools as _;
+use policy::QuotaLimits;
 use state::rows::{FailureDomains, Member, MemberState, Placement, Policy, Quota, QuotaRow, Region};
 use state::view::{Error, View};
 
@@ -60,7 +61,9 @@ fn is_closed(QuotaRow { allowed, .. }: &QuotaRow) -> bool {
 
 /// The limit on repositories does not count, because the existing ones still take pushes.
 fn exhausted_quota(prefix: &str, QuotaRow { allowed, used, .. }: &QuotaRow) -> Option<String> {
-    let mut raised = *allowed;
+    // The advice names every limit, because `--quota` replaces them all.
+    let Quota { manifests, tags, repositories, .. } = *allowed;
+    let mut raised = QuotaLimits { bytes: allowed.bytes, manifests, tags, repositories };
     let mut causes = Vec::new();
     if let Some(limit) = allowed.bytes.filter(|limit| limit.saturating_sub(used.bytes) < IMAGE_BYTES_MIN) {
         causes.push(format!("{} of {}", bytes(used.bytes), bytes(limit)));
@@ -74,21 +77,9 @@ fn exhausted_quota(prefix: &str, QuotaRow { allowed, used, .. }: &QuotaRow) -> O
             *allowed = Some(used.saturating_mul(2));
         }
     }
-    (!causes.is_empty()).then(|| {
-        format!(
-            "its quota is used up ({}). Delete images, or run `cluster-cli policy set {scope} --quota {}`",
-            causes.join(", "),
-            quota_argument(raised),
-            scope = prefix_argument(prefix)
-        )
-    })
-}
-
-/// Names every limit, because `--quota` replaces them all.
-fn quota_argument(quota: Quota) -> String {
-    let counts = [("manifests", quota.manifests), ("tags", quota.tags), ("repositories", quota.repositories)];
-    let counts = counts.into_iter().filter_map(|(name, limit)| Some(format!("{name}={}", limit?)));
-    quota.bytes.map(domain::units::exact_size).into_iter().chain(counts).join(",")
+    let command = format!("cluster-cli policy set {} --quota {raised}", prefix_argument(prefix));
+    (!causes.is_empty())
+        .then(|| format!("its quota is used up ({}). Delete images, or run `{command}`", causes.join(", ")))
 }
 
 /// Offers to add a region to a placement. The current regions stay in it, so that they keep their replicas.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domain::{Digest, NodeId, RegionId, RepositoryName};
-use health::units::{bytes, count, thousands};
+use health::units::{bytes, count, name_some};
 use itertools::Itertools as _;
 use proto::admin::{AvailabilityStatus, RegionStatus};
 use state::rows::{ImportJob, ImportPhase, MemberState, Region};
@@ -131,16 +131,8 @@ impl Findings {
     }
 }
 
-fn name_some(names: &[&String]) -> String {
-    let named = names.iter().take(NAMED_MAX).join(", ");
-    match names.len().saturating_sub(NAMED_MAX) {
-        0 => named,
-        more => format!("{named} and {} more", thousands(more as u64)),
-    }
-}
-
 fn cannot_be_pulled(images: &[&String]) -> String {
-    format!("{} cannot be pulled ({})", count(images.len() as u64, "image"), name_some(images))
+    format!("{} cannot be pulled ({})", count(images.len() as u64, "image"), name_some(images, NAMED_MAX))
 }
 
 /// An import's repositories may be read-only, so its source has to supply the content.
@@ -291,7 +283,7 @@ fn add_blocked(status: &mut AvailabilityStatus, blocked: BTreeMap<String, String
         status.problems.push(ProblemCode::PushesBlocked.with(format!("{subject} cannot take pushes: {reason}")));
     }
     if blocked.len() > NAMED_MAX {
-        let others = name_some(&blocked.keys().skip(NAMED_MAX).collect_vec());
+        let others = name_some(&blocked.keys().skip(NAMED_MAX).collect_vec(), NAMED_MAX);
         let message = format!("more prefixes cannot take pushes ({others}); `cluster-cli status --json` lists them");
         status.problems.push(ProblemCode::PushesBlocked.with(message));
     }

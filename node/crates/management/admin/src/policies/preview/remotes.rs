@@ -4,12 +4,12 @@ use proto::admin::PreviewChangeRequest;
 use remotes::OperationError;
 use state::View;
 use state::command::{Command, RemoteChange, WorkerChange};
-use state::rows::QuotaRow;
 
 use super::scan::Findings;
 use super::{images, ineffective};
 use crate::error::Error;
 use crate::policies::policy::{model, team};
+use crate::policies::retention::quota_resources;
 
 const IMPORTED_MAX: usize = 10_000;
 
@@ -41,16 +41,8 @@ pub(super) fn preview(view: &View, request: &PreviewChangeRequest) -> Result<Fin
 /// The images of a removed cache start to count for the quotas above it.
 fn add_exhausted_quotas(findings: &mut Findings, mut after: View, cache: &str) -> Result<(), Error> {
     for prefix in policy::ancestors(cache).skip(1) {
-        while let Some((_, QuotaRow { allowed, used, cursor })) =
-            after.quotas()?.into_iter().find(|(name, _)| name == prefix)
-        {
-            let limits = [
-                (allowed.bytes, used.bytes),
-                (allowed.manifests, used.manifests),
-                (allowed.tags, used.tags),
-                (allowed.repositories, used.repositories),
-            ];
-            if limits.into_iter().any(|(limit, used)| limit.is_some_and(|limit| used >= limit)) {
+        while let Some((_, quota)) = after.quotas()?.into_iter().find(|(name, _)| name == prefix) {
+            if quota_resources(&quota).into_iter().any(|(_, limit, used)| limit.is_some_and(|limit| used >= limit)) {
                 findings.warnings.push(format!(
                     "with the kept images, the quota of {} would be used up and refuse pushes; raise it, or remove the \
                      images too",
@@ -59,7 +51,7 @@ fn add_exhausted_quotas(findings: &mut Findings, mut after: View, cache: &str) -
                 findings.ends_protection = true;
                 break;
             }
-            if cursor.is_none() || !findings.may_continue(true) {
+            if quota.cursor.is_none() || !findings.may_continue(true) {
                 break;
             }
             after = after.after(&[Command::CountUsage { prefix: prefix.to_owned() }])??;

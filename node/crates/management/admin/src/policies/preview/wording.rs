@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use health::units::{bytes, count, thousands};
+use health::units::{bytes, count, name_some, thousands};
 use itertools::Itertools as _;
 use proto::admin::{PlannedDeletion, PreviewChangeResponse};
 use runtime::clock;
@@ -55,10 +55,7 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
 }
 
 fn list(names: &[String]) -> String {
-    match names.split_at(names.len().min(NAMES_PER_WARNING_MAX)) {
-        (all, []) => all.join(", "),
-        (first, rest) => format!("{} and {} more", first.join(", "), thousands(rest.len() as u64)),
-    }
+    name_some(names, NAMES_PER_WARNING_MAX)
 }
 
 /// One sentence for each combination of time, cause and outcome.

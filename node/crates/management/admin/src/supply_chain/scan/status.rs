@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
 use domain::{RegionId, RepositoryName};
-use futures_util::future::join_all;
 use health::images::image_name;
 use health::units::{count, duration_ms};
 use itertools::Itertools as _;
@@ -18,7 +17,7 @@ use super::database;
 use super::worker::{deleted_image, explain};
 use crate::local::scan_activity::LISTED_MS;
 use crate::parse::{parse_reference, parse_repository, resolve_reference};
-use crate::peers::fetch_status;
+use crate::peers::poll_peers;
 use crate::types::{
     Problem, RetryScansRequest, RetryScansResponse, ScanStatusResponse, ScanWait, ScanWorker, ScheduledRefusal,
 };
@@ -120,11 +119,9 @@ fn waits(view: &View, access: &AccessControl, workers: &[ScanWorker]) -> Result<
 
 /// The workers that each reachable node has seen. The state adds those that only a restarted or unreachable node knew.
 async fn workers(services: &Services) -> Result<Vec<ScanWorker>, Error> {
-    let mut peers = services.metadata.local_view()?.nodes()?;
-    peers.retain(|node| !node.removed && node.id != services.metadata.identity().node);
-    let answers = join_all(peers.into_iter().map(|node| fetch_status(services, node.id))).await;
+    let answers = poll_peers(services).await?;
     let mut workers = services.scan_activity.workers();
-    workers.extend(answers.into_iter().flatten().flat_map(|status| status.scan_workers));
+    workers.extend(answers.into_iter().flat_map(|status| status.scan_workers));
     workers.sort_by_key(|worker| worker.seen_ago_ms);
     let view = services.metadata.local_view()?;
     let now_ms = view.cluster_time_ms()?;
