@@ -55,7 +55,7 @@ fn role(line: &MemberRow, cluster: Option<&Cluster>) -> String {
     let Some(member) = entry.member.filter(|member| member.status.is_some()) else { return "starting".to_owned() };
     match member.state {
         RegionState::Ready => raft_role(cluster, member).to_owned(),
-        other => other.as_str().to_owned(),
+        other => other.to_string(),
     }
 }
 

@@ -28,7 +28,7 @@ impl Exports {
     }
 
     pub fn activity(&self) -> ExportActivity {
-        self.activity.0.lock().clone()
+        self.activity.snapshot()
     }
 }
 
@@ -42,6 +42,10 @@ pub(crate) struct Run {
 }
 
 impl Activity {
+    pub(crate) fn snapshot(&self) -> ExportActivity {
+        self.0.lock().clone()
+    }
+
     pub(crate) fn start(&self, prefix: &str, incremental: bool, actor: &str) -> Run {
         let runs = &mut self.0.lock().runs;
         let id = runs.first().map_or(1, |newest| newest.id + 1);

@@ -1,13 +1,13 @@
 //! Rate limits of registry clients.
 
 use boxed::boxed;
-use domain::rate_limit::{BANDWIDTH_MAX, BANDWIDTH_MIN, BURST_MAX, PER_HOUR_MAX, RateLimit};
+use domain::rate_limit::{BANDWIDTH_MAX, BANDWIDTH_MIN, BURST_MAX, PER_HOUR_MAX, Rate, RateLimit};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use state::Resource;
 
 use crate::syntax::SUBJECT;
-use crate::{Change, Context, Error, Listing, Operation, Page, types};
+use crate::{Change, Context, Error, Listing, Operation, Page};
 
 /// Each account gets these limits on each node. What is null is unlimited.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
@@ -26,6 +26,30 @@ pub struct Limits {
     /// Count and log, but never delay or refuse.
     #[serde(default)]
     observe: bool,
+}
+
+impl From<RateLimit> for Limits {
+    fn from(limit: RateLimit) -> Limits {
+        Limits {
+            requests_per_hour: limit.requests.map(|rate| rate.per_hour),
+            burst: limit.burst,
+            manifest_pushes_per_hour: limit.manifest_pushes.map(|rate| rate.per_hour),
+            bytes_per_second: limit.bandwidth,
+            observe: limit.is_observed,
+        }
+    }
+}
+
+impl From<Limits> for RateLimit {
+    fn from(limits: Limits) -> RateLimit {
+        RateLimit {
+            requests: limits.requests_per_hour.map(|per_hour| Rate { per_hour }),
+            burst: limits.burst,
+            manifest_pushes: limits.manifest_pushes_per_hour.map(|per_hour| Rate { per_hour }),
+            bandwidth: limits.bytes_per_second,
+            is_observed: limits.observe,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -61,10 +85,7 @@ fn unknown(subject: &str) -> Error {
 
 fn describe(context: &Context, subject: &str, limit: RateLimit) -> Result<RateLimitRule, Error> {
     let etag = context.etag(&Resource::RateLimit(subject.to_owned()))?;
-    let types::RateLimit { subject, requests_per_hour, burst, manifest_pushes_per_hour, bytes_per_second, observe } =
-        policy::rate_limits::to_message(subject, limit);
-    let limits = Limits { requests_per_hour, burst, manifest_pushes_per_hour, bytes_per_second, observe };
-    Ok(RateLimitRule { subject, limits, etag })
+    Ok(RateLimitRule { subject: subject.to_owned(), limits: limit.into(), etag })
 }
 
 #[boxed]
@@ -86,10 +107,7 @@ pub async fn get(context: &Context, RateLimitName { subject }: RateLimitName) ->
 #[boxed]
 pub async fn put(context: &Context, PutRateLimit { subject, limits }: PutRateLimit) -> Result<Change, Error> {
     SUBJECT.check(&subject)?;
-    let Limits { requests_per_hour, burst, manifest_pushes_per_hour, bytes_per_second, observe } = limits;
-    let rule =
-        types::RateLimit { subject, requests_per_hour, burst, manifest_pushes_per_hour, bytes_per_second, observe };
-    context.run(&types::SetRateLimitRequest { change: Some(types::set_rate_limit_request::Change::Set(rule)) }).await
+    context.run(&policy::rate_limits::request(&subject, Some(limits.into()))).await
 }
 
 #[boxed]
