@@ -8,11 +8,12 @@ use domain::text::shorten;
 use domain::{Reference, Rejection, RepositoryName};
 use registry::manifest::PutError;
 use registry::{ReadFault, WriteFault, history};
-use state::outcome::{GroupingRefusal, InvalidCommand, Refusal, RemoteRefusal};
+use state::outcome::{GateError, GroupingRefusal, InvalidCommand, Refusal, RemoteRefusal};
 use state::view::View;
 
 pub(crate) const LOGIN_HINT: &str = "log in, or send the name and secret of a user or robot with Basic authentication";
 pub(crate) const TAGS_HINT: &str = "check the repository's list of tags";
+const HISTORY_HINT: &str = "check the tag's history with `cluster-cli tags history`";
 const RETRY_HINT: &str = "retry, or use another region";
 const LOG_HINT: &str = "ask an operator to check the node's log";
 pub(crate) const STATUS_HINT: Remedy = Remedy::fixed_command("run `cluster-cli status` to see regions and nodes");
@@ -174,12 +175,11 @@ impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Error {
         let (kind, hint) = match &refusal {
             Refusal::Invalid(reason) => (invalid_command_kind(reason), invalid_command_hint(reason)),
-            Refusal::LastReplicas { .. } => (
-                ErrorKind::FailedPrecondition,
-                Remedy::command(
-                    "wait until other regions hold these blobs (`cluster-cli status`), then retry; --force discards them",
-                ),
-            ),
+            Refusal::LastReplicas { .. } => {
+                let hint = "wait until other regions hold these blobs (`cluster-cli status`), then retry; --force \
+                    discards them";
+                (ErrorKind::FailedPrecondition, Remedy::command(hint))
+            }
             Refusal::Uninitialized | Refusal::AlreadyInitialized => {
                 (ErrorKind::FailedPrecondition, Remedy::command("run `cluster-cli status` to see the cluster's state"))
             }
@@ -220,11 +220,9 @@ fn invalid_command_kind(reason: &InvalidCommand) -> ErrorKind {
         InvalidCommand::UnknownWebhook => ErrorKind::UnknownTarget,
         InvalidCommand::Scan(state::outcome::ScanRefusal::UnknownException) => ErrorKind::NotFound,
         InvalidCommand::Team(state::outcome::TeamRefusal::PasswordConflict) => ErrorKind::Aborted,
-        InvalidCommand::Gate(
-            state::outcome::GateError::UnknownSigner { .. }
-            | state::outcome::GateError::UnknownGate
-            | state::outcome::GateError::UnknownOverride,
-        ) => ErrorKind::NotFound,
+        InvalidCommand::Gate(GateError::UnknownSigner { .. } | GateError::UnknownGate | GateError::UnknownOverride) => {
+            ErrorKind::NotFound
+        }
         InvalidCommand::Grouping(GroupingRefusal::TokenUses { .. } | GroupingRefusal::SameRegion { .. }) => {
             ErrorKind::InvalidArgument
         }
@@ -331,11 +329,10 @@ impl From<ProposeError> for Error {
             ProposeError::Refused(refusal) => Error::from(refusal),
             ProposeError::Busy => Error::new(ErrorKind::ResourceExhausted, message, "retry in a few seconds"),
             ProposeError::Unavailable { .. } => Error::unavailable(message, UNCHANGED_HINT),
-            ProposeError::Unknown => Error::new(
-                ErrorKind::OutcomeUnknown,
-                message,
-                Remedy::command("check `cluster-cli status`, then retry; repeating the command is safe"),
-            ),
+            ProposeError::Unknown => {
+                let hint = Remedy::command("check `cluster-cli status`, then retry; repeating the command is safe");
+                Error::new(ErrorKind::OutcomeUnknown, message, hint)
+            }
         }
     }
 }
@@ -364,53 +361,52 @@ impl From<TransferError> for Error {
 impl From<history::Error> for Error {
     fn from(error: history::Error) -> Error {
         let message = error.to_string();
-        let history_hint = Step::History.by("check the tag's history with `cluster-cli tags history`");
         match error {
             history::Error::Unknown { .. } => Error::invalid(message, "check the repository and tag names"),
-            history::Error::NoTarget(_) => Error::invalid(message, history_hint),
-            history::Error::ManifestDeleted { .. } => Error::precondition(
-                message,
-                Step::Restore.by(
-                    "restore the image with `cluster-cli trash restore`, push it again, or choose another revision",
-                ),
-            ),
-            history::Error::Put(PutError::Precondition { .. }) => {
-                Error::unavailable("the tag was changed concurrently", history_hint)
+            history::Error::NoTarget(_) => Error::invalid(message, Step::History.by(HISTORY_HINT)),
+            history::Error::ManifestDeleted { .. } => {
+                let hint =
+                    "restore the image with `cluster-cli trash restore`, push it again, or choose another revision";
+                Error::precondition(message, Step::Restore.by(hint))
             }
-            history::Error::Put(PutError::Write(WriteFault::ReadOnly { without_cli, .. })) => {
-                Error::precondition(message, "change the tag in the source registry").or_without_cli(without_cli)
-            }
-            history::Error::Put(cause @ (PutError::Immutable { .. } | PutError::Schema1 { .. })) => {
-                Error::precondition(message, Step::Policy.by("see the policy with `cluster-cli policy show`"))
-                    .or_without_cli(cause.without_cli())
-            }
-            history::Error::Put(PutError::Gated(denial)) => Refusal::Gated(denial).into(),
-            history::Error::Put(PutError::Write(fault @ WriteFault::Quota(_))) => fault.into(),
-            history::Error::Put(PutError::TooManyTags { .. }) => {
-                Error::precondition(message, "delete some tags of that manifest, then retry")
-            }
-            history::Error::Put(PutError::Missing { .. }) => {
-                Error::precondition(message, "push the missing content again, or choose another revision")
-            }
-            history::Error::Put(PutError::Size { .. }) => {
-                Error::precondition(message, "clients could not pull that manifest; choose another revision")
-            }
-            history::Error::Put(PutError::Write(WriteFault::OutcomeUnknown | WriteFault::NotYetDurable { .. })) => {
-                Error::new(
-                    ErrorKind::OutcomeUnknown,
-                    message,
-                    Step::History.by("check `cluster-cli tags history` before retrying"),
-                )
-            }
-            history::Error::Put(
-                PutError::NotDurable(_) | PutError::Replicating(_) | PutError::Write(_) | PutError::Read(_),
-            ) => Error::unavailable(message, UNCHANGED_HINT),
-            history::Error::Put(PutError::Invalid(_) | PutError::Digest { .. }) => Error::new(
-                ErrorKind::Internal,
-                message,
-                Remedy::command("check the stored manifests with `cluster-cli verify`"),
-            ),
+            history::Error::Put(cause) => explain_rollback(message, cause),
             history::Error::Read(_) => Error::unavailable(message, UNCHANGED_HINT),
+        }
+    }
+}
+
+/// Explains why a rollback could not move its tag.
+fn explain_rollback(message: String, cause: PutError) -> Error {
+    match cause {
+        PutError::Precondition { .. } => {
+            Error::unavailable("the tag was changed concurrently", Step::History.by(HISTORY_HINT))
+        }
+        PutError::Write(WriteFault::ReadOnly { without_cli, .. }) => {
+            Error::precondition(message, "change the tag in the source registry").or_without_cli(without_cli)
+        }
+        PutError::Immutable { .. } | PutError::Schema1 { .. } => {
+            let hint = Step::Policy.by("see the policy with `cluster-cli policy show`");
+            Error::precondition(message, hint).or_without_cli(cause.without_cli())
+        }
+        PutError::Gated(denial) => Refusal::Gated(denial).into(),
+        PutError::Write(fault @ WriteFault::Quota(_)) => fault.into(),
+        PutError::TooManyTags { .. } => Error::precondition(message, "delete some tags of that manifest, then retry"),
+        PutError::Missing { .. } => {
+            Error::precondition(message, "push the missing content again, or choose another revision")
+        }
+        PutError::Size { .. } => {
+            Error::precondition(message, "clients could not pull that manifest; choose another revision")
+        }
+        PutError::Write(WriteFault::OutcomeUnknown | WriteFault::NotYetDurable { .. }) => {
+            let hint = Step::History.by("check `cluster-cli tags history` before retrying");
+            Error::new(ErrorKind::OutcomeUnknown, message, hint)
+        }
+        PutError::NotDurable(_) | PutError::Replicating(_) | PutError::Write(_) | PutError::Read(_) => {
+            Error::unavailable(message, UNCHANGED_HINT)
+        }
+        PutError::Invalid(_) | PutError::Digest { .. } => {
+            let hint = Remedy::command("check the stored manifests with `cluster-cli verify`");
+            Error::new(ErrorKind::Internal, message, hint)
         }
     }
 }
@@ -478,7 +474,7 @@ impl From<cache::Error> for Error {
 
 impl From<ReadFault> for Error {
     fn from(fault: ReadFault) -> Error {
-        Error::new(ErrorKind::Unavailable, fault, RETRY_HINT)
+        Error::unavailable(fault, RETRY_HINT)
     }
 }
 

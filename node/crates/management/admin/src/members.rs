@@ -1,6 +1,6 @@
 //! Resolves the region or member that a request names, and relates regions to their members' nodes and buckets.
 
-use domain::{MemberName, RegionName};
+use domain::{MemberName, NodeId, RegionName};
 use itertools::Itertools as _;
 use state::View;
 use state::command::{Command, MemberFlag};
@@ -82,6 +82,15 @@ impl Selection {
 /// The region's nodes that have not been removed.
 pub(crate) fn nodes_of<'a>(nodes: &'a [Node], region: &'a Region) -> impl Iterator<Item = &'a Node> {
     nodes.iter().filter(move |node| !node.removed && region.members.iter().any(|member| member.id == node.member))
+}
+
+/// The nodes that have not been removed, each with its member.
+pub(crate) fn nodes_with_members(view: &View) -> Result<Vec<(NodeId, Member)>, Error> {
+    let mut nodes = Vec::new();
+    for node in view.nodes()?.into_iter().filter(|node| !node.removed) {
+        nodes.extend(view.member(node.member)?.map(|member| (node.id, member)));
+    }
+    Ok(nodes)
 }
 
 pub(crate) fn shares_bucket(domains: &FailureDomains, region: &Region, other: &Region) -> bool {

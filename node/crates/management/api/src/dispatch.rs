@@ -101,9 +101,8 @@ async fn respond(backend: &Arc<Backend>, request: &Request) -> Result<Response<B
             let mut response = encoded_response(StatusCode::OK, Body::from_stream(file.body));
             set_header(&mut response, "content-type", media_type);
             set_header(&mut response, "content-disposition", &format!("attachment; filename=\"{}\"", file.name));
-            response
-                .headers_mut()
-                .extend(file.size.map(|size| (http::header::CONTENT_LENGTH, http::HeaderValue::from(size))));
+            let length = file.size.map(|size| (http::header::CONTENT_LENGTH, http::HeaderValue::from(size)));
+            response.headers_mut().extend(length);
             Ok(response)
         }
     }

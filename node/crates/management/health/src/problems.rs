@@ -103,10 +103,8 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
     warnings.extend(shared_bucket_warnings(cluster).map(|message| Problem::new(Code::SharedBucket, message)));
     warnings.extend(mixed_profiles_warning(cluster).map(|message| Problem::new(Code::MixedRaftProfiles, message)));
     if cluster.has_insecure_node() {
-        warnings.push(Problem::new(
-            Code::InsecurePeers,
-            "peers and operators are not authenticated (peer.insecure = true)",
-        ));
+        let message = "peers and operators are not authenticated (peer.insecure = true)";
+        warnings.push(Problem::new(Code::InsecurePeers, message));
     }
     if cluster.is_checking_images() {
         warnings.push(Problem::new(Code::CheckingImages, "still checking which images can be pulled"));
@@ -254,12 +252,9 @@ fn clock_problems(cluster: &Cluster) -> Vec<Problem> {
         units::duration_ms(node.clock_offset_ms.abs_diff(from_ms).div_ceil(1000).saturating_mul(1000))
     };
     if nodes.iter().filter(|node| is_wrong(node)).count() * 2 >= nodes.len() {
-        let message = format!(
-            "the clock of {} is {} behind that of {}, {EFFECT}; check NTP on both machines",
-            earliest.member,
-            distance(earliest, latest.clock_offset_ms),
-            latest.member
-        );
+        let lag = distance(earliest, latest.clock_offset_ms);
+        let cause = format!("the clock of {} is {lag} behind that of {}", earliest.member, latest.member);
+        let message = format!("{cause}, {EFFECT}; check NTP on both machines");
         return vec![Problem::new(Code::ClockSkew, message)];
     }
     let describe = |entry: MemberEntry<'_>| {
@@ -313,9 +308,8 @@ fn lost_blobs_warning(cluster: &Cluster) -> Option<String> {
 /// Reports two nodes with different state hashes at the same log index, which must never happen.
 fn divergence_warning(cluster: &Cluster) -> Option<String> {
     let nodes = cluster.reachable_nodes();
-    let (one, other) = nodes
-        .clone()
-        .cartesian_product(nodes)
+    let mut pairs = nodes.clone().cartesian_product(nodes);
+    let (one, other) = pairs
         .find(|(one, other)| one.state_hash_index == other.state_hash_index && one.state_hash != other.state_hash)?;
     let index = one.state_hash_index;
     Some(format!("the metadata of {} and {} has diverged at revision {index}", one.member, other.member))

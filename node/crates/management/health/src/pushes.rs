@@ -35,10 +35,8 @@ impl Pushes {
             Some("pushes fail: writes are unavailable".to_owned())
         } else if is_total {
             let causes = down.chain(faults).join(", ");
-            Some(format!(
-                "pushes fail: {}",
-                if causes.is_empty() { "the default policy cannot be met" } else { &causes }
-            ))
+            let causes = if causes.is_empty() { "the default policy cannot be met" } else { &causes };
+            Some(format!("pushes fail: {causes}"))
         } else if !failing.is_empty() {
             Some(format!("pushes fail in {}", failing_regions.join(", ")))
         } else {

@@ -6,10 +6,8 @@ use crate::cluster::{Cluster, Node, Region};
 
 /// A node with a quorum knows best.
 fn reporter(cluster: &Cluster) -> Option<&Node> {
-    cluster
-        .reachable_nodes()
-        .filter(|node| !node.dns_name.is_empty())
-        .max_by_key(|node| (node.quorum_heard, node.is_leader))
+    let routing = cluster.reachable_nodes().filter(|node| !node.dns_name.is_empty());
+    routing.max_by_key(|node| (node.quorum_heard, node.is_leader))
 }
 
 /// `None` for a witness, and if the cluster does not route by DNS.

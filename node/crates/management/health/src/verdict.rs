@@ -4,7 +4,8 @@ use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cluster::{Cluster, Member, MemberEntry, Region, RegionState};
+use crate::cluster::RegionState::Leaving;
+use crate::cluster::{Cluster, Member, MemberEntry, Region};
 use crate::links::broken_links;
 use crate::problems::{PUSHES_BLOCKED, Problem, health_problems, is_starting};
 use crate::pushes::Pushes;
@@ -45,12 +46,8 @@ pub fn assess(cluster: &Cluster) -> (Verdict, String) {
     }
     let in_condition = |state, wanted| {
         let is_match = |region: &Region, member: Option<&str>| condition(&problems, region, member) == Some(wanted);
-        clauses(
-            cluster,
-            state,
-            |region| !is_region_down(region) && is_match(region, None),
-            |entry| !is_down(entry) && is_match(entry.region, Some(entry.name)),
-        )
+        let is_region = |region: &Region| !is_region_down(region) && is_match(region, None);
+        clauses(cluster, state, is_region, |entry| !is_down(entry) && is_match(entry.region, Some(entry.name)))
     };
     let cluster_wide = problems.iter().filter(|problem| problem.region.is_none());
     let effects = cluster_wide.map(|problem| match problem.code.as_str() {
@@ -99,18 +96,13 @@ fn describe_healthy(cluster: &Cluster) -> String {
     let exception = |state, is_region: fn(&Region) -> bool, is_member: fn(&Member) -> bool| {
         clauses(cluster, state, is_region, |entry| entry.member.is_some_and(is_member))
     };
-    let is_unrouted = |region: &Region| {
-        is_in_rotation(cluster, region) == Some(false) && !region.cordoned && region.state != RegionState::Leaving
-    };
+    let is_unrouted =
+        |region: &Region| is_in_rotation(cluster, region) == Some(false) && !region.cordoned && region.state != Leaving;
     let exceptions = [
         clauses(cluster, "out of DNS rotation", is_unrouted, |_| false),
         exception("cordoned", |region| region.cordoned, |member| member.cordoned),
         exception("paused", |region| region.paused, |member| member.paused),
-        exception(
-            "leaving",
-            |region| region.state == RegionState::Leaving,
-            |member| member.state == RegionState::Leaving,
-        ),
+        exception("leaving", |region| region.state == Leaving, |member| member.state == Leaving),
     ];
     match enumerate(exceptions.iter().flatten()).as_str() {
         "" => format!("{all} healthy."),

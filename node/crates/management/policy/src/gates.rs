@@ -25,10 +25,8 @@ fn normalize_key(text: &str) -> Result<String, Rejection> {
         return Err(Rejection::new("the key has several PEM blocks", "add one signer for each public key"));
     }
     let Some((body, _)) = text.split_once(PEM_BEGIN).and_then(|(_, rest)| rest.split_once(PEM_END)) else {
-        return Err(Rejection::new(
-            "this is not a public key",
-            "use a PEM file with BEGIN PUBLIC KEY, such as cosign.pub",
-        ));
+        let hint = "use a PEM file with BEGIN PUBLIC KEY, such as cosign.pub";
+        return Err(Rejection::new("this is not a public key", hint));
     };
     let chars: Vec<char> = body.chars().filter(|char| !char.is_whitespace()).collect();
     let lines = chars.chunks(PEM_LINE_CHARS).map(|line| line.iter().collect::<String>()).join("\n");

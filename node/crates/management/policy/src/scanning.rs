@@ -12,10 +12,8 @@ pub const MAX_AGE_MS_MAX: u64 = 3_650 * DAY_MS;
 pub fn parse_artifact(text: &str) -> Result<(RepositoryName, Tag), Rejection> {
     let parse = |(repository, tag)| RepositoryName::parse(repository).ok().zip(Tag::parse(tag).ok());
     text.split_once(':').and_then(parse).ok_or_else(|| {
-        Rejection::new(
-            format!("`{text:.100}` is not a REPOSITORY:TAG of this registry"),
-            "use a name such as tools/trivy-db:2",
-        )
+        let reason = format!("`{text:.100}` is not a REPOSITORY:TAG of this registry");
+        Rejection::new(reason, "use a name such as tools/trivy-db:2")
     })
 }
 
@@ -39,10 +37,8 @@ pub fn check(settings: &ScanDatabaseSettings) -> Result<(), Rejection> {
         parse_artifact(&settings.java)?;
     }
     if settings.java == settings.artifact {
-        return Err(Rejection::new(
-            "the Java index is not the advisory database",
-            "use a name such as tools/trivy-java-db:1",
-        ));
+        let reason = "the Java index is not the advisory database";
+        return Err(Rejection::new(reason, "use a name such as tools/trivy-java-db:1"));
     }
     if !(MAX_AGE_MS_MIN..=MAX_AGE_MS_MAX).contains(&max_age_ms(settings)) {
         return Err(Rejection::new("the maximum age must be between 1s and 3650d", "use a period such as 7d"));

@@ -117,10 +117,8 @@ impl PolicySettings {
     /// with this, whatever the front end.
     pub fn check(&self) -> Result<(), Rejection> {
         if self.trash_ms.is_some_and(|period_ms| period_ms > 0 && !TRASH_PERIODS_MS.contains(&period_ms)) {
-            return Err(Rejection::new(
-                "the trash period must be between 1s and 365d",
-                "use a period such as 7d, or `off`",
-            ));
+            let reason = "the trash period must be between 1s and 365d";
+            return Err(Rejection::new(reason, "use a period such as 7d, or `off`"));
         }
         self.retention.as_ref().map_or(Ok(()), RetentionRules::check)
     }

@@ -37,10 +37,8 @@ impl Mutation<RequireLoginResponse> for RequireLoginRequest {
         let mut plan = Plan::new(action, "the login", CliCommand::new(command))
             .unchanged_if(access.is_login_required == self.required, "the login");
         if access.is_login_required && !self.required {
-            plan = plan.warn(
-                WarningCode::Exposure,
-                [warnings::exposure(&context.services().metadata, "", ALL_CLIENTS).await?],
-            );
+            let warning = warnings::exposure(&context.services().metadata, "", ALL_CLIENTS).await?;
+            plan = plan.warn(WarningCode::Exposure, [warning]);
         }
         let counts = RequireLoginResponse {
             principals: access.account_count() as u64,
@@ -153,11 +151,8 @@ pub fn show(services: &Services, request: ShowAccessRequest) -> Result<ShowAcces
     };
     let mut principals = access.principals();
     principals.retain(|principal| only.as_ref().is_none_or(|only| principal.name == *only));
-    let in_group = |grantee: &str| {
-        grantee
-            .strip_prefix(GROUP_PREFIX)
-            .is_some_and(|group| principals.iter().any(|member| groups_of(member).any(|name| name == group)))
-    };
+    let has_member = |group: &str| principals.iter().any(|member| groups_of(member).any(|name| name == group));
+    let in_group = |grantee: &str| grantee.strip_prefix(GROUP_PREFIX).is_some_and(has_member);
     let applies =
         |grantee: &str| only.as_ref().is_none_or(|only| grantee == only || grantee == ALL_CLIENTS || in_group(grantee));
     let mut page =

@@ -30,10 +30,8 @@ impl Mutation for SetRoleRequest {
         let access = context.access();
         if grantee == ALL_CLIENTS || access.owner_of(&grantee).is_some() || access.namespace_of(&grantee).is_some() {
             let hint = "name a user, `@GROUP`, or a robot from `cluster-cli robot create NAME`";
-            return Err(Error::invalid(
-                "anonymous clients, users' robots, team robots and team groups cannot have a role",
-                hint,
-            ));
+            let message = "anonymous clients, users' robots, team robots and team groups cannot have a role";
+            return Err(Error::invalid(message, hint));
         }
         let subject = format!("the role of {grantee}");
         let settings = |role: &Role| Settings::default().with("role", [role]);

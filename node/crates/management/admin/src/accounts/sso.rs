@@ -70,10 +70,8 @@ async fn add(
     let access = services.registry.access_linearizable().await.map_or_else(|| services.metadata.access(), Ok)?;
     let before = access.issuers.get(&name);
     if before.is_some() && !request.replace {
-        return Err(Error::precondition(
-            format!("the identity provider `{name}` already exists"),
-            "add --replace to replace it",
-        ));
+        let message = format!("the identity provider `{name}` already exists");
+        return Err(Error::precondition(message, "add --replace to replace it"));
     }
     row.changed = before.map(|before| before.changed).unwrap_or_default();
     if !settings.ca_pem.is_empty() {

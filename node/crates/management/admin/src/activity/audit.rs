@@ -118,10 +118,8 @@ pub async fn show(services: &Services, request: AuditRequest) -> Result<AuditRes
     let mut applied = services.metadata.watch(WatchTopic::Applied);
     loop {
         // Prefer a linearizable read, to include recent actions in other regions. Without quorum, use local state.
-        let view = match services.metadata.view(ReadConsistency::Linearizable, None).await {
-            Ok(view) => view,
-            Err(_) => services.metadata.local_view()?,
-        };
+        let view = services.metadata.view(ReadConsistency::Linearizable, None).await;
+        let view = view.or_else(|_| services.metadata.local_view())?;
         let task_filter = filter.clone();
         let result = runtime::spawn_blocking(move || {
             Ok::<_, Error>((task_filter.scan(&view, from, RESPONSE_RECORDS_MAX)?, view.audit_chain()?))

@@ -205,25 +205,22 @@ pub(crate) fn warnings(services: &Services) -> Vec<Problem> {
     let mut warnings = Vec::new();
     for owned in all.iter().filter(|item| item.hook.owner == Some(services.metadata.identity().node)) {
         let (name, dead_lettered) = (&owned.name, owned.deliveries.progress.dead_lettered.len());
-        warnings.extend(owned.failure().map(|response| {
-            ProblemCode::WebhookFailing
-                .with(format!("webhook {name} is failing ({response}); events behind: {}", owned.backlog))
-        }));
-        warnings.extend((dead_lettered > 0).then(|| {
-            ProblemCode::WebhookDeadLetters.with(format!("webhook {name} has dead-lettered events: {dead_lettered}"))
-        }));
+        if let Some(response) = owned.failure() {
+            let message = format!("webhook {name} is failing ({response}); events behind: {}", owned.backlog);
+            warnings.push(ProblemCode::WebhookFailing.with(message));
+        }
+        let message = format!("webhook {name} has dead-lettered events: {dead_lettered}");
+        warnings.extend((dead_lettered > 0).then(|| ProblemCode::WebhookDeadLetters.with(message)));
         let gaps = owned.deliveries.progress.gaps;
-        warnings.extend((gaps > 0).then(|| {
-            ProblemCode::WebhookMissedEvents
-                .with(format!("webhook {name} missed events that expired before delivery; gaps: {gaps}"))
-        }));
+        let message = format!("webhook {name} missed events that expired before delivery; gaps: {gaps}");
+        warnings.extend((gaps > 0).then(|| ProblemCode::WebhookMissedEvents.with(message)));
     }
-    for item in all.iter().filter(|item| item.backlog > 0 && services.metadata.quorum().is_leader) {
-        if item.hook.subscription.region.is_some_and(|region| is_unreachable(services, region)) {
-            warnings.push(ProblemCode::WebhookStalled.with(format!(
-                "webhook {} is stalled because its region is unreachable; events behind: {}",
-                item.name, item.backlog
-            )));
+    let is_leader = services.metadata.quorum().is_leader;
+    for WebhookStatus { name, hook, backlog, .. } in all.iter().filter(|item| item.backlog > 0 && is_leader) {
+        if hook.subscription.region.is_some_and(|region| is_unreachable(services, region)) {
+            let message =
+                format!("webhook {name} is stalled because its region is unreachable; events behind: {backlog}");
+            warnings.push(ProblemCode::WebhookStalled.with(message));
         }
     }
     warnings
@@ -231,11 +228,8 @@ pub(crate) fn warnings(services: &Services) -> Vec<Problem> {
 
 /// True if `region` is another existing region and none of its nodes has responded recently.
 fn is_unreachable(services: &Services, region: RegionId) -> bool {
-    let Ok((Some(row), nodes)) =
-        services.metadata.local_view().and_then(|view| Ok((view.region(region)?, view.nodes()?)))
-    else {
-        return false;
-    };
+    let rows = services.metadata.local_view().and_then(|view| Ok((view.region(region)?, view.nodes()?)));
+    let Ok((Some(row), nodes)) = rows else { return false };
     let mut region_nodes = nodes_of(&nodes, &row);
     region != services.metadata.region() && region_nodes.all(|node| services.metadata.round_trip(node.id).is_none())
 }

@@ -12,6 +12,7 @@ use state::rows::{FailureDomains, MemberState};
 use state::view::{Error as StateError, View};
 
 use crate::activity::audit::record_action;
+use crate::members::nodes_with_members;
 use crate::peers::forward_confirmation;
 use crate::types::{ConfirmRestoreRequest, ConfirmRestoreResponse, Problem, UnconfirmedStore};
 use crate::{Error, ProblemCode, Services};
@@ -36,11 +37,9 @@ pub(crate) fn held(services: &Services, kept: &KeptFiles) -> Vec<HeldBlobs> {
 
 pub(crate) fn unfit_warning(services: &Services) -> Option<Problem> {
     let (digest, size) = services.replication.unfit_blob()?;
-    Some(ProblemCode::BlobDoesNotFit.with(format!(
-        "cannot store {digest}: it has {}, and the disk has {} outside its reserve",
-        format_size(size),
-        format_size(services.blobs.space().headroom())
-    )))
+    let [size, free] = [size, services.blobs.space().headroom()].map(format_size);
+    let message = format!("cannot store {digest}: it has {size}, and the disk has {free} outside its reserve");
+    Some(ProblemCode::BlobDoesNotFit.with(message))
 }
 
 pub(crate) fn warnings(kept: &KeptFiles, held: &[HeldBlobs]) -> Vec<Problem> {
@@ -89,9 +88,9 @@ pub(crate) fn part_warnings(parts: &FormerParts) -> Vec<Problem> {
             .with(format!("the blobs of a former member are being copied; keep {list} in the bucket"))
     });
     let unused = list(&parts.unused).map(|list| {
-        ProblemCode::BucketPartUnused.with(format!(
-            "the part of a former member is unused; take a new backup, then delete {list} from the bucket"
-        ))
+        let message =
+            format!("the part of a former member is unused; take a new backup, then delete {list} from the bucket");
+        ProblemCode::BucketPartUnused.with(message)
     });
     in_use.into_iter().chain(unused).collect()
 }
@@ -103,15 +102,8 @@ pub async fn confirm_restore(
     request: ConfirmRestoreRequest,
 ) -> Result<ConfirmRestoreResponse, Error> {
     let ConfirmRestoreRequest { dry_run, nodes } = request;
-    let mut members = Vec::new();
-    {
-        let view = services.metadata.view(ReadConsistency::Linearizable, None).await?;
-        for node in view.nodes()? {
-            if !node.removed && (nodes.is_empty() || nodes.contains(&node.id.0)) {
-                members.extend(view.member(node.member)?.map(|member| (node.id, member)));
-            }
-        }
-    }
+    let mut members = nodes_with_members(&services.metadata.view(ReadConsistency::Linearizable, None).await?)?;
+    members.retain(|(node, _)| nodes.is_empty() || nodes.contains(&node.0));
     let calls = members.into_iter().map(|(node, member)| async move {
         let answer = confirm_at(services, node, dry_run).await;
         let store = answer.unwrap_or_else(|error| UnconfirmedStore { error, ..UnconfirmedStore::default() });

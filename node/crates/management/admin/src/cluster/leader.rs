@@ -13,6 +13,7 @@ use state::rows::{LeaderPlacement, Member};
 
 use crate::activity::audit::record_action;
 use crate::error::STATUS_HINT;
+use crate::members::nodes_with_members;
 use crate::peers::{fetch_status, forward_transfer};
 use crate::types::{TransferLeaderRequest, TransferLeaderResponse};
 use crate::{Error, Services};
@@ -90,10 +91,7 @@ async fn find_target(services: &Services, text: &str) -> Result<(NodeId, Member)
 
 /// The nodes that `text` names: as a node id, else as a region, else as a member.
 fn candidates(view: &View, text: &str) -> Result<Vec<(NodeId, Member)>, Error> {
-    let mut nodes: Vec<(NodeId, Member)> = Vec::new();
-    for node in view.nodes()?.into_iter().filter(|node| !node.removed) {
-        nodes.extend(view.member(node.member)?.map(|member| (node.id, member)));
-    }
+    let mut nodes = nodes_with_members(view)?;
     let node_id = text.parse().ok().map(NodeId);
     let rank = |(node, member): &(NodeId, Member)| {
         let matches = [Some(*node) == node_id, member.region_name.as_str() == text, member.name.as_str() == text];

@@ -47,9 +47,8 @@ impl Mutation for CordonRequest {
             plan.effects(["Load balancers and DNS route clients to it again."])
         };
         let is_unchanged = selection.members().iter().all(|member| member.cordoned == self.cordoned);
-        Ok(plan
-            .unchanged_if(is_unchanged, &target.subject())
-            .proposing(selection.set_flag(MemberFlag::Cordoned, self.cordoned)))
+        let command = selection.set_flag(MemberFlag::Cordoned, self.cordoned);
+        Ok(plan.unchanged_if(is_unchanged, &target.subject()).proposing(command))
     }
 }
 
@@ -65,13 +64,11 @@ impl Mutation for PauseRequest {
 
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         let (selection, target) = select(context, &self.region, self.member.as_ref())?;
-        let (action, effect) = if self.paused {
-            (
-                Action::Pause,
-                "It fetches only the blobs that a client is waiting for. Its backlog grows until you resume.",
-            )
+        let action = if self.paused { Action::Pause } else { Action::Resume };
+        let effect = if self.paused {
+            "It fetches only the blobs that a client is waiting for. Its backlog grows until you resume."
         } else {
-            (Action::Resume, "It fetches its backlog and all new blobs.")
+            "It fetches its backlog and all new blobs."
         };
         let flags: Result<Vec<_>, _> =
             selection.members().iter().map(|member| context.view().is_paused(member.id)).collect();

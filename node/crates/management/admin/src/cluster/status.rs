@@ -181,14 +181,11 @@ pub(crate) fn replicated_status(services: &Services, view: &View) -> Result<Clus
             });
         }
         let beside = regions.iter().filter(|other| other.id != region.id && shares_bucket(&domains, region, other));
-        let location = region.location();
+        let domain::Coordinates { latitude_micros, longitude_micros } = region.location();
         response.regions.push(RegionStatus {
             id: region.id.0,
             name: region.name.to_string(),
-            place: Some(Coordinates {
-                latitude_micros: location.latitude_micros,
-                longitude_micros: location.longitude_micros,
-            }),
+            place: Some(Coordinates { latitude_micros, longitude_micros }),
             witness: region.is_witness(),
             beside: beside.map(|other| other.name.to_string()).collect(),
             members,

@@ -65,21 +65,16 @@ impl Mutation<TrashOperation> for TrashRequest {
         }
         let changes = match &self.scope {
             Scope::Restore { reference: Some(_), since: Some(_), .. } => {
-                return Err(Error::invalid(
-                    "--since applies only to whole repositories",
-                    "omit it, or omit the tag or digest",
-                ));
+                let message = "--since applies only to whole repositories";
+                return Err(Error::invalid(message, "omit it, or omit the tag or digest"));
             }
             Scope::Restore { since, earlier, .. } => {
                 let restore = |name: &String| -> Result<TrashChange, Error> {
                     Ok(parse_target(TrashAction::Restore, name, None)?.change(since.map(Revision)))
                 };
                 let earlier = earlier.iter().filter(|name| context.is_dry_run() && context.visibility().covers(name));
-                earlier
-                    .map(restore)
-                    .chain([Ok(change)])
-                    .map(|change| confine(context, change?))
-                    .collect::<Result<_, Error>>()?
+                let changes = earlier.map(restore).chain([Ok(change)]);
+                changes.map(|change| confine(context, change?)).collect::<Result<_, Error>>()?
             }
             Scope::Tag(_) | Scope::Tags(_) => vec![change],
             _ => Vec::new(),

@@ -67,13 +67,8 @@ pub async fn list(services: &Services, request: ListUploadsRequest) -> ListUploa
     uploads.sort_by_key(|upload| upload.silent_ms);
     let next = keep_page(&mut uploads, request.from.as_deref(), |upload| &upload.uuid);
     let identity = services.metadata.identity();
-    ListUploadsResponse {
-        node: identity.node.0,
-        region: services.metadata.region_name().to_string(),
-        member: identity.member_name.to_string(),
-        uploads,
-        next,
-    }
+    let region = services.metadata.region_name().to_string();
+    ListUploadsResponse { node: identity.node.0, region, member: identity.member_name.to_string(), uploads, next }
 }
 
 #[boxed]

@@ -83,9 +83,8 @@ pub(crate) fn subject(prefix: &str) -> String {
 }
 
 fn to_options(settings: &PolicySettings) -> Settings {
-    Setting::ALL
-        .into_iter()
-        .fold(Settings::default(), |options, setting| options.with(setting.name(), settings.values(setting)))
+    let add = |options: Settings, setting: Setting| options.with(setting.name(), settings.values(setting));
+    Setting::ALL.into_iter().fold(Settings::default(), add)
 }
 
 pub(crate) fn to_command(request: &SetPolicyRequest) -> CliCommand {
@@ -94,9 +93,8 @@ pub(crate) fn to_command(request: &SetPolicyRequest) -> CliCommand {
         // The command needs an option, and this one sets nothing.
         named.quota = Some(QuotaLimits::default());
     }
-    to_options(&named)
-        .with("inherit", &request.inherit)
-        .append_to(CliCommand::new("policy set").prefix(&request.prefix))
+    let options = to_options(&named).with("inherit", &request.inherit);
+    options.append_to(CliCommand::new("policy set").prefix(&request.prefix))
 }
 
 /// Replaces all settings of the team. An absent field counts as not set.

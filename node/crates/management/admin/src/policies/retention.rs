@@ -149,9 +149,8 @@ fn scan_batch(view: &View, prefix: &str, below: bool, after: String) -> Result<P
         let (items, unmarked) = next_run.of_repository(&repository, LISTED_PER_REPOSITORY_MAX)?;
         if !items.is_empty() || unmarked > 0 {
             listed += items.len().max(1);
-            response
-                .repositories
-                .push(ExpiringRepository { untagged: unmarked, ..expiring_to_api(view, &repository, items)? });
+            let expiring = expiring_to_api(view, &repository, items)?;
+            response.repositories.push(ExpiringRepository { untagged: unmarked, ..expiring });
         }
         response.looked_at += 1;
         response.next = repository.to_string();

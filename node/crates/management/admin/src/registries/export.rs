@@ -72,10 +72,8 @@ async fn plan(services: &Services, options: &Arc<Options>) -> Result<(Plan, Owne
         Error::new(ErrorKind::ResourceExhausted, message, "wait for one to end, or use another region")
     })?;
     // Without quorum, an export of the local state may be the only way to rescue the images.
-    let view = match services.metadata.view(ReadConsistency::Linearizable, None).await {
-        Ok(view) => view,
-        Err(_) => services.metadata.local_view()?,
-    };
+    let view = services.metadata.view(ReadConsistency::Linearizable, None).await;
+    let view = view.or_else(|_| services.metadata.local_view())?;
     let (options, directory) = (Arc::clone(options), services.exports.directory.clone());
     runtime::spawn_blocking(move || Ok((Plan::build(&view, &options, &directory)?, slot))).await?
 }

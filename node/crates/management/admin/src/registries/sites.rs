@@ -63,9 +63,8 @@ impl Mutation<RemoveSiteResponse> for RemoveSiteRequest {
         let account = site.account().to_owned();
         let command = CliCommand::new("site remove").arg(&self.name).option("--account", &account);
         let plan = Plan::new(Action::Remove, format!("the site {} of {account}", self.name), command);
-        Ok(plan
-            .proposing(Command::Events(EventsChange::RemoveSite(site)))
-            .returning(RemoveSiteResponse { revision: 0, account }))
+        let plan = plan.proposing(Command::Events(EventsChange::RemoveSite(site)));
+        Ok(plan.returning(RemoveSiteResponse { revision: 0, account }))
     }
 }
 

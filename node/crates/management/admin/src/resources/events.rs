@@ -80,10 +80,8 @@ pub async fn list(context: &Context, input: ListEvents) -> Result<Page<Event>, E
             FeedError::Read(error) => error.into(),
         })?;
         let has_more = page.has_more && page.notices.last().is_some_and(is_in_view);
-        page.notices.retain(is_visible);
-        found.extend(
-            page.notices.into_iter().filter(|notice| is_in_view(notice) && notice.fact().is_none_or(is_wanted)),
-        );
+        page.notices.retain(|notice| is_visible(notice) && is_in_view(notice) && notice.fact().is_none_or(is_wanted));
+        found.append(&mut page.notices);
         if !has_more {
             break;
         }

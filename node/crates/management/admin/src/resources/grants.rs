@@ -142,10 +142,8 @@ impl Scope<'_> {
 
 impl GrantName {
     fn unknown(&self) -> Error {
-        Error::not_found(
-            format!("{} does not exist", subject(&self.prefix, &self.grantee)),
-            "list the grants to check the prefix and grantee",
-        )
+        let message = format!("{} does not exist", subject(&self.prefix, &self.grantee));
+        Error::not_found(message, "list the grants to check the prefix and grantee")
     }
 
     /// The stored grant, whether or not the caller may see it.

@@ -89,10 +89,8 @@ pub(super) fn page_in(context: &Context, namespace: &str, listing: &Listing) -> 
 pub async fn get(context: &Context, GroupName { group }: GroupName) -> Result<Group, Error> {
     check_name(&group)?;
     context.authorize_team(&group, Operation::ShowAccess)?;
-    Ok(Group {
-        etag: context.etag(&resource(&group))?,
-        ..find(context.access(), &group).ok_or_else(|| unknown(&group))?
-    })
+    let etag = context.etag(&resource(&group))?;
+    Ok(Group { etag, ..find(context.access(), &group).ok_or_else(|| unknown(&group))? })
 }
 
 #[boxed]

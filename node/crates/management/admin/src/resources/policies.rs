@@ -37,9 +37,8 @@ pub async fn list(context: &Context, input: Listing) -> Result<Page<Policy>, Err
     let scan = move |context: &Context| {
         let rows = PolicyRows::read(context.view(), "")?;
         // The slash keeps the cursor of the empty prefix from being empty.
-        input
-            .page(rows.policies.own.keys(), |prefix| format!("/{prefix}"))
-            .try_map(|prefix| rows.describe(context, prefix))
+        let page = input.page(rows.policies.own.keys(), |prefix| format!("/{prefix}"));
+        page.try_map(|prefix| rows.describe(context, prefix))
     };
     context.blocking(scan).await
 }

@@ -4,6 +4,7 @@ use boxed::boxed;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::accounts::access::groups_of;
 use crate::{Context, Error, NoInput};
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -27,19 +28,16 @@ pub struct Identity {
 #[boxed]
 pub async fn get(context: &Context, _: NoInput) -> Result<Identity, Error> {
     let viewer = context.viewer();
-    let (name, access) = (viewer.name(), viewer.access());
-    let groups = name.and_then(|name| access.principal(name)).into_iter().flat_map(crate::accounts::access::groups_of);
+    let name = viewer.name();
+    let may_pull = if viewer.is_registry_open() { [String::new()].into() } else { context.readable_prefixes() };
+    let groups = name.and_then(|name| context.access().principal(name)).into_iter().flat_map(groups_of);
     Ok(Identity {
         name: name.map(str::to_owned),
         kind: name.map_or("anonymous", |_| if viewer.is_user() { "user" } else { "robot" }),
         role: viewer.role().map(|role| role.to_string()),
         groups: groups.map(ToString::to_string).collect(),
-        may_pull: if viewer.is_registry_open() {
-            vec![String::new()]
-        } else {
-            Vec::from_iter(access.readable_prefixes(name))
-        },
-        administers: name.into_iter().flat_map(|name| access.administered_prefixes(name)).collect(),
+        may_pull: Vec::from_iter(may_pull),
+        administers: context.administered_prefixes().iter().cloned().collect(),
         login_required: !viewer.is_registry_open(),
     })
 }

@@ -114,10 +114,7 @@ impl Context {
             metadata.view(ReadConsistency::Pull, None).await?;
         } else if self.is_dry_run() {
             self.try_catch_up().await;
-        } else if !matches!(
-            timeout(CATCH_UP_TIMEOUT, metadata.view(ReadConsistency::Linearizable, None)).await,
-            Ok(Ok(_))
-        ) {
+        } else if self.backend().wait_for(true, None).await.is_err() {
             let message = format!("nothing was changed, because {}", self.describe_lost_quorum());
             let hint = if metadata.own_member().is_plain {
                 "use another region, or retry once a majority of the regions is up"

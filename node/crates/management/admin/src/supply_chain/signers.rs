@@ -131,21 +131,15 @@ impl Mutation<SetSignerResponse> for SetSignerRequest {
         let mut plan = match &trust {
             Some(new) => {
                 let differences = settings(new).diff(old.as_ref().map(settings).as_ref());
-                Plan::put(
-                    old.is_some(),
-                    &subject,
-                    differences,
-                    add_command(&name, new).flag_if(is_replaced, "--replace"),
-                )
+                let command = add_command(&name, new).flag_if(is_replaced, "--replace");
+                Plan::put(old.is_some(), &subject, differences, command)
             }
             None => Plan::new(Action::Remove, subject, CliCommand::new("signer remove").arg(&name)),
         };
         if remove || is_replaced {
             let name = name.clone();
-            plan = plan.warn(
-                WarningCode::Gate,
-                context.blocking(move |context| effects(context.view(), &name, remove)).await?,
-            );
+            let effects = context.blocking(move |context| effects(context.view(), &name, remove)).await?;
+            plan = plan.warn(WarningCode::Gate, effects);
         }
         let response = SetSignerResponse { fingerprint, ..Default::default() };
         Ok(plan.proposing(Command::Gate(GateChange::SetSigner { name, trust })).returning(response))

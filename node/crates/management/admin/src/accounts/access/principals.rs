@@ -134,21 +134,16 @@ fn check_identity(access: &AccessControl, name: &str, credential: Option<&str>, 
     }
     let before = access.account(name);
     if before.is_some_and(|principal| principal.sso.is_some()) {
-        let hint = Remedy::command(format!(
-            "to use a password instead, first run `cluster-cli sso unlink {}`",
-            shell_word(name)
-        ));
-        return Err(Error::precondition(format!("`{name}` logs in through single sign-on"), hint));
+        let hint = format!("to use a password instead, first run `cluster-cli sso unlink {}`", shell_word(name));
+        return Err(Error::precondition(format!("`{name}` logs in through single sign-on"), Remedy::command(hint)));
     }
     let (kind, command) = match before.map(Principal::is_user) {
         Some(true) if !is_user => ("a user, not a robot", "user passwd"),
         Some(false) if is_user => ("a robot, not a user", "robot renew"),
         _ => return Ok(()),
     };
-    Err(Error::precondition(
-        format!("`{name}` is {kind}"),
-        Remedy::command(format!("cluster-cli {command} {}", shell_word(name))),
-    ))
+    let hint = Remedy::command(format!("cluster-cli {command} {}", shell_word(name)));
+    Err(Error::precondition(format!("`{name}` is {kind}"), hint))
 }
 
 fn groups_command(name: &str, groups: &BTreeSet<String>) -> CliCommand {
@@ -278,8 +273,7 @@ impl Mutation for SetUserDisabledRequest {
         };
         let is_unchanged =
             context.access().account(&name).is_some_and(|it| it.is_user() && it.is_disabled == is_disabled);
-        Ok(plan
-            .unchanged_if(is_unchanged, &subject)
-            .proposing(Command::Team(TeamChange::SetDisabled { name, is_disabled })))
+        let command = Command::Team(TeamChange::SetDisabled { name, is_disabled });
+        Ok(plan.unchanged_if(is_unchanged, &subject).proposing(command))
     }
 }

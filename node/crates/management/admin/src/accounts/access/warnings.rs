@@ -46,10 +46,8 @@ pub(super) async fn exposure(metadata: &consensus::Handle, prefix: &str, audienc
 pub(super) fn of_group(plan: Plan, access: &AccessControl, group: &str, is_leaving: impl Fn(&str) -> bool) -> Plan {
     let grantee = format!("{GROUP_PREFIX}{group}");
     let stays_through_sso = |name: &str| {
-        access
-            .principal(name)
-            .and_then(|user| user.sso.as_ref())
-            .is_some_and(|sso| sso.groups.iter().any(|it| it == group))
+        let sso = access.principal(name).and_then(|user| user.sso.as_ref());
+        sso.is_some_and(|sso| sso.groups.iter().any(|it| it == group))
     };
     let administered = access.grants_of(&grantee).filter(|(_, grant)| grant.actions.admin).map(|(prefix, _)| prefix);
     let orphaned =
@@ -94,9 +92,9 @@ fn describe_exposure(repositories: u64, is_complete: bool, prefix: &str, audienc
         network => format!(" from {}", network.trim_start_matches(NETWORK_PREFIX)),
     };
     let under = if prefix.is_empty() { String::new() } else { format!(" under `{prefix}`") };
+    let exposed = count(repositories, "repository");
     format!(
-        "{bound}{} {verb} readable without a login{from}, as will every repository that is created{under} later",
-        count(repositories, "repository")
+        "{bound}{exposed} {verb} readable without a login{from}, as will every repository that is created{under} later"
     )
 }
 

@@ -172,15 +172,12 @@ async fn scan_replicas(
     let runtime = tokio::runtime::Handle::current();
     let scan = move || {
         let excluded = [&unreachable[..], &members[..]].concat();
+        let guard = replication.deletion_guard();
         let find = |digests: Vec<Digest>| -> Result<BTreeSet<Digest>, StateError> {
             let mut sole = BTreeSet::<Digest>::new();
             for member in &members {
                 let pending = digests.iter().filter(|digest| !sole.contains(*digest)).copied().collect();
-                sole.extend(runtime.block_on(replication.deletion_guard().sole_replicas(
-                    *member,
-                    excluded.clone(),
-                    pending,
-                ))?);
+                sole.extend(runtime.block_on(guard.sole_replicas(*member, excluded.clone(), pending))?);
             }
             Ok(sole)
         };

@@ -103,10 +103,8 @@ pub(crate) fn parse_prefix(text: &str) -> Result<String, Error> {
 /// Returns the text to search for, in lower case.
 pub(super) fn parse_query(text: &str) -> Result<String, Error> {
     if text.chars().count() > QUERY_CHARS_MAX {
-        return Err(Error::invalid(
-            format!("the search text is longer than {QUERY_CHARS_MAX} characters"),
-            "shorten it",
-        ));
+        let message = format!("the search text is longer than {QUERY_CHARS_MAX} characters");
+        return Err(Error::invalid(message, "shorten it"));
     }
     Ok(text.trim().to_ascii_lowercase())
 }

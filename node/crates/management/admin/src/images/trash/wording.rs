@@ -127,23 +127,21 @@ impl Target {
                 let (cause, hint) = self.explain_missing(view, &refusal);
                 (ErrorKind::NotFound, cause, hint)
             }
-            Refusal::Immutable { prefix, tag } => conflict(
-                format!("{refusal}, which also protects the platforms and signatures of its image"),
-                Step::Policy.by(format!(
-                    "lift the protection with `cluster-cli policy set {scope} --immutable-tags ''{}` and retry",
-                    if is_protected_by_team(view, prefix, tag) { " --team" } else { "" },
-                    scope = prefix_argument(prefix)
-                )),
-            ),
+            Refusal::Immutable { prefix, tag } => {
+                let team = if is_protected_by_team(view, prefix, tag) { " --team" } else { "" };
+                let command = format!("cluster-cli policy set {} --immutable-tags ''{team}", prefix_argument(prefix));
+                let cause = format!("{refusal}, which also protects the platforms and signatures of its image");
+                conflict(cause, Step::Policy.by(format!("lift the protection with `{command}` and retry")))
+            }
             // The quota's usage may include repositories that the caller cannot see.
-            Refusal::QuotaExceeded { prefix, resource: QuotaResource::Bytes, requested, .. } => conflict(
-                format!("{} more would exceed the quota of `{prefix}`", bytes(*requested)),
-                self.visibility.quota_advice(view, &refusal).into(),
-            ),
-            Refusal::QuotaExceeded { prefix, resource, requested, .. } => conflict(
-                format!("{requested} more {resource} would exceed the quota of `{prefix}`"),
-                self.visibility.quota_advice(view, &refusal).into(),
-            ),
+            Refusal::QuotaExceeded { prefix, resource, requested, .. } => {
+                let more = match resource {
+                    QuotaResource::Bytes => format!("{} more", bytes(*requested)),
+                    _ => format!("{requested} more {resource}"),
+                };
+                let advice = self.visibility.quota_advice(view, &refusal);
+                conflict(format!("{more} would exceed the quota of `{prefix}`"), advice.into())
+            }
             Refusal::Deployed { .. } => conflict(refusal.to_string(), Remedy::command(DEPLOYED_HINT)),
             Refusal::Referenced => conflict("it is part of an index".to_owned(), "delete the index instead".into()),
             Refusal::Invalid(InvalidCommand::RepositoryBusy) => conflict(
@@ -160,11 +158,8 @@ impl Target {
                     TrashAction::Restore => "`push` permission for all affected tags",
                     TrashAction::Purge => "`admin` permission",
                 };
-                (
-                    ErrorKind::PermissionDenied,
-                    format!("this needs the {needed}"),
-                    "ask an admin of the namespace or an operator".into(),
-                )
+                let hint = "ask an admin of the namespace or an operator";
+                (ErrorKind::PermissionDenied, format!("this needs the {needed}"), hint.into())
             }
             _ => return refusal.into(),
         };
@@ -197,10 +192,8 @@ impl Target {
         if self.action == TrashAction::Delete {
             let missing = self.tags.iter().find(|tag| matches!(view.tag(repository, tag), Ok(None)));
             let subject = missing.map_or("the image".to_owned(), |tag| format!("the tag `{tag}`"));
-            return (
-                format!("{subject} does not exist"),
-                Step::Tags.by(format!("run `cluster-cli tags list {repository}`")),
-            );
+            let hint = Step::Tags.by(format!("run `cluster-cli tags list {repository}`"));
+            return (format!("{subject} does not exist"), hint);
         }
         let has_trash = || self.visibility.trash_usage(view, repository).is_ok_and(|it| it.manifests + it.tags > 0);
         if self.reference.is_none() && has_trash() {

@@ -97,10 +97,7 @@ pub(super) fn widen_placement<'a>(
     } else {
         ", or".to_owned()
     };
-    format!(
-        "{condition} run `cluster-cli policy set {scope} --placement {names}{flags}`",
-        scope = prefix_argument(prefix)
-    )
+    format!("{condition} run `cluster-cli policy set {} --placement {names}{flags}`", prefix_argument(prefix))
 }
 
 /// The members, each with the reason why it cannot acknowledge a replica now.
@@ -149,10 +146,8 @@ impl Capacity {
         let replicas =
             |origin| requirement.count(placed.iter().filter(|other| has_route(other, origin)).map(|other| other.id));
         let origin = placed.iter().find(|origin| replicas(origin) < requirement.need())?;
-        Some(format!(
-            "a link to {} is broken, and strict residency allows no other route. Repair the link",
-            origin.name
-        ))
+        let name = &origin.name;
+        Some(format!("a link to {name} is broken, and strict residency allows no other route. Repair the link"))
     }
 
     fn shortage(

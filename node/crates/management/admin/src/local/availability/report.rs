@@ -6,7 +6,7 @@ use domain::{Digest, NodeId, RegionId, RepositoryName};
 use health::units::{bytes, count, name_some};
 use itertools::Itertools as _;
 use proto::admin::{AvailabilityStatus, RegionStatus};
-use state::rows::{ImportJob, ImportPhase, MemberState, Region};
+use state::rows::{ImportJob, ImportPhase, Member, MemberState, Region};
 use state::view::{Error, View};
 
 use super::conditions::Conditions;
@@ -163,10 +163,8 @@ fn advise_on_loss(view: &View, regions: &[Region], group: &Group) -> Result<Stri
         return Ok(format!("A backup holds no blobs. To import an export into this drill, run `{command}`"));
     }
     let nodes = view.nodes()?;
-    let (joined, vacant): (Vec<_>, Vec<_>) = regions
-        .iter()
-        .flat_map(Region::current_members)
-        .partition(|member| nodes.iter().any(|node| node.member == member.id && !node.removed));
+    let has_node = |member: &&Member| nodes.iter().any(|node| node.member == member.id && !node.removed);
+    let (joined, vacant): (Vec<_>, Vec<_>) = regions.iter().flat_map(Region::current_members).partition(has_node);
     let vacant = vacant.iter().map(|member| &member.name).join(", ");
     let joining =
         joined.iter().filter(|member| member.state != MemberState::Ready).map(|member| &member.name).join(", ");
@@ -236,11 +234,8 @@ fn explain_cut_off(view: &View, conditions: &Conditions, group: &Group) -> Resul
     };
     let working = outside.into_iter().find(|region| fault(region).is_none());
     let alternative = working.map(|working| widen_placement(&zone.prefix, inside.into_iter(), working, true, ""));
-    Ok(format!(
-        "only the placement of {} may serve the layers, {cause}{}",
-        describe_prefix(&zone.prefix),
-        alternative.unwrap_or_default()
-    ))
+    let subject = describe_prefix(&zone.prefix);
+    Ok(format!("only the placement of {subject} may serve the layers, {cause}{}", alternative.unwrap_or_default()))
 }
 
 fn describe_prefix(prefix: &str) -> String {

@@ -79,14 +79,10 @@ pub(crate) fn to_command(view: &View, policies: &mut Policies, request: &SetPoli
     named.check()?;
     policies.apply(request);
     if named.strict_residency == Some(true) && policies.effective(prefix).placement.is_empty() {
-        let message = format!(
-            "strict residency needs a list of regions, but the placement of {} is everywhere",
-            describe_prefix(prefix)
-        );
-        let hint = format!(
-            "set both: cluster-cli policy set {scope} --placement REGION,REGION --residency strict",
-            scope = prefix_argument(prefix)
-        );
+        let scope = describe_prefix(prefix);
+        let message = format!("strict residency needs a list of regions, but the placement of {scope} is everywhere");
+        let argument = prefix_argument(prefix);
+        let hint = format!("set both: cluster-cli policy set {argument} --placement REGION,REGION --residency strict");
         return Err(Error::invalid(message, hint));
     }
     if policies.stores_copies {

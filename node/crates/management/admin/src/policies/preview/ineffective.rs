@@ -43,9 +43,8 @@ pub(super) fn under_teams(view: &View, prefix: &str, named: &PolicySettings) -> 
             ("immutable-tags", named.immutable_tags.is_some() && !own.immutable_tags.is_empty()),
             ("retention", named.retention.is_some() && own.retention.is_some()),
         ] {
-            found.extend(
-                is_exceeded.then(|| format!("`{setting}` of the team policy for `{}` applies too", team.prefix)),
-            );
+            let warning = format!("`{setting}` of the team policy for `{}` applies too", team.prefix);
+            found.extend(is_exceeded.then_some(warning));
         }
     }
     Ok(found)
@@ -96,9 +95,8 @@ pub(super) fn in_caches(view: &View, prefix: &str, named: &PolicySettings) -> Re
             ("immutable-tags", is_above && named.immutable_tags.iter().any(|globs| !globs.is_empty()), not_inherited),
             ("durability", is_above && named.durability.iter().any(|level| level != "local"), not_inherited),
         ] {
-            found.extend(
-                is_ignored.then(|| format!("`{setting}` has no effect on the cache `{}`: {reason}", cache.prefix)),
-            );
+            let warning = format!("`{setting}` has no effect on the cache `{}`: {reason}", cache.prefix);
+            found.extend(is_ignored.then_some(warning));
         }
     }
     Ok(found)

@@ -21,11 +21,8 @@ const REPOSITORIES_MAX: usize = 100_000;
 pub(super) fn add_effects(findings: &mut Findings, view: &View, old: &Policies, new: &Policies) -> Result<(), Error> {
     let prefixes: BTreeSet<&str> = old.prefixes_with(new).collect();
     let changed = |settings: &[Setting]| -> BTreeSet<&str> {
-        prefixes
-            .iter()
-            .copied()
-            .filter(|prefix| old.resolved(prefix).differs(&new.resolved(prefix), settings))
-            .collect()
+        let differs = |prefix: &&str| old.resolved(prefix).differs(&new.resolved(prefix), settings);
+        prefixes.iter().copied().filter(differs).collect()
     };
     let scope_of = |name: &RepositoryName| {
         ancestors(name.as_str()).find_map(|above| prefixes.get(above).copied()).unwrap_or_default()

@@ -26,11 +26,8 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
     let [freed_bytes, freed_later_bytes] = [true, false].map(|is_due| findings.freed_bytes(is_due));
     let Findings { mut warnings, deletions, unprotected, is_complete, .. } = findings;
     if !unprotected.is_empty() {
-        warnings.push(format!(
-            "{} would no longer be immutable: {}",
-            count(unprotected.len() as u64, "tag"),
-            list(&unprotected)
-        ));
+        let tags = count(unprotected.len() as u64, "tag");
+        warnings.push(format!("{tags} would no longer be immutable: {}", list(&unprotected)));
     }
     warnings.extend(deletion_warnings(&deletions));
     warnings.extend(recent_use_warning(&deletions, clock::wall_ms()));

@@ -26,6 +26,7 @@ pub(crate) fn find(context: &Context, name: &str) -> Result<Option<ImportStatus>
 }
 
 fn options(settings: &ImportSettings) -> Settings {
+    let prune_max = settings.prune_max_percent.filter(|percent| settings.prune && *percent != PRUNE_PERCENT_DEFAULT);
     Settings::default()
         .with("prefix", non_empty(&settings.prefix))
         .with("map", &settings.map)
@@ -42,10 +43,7 @@ fn options(settings: &ImportSettings) -> Settings {
         .with("bandwidth", non_empty(&settings.bandwidth))
         .with("bandwidth-hours", non_empty(&settings.bandwidth_hours))
         .with_flag("prune", settings.prune)
-        .with(
-            "prune-max",
-            settings.prune_max_percent.filter(|percent| settings.prune && *percent != PRUNE_PERCENT_DEFAULT),
-        )
+        .with("prune-max", prune_max)
         .with_flag("overwrite", settings.overwrite)
         .with_flag("link-existing", settings.link_existing)
         .with_flag("restore", settings.restore)

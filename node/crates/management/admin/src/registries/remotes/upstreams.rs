@@ -81,10 +81,8 @@ impl Mutation for RemoveUpstreamRequest {
             let hint = "add --keep-images; `cluster-cli repo delete --force` can then delete them";
             return Err(Error::precondition(format!("cannot delete the cache's images: {refusal}"), hint));
         }
-        let images = Detail::Value(
-            if self.keep_images { "kept" } else { "deleted" },
-            health::remotes::upstream_summary(&before),
-        );
+        let fate = if self.keep_images { "kept" } else { "deleted" };
+        let images = Detail::Value(fate, health::remotes::upstream_summary(&before));
         let command = CliCommand::new("upstream remove").arg(&self.name).flag_if(self.keep_images, "--keep-images");
         let plan = Plan::new(Action::Remove, format!("the upstream {}", self.name), command).details(vec![images]);
         let change = PreviewChangeRequest { remove_upstream: Some(self.clone()), ..Default::default() };

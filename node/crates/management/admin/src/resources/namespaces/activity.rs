@@ -94,17 +94,8 @@ fn from_record(context: &Context, namespace: &str, record: Record) -> (Position,
         "another namespace".clone_into(source);
     }
     let position = Position::before(revision);
-    let activity = Activity {
-        id: position.to_string(),
-        at_ms,
-        actor: actor.to_owned(),
-        actor_type: actor_type.to_owned(),
-        region,
-        action,
-        target,
-        details,
-    };
-    (position, activity)
+    let [actor, actor_type] = [actor, actor_type].map(str::to_owned);
+    (position, Activity { id: position.to_string(), at_ms, actor, actor_type, region, action, target, details })
 }
 
 fn from_refusal(refusal: Refusal) -> Activity {

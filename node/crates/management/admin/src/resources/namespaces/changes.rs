@@ -293,10 +293,8 @@ fn plan_removal(context: &Context, request: &RemoveNamespaceRequest) -> Result<P
     let settings = settings(context, name)?;
     lines.extend(settings.iter().filter_map(|found| listing(&found.kind, found.count, &found.names)));
     if lines.is_empty() {
-        return Err(Error::not_found(
-            format!("there is no namespace `{name}`"),
-            "list the namespaces to check the name",
-        ));
+        let message = format!("there is no namespace `{name}`");
+        return Err(Error::not_found(message, "list the namespaces to check the name"));
     }
     let running = view.namespace_removal(name)?.map(|(_, removal)| removal.trash_ms);
     let mut losses = Vec::new();

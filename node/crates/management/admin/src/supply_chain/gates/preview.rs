@@ -143,15 +143,12 @@ pub(super) async fn run(services: &Services, prefix: &str, gate: Gate) -> Result
 }
 
 fn summarize(preview: &GatePreview) -> String {
-    let failing = preview.failing.len();
-    let examined = count(preview.examined, "image");
-    match (preview.examined, preview.complete) {
-        (0, true) => "no image that this gate covers was used in the last 7 days".to_owned(),
-        (_, true) => format!("{failing} of {examined} used in the last 7 days would not pass"),
-        (_, false) => {
-            format!("{failing} of {examined} used in the last 7 days would not pass; others were not examined")
-        }
+    if preview.examined == 0 && preview.complete {
+        return "no image that this gate covers was used in the last 7 days".to_owned();
     }
+    let examined = count(preview.examined, "image");
+    let rest = if preview.complete { "" } else { "; others were not examined" };
+    format!("{} of {examined} used in the last 7 days would not pass{rest}", preview.failing.len())
 }
 
 #[cfg(test)]

@@ -139,11 +139,10 @@ impl Mutation for SetScanExceptionsRequest {
         let set: Vec<_> = self.set.iter().map(|new| parse_new(new.clone(), now_ms)).try_collect()?;
         let plan = match (self.set.as_slice(), self.remove.as_slice()) {
             ([], []) => return Err(Error::no_change()),
-            ([], [key]) => Plan::new(
-                Action::Remove,
-                format!("the exception for {}", phrase(key)),
-                command("scan exception remove", key),
-            ),
+            ([], [key]) => {
+                let subject = format!("the exception for {}", phrase(key));
+                Plan::new(Action::Remove, subject, command("scan exception remove", key))
+            }
             ([new], []) => {
                 let key = describe_key(&set[0].key);
                 let ttl = exact_duration(new.ttl_ms.max(new.expires_at_ms.saturating_sub(now_ms)));

@@ -162,10 +162,8 @@ fn limit_gap_to_image(view: &View, payload: &mut Payload) -> Result<(), Error> {
     }
     let mut is_gated = false;
     for repository in view.scan_repositories(&content.packages.digest)? {
-        if view
-            .package_set(&repository, &content.packages.digest)?
-            .is_some_and(|set| !set.findings.uncovered.is_empty())
-        {
+        let set = view.package_set(&repository, &content.packages.digest)?;
+        if set.is_some_and(|set| !set.findings.uncovered.is_empty()) {
             return Ok(());
         }
         is_gated = is_gated || refuses_partial_scans(view, &repository)?;
@@ -249,11 +247,8 @@ async fn store(services: &Services, result: &Validated, deadline: Instant) -> Re
                 store_findings(services, job, packages.digest, findings, deadline),
             )?;
             let documents = ScanDocuments { sbom: sbom.digest, packages: packages.digest };
-            JobOutcome::Catalogued {
-                status: *status,
-                reason: reason.clone(),
-                content: Some(Box::new((documents, findings))),
-            }
+            let content = Some(Box::new((documents, findings)));
+            JobOutcome::Catalogued { status: *status, reason: reason.clone(), content }
         }
     };
     Ok(JobResult { job: job.clone(), fence: *fence, outcome })

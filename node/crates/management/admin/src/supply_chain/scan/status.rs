@@ -190,15 +190,11 @@ pub(crate) fn problems(view: &View) -> Result<Vec<Problem>, StateError> {
     let mut problems = Vec::new();
     let refusals = view.scheduled_refusals(REFUSALS_LISTED_MAX)?;
     if let Some(first) = refusals.first() {
-        let message = format!(
-            "pull gates will refuse {}{}, starting in {} with {}@{}: {}",
-            if refusals.len() == REFUSALS_LISTED_MAX { "at least " } else { "" },
-            count(refusals.len() as u64, "image"),
-            duration_ms(first.remaining_ms),
-            first.repository,
-            first.digest,
-            first.reason,
-        );
+        let bound = if refusals.len() == REFUSALS_LISTED_MAX { "at least " } else { "" };
+        let images = count(refusals.len() as u64, "image");
+        let delay = duration_ms(first.remaining_ms);
+        let example = format!("{}@{}: {}", first.repository, first.digest, first.reason);
+        let message = format!("pull gates will refuse {bound}{images}, starting in {delay} with {example}");
         problems.push(ProblemCode::PullRefusalScheduled.with(message));
     }
     let waited_ms = queue_age_ms(view)?;

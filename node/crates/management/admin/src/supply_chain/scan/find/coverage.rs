@@ -21,14 +21,8 @@ pub(super) fn explain(
         warnings.push("some nodes do not count pulls, so an image that is in use may be missing".to_owned());
     }
     let summary = summary(coverage, database);
-    Ok(FindImagesResponse {
-        revision: view.revision().0,
-        coverage: Some(coverage),
-        database,
-        summary,
-        warnings,
-        ..response
-    })
+    let revision = view.revision().0;
+    Ok(FindImagesResponse { revision, coverage: Some(coverage), database, summary, warnings, ..response })
 }
 
 fn summary(coverage: ScanCoverage, database: Option<ScanDatabaseAge>) -> String {
