@@ -11,12 +11,12 @@ use state::rows::Child;
 use state::view::{Error as StateError, View};
 
 use super::transfer::TransferQuery;
-use crate::availability_watch::poll_peers;
 use crate::error::{Error, ErrorKind, Step};
 use crate::local::availability::conditions::Conditions;
 use crate::local::availability::content::Checker;
 use crate::members::nodes_of;
 use crate::parse::resolve_reference;
+use crate::peers::poll_peers;
 use crate::runner::{Context, Operation};
 use crate::types::{ImageInRegion, ImageStatusRequest, ImageStatusResponse};
 
@@ -86,9 +86,8 @@ fn read_status(
     reference: &Reference,
 ) -> Result<StoredStatus, Error> {
     let Some(digest) = resolve_reference(view, repository, reference)? else {
-        let message = format!("there is no image `{}` in repository `{repository}`", reference);
         let hint = Step::Tags.by("see the tags with `cluster-cli tags list REPOSITORY`");
-        return Err(Error::not_found(message, hint));
+        return Err(Error::unknown_image(repository, reference, hint));
     };
     let Some(tree) = collect_tree(view, repository, digest)? else {
         let message = format!("the image references more than {REFERENCES_MAX} manifests and blobs");
@@ -148,7 +147,7 @@ fn count_replicas(
 ) -> Result<StoredStatus, StateError> {
     let state = Checker::new(view, conditions, name)?.image(digest)?;
     let mut response = ImageStatusResponse {
-        availability: state.code().to_owned(),
+        availability: state.to_string(),
         revision: view.revision().0,
         digest: digest.to_string(),
         blobs: tree.blobs.len() as u64,

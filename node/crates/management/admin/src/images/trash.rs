@@ -22,7 +22,7 @@ use self::wording::{Target, describe_job};
 use crate::error::{Remedy, Step};
 use crate::parse::{parse_repository, parse_tag};
 use crate::policies::preview;
-use crate::{Context, Error, ErrorKind, Mutation, Operation, Plan, Services, Visibility};
+use crate::{Context, Error, ErrorKind, Mutation, Operation, Plan, Services, Visibility, Write};
 pub use proto::admin::{ListTrashRequest, ListTrashResponse, ShowTrashOperationRequest, TrashItem, TrashOperation};
 
 pub use self::listing::{find, page};
@@ -65,21 +65,16 @@ impl Mutation<TrashOperation> for TrashRequest {
         }
         let changes = match &self.scope {
             Scope::Restore { reference: Some(_), since: Some(_), .. } => {
-                return Err(Error::invalid(
-                    "--since applies only to whole repositories",
-                    "omit it, or omit the tag or digest",
-                ));
+                let message = "--since applies only to whole repositories";
+                return Err(Error::invalid(message, "omit it, or omit the tag or digest"));
             }
             Scope::Restore { since, earlier, .. } => {
                 let restore = |name: &String| -> Result<TrashChange, Error> {
                     Ok(parse_target(TrashAction::Restore, name, None)?.change(since.map(Revision)))
                 };
                 let earlier = earlier.iter().filter(|name| context.is_dry_run() && context.visibility().covers(name));
-                earlier
-                    .map(restore)
-                    .chain([Ok(change)])
-                    .map(|change| confine(context, change?))
-                    .collect::<Result<_, Error>>()?
+                let changes = earlier.map(restore).chain([Ok(change)]);
+                changes.map(|change| confine(context, change?)).collect::<Result<_, Error>>()?
             }
             Scope::Tag(_) | Scope::Tags(_) => vec![change],
             _ => Vec::new(),
@@ -89,14 +84,15 @@ impl Mutation<TrashOperation> for TrashRequest {
         Ok(plan.returning(TrashOperation::default()))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan<TrashOperation>) -> Result<u64, Error> {
+    async fn commit(&self, write: &Write, plan: &mut Plan<TrashOperation>) -> Result<u64, Error> {
         let (target, change) = self.target()?;
-        let target = Target { visibility: context.visibility().clone(), ..target };
+        let target = Target { visibility: write.visibility().clone(), ..target };
         let needed = if target.action == TrashAction::Restore { Actions::PUSH } else { Actions::DELETE };
         // Below that level nothing is deployed, and older nodes could not read the flag.
-        let is_forced = self.is_forced && context.require_level(IN_USE_LEVEL).is_ok();
-        let done = commit(context.services(), Origin { is_forced, ..origin }, &target, confine(context, change)?).await;
-        let mut done = done.map_err(|error| context.explain_denial(&target.repository, needed, error))?;
+        let is_forced = self.is_forced && write.require_level(IN_USE_LEVEL).is_ok();
+        let origin = Origin { is_forced, ..write.origin() };
+        let done = commit(write.services(), origin, &target, confine(write, change)?).await;
+        let mut done = done.map_err(|error| write.explain_denial(&target.repository, needed, error))?;
         let change = &mut plan.change;
         // Clients of these operations read the warnings in the summary.
         done.summary.extend(change.warnings.drain(..).map(|warning| format!(" Afterwards, {warning}.")));

@@ -1,7 +1,6 @@
 //! Sets and removes the policies of operators and of teams.
 
 use boxed::boxed;
-use consensus::Origin;
 use policy::{PolicySettings, QuotaLimits, Setting, TeamSettings};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -11,7 +10,7 @@ use crate::policies::policy::{explain_refusal, model, team};
 use crate::policies::preview;
 use crate::syntax::{REPOSITORY, describe_prefix};
 use crate::types::{PreviewChangeRequest, SetPolicyRequest};
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings, Write};
 
 /// Points the admins of a namespace to the route that they may use.
 pub(crate) fn authorize(context: &Context, prefix: &str, operation: Operation) -> Result<(), Error> {
@@ -53,14 +52,12 @@ impl Mutation for SetPolicyRequest {
         Ok(plan.deleting(&preview).effects(preview.details))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        context.propose(origin, &plan.commands).await.map_err(|error| {
-            match (error.cause.clone(), plan.commands.first()) {
-                (Some(refusal), Some(Command::SetPolicy(change))) => {
-                    explain_refusal(context.services(), (*refusal).into(), change)
-                }
-                _ => error,
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        write.propose(&plan.commands).await.map_err(|error| match (error.cause.clone(), plan.commands.first()) {
+            (Some(refusal), Some(Command::SetPolicy(change))) => {
+                explain_refusal(write.services(), (*refusal).into(), change)
             }
+            _ => error,
         })
     }
 }
@@ -86,9 +83,8 @@ pub(crate) fn subject(prefix: &str) -> String {
 }
 
 fn to_options(settings: &PolicySettings) -> Settings {
-    Setting::ALL
-        .into_iter()
-        .fold(Settings::default(), |options, setting| options.with(setting.name(), settings.values(setting)))
+    let add = |options: Settings, setting: Setting| options.with(setting.name(), settings.values(setting));
+    Setting::ALL.into_iter().fold(Settings::default(), add)
 }
 
 pub(crate) fn to_command(request: &SetPolicyRequest) -> CliCommand {
@@ -97,9 +93,8 @@ pub(crate) fn to_command(request: &SetPolicyRequest) -> CliCommand {
         // The command needs an option, and this one sets nothing.
         named.quota = Some(QuotaLimits::default());
     }
-    to_options(&named)
-        .with("inherit", &request.inherit)
-        .append_to(CliCommand::new("policy set").prefix(&request.prefix))
+    let options = to_options(&named).with("inherit", &request.inherit);
+    options.append_to(CliCommand::new("policy set").prefix(&request.prefix))
 }
 
 /// Replaces all settings of the team. An absent field counts as not set.

@@ -13,23 +13,24 @@ use crate::local::inventory_index::bundles::Bundles;
 use crate::local::inventory_index::cache::{IndexGuard, Select};
 use crate::local::inventory_index::index::Selection;
 use crate::parse::parse_repository;
-use crate::{Error, Services, Visibility};
+use crate::policies::retention::quota_resources;
+use crate::{Context, Error, Services, Visibility};
 
 pub(super) async fn run<T: Send + 'static>(
-    services: &Services,
-    visibility: &Visibility,
+    context: &Context,
     query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    run_on(services, visibility, None, query).await
+    run_on(context, None, query).await
 }
 
 /// Like [`run`], for a query that reads only the repositories of `select`. It need not wait for the whole index.
 pub(super) async fn run_on<T: Send + 'static>(
-    services: &Services,
-    visibility: &Visibility,
+    context: &Context,
     select: Option<Select>,
     query: impl FnOnce(&View, IndexGuard, &Visibility) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
+    let services = context.services();
+    let visibility = context.visibility();
     // A client that may pull nothing must not be able to make the node build or keep the index.
     if visibility.prefixes_within("").is_empty() {
         return query(&services.metadata.local_view()?, IndexGuard::Partial(Box::default()), visibility);
@@ -42,17 +43,17 @@ pub(super) async fn run_on<T: Send + 'static>(
 
 /// Runs a query that describes images of one repository. If it meets new bundles, reads them and runs it again.
 pub(super) async fn run_with_bundles<T: Send + 'static>(
-    services: &Services,
-    visibility: &Visibility,
+    context: &Context,
     repository: &str,
     query: impl Fn(&View, IndexGuard, &Visibility, &Bundles) -> Result<T, Error> + Send + Sync + 'static,
 ) -> Result<T, Error> {
+    let services = context.services();
     let bundles = Arc::new(Bundles::new(&services.inventory.predicates));
     let query = Arc::new(query);
     let attempt = || {
         let query = Arc::clone(&query);
         let bundles = Arc::clone(&bundles);
-        run_on(services, visibility, select_repository(repository), move |view, index, visibility| {
+        run_on(context, select_repository(repository), move |view, index, visibility| {
             query(view, index, visibility, &bundles)
         })
     };
@@ -93,16 +94,9 @@ pub(super) fn pull_totals(pulls: Pulls) -> PullTotals {
 
 /// The limits of a quota. Its usage includes everything under the prefix, so all of that must be visible.
 pub(super) fn quota_usage(visibility: &Visibility, prefix: &str, row: &QuotaRow) -> Vec<QuotaUsage> {
-    let QuotaRow { allowed, used, cursor } = row;
-    let limits = [
-        ("bytes", allowed.bytes, used.bytes),
-        ("manifests", allowed.manifests, used.manifests),
-        ("tags", allowed.tags, used.tags),
-        ("repositories", allowed.repositories, used.repositories),
-    ];
     let usage = |(resource, limit, used): (&str, Option<u64>, u64)| {
         let (prefix, resource) = (prefix.to_owned(), resource.to_owned());
-        Some(QuotaUsage { prefix, resource, used, limit: limit?, counting: cursor.is_some() })
+        Some(QuotaUsage { prefix, resource, used, limit: limit?, counting: row.cursor.is_some() })
     };
-    if visibility.covers(prefix) { limits.into_iter().filter_map(usage).collect() } else { Vec::new() }
+    if visibility.covers(prefix) { quota_resources(row).into_iter().filter_map(usage).collect() } else { Vec::new() }
 }

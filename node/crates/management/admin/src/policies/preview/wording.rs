@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use health::units::{bytes, count, thousands};
+use health::units::{bytes, count, name_some, thousands};
 use itertools::Itertools as _;
 use proto::admin::{PlannedDeletion, PreviewChangeResponse};
 use runtime::clock;
@@ -26,11 +26,8 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
     let [freed_bytes, freed_later_bytes] = [true, false].map(|is_due| findings.freed_bytes(is_due));
     let Findings { mut warnings, deletions, unprotected, is_complete, .. } = findings;
     if !unprotected.is_empty() {
-        warnings.push(format!(
-            "{} would no longer be immutable: {}",
-            count(unprotected.len() as u64, "tag"),
-            list(&unprotected)
-        ));
+        let tags = count(unprotected.len() as u64, "tag");
+        warnings.push(format!("{tags} would no longer be immutable: {}", list(&unprotected)));
     }
     warnings.extend(deletion_warnings(&deletions));
     warnings.extend(recent_use_warning(&deletions, clock::wall_ms()));
@@ -55,10 +52,7 @@ pub(super) fn describe(findings: Findings) -> PreviewChangeResponse {
 }
 
 fn list(names: &[String]) -> String {
-    match names.split_at(names.len().min(NAMES_PER_WARNING_MAX)) {
-        (all, []) => all.join(", "),
-        (first, rest) => format!("{} and {} more", first.join(", "), thousands(rest.len() as u64)),
-    }
+    name_some(names, NAMES_PER_WARNING_MAX)
 }
 
 /// One sentence for each combination of time, cause and outcome.

@@ -1,7 +1,6 @@
 //! Starts and changes imports.
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::Role;
 use domain::units::exact_duration;
 use state::Resource;
@@ -9,14 +8,13 @@ use state::rows::RemoteKind::Import;
 
 use super::allowlist;
 use super::changes::{add_next_pass, check_address, explain, put, report, unknown, url, with_preview};
-use crate::error::VERSION_HINT;
 use crate::runner::non_empty;
 use crate::types::change_import_request::Change;
 use crate::types::{
     ChangeImportRequest, CutoverImport, ImportSettings, ImportStatus, PlanImportResponse, PreviewChangeRequest,
     RemoteConnection, StartImportRequest,
 };
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings, Write};
 
 /// The status fills these in, so they count as not set when settings are compared.
 const CONCURRENCY_DEFAULT: u32 = 32;
@@ -28,6 +26,7 @@ pub(crate) fn find(context: &Context, name: &str) -> Result<Option<ImportStatus>
 }
 
 fn options(settings: &ImportSettings) -> Settings {
+    let prune_max = settings.prune_max_percent.filter(|percent| settings.prune && *percent != PRUNE_PERCENT_DEFAULT);
     Settings::default()
         .with("prefix", non_empty(&settings.prefix))
         .with("map", &settings.map)
@@ -44,10 +43,7 @@ fn options(settings: &ImportSettings) -> Settings {
         .with("bandwidth", non_empty(&settings.bandwidth))
         .with("bandwidth-hours", non_empty(&settings.bandwidth_hours))
         .with_flag("prune", settings.prune)
-        .with(
-            "prune-max",
-            settings.prune_max_percent.filter(|percent| settings.prune && *percent != PRUNE_PERCENT_DEFAULT),
-        )
+        .with("prune-max", prune_max)
         .with_flag("overwrite", settings.overwrite)
         .with_flag("link-existing", settings.link_existing)
         .with_flag("restore", settings.restore)
@@ -100,8 +96,8 @@ impl Mutation for StartImportRequest {
         Ok(put(context, (Import, &self.name), command, &self.connection, &settings, before.as_ref().map(options)))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        report(plan, context, "import", context.services().imports.start(origin, self.clone()).await)
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, write, "import", write.services().imports.start(write.origin(), self.clone()).await)
     }
 }
 
@@ -125,8 +121,7 @@ impl Mutation for ChangeImportRequest {
 
     async fn plan(&self, context: &Context) -> Result<Plan, Error> {
         let name = &self.name;
-        let change =
-            self.change.as_ref().ok_or_else(|| Error::invalid("the request contains no change", VERSION_HINT))?;
+        let change = self.change.as_ref().ok_or_else(Error::no_change)?;
         let before = find(context, name)?.ok_or_else(|| unknown(Import, name))?;
         let command = |action| CliCommand::new("import").flag(action).arg(name);
         let (action, what, command) = match change {
@@ -154,11 +149,11 @@ impl Mutation for ChangeImportRequest {
         Ok(with_preview(plan, context, PreviewChangeRequest { end_import, ..Default::default() }).await)
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        if origin.is_dry_run && self.change == Some(Change::Pause(false)) {
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        if write.is_dry_run() && self.change == Some(Change::Pause(false)) {
             let preview = Self { name: self.name.clone(), change: Some(Change::PreviewResume(true)) };
-            add_next_pass(plan, context.services().imports.change(origin.clone(), preview)).await;
+            add_next_pass(plan, write.services().imports.change(write.origin(), preview)).await;
         }
-        report(plan, context, "import", context.services().imports.change(origin, self.clone()).await)
+        report(plan, write, "import", write.services().imports.change(write.origin(), self.clone()).await)
     }
 }

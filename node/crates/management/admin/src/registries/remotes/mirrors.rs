@@ -1,17 +1,15 @@
 //! Adds and changes mirrors.
 
 use boxed::boxed;
-use consensus::Origin;
 use state::Resource;
 use state::rows::RemoteKind::Mirror;
 
 use super::changes::{add_next_pass, check_address, put, report, unknown, url};
-use crate::error::VERSION_HINT;
 use crate::runner::non_empty;
 use crate::syntax::describe_prefix;
 use crate::types::change_mirror_request::Change;
 use crate::types::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, MirrorStatus};
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Settings, Write};
 
 pub(crate) fn find(context: &Context, name: &str) -> Result<Option<MirrorStatus>, Error> {
     Ok(context.services().mirrors.statuses(context.view(), Some(name))?.pop())
@@ -45,8 +43,8 @@ impl Mutation for AddMirrorRequest {
         Ok(put(context, (Mirror, &self.name), command, &self.connection, &options(&settings), before))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        report(plan, context, "mirror", context.services().mirrors.add(origin, self.clone()).await)
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, write, "mirror", write.services().mirrors.add(write.origin(), self.clone()).await)
     }
 }
 
@@ -68,18 +66,18 @@ impl Mutation for ChangeMirrorRequest {
             Some(Change::PreviewResume(_)) => (Action::Preview, "", "resume --dry-run"),
             Some(Change::Sync(_)) => (Action::Start, "a full sync of ", "sync"),
             Some(Change::Remove(_)) => (Action::Remove, "", "remove"),
-            None => return Err(Error::invalid("the request contains no change", VERSION_HINT)),
+            None => return Err(Error::no_change()),
         };
         let subject = format!("{what}the mirror {}", self.name);
         let plan = Plan::new(action, &subject, CliCommand::new("mirror").flag(command).arg(&self.name));
         Ok(plan.unchanged_if(self.change == Some(Change::Pause(before.state == "paused")), &subject))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        if origin.is_dry_run && self.change == Some(Change::Pause(false)) {
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        if write.is_dry_run() && self.change == Some(Change::Pause(false)) {
             let preview = Self { name: self.name.clone(), change: Some(Change::PreviewResume(true)) };
-            add_next_pass(plan, context.services().mirrors.change(origin.clone(), preview)).await;
+            add_next_pass(plan, write.services().mirrors.change(write.origin(), preview)).await;
         }
-        report(plan, context, "mirror", context.services().mirrors.change(origin, self.clone()).await)
+        report(plan, write, "mirror", write.services().mirrors.change(write.origin(), self.clone()).await)
     }
 }

@@ -1,7 +1,6 @@
 //! Adds and removes the upstreams of the pull-through cache, and fills the cache.
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::units::{exact_duration, exact_size};
 use health::images::image_name;
 use state::Resource;
@@ -13,7 +12,7 @@ use crate::types::{
     AddUpstreamRequest, PreviewChangeRequest, RemoveUpstreamRequest, UpstreamSettings, UpstreamStatus,
     WarmUpstreamRequest, WarmUpstreamResponse,
 };
-use crate::{Action, CliCommand, Context, Detail, Error, Mutation, Operation, Plan, Settings};
+use crate::{Action, CliCommand, Context, Detail, Error, Mutation, Operation, Plan, Settings, Write};
 
 /// A default counts as not set, because the status fills the defaults in.
 fn options(settings: &UpstreamSettings) -> Settings {
@@ -58,8 +57,8 @@ impl Mutation for AddUpstreamRequest {
         Ok(with_preview(plan, context, change).await)
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        report(plan, context, "upstream", context.services().cache.add(origin, self.clone()).await)
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, write, "upstream", write.services().cache.add(write.origin(), self.clone()).await)
     }
 }
 
@@ -82,18 +81,16 @@ impl Mutation for RemoveUpstreamRequest {
             let hint = "add --keep-images; `cluster-cli repo delete --force` can then delete them";
             return Err(Error::precondition(format!("cannot delete the cache's images: {refusal}"), hint));
         }
-        let images = Detail::Value(
-            if self.keep_images { "kept" } else { "deleted" },
-            health::remotes::upstream_summary(&before),
-        );
+        let fate = if self.keep_images { "kept" } else { "deleted" };
+        let images = Detail::Value(fate, health::remotes::upstream_summary(&before));
         let command = CliCommand::new("upstream remove").arg(&self.name).flag_if(self.keep_images, "--keep-images");
         let plan = Plan::new(Action::Remove, format!("the upstream {}", self.name), command).details(vec![images]);
         let change = PreviewChangeRequest { remove_upstream: Some(self.clone()), ..Default::default() };
         Ok(with_preview(plan, context, change).await)
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        report(plan, context, "upstream", context.services().cache.remove(origin, self.clone()).await)
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        report(plan, write, "upstream", write.services().cache.remove(write.origin(), self.clone()).await)
     }
 }
 
@@ -110,14 +107,9 @@ impl Mutation<WarmUpstreamResponse> for WarmUpstreamRequest {
         Ok(Plan::new(Action::Cache, image, command).returning(WarmUpstreamResponse::default()))
     }
 
-    async fn commit(
-        &self,
-        context: &Context,
-        origin: Origin,
-        plan: &mut Plan<WarmUpstreamResponse>,
-    ) -> Result<u64, Error> {
-        let warmed = context.services().cache.warm(origin, self.clone()).await;
-        plan.change.result = warmed.map_err(|error| explain(context.services(), "upstream", error))?;
+    async fn commit(&self, write: &Write, plan: &mut Plan<WarmUpstreamResponse>) -> Result<u64, Error> {
+        let warmed = write.services().cache.warm(write.origin(), self.clone()).await;
+        plan.change.result = warmed.map_err(|error| explain(write.services(), "upstream", error))?;
         Ok(0)
     }
 }

@@ -3,7 +3,7 @@
 //! The tag's digest is a *candidate* until a worker has checked it. `apply` then activates or rejects it.
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::ReadConsistency;
 use domain::units::exact_duration;
 use domain::{Digest, Reference, RepositoryName};
 use itertools::Itertools as _;
@@ -17,11 +17,10 @@ use state::rows::{DatabaseArtifact, DatabaseCandidate, DatabaseReference, Databa
 use state::view::{Error as StateError, View};
 
 use super::worker::{Worker, explain, parse_digest, refused};
-use crate::error::VERSION_HINT;
 use crate::parse::resolve_reference;
 use crate::runner::{WarningCode, non_empty};
 use crate::types::{ScanDatabase, ScanDatabaseSettings, SetScanDatabaseRequest, ShowScanDatabaseResponse};
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, Services, Settings, Write};
 
 const GRANTS_LISTED_MAX: usize = 10;
 
@@ -204,8 +203,7 @@ impl Mutation for SetScanDatabaseRequest {
                 .unchanged_if(old.is_none(), subject);
             return Ok(plan.warn(WarningCode::Gate, [warning]).proposing(Command::Scan(ScanChange::SetDatabase(None))));
         }
-        let new =
-            self.settings.as_ref().ok_or_else(|| Error::invalid("the request contains no change", VERSION_HINT))?;
+        let new = self.settings.as_ref().ok_or_else(Error::no_change)?;
         let source = parse_source(new)?;
         let differences = options(new).diff(old.as_ref().map(options).as_ref());
         let command = options(new).append_to(CliCommand::new("scan database set").arg(&new.artifact));
@@ -217,8 +215,8 @@ impl Mutation for SetScanDatabaseRequest {
         Ok(plan.proposing(Command::Scan(ScanChange::SetDatabase(Some(Box::new(source))))))
     }
 
-    async fn commit(&self, context: &Context, origin: Origin, plan: &mut Plan) -> Result<u64, Error> {
-        context.propose(origin, &plan.commands).await.map_err(explain)
+    async fn commit(&self, write: &Write, plan: &mut Plan) -> Result<u64, Error> {
+        write.propose(&plan.commands).await.map_err(explain)
     }
 }
 

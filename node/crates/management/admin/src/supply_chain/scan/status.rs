@@ -4,9 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use boxed::boxed;
-use consensus::Origin;
 use domain::{RegionId, RepositoryName};
-use futures_util::future::join_all;
 use health::images::image_name;
 use health::units::{count, duration_ms};
 use itertools::Itertools as _;
@@ -19,11 +17,11 @@ use super::database;
 use super::worker::{deleted_image, explain};
 use crate::local::scan_activity::LISTED_MS;
 use crate::parse::{parse_reference, parse_repository, resolve_reference};
-use crate::peers::fetch_status;
+use crate::peers::poll_peers;
 use crate::types::{
     Problem, RetryScansRequest, RetryScansResponse, ScanStatusResponse, ScanWait, ScanWorker, ScheduledRefusal,
 };
-use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, ProblemCode, Services};
+use crate::{Action, CliCommand, Context, Error, Mutation, Operation, Plan, ProblemCode, Services, Write};
 
 const JOBS_EXAMINED_MAX: usize = 50_000;
 const WAITS_LISTED_MAX: usize = 100;
@@ -121,11 +119,9 @@ fn waits(view: &View, access: &AccessControl, workers: &[ScanWorker]) -> Result<
 
 /// The workers that each reachable node has seen. The state adds those that only a restarted or unreachable node knew.
 async fn workers(services: &Services) -> Result<Vec<ScanWorker>, Error> {
-    let mut peers = services.metadata.local_view()?.nodes()?;
-    peers.retain(|node| !node.removed && node.id != services.metadata.identity().node);
-    let answers = join_all(peers.into_iter().map(|node| fetch_status(services, node.id))).await;
+    let answers = poll_peers(services).await?;
     let mut workers = services.scan_activity.workers();
-    workers.extend(answers.into_iter().flatten().flat_map(|status| status.scan_workers));
+    workers.extend(answers.into_iter().flat_map(|status| status.scan_workers));
     workers.sort_by_key(|worker| worker.seen_ago_ms);
     let view = services.metadata.local_view()?;
     let now_ms = view.cluster_time_ms()?;
@@ -194,15 +190,11 @@ pub(crate) fn problems(view: &View) -> Result<Vec<Problem>, StateError> {
     let mut problems = Vec::new();
     let refusals = view.scheduled_refusals(REFUSALS_LISTED_MAX)?;
     if let Some(first) = refusals.first() {
-        let message = format!(
-            "pull gates will refuse {}{}, starting in {} with {}@{}: {}",
-            if refusals.len() == REFUSALS_LISTED_MAX { "at least " } else { "" },
-            count(refusals.len() as u64, "image"),
-            duration_ms(first.remaining_ms),
-            first.repository,
-            first.digest,
-            first.reason,
-        );
+        let bound = if refusals.len() == REFUSALS_LISTED_MAX { "at least " } else { "" };
+        let images = count(refusals.len() as u64, "image");
+        let delay = duration_ms(first.remaining_ms);
+        let example = format!("{}@{}: {}", first.repository, first.digest, first.reason);
+        let message = format!("pull gates will refuse {bound}{images}, starting in {delay} with {example}");
         problems.push(ProblemCode::PullRefusalScheduled.with(message));
     }
     let waited_ms = queue_age_ms(view)?;
@@ -242,13 +234,8 @@ impl Mutation<RetryScansResponse> for RetryScansRequest {
         Ok(plan.returning(RetryScansResponse { revision: 0, queued }))
     }
 
-    async fn commit(
-        &self,
-        context: &Context,
-        origin: Origin,
-        plan: &mut Plan<RetryScansResponse>,
-    ) -> Result<u64, Error> {
-        context.propose(origin, &plan.commands).await.map_err(explain)
+    async fn commit(&self, write: &Write, plan: &mut Plan<RetryScansResponse>) -> Result<u64, Error> {
+        write.propose(&plan.commands).await.map_err(explain)
     }
 }
 
