@@ -38,12 +38,7 @@ pub(crate) struct Form {
 }
 
 impl Form {
-    pub(crate) fn new(
-        nav: Nav,
-        title: impl Into<String>,
-        submit_label: impl Into<String>,
-        back_url: impl Into<String>,
-    ) -> Form {
+    pub(crate) fn new(nav: Nav, title: impl Into<String>, submit_label: &str, back_url: impl Into<String>) -> Form {
         let (title, submit_label, back_url) = (title.into(), submit_label.into(), back_url.into());
         Form { nav, title, submit_label, back_url, ..Form::default() }
     }

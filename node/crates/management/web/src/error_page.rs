@@ -28,9 +28,9 @@ pub(crate) fn notice(error: &api::Error) -> Markup {
 /// The page is live, so it turns into the requested one once that exists or is allowed.
 pub(crate) fn page(error: api::Error) -> Page {
     let icon = match error.kind {
-        ErrorKind::NotFound => Icon::Search,
-        ErrorKind::PermissionDenied => Icon::Shield,
-        _ => Icon::Warning,
+        ErrorKind::NotFound => Icon::SEARCH,
+        ErrorKind::PermissionDenied => Icon::SHIELD,
+        _ => Icon::WARNING,
     };
     let link = ui::button("Browse repositories", "/console/repositories");
     let body = ui::panel(ui::empty(icon, &ui::sentence(&error.message), &ui::sentence(error.hint()), link));

@@ -64,27 +64,15 @@ impl Field {
         Field::new(Kind::Checkbox, name, label).values(is_checked.then_some("on"))
     }
 
-    pub(crate) fn select(
-        name: &str,
-        label: &str,
-        choices: impl IntoIterator<Item = (impl ToString, impl ToString)>,
-    ) -> Field {
+    pub(crate) fn select<T: ToString>(name: &str, label: &str, choices: impl IntoIterator<Item = (T, T)>) -> Field {
         Field::new(Kind::Select, name, label).choices(choices)
     }
 
-    pub(crate) fn radios(
-        name: &str,
-        label: &str,
-        choices: impl IntoIterator<Item = (impl ToString, impl ToString)>,
-    ) -> Field {
+    pub(crate) fn radios<T: ToString>(name: &str, label: &str, choices: impl IntoIterator<Item = (T, T)>) -> Field {
         Field::new(Kind::Radios, name, label).choices(choices)
     }
 
-    pub(crate) fn checkboxes(
-        name: &str,
-        label: &str,
-        choices: impl IntoIterator<Item = (impl ToString, impl ToString)>,
-    ) -> Field {
+    pub(crate) fn checkboxes<T: ToString>(name: &str, label: &str, choices: impl IntoIterator<Item = (T, T)>) -> Field {
         Field::new(Kind::Checkboxes, name, label).choices(choices)
     }
 

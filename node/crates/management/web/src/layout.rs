@@ -7,19 +7,19 @@ use crate::{Icon, Nav, Page, PageRequest, Tone, assets, ui};
 /// The label, URL and icon of a navigation entry.
 fn entry(nav: Nav) -> (&'static str, &'static str, Icon) {
     match nav {
-        Nav::Regions => ("Regions", "/console/regions", Icon::Globe),
-        Nav::Repositories => ("Repositories", "/console/repositories", Icon::Box),
-        Nav::Namespaces => ("Namespaces", "/console/namespaces", Icon::Folder),
-        Nav::Trash => ("Trash", "/console/trash", Icon::Trash),
-        Nav::Account => ("Account", "/console/account", Icon::Key),
-        Nav::Policies => ("Policies", "/console/admin/policies", Icon::Sliders),
-        Nav::People => ("People and robots", "/console/admin/people", Icon::People),
-        Nav::SupplyChain => ("Supply chain", "/console/admin/gates", Icon::Shield),
-        Nav::Webhooks => ("Webhooks", "/console/admin/webhooks", Icon::Webhook),
-        Nav::Registries => ("Other registries", "/console/admin/upstreams", Icon::Layers),
-        Nav::Audit => ("Audit log", "/console/admin/audit", Icon::List),
-        Nav::RegionSettings => ("Maintenance", "/console/admin/regions", Icon::Server),
-        Nav::None => ("Console", "/console", Icon::Globe),
+        Nav::Regions => ("Regions", "/console/regions", Icon::GLOBE),
+        Nav::Repositories => ("Repositories", "/console/repositories", Icon::BOX),
+        Nav::Namespaces => ("Namespaces", "/console/namespaces", Icon::FOLDER),
+        Nav::Trash => ("Trash", "/console/trash", Icon::TRASH),
+        Nav::Account => ("Account", "/console/account", Icon::KEY),
+        Nav::Policies => ("Policies", "/console/admin/policies", Icon::SLIDERS),
+        Nav::People => ("People and robots", "/console/admin/people", Icon::PEOPLE),
+        Nav::SupplyChain => ("Supply chain", "/console/admin/gates", Icon::SHIELD),
+        Nav::Webhooks => ("Webhooks", "/console/admin/webhooks", Icon::WEBHOOK),
+        Nav::Registries => ("Other registries", "/console/admin/upstreams", Icon::LAYERS),
+        Nav::Audit => ("Audit log", "/console/admin/audit", Icon::LIST),
+        Nav::RegionSettings => ("Maintenance", "/console/admin/regions", Icon::SERVER),
+        Nav::None => ("Console", "/console", Icon::GLOBE),
     }
 }
 
@@ -164,11 +164,11 @@ fn sidebar(request: &PageRequest, current: Nav) -> Markup {
     html! {
         header.sidebar {
             (brand())
-            button.button.menu-toggle popovertarget="menu" { (ui::icon(Icon::Menu)) "Menu" }
+            button.button.menu-toggle popovertarget="menu" { (ui::icon(Icon::MENU)) "Menu" }
             div.menu #menu popover {
                 nav aria-label="Main" {
                     a.menu-item #find href="/console/repositories#search-q" aria-keyshortcuts="Control+K Meta+K" {
-                        (ui::icon(Icon::Search)) "Find an image"
+                        (ui::icon(Icon::SEARCH)) "Find an image"
                     }
                     (links(&[Nav::Regions, Nav::Repositories]))
                     @if request.can_view() || !request.api.administered_prefixes().is_empty() {
@@ -184,7 +184,7 @@ fn sidebar(request: &PageRequest, current: Nav) -> Markup {
                 }
                 div {
                     button.menu-item.needs-script data-switch-theme {
-                        (ui::icon(Icon::Theme)) span #theme data-client { "Theme" }
+                        (ui::icon(Icon::THEME)) span #theme data-client { "Theme" }
                     }
                     div.viewer { (viewer(request)) }
                 }
@@ -198,13 +198,13 @@ fn viewer(request: &PageRequest) -> Markup {
         return html! { a.button.wide href=(login_url(&request.url)) { "Log in" } };
     };
     html! {
-        span.avatar { (ui::icon(Icon::User)) }
+        span.avatar { (ui::icon(Icon::USER)) }
         div {
             strong { (ui::text(name)) }
             span.sub { @if let Some(role) = request.viewer.role() { "Role: " (role.name()) } @else { "Registry user" } }
         }
         form.logout method="post" action="/console/logout" {
-            button.icon-button aria-label="Log out" title="Log out" { (ui::icon(Icon::Logout)) }
+            button.icon-button aria-label="Log out" title="Log out" { (ui::icon(Icon::LOGOUT)) }
         }
     }
 }

@@ -53,6 +53,13 @@ struct ViewKey {
     url: String,
 }
 
+/// The page that a stream follows.
+pub(crate) struct LivePage {
+    pub(crate) target: PageTarget,
+    /// Without a handler the stream has no updates, which is what a form needs.
+    pub(crate) handler: Option<PageHandler>,
+}
+
 struct View {
     subscribers: Vec<Subscriber>,
     /// Shared by an account's views. They queue for a render slot one at a time, and so cannot starve other accounts.
@@ -71,13 +78,8 @@ impl LiveViews {
         LiveViews { views: Mutex::default(), render_slots: Semaphore::new(CONCURRENT_RENDERS_MAX), tasks: Tasks::new() }
     }
 
-    /// Opens a stream. Without a handler it has no updates, which is what a form needs.
-    pub(crate) fn stream(
-        self: &Arc<Self>,
-        target: PageTarget,
-        handler: Option<PageHandler>,
-        headers: &HeaderMap,
-    ) -> Response<Body> {
+    pub(crate) fn stream(self: &Arc<Self>, page: LivePage, headers: &HeaderMap) -> Response<Body> {
+        let target = &page.target;
         let lifetime = if target.viewer.has_session() { Duration::MAX } else { STREAM_WITHOUT_SESSION_MAX };
         let end = timeout(lifetime, target.backend.shutdown.clone().cancelled_owned());
         let key = ViewKey {
@@ -87,7 +89,7 @@ impl LiveViews {
             origin: target.origin.clone(),
             url: target.url.clone(),
         };
-        let events = stream::unfold(self.subscribe(key, target, handler), |mut events| async move {
+        let events = stream::unfold(self.subscribe(key, page), |mut events| async move {
             let heartbeat = Some(Bytes::from_static(b":\n\n"));
             Some((timeout(HEARTBEAT_INTERVAL, events.recv()).await.unwrap_or(heartbeat)?, events))
         });
@@ -99,12 +101,7 @@ impl LiveViews {
         response
     }
 
-    fn subscribe(
-        self: &Arc<Self>,
-        key: ViewKey,
-        target: PageTarget,
-        handler: Option<PageHandler>,
-    ) -> mpsc::Receiver<Bytes> {
+    fn subscribe(self: &Arc<Self>, key: ViewKey, page: LivePage) -> mpsc::Receiver<Bytes> {
         let (subscriber, events) = Subscriber::new();
         let mut views = self.views.lock();
         if let Some(view) = views.get_mut(&key) {
@@ -115,20 +112,14 @@ impl LiveViews {
         let sibling = views.iter().find(|(other, _)| other.account == key.account);
         let slot = sibling.map_or_else(|| Arc::new(Semaphore::new(1)), |(_, view)| Arc::clone(&view.account_slot));
         views.insert(key.clone(), View { subscribers: vec![subscriber], account_slot: Arc::clone(&slot) });
-        let shutdown = target.backend.shutdown.clone();
-        let updates = shutdown.run_until_cancelled_owned(Arc::clone(self).follow(key, slot, target, handler));
+        let shutdown = page.target.backend.shutdown.clone();
+        let updates = shutdown.run_until_cancelled_owned(Arc::clone(self).follow(key, slot, page));
         self.tasks.spawn(TaskKind::Request, "console live view", updates.map(drop));
         events
     }
 
     /// Updates a view until its last stream closes or its login ends.
-    async fn follow(
-        self: Arc<Self>,
-        key: ViewKey,
-        account_slot: Arc<Semaphore>,
-        mut target: PageTarget,
-        handler: Option<PageHandler>,
-    ) {
+    async fn follow(self: Arc<Self>, key: ViewKey, account_slot: Arc<Semaphore>, mut page: LivePage) {
         loop {
             let slots = tokio::select! {
                 biased;
@@ -136,7 +127,7 @@ impl LiveViews {
                 slots = async { (account_slot.acquire().await, self.render_slots.acquire().await) } => slots,
             };
             let started = clock::now();
-            let rendering = AssertUnwindSafe(Box::pin(render(&mut target, handler.as_ref()))).catch_unwind();
+            let rendering = AssertUnwindSafe(Box::pin(render(&mut page))).catch_unwind();
             match timeout(RENDER_TIMEOUT, rendering).await {
                 Ok(Ok(Ok(html))) => self.publish(&key, &html),
                 Ok(Ok(Err(error))) if error.kind == api::ErrorKind::Unauthenticated => {
@@ -180,7 +171,7 @@ impl LiveViews {
     }
 }
 
-async fn render(target: &mut PageTarget, handler: Option<&PageHandler>) -> Result<Option<String>, api::Error> {
+async fn render(LivePage { target, handler }: &mut LivePage) -> Result<Option<String>, api::Error> {
     // The previous viewer would keep an old copy of all grants in memory.
     target.viewer = target.backend.authorizer.refresh_viewer(&target.viewer).await?;
     let request = target.open()?;

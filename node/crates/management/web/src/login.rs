@@ -22,7 +22,7 @@ use auth::{Caller, Credentials};
 use axum::body::Body;
 use http::{Method, Response, StatusCode};
 
-use self::common::{caller, console_path, query, with_cookie};
+use self::common::{caller, console_path, query, start_session, with_cookie};
 use self::page::LoginPage;
 use crate::{Params, Route, response, ui};
 
@@ -59,10 +59,7 @@ async fn log_in(backend: Arc<Backend>, request: Request) -> Response<Body> {
     }
     let credentials = Credentials::Secret { name: username.to_owned(), secret: password.to_owned() };
     match backend.authorizer.log_in(&Caller { credentials, ..caller(&request) }).await {
-        Ok(session) => {
-            let cookie = api::set_session_cookie(&request.origin, &session.value, session.lifetime);
-            with_cookie(response::redirect(next), &cookie)
-        }
+        Ok(session) => start_session(&request, &session, next),
         Err(error) => {
             let message = error.to_string();
             let status = api::status(&error.into());

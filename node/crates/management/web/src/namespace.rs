@@ -16,12 +16,12 @@ use crate::{NamespaceTab, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     let mut routes = vec![
-        Route::page(NamespaceTab::Activity.path(), Access::Account, activity::page),
-        Route::page(NamespaceTab::Members.path(), Access::Account, members::page),
-        Route::page(NamespaceTab::Robots.path(), Access::Account, robots::page),
-        Route::page(NamespaceTab::Trash.path(), Access::Account, trash::page),
-        Route::page(NamespaceTab::Vulnerabilities.path(), Access::Account, vulnerabilities::page),
-        Route::page(NamespaceTab::Webhooks.path(), Access::Account, webhooks::page),
+        Route::page(NamespaceTab::ACTIVITY.path, Access::Account, activity::page),
+        Route::page(NamespaceTab::MEMBERS.path, Access::Account, members::page),
+        Route::page(NamespaceTab::ROBOTS.path, Access::Account, robots::page),
+        Route::page(NamespaceTab::TRASH.path, Access::Account, trash::page),
+        Route::page(NamespaceTab::VULNERABILITIES.path, Access::Account, vulnerabilities::page),
+        Route::page(NamespaceTab::WEBHOOKS.path, Access::Account, webhooks::page),
     ];
     routes.extend(overview::routes());
     routes.extend(policy::routes());

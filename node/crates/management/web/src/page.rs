@@ -35,6 +35,7 @@ pub(crate) struct Page {
     pub(crate) last_crumb: Option<String>,
     pub(crate) body: Markup,
     pub(crate) is_live: bool,
+    /// False for a page that explains unreachable regions itself.
     pub(crate) has_outage_notice: bool,
 }
 
@@ -65,10 +66,5 @@ impl Page {
     /// Keeps the content as it was loaded. The page still says when its node stops responding.
     pub(crate) fn without_updates(self) -> Page {
         Page { is_live: false, ..self }
-    }
-
-    /// For a page that explains unreachable regions itself.
-    pub(crate) fn without_outage_notice(self) -> Page {
-        Page { has_outage_notice: false, ..self }
     }
 }

@@ -8,12 +8,8 @@ use crate::{PageRequest, Tone, ui};
 
 const ROWS_MAX: u32 = 20;
 
-fn target(refusal: &Refusal) -> String {
-    match refusal.reference.as_deref() {
-        Some(digest) if digest.contains(':') => format!("{}@{}", refusal.repository, ui::short_digest(digest)),
-        Some(tag) => format!("{}:{tag}", refusal.repository),
-        None => refusal.repository.clone(),
-    }
+fn target(Refusal { repository, reference, .. }: &Refusal) -> String {
+    reference.as_ref().map_or_else(|| repository.clone(), |reference| ui::short_name(repository, reference))
 }
 
 /// The reason, without advice that the hint repeats.

@@ -24,7 +24,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::page("/console/repository", Access::Anyone, repository::page),
         description::route(),
         Route::page("/console/image", Access::Anyone, image::page),
-        image::manifest_route(),
+        Route::page(image::manifest::PATH, Access::Anyone, image::manifest::page),
         Route::page("/console/tag/history", Access::Anyone, history::page),
     ];
     pages.into_iter().chain(changes::routes()).chain([retag::route()]).collect()

@@ -96,13 +96,9 @@ impl PageRequest {
         self.api.host()
     }
 
-    pub(crate) fn is_dry_run(&self) -> bool {
-        self.api.is_dry_run()
-    }
-
     /// Chooses the wording for a preview or for a result.
     pub(crate) fn tense<'a>(&self, preview: &'a str, result: &'a str) -> &'a str {
-        if self.is_dry_run() { preview } else { result }
+        if self.api.is_dry_run() { preview } else { result }
     }
 
     /// Decides only which links to offer. The `api` crate authorizes.

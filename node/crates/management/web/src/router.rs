@@ -9,7 +9,7 @@ use http::{HeaderValue, Method, Response, header};
 use itertools::Itertools;
 use maud::html;
 
-use crate::live::LiveViews;
+use crate::live::{LivePage, LiveViews};
 use crate::request::PageTarget;
 use crate::route::Handler;
 use crate::{Page, Params, Route, assets, error_page, layout, response, short_link, ui};
@@ -121,7 +121,7 @@ impl Console {
             _ if target.url.is_empty() => None,
             _ => return Err(unknown_page()),
         };
-        Ok(self.live_views.stream(target, handler, &request.parts.headers))
+        Ok(self.live_views.stream(LivePage { target, handler }, &request.parts.headers))
     }
 
     fn method_not_allowed(&self, path: &str) -> Response<Body> {

@@ -58,7 +58,7 @@ async fn resolve(backend: &Arc<Backend>, request: &Request, name: &RepositoryNam
         return Ok(ui::repository_url(prefix));
     }
     if context.administered_prefixes().contains(prefix) {
-        return Ok(NamespaceTab::Overview.url(prefix));
+        return Ok(NamespaceTab::OVERVIEW.url(prefix));
     }
     let query = ListRepositoriesRequest { prefix: prefix.to_owned(), limit: 1, ..Default::default() };
     Ok(if inventory::repositories(&context, query).await?.items.is_empty() {

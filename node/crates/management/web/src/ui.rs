@@ -13,8 +13,8 @@ pub(crate) use blocks::{
 pub(crate) use controls::{button, command, copyable, danger_button, pager, primary_button, search, tabs};
 pub(crate) use icons::{Icon, Tone, icon};
 pub(crate) use links::{NamespaceTab, image_url, repository_url, shell, url};
-pub(crate) use tables::table;
+pub(crate) use tables::{table, table_or};
 pub(crate) use values::{
     ago, code, count, digest, duration, format_count, format_duration, format_size, none, plural, prose, sentence,
-    short_digest, size, text, timestamp,
+    short_digest, short_name, size, text, timestamp,
 };

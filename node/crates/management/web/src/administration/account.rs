@@ -38,7 +38,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         (refusals)
         (access)
         @if request.viewer.is_user() {
-            @let create = ui::primary_button(Icon::Plus, "New robot", robot_actions::NEW_OWN);
+            @let create = ui::primary_button(Icon::PLUS, "New robot", robot_actions::NEW_OWN);
             (ui::card_with("Your robots", "They never have more permissions than you.", create, robots))
         }
         (administered)
@@ -60,7 +60,7 @@ async fn administered_card(request: &PageRequest, prefixes: &[String]) -> Result
     });
     let body = html! { @if prefixes.len() > 1 { (ui::tabs("Namespaces", tabs)) } (table) };
     let create = html! {
-        @if !selected.is_empty() { (ui::button("Open the namespace", &NamespaceTab::Overview.url(selected))) }
+        @if !selected.is_empty() { (ui::button("Open the namespace", &NamespaceTab::OVERVIEW.url(selected))) }
         (ui::button("Grant access", &grants::new_url(request, "", selected)))
     };
     Ok(ui::card_with("Grants that you manage", "You have `admin` here, so you decide who has access.", create, body))

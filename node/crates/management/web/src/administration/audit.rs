@@ -45,13 +45,10 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         Some(_) => "None of the records searched so far matches. The next page searches older ones.",
         None => "The actor must match exactly. The action may be a category such as `grant`.",
     };
+    let rows = html! { @for record in &page.items { (row(&request, record)) } };
+    let empty = ui::empty(Icon::LIST, "No matching records", explanation, html! {});
     let list = html! {
-        @if page.items.is_empty() {
-            (ui::empty(Icon::List, "No matching records", explanation, html! {}))
-        } @else {
-            @let rows = html! { @for record in &page.items { (row(&request, record)) } };
-            (ui::table("Audit records", &["Action", "Target", "Actor", "~Region", ">Time"], rows))
-        }
+        (ui::table_or(empty, "Audit records", &["Action", "Target", "Actor", "~Region", ">Time"], rows))
         (ui::pager(&request, "after", page.next.as_deref()))
     };
     let body = html! {
@@ -77,25 +74,20 @@ fn row(request: &PageRequest, record: &AuditRecord) -> Markup {
     let details = record.details.iter().map(|(name, value)| (name.as_str(), value)).chain(source);
     let facts = details.filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name, ui::text(value)));
     let facts = facts.chain([("time", ui::timestamp(record.at_ms)), ("revision", ui::count(record.revision))]);
-    let image = record.target.split_once('@').filter(|(_, digest)| domain::Digest::parse(digest).is_ok());
-    let image = image.map(|(name, digest)| (name, ui::short_digest(digest)));
-    let tags = image.and(record.details.get("tags")).filter(|tags| (1..TAGS_BYTES_MAX).contains(&tags.len()));
+    let tags = image(&record.target).and(record.details.get("tags"));
+    let tags = tags.filter(|tags| (1..TAGS_BYTES_MAX).contains(&tags.len()));
     // An account may have the same name as an operator.
     let kind = match client_name(&record.actor).map(|name| users::kind_of(&request.api, name)) {
-        Some(Some(AccountKind::Robot)) => Icon::Robot,
-        Some(_) => Icon::User,
-        None => Icon::Shield,
+        Some(Some(AccountKind::Robot)) => Icon::ROBOT,
+        Some(_) => Icon::USER,
+        None => Icon::SHIELD,
     };
     html! {
         tr.record id={ "record-" (record.revision) } {
             td.nowrap { a.strong href=(filter_url(request, "action", &record.action)) { (record.action) } }
             td.full-width { details {
                 summary {
-                    @match image {
-                        Some((name, digest)) => { (ui::text(name)) span.muted title=(record.target) { "@" (digest) } }
-                        None if record.target.is_empty() => span.muted { "Whole registry" },
-                        None => (ui::text(&record.target)),
-                    }
+                    @if record.target.is_empty() { span.muted { "Whole registry" } } @else { (target(&record.target)) }
                     @if let Some(tags) = tags { " " (ui::chip(tags)) }
                 }
                 (ui::facts(facts))
@@ -107,4 +99,15 @@ fn row(request: &PageRequest, record: &AuditRecord) -> Markup {
             td.nowrap { (ui::ago(record.at_ms)) }
         }
     }
+}
+
+/// The repository and the digest, if `target` names an image.
+fn image(target: &str) -> Option<(&str, &str)> {
+    target.split_once('@').filter(|(_, digest)| domain::Digest::parse(digest).is_ok())
+}
+
+/// What a record is about. An image is shown with its short digest.
+pub(crate) fn target(text: &str) -> Markup {
+    let Some((name, digest)) = image(text) else { return ui::text(text) };
+    html! { (ui::text(name)) span.muted title=(text) { "@" (ui::short_digest(digest)) } }
 }

@@ -51,13 +51,11 @@ fn permission_cells(request: &PageRequest, grant: &Grant, has_buttons: bool) -> 
     let scope = input::prefix_value(prefix);
     let name = [("grantee", grantee.as_str()), ("prefix", scope), ("back", request.url.as_str())];
     let subject = format!("{grantee} on {scope}");
+    let buttons = [("Revoke", ui::url(REVOKE, &name)), ("Edit", ui::url(EDIT, &name))];
     html! {
         td { (parts::chips(permissions)) }
         td { @if tags.is_empty() { span.muted { "All" } } @else { (parts::chips(tags)) } }
-        td { @if has_buttons && *editable { div.row.buttons {
-            (parts::row_button("Revoke", &subject, &ui::url(REVOKE, &name)))
-            (parts::row_button("Edit", &subject, &ui::url(EDIT, &name)))
-        } } }
+        td { (parts::row_buttons(has_buttons && *editable, &subject, &buttons)) }
     }
 }
 
@@ -96,7 +94,7 @@ pub(super) async fn list(request: &PageRequest, prefix: &str, has_buttons: bool)
     let query = ListGrants { prefix: Some(prefix.to_owned()), grantee: None, listing: input::listing(request) };
     let page = grants::list(&request.api, query).await?;
     let explanation = "A grant lets a user, a robot or a group pull, push or delete in a namespace.";
-    let empty = ui::empty(Icon::Key, "No grants yet", explanation, html! {});
+    let empty = ui::empty(Icon::KEY, "No grants yet", explanation, html! {});
     Ok(parts::paged(request, &page, table(request, "Grants", &page.items, has_buttons), empty))
 }
 
@@ -122,7 +120,7 @@ pub(super) async fn access_card(
     let explanation = "An operator or an admin of a namespace can grant access to it.";
     let body = html! {
         @if found.is_empty() {
-            (ui::empty(Icon::Key, "No grants yet", explanation, html! {}))
+            (ui::empty(Icon::KEY, "No grants yet", explanation, html! {}))
         } @else {
             (table(request, "Access", &found, has_buttons))
         }
@@ -185,7 +183,7 @@ fn form(request: &PageRequest, title: &str, submit_label: &str) -> Result<(Form,
     request.api.require_account()?;
     let (nav, _, home) = parts::access_home(request, "grants");
     let back_url = request.optional("back").filter(|url| url.starts_with("/console/")).unwrap_or(home);
-    let nav = if back_url.starts_with(NamespaceTab::Overview.path()) { Nav::Namespaces } else { nav };
+    let nav = if back_url.starts_with(NamespaceTab::OVERVIEW.path) { Nav::Namespaces } else { nav };
     let (prefix, grantee) = (input::prefix(request).unwrap_or_default(), request.get("grantee").to_owned());
     Ok((Form::new(nav, title, submit_label, back_url), Resource::Grant { prefix, grantee }))
 }

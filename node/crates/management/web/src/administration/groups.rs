@@ -38,7 +38,7 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
         @for group in &page.items {
             @let grants_url = ui::url(parts::PEOPLE, &[("tab", "grants"), ("q", &format!("@{}", group.name))]);
             tr id={ "group-" (group.name) } {
-                td { (parts::name_link(Icon::People, &group.name, &grants_url)) }
+                td { (parts::name_link(Icon::PEOPLE, &group.name, &grants_url)) }
                 td { (parts::chips(&group.members)) }
                 td { (parts::chips(&group.sso_members)) }
                 td { (parts::role(group.role.as_deref())) }
@@ -48,7 +48,7 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
     };
     let table = ui::table("Groups", &["Group", "Accounts", "From single sign-on", "Role", ""], rows);
     let explanation = "Put a team in a group, and grant access to `@GROUP` once instead of to each person.";
-    Ok(parts::paged(request, &page, table, ui::empty(Icon::People, "No groups yet", explanation, html! {})))
+    Ok(parts::paged(request, &page, table, ui::empty(Icon::PEOPLE, "No groups yet", explanation, html! {})))
 }
 
 /// The field in which an account's groups are entered.
@@ -69,7 +69,7 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
         Some(namespace) => {
             request.api.authorize_namespace(namespace, Operation::SetGroup)?;
             let help = "Users, and robots of this namespace, separated by spaces.";
-            (Nav::Namespaces, NamespaceTab::Members.url(namespace), help)
+            (Nav::Namespaces, NamespaceTab::MEMBERS.url(namespace), help)
         }
         None => {
             request.api.authorize(Operation::SetGroup)?;

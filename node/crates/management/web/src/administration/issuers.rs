@@ -39,20 +39,19 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
     let rows = html! {
         @for issuer in &page.items {
             @let scope = input::prefix_value(&issuer.prefix);
+            @let subject = format!("{} for {scope}", issuer.url);
             @let withdraw_url = ui::url(WITHDRAW, &[("url", issuer.url.as_str()), ("prefix", scope)]);
             tr {
                 td { (ui::code(&issuer.url)) }
                 td { (parts::namespace(&issuer.prefix)) }
-                td { @if request.can_operate() { div.row.buttons {
-                    (parts::row_button("Withdraw", &format!("{} for {scope}", issuer.url), &withdraw_url))
-                } } }
+                td { (parts::row_buttons(request.can_operate(), &subject, &[("Withdraw", withdraw_url)])) }
             }
         }
     };
     let table = ui::table("CI identity providers", &["Issuer URL", "Approved for", ""], rows);
     let explanation =
         "Approve the identity provider of a CI system, and teams can create robots that log in without a secret.";
-    let empty = ui::empty(Icon::Shield, "No approved identity providers yet", explanation, html! {});
+    let empty = ui::empty(Icon::SHIELD, "No approved identity providers yet", explanation, html! {});
     Ok(parts::paged(request, &page, table, empty))
 }
 

@@ -38,7 +38,7 @@ pub(crate) fn access_home(request: &PageRequest, tab: &str) -> (Nav, &'static st
 /// Where the viewer manages a robot of `namespace`, or one without a namespace.
 pub(crate) fn robot_home<'a>(request: &PageRequest, namespace: Option<&'a str>) -> (Nav, &'a str, String) {
     match namespace.filter(|namespace| request.api.may_read_namespace(namespace)) {
-        Some(namespace) => (Nav::Namespaces, namespace, NamespaceTab::Robots.url(namespace)),
+        Some(namespace) => (Nav::Namespaces, namespace, NamespaceTab::ROBOTS.url(namespace)),
         None => access_home(request, "robots"),
     }
 }
@@ -61,6 +61,10 @@ pub(crate) fn name_link(symbol: Icon, name: &str, url: &str) -> Markup {
     html! { a.strong.named href=(url) { (ui::icon(symbol)) (ui::text(name)) } }
 }
 
+pub(crate) fn image_link(repository: &str, digest: &str) -> Markup {
+    html! { a href=(ui::image_url(repository, digest)) { (ui::text(repository)) " " (ui::digest(digest)) } }
+}
+
 pub(crate) fn chips(labels: &[String]) -> Markup {
     html! {
         div.row.chips {
@@ -72,7 +76,7 @@ pub(crate) fn chips(labels: &[String]) -> Markup {
 }
 
 pub(crate) fn role(role: Option<&str>) -> Markup {
-    role.map_or_else(ui::none, |role| html! { span.named { (ui::icon(Icon::Shield)) (role) } })
+    role.map_or_else(ui::none, |role| html! { span.named { (ui::icon(Icon::SHIELD)) (role) } })
 }
 
 pub(crate) fn actor(actor: &str) -> Markup {
@@ -88,9 +92,24 @@ pub(crate) fn row_button(label: &str, subject: &str, url: &str) -> Markup {
     html! { a.button.danger[is_destructive] href=(url) aria-label={ (label) " " (subject) } { (label) } }
 }
 
+/// The buttons at the end of a row, as label and URL. Empty unless the viewer may use them.
+pub(crate) fn row_buttons(is_allowed: bool, subject: &str, buttons: &[(&str, String)]) -> Markup {
+    html! { @if is_allowed { div.row.buttons { @for (label, url) in buttons { (row_button(label, subject, url)) } } } }
+}
+
+/// Like [`row_buttons`], with the paths of pages that take the parameter `name`.
+pub(crate) fn named_buttons(is_allowed: bool, name: &str, buttons: [(&str, &str); 2]) -> Markup {
+    row_buttons(is_allowed, name, &buttons.map(|(label, path)| (label, named(path, name))))
+}
+
 /// A button that only the role `operate` gets.
 pub(crate) fn create_button(request: &PageRequest, label: &str, url: &str) -> Markup {
-    html! { @if request.can_operate() { (ui::primary_button(Icon::Plus, label, url)) } }
+    html! { @if request.can_operate() { (ui::primary_button(Icon::PLUS, label, url)) } }
+}
+
+/// Like [`create_button`], but also for the admins of `namespace`.
+pub(crate) fn team_create_button(request: &PageRequest, namespace: &str, label: &str, url: &str) -> Markup {
+    html! { @if request.can_manage(namespace) { (ui::primary_button(Icon::PLUS, label, url)) } }
 }
 
 /// One page of a list, or what stands in for it if it has no items.
@@ -102,7 +121,7 @@ pub(crate) fn paged<T>(request: &PageRequest, page: &api::Page<T>, table: Markup
             (empty)
         } @else {
             @let all = ui::button("Clear the filter", &request.url_with("q", ""));
-            (ui::empty(Icon::Search, "Nothing matches", "The filter looks for your text anywhere in a name.", all))
+            (ui::empty(Icon::SEARCH, "Nothing matches", "The filter looks for your text anywhere in a name.", all))
         }
         (ui::pager(request, "after", page.next.as_deref()))
     }

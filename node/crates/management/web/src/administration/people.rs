@@ -92,6 +92,6 @@ async fn single_sign_on(request: &PageRequest) -> Result<Markup, Error> {
         }
     };
     let table = ui::table("Recent logins", &["Identity provider", "Received claims", "Result"], rows);
-    let empty = ui::empty(Icon::Shield, "No identity providers yet", "An owner of the cluster can add one.", html! {});
+    let empty = ui::empty(Icon::SHIELD, "No identity providers yet", "An owner of the cluster can add one.", html! {});
     Ok(parts::paged(request, &page, table, empty))
 }

@@ -22,7 +22,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         @if !has_only_default { (ui::search(&request, "q", "Filter by namespace")) }
         (ui::panel(parts::paged(&request, &page, ui::table("Policies", HEADINGS, rows), html! {})))
         @if has_only_default {
-            (ui::panel(ui::empty(Icon::Sliders, "Every repository follows the default policy", explanation, html! {})))
+            (ui::panel(ui::empty(Icon::SLIDERS, "Every repository follows the default policy", explanation, html! {})))
         }
         p.muted.small { (ui::prose("To keep these settings in git, start with `cluster-cli apply --export`.")) }
     };
@@ -34,6 +34,9 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
 fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Markup {
     let Policy { prefix, settings, effective, .. } = policy;
     let url = |path| ui::url(path, &[("prefix", input::prefix_value(prefix))]);
+    let subject = if prefix.is_empty() { "the default policy" } else { prefix };
+    let edit = ("Edit", url(EDIT));
+    let buttons: &[_] = if prefix.is_empty() { &[edit] } else { &[("Remove", url(REMOVE)), edit] };
     html! {
         tr id={ "policy-" (prefix) } {
             td {
@@ -58,10 +61,7 @@ fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Markup {
                 (trash(effective.trash_ms))
                 @if settings.trash_ms.is_none() { span.sub { "inherited" } }
             }
-            td { @if request.can_operate() { div.row.buttons {
-                @if !prefix.is_empty() { (parts::row_button("Remove", prefix, &url(REMOVE))) }
-                (parts::row_button("Edit", if prefix.is_empty() { "the default policy" } else { prefix }, &url(EDIT)))
-            } } }
+            td { (parts::row_buttons(request.can_operate(), subject, buttons)) }
         }
     }
 }
@@ -69,7 +69,7 @@ fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Markup {
 fn team_links(teams: &[PolicyLayer]) -> Markup {
     html! {
         @for prefix in teams.iter().take(TEAM_LINKS_MAX).map(|team| &team.prefix) {
-            span.sub { a href=(NamespaceTab::Policy.url(prefix)) { "Team policy of " (ui::text(prefix)) } }
+            span.sub { a href=(NamespaceTab::POLICY.url(prefix)) { "Team policy of " (ui::text(prefix)) } }
         }
         @if teams.len() > TEAM_LINKS_MAX { span.sub { "and more team policies" } }
     }
@@ -106,7 +106,7 @@ fn locations(policy: &Policy, regions: &[String]) -> Markup {
         div.row.chips {
             @for region in regions {
                 @if placement.is_empty() || placement.contains(region) {
-                    span.location { (ui::icon(Icon::Server)) (region) }
+                    span.location { (ui::icon(Icon::SERVER)) (region) }
                 } @else {
                     s.location title="Outside the placement" { span.sr-only { "not " } (region) }
                 }

@@ -11,6 +11,7 @@ use crate::{Field, Form, Icon, Nav, Outcome, PageRequest, Route, action, ui};
 pub(super) const NEW: &str = "/console/admin/limit/new";
 const EDIT: &str = "/console/admin/limit/edit";
 const REMOVE: &str = "/console/admin/limit/remove";
+const BUTTONS: [(&str, &str); 2] = [("Remove", REMOVE), ("Edit", EDIT)];
 
 pub(super) fn actions() -> [Route; 3] {
     [
@@ -31,16 +32,13 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
                     td { @if let Some(value) = value { (value) } @else { span.muted { "Unlimited" } } }
                 }
                 td { @if limit.is_observed { "Observed" } @else { "Enforced" } }
-                td { @if request.can_operate() { div.row.buttons {
-                    (parts::row_button("Remove", &rule.subject, &parts::named(REMOVE, &rule.subject)))
-                    (parts::row_button("Edit", &rule.subject, &parts::named(EDIT, &rule.subject)))
-                } } }
+                td { (parts::named_buttons(request.can_operate(), &rule.subject, BUTTONS)) }
             }
         }
     };
     let headings = ["Applies to", "Requests", "Burst", "Manifest pushes", "Bandwidth", "Mode", ""];
     let explanation = "A rate limit slows down each account that sends too many requests or bytes.";
-    let empty = ui::empty(Icon::Clock, "No rate limits", explanation, html! {});
+    let empty = ui::empty(Icon::CLOCK, "No rate limits", explanation, html! {});
     Ok(parts::paged(request, &page, ui::table("Rate limits", &headings, rows), empty))
 }
 

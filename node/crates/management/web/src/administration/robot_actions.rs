@@ -100,7 +100,7 @@ async fn team_form(request: PageRequest) -> Result<Form, Error> {
         .value(namespace)
         .required()
         .help(&format!("`{namespace}`, or something under it."));
-    Ok(Form::new(Nav::Namespaces, "New robot", "Create robot", NamespaceTab::Robots.url(namespace))
+    Ok(Form::new(Nav::Namespaces, "New robot", "Create robot", NamespaceTab::ROBOTS.url(namespace))
         .intro(ui::prose(&format!("The robot belongs to `{namespace}`, and stays when you leave.")))
         .guard(Resource::Principal(new_name(&request)?))
         .fields([Field::text("name", "Name").required().help(&name_help).half(), lifetime_field().half()])

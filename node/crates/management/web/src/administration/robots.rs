@@ -14,6 +14,7 @@ use crate::{Icon, Page, PageRequest, Tone, ui};
 const GRANTS_READ_MAX: u32 = 1000;
 const GRANTS_SHOWN_MAX: usize = 3;
 const EXPIRES_SOON_MS: u64 = 14 * 86_400_000;
+const BUTTONS: [(&str, &str); 2] = [("Delete", DELETE), ("Renew", RENEW)];
 
 fn expiry(robot: &Robot) -> Markup {
     match robot.expires_in_ms {
@@ -98,22 +99,19 @@ async fn grants_matching(request: &PageRequest, q: Option<String>) -> Result<api
 
 fn empty() -> Markup {
     let explanation = "A robot gives a pipeline or a cluster its own login, with only the access that it needs.";
-    ui::empty(Icon::Robot, "No robots yet", explanation, html! {})
+    ui::empty(Icon::ROBOT, "No robots yet", explanation, html! {})
 }
 
 fn table(request: &PageRequest, robots: &[Robot], granted: &api::Page<Grant>) -> Markup {
     let rows = html! {
         @for robot in robots {
             tr id={ "robot-" (robot.name) } {
-                td { (parts::name_link(Icon::Robot, &robot.name, &parts::named(parts::ROBOT, &robot.name))) }
+                td { (parts::name_link(Icon::ROBOT, &robot.name, &parts::named(parts::ROBOT, &robot.name))) }
                 td { (access_summary(robot, granted)) }
                 td { (login_method(robot)) }
                 td { (expiry(robot)) }
                 td { (last_use(robot)) }
-                td { @if is_editable(request, robot) { div.row.buttons {
-                    (parts::row_button("Delete", &robot.name, &parts::named(DELETE, &robot.name)))
-                    (parts::row_button("Renew", &robot.name, &parts::named(RENEW, &robot.name)))
-                } } }
+                td { (parts::named_buttons(is_editable(request, robot), &robot.name, BUTTONS)) }
             }
         }
     };

@@ -56,23 +56,19 @@ pub(crate) fn summary(found: &ListTrashResponse) -> Markup {
 
 pub(crate) fn panel(request: &PageRequest, found: &ListTrashResponse, if_empty: Markup) -> Markup {
     let rows = html! { @for item in &found.items { (row(request, item)) } };
-    let list = if found.items.is_empty() {
-        if_empty
-    } else {
-        ui::table("Trash", &["Name", "Tags", ">Size", "Deleted", "Expires", ""], rows)
-    };
+    let list = ui::table_or(if_empty, "Trash", &["Name", "Tags", ">Size", "Deleted", "Expires", ""], rows);
     ui::panel(html! { (list) (ui::pager(request, "after", found.next.as_deref())) })
 }
 
 fn empty(request: &PageRequest, prefix: &str) -> Markup {
     if !prefix.is_empty() {
         let (title, all) = (format!("Nothing from `{prefix}` is in the trash"), ui::button("Show all", parts::TRASH));
-        return ui::empty(Icon::Search, &title, "The filter takes the full name of a namespace or repository.", all);
+        return ui::empty(Icon::SEARCH, &title, "The filter takes the full name of a namespace or repository.", all);
     }
     let explanation = "Deleted images wait here if their namespace's policy has a trash period. \
                        Without one, a deletion is permanent.";
     let policies = html! { @if request.can_view() { a href=(parts::POLICIES) { "See the policies" } } };
-    ui::empty(Icon::Trash, "The trash is empty", explanation, policies)
+    ui::empty(Icon::TRASH, "The trash is empty", explanation, policies)
 }
 
 /// The name as the CLI takes it. An empty reference selects the whole repository.

@@ -43,7 +43,7 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
     let rows = html! {
         @for user in &page.items {
             tr id={ "user-" (user.name) } {
-                td { (parts::name_link(Icon::User, &user.name, &parts::named(parts::USER, &user.name))) }
+                td { (parts::name_link(Icon::USER, &user.name, &parts::named(parts::USER, &user.name))) }
                 td { (login_method(user)) }
                 td { (parts::chips(&all_groups(user))) }
                 td { (parts::role(user.role.as_deref())) }
@@ -53,7 +53,7 @@ pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
     };
     let table = ui::table("Users", &["User", "Logs in with", "Groups", "Role", "~Last changed by"], rows);
     let explanation = "Add people with a password, or connect your identity provider with `cluster-cli sso create`.";
-    Ok(parts::paged(request, &page, table, ui::empty(Icon::User, "No users yet", explanation, html! {})))
+    Ok(parts::paged(request, &page, table, ui::empty(Icon::USER, "No users yet", explanation, html! {})))
 }
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {

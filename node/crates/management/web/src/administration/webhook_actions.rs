@@ -35,7 +35,7 @@ pub(super) fn name(request: &PageRequest) -> WebhookName {
 /// The menu entry and the list that a webhook belongs to.
 pub(super) fn home(namespace: Option<&str>) -> (Nav, String) {
     match namespace {
-        Some(namespace) => (Nav::Namespaces, NamespaceTab::Webhooks.url(namespace)),
+        Some(namespace) => (Nav::Namespaces, NamespaceTab::WEBHOOKS.url(namespace)),
         None => (Nav::Webhooks, parts::WEBHOOKS.to_owned()),
     }
 }

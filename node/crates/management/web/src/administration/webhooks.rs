@@ -51,7 +51,7 @@ pub(crate) fn panel(request: &PageRequest, page: &api::Page<Webhook>) -> Markup 
         ui::table("Webhooks", &["Webhook", "State", "~Events", "Last attempt", ">Pending", "~>Delivered"], rows);
     let explanation = "A webhook can start a deployment as soon as an image has arrived in a region, \
                        or tell a scanner about each push.";
-    let empty = ui::empty(Icon::Webhook, "No webhooks yet", explanation, html! {});
+    let empty = ui::empty(Icon::WEBHOOK, "No webhooks yet", explanation, html! {});
     ui::panel(parts::paged(request, page, table, empty))
 }
 
@@ -91,7 +91,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let (nav, list_url) = actions::home(hook.namespace.as_deref());
     let mut page = Page::new(nav, &hook.name, body);
     if let Some(namespace) = &hook.namespace {
-        page = page.crumb(namespace, &NamespaceTab::Overview.url(namespace));
+        page = page.crumb(namespace, &NamespaceTab::OVERVIEW.url(namespace));
     }
     Ok(page
         .crumb("Webhooks", &list_url)
@@ -148,7 +148,7 @@ fn is_retry(later: &Delivery, earlier: &Delivery) -> bool {
 
 fn deliveries(webhook: &str, attempts: &[Delivery], can_change: bool) -> Markup {
     if attempts.is_empty() {
-        return ui::empty(Icon::Clock, "Nothing was sent yet", "The next matching event will appear here.", html! {});
+        return ui::empty(Icon::CLOCK, "Nothing was sent yet", "The next matching event will appear here.", html! {});
     }
     let rows = html! {
         @for retries in attempts.chunk_by(is_retry) {
@@ -160,7 +160,7 @@ fn deliveries(webhook: &str, attempts: &[Delivery], can_change: bool) -> Markup 
                 td { (ui::text(result)) @if retries.len() > 1 { span.sub { (retries.len()) " attempts in a row" } } }
                 td { (ui::ago(*at_ms)) }
                 td { (ui::duration(u64::from(*took_ms))) }
-                td { @if can_change { div.row.buttons { (parts::row_button("Redeliver", event, &url)) } } }
+                td { (parts::row_buttons(can_change, event, &[("Redeliver", url)])) }
             }
         }
     };

@@ -1,8 +1,10 @@
 //! What the login routes read from requests and add to responses.
 
-use auth::{Caller, Credentials};
+use auth::{Caller, CookieValue, Credentials};
 use axum::body::Body;
 use http::{HeaderValue, Response, header};
+
+use crate::response;
 
 /// The path has to fit into a cookie.
 const PATH_BYTES_MAX: usize = 1024;
@@ -30,6 +32,11 @@ pub(super) fn with_cookie(mut response: Response<Body>, cookie: &str) -> Respons
         response.headers_mut().append(header::SET_COOKIE, value);
     }
     response
+}
+
+/// Logs the browser in, and sends it to `path`.
+pub(super) fn start_session(request: &api::Request, session: &CookieValue, path: &str) -> Response<Body> {
+    with_cookie(response::redirect(path), &api::set_session_cookie(&request.origin, &session.value, session.lifetime))
 }
 
 #[cfg(test)]

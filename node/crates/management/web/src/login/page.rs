@@ -10,11 +10,6 @@ use maud::{Markup, html};
 use super::common::query;
 use crate::{Field, Params, Tone, layout, response, ui};
 
-/// The name and label of each issuer.
-pub(super) fn issuers(backend: &Backend) -> Vec<(String, String)> {
-    login_options(backend).issuers
-}
-
 fn host(request: &Request) -> &str {
     request.origin.rsplit('/').next().unwrap_or_default()
 }

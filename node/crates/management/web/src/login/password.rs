@@ -12,7 +12,7 @@ use axum::body::Body;
 use http::{Response, StatusCode};
 use maud::html;
 
-use super::common::{caller, with_cookie};
+use super::common::{caller, start_session};
 use super::page::LoginPage;
 use crate::{Field, Params, error_page, layout, response, ui};
 
@@ -33,10 +33,7 @@ pub(super) async fn change(backend: Arc<Backend>, request: Request) -> Response<
     // The change has ended all of the user's sessions.
     let credentials = Credentials::Secret { name: name.clone(), secret: fields.raw("new_password").to_owned() };
     match backend.authorizer.log_in(&Caller { credentials, ..caller(&request) }).await {
-        Ok(session) => with_cookie(
-            response::redirect(&ui::url(ACCOUNT, &[("password", "changed")])),
-            &api::set_session_cookie(&request.origin, &session.value, session.lifetime),
-        ),
+        Ok(session) => start_session(&request, &session, &ui::url(ACCOUNT, &[("password", "changed")])),
         Err(_) => {
             let problem = Some((StatusCode::OK, "your password was changed; log in with the new one"));
             LoginPage { next: ACCOUNT, username: &name, problem }.respond(&backend, &request)

@@ -6,13 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::resources::identity::login_options;
 use api::{Backend, Request};
 use auth::sso::{Callback, Completion, Destination, HelperRequest, Intent, SsoError};
 use axum::body::Body;
 use cookie::{Cookie, SameSite};
 use http::{Response, StatusCode, header};
 
-use super::common::{caller, console_path, query, with_cookie};
+use super::common::{caller, console_path, query, start_session, with_cookie};
 use super::page::{self, LoginPage};
 use crate::{Params, layout, response, ui};
 
@@ -42,7 +43,7 @@ pub(super) async fn confirm_helper(backend: Arc<Backend>, request: Request) -> R
     let Some(helper) = parse_helper_request(query(&request)) else {
         return page::helper_failure(StatusCode::BAD_REQUEST, INVALID_LINK);
     };
-    let (params, mut issuers) = (Params::parse(query(&request)), page::issuers(&backend));
+    let (params, mut issuers) = (Params::parse(query(&request)), login_options(&backend).issuers);
     issuers.retain(|(name, _)| ["", name].contains(&params.get("issuer")));
     if issuers.is_empty() {
         let message = "this registry has no such identity provider; use `docker login` with a password";
@@ -102,10 +103,7 @@ pub(super) async fn callback(backend: Arc<Backend>, request: Request) -> Respons
         Intent::LogOut => return with_cookie(response::redirect("/console/login"), &removal.to_string()),
     }
     let response = match backend.authorizer.finish_sso_login(&caller(&request), pending, &callback).await {
-        Ok(Completion::Console { session, path }) => with_cookie(
-            response::redirect(&path),
-            &api::set_session_cookie(&request.origin, &session.value, session.lifetime),
-        ),
+        Ok(Completion::Console { session, path }) => start_session(&request, &session, &path),
         Ok(Completion::Helper { code, request: HelperRequest { port: Some(port), state, .. } }) => {
             forward_to_helper(port, &[("state", &state), ("code", &code)])
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::resources::identity::login_options;
 use api::{Backend, Request, json_response};
 use auth::sso::{RenewalError, SsoError};
 use axum::body::Body;
@@ -9,11 +10,10 @@ use http::{Response, StatusCode};
 use serde_json::json;
 
 use super::common::caller;
-use super::page;
 use crate::params::Params;
 
 pub(super) async fn info(backend: Arc<Backend>, _: Request) -> Response<Body> {
-    let issuers: Vec<_> = page::issuers(&backend).into_iter().map(|(name, _)| name).collect();
+    let issuers: Vec<_> = login_options(&backend).issuers.into_iter().map(|(name, _)| name).collect();
     json_response(StatusCode::OK, &json!({ "service": backend.services.registry.service(), "issuers": issuers }))
 }
 

@@ -5,7 +5,7 @@ use api::resources::namespaces::activity::{self, Activity, ListActivity, REFUSED
 use maud::{Markup, html};
 
 use super::frame;
-use crate::administration::input;
+use crate::administration::{audit, input};
 use crate::{Field, Icon, NamespaceTab, Page, PageRequest, Tone, ui};
 
 /// A longer value appears only in the details of its entry.
@@ -36,17 +36,14 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         Some(_) => "None of the entries searched so far matches. The next page searches older ones.",
         None => "Pushes, refused pushes, deletions and changes of the namespace's settings appear here.",
     };
+    let rows = html! { @for entry in &entries.items { (row(entry)) } };
+    let empty = ui::empty(Icon::LIST, "No activity", explanation, html! {});
     let list = html! {
-        @if entries.items.is_empty() {
-            (ui::empty(Icon::List, "No activity", explanation, html! {}))
-        } @else {
-            @let rows = html! { @for entry in &entries.items { (row(entry)) } };
-            (ui::table("Activity", &["Event", "Target", "Actor", "~Region", ">Time"], rows))
-        }
+        (ui::table_or(empty, "Activity", &["Event", "Target", "Actor", "~Region", ">Time"], rows))
         (ui::pager(&request, "after", entries.next.as_deref()))
     };
     let body = html! { (filter(&request, &namespace)) (ui::panel(list)) };
-    Ok(frame::page(&namespace, NamespaceTab::Activity, body).subtitle("Who did what in this namespace. Newest first."))
+    Ok(frame::page(&namespace, NamespaceTab::ACTIVITY, body).subtitle("Who did what in this namespace. Newest first."))
 }
 
 fn filter(request: &PageRequest, namespace: &str) -> Markup {
@@ -97,22 +94,10 @@ fn describe(entry: &Activity) -> &str {
     }
 }
 
-fn target(text: &str) -> Markup {
-    let image = text.split_once('@').filter(|(_, digest)| domain::Digest::parse(digest).is_ok());
-    html! {
-        @match image {
-            Some((name, digest)) => {
-                (ui::text(name)) span.muted title=(text) { "@" (ui::short_digest(digest)) }
-            }
-            None => { (ui::text(text)) }
-        }
-    }
-}
-
 fn refusal(entry: &Activity) -> Markup {
     let detail = |name: &str| entry.details.get(name).map_or("", String::as_str);
     html! {
-        (target(&entry.target))
+        (audit::target(&entry.target))
         span.sub { (ui::prose(&ui::sentence(detail("reason")))) }
         @if detail("attempts") != "1" { span.sub { (detail("attempts")) " attempts" } }
     }
@@ -127,8 +112,8 @@ fn change(entry: &Activity) -> Markup {
     html! {
         details {
             summary {
-                (target(&entry.target)) @for value in chips { " " (ui::chip(value)) }
-                @if let Some(source) = entry.details.get("source") { " from " (target(source)) }
+                (audit::target(&entry.target)) @for value in chips { " " (ui::chip(value)) }
+                @if let Some(source) = entry.details.get("source") { " from " (audit::target(source)) }
             }
             (ui::facts(facts))
         }
@@ -138,10 +123,10 @@ fn change(entry: &Activity) -> Markup {
 fn row(entry: &Activity) -> Markup {
     let is_refusal = entry.action == REFUSED_PUSH;
     let symbol = match entry.actor_type.as_str() {
-        "robot" => Icon::Robot,
-        "operator" => Icon::Shield,
-        "system" => Icon::Server,
-        _ => Icon::User,
+        "robot" => Icon::ROBOT,
+        "operator" => Icon::SHIELD,
+        "system" => Icon::SERVER,
+        _ => Icon::USER,
     };
     let actor = domain::actor::label(&entry.actor, &entry.actor_type);
     html! {

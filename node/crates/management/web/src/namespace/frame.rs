@@ -16,15 +16,15 @@ pub(super) fn namespace(request: &PageRequest) -> Result<String, Error> {
 
 /// Puts `body` under the namespace's heading and tabs.
 pub(super) fn page(namespace: &str, current: NamespaceTab, body: Markup) -> Page {
-    let tabs = NamespaceTab::ALL.map(|tab| (tab.label(), tab.url(namespace), tab == current));
+    let tabs = NamespaceTab::ALL.map(|tab| (tab.label, tab.url(namespace), tab == current));
     let body = html! { (ui::tabs("Namespace", tabs)) (body) };
     let page = Page::new(Nav::Namespaces, namespace, body).crumb("Namespaces", NAMESPACES);
-    if current == NamespaceTab::Overview {
+    if current == NamespaceTab::OVERVIEW {
         return page;
     }
     Page {
-        title: format!("{} · {namespace}", current.label()),
-        last_crumb: Some(current.label().to_owned()),
-        ..page.heading(ui::text(namespace)).crumb(namespace, &NamespaceTab::Overview.url(namespace))
+        title: format!("{} · {namespace}", current.label),
+        last_crumb: Some(current.label.to_owned()),
+        ..page.heading(ui::text(namespace)).crumb(namespace, &NamespaceTab::OVERVIEW.url(namespace))
     }
 }

@@ -16,19 +16,15 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let members = members_card(&request, &namespace).await?;
     let groups = groups_card(&request, &namespace).await?;
     let body = html! { (parts::open_registry_notice(&request)) (members) (groups) };
-    let add = html! {
-        @if request.can_manage(&namespace) {
-            (ui::primary_button(Icon::Plus, "Add grant", &grants::new_url(&request, "", &namespace)))
-        }
-    };
-    Ok(frame::page(&namespace, NamespaceTab::Members, body).subtitle("Who may pull, push and delete.").actions(add))
+    let add = parts::team_create_button(&request, &namespace, "Add grant", &grants::new_url(&request, "", &namespace));
+    Ok(frame::page(&namespace, NamespaceTab::MEMBERS, body).subtitle("Who may pull, push and delete.").actions(add))
 }
 
 async fn members_card(request: &PageRequest, namespace: &str) -> Result<Markup, Error> {
     let query = NamespaceListing { namespace: namespace.to_owned(), listing: input::listing(request) };
     let page = access::members(&request.api, query).await?;
     let table = grants::members_table(request, &page.items, request.can_manage(namespace));
-    let empty = ui::empty(Icon::People, "No grants yet", "Grant access to a user, a robot or a group.", html! {});
+    let empty = ui::empty(Icon::PEOPLE, "No grants yet", "Grant access to a user, a robot or a group.", html! {});
     let description = "Permissions add up. Only an operator or an admin of the parent can change an inherited grant.";
     let search = ui::search(request, "q", "Filter grants");
     Ok(ui::card_with("Grants", description, search, parts::paged(request, &page, table, empty)))
@@ -43,7 +39,7 @@ async fn groups_card(request: &PageRequest, namespace: &str) -> Result<Markup, E
             @let grantee = format!("@{}", group.name);
             @let grant_url = grants::new_url(request, &grantee, group.namespace.as_deref().unwrap_or_default());
             tr id={ "group-" (group.name) } {
-                td { span.strong.named { (ui::icon(Icon::People)) (ui::text(&grantee)) } }
+                td { span.strong.named { (ui::icon(Icon::PEOPLE)) (ui::text(&grantee)) } }
                 td { (parts::chips(&group.members)) }
                 td { @if has_buttons { div.row.buttons {
                     (groups::row_buttons(group))
@@ -52,13 +48,10 @@ async fn groups_card(request: &PageRequest, namespace: &str) -> Result<Markup, E
             }
         }
     };
+    let explanation = "Put people in a group, and grant access to the group once instead of to each person.";
+    let empty = ui::empty(Icon::PEOPLE, "No groups yet", explanation, html! {});
     let body = html! {
-        @if page.items.is_empty() {
-            @let explanation = "Put people in a group, and grant access to the group once instead of to each person.";
-            (ui::empty(Icon::People, "No groups yet", explanation, html! {}))
-        } @else {
-            (ui::table("Team groups", &["Group", "Accounts", ""], rows))
-        }
+        (ui::table_or(empty, "Team groups", &["Group", "Accounts", ""], rows))
         (ui::pager(request, GROUPS_CURSOR, page.next.as_deref()))
     };
     let create = html! { @if has_buttons { (ui::button("New group", &groups::new_url(namespace))) } };

@@ -19,7 +19,7 @@ const REMOVE: &str = "/console/namespace/remove";
 pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::page(NAMESPACES, Access::Account, list),
-        Route::page(NamespaceTab::Overview.path(), Access::Account, page),
+        Route::page(NamespaceTab::OVERVIEW.path, Access::Account, page),
         action::route(NEW, Access::Role(Operation::CreateNamespace), new_form, create),
         action::route(REMOVE, Access::Role(Operation::RemoveNamespace), removal_form, remove),
     ]
@@ -32,7 +32,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
             @let name = &namespace.name;
             tr id={ "namespace-" (name) } {
                 td { div.row {
-                    (parts::name_link(Icon::Folder, name, &NamespaceTab::Overview.url(name)))
+                    (parts::name_link(Icon::FOLDER, name, &NamespaceTab::OVERVIEW.url(name)))
                     (ui::public_badge(&request, name))
                         @if namespace.state != "active" { (ui::badge(Tone::Warning, "Removed")) }
                 } }
@@ -45,7 +45,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
     } else {
         "You are not an admin of any namespace. An operator can create one for your team."
     };
-    let empty = ui::empty(Icon::Folder, "No namespaces yet", explanation, html! {});
+    let empty = ui::empty(Icon::FOLDER, "No namespaces yet", explanation, html! {});
     let body = html! {
         @if !page.items.is_empty() || !request.get("q").is_empty() { (ui::search(&request, "q", "Filter by name")) }
         (ui::panel(parts::paged(&request, &page, ui::table("Namespaces", &["Namespace", "Admins"], rows), empty)))
@@ -77,7 +77,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
         div.columns.equal-height { (team_card(&request, &namespace)) (limits_card(&namespace)) }
     };
     let repositories = ui::button("Repositories", &ui::url("/console/repositories", &[("prefix", &name)]));
-    Ok(frame::page(&name, NamespaceTab::Overview, body)
+    Ok(frame::page(&name, NamespaceTab::OVERVIEW, body)
         .subtitle(html! { "Covers every repository under this name. " (ui::public_badge(&request, &name)) })
         .actions(html! {
             (repositories)
@@ -92,7 +92,7 @@ fn team_card(request: &PageRequest, namespace: &Namespace) -> Markup {
         ("Admins", parts::chips(&namespace.admins)),
         ("Push an image", ui::command(&ui::shell(["docker", "push", image.as_str()]))),
     ]);
-    let members = ui::button("Show access", &NamespaceTab::Members.url(name));
+    let members = ui::button("Show access", &NamespaceTab::MEMBERS.url(name));
     ui::card_with("Team", "The admins of a parent namespace can manage it too.", members, facts)
 }
 
@@ -140,12 +140,12 @@ async fn create(request: PageRequest) -> Result<Outcome, Error> {
         keep_trash: request.is_checked("keep_trash"),
     };
     let change = changes::create(&request.api, namespace).await?;
-    Ok(parts::outcome(&change).next("Open the namespace", NamespaceTab::Overview.url(name)))
+    Ok(parts::outcome(&change).next("Open the namespace", NamespaceTab::OVERVIEW.url(name)))
 }
 
 async fn removal_form(request: PageRequest) -> Result<Form, Error> {
     let name = frame::namespace(&request)?;
-    let back_url = NamespaceTab::Overview.url(&name);
+    let back_url = NamespaceTab::OVERVIEW.url(&name);
     Ok(Form::new(Nav::Namespaces, format!("Remove namespace {name}"), "Remove namespace", back_url)
         .intro("This removes its robots, groups, grants, webhooks and settings. Its images go to the trash.")
         .field(Field::checkbox("purge", "Delete the images and the trash permanently, and free the name", false))

@@ -21,7 +21,7 @@ const REMOVE: &str = "/console/namespace/policy/remove";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::page(NamespaceTab::Policy.path(), Access::Account, page),
+        Route::page(NamespaceTab::POLICY.path, Access::Account, page),
         action::route(EDIT, Access::Account, form, save),
         action::route(REMOVE, Access::Account, remove_form, remove),
     ]
@@ -46,10 +46,10 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let buttons = html! {
         @if request.can_manage(namespace) {
             @if shown.etag.is_some() { (ui::danger_button("Remove policy", &parts::named(REMOVE, namespace))) }
-            (ui::primary_button(Icon::Sliders, "Edit policy", &parts::named(EDIT, namespace)))
+            (ui::primary_button(Icon::SLIDERS, "Edit policy", &parts::named(EDIT, namespace)))
         }
     };
-    Ok(frame::page(namespace, NamespaceTab::Policy, body)
+    Ok(frame::page(namespace, NamespaceTab::POLICY, body)
         .subtitle("Which images are kept, which tags are protected, and how long a deletion can be undone.")
         .actions(buttons))
 }
@@ -66,7 +66,7 @@ fn effective(TeamPolicy { effective, .. }: &TeamPolicy) -> Markup {
 fn own(settings: &TeamSettings) -> Markup {
     if *settings == TeamSettings::default() {
         let explanation = "Set a policy to delete old tags, protect releases or keep deleted images in the trash.";
-        return ui::empty(Icon::Sliders, "Your team has set nothing", explanation, html! {});
+        return ui::empty(Icon::SLIDERS, "Your team has set nothing", explanation, html! {});
     }
     ui::facts([
         ("Retention", settings.retention.as_ref().map_or_else(ui::none, retention)),
@@ -105,7 +105,7 @@ fn quota(AppliedQuota { prefix, limits, usage }: &AppliedQuota) -> (String, Mark
 async fn form(request: PageRequest) -> Result<Form, Error> {
     let TeamPolicy { namespace, settings, inherited, .. } = get(&request).await?;
     request.api.authorize_namespace(&namespace, Operation::SetPolicy)?;
-    let back = NamespaceTab::Policy.url(&namespace);
+    let back = NamespaceTab::POLICY.url(&namespace);
     let mut form = Form::new(Nav::Namespaces, format!("Policy of {namespace}"), "Save policy", back)
         .edits(Resource::TeamPolicy(namespace.clone()));
     if !inherited.is_empty() {
@@ -144,7 +144,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
 async fn remove_form(request: PageRequest) -> Result<Form, Error> {
     let namespace = frame::namespace(&request)?;
     request.api.authorize_namespace(&namespace, Operation::SetPolicy)?;
-    let back = NamespaceTab::Policy.url(&namespace);
+    let back = NamespaceTab::POLICY.url(&namespace);
     Ok(Form::new(Nav::Namespaces, format!("Remove the team policy of {namespace}"), "Remove policy", back)
         .intro("Only the inherited settings then apply, including their retention rules.")
         .destructive(&namespace)

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::frame;
 use crate::administration::{issuers, parts, robot_actions, robots};
-use crate::{Icon, NamespaceTab, Page, PageRequest, ui};
+use crate::{NamespaceTab, Page, PageRequest, ui};
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let namespace = frame::namespace(&request)?;
@@ -17,12 +17,8 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         (ui::card_with("Team robots", description, ui::search(&request, "q", "Filter robots"), list))
         (issuers_card(&request, &namespace, &approved))
     };
-    let create = html! {
-        @if request.can_manage(&namespace) {
-            (ui::primary_button(Icon::Plus, "New robot", &robot_actions::new_url(&namespace)))
-        }
-    };
-    Ok(frame::page(&namespace, NamespaceTab::Robots, body)
+    let create = parts::team_create_button(&request, &namespace, "New robot", &robot_actions::new_url(&namespace));
+    Ok(frame::page(&namespace, NamespaceTab::ROBOTS, body)
         .subtitle("Logins for pipelines and clusters.")
         .actions(create))
 }

@@ -18,8 +18,8 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     };
     let found = api::resources::trash::list(&request.api, query).await?;
     let explanation = "Deleted images wait here if the policy has a trash period. Otherwise a deletion is permanent.";
-    let policy = ui::button("Show the policy", &NamespaceTab::Policy.url(&namespace));
-    let empty = ui::empty(Icon::Trash, "The trash is empty", explanation, policy);
+    let policy = ui::button("Show the policy", &NamespaceTab::POLICY.url(&namespace));
+    let empty = ui::empty(Icon::TRASH, "The trash is empty", explanation, policy);
     let body = html! { (trash::summary(&found)) (trash::panel(&request, &found, empty)) };
-    Ok(frame::page(&namespace, NamespaceTab::Trash, body).subtitle(trash::SUBTITLE))
+    Ok(frame::page(&namespace, NamespaceTab::TRASH, body).subtitle(trash::SUBTITLE))
 }

@@ -21,7 +21,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let exceptions = exceptions::card(&request, &namespace).await?;
     let gates = verdicts::gates_in(&request.api, &namespace).await?;
     let body = html! { (search) (exceptions) (gates_card(&request, &namespace, &gates)) };
-    Ok(frame::page(&namespace, NamespaceTab::Vulnerabilities, body)
+    Ok(frame::page(&namespace, NamespaceTab::VULNERABILITIES, body)
         .subtitle("Which images have a vulnerability, and where they are in use."))
 }
 
@@ -49,10 +49,9 @@ fn gates_card(request: &PageRequest, namespace: &str, gates: &[(String, GateRow)
             }
         }
     };
+    let empty = html! { p.muted { "None. Any image can get any tag, and can be pulled." } };
     let body = html! {
-        @if gates.is_empty() { p.muted { "None. Any image can get any tag, and can be pulled." } } @else {
-            (ui::table("Gates", &["Applies to", "Guards", "Signed by", "Denies", "Mode", ""], rows))
-        }
+        (ui::table_or(empty, "Gates", &["Applies to", "Guards", "Signed by", "Denies", "Mode", ""], rows))
         @if gates.len() > GATES_MAX { p.sub { "The first " (GATES_MAX) " of " (gates.len()) " are shown." } }
     };
     let button = request.can_manage(namespace).then(|| ui::button("Team gate", &parts::named(TEAM_EDIT, namespace)));

@@ -16,7 +16,7 @@ use crate::{Field, Icon, Nav, Page, PageRequest, Tone, ui};
 pub(super) const PATH: &str = "/console/admin/regions/add";
 
 pub(super) fn button(request: &PageRequest) -> Markup {
-    html! { @if request.can_view() { (ui::primary_button(Icon::Plus, "Add a region", PATH)) } }
+    html! { @if request.can_view() { (ui::primary_button(Icon::PLUS, "Add a region", PATH)) } }
 }
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {

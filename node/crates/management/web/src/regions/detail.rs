@@ -36,7 +36,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
         (map::render(&status, name))
     };
     let page = Page::new(Nav::Regions, name, body).subtitle(labels::badges(region));
-    Ok(page.actions(maintenance::buttons(&request, region)))
+    Ok(page.actions(maintenance::buttons(&request, region, None)))
 }
 
 fn replication(region: &Region, figures: &RegionFigures) -> Markup {

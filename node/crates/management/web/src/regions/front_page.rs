@@ -31,7 +31,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let verdict = html! { @if status.verdict == Verdict::ReadOnly { (status.pulls) " " } (status.summary) };
     let heading = html! { span.verdict.(tone.class()) { (tone.icon()) span { (verdict) } } };
     let page = Page::new(Nav::Regions, "Regions", body).heading(heading).subtitle(subtitle(&status));
-    Ok(page.actions(html! { (name::button(&status)) (add::button(&request)) }).without_outage_notice())
+    Ok(Page { has_outage_notice: false, ..page.actions(html! { (name::button(&status)) (add::button(&request)) }) })
 }
 
 fn tone(status: &Status) -> Tone {

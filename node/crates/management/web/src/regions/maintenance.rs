@@ -22,16 +22,12 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-pub(super) fn buttons(request: &PageRequest, region: &Region) -> Markup {
-    action_links(request, region, None)
-}
-
 pub(super) fn member_buttons(request: &PageRequest, region: &Region, member: &MemberSummary) -> Markup {
     // The status does not say whether a member without a node is cordoned or paused.
-    html! { @if member.state.is_some() { (action_links(request, region, Some(member))) } }
+    html! { @if member.state.is_some() { (buttons(request, region, Some(member))) } }
 }
 
-fn action_links(request: &PageRequest, region: &Region, member: Option<&MemberSummary>) -> Markup {
+pub(super) fn buttons(request: &PageRequest, region: &Region, member: Option<&MemberSummary>) -> Markup {
     let (cordoned, paused) = member.map_or((region.cordoned, region.paused), |member| (member.cordoned, member.paused));
     let verbs = [if cordoned { "Uncordon" } else { "Cordon" }, if paused { "Resume" } else { "Pause" }];
     // A witness fetches no blobs, so there is nothing to pause.
@@ -74,7 +70,7 @@ fn rows(request: &PageRequest, region: &Region) -> Markup {
             (labels::name_and_state(region))
             (node_cells(region.node().filter(|_| !region.has_named_members())))
             td { (backlog.unwrap_or_else(ui::none)) }
-            td { (buttons(request, region)) }
+            td { (buttons(request, region, None)) }
         }
         (members::rows(region, member_cells))
     }

@@ -18,7 +18,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let checks = status::get(&request.api, NoInput {}).await?.name_checks.unwrap_or_default();
     let body = if checks.is_empty() {
         let explanation = "The nodes check the name once it is set, and they have dns.addresses.";
-        ui::empty(Icon::Globe, "Nothing to check", explanation, ui::command("cluster-cli dns set NAME"))
+        ui::empty(Icon::GLOBE, "Nothing to check", explanation, ui::command("cluster-cli dns set NAME"))
     } else {
         let rows = html! { @for check in &checks { (row(check)) } };
         ui::card("Checks", ui::table("Checks", &["Check", "Member", "Result", "Detail"], rows))

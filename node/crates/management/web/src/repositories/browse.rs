@@ -45,7 +45,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     };
     let manage = html! {
         @if request.api.administered_prefixes().contains(prefix) {
-            (ui::button("Manage namespace", &NamespaceTab::Overview.url(prefix)))
+            (ui::button("Manage namespace", &NamespaceTab::OVERVIEW.url(prefix)))
         }
     };
     Ok(match prefix {
@@ -92,7 +92,7 @@ fn no_repositories(request: &PageRequest, prefix: &str) -> Markup {
     } else {
         "Push an image, or ask an operator for access to existing repositories."
     };
-    ui::empty(Icon::Box, "No repositories yet", explanation, parts::push_commands(request, &example))
+    ui::empty(Icon::BOX, "No repositories yet", explanation, parts::push_commands(request, &example))
 }
 
 fn size_cell(size: Option<ContentSize>) -> Markup {
@@ -106,7 +106,7 @@ fn tree(request: &PageRequest, summary: &PrefixUsage, usage: &ShowUsageResponse)
             @let note = html! { "The repository with the same name as this namespace" };
             @let href = ui::repository_url(&summary.prefix);
             tr {
-                td colspan="5" { (parts::entry(Icon::Box, &summary.prefix, &href, note)) }
+                td colspan="5" { (parts::entry(Icon::BOX, &summary.prefix, &href, note)) }
             }
         }
         @for item in &usage.items {
@@ -130,7 +130,7 @@ fn tree_entry(request: &PageRequest, item: &PrefixUsage) -> Markup {
     if item.has_children {
         let count = ui::plural(item.repositories, "repository", "repositories");
         let note = html! { (count) " " (ui::public_badge(request, name)) };
-        parts::entry(Icon::Folder, &format!("{name}/"), &parts::prefix_url(name), note)
+        parts::entry(Icon::FOLDER, &format!("{name}/"), &parts::prefix_url(name), note)
     } else {
         repository_entry(request, name, item.manifests)
     }
@@ -138,7 +138,7 @@ fn tree_entry(request: &PageRequest, item: &PrefixUsage) -> Markup {
 
 fn repository_entry(request: &PageRequest, name: &str, manifests: u64) -> Markup {
     let note = html! { (ui::plural(manifests, "manifest", "manifests")) " " (ui::public_badge(request, name)) };
-    parts::entry(Icon::Box, name, &ui::repository_url(name), note)
+    parts::entry(Icon::BOX, name, &ui::repository_url(name), note)
 }
 
 async fn list(request: &PageRequest, prefix: &str) -> Result<Markup, api::Error> {

@@ -2,7 +2,7 @@
 
 mod contents;
 mod inside;
-mod manifest;
+pub(super) mod manifest;
 mod replicas;
 mod scan;
 mod verdict;
@@ -10,18 +10,13 @@ mod verdict;
 use admin::images::inventory::PAGE_WAIT;
 use admin::types::values::Actions;
 use admin::types::{ImageSummary, ShowImageRequest, ShowImageResponse};
-use api::Access;
 use health::images::{ImageState, describe_deployments, image_name};
 use maud::{Markup, html};
 
 use super::{history, parts, retag, tag_list, trashed};
-use crate::{Nav, Page, PageRequest, Route, Tone, ui};
+use crate::{Nav, Page, PageRequest, Tone, ui};
 
 const TAGS_SHOWN: usize = 30;
-
-pub(super) fn manifest_route() -> Route {
-    Route::page(manifest::PATH, Access::Anyone, manifest::page)
-}
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let (repository, reference) = (request.get("repository"), request.get("reference"));

@@ -62,15 +62,6 @@ pub(super) fn date(at_ms: u64) -> String {
     domain::calendar::format_utc(at_ms).split(' ').next().unwrap_or_default().to_owned()
 }
 
-/// Names an image in a title.
-pub(super) fn short_name(repository: &str, reference: &str) -> String {
-    if reference.contains(':') {
-        format!("{repository}@{}", ui::short_digest(reference))
-    } else {
-        format!("{repository}:{reference}")
-    }
-}
-
 pub(super) fn kind_label(kind: &str) -> &'static str {
     match kind {
         "image" => "Image",

@@ -6,7 +6,6 @@ use api::{Access, Resource};
 use domain::{Reference, RepositoryName, Tag};
 use maud::{Markup, html};
 
-use super::parts;
 use crate::{Field, Form, Nav, Outcome, PageRequest, Route, action, ui};
 
 const PATH: &str = "/console/image/retag";
@@ -44,7 +43,7 @@ async fn form(request: PageRequest) -> Result<Form, api::Error> {
         Field::text("target", "Target repository").value(repository).help(help).required(),
         Field::text("tag", "Target tag").value(tag).help("A tag in the field above takes precedence."),
     ];
-    let title = format!("Retag or promote {}", parts::short_name(repository, reference));
+    let title = format!("Retag or promote {}", ui::short_name(repository, reference));
     let form = Form::new(Nav::Repositories, title, "Set tag", ui::image_url(repository, reference));
     let form = form.intro("Points a tag to this image, in every region. No layer is uploaded again.").fields(fields);
     let (target, tag) = request.image("target", "tag").unwrap_or_default();

@@ -23,21 +23,14 @@ pub(super) async fn results(request: &PageRequest, prefix: &str) -> Result<Marku
         Err(error) if error.kind == api::ErrorKind::InvalidArgument => return Ok(error_page::notice(&error)),
         found => found?,
     };
+    let everywhere_url = request.url_with("prefix", "");
+    let everywhere = html! { @if !prefix.is_empty() { (ui::button("Search all repositories", &everywhere_url)) } };
+    let advice = "Search for part of a repository name or tag, for `name:tag`, or for the start of a digest.";
+    let empty = ui::empty(Icon::SEARCH, &format!("Nothing matches `{text}`"), advice, everywhere);
+    let rows = html! { @for item in &found.items { (row(request, item)) } };
     Ok(html! {
         p.sr-only role="status" { (ui::plural(found.items.len() as u64, "result", "results")) " on this page" }
-        @if found.items.is_empty() {
-            (ui::empty(
-                Icon::Search,
-                &format!("Nothing matches `{text}`"),
-                "Search for part of a repository name or tag, for `name:tag`, or for the start of a digest.",
-                html! {
-                    @if !prefix.is_empty() { (ui::button("Search all repositories", &request.url_with("prefix", ""))) }
-                },
-            ))
-        } @else {
-            @let rows = html! { @for item in &found.items { (row(request, item)) } };
-            (ui::table("Search results", &["Name", "Type", ">Pushed"], rows))
-        }
+        (ui::table_or(empty, "Search results", &["Name", "Type", ">Pushed"], rows))
         (ui::pager(request, "after", found.next.as_deref()))
     })
 }
@@ -45,10 +38,10 @@ pub(super) async fn results(request: &PageRequest, prefix: &str) -> Result<Marku
 fn row(request: &PageRequest, item: &SearchResult) -> Markup {
     let (repository, digest) = (&item.repository, item.digest.as_deref().unwrap_or_default());
     let (kind, icon, name, href) = match (item.kind.as_str(), &item.tag) {
-        (_, Some(tag)) => ("Tag", Icon::Tag, image_name(repository, tag), ui::image_url(repository, tag)),
-        ("manifest", _) => ("Manifest", Icon::File, repository.clone(), ui::image_url(repository, digest)),
-        ("blob", _) => ("Blob", Icon::Layers, repository.clone(), ui::repository_url(repository)),
-        _ => ("Repository", Icon::Box, repository.clone(), ui::repository_url(repository)),
+        (_, Some(tag)) => ("Tag", Icon::TAG, image_name(repository, tag), ui::image_url(repository, tag)),
+        ("manifest", _) => ("Manifest", Icon::FILE, repository.clone(), ui::image_url(repository, digest)),
+        ("blob", _) => ("Blob", Icon::LAYERS, repository.clone(), ui::repository_url(repository)),
+        _ => ("Repository", Icon::BOX, repository.clone(), ui::repository_url(repository)),
     };
     let note = html! {
         @if digest.is_empty() { (ui::plural(item.repository_tags, "tag", "tags")) } @else { (ui::digest(digest)) }

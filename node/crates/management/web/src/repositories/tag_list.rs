@@ -31,11 +31,11 @@ pub(super) async fn tags(request: &PageRequest, repository: &str) -> Result<Mark
     if tags.total == 0 && filter.is_empty() {
         let explanation = "Push a tag, or look for untagged images under All manifests.";
         let commands = parts::push_commands(request, repository);
-        return Ok(html! { (ui::empty(Icon::Tag, "No tags", explanation, commands)) (folding) });
+        return Ok(html! { (ui::empty(Icon::TAG, "No tags", explanation, commands)) (folding) });
     } else if tags.total == 0 {
         let title = format!("No tag contains `{filter}`");
         let reset = ui::button("Show all tags", &request.url_with("q", ""));
-        return Ok(html! { (ui::empty(Icon::Search, &title, "Try a shorter text.", reset)) (folding) });
+        return Ok(html! { (ui::empty(Icon::SEARCH, &title, "Try a shorter text.", reset)) (folding) });
     }
     let may_delete = parts::is_allowed(request, repository, Actions::DELETE);
     let digests = tags.items.iter().flat_map(|tag| &tag.image).map(|image| image.digest.clone()).collect();
@@ -73,7 +73,7 @@ fn folding_link(request: &PageRequest, folded: u64) -> Markup {
 
 fn tag_row(repository: &str, tag: &TagSummary, scans: &Overviews, may_delete: bool) -> Markup {
     let Some(image) = &tag.image else { return html! {} };
-    let entry = parts::entry(Icon::Tag, &tag.name, &ui::image_url(repository, &tag.name), ui::digest(&image.digest));
+    let entry = parts::entry(Icon::TAG, &tag.name, &ui::image_url(repository, &tag.name), ui::digest(&image.digest));
     html! {
         tr {
             td { div.entry {
@@ -118,7 +118,7 @@ pub(super) async fn manifests(request: &PageRequest, repository: &str) -> Result
     let images = inventory::images(&request.api, query).await?;
     if images.total == 0 {
         let commands = parts::push_commands(request, repository);
-        return Ok(ui::empty(Icon::File, "No manifests", "Push an image to this repository.", commands));
+        return Ok(ui::empty(Icon::FILE, "No manifests", "Push an image to this repository.", commands));
     }
     let digests = images.items.iter().map(|image| image.digest.clone()).collect();
     let scans = overviews(&request.api, repository, digests).await?;
@@ -130,7 +130,7 @@ pub(super) async fn manifests(request: &PageRequest, repository: &str) -> Result
             };
             @let href = ui::image_url(repository, &image.digest);
             tr {
-                td { (parts::entry(Icon::File, ui::short_digest(&image.digest), &href, note)) }
+                td { (parts::entry(Icon::FILE, ui::short_digest(&image.digest), &href, note)) }
                 (image_cells(image, &scans, image.pushed.as_ref()))
             }
         }

@@ -28,8 +28,8 @@ pub(super) async fn page(request: &PageRequest, repository: &str, reference: &st
     ];
     let body = html! { (ui::notice(Tone::Warning, title, cause, next_step)) (ui::card("Deletion", ui::facts(facts))) };
     let restore_url = ui::url("/console/trash/restore", &[("repository", repository), ("reference", reference)]);
-    let actions = html! { @if may_restore { (ui::primary_button(Icon::Arrow, "Restore", &restore_url)) } };
+    let actions = html! { @if may_restore { (ui::primary_button(Icon::ARROW, "Restore", &restore_url)) } };
     // The repository may be deleted too, so the breadcrumbs lead to the trash.
-    let page = Page::new(Nav::Trash, parts::short_name(repository, reference), body).actions(actions);
+    let page = Page::new(Nav::Trash, ui::short_name(repository, reference), body).actions(actions);
     Ok(Some(page.crumb("Trash", &ui::url("/console/trash", &[("prefix", repository)]))))
 }

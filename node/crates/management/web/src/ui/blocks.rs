@@ -15,7 +15,7 @@ pub(crate) fn badge(tone: Tone, word: &str) -> Markup {
 pub(crate) fn public_badge(request: &PageRequest, prefix: &str) -> Markup {
     html! {
         @if request.api.is_public(prefix) {
-            span.badge.(Tone::Warning.class()) title="Readable without a login" { (icon(Icon::Globe)) "Public" }
+            span.badge.(Tone::Warning.class()) title="Readable without a login" { (icon(Icon::GLOBE)) "Public" }
         }
     }
 }

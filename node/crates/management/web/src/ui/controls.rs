@@ -30,7 +30,7 @@ pub(crate) fn copyable(label: &str, value: &str) -> Markup {
 fn copy_button(label: &str) -> Markup {
     let label = format!("Copy {label}");
     html! {
-        button.icon-button.needs-script type="button" data-copy aria-label=(label) title=(label) { (icon(Icon::Copy)) }
+        button.icon-button.needs-script type="button" data-copy aria-label=(label) title=(label) { (icon(Icon::COPY)) }
     }
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn search(request: &PageRequest, param: &str, placeholder: &str) -> M
     let kept = request.params.iter().filter(|(name, _)| ![param, "after", "before"].contains(name));
     html! {
         form.search role="search" aria-label=(placeholder) action=(request.path) {
-            (icon(Icon::Search))
+            (icon(Icon::SEARCH))
             input type="search" id={ "search-" (param) } name=(param) value=(request.get(param)) maxlength="255"
                 placeholder=(placeholder) aria-label=(placeholder) autocomplete="off" autocapitalize="none"
                 spellcheck="false";
@@ -69,7 +69,7 @@ pub(crate) fn pager(request: &PageRequest, param: &str, next_cursor: Option<&str
             div.pager {
                 @if !is_first { (button("First page", &request.url_with(param, ""))) }
                 @if let Some(cursor) = next_cursor {
-                    a.button rel="next" href=(request.url_with(param, cursor)) { "Next page" (icon(Icon::Arrow)) }
+                    a.button rel="next" href=(request.url_with(param, cursor)) { "Next page" (icon(Icon::ARROW)) }
                 }
             }
         }

@@ -19,57 +19,35 @@ pub(crate) fn image_url(repository: &str, reference: &str) -> String {
 
 /// A tab of a namespace's page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NamespaceTab {
-    Overview,
-    Members,
-    Robots,
-    Policy,
-    Vulnerabilities,
-    Webhooks,
-    Activity,
-    Trash,
+pub(crate) struct NamespaceTab {
+    pub(crate) label: &'static str,
+    pub(crate) path: &'static str,
 }
 
 impl NamespaceTab {
+    pub(crate) const OVERVIEW: Self = Self { label: "Overview", path: "/console/namespace" };
+    pub(crate) const MEMBERS: Self = Self { label: "Access", path: "/console/namespace/members" };
+    pub(crate) const ROBOTS: Self = Self { label: "Robots", path: "/console/namespace/robots" };
+    pub(crate) const POLICY: Self = Self { label: "Policy", path: "/console/namespace/policy" };
+    pub(crate) const VULNERABILITIES: Self =
+        Self { label: "Vulnerabilities", path: "/console/namespace/vulnerabilities" };
+    pub(crate) const WEBHOOKS: Self = Self { label: "Webhooks", path: "/console/namespace/webhooks" };
+    pub(crate) const ACTIVITY: Self = Self { label: "Activity", path: "/console/namespace/activity" };
+    pub(crate) const TRASH: Self = Self { label: "Trash", path: "/console/namespace/trash" };
+
     pub(crate) const ALL: [NamespaceTab; 8] = [
-        NamespaceTab::Overview,
-        NamespaceTab::Members,
-        NamespaceTab::Robots,
-        NamespaceTab::Policy,
-        NamespaceTab::Vulnerabilities,
-        NamespaceTab::Webhooks,
-        NamespaceTab::Activity,
-        NamespaceTab::Trash,
+        Self::OVERVIEW,
+        Self::MEMBERS,
+        Self::ROBOTS,
+        Self::POLICY,
+        Self::VULNERABILITIES,
+        Self::WEBHOOKS,
+        Self::ACTIVITY,
+        Self::TRASH,
     ];
 
-    pub(crate) fn label(self) -> &'static str {
-        match self {
-            NamespaceTab::Overview => "Overview",
-            NamespaceTab::Members => "Access",
-            NamespaceTab::Robots => "Robots",
-            NamespaceTab::Policy => "Policy",
-            NamespaceTab::Vulnerabilities => "Vulnerabilities",
-            NamespaceTab::Webhooks => "Webhooks",
-            NamespaceTab::Activity => "Activity",
-            NamespaceTab::Trash => "Trash",
-        }
-    }
-
-    pub(crate) fn path(self) -> &'static str {
-        match self {
-            NamespaceTab::Overview => "/console/namespace",
-            NamespaceTab::Members => "/console/namespace/members",
-            NamespaceTab::Robots => "/console/namespace/robots",
-            NamespaceTab::Policy => "/console/namespace/policy",
-            NamespaceTab::Vulnerabilities => "/console/namespace/vulnerabilities",
-            NamespaceTab::Webhooks => "/console/namespace/webhooks",
-            NamespaceTab::Activity => "/console/namespace/activity",
-            NamespaceTab::Trash => "/console/namespace/trash",
-        }
-    }
-
     pub(crate) fn url(self, namespace: &str) -> String {
-        url(self.path(), &[("name", namespace)])
+        url(self.path, &[("name", namespace)])
     }
 }
 

@@ -43,6 +43,11 @@ pub(crate) fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
     }
 }
 
+/// A [`table`], or `fallback` if there are no rows.
+pub(crate) fn table_or(fallback: Markup, label: &str, headings: &[&str], rows: Markup) -> Markup {
+    if rows.0.is_empty() { fallback } else { table(label, headings, rows) }
+}
+
 /// Gives each cell its column's attributes, which CSS cannot look up. In escaped markup, every `<` starts a tag.
 fn label_cells(rows: &Markup, columns: &[Column]) -> Markup {
     let attributes: Vec<String> = columns.iter().map(Column::cell_attributes).collect();

@@ -45,6 +45,15 @@ pub(crate) fn short_digest(digest: &str) -> &str {
     digits.get(..12).unwrap_or(digits)
 }
 
+/// Names an image in a title.
+pub(crate) fn short_name(repository: &str, reference: &str) -> String {
+    if reference.contains(':') {
+        format!("{repository}@{}", short_digest(reference))
+    } else {
+        format!("{repository}:{reference}")
+    }
+}
+
 pub(crate) fn digest(digest: &str) -> Markup {
     html! { code.digest title=(digest) { (short_digest(digest)) } }
 }

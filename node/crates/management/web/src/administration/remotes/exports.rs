@@ -37,7 +37,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
     let page = exports::list(&request.api, NoInput {}).await?;
     let rows = html! { @for export in &page.items { (row(export)) } };
     let table = ui::table("Exports", &["Namespace", "State", "Progress", "~Region", "Started"], rows);
-    let empty = ui::empty(Icon::File, "No recent exports", "A node lists its exports until it restarts.", html! {});
+    let empty = ui::empty(Icon::FILE, "No recent exports", "A node lists its exports until it restarts.", html! {});
     Ok(common::list_page(&request, "Exports", ui::panel(parts::paged(&request, &page, table, empty)))
         .subtitle("OCI layouts for air-gapped sites, and backups that include blobs.")
         .actions(parts::create_button(&request, "New export", NEW)))

@@ -48,7 +48,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
     };
     let table = ui::table("Imports", &["Import", "State", "Progress", "~Last pass"], rows);
     let explanation = "Copy Harbor, Quay, GitLab, distribution or an OCI layout. Every image keeps its digest.";
-    let empty = ui::empty(Icon::Copy, "No imports yet", explanation, html! {});
+    let empty = ui::empty(Icon::COPY, "No imports yet", explanation, html! {});
     Ok(common::list_page(&request, "Imports", ui::panel(parts::paged(&request, &page, table, empty)))
         .subtitle("Copies of other registries, made once, on a schedule or continuously.")
         .actions(parts::create_button(&request, "New import", NEW)))

@@ -56,7 +56,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
     };
     let table = ui::table("Mirrors", &["Mirror", "State", "Namespace", "Progress", "~>Pushed"], rows);
     let explanation = "A mirror can keep your old registry up to date, so that you can switch back to it.";
-    let empty = ui::empty(Icon::Arrow, "No mirrors yet", explanation, html! {});
+    let empty = ui::empty(Icon::ARROW, "No mirrors yet", explanation, html! {});
     Ok(common::list_page(&request, "Mirrors", ui::panel(parts::paged(&request, &page, table, empty)))
         .subtitle("Other registries that receive every push to a namespace.")
         .actions(parts::create_button(&request, "New mirror", NEW)))

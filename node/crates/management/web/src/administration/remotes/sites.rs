@@ -50,7 +50,7 @@ fn row(request: &PageRequest, site: &SiteStatus) -> Markup {
             td { (state(site)) }
             td { (lag(site)) }
             td { (ui::ago(site.last_contact_ms)) }
-            td { @if request.can_operate() { div.row.buttons { (parts::row_button("Remove", &id, &remove)) } } }
+            td { (parts::row_buttons(request.can_operate(), &id, &[("Remove", remove)])) }
         }
     }
 }
@@ -74,9 +74,9 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
     ];
     let empty = if found.sites == 0 {
         let explanation = "A site appears here once it follows this registry with `--follow` in its import.";
-        ui::empty(Icon::Server, "No sites yet", explanation, html! {})
+        ui::empty(Icon::SERVER, "No sites yet", explanation, html! {})
     } else {
-        ui::empty(Icon::Check, "Every site is up to date", "No site has a lag, fails or is silent.", html! {})
+        ui::empty(Icon::CHECK, "Every site is up to date", "No site has a lag, fails or is silent.", html! {})
     };
     let page = api::Page { items: found.items, next: found.next };
     let rows = html! { @for site in &page.items { (row(&request, site)) } };

@@ -58,7 +58,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
     };
     let table = ui::table("Upstreams", &["Upstream", "State", "Namespace", "~>Repositories", ">Cached", ">Hits"], rows);
     let explanation = "Add Docker Hub or another registry. Its cached images stay available when it is down.";
-    let empty = ui::empty(Icon::Layers, "No upstreams yet", explanation, html! {});
+    let empty = ui::empty(Icon::LAYERS, "No upstreams yet", explanation, html! {});
     Ok(common::list_page(&request, "Pull-through cache", ui::panel(parts::paged(&request, &page, table, empty)))
         .subtitle("Images of other registries, downloaded once for all regions.")
         .actions(parts::create_button(&request, "New upstream", NEW)))

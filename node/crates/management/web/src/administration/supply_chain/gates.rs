@@ -35,7 +35,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let rows = html! { @for gate in &page.items { (row(&request, gate)) } };
     let table = ui::table("Gates", &["Applies to", "Guards", "Signed by", "Denies", "State", ""], rows);
     let explanation = "A gate lets a tag move only to an image that is signed, or free of serious vulnerabilities.";
-    let list = parts::paged(&request, &page, table, ui::empty(Icon::Shield, "No gates", explanation, html! {}));
+    let list = parts::paged(&request, &page, table, ui::empty(Icon::SHIELD, "No gates", explanation, html! {}));
     Ok(frame::page(&request, "Gates", Some("Filter gates"), ui::panel(list))
         .subtitle("What an image needs before a tag moves to it. Every gate over a repository applies.")
         .actions(parts::create_button(&request, "New gate", NEW)))
@@ -44,6 +44,8 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
 fn row(request: &PageRequest, gate: &Gate) -> Markup {
     let rules = &gate.rules;
     let name = input::prefix_value(&gate.prefix);
+    let url = |path| ui::url(path, &[("prefix", name)]);
+    let buttons = parts::row_buttons(request.can_operate(), name, &[("Remove", url(REMOVE)), ("Edit", url(EDIT))]);
     let state = match gate.state.as_str() {
         "observing" => ui::badge(Tone::Neutral, "Observing"),
         "preparing" => ui::badge(Tone::Busy, "Preparing"),
@@ -64,12 +66,7 @@ fn row(request: &PageRequest, gate: &Gate) -> Markup {
                 @if rules.allow_artifacts { span.sub { "Charts and other artifacts pass" } }
             }
             td { (state) }
-            td { @if gate.team {
-                (team_buttons(request, &gate.prefix))
-            } @else if request.can_operate() { div.row.buttons {
-                (parts::row_button("Remove", name, &ui::url(REMOVE, &[("prefix", name)])))
-                (parts::row_button("Edit", name, &ui::url(EDIT, &[("prefix", name)])))
-            } } }
+            td { (if gate.team { team_buttons(request, &gate.prefix) } else { buttons }) }
         }
     }
 }
@@ -77,8 +74,9 @@ fn row(request: &PageRequest, gate: &Gate) -> Markup {
 async fn fields(request: &PageRequest, rules: GateRules) -> Result<Vec<Field>, Error> {
     let signers =
         if request.can_operate() { signers::list(&request.api, Listing::default()).await?.items } else { Vec::new() };
-    let severities = Severity::ALL.into_iter().rev().map(|level| (level.as_str(), format!("{level} and above")));
-    let severities = [("", "Nothing".to_owned())].into_iter().chain(severities);
+    let severities =
+        Severity::ALL.into_iter().rev().map(|level| (level.as_str().to_owned(), format!("{level} and above")));
+    let severities = [(String::new(), "Nothing".to_owned())].into_iter().chain(severities);
     Ok(vec![
         Field::text("tags", "Guarded tags")
             .value(rules.tags.join(" "))
@@ -138,11 +136,7 @@ fn preview(preview: &GatePreview) -> Markup {
     let rows = html! {
         @for image in preview.failing.iter().take(FAILING_SHOWN_MAX) {
             tr {
-                td {
-                    a href=(ui::image_url(&image.repository, &image.digest)) {
-                        (ui::text(&image.repository)) " " (ui::digest(&image.digest))
-                    }
-                }
+                td { (parts::image_link(&image.repository, &image.digest)) }
                 td { (parts::chips(&image.tags)) }
                 td { (ui::prose(&ui::sentence(&image.reason))) }
             }
@@ -176,17 +170,14 @@ fn read_rules(request: &PageRequest) -> GateRules {
 }
 
 pub(crate) fn team_buttons(request: &PageRequest, namespace: &str) -> Markup {
-    html! { @if request.can_manage(namespace) { div.row.buttons {
-        (parts::row_button("Remove", namespace, &parts::named(TEAM_REMOVE, namespace)))
-        (parts::row_button("Edit", namespace, &parts::named(TEAM_EDIT, namespace)))
-    } } }
+    parts::named_buttons(request.can_manage(namespace), namespace, [("Remove", TEAM_REMOVE), ("Edit", TEAM_EDIT)])
 }
 
 async fn team_form(request: PageRequest) -> Result<Form, Error> {
     let namespace = request.get("name");
     request.api.authorize_namespace(namespace, Operation::SetGate)?;
     let resource = Resource::Gate(values::Gate::id(namespace, true));
-    let back = NamespaceTab::Vulnerabilities.url(namespace);
+    let back = NamespaceTab::VULNERABILITIES.url(namespace);
     if request.path == TEAM_REMOVE {
         let form = Form::new(Nav::Namespaces, format!("Remove the team gate for {namespace}"), "Remove gate", back);
         return Ok(form.guard(resource).destructive(namespace));

@@ -25,7 +25,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let rows = html! { @for item in &page.items { (row(&request, item)) } };
     let table = ui::table("Overrides", &["Image", "Reason", ">Expires in", ""], rows);
     let explanation = "In an emergency, an override lets one image pass every gate for a limited time.";
-    let list = parts::paged(&request, &page, table, ui::empty(Icon::Clock, "No overrides", explanation, html! {}));
+    let list = parts::paged(&request, &page, table, ui::empty(Icon::CLOCK, "No overrides", explanation, html! {}));
     Ok(frame::page(&request, "Overrides", Some("Filter overrides"), ui::panel(list))
         .subtitle("The images that pass every gate, whatever their signatures and findings.")
         .actions(parts::create_button(&request, "New override", NEW)))

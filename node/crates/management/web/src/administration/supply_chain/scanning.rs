@@ -42,11 +42,7 @@ fn refusals_card(refusals: &[ScheduledRefusal]) -> Markup {
     let rows = html! {
         @for image in refusals {
             tr {
-                td {
-                    a href=(ui::image_url(&image.repository, &image.digest)) {
-                        (ui::text(&image.repository)) " " (ui::digest(&image.digest))
-                    }
-                }
+                td { (parts::image_link(&image.repository, &image.digest)) }
                 td { (ui::duration(image.grace_ends_in_ms)) }
                 td { (ui::text(&image.reason)) }
             }
@@ -108,10 +104,9 @@ fn queue_card(request: &PageRequest, status: &ScanStatusResponse) -> Markup {
             }
         }
     };
+    let empty = html! { p.muted { "No scan is waiting." } };
     let body = html! {
-        @if status.waits.is_empty() { p.muted { "No scan is waiting." } } @else {
-            (ui::table("Waiting scans", &["Repository", ">Jobs", ">Oldest", "Reason"], rows))
-        }
+        (ui::table_or(empty, "Waiting scans", &["Repository", ">Jobs", ">Oldest", "Reason"], rows))
         @if status.more { p.sub { "More jobs are waiting than are listed." } }
         @if status.backfilling { p.sub { "Earlier images are still being added." } }
     };
@@ -133,14 +128,9 @@ fn workers_card(workers: &[ScanWorker]) -> Markup {
             }
         }
     };
-    let body = html! {
-        @if workers.is_empty() {
-            p.muted { (ui::prose("No worker is running. Start one with `cluster-cli scan worker`.")) }
-        } @else {
-            (ui::table("Workers", &["Worker", "Region", "Scanner", "Isolation", ">Last seen"], rows))
-        }
-    };
-    ui::card("Workers", body)
+    let empty = html! { p.muted { (ui::prose("No worker is running. Start one with `cluster-cli scan worker`.")) } };
+    let headings = ["Worker", "Region", "Scanner", "Isolation", ">Last seen"];
+    ui::card("Workers", ui::table_or(empty, "Workers", &headings, rows))
 }
 
 async fn form(request: PageRequest) -> Result<Form, Error> {

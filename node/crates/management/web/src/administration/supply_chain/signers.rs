@@ -26,7 +26,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let rows = html! { @for signer in &page.items { (row(&request, signer)) } };
     let table = ui::table("Signers", &["Name", "Key or identity", "Gates", "~Changed", ""], rows);
     let explanation = "Add the public key or the keyless identity with which your pipeline signs images.";
-    let list = parts::paged(&request, &page, table, ui::empty(Icon::Key, "No signers", explanation, html! {}));
+    let list = parts::paged(&request, &page, table, ui::empty(Icon::KEY, "No signers", explanation, html! {}));
     Ok(frame::page(&request, "Signers", Some("Filter signers"), ui::panel(list))
         .subtitle("Whose signatures count. A signer has no effect until a gate names it.")
         .actions(parts::create_button(&request, "New signer", NEW)))
@@ -48,10 +48,7 @@ fn row(request: &PageRequest, signer: &Signer) -> Markup {
             }
             td { (parts::chips(&gates)) }
             td { (ui::ago(signer.changed_at_ms)) span.sub { "by " (ui::text(&signer.changed_by)) } }
-            td { @if request.can_operate() { div.row.buttons {
-                (parts::row_button("Remove", name, &parts::named(REMOVE, name)))
-                (parts::row_button("Replace", name, &parts::named(REPLACE, name)))
-            } } }
+            td { (parts::named_buttons(request.can_operate(), name, [("Remove", REMOVE), ("Replace", REPLACE)])) }
         }
     }
 }

@@ -31,10 +31,9 @@ pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Marku
     };
     let page = exceptions::list(&request.api, query).await?;
     let rows = html! { @for exception in &page.items { (row(request, namespace, exception)) } };
+    let empty = html! { p.muted { "None. An operator can accept a finding for a limited time." } };
     let body = html! {
-        @if page.items.is_empty() { p.muted { "None. An operator can accept a finding for a limited time." } } @else {
-            (ui::table("Exceptions", &["Advisory", "Applies to", "Reason", ">Expires", ""], rows))
-        }
+        (ui::table_or(empty, "Exceptions", &["Advisory", "Applies to", "Reason", ">Expires", ""], rows))
         (ui::pager(request, CURSOR, page.next.as_deref()))
     };
     let params = [("namespace", namespace), ("advisory", request.get("advisory"))];
@@ -65,7 +64,7 @@ fn row(request: &PageRequest, namespace: &str, exception: &ScanException) -> Mar
                 @if scope.ends_with("@*") {
                     (ui::text(scope))
                 } @else if let Some((repository, digest)) = scope.split_once('@') {
-                    a href=(ui::image_url(repository, digest)) { (ui::text(repository)) " " (ui::digest(digest)) }
+                    (parts::image_link(repository, digest))
                 } @else {
                     (parts::namespace(scope))
                 }
@@ -82,7 +81,7 @@ fn row(request: &PageRequest, namespace: &str, exception: &ScanException) -> Mar
 
 async fn form(request: PageRequest) -> Result<Form, Error> {
     let namespace = request.get("namespace");
-    let back = NamespaceTab::Vulnerabilities.url(namespace);
+    let back = NamespaceTab::VULNERABILITIES.url(namespace);
     let scope = Field::text("scope", "Applies to").required().value(namespace);
     let scope = scope.help("A repository prefix, `REPOSITORY@DIGEST`, or `/` for all repositories.");
     let ttl = Field::text("ttl", "Expires after").required().value("30d").half();

@@ -18,10 +18,9 @@ pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Marku
         package: request.get("package").to_owned(),
         prefix: namespace.to_owned(),
         used: request.get("used").to_owned(),
-        region: String::new(),
-        deployed: false,
         after: request.get("after").to_owned(),
         limit: ROWS_PER_PAGE,
+        ..Default::default()
     };
     let results = if query.advisory.is_empty() && query.package.is_empty() {
         html! {}
@@ -50,10 +49,9 @@ pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Marku
 
 fn results(request: &PageRequest, found: &FindImagesResponse) -> Markup {
     let rows = html! { @for image in &found.items { (row(image)) } };
+    let empty = html! { p.muted { "No searched image matches." } };
     let body = html! {
-        @if found.items.is_empty() { p.muted { "No searched image matches." } } @else {
-            (ui::table("Matching images", &["Image", "Packages", "Last used", "Deployed at"], rows))
-        }
+        (ui::table_or(empty, "Matching images", &["Image", "Packages", "Last used", "Deployed at"], rows))
         (ui::pager(request, "after", found.next.as_deref()))
     };
     let title = ui::plural(found.total, "matching image", "matching images");

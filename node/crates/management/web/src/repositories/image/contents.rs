@@ -119,7 +119,7 @@ pub(super) fn attachments(shown: &ShowImageResponse, may_pull: bool) -> Markup {
     }
     let rows = html! {
         @for item in shown.attachments.iter().take(ITEMS_MAX) {
-            @let icon = if item.kind == "signature" { Icon::Shield } else { Icon::File };
+            @let icon = if item.kind == "signature" { Icon::SHIELD } else { Icon::FILE };
             @let subject = shown.manifests.iter().find(|child| child.digest == item.subject);
             @let note = html! {
                 (shortened(&item.artifact_type))

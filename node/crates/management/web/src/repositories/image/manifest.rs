@@ -8,10 +8,10 @@ use super::contents::download_url;
 use crate::repositories::parts;
 use crate::{Nav, Page, PageRequest, Tone, ui};
 
-pub(super) const PATH: &str = "/console/image/manifest";
+pub(crate) const PATH: &str = "/console/image/manifest";
 const SHOWN_BYTES_MAX: usize = 256 << 10;
 
-pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
+pub(crate) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let repository = request.get("repository");
     let reference = request.get("reference");
     let query = ShowImageRequest { repository: repository.to_owned(), reference: reference.to_owned() };
@@ -31,7 +31,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
         Err(error) => return Err(error),
     };
     let label = if reference.contains(':') { ui::short_digest(reference) } else { reference };
-    let title = format!("Manifest of {}", parts::short_name(repository, reference));
+    let title = format!("Manifest of {}", ui::short_name(repository, reference));
     let page = Page::new(Nav::Repositories, title, body);
     let page = parts::within_repository(page, repository, "Manifest");
     Ok(page.crumb(label, &ui::image_url(repository, reference)).without_updates())
