@@ -109,26 +109,20 @@ pub(crate) fn unavailable_status(error: &ConnectError) -> Status {
     status
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, derive_more::Display, derive_more::From)]
 pub(crate) enum ConnectError {
-    #[error("the node belongs to a cluster that you are not logged in to")]
+    #[display("the node belongs to a cluster that you are not logged in to")]
     Untrusted,
-    #[error(
+    #[display(
         "the node is not in a cluster yet, or the endpoint does not use TLS; join the node or select another one's \
          peer port with --endpoint (pass --insecure only if the cluster runs without mTLS)"
     )]
     NotTls,
     /// The login of an account cannot be used, so a retry does not help.
-    #[error("{}", .0.message())]
+    #[display("{}", _0.message())]
     Login(Status),
-    #[error("{0}")]
+    #[from]
     Other(String),
-}
-
-impl From<String> for ConnectError {
-    fn from(reason: String) -> Self {
-        ConnectError::Other(reason)
-    }
 }
 
 pub(crate) fn is_untrusted(status: &Status) -> bool {

@@ -64,7 +64,6 @@ pub(crate) struct CanI {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PrincipalRemove {
     /// Name of the account to delete
-    #[arg(value_name = "NAME")]
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) endpoints: Endpoints,

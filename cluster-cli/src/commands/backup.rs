@@ -34,7 +34,6 @@ Examples:
 A backup contains no blobs. After a restore, each member's blobs become available again when its node rejoins.")]
 pub(crate) struct Backup {
     /// Output file. It must not exist yet
-    #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Include the cluster's keys, encrypted with the first line of this file (`openssl rand -hex 32`). Without them, a
     /// restore loses the secrets of webhooks, upstreams, imports, mirrors and SSO, and the DNSSEC and TLS keys

@@ -22,10 +22,9 @@ use tls::Protocol;
 use self::args::{BenchCommand, BlobArgs, CommonArgs, ManifestArgs, PullArgs};
 use self::blob_generator::BlobGenerator;
 use self::http::Client;
-use self::report::Comparison;
 use self::workers::Workload;
 use crate::commands::token::new_secret;
-use crate::output::{outln, print_json};
+use crate::output::{Json, outln, print_json};
 use crate::{Failure, Output};
 
 /// Rounds per registry when two registries are compared.
@@ -61,7 +60,8 @@ fn configure_targets(common: &mut CommonArgs) -> Result<(), Failure> {
         }
         None => tls::Client::system(Protocol::Http1).map_err(|error| Failure::failed(error.to_string(), hint))?,
     };
-    common.targets.iter_mut().chain(&mut common.compare_with).for_each(|target| target.set_tls(&client));
+    let targets = common.targets.iter_mut().chain(&mut common.compare_with);
+    targets.for_each(|target| target.tls = target.is_https.then(|| client.clone()));
     Ok(())
 }
 
@@ -171,8 +171,10 @@ where
     print_result(&target_results, common)?;
     print_result(&baseline_results, common)?;
     let ratio = target_results.per_second / baseline_results.per_second;
-    let comparison = Comparison { what: workload.operation, beside: baseline.url(), rounds, ratio };
-    Output { json: common.json }.print(&comparison, |_| comparison.to_text() + "\n")?;
+    let comparison = Json::default().with("what", workload.operation).with("beside", baseline.url());
+    let comparison = comparison.with("rounds", rounds).with("ratio", ratio);
+    let text = format!("{}: {ratio:.2} × {}, over {rounds} alternating rounds\n", workload.operation, baseline.url());
+    Output { json: common.json }.print(&comparison, |_| text)?;
     Ok(target_results)
 }
 

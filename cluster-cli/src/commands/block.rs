@@ -40,7 +40,6 @@ pub(crate) struct BlockCreate {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Target {
     /// A digest, REPOSITORY:TAG or REPOSITORY@DIGEST
-    #[arg(value_name = "IMAGE")]
     image: String,
     /// Show what would change, and change nothing
     #[arg(long)]

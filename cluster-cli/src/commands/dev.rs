@@ -133,8 +133,7 @@ impl Session {
         worker: &mut Option<Worker>,
     ) -> Result<(), Failure> {
         for plan in plans {
-            let profile = self.options.profile.name();
-            self.members.push(MemberProcess::start(plan, &self.binary, profile)?);
+            self.members.push(MemberProcess::start(plan, &self.binary, self.options.profile)?);
         }
         let durability = self.options.durability;
         bootstrap::form_cluster(&mut self.members, durability, |line| outln!("  {line}")).await?;
@@ -294,10 +293,9 @@ impl Session {
     }
 
     async fn restart_exited_nodes(&mut self) -> Result<(), Failure> {
-        let profile = self.options.profile.name();
         let mut any_restarted = false;
         for member in self.members.iter_mut().filter(|member| member.pid().is_none()) {
-            *member = MemberProcess::start(member.plan.clone(), &self.binary, profile)?;
+            *member = MemberProcess::start(member.plan.clone(), &self.binary, self.options.profile)?;
             any_restarted = true;
         }
         if !any_restarted {
@@ -344,31 +342,18 @@ impl Session {
 }
 
 /// The signals that stop `dev`.
-struct ShutdownSignals {
-    interrupt: tokio::signal::unix::Signal,
-    terminate: tokio::signal::unix::Signal,
-    hangup: tokio::signal::unix::Signal,
-}
+struct ShutdownSignals(Vec<tokio::signal::unix::Signal>);
 
 impl ShutdownSignals {
     fn new() -> Result<Self, Failure> {
         let hint = "check the process limits with `ulimit -a`";
-        let listen = |kind| {
-            signal(kind).map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}"), hint))
-        };
-        Ok(ShutdownSignals {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-            hangup: listen(SignalKind::hangup())?,
-        })
+        let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+        let signals = kinds.into_iter().map(signal).try_collect().map(ShutdownSignals);
+        signals.map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}"), hint))
     }
 
     async fn recv(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            _ = self.hangup.recv() => {}
-        }
+        futures_util::future::select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
     }
 }
 

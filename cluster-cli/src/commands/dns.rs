@@ -11,6 +11,7 @@ pub(super) mod rpc;
 use dns_check::DELEGATION_TTL_S;
 pub(super) use dns_check::Record;
 use domain::text::escape;
+use domain::{Network, RegionName};
 use proto::admin::set_dns_request::Change;
 use proto::admin::{DnsMapping, DnsMember, DnsName, DnsNewKey, DnsRegion, DnsTexts, DnsWay, DnsWhy, ShowDnsResponse};
 
@@ -27,8 +28,8 @@ pub(crate) async fn run(command: DnsCommand, own_address: Option<std::net::IpAdd
         DnsCommand::RemoveName(options) => name::remove(options).await,
         DnsCommand::Show(options) => show(options).await,
         DnsCommand::Explain(options) => explain_routing(options).await,
-        DnsCommand::Map(options) => map(options).await,
-        DnsCommand::Unmap(options) => unmap(options).await,
+        DnsCommand::Map(DnsMap { region, networks, endpoints }) => map(&endpoints, &networks, Some(region)).await,
+        DnsCommand::Unmap(DnsUnmap { networks, endpoints }) => map(&endpoints, &networks, None).await,
         DnsCommand::Txt(options) => set_txt_records(options).await,
         DnsCommand::Delegation(options) => delegation(options).await,
         DnsCommand::CreateKey(options) => add_key(options).await,
@@ -51,21 +52,16 @@ async fn explain_routing(DnsExplain { client, common }: DnsExplain) -> Result<()
     common.output.print(&routing, |colour| render_routing(&client.to_string(), &status, &routing, colour))
 }
 
-async fn map(DnsMap { region, networks, endpoints }: DnsMap) -> Result<(), Failure> {
+/// Routes `networks` to `region`, or removes their mapping.
+async fn map(endpoints: &Endpoints, networks: &[Network], region: Option<RegionName>) -> Result<(), Failure> {
     let count = units::count(networks.len() as u64, "network");
     let networks = networks.iter().map(ToString::to_string).collect();
-    let revision = change_dns(&endpoints, Change::Mapping(DnsMapping { networks, region: region.to_string() })).await?;
-    outln!("{count} mapped to {region} at revision {}", units::thousands(revision));
-    Ok(())
-}
-
-async fn unmap(DnsUnmap { networks, endpoints }: DnsUnmap) -> Result<(), Failure> {
-    let count = units::count(networks.len() as u64, "network");
-    let networks = networks.iter().map(ToString::to_string).collect();
-    // An empty region removes the mappings.
-    let revision = change_dns(&endpoints, Change::Mapping(DnsMapping { networks, region: String::new() })).await?;
-    let revision = units::thousands(revision);
-    outln!("{count} unmapped at revision {revision}; those clients are now routed to the nearest region");
+    let mapping = DnsMapping { networks, region: region.as_ref().map(ToString::to_string).unwrap_or_default() };
+    let revision = units::thousands(change_dns(endpoints, Change::Mapping(mapping)).await?);
+    match region {
+        Some(region) => outln!("{count} mapped to {region} at revision {revision}"),
+        None => outln!("{count} unmapped at revision {revision}; those clients are now routed to the nearest region"),
+    }
     Ok(())
 }
 

@@ -101,12 +101,8 @@ pub(crate) async fn run(command: GateCommand) -> Result<(), Failure> {
     match command {
         GateCommand::Set(options) => set(options).await,
         GateCommand::List(PrefixList { prefix, list }) => {
-            let request = |after, limit| ListGatesRequest {
-                prefix: prefix.clone().unwrap_or_default(),
-                after,
-                limit,
-                with_teams: true,
-            };
+            let prefix = prefix.unwrap_or_default();
+            let request = |after, limit| ListGatesRequest { prefix: prefix.clone(), after, limit, with_teams: true };
             list.print(request, Client::list_gates, render_list).await
         }
         GateCommand::Remove(target) => change(target, None).await,

@@ -29,7 +29,6 @@ Push, report, scan and bypass include pull. Admin includes report. Neither all n
 Grants are additive: one grant never removes permissions that another gives.")]
 pub(crate) struct GrantSet {
     /// User name, robot name, @GROUP, * for all clients including anonymous ones, or net:CIDR for those in a network
-    #[arg(value_name = "GRANTEE")]
     grantee: String,
     /// Comma-separated list of pull, push, delete, all, admin, report, scan or bypass
     #[arg(value_name = "PERMISSIONS", value_parser = parse_permissions)]
@@ -50,7 +49,6 @@ pub(crate) struct GrantSet {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct GrantRevoke {
     /// User name, robot name, @GROUP, * or net:CIDR, as given to `grant`
-    #[arg(value_name = "GRANTEE")]
     grantee: String,
     /// Repository prefix of the grant
     #[arg(value_name = "PREFIX", value_parser = listing::prefix)]

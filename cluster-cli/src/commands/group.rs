@@ -36,10 +36,8 @@ pub(crate) enum GroupCommand {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct GroupMember {
     /// Group name, without the @ prefix used in grants. A team's group is named NAMESPACE/NAME
-    #[arg(value_name = "GROUP")]
     group: String,
     /// User or robot name
-    #[arg(value_name = "NAME")]
     name: String,
     #[command(flatten)]
     endpoints: Endpoints,

@@ -6,7 +6,9 @@ mod render;
 use clap::{Args, Subcommand};
 use domain::RepositoryName;
 use health::images::{ImageState, image_name, transfer_estimate};
-use proto::admin::{ImageInRegion, ImageStatusRequest, ImageStatusResponse, ListImagesRequest, ShowImageRequest};
+use proto::admin::{
+    ImageInRegion, ImageStatusRequest, ImageStatusResponse, ListImagesRequest, ShowImageRequest, ShowScanRequest,
+};
 
 pub(super) use self::contents::section;
 use super::delete;
@@ -22,6 +24,13 @@ pub(crate) struct Image {
     pub(crate) repository: RepositoryName,
     /// Tag or digest.
     pub(crate) reference: String,
+}
+
+impl Image {
+    /// Asks for one page of the image's findings.
+    pub(crate) fn scan_request(&self, after: String, limit: u32) -> ShowScanRequest {
+        ShowScanRequest { repository: self.repository.to_string(), reference: self.reference.clone(), after, limit }
+    }
 }
 
 #[derive(Debug, Subcommand)]

@@ -7,13 +7,13 @@ use health::remotes::image;
 use proto::admin::change_import_request::Change;
 use proto::admin::{
     ChangeImportRequest, ChangeRemoteResponse, CutoverImport, FinishImport, ImportStatus, PreviewChangeRequest,
-    PreviewChangeResponse, ShowImportsRequest,
+    ShowImportsRequest,
 };
 
 use self::args::{ImportCommand, ImportStart};
 use super::policies::preview::Review;
 use super::remote::follow::{self, Job as _};
-use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, print_change};
+use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty};
 use super::user::import::Accounts;
 use super::verify;
 use crate::client::CallOptions;
@@ -54,22 +54,21 @@ pub(crate) async fn run(command: ImportCommand) -> Result<(), Failure> {
         ImportCommand::Pause(import) => (import, Change::Pause(true), "is paused"),
         ImportCommand::Resume { import, dry_run: true } => {
             let request = ChangeImportRequest { name: import.name.clone(), change: Some(Change::PreviewResume(true)) };
-            return import.print_preview(
-                &import.common.endpoints.clone().quiet().call(TRANSFER, &request, Client::change_import).await?,
-            );
+            let endpoints = import.common.endpoints.clone().quiet();
+            return import.print_preview(&endpoints.call(TRANSFER, &request, Client::change_import).await?);
         }
         ImportCommand::Resume { import, dry_run: false } => (import, Change::Pause(false), "is resumed"),
         ImportCommand::Cancel { import, review } => return cancel(&import, review).await,
     };
     let change = send(&import, change).await?;
-    print_change(import.common.output, &import.name, &change, &format!("import {} {outcome}", import.name))
+    import.print_change(&change, &format!("import {} {outcome}", import.name))
 }
 
 async fn cut_over(import: &Named, change: Change) -> Result<(), Failure> {
     let change = send(import, change).await?;
     let next = if change.warnings.is_empty() { "you can switch DNS" } else { "resolve the warnings before DNS moves" };
     let text = format!("import {} is cut over, and its repositories accept pushes; {next}", import.name);
-    print_change(import.common.output, &import.name, &change, &text)
+    import.print_change(&change, &text)
 }
 
 async fn send(Named { name, common }: &Named, change: Change) -> Result<ChangeRemoteResponse, Failure> {
@@ -89,10 +88,7 @@ async fn wait(import: &Named) -> Result<ImportStatus, Failure> {
 
 async fn list(common: CommonArgs) -> Result<(), Failure> {
     let imports = common.endpoints.call(READ, &ShowImportsRequest::default(), Client::show_imports).await?.imports;
-    common.output.print_each(&imports, |colour| match imports.as_slice() {
-        [] => "there are no imports; start one with `cluster-cli import start NAME --from SOURCE`\n".to_owned(),
-        imports => render::list(imports, colour),
-    })
+    common.output.print_each(&imports, |colour| render::list(&imports, colour))
 }
 
 async fn start(options: ImportStart) -> Result<(), Failure> {
@@ -115,7 +111,7 @@ async fn start(options: ImportStart) -> Result<(), Failure> {
     } else {
         let (change, name) = (endpoints.call(START, &request, Client::start_import).await?, shell_word(&import.name));
         let text = format!("import {name} has started; follow it with `cluster-cli import status {name} --wait`");
-        print_change(*output, &import.name, &change, &text)?;
+        import.print_change(&change, &text)?;
     }
     let created = match accounts {
         Some(accounts) => accounts.create(endpoints, &[], dry_run).await?.into_result(),
@@ -185,22 +181,20 @@ async fn compare(import: &Named) -> Result<(), Failure> {
 }
 
 /// Retention skips the repositories of an import until it ends.
-async fn review_end(Named { name, common }: &Named, review: Review) -> Result<PreviewChangeResponse, Failure> {
-    review.run(common, PreviewChangeRequest { end_import: Some(name.clone()), ..Default::default() }).await
+async fn approve_end(Named { name, common }: &Named, review: Review) -> Result<bool, Failure> {
+    review.approve(common, PreviewChangeRequest { end_import: Some(name.clone()), ..Default::default() }).await
 }
 
 async fn cancel(import: &Named, review: Review) -> Result<(), Failure> {
-    review_end(import, review).await?;
-    if review.dry_run {
+    if !approve_end(import, review).await? {
         return Ok(());
     }
     let text = format!("import {} is removed; the images that it copied remain", import.name);
-    print_change(import.common.output, &import.name, &send(import, Change::Cancel(true)).await?, &text)
+    import.print_change(&send(import, Change::Cancel(true)).await?, &text)
 }
 
 async fn finish(import: &Named, request: FinishImport, review: Review) -> Result<(), Failure> {
-    review_end(import, review).await?;
-    if review.dry_run {
+    if !approve_end(import, review).await? {
         return Ok(());
     }
     let waived = request.waive.clone();

@@ -20,7 +20,7 @@ use crate::commands::doctor;
 use crate::commands::init::{coordinates_to_wire, local_node, warn_if_keys_unencrypted};
 use crate::commands::leave::rpc::preview_leave;
 use crate::commands::members::{NewMemberArgs, Scope};
-use crate::commands::setup::{SetupArgs, inherit};
+use crate::commands::setup::{SetupArgs, inherit, print_records, wait_for_records};
 use crate::commands::token::JoinToken;
 use crate::output::{errln, outln, units};
 use crate::value_parsers::{coordinates, host_port};
@@ -107,9 +107,10 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
         if let Some(cluster) = &cluster {
             warn_of_sole_replicas(&endpoints, cluster, &new_member).await;
         }
-        let request =
-            JoinOptions { new_member: &new_member, coordinates: location, replace, witness, token: token.as_ref() };
-        let (joined, socket) = join_node(&node, &address, request).await?;
+        let request = join_request(&address, &new_member, token.as_ref());
+        let place = location.map(coordinates_to_wire);
+        let request = JoinRequest { place, replace: replace.unwrap_or(0), witness, ..request };
+        let (joined, socket) = join_node(&node, request).await?;
         installed.iter().try_for_each(|config| inherit::select(config, &joined.cluster))?;
         // The user may hold only a join token and no operator key, so poll the new node's local socket.
         let has_socket = (token.is_some() || installed.is_some()) && UnixStream::connect(&socket).await.is_ok();
@@ -131,7 +132,7 @@ pub(crate) async fn join(options: Join) -> Result<(), Failure> {
     let watch = async {
         watch_join(&new_member, &address, new_node, &endpoints).await?;
         let Some(config) = &installed else { return Ok(()) };
-        inherit::finish(&endpoints, &new_member, config).await
+        wait_for_records(&endpoints, &new_member, config).await.map(|records| print_records(&records))
     };
     tokio::select! {
         result = watch => result,
@@ -191,37 +192,21 @@ async fn warn_of_sole_replicas(endpoints: &Endpoints, cluster: &Cluster, new_mem
     }
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct JoinOptions<'a> {
-    pub(crate) new_member: &'a NewMemberArgs,
-    pub(crate) coordinates: Option<Coordinates>,
-    pub(crate) replace: Option<u64>,
-    pub(crate) witness: bool,
-    pub(crate) token: Option<&'a Token>,
+/// Asks to join the cluster of the node at `address`.
+pub(crate) fn join_request(address: &str, new_member: &NewMemberArgs, token: Option<&Token>) -> JoinRequest {
+    let (region, new_member) = new_member.to_wire();
+    let token = token.map(Token::reveal).unwrap_or_default();
+    JoinRequest { member: address.to_owned(), region, new_member, token, ..JoinRequest::default() }
 }
 
-/// Joins the node at `endpoint` to the cluster of the node at `address`. Returns the node's new status and its admin
-/// socket, through which the CLI can query the cluster from that machine.
-pub(crate) async fn join_node(
-    endpoint: &str,
-    address: &str,
-    options: JoinOptions<'_>,
-) -> Result<(Node, String), Failure> {
-    let JoinOptions { new_member, coordinates, replace, witness, token } = options;
-    let (region, new_member) = new_member.to_wire();
-    let request = JoinRequest {
-        member: address.to_owned(),
-        region,
-        new_member,
-        place: coordinates.map(coordinates_to_wire),
-        replace: replace.unwrap_or(0),
-        witness,
-        token: token.map(Token::reveal).unwrap_or_default(),
-    };
-    let response = call_uninitialized_node(endpoint, request, Client::join).await.map_err(explain_older_node)?;
+/// Sends `request` to the node at `endpoint`. Returns the node's new status and its admin socket, through which the CLI
+/// can query the cluster from that machine.
+pub(crate) async fn join_node(endpoint: &str, request: JoinRequest) -> Result<(Node, String), Failure> {
+    let response =
+        call_uninitialized_node(endpoint, request.clone(), Client::join).await.map_err(explain_older_node)?;
     let JoinResponse { node, socket } = response;
-    if token.is_some() {
-        membership::refresh(address).await;
+    if !request.token.is_empty() {
+        membership::refresh(&request.member).await;
     }
     Ok((node_from_wire(node.unwrap_or_default()), socket))
 }

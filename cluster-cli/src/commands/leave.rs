@@ -13,6 +13,7 @@ use proto::admin::{CallOffLeaveRequest, LeaveRequest, LeaveResponse, Policy};
 use self::rpc::{impact_json, leave_request, preview_leave, send_leave};
 use crate::client::older_node::explain_older_node;
 use crate::cluster::Cluster;
+use crate::commands::delete::tag_list;
 use crate::commands::dns::name::check_leave;
 use crate::commands::members::Scope;
 use crate::commands::policies::policy::rpc::fetch_policies;
@@ -269,13 +270,8 @@ fn example_lines(impact: &LeaveResponse) -> Vec<String> {
 
 /// Lists the repositories whose images would break if the sole replicas were lost.
 fn affected_repositories(impact: &LeaveResponse) -> Option<String> {
-    let names = impact.repositories.join(", ");
-    let unlisted = impact.repositories_total.saturating_sub(impact.repositories.len() as u64);
-    match (names.is_empty(), unlisted) {
-        (true, _) => None,
-        (false, 0) => Some(format!("used by {names}")),
-        (false, _) => Some(format!("used by {names} and {} more", units::thousands(unlisted))),
-    }
+    let names = tag_list(&impact.repositories, impact.repositories_total, usize::MAX);
+    (!impact.repositories.is_empty()).then(|| format!("used by {names}"))
 }
 
 /// Prompts for confirmation on a terminal. Scripts must pass `--yes`.

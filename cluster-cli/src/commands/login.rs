@@ -36,7 +36,6 @@ Examples:
 An operator's private key stays in ~/.config/longshore (or LONGSHORE_HOME). The cluster receives only the public key.")]
 pub(crate) struct Login {
     /// URL of the registry or, for an operator, the peer address of any cluster member
-    #[arg(value_name = "ADDRESS")]
     address: String,
     /// Token printed by `operator invite` or `operator bind`. Omit to renew an OIDC login
     #[arg(value_name = "TOKEN", value_parser = login_token)]

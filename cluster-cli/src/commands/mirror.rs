@@ -8,9 +8,7 @@ use proto::admin::{AddMirrorRequest, ChangeMirrorRequest, MirrorSettings, Mirror
 
 use super::remote::connection::Connection;
 use super::remote::follow::{self, Job};
-use super::remote::{
-    CONNECT, Named, TRANSFER, not_found, or_empty, print_change, render_facts, render_problems, state_cell, time,
-};
+use super::remote::{CONNECT, Named, TRANSFER, not_found, or_empty, render_facts, render_problems, state_cell, time};
 use crate::output::units::{bytes, count, thousands};
 use crate::output::{Cell, shell_word, table, warn};
 use crate::value_parsers::{region_name, repository};
@@ -132,9 +130,8 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<(), Failure> {
         MirrorCommand::Pause(mirror) => (mirror, Change::Pause(true), "is paused", false),
         MirrorCommand::Resume { mirror, dry_run: true } => {
             let request = ChangeMirrorRequest { name: mirror.name.clone(), change: Some(Change::PreviewResume(true)) };
-            return mirror.print_preview(
-                &mirror.common.endpoints.clone().quiet().call(TRANSFER, &request, Client::change_mirror).await?,
-            );
+            let endpoints = mirror.common.endpoints.clone().quiet();
+            return mirror.print_preview(&endpoints.call(TRANSFER, &request, Client::change_mirror).await?);
         }
         MirrorCommand::Resume { mirror, dry_run: false } => (mirror, Change::Pause(false), "is resumed", false),
         MirrorCommand::Sync { mirror, wait } => (mirror, Change::Sync(true), "will run a full sync", wait),
@@ -147,7 +144,7 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<(), Failure> {
     if wait {
         return wait_until_current(&mirror).await;
     }
-    print_change(mirror.common.output, &mirror.name, &change, &format!("mirror {} {outcome}", mirror.name))
+    mirror.print_change(&change, &format!("mirror {} {outcome}", mirror.name))
 }
 
 async fn push(options: MirrorPush) -> Result<(), Failure> {
@@ -161,7 +158,7 @@ async fn push(options: MirrorPush) -> Result<(), Failure> {
         return wait_until_current(&Named { name, common }).await;
     }
     let text = format!("mirror {name} is configured; follow it with `cluster-cli mirror status {}`", shell_word(&name));
-    print_change(common.output, &name, &change, &text)
+    Named { name, common }.print_change(&change, &text)
 }
 
 async fn fetch(Named { name, common }: &Named) -> Result<MirrorStatus, Failure> {

@@ -44,7 +44,6 @@ Roles:
   own      also manage regions, nodes and operators, and take backups")]
 pub(crate) struct OperatorInvite {
     /// Operator name (letters, digits and . _ - @)
-    #[arg(value_name = "NAME")]
     name: String,
     /// Operator role: view, operate or own
     #[arg(long, value_name = "ROLE", default_value = "view", value_parser = role)]
@@ -68,7 +67,6 @@ Register cluster-cli with your identity provider as a public client, and enable 
 Choose claims that uniquely identify the operator. Each login is valid for 12 hours.")]
 pub(crate) struct OperatorBind {
     /// Operator name (letters, digits and . _ - @)
-    #[arg(value_name = "NAME")]
     name: String,
     /// Operator role: view, operate or own
     #[arg(long, value_name = "ROLE", default_value = "view", value_parser = role)]
@@ -89,7 +87,6 @@ pub(crate) struct OperatorBind {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct OperatorRemove {
     /// Operator name
-    #[arg(value_name = "NAME")]
     name: String,
     #[command(flatten)]
     endpoints: Endpoints,
@@ -107,7 +104,6 @@ Run this command as root or as the user that runs the node. The audit log record
   sudo cluster-cli operator remove NAME --endpoint unix:/var/lib/longshore/admin.sock")]
 pub(crate) struct RecoverAdmin {
     /// Name of the new owner (letters, digits and . _ - @)
-    #[arg(value_name = "NAME")]
     name: String,
     /// Path to the node's admin socket: `peer.socket` if configured, otherwise `admin.sock` in the data directory
     #[arg(long, value_name = "FILE")]

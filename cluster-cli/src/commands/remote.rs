@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::client::CallOptions;
 use crate::output::{Cell, Style, units, warn};
-use crate::{CommonArgs, Failure, Output};
+use crate::{CommonArgs, Failure};
 
 /// Longer than other writes, because the node first logs in to the other registry.
 pub(super) const CONNECT: CallOptions = CallOptions { deadline: Duration::from_secs(120), is_write: true };
@@ -37,6 +37,12 @@ impl Named {
         let value = json!({ "name": self.name, "warnings": preview.warnings });
         self.common.output.print(&value, |_| format!("{lines}\ndry run: nothing was changed\n"))
     }
+
+    pub(super) fn print_change(&self, change: &ChangeRemoteResponse, text: &str) -> Result<(), Failure> {
+        warn(&change.warnings);
+        let value = json!({ "name": self.name, "revision": change.revision, "warnings": change.warnings });
+        self.common.output.print(&value, |_| format!("{}\n", escape(text)))
+    }
 }
 
 pub(super) fn or_empty(value: Option<impl ToString>) -> String {
@@ -46,17 +52,6 @@ pub(super) fn or_empty(value: Option<impl ToString>) -> String {
 /// `kind` is upstream, import or mirror.
 pub(super) fn not_found(kind: &str, name: &str) -> Failure {
     Failure::failed(format!("there is no {kind} `{name}`"), format!("see `cluster-cli {kind} list`"))
-}
-
-pub(super) fn print_change(
-    output: Output,
-    name: &str,
-    change: &ChangeRemoteResponse,
-    text: &str,
-) -> Result<(), Failure> {
-    warn(&change.warnings);
-    let value = json!({ "name": name, "revision": change.revision, "warnings": change.warnings });
-    output.print(&value, |_| format!("{}\n", escape(text)))
 }
 
 pub(super) fn state_cell(state: &str) -> Cell {

@@ -58,7 +58,6 @@ and --claim selects which jobs can log in:
 pub(crate) struct RobotSecret {
     /// Robot name (letters, digits and . _ - @). A robot named USER+NAME belongs to USER and never has more permissions
     /// than that user. One named NAMESPACE/NAME belongs to that namespace
-    #[arg(value_name = "NAME")]
     name: String,
     /// Time until the robot expires. Default: 365d
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
@@ -100,7 +99,7 @@ fn warn_if_ttl_extended(Principal { name, left_ms, .. }: &Principal) {
     }
 }
 
-fn stored_federation(Principal { issuer, audience, claims, .. }: Principal) -> Option<Federation> {
+pub(crate) fn stored_federation(Principal { issuer, audience, claims, .. }: Principal) -> Option<Federation> {
     (!issuer.is_empty()).then_some(Federation { issuer, audience, claims })
 }
 

@@ -15,7 +15,6 @@ Examples:
   cluster-cli search sha256:3f00ab    the repositories that have this manifest or layer")]
 pub(crate) struct Search {
     /// Part of a repository name or tag, or the start of a digest
-    #[arg(value_name = "TEXT")]
     text: String,
     /// Only this repository and those under it
     #[arg(long, value_name = "PREFIX", value_parser = listing::prefix)]

@@ -128,7 +128,7 @@ async fn install(machine: &Machine, args: &SetupArgs, planned: &NodeConfig) -> R
 }
 
 /// The records for the parent zone, once the member has published the addresses of this configuration.
-async fn wait_for_records(
+pub(super) async fn wait_for_records(
     endpoints: &Endpoints,
     member: &NewMemberArgs,
     config: &NodeConfig,
@@ -145,7 +145,7 @@ async fn wait_for_records(
 }
 
 /// The records are not indented, because a zone file would then give them the owner of the line before.
-fn print_records(records: &[Record]) {
+pub(super) fn print_records(records: &[Record]) {
     outln!("\nthe parent zone needs these records; add them once your last region has joined:");
     records.iter().for_each(|record| outln!("{record}"));
 }

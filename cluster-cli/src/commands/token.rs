@@ -72,7 +72,6 @@ pub(crate) struct TokenCreate {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TokenRevoke {
     /// Token id from `token list`, or a prefix of the id
-    #[arg(value_name = "ID")]
     id: String,
     #[command(flatten)]
     endpoints: Endpoints,

@@ -41,7 +41,6 @@ pub(crate) struct TrashList {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Selection {
     /// REPOSITORY, REPOSITORY:TAG or REPOSITORY@DIGEST. With --recursive, a prefix or / for all repositories
-    #[arg(value_name = "TARGET")]
     target: String,
     /// Include every repository under the prefix
     #[arg(long)]

@@ -13,7 +13,7 @@ use proto::admin::{
 use super::image::{Image, image};
 use super::policies::preview::Review;
 use super::remote::connection::Connection;
-use super::remote::{CONNECT, Named, not_found, or_empty, print_change, render_facts, state_cell, time};
+use super::remote::{CONNECT, Named, not_found, or_empty, render_facts, state_cell, time};
 use crate::client::{BLOB_READ, CallOptions, dry_run};
 use crate::output::units::{self, count, thousands};
 use crate::output::{Cell, errln, table};
@@ -138,17 +138,16 @@ pub(crate) async fn run(command: UpstreamCommand) -> Result<(), Failure> {
         UpstreamCommand::List(common) => show(String::new(), common, render_list).await,
         UpstreamCommand::Status { name, common } => show(or_empty(name), common, render_each).await,
         UpstreamCommand::Warm(options) => warm(options).await,
-        UpstreamCommand::Remove { upstream: Named { name, common }, keep_images, review } => {
+        UpstreamCommand::Remove { upstream, keep_images, review } => {
+            let Named { name, common } = &upstream;
             let request = RemoveUpstreamRequest { name: name.clone(), keep_images };
-            review
-                .run(&common, PreviewChangeRequest { remove_upstream: Some(request.clone()), ..Default::default() })
-                .await?;
-            if review.dry_run {
+            let preview = PreviewChangeRequest { remove_upstream: Some(request.clone()), ..Default::default() };
+            if !review.approve(common, preview).await? {
                 return Ok(());
             }
             let change = common.endpoints.call(WRITE, &request, Client::remove_upstream).await?;
             let effect = if keep_images { "kept" } else { "deleted" };
-            print_change(common.output, &name, &change, &format!("upstream {name} is removed; its images are {effect}"))
+            upstream.print_change(&change, &format!("upstream {name} is removed; its images are {effect}"))
         }
     }
 }
@@ -178,12 +177,11 @@ async fn add(options: UpstreamAdd) -> Result<(), Failure> {
     let connection = options.connection.resolve(options.url)?;
     let request = AddUpstreamRequest { name, connection, settings: Some(settings), replace };
     let add_upstream = Some(AddUpstreamRequest { connection: None, ..request.clone() });
-    review.run(&common, PreviewChangeRequest { add_upstream, ..Default::default() }).await?;
-    if review.dry_run {
+    if !review.approve(&common, PreviewChangeRequest { add_upstream, ..Default::default() }).await? {
         return Ok(());
     }
     let change = common.endpoints.call(CONNECT, &request, Client::add_upstream).await?;
-    print_change(common.output, &request.name, &change, &text)
+    Named { name: request.name, common }.print_change(&change, &text)
 }
 
 async fn warm(UpstreamWarm { image, platforms, common }: UpstreamWarm) -> Result<(), Failure> {

@@ -45,7 +45,6 @@ Examples:
 This command hashes the password locally with Argon2id and sends only the hash to the cluster.")]
 pub(crate) struct UserAdd {
     /// User name: up to 128 letters, digits and punctuation, without spaces
-    #[arg(value_name = "NAME")]
     name: String,
     /// Add the user to this group (repeatable)
     #[arg(long = "group", value_name = "GROUP")]
@@ -60,7 +59,6 @@ pub(crate) struct UserAdd {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct UserPasswd {
     /// User name
-    #[arg(value_name = "NAME")]
     name: String,
     /// Read the password from standard input instead of prompting
     #[arg(long)]
@@ -72,7 +70,6 @@ pub(crate) struct UserPasswd {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct UserGroups {
     /// User or robot name
-    #[arg(value_name = "NAME")]
     pub(crate) name: String,
     /// Complete list of groups. Omit to remove the account from all groups
     #[arg(value_name = "GROUP")]
@@ -84,7 +81,6 @@ pub(crate) struct UserGroups {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct UserName {
     /// User name
-    #[arg(value_name = "NAME")]
     name: String,
     #[command(flatten)]
     endpoints: Endpoints,

@@ -9,7 +9,7 @@ use clap::Args;
 use domain::{MemberName, RegionName};
 use health::problems::{PUSHES_BLOCKED, availability_problems};
 use itertools::Itertools as _;
-use proto::admin::{ImageInRegion, ImageStatusResponse, ShowScanRequest, ShowScanResponse};
+use proto::admin::{ImageInRegion, ImageStatusResponse, ShowScanResponse};
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, MemberEntry, RegionState};
@@ -223,12 +223,7 @@ async fn check_condition(
             unmet
         }
         Condition::Scanned(image) => {
-            let request = ShowScanRequest {
-                repository: image.repository.to_string(),
-                reference: image.reference.clone(),
-                after: String::new(),
-                limit: 1,
-            };
+            let request = image.scan_request(String::new(), 1);
             check_scanned(image, &endpoints.call(QUERY, &request, Client::show_scan).await?)?
         }
         Condition::Ready(scope) if scope.member.is_none() && endpoints.is_registry() => {

@@ -13,7 +13,7 @@ use proto::admin::{AuditRequest, KeepAuditRequest};
 
 use self::rpc::{AuditRecord, audit_page};
 use self::verify::{print_report, verify_cluster_log, verify_export};
-use crate::output::{self, Cell, errln, out, outln, print_json, table, units};
+use crate::output::{self, Cell, errln, out, print_json, table, units};
 use crate::value_parsers::duration_ms;
 use crate::{Client, Endpoints, Exit, Failure, Output, WRITE};
 
@@ -78,13 +78,10 @@ pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
     if keep.is_some() || keep_records.is_some() {
         let request = KeepAuditRequest { records: keep_records, age_ms: keep };
         let retention = endpoints.call(WRITE, &request, Client::keep_audit).await?;
-        if output.json {
-            return print_json(&retention);
-        }
         let (records, age) = (units::thousands(retention.records), units::duration_ms(retention.age_ms));
         let revision = units::thousands(retention.revision);
-        outln!("audit log retention set to at most {records} records and {age} at revision {revision}");
-        return Ok(());
+        let text = format!("audit log retention set to at most {records} records and {age} at revision {revision}\n");
+        return output.print(&retention, |_| text);
     }
     if verify {
         let checkpoint = checkpoint.as_deref().map(parse_chain_hash).transpose()?;

@@ -14,7 +14,7 @@ use crate::client::CallOptions;
 use crate::commands::listing;
 use crate::output::{Json, errln, outln, print_json, units};
 use crate::value_parsers::duration_ms;
-use crate::{Client, CommonArgs, Endpoints, Exit, Failure, WRITE};
+use crate::{Client, CommonArgs, Exit, Failure, WRITE};
 
 /// How long `--follow` waits before retrying when the cluster is unavailable.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -73,17 +73,16 @@ pub(crate) struct EventRetention {
 }
 
 pub(crate) async fn run(options: Events) -> Result<(), Failure> {
-    let endpoints = options.common.endpoints.clone();
     if options.keep == EventRetention::default() {
         return tokio::select! {
-            result = print_events(endpoints.quiet(), &options) => result,
+            result = print_events(&options) => result,
             _ = tokio::signal::ctrl_c(), if options.follow => Ok(()),
         };
     }
     let EventRetention { keep: age_ms_max, keep_events: events_max, record } = options.keep;
     let record = record.map(|kinds| EventKinds { names: kind_names(&kinds) });
     let request = SetEventsRequest { events_max, age_ms_max, record, ..Default::default() };
-    let rules = endpoints.call(WRITE, &request, Client::set_events).await?;
+    let rules = options.common.endpoints.call(WRITE, &request, Client::set_events).await?;
 
     let (events, age) = (units::thousands(rules.events_max), units::duration_ms(rules.age_ms_max));
     let kinds = if rules.recorded.is_empty() { "none".to_owned() } else { rules.recorded.join(", ") };
@@ -92,10 +91,10 @@ pub(crate) async fn run(options: Events) -> Result<(), Failure> {
     })
 }
 
-async fn print_events(endpoints: Endpoints, options: &Events) -> Result<(), Failure> {
+async fn print_events(options: &Events) -> Result<(), Failure> {
     let (mut after, mut needs_heading, mut was_stale) = (options.after.clone(), !options.common.output.json, false);
     loop {
-        let page = match fetch_events(&endpoints, options, after.clone()).await {
+        let page = match fetch_events(options, after.clone()).await {
             Ok(page) => page,
             Err(failure) if options.follow && failure.exit == Exit::Unavailable => {
                 errln!("{failure}");
@@ -160,11 +159,7 @@ pub(crate) fn kind_names(kinds: &[Kind]) -> Vec<String> {
 }
 
 /// Returns the events after the id `after`. If it is `None`, `options` selects the starting point.
-async fn fetch_events(
-    endpoints: &Endpoints,
-    options: &Events,
-    after: Option<String>,
-) -> Result<EventsResponse, Failure> {
+async fn fetch_events(options: &Events, after: Option<String>) -> Result<EventsResponse, Failure> {
     let request = &EventsRequest {
         // The first request must return a cursor immediately. Otherwise events could be missed if the node fails
         // while waiting.
@@ -176,5 +171,5 @@ async fn fetch_events(
         kinds: kind_names(&options.kinds),
         prefix: options.prefix.clone().unwrap_or_default(),
     };
-    endpoints.call(LONG_POLL, request, Client::events).await
+    options.common.endpoints.clone().quiet().call(LONG_POLL, request, Client::events).await
 }

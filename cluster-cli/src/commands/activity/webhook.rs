@@ -112,18 +112,15 @@ async fn update_allowlist(options: WebhookAllow, forbid: bool) -> Result<(), Fai
     let egress = Some(WebhookEgress { networks, ports, plain: options.plain });
     let request = SetEventsRequest { egress, forbid, ..Default::default() };
     let rules = options.common.endpoints.call(WRITE, &request, Client::set_events).await?;
-    if options.common.output.json {
-        return print_json(&settings_json(&rules));
-    }
-    let allowed = rules.egress.unwrap_or_default();
+    let allowed = rules.egress.clone().unwrap_or_default();
     let networks: String = allowed.networks.iter().map(|network| format!(", {network}")).collect();
     let ports: String = allowed.ports.iter().map(|port| format!(", {port}")).collect();
     let (schemes, http_port) = if allowed.plain { ("https:// and http://", "80, ") } else { ("https://", "") };
-    outln!(
+    let text = format!(
         "allowed webhook destinations:\n  schemes: {schemes}\n  networks: public addresses{networks}\n  ports: \
-         {http_port}443, 8443{ports}"
+         {http_port}443, 8443{ports}\n"
     );
-    Ok(())
+    options.common.output.print(&settings_json(&rules), |_| text)
 }
 
 async fn fetch_webhooks(endpoints: &Endpoints) -> Result<Vec<Webhook>, Failure> {

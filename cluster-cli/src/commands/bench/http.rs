@@ -36,30 +36,24 @@ impl Client {
     }
 
     /// Sends a request, logging in first if needed. Returns the response with its body unread.
-    async fn send(
-        &mut self,
-        method: &str,
-        path: &str,
-        headers: &[(&str, &str)],
-        body: Body,
-    ) -> Result<Response<WebBody>, Failure> {
+    async fn log_in_if_due(&mut self) -> Result<(), Failure> {
         let needs_login =
             self.authorization.as_ref().is_none_or(|(_, due)| due.is_some_and(|due| due <= Instant::now()));
         if let Some(secret) = self.target.authorization.as_ref().filter(|_| needs_login) {
             Box::pin(self.log_in(secret.clone())).await?;
         }
-        self.send_raw(method, path, headers, body).await
+        Ok(())
     }
 
     async fn log_in(&mut self, secret: String) -> Result<(), Failure> {
         self.authorization = None;
-        let (ping_response, body) = self.send_raw("GET", "/v2/", &[], empty()).await?.into_parts();
+        let (ping_response, body) = self.send("GET", "/v2/", &[], empty()).await?.into_parts();
         self.read_body(body).await?;
         self.authorization = Some((secret, None));
         let challenge = ping_response.headers.get(header::WWW_AUTHENTICATE).and_then(|value| value.to_str().ok());
         let path = login::token_path(challenge.unwrap_or_default(), &self.target.url(), &self.target.repository);
         let Some(path) = path else { return Ok(()) };
-        let (token_response, body) = self.send_raw("GET", &path, &[], empty()).await?.into_parts();
+        let (token_response, body) = self.send("GET", &path, &[], empty()).await?.into_parts();
         let text = self.read_body(body).await?;
         let (token, refresh_after) = login::parse_token_response(&text)
             .ok_or_else(|| self.status_error("GET", &path, token_response.status, &text))?;
@@ -67,7 +61,7 @@ impl Client {
         Ok(())
     }
 
-    async fn send_raw(
+    async fn send(
         &self,
         method: &str,
         path: &str,
@@ -104,6 +98,7 @@ impl Client {
         body: Body,
         status: StatusCode,
     ) -> Result<http::HeaderMap, Failure> {
+        self.log_in_if_due().await?;
         let (parts, body) = self.send(method, path, headers, body).await?.into_parts();
         let text = self.read_body(body).await?;
         if parts.status != status {
@@ -119,8 +114,8 @@ impl Client {
         headers: &[(&str, &str)],
         mut on_chunk: impl FnMut(&Bytes),
     ) -> Result<u64, Failure> {
-        let response = self.send("GET", path, headers, empty()).await?;
-        let (parts, mut body) = response.into_parts();
+        self.log_in_if_due().await?;
+        let (parts, mut body) = self.send("GET", path, headers, empty()).await?.into_parts();
         if parts.status != StatusCode::OK {
             let text = self.read_body(body).await?;
             return Err(self.status_error("GET", path, parts.status, &text));

@@ -94,24 +94,6 @@ fn format_ms(ms: f64) -> String {
     if ms < 10.0 { format!("{ms:.2} ms") } else { format!("{ms:.0} ms") }
 }
 
-/// Compares the target registries with the `--compare-with` baseline.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct Comparison {
-    pub(crate) what: &'static str,
-    pub(crate) beside: String,
-    /// Number of alternating rounds that each side ran.
-    pub(crate) rounds: u64,
-    /// Target throughput divided by baseline throughput.
-    pub(crate) ratio: f64,
-}
-
-impl Comparison {
-    pub(crate) fn to_text(&self) -> String {
-        let Comparison { what, beside, rounds, ratio } = self;
-        format!("{what}: {ratio:.2} × {beside}, over {rounds} alternating rounds")
-    }
-}
-
 /// This machine's hash and disk throughput, in bytes per second.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct MachineThroughput {

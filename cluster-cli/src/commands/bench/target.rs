@@ -37,11 +37,6 @@ impl Target {
         Ok(Target { authority, is_https, authorization, repository: String::new(), tls: None })
     }
 
-    /// Sets the TLS configuration. Has no effect on a plain HTTP target.
-    pub(crate) fn set_tls(&mut self, client: &tls::Client) {
-        self.tls = self.is_https.then(|| client.clone());
-    }
-
     pub(crate) fn url(&self) -> String {
         let scheme = if self.is_https { "https" } else { "http" };
         format!("{scheme}://{}", self.authority)

@@ -8,7 +8,8 @@ use domain::limits::MEMBERS_PER_REGION_MAX;
 
 use crate::value_parsers::durability;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub(crate) enum Profile {
     /// Derive the timeouts from measured round trips
     Auto,
@@ -16,16 +17,6 @@ pub(crate) enum Profile {
     Lan,
     /// For round-trip times of 50 to 250 ms
     Wan,
-}
-
-impl Profile {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Profile::Auto => "auto",
-            Profile::Lan => "lan",
-            Profile::Wan => "wan",
-        }
-    }
 }
 
 #[derive(Args, Clone, Debug)]

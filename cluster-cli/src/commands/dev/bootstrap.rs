@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use domain::Durability;
+use proto::admin::JoinRequest;
 
+use super::plan::MemberPlan;
 use super::process::MemberProcess;
 use crate::client::node_status;
 use crate::cluster::{Cluster, Phase};
 use crate::commands::init::init_node;
-use crate::commands::join::{JoinOptions, join_node};
+use crate::commands::join::{join_node, join_request};
 use crate::commands::token::issue_token;
 use crate::{Endpoints, Exit, Failure};
 
@@ -65,7 +67,7 @@ pub(crate) async fn form_cluster(
                 report(&format!("{} is initializing a new cluster", plan.name));
                 init_node(&plan.peer_address(), &plan.new_member()?, None, durability, OPERATOR, false).await?;
             }
-            Step::Join { new, member } => match join(members, new, member, &mut report).await {
+            Step::Join { new, member } => match join(&members[new].plan, &members[member].plan, &mut report).await {
                 // Joining is idempotent, so the next iteration can retry.
                 Err(failure) if failure.exit == Exit::Unavailable => tokio::time::sleep(POLL_INTERVAL).await,
                 Err(failure) => return Err(failure),
@@ -80,14 +82,8 @@ pub(crate) async fn form_cluster(
 const OPERATOR: &str = "dev";
 const JOIN_TOKEN_TTL: Duration = Duration::from_secs(600);
 
-async fn join(
-    members: &[MemberProcess],
-    new: usize,
-    member: usize,
-    mut report: impl FnMut(&str),
-) -> Result<(), Failure> {
-    let plan = &members[new].plan;
-    let address = members[member].plan.peer_address();
+async fn join(plan: &MemberPlan, member: &MemberPlan, mut report: impl FnMut(&str)) -> Result<(), Failure> {
+    let address = member.peer_address();
     let endpoints = Endpoints::new(vec![address.clone()]).quiet();
     let cluster = endpoints.cluster().await?;
     if plan.name != plan.region && is_format_level_rising(&cluster) {
@@ -103,9 +99,8 @@ async fn join(
     } else {
         Some(issue_token(&endpoints, None, plan.region, JOIN_TOKEN_TTL, None).await?.0)
     };
-    let new_member = &plan.new_member()?;
-    let request = JoinOptions { new_member, coordinates: None, replace, witness: false, token: token.as_ref() };
-    join_node(&plan.peer_address(), &address, request).await.map(drop)
+    let request = join_request(&address, &plan.new_member()?, token.as_ref());
+    join_node(&plan.peer_address(), JoinRequest { replace: replace.unwrap_or(0), ..request }).await.map(drop)
 }
 
 /// On the data of an earlier release, a sibling can join only once the leader has raised the format level.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 
+use super::args::Profile;
 use super::plan::MemberPlan;
 use crate::Failure;
 use crate::failure::describe_io_error;
@@ -32,7 +33,7 @@ pub(crate) struct MemberProcess {
 
 impl MemberProcess {
     /// Writes the configuration and starts the node, appending its output to the log file.
-    pub(crate) fn start(plan: MemberPlan, binary: &Path, profile: &str) -> Result<Self, Failure> {
+    pub(crate) fn start(plan: MemberPlan, binary: &Path, profile: Profile) -> Result<Self, Failure> {
         let mut child = spawn(&plan, binary, profile)?;
         Ok(MemberProcess { plan, exit_reason: None, _stdin: child.stdin.take(), child })
     }
@@ -86,13 +87,13 @@ impl MemberProcess {
     }
 }
 
-fn spawn(plan: &MemberPlan, binary: &Path, profile: &str) -> Result<Child, Failure> {
+fn spawn(plan: &MemberPlan, binary: &Path, profile: Profile) -> Result<Child, Failure> {
     let fail = |action: &str, error: &std::io::Error| {
         let message = format!("cannot {action} for {}: {}", plan.name, describe_io_error(error));
         Failure::failed(message, format!("check {}, or choose another directory with --data", plan.directory.display()))
     };
     std::fs::create_dir_all(&plan.directory).map_err(|error| fail("create the directory", &error))?;
-    std::fs::write(plan.config_file(), plan.render_config(profile))
+    std::fs::write(plan.config_file(), plan.render_config(&profile.to_string()))
         .map_err(|error| fail("write the configuration", &error))?;
     let log = OpenOptions::new().create(true).append(true).open(plan.log_file());
     let log: File = log.map_err(|error| fail("open the log", &error))?;

@@ -58,7 +58,6 @@ Settings that you omit are unchanged. The nodes answer for a replaced name until
 Only nodes with dns.listen configured serve DNS. `cluster-cli dns delegation` prints the records for the parent zone.")]
 pub(crate) struct DnsSet {
     /// Hostname of the registry
-    #[arg(value_name = "NAME")]
     pub(crate) name: String,
     /// TTL of address records. Resolvers may keep sending clients to a failed region for this long. At first: 5s
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
@@ -88,7 +87,6 @@ pub(crate) struct DnsStop {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DnsRemoveName {
     /// Former hostname, as shown by `dns show`
-    #[arg(value_name = "NAME")]
     pub(crate) name: String,
     /// Remove it even if nodes still use it, or if the current name does not work
     #[arg(long)]
@@ -100,7 +98,6 @@ pub(crate) struct DnsRemoveName {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DnsRemoveKey {
     /// Key tag, as shown by `dns show`
-    #[arg(value_name = "TAG")]
     pub(crate) tag: u32,
     /// Confirm that the key's DS record has been absent from the parent zone for at least that record's TTL
     #[arg(long)]
@@ -157,7 +154,6 @@ Examples:
   cluster-cli dns txt @ 'site-verification=…'      set a record on the registry's hostname")]
 pub(crate) struct DnsTxt {
     /// Record name relative to the registry's hostname, or @ for the hostname itself
-    #[arg(value_name = "NAME")]
     pub(crate) name: String,
     /// TXT values, which replace the existing ones. Omit to delete the records
     #[arg(value_name = "TEXT")]

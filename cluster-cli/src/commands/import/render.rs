@@ -70,7 +70,9 @@ pub(super) fn list(imports: &[ImportStatus], colour: bool) -> String {
             import_summary(import).into(),
         ]
     };
-    table::render(&["NAME", "SOURCE", "STATE", "CUT OVER", "REGION", "PROGRESS"], imports.iter().map(row), colour)
+    let empty = "there are no imports; start one with `cluster-cli import start NAME --from SOURCE`";
+    let heading = ["NAME", "SOURCE", "STATE", "CUT OVER", "REGION", "PROGRESS"];
+    table::render_or(empty, &heading, imports.iter().map(row), colour)
 }
 
 /// Does not repeat the unavailable items that are among the `printed` problems.

@@ -54,19 +54,12 @@ struct ErrorResponse {
     error_description: String,
 }
 
-/// How to proceed after the token endpoint returns an error.
-#[derive(Debug, PartialEq, Eq)]
-enum PollAction {
-    Wait,
-    SlowDown,
-    Abort,
-}
-
-fn poll_action(error: &str) -> PollAction {
-    match error {
-        "authorization_pending" => PollAction::Wait,
-        "slow_down" => PollAction::SlowDown,
-        _ => PollAction::Abort,
+/// How many seconds to add to the polling interval after an error response (RFC 8628). `None` if the login has failed.
+fn backoff_s(status: u16, error: &str) -> Option<u64> {
+    match (error, status) {
+        ("authorization_pending", _) => Some(0),
+        ("slow_down", _) | (_, 429) => Some(POLL_INTERVAL_S),
+        _ => (status >= 500).then_some(0),
     }
 }
 
@@ -165,13 +158,8 @@ async fn poll_for_token(
             return Ok(token);
         }
         let error = serde_json::from_slice(&response.body).map(|body: ErrorResponse| body.error).unwrap_or_default();
-        match poll_action(&error) {
-            PollAction::Wait => {}
-            PollAction::SlowDown => interval += Duration::from_secs(POLL_INTERVAL_S),
-            PollAction::Abort if response.status == 429 => interval += Duration::from_secs(POLL_INTERVAL_S),
-            PollAction::Abort if response.status >= 500 => {}
-            PollAction::Abort => return Err(rejection_failure(issuer, &response.body)),
-        }
+        let backoff = backoff_s(response.status, &error).ok_or_else(|| rejection_failure(issuer, &response.body))?;
+        interval += Duration::from_secs(backoff);
     }
     let hint = format!("run the command again; {BLOCKED_HINT}");
     Err(Failure::unavailable("login timed out before the code was entered", hint))
@@ -184,10 +172,12 @@ mod tests {
 
     #[test]
     fn issuer_errors_are_classified_and_sanitized() {
-        assert_eq!(poll_action("authorization_pending"), PollAction::Wait);
-        assert_eq!(poll_action("slow_down"), PollAction::SlowDown);
+        assert_eq!(backoff_s(400, "authorization_pending"), Some(0));
+        assert_eq!(backoff_s(400, "slow_down"), Some(POLL_INTERVAL_S));
+        assert_eq!(backoff_s(429, ""), Some(POLL_INTERVAL_S));
+        assert_eq!(backoff_s(503, ""), Some(0));
         for error in ["access_denied", "expired_token", "", "invalid_grant"] {
-            assert_eq!(poll_action(error), PollAction::Abort, "{error}");
+            assert_eq!(backoff_s(400, error), None, "{error}");
         }
         let body = br#"{"error":"access_denied","error_description":"ada said no"}"#;
         let message = rejection_failure("https://id.example.com", body).to_string();

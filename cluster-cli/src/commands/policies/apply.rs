@@ -29,7 +29,7 @@ use self::effects::Effect;
 use self::file::SettingsFile;
 use self::kinds::Names;
 use self::plan::{Plan, Status};
-use self::review::{Reviewed, Reviewer};
+use self::review::Reviewer;
 use self::values::Environment;
 use crate::commands::policies::policy::placement::render_scan;
 use crate::commands::policies::preview::{self, Review};
@@ -120,11 +120,10 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
     }
     let dry_run = options.review.dry_run || options.check;
     let reviewer = Reviewer::new(&endpoints, &file, dry_run).await?;
-    let Reviewed { plan, effects, preview } = reviewer.review(&mut cluster, options.prune).await?;
-    if !plan.problems.is_empty() {
-        return Err(invalid_file(path, plan.problems));
+    let mut report = reviewer.review(&mut cluster, options.prune).await?;
+    if !report.plan.problems.is_empty() {
+        return Err(invalid_file(path, report.plan.problems));
     }
-    let mut report = Report { dry_run, plan, effects, preview, ..Report::default() };
     if !options.output.json {
         print_plan(&report);
     }

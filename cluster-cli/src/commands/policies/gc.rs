@@ -100,9 +100,9 @@ async fn preview(GcPreview { prefix, common: CommonArgs { endpoints, output } }:
 }
 
 async fn report(GcReport { prefix, limit, common: CommonArgs { endpoints, output } }: GcReport) -> Result<(), Failure> {
-    let (deletions, next_run_ms) = fetch_deletions(&endpoints, &prefix, limit as usize).await?;
-    output.print_each(deletions.iter().map(deletion_json), |colour| {
-        deletions_table(&deletions, colour) + &describe_next_run(next_run_ms) + "\n"
+    let all = fetch_deletions(&endpoints, &prefix, limit as usize).await?;
+    output.print_each(all.removed.iter().map(deletion_json), |colour| {
+        deletions_table(&all.removed, colour) + &describe_next_run(all.next_retention_ms) + "\n"
     })
 }
 
@@ -137,23 +137,18 @@ fn deletion_json(removed: &Removed) -> Json {
 }
 
 /// Returns up to `limit` deletions under a prefix, newest first, and the time until the next retention run.
-async fn fetch_deletions(
-    endpoints: &Endpoints,
-    prefix: &str,
-    limit: usize,
-) -> Result<(Vec<Removed>, Option<u64>), Failure> {
+async fn fetch_deletions(endpoints: &Endpoints, prefix: &str, limit: usize) -> Result<RemovalsResponse, Failure> {
     let mut request = RemovalsRequest { prefix: prefix.to_owned(), before: 0 };
-    let (mut all, mut next_run_ms) = (Vec::new(), None);
+    let mut all = RemovalsResponse::default();
     loop {
-        let RemovalsResponse { removed, next, next_retention_ms } =
-            endpoints.call(READ, &request, Client::removals).await?;
-        next_run_ms = next_run_ms.or(next_retention_ms);
-        all.extend(removed);
-        if next == 0 || all.len() >= limit {
-            all.truncate(limit);
-            return Ok((all, next_run_ms));
+        let page = endpoints.call(READ, &request, Client::removals).await?;
+        all.next_retention_ms = all.next_retention_ms.or(page.next_retention_ms);
+        all.removed.extend(page.removed);
+        if page.next == 0 || all.removed.len() >= limit {
+            all.removed.truncate(limit);
+            return Ok(all);
         }
-        request.before = next;
+        request.before = page.next;
     }
 }
 

@@ -9,17 +9,17 @@ use itertools::Itertools as _;
 use policy::{EVERYWHERE, PolicySettings, Setting};
 use proto::admin::{
     Policy, PreviewChangeRequest, PreviewChangeResponse, Quota, QuotaInForce, Retention, SetPolicyRequest,
-    SurveyPolicyRequest, TeamPolicy,
+    ShowPoliciesResponse, SurveyPolicyRequest, TeamPolicy,
 };
 use serde_json::json;
 
 use self::args::{Admission, PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow};
 use self::placement::{placement_report, render_scan, scan_json};
-use self::rpc::{PolicyList, acts_for_team, fetch_policies, set_policy, set_policy_in_turn};
+use self::rpc::{acts_for_team, fetch_policies, group_teams, policies_json, set_policy, set_policy_in_turn};
 use crate::commands::policies::gc::describe_next_run;
 use crate::commands::policies::gc::retention::{preview_retention, render_preview};
 use crate::commands::policies::preview::{self, Review};
-use crate::output::{self, Cell, errln, out, outln, print_json, table, units};
+use crate::output::{self, Cell, errln, out, outln, table, units};
 use crate::{CommonArgs, Endpoints, Failure};
 
 pub(crate) async fn run(command: PolicyCommand) -> Result<(), Failure> {
@@ -55,7 +55,7 @@ async fn set(options: PolicySet) -> Result<(), Failure> {
     if team {
         return change(&common, review, &[request]).await;
     }
-    let current = fetch_policies(&common.endpoints, None).await?.model;
+    let current = policy::Policies::from_listing(&fetch_policies(&common.endpoints, None).await?);
     let mut wanted = current.clone();
     wanted.apply(&request);
     let is_overridden = wanted.apply_below(&request);
@@ -136,7 +136,7 @@ async fn explain(PolicyExplain { repository, common }: PolicyExplain) -> Result<
     // The survey needs more permissions than the policy, so its denial comes first.
     let request = SurveyPolicyRequest { prefix: repository.to_string(), ..Default::default() };
     let scan = placement_report(&common.endpoints, request).await?;
-    let PolicyList { policies, .. } = fetch_policies(&common.endpoints, Some(&repository)).await?;
+    let policies = fetch_policies(&common.endpoints, Some(&repository)).await?.policies;
     let title = policies.first().map(|policy| {
         let regions = if policy.regions.is_empty() { "every region".to_owned() } else { policy.regions.join(", ") };
         let policy_scope = describe_prefix(policy.sources.get("durability").unwrap_or(&policy.prefix));
@@ -304,14 +304,14 @@ fn retentions_table(policies: &[Policy], colour: bool) -> String {
 }
 
 /// Renders what teams have set in addition. Returns an empty string if they have set nothing.
-fn teams_table(list: &PolicyList, colour: bool) -> String {
+fn teams_table(list: &ShowPoliciesResponse, colour: bool) -> String {
     let row = |TeamPolicy { prefix, immutable_tags, trash_ms, retention, scan }: &TeamPolicy| {
         let scan = scan.then(|| describe_scanning(true));
         let immutable = (!immutable_tags.is_empty()).then(|| format!("immutable tags {}", immutable_tags.join(" ")));
         let settings = [immutable, trash_ms.map(describe_trash), retention.as_ref().map(describe_retention), scan];
         vec![describe_prefix(prefix).into(), settings.into_iter().flatten().join("; ").into()]
     };
-    table::section(&["SET BY TEAMS", ""], list.teams.values().flatten().map(row), colour)
+    table::section(&["SET BY TEAMS", ""], group_teams(list).into_values().flatten().map(row), colour)
 }
 
 fn effective_table(TeamPolicy { immutable_tags, trash_ms, retention, scan, .. }: &TeamPolicy, colour: bool) -> String {
@@ -327,28 +327,21 @@ fn effective_table(TeamPolicy { immutable_tags, trash_ms, retention, scan, .. }:
 
 async fn show(PolicyShow { repository, common: CommonArgs { endpoints, output } }: PolicyShow) -> Result<(), Failure> {
     let list = fetch_policies(&endpoints, repository.as_ref()).await?;
-    if output.json {
-        return list.to_json().try_for_each(|policy| print_json(&policy));
-    }
-    let PolicyList { policies, effective, moving_prefix, next_run_ms, .. } = &list;
-    let colour = output::should_use_colour();
-    out!("{}", policies_table(policies, colour));
-    out!("{}{}", quotas_table(policies, colour), retentions_table(policies, colour));
-    out!("{}", switch_table(policies, "SCHEMA 1", |policy| policy.schema1, describe_schema1, colour));
-    out!("{}", switch_table(policies, "SCANNING", |policy| policy.scan, describe_scanning, colour));
-    out!("{}", trash_table(policies, colour));
-    out!("{}", teams_table(&list, colour));
-    if let Some(effective) = effective {
-        out!("{}", effective_table(effective, colour));
-    }
-    if repository.is_some() {
-        out!("{}", sources_table(policies, colour));
-    }
-    if let Some(prefix) = moving_prefix {
-        outln!("  a placement change for {} is in progress", describe_prefix(prefix));
-    }
-    outln!("{}", describe_next_run(*next_run_ms));
-    Ok(())
+    output.print_each(policies_json(&list), |colour| render(&list, repository.is_some(), colour))
+}
+
+fn render(list: &ShowPoliciesResponse, with_sources: bool, colour: bool) -> String {
+    let ShowPoliciesResponse { policies, effective, moving, next_retention_ms, .. } = list;
+    let mut page =
+        policies_table(policies, colour) + &quotas_table(policies, colour) + &retentions_table(policies, colour);
+    page += &switch_table(policies, "SCHEMA 1", |policy| policy.schema1, describe_schema1, colour);
+    page += &switch_table(policies, "SCANNING", |policy| policy.scan, describe_scanning, colour);
+    page += &trash_table(policies, colour);
+    page += &teams_table(list, colour);
+    page.extend(effective.iter().map(|effective| effective_table(effective, colour)));
+    page.extend(with_sources.then(|| sources_table(policies, colour)));
+    page.extend(moving.iter().map(|it| format!("  a placement change for {} is in progress\n", describe_prefix(it))));
+    page + &describe_next_run(*next_retention_ms) + "\n"
 }
 
 /// Says where the values of each policy come from. A setting that is not listed has its default.

@@ -35,14 +35,10 @@ impl Review {
         require_answer(|answer| matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
     }
 
-    pub(crate) async fn run(
-        self,
-        common: &CommonArgs,
-        request: PreviewChangeRequest,
-    ) -> Result<PreviewChangeResponse, Failure> {
-        let preview = fetch(&common.endpoints, &request).await?;
-        self.present(common, &preview)?;
-        Ok(preview)
+    /// Previews `request`, and asks for confirmation if needed. True if the change is to be made, false in a dry run.
+    pub(crate) async fn approve(self, common: &CommonArgs, request: PreviewChangeRequest) -> Result<bool, Failure> {
+        self.present(common, &fetch(&common.endpoints, &request).await?)?;
+        Ok(!self.dry_run)
     }
 
     /// Prints the preview and has it confirmed. It is the output of a dry run, and otherwise goes to standard error.

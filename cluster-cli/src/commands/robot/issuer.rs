@@ -27,7 +27,6 @@ Every node fetches the identity provider's keys from that address.")]
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Approval {
     /// The https:// issuer URL, exactly as in the `iss` claim of the ID tokens
-    #[arg(value_name = "URL")]
     url: String,
     /// Namespace, including those under it, or / for all namespaces
     #[arg(value_name = "PREFIX", value_parser = listing::prefix)]

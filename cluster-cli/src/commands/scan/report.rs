@@ -2,7 +2,7 @@
 
 use clap::Args;
 use domain::text::{escape, escape_json};
-use proto::admin::{ReadScanSbomRequest, ScanDatabaseAge, ScanFinding, ShowScanRequest, ShowScanResponse};
+use proto::admin::{ReadScanSbomRequest, ScanDatabaseAge, ScanFinding, ShowScanResponse};
 
 use crate::commands::image::{Image, image};
 use crate::commands::listing::{self, ListOptions, QUERY};
@@ -34,12 +34,7 @@ pub(super) async fn run(ScanShow { image, sbom, list }: ScanShow) -> Result<(), 
     if sbom {
         return print_sbom(&list.endpoints, &image).await;
     }
-    let request = |after, limit| ShowScanRequest {
-        repository: image.repository.to_string(),
-        reference: image.reference.clone(),
-        after,
-        limit,
-    };
+    let request = |after, limit| image.scan_request(after, limit);
     list.print(request, Client::show_scan, |response, colour| render(&image.to_string(), response, colour)).await
 }
 

@@ -40,7 +40,7 @@ use tokio::task::JoinSet;
 pub(crate) use self::args::ScanWorker;
 use self::database::Databases;
 use self::error::Error;
-use self::job::{Job, Log, Tools};
+use self::job::{Context, Job, Log, Tools};
 use self::registry::Registry;
 use self::scratch::Scratch;
 use self::trivy::Trivy;
@@ -173,12 +173,8 @@ impl Worker {
         };
         let has_jobs = !catalogs.is_empty() || !rescans.is_empty();
         for job in catalogs.into_iter().map(Job::from).chain(rescans.into_iter().map(Job::from)) {
-            self.jobs.spawn(job.run(
-                self.tools.clone(),
-                registry.clone(),
-                database.clone(),
-                self.is_stopping.subscribe(),
-            ));
+            let context = Context { tools: self.tools.clone(), registry: registry.clone(), database: database.clone() };
+            self.jobs.spawn(job.run(context, self.is_stopping.subscribe()));
         }
         if let Err(error) = self.tools.databases.load(&registry, &database).await {
             self.database = None;

@@ -6,12 +6,11 @@ use tls::{Key, PeerClient, PeerCredentials, PeerTrust, sign_token_proof};
 
 use super::config::{HEADER, HTTPS_PORT, NodeConfig, PACKAGED, Service};
 use super::machine::Machine;
-use super::{SetupArgs, address, install, plan, print_records, wait_for_records};
+use super::{SetupArgs, address, install, plan};
 use crate::client::connect::{ConnectError, connect_mtls, tcp_endpoint};
 use crate::client::{endpoint_failure, membership};
-use crate::commands::members::NewMemberArgs;
 use crate::output::{errln, outln};
-use crate::{ConfigDirectory, Endpoints, Failure, WRITE};
+use crate::{ConfigDirectory, Failure, WRITE};
 
 const TOKEN_HINT: &str = "create a token with `cluster-cli token create --join --region REGION`";
 
@@ -124,13 +123,4 @@ fn inherit(cluster: ProbeJoinResponse, args: &SetupArgs, region: &str) -> Result
 pub(in crate::commands) fn select(config: &NodeConfig, cluster: &str) -> Result<(), Failure> {
     let home = ConfigDirectory::find().ok().filter(|home| home.current_endpoints().is_empty());
     home.map_or(Ok(()), |home| membership::save_and_select_cluster(&home, cluster, &config.endpoint(), None))
-}
-
-pub(in crate::commands) async fn finish(
-    endpoints: &Endpoints,
-    member: &NewMemberArgs,
-    config: &NodeConfig,
-) -> Result<(), Failure> {
-    print_records(&wait_for_records(endpoints, member, config).await?);
-    Ok(())
 }

@@ -40,16 +40,12 @@ impl<'a> Row<'a> {
 
     /// The STATE column. Shows `down` if no node is reachable.
     pub(crate) fn state_cell(&self) -> Cell {
-        let flags = match (self.witness, self.cordoned) {
-            (false, false) => "",
-            (false, true) => ", cordoned",
-            (true, false) => ", witness",
-            (true, true) => ", witness, cordoned",
-        };
+        let flags = [(self.witness, ", witness"), (self.cordoned, ", cordoned")];
+        let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         if self.node.is_none() {
             return Cell::styled(format!("down{flags}"), Style::Bad);
         }
-        let flags = if self.paused { format!("{flags}, paused") } else { flags.to_owned() };
+        let flags = if self.paused { format!("{flags}, paused") } else { flags };
         if self.node.is_some_and(|node| node.problems.iter().any(|problem| problem.code == "state_outdated")) {
             return Cell::styled(format!("outdated{flags}"), Style::Bad);
         }

@@ -26,7 +26,6 @@ Users keep their passwords. Existing accounts are not changed, and no permission
 imported are listed, and the exit code is then 1.")]
 pub(crate) struct UserImport {
     /// File with bcrypt hashes, at most 4 MiB
-    #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Add the new users to this group (repeatable)
     #[arg(long = "group", value_name = "GROUP")]

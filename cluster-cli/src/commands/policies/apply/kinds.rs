@@ -147,21 +147,18 @@ pub(crate) trait Kind {
     /// Sets the resources that the cluster will have.
     fn merge(&self, merge: &Merge<'_>, target: &mut Settings);
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step>;
+    /// Adds the requests that make the changes.
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>);
 
-    /// Finds the problems that a node cannot find by checking one request at a time.
-    fn validate(&self, _transition: &Transition<'_>) -> Vec<Objection> {
-        Vec::new()
-    }
+    /// Adds the problems that a node cannot find by checking one request at a time.
+    fn validate(&self, _transition: &Transition<'_>, _objections: &mut Vec<Objection>) {}
 
     fn warnings(&self, _transition: &Transition<'_>) -> Vec<String> {
         Vec::new()
     }
 
-    /// The changes that may delete images.
-    fn previews(&self, _transition: &Transition<'_>) -> Vec<PreviewChangeRequest> {
-        Vec::new()
-    }
+    /// Adds the changes that may delete images.
+    fn previews(&self, _transition: &Transition<'_>, _previews: &mut Vec<PreviewChangeRequest>) {}
 
     /// The requests whose secrets a node compares with the stored ones. An export needs none.
     fn comparisons(&self, _file: &Settings, _cluster: &Settings) -> Vec<(ResourceId, Request)> {

@@ -102,14 +102,14 @@ fn plan_without(file: &SettingsFile, cluster: &Snapshot, prune: bool, skipped: &
     }
     let changed = plan.changes.iter().map(|change| change.id.clone()).collect();
     let transition = Transition { file: &file.settings, cluster, target: &target, changed };
+    let mut objections = Vec::new();
     for (_, kind) in KINDS {
-        for Objection { id, key, reason } in kind.validate(&transition) {
-            plan.problems.push(file.problem(&id, key, &reason));
-        }
+        kind.validate(&transition, &mut objections);
         plan.warnings.extend(kind.warnings(&transition));
-        plan.steps.extend(kind.steps(&transition));
-        plan.previews.extend(kind.previews(&transition));
+        kind.steps(&transition, &mut plan.steps);
+        kind.previews(&transition, &mut plan.previews);
     }
+    plan.problems.extend(objections.iter().map(|Objection { id, key, reason }| file.problem(id, key, reason)));
     plan.steps.sort_by_key(|step| step.phase);
     Plan { target, ..plan }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::ser::{Serialize, SerializeMap as _, Serializer};
+use serde::ser::{Serialize, Serializer};
 
 /// The resources of one kind.
 pub(crate) type Entries<T> = BTreeMap<ResourceId, T>;
@@ -75,11 +75,6 @@ impl fmt::Display for ResourceId {
 
 impl Serialize for ResourceId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        map.serialize_entry("kind", self.section)?;
-        for (key, value) in self.keys() {
-            map.serialize_entry(key, value)?;
-        }
-        map.end()
+        serializer.collect_map(std::iter::once(("kind", self.section)).chain(self.keys()))
     }
 }

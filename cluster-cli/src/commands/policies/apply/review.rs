@@ -3,13 +3,13 @@
 use proto::admin::{CheckSettingRequest, CheckSettingResponse, PreviewChangeResponse};
 
 use super::document::Problem;
-use super::effects::{self, Effect};
+use super::effects;
 use super::file::SettingsFile;
 use super::kinds::{KINDS, Snapshot, namespaces};
 use super::plan::{self, Plan};
 use super::resource::ResourceId;
-use super::rpc;
 use super::steps::{Phase, Step};
+use super::{Report, rpc};
 use crate::client::older_node;
 use crate::commands::policies::preview;
 use crate::{Endpoints, Exit, Failure, Progress};
@@ -20,13 +20,6 @@ pub(crate) struct Reviewer<'a> {
     is_dry_run: bool,
     may_operate: bool,
     problems: Vec<Problem>,
-}
-
-#[derive(Default)]
-pub(crate) struct Reviewed {
-    pub(crate) plan: Plan,
-    pub(crate) effects: Vec<Effect>,
-    pub(crate) preview: PreviewChangeResponse,
 }
 
 impl<'a> Reviewer<'a> {
@@ -40,7 +33,7 @@ impl<'a> Reviewer<'a> {
     }
 
     /// The node's refusals become problems of the plan.
-    pub(crate) async fn review(mut self, cluster: &mut Snapshot, prune: bool) -> Result<Reviewed, Failure> {
+    pub(super) async fn review(mut self, cluster: &mut Snapshot, prune: bool) -> Result<Report, Failure> {
         let comparisons = KINDS.map(|(_, kind)| kind.comparisons(&self.file.settings, &cluster.settings)).concat();
         let has_secrets = !comparisons.is_empty();
         for (id, request) in comparisons {
@@ -57,7 +50,7 @@ impl<'a> Reviewer<'a> {
             warnings = self.check(&plan.steps, is_owner).await?;
         }
         if !self.problems.is_empty() {
-            return Ok(Reviewed { plan: Plan { problems: self.problems, ..plan }, ..Reviewed::default() });
+            return Ok(Report { plan: Plan { problems: self.problems, ..plan }, ..Report::default() });
         }
         let destructive = plan.steps.iter().any(|step| step.phase == Phase::RemoveNamespaces);
         let mut combined = PreviewChangeResponse { complete: true, destructive, ..Default::default() };
@@ -72,7 +65,7 @@ impl<'a> Reviewer<'a> {
         warnings.retain(|(_, warning)| !combined.warnings.contains(warning));
         plan.warnings.extend(warnings.iter().map(|(id, warning)| format!("{id}: {warning}")));
         plan.warnings.extend(combined.warnings.iter().cloned());
-        Ok(Reviewed { plan, effects, preview: combined })
+        Ok(Report { dry_run: self.is_dry_run, plan, effects, preview: combined, ..Report::default() })
     }
 
     /// Refuses a run that the operator's role would stop halfway. A dry run only gets a warning. Returns whether the

@@ -21,7 +21,7 @@ use crate::client::{CallOptions, failure_from_status};
 use crate::cluster::RegionState;
 use crate::commands::access::rpc::fetch_access;
 use crate::commands::listing::fetch_pages;
-use crate::commands::policies::policy::rpc::{acts_for_team, fetch_policies, set_policy_in_turn};
+use crate::commands::policies::policy::rpc::{acts_for_team, fetch_policies, group_teams, set_policy_in_turn};
 use crate::commands::remote::CONNECT;
 use crate::output::errln;
 use crate::{Client, Endpoints, Exit, Failure, READ, WRITE};
@@ -63,9 +63,9 @@ pub(crate) async fn read_cluster(
     }
     // Policies come first: reading them makes the node catch up with the leader, and reading accounts does not.
     let policies = fetch_policies(endpoints, None).await?;
-    snapshot.next_retention_ms = policies.next_run_ms;
+    snapshot.next_retention_ms = policies.next_retention_ms;
     let settings = &mut snapshot.settings;
-    settings.policies = policies.model;
+    settings.policies = policy::Policies::from_listing(&policies);
     read_access(endpoints, settings).await?;
     for assignment in endpoints.call(READ, &ListRolesRequest {}, Client::list_roles).await?.roles {
         settings.roles.insert(roles::SECTION.id(&assignment.grantee), assignment.role);
@@ -116,7 +116,7 @@ async fn read_team(endpoints: &Endpoints, mut administered: Names) -> Result<Sna
     }
     let mut settings = Settings { is_team: true, administered, ..Settings::default() };
     let listed = fetch_policies(endpoints, None).await?;
-    for team in listed.teams.into_values().flatten() {
+    for team in group_teams(&listed).into_values().flatten().cloned() {
         let TeamPolicy { prefix, immutable_tags, trash_ms, retention, scan } = team;
         let own = TeamSettings { immutable_tags, trash_ms, retention: retention.map(Into::into), scan };
         settings.policies.own.insert(prefix, own.into());
@@ -124,7 +124,7 @@ async fn read_team(endpoints: &Endpoints, mut administered: Names) -> Result<Sna
     read_access(endpoints, &mut settings).await?;
     read_webhooks(endpoints, &mut settings).await?;
     read_gates(endpoints, &mut settings).await?;
-    Ok(Snapshot { settings, next_retention_ms: listed.next_run_ms, ..Snapshot::default() })
+    Ok(Snapshot { settings, next_retention_ms: listed.next_retention_ms, ..Snapshot::default() })
 }
 
 async fn read_webhooks(endpoints: &Endpoints, settings: &mut Settings) -> Result<(), Failure> {

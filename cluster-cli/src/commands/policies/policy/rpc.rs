@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use domain::RepositoryName;
-use policy::{Policies, Setting};
+use policy::Setting;
 use proto::admin::{
-    ListForeignSettingsRequest, ListTrashRequest, Policy, PreviewChangeRequest, SetPolicyRequest, ShowMirrorsRequest,
+    ListForeignSettingsRequest, ListTrashRequest, PreviewChangeRequest, SetPolicyRequest, ShowMirrorsRequest,
     ShowPoliciesRequest, ShowPoliciesResponse, ShowScanDatabaseRequest, TeamPolicy,
 };
 use tokio::time::Instant;
@@ -17,15 +17,15 @@ use crate::{Client, Endpoints, Failure, READ, WRITE};
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PLACEMENT_WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// Groups `teams` by the prefix of the nearest policy. `policies` is sorted by prefix. The first takes the teams that
-/// are under none of them.
-fn group_teams(policies: &[Policy], teams: Vec<TeamPolicy>) -> BTreeMap<String, Vec<TeamPolicy>> {
+/// Groups the team policies by the prefix of the nearest policy. The policies are sorted by prefix. The first takes the
+/// teams that are under none of them.
+pub(crate) fn group_teams(list: &ShowPoliciesResponse) -> BTreeMap<&String, Vec<&TeamPolicy>> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for team in teams {
-        let position = |above: &str| policies.binary_search_by(|policy| policy.prefix.as_str().cmp(above)).ok();
+    for team in &list.teams {
+        let position = |above: &str| list.policies.binary_search_by(|policy| policy.prefix.as_str().cmp(above)).ok();
         let nearest = policy::ancestors(&team.prefix).find_map(position).unwrap_or(0);
-        if let Some(policy) = policies.get(nearest) {
-            groups.entry(policy.prefix.clone()).or_default().push(team);
+        if let Some(policy) = list.policies.get(nearest) {
+            groups.entry(&policy.prefix).or_default().push(team);
         }
     }
     groups
@@ -70,42 +70,28 @@ pub(crate) async fn acts_for_team(endpoints: &Endpoints) -> Result<bool, Failure
     Ok(endpoints.is_registry() && endpoints.call(READ, &(), probe).await?)
 }
 
-pub(crate) struct PolicyList {
-    pub(crate) policies: Vec<Policy>,
-    /// The team policies, by the prefix of the nearest policy.
-    pub(crate) teams: BTreeMap<String, Vec<TeamPolicy>>,
-    /// What applies to the named repository, if team policies or gates add to its policy.
-    pub(crate) effective: Option<TeamPolicy>,
-    /// Complete only if no repository was named.
-    pub(crate) model: Policies,
-    /// The prefix whose placement change is still in progress, if any.
-    pub(crate) moving_prefix: Option<String>,
-    pub(crate) next_run_ms: Option<u64>,
-}
-
-impl PolicyList {
-    /// The lines of `policy show --json`.
-    pub(crate) fn to_json(&self) -> impl Iterator<Item = Json> {
-        self.policies.iter().enumerate().map(|(position, policy)| {
-            Json::of(policy)
-                .with("placement", &policy.regions)
-                .with("retention_prefix", policy.retention.as_ref().map(|_| &policy.retention_prefix))
-                .with("trash_prefix", policy.trash_ms.map(|_| &policy.trash_prefix))
-                .with("strict_residency", policy.strict_residency())
-                .with("teams", self.teams.get(&policy.prefix))
-                .with("effective", self.effective.as_ref().filter(|_| position == 0))
-                .omit(&["regions", "placement_prefix", "inherited"])
-                .omit_if_null(&["schema1", "gc_grace_ms", "retention", "retention_prefix", "trash_ms", "trash_prefix"])
-                .omit_if_null(&["scan", "teams", "effective"])
-        })
-    }
+/// The lines of `policy show --json`.
+pub(crate) fn policies_json(list: &ShowPoliciesResponse) -> impl Iterator<Item = Json> {
+    let teams = group_teams(list);
+    list.policies.iter().enumerate().map(move |(position, policy)| {
+        Json::of(policy)
+            .with("placement", &policy.regions)
+            .with("retention_prefix", policy.retention.as_ref().map(|_| &policy.retention_prefix))
+            .with("trash_prefix", policy.trash_ms.map(|_| &policy.trash_prefix))
+            .with("strict_residency", policy.strict_residency())
+            .with("teams", teams.get(&policy.prefix))
+            .with("effective", list.effective.as_ref().filter(|_| position == 0))
+            .omit(&["regions", "placement_prefix", "inherited"])
+            .omit_if_null(&["schema1", "gc_grace_ms", "retention", "retention_prefix", "trash_ms", "trash_prefix"])
+            .omit_if_null(&["scan", "teams", "effective"])
+    })
 }
 
 /// Returns all policies, or the effective policy of a repository.
 pub(crate) async fn fetch_policies(
     endpoints: &Endpoints,
     repository: Option<&RepositoryName>,
-) -> Result<PolicyList, Failure> {
+) -> Result<ShowPoliciesResponse, Failure> {
     let repository = repository.map(ToString::to_string).unwrap_or_default();
     let mut request = ShowPoliciesRequest { repository, from: Some(String::new()) };
     let mut all = endpoints.call(READ, &request, Client::show_policies).await?;
@@ -116,10 +102,7 @@ pub(crate) async fn fetch_policies(
         all.teams.extend(page.teams);
         all.next = page.next;
     }
-    let model = Policies::from_listing(&all);
-    let teams = group_teams(&all.policies, all.teams);
-    let ShowPoliciesResponse { policies, effective, moving, next_retention_ms, .. } = all;
-    Ok(PolicyList { policies, teams, effective, model, moving_prefix: moving, next_run_ms: next_retention_ms })
+    Ok(all)
 }
 
 /// Like [`set_policy`], for one of several requests.
@@ -133,7 +116,7 @@ pub(crate) async fn set_policy_in_turn(endpoints: &Endpoints, request: &SetPolic
 /// A cluster runs one placement change at a time.
 async fn wait_for_placement(endpoints: &Endpoints) -> Result<(), Failure> {
     let (started, mut is_announced) = (Instant::now(), false);
-    while let Some(prefix) = fetch_policies(endpoints, None).await?.moving_prefix {
+    while let Some(prefix) = fetch_policies(endpoints, None).await?.moving {
         if started.elapsed() > PLACEMENT_WAIT_MAX {
             let message = format!("the placement change for {prefix:?} is still in progress");
             return Err(Failure::unavailable(message, "wait until `cluster-cli policy show` no longer reports it"));

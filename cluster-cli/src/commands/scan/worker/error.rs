@@ -4,22 +4,17 @@ use scans::protocol::REASON_BYTES_MAX;
 
 use crate::failure::describe_io_error;
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub(super) enum Error {
     /// The registry cannot be reached, or asks for a retry.
-    #[error("{0}")]
     Unavailable(String),
     /// The secret is wrong, or the grant is missing.
-    #[error("{0}")]
     Denied(String),
     /// The image, blob or claim does not exist.
-    #[error("{0}")]
     Gone(String),
     /// The input is at fault: Trivy or the registry cannot process it.
-    #[error("{0}")]
     Invalid(String),
     /// Anything else, such as a full disk or a limit of this worker.
-    #[error("{0}")]
     Failed(String),
 }
 

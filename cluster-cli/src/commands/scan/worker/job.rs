@@ -31,6 +31,13 @@ pub(super) struct Tools {
     pub(super) scratch: Scratch,
 }
 
+/// What a job needs to scan and to report its result.
+pub(super) struct Context {
+    pub(super) tools: Arc<Tools>,
+    pub(super) registry: Arc<Registry>,
+    pub(super) database: Database,
+}
+
 pub(super) struct Job {
     claim: Extension,
     is_rescan: bool,
@@ -72,19 +79,14 @@ impl Scan {
 }
 
 impl Job {
-    pub(super) async fn run(
-        self,
-        tools: Arc<Tools>,
-        registry: Arc<Registry>,
-        database: Database,
-        mut is_stopping: watch::Receiver<bool>,
-    ) {
+    pub(super) async fn run(self, context: Context, mut is_stopping: watch::Receiver<bool>) {
+        let Extension { repository, digest, .. } = &self.claim;
         let verb = if self.is_rescan { "rescan" } else { "catalog" };
-        let log = |text: &str| (tools.log)(&format!("{verb} {}@{}: {text}", self.claim.repository, self.claim.digest));
+        let log = |text: &str| (context.tools.log)(&format!("{verb} {repository}@{digest}: {text}"));
         let stopped = async { is_stopping.wait_for(|is_stopping| *is_stopping).await.is_ok() };
         let result = tokio::select! {
-            result = self.scan(&tools, &registry, &database) => result,
-            error = self.extend_lease(&registry) => {
+            result = self.scan(&context) => result,
+            error = self.extend_lease(&context.registry) => {
                 log(&format!("cancelled: {error}"));
                 return;
             }
@@ -93,10 +95,10 @@ impl Job {
         let failed = |error: Error| Scan::without_findings(Outcome::Failed, &error.to_string());
         let scan = result.unwrap_or_else(failed);
         let mut summary = scan.summary();
-        let mut submitted = self.submit(&tools, &registry, &database, scan).await;
+        let mut submitted = self.submit(&context, scan).await;
         if let Err(Error::Invalid(reason)) = &submitted {
             summary = format!("the result cannot be stored: {reason}");
-            submitted = self.submit(&tools, &registry, &database, failed(Error::Invalid(summary.clone()))).await;
+            submitted = self.submit(&context, failed(Error::Invalid(summary.clone()))).await;
         }
         match submitted {
             Ok(()) => log(&summary),
@@ -114,45 +116,39 @@ impl Job {
         }
     }
 
-    async fn scan(&self, tools: &Tools, registry: &Registry, database: &Database) -> Result<Scan, Error> {
+    async fn scan(&self, context: &Context) -> Result<Scan, Error> {
+        let Context { tools, registry, database } = context;
         let files = tools.databases.load(registry, database).await?;
         let directory = tools.scratch.job()?;
         files.link_into(directory.path())?;
-        let java_database = database.java.as_ref().map_or("", |java| java.layer.as_str());
         if self.is_rescan {
-            self.rescan(&tools.trivy, registry, directory.path(), &files, java_database).await
+            self.rescan(context, directory.path(), &files).await
         } else {
-            self.catalog(&tools.trivy, registry, directory.path(), &files, java_database).await
+            self.catalog(context, directory.path(), &files).await
         }
     }
 
-    async fn catalog(
-        &self,
-        trivy: &Trivy,
-        registry: &Registry,
-        directory: &Path,
-        files: &DatabaseFiles,
-        java_database: &str,
-    ) -> Result<Scan, Error> {
+    async fn catalog(&self, context: &Context, directory: &Path, files: &DatabaseFiles) -> Result<Scan, Error> {
+        let Context { tools, registry, database } = context;
         let digest = parse_digest(&self.claim.digest)?;
         // This becomes the image's name in the SBOM, which other repositories may share.
         let layout = format!("{}-{}", digest.algorithm().name(), digest.hex());
-        let disk_bytes = trivy.sandbox.disk_bytes;
+        let disk_bytes = tools.trivy.sandbox.disk_bytes;
         let download =
             image::download(registry, &self.claim.repository, digest, &directory.join(&layout), disk_bytes).await?;
         let layers = match download {
             Download::Layers(layers) => layers,
             Download::Unscannable(outcome, reason) => return Ok(Scan::without_findings(outcome, &reason)),
         };
-        let (sbom, report) = trivy.catalog(directory, &layout, java_database).await?;
+        let (sbom, report) = tools.trivy.catalog(directory, &layout, java_layer(database)).await?;
         let gaps = java_gap(&report.analysis).map(str::to_owned);
         if gaps.is_none() && PackageSet::from_sbom(sbom.get().as_bytes(), String::new())?.packages.is_empty() {
             return Ok(Scan::without_findings(Outcome::NoPackages, "the scanner found no packages"));
         }
-        let unread = inventory::gap(layers, &report, trivy.sandbox.timeout_ms).await?;
+        let unread = inventory::gap(layers, &report, tools.trivy.sandbox.timeout_ms).await?;
         let gaps = gaps.into_iter().chain(unread).reduce(|first, second| format!("{first}; {second}"));
         let analysis = report.analysis.encode();
-        let (findings, uncovered) = files.assess(trivy, directory, report).await?;
+        let (findings, uncovered) = files.assess(&tools.trivy, directory, report).await?;
         Ok(Scan {
             outcome: if gaps.is_some() { Outcome::Incomplete } else { Outcome::Scanned },
             reason: error::reason(&gaps.unwrap_or_default()),
@@ -163,26 +159,20 @@ impl Job {
         })
     }
 
-    async fn rescan(
-        &self,
-        trivy: &Trivy,
-        registry: &Registry,
-        directory: &Path,
-        files: &DatabaseFiles,
-        java_database: &str,
-    ) -> Result<Scan, Error> {
+    async fn rescan(&self, context: &Context, directory: &Path, files: &DatabaseFiles) -> Result<Scan, Error> {
+        let Context { tools, registry, database } = context;
         let Extension { repository, digest, .. } = &self.claim;
         let file = directory.join("package-set");
         let bytes_max = scans::document::COMPRESSED_BYTES_MAX as u64;
         registry.download(&document_path(repository, digest), parse_digest(digest)?, &file, bytes_max).await?;
         let packages = PackageSet::decode(&tokio::fs::read(&file).await?)?;
-        let analysis = current_analysis(&packages, java_database)?;
-        let report = trivy.match_analysis(directory, &analysis).await?;
-        let (findings, uncovered) = files.assess(trivy, directory, report).await?;
+        let analysis = current_analysis(&packages, java_layer(database))?;
+        let report = tools.trivy.match_analysis(directory, &analysis).await?;
+        let (findings, uncovered) = files.assess(&tools.trivy, directory, report).await?;
         Ok(Scan { findings: Some(findings), uncovered, ..Scan::without_findings(Outcome::Scanned, "") })
     }
 
-    async fn submit(&self, tools: &Tools, registry: &Registry, database: &Database, scan: Scan) -> Result<(), Error> {
+    async fn submit(&self, Context { tools, registry, database }: &Context, scan: Scan) -> Result<(), Error> {
         let Extension { repository, digest, lease } = self.claim.clone();
         let Scan { outcome, reason, sbom, analysis, findings, uncovered } = scan;
         let mut submission =
@@ -204,6 +194,11 @@ impl Job {
         let body = blocking(move || Ok(submission.encode()?)).await?;
         registry.submit(body.into()).await
     }
+}
+
+/// Empty without a Java database.
+fn java_layer(database: &Database) -> &str {
+    database.java.as_ref().map_or("", |java| java.layer.as_str())
 }
 
 /// Fails if the layers must be read again. The registry catalogs the images of a set whose rescan keeps failing.

@@ -62,25 +62,22 @@ impl Kind for GateKind {
         target.gates = merge.combine(|all| &all.gates);
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         let request = |id: &ResourceId, settings: Option<GateSettings>| {
             let remove = settings.is_none();
             let team = transition.target.is_team;
             Request::Gate(SetGateRequest { prefix: id.name.clone(), settings, remove, team, ..Default::default() })
         };
-        let mut steps = Vec::new();
         for (id, _, new) in transition.writes(|all| &all.gates) {
             steps.push(Step::new(id, Phase::SetGates, request(id, Some(new.clone()))));
         }
         for (id, _) in transition.removals(|all| &all.gates) {
             steps.push(Step::new(id, Phase::RemoveGates, request(id, None)));
         }
-        steps
     }
 
     /// A stored gate may name a signer that was removed, and can stay as it is.
-    fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
-        let mut objections = Vec::new();
+    fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
         // A team cannot list signers, so the node checks them.
         for (id, gate) in transition.target.gates.iter().filter(|_| !transition.target.is_team) {
             for name in gate.signed_by.iter().filter(|name| !has_signer(transition.target, name)) {
@@ -94,7 +91,6 @@ impl Kind for GateKind {
                 objections.push(Objection::new(id, "signed_by", reason));
             }
         }
-        objections
     }
 
     fn export_note(&self, id: &ResourceId, cluster: &Settings) -> Option<String> {

@@ -72,8 +72,7 @@ impl Kind for GrantKind {
         target.grants = merge.combine_for_accounts(|all| &all.grants);
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
-        let mut steps = Vec::new();
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         for (id, old, new) in transition.writes(|all| &all.grants) {
             // A grant that waits for a new robot's name changes before the robot can use it.
             let is_deferred = old.is_none() && transition.creates_robot(&id.name);
@@ -89,11 +88,9 @@ impl Kind for GrantKind {
             let obsolete_warnings: &[_] = if revoked.len() > 1 { &[WarningCode::NoEffect] } else { &[] };
             steps.push(Step { obsolete_warnings, ..Grant::default().step(id, Phase::RevokeGrants) });
         }
-        steps
     }
 
-    fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
-        let mut objections = Vec::new();
+    fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
         for id in transition.file.grants.keys() {
             let checked = transition.check_not_pruned(&id.name);
             objections.extend(checked.err().map(|reason| Objection::new(id, "grantee", reason)));
@@ -108,7 +105,6 @@ impl Kind for GrantKind {
                 objections.push(Objection::new(id, "permissions", "a network can only be granted pull, for all tags"));
             }
         }
-        objections
     }
 
     fn is_self_service(&self, id: &ResourceId, cluster: &Settings) -> bool {

@@ -36,9 +36,8 @@ impl Kind for GroupKind {
         target.groups.retain(|_, members| !members.is_empty());
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         let nobody = Names::new();
-        let mut steps = Vec::new();
         for id in transition.changed.iter().filter(|id| id.section == SECTION.name) {
             let old = transition.current().groups.get(id).unwrap_or(&nobody);
             let new = transition.target.groups.get(id).unwrap_or(&nobody);
@@ -68,11 +67,9 @@ impl Kind for GroupKind {
                 steps.push(Step { check, ..Step::new(id, Phase::AddMembers, request(added, Vec::new())) });
             }
         }
-        steps
     }
 
-    fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
-        let mut objections = Vec::new();
+    fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
         for (id, members) in &transition.file.groups {
             if !transition.target.is_team && team_name(&id.name).is_some() {
                 let reason = format!("`{}` is a team group; its team manages it, also with a file of its own", id.name);
@@ -92,7 +89,6 @@ impl Kind for GroupKind {
                 }
             }
         }
-        objections
     }
 
     fn export_note(&self, id: &ResourceId, cluster: &Settings) -> Option<String> {

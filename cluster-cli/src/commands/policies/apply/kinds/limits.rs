@@ -53,8 +53,7 @@ impl Kind for LimitKind {
         target.limits = merge.combine_for_accounts(|all| &all.limits);
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
-        let mut steps = Vec::new();
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         for (id, _, new) in transition.writes(|all| &all.limits) {
             let mut step = Step::new(id, Phase::SetLimits, Request::RateLimit(request(&id.name, Some(*new))));
             if transition.creates(&id.name) {
@@ -65,14 +64,13 @@ impl Kind for LimitKind {
         for (id, _) in transition.removals(|all| &all.limits) {
             steps.push(Step::new(id, Phase::RemoveLimits, Request::RateLimit(request(&id.name, None))));
         }
-        steps
     }
 
-    fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
-        let objection = |id: &ResourceId| {
-            transition.check_not_pruned(&id.name).err().map(|reason| Objection::new(id, "subject", reason))
-        };
-        transition.file.limits.keys().filter_map(objection).collect()
+    fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
+        for id in transition.file.limits.keys() {
+            let checked = transition.check_not_pruned(&id.name);
+            objections.extend(checked.err().map(|reason| Objection::new(id, "subject", reason)));
+        }
     }
 
     fn export_note(&self, id: &ResourceId, cluster: &Settings) -> Option<String> {

@@ -77,8 +77,7 @@ impl Kind for MirrorKind {
         target.mirrors = merge.complete(|all| &all.mirrors, Mirror::complete);
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
-        let mut steps = Vec::new();
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         for (id, _) in transition.removals(|all| &all.mirrors) {
             let request = ChangeMirrorRequest { name: id.name.clone(), change: Some(Change::Remove(true)) };
             steps.push(Step::new(id, Phase::StopMirrors, Request::ChangeMirror(request)));
@@ -88,18 +87,15 @@ impl Kind for MirrorKind {
             let phase = if stops_deleting { Phase::StopMirrors } else { Phase::SetMirrors };
             steps.push(Step::new(id, phase, Request::Mirror(new.request(id, old.is_some()))));
         }
-        steps
     }
 
-    fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
-        let mut objections = Vec::new();
+    fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
         for (id, _, new) in transition.writes(|all| &all.mirrors) {
             objections.extend(new.connection.validate(id));
             if !new.connection.has_url() {
                 objections.push(Objection::new(id, "url", "it does not exist yet, so it needs `url`"));
             }
         }
-        objections
     }
 
     fn comparisons(&self, file: &Settings, cluster: &Settings) -> Vec<(ResourceId, Request)> {

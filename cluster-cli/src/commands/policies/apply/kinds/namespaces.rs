@@ -43,8 +43,7 @@ impl Kind for NamespaceKind {
         target.namespaces = merge.combine(|all| &all.namespaces);
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
-        let mut steps = Vec::new();
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         for (id, ..) in transition.writes(|all| &all.namespaces) {
             let request = CreateNamespaceRequest { namespace: id.name.clone(), may_exist: true, ..Default::default() };
             steps.push(Step::new(id, Phase::CreateNamespaces, Request::Namespace(request)));
@@ -54,14 +53,12 @@ impl Kind for NamespaceKind {
             let request = RemoveNamespaceRequest { namespace: id.name.clone(), ..Default::default() };
             steps.push(Step::new(id, Phase::RemoveNamespaces, Request::RemoveNamespace(request)));
         }
-        steps
     }
 
     /// Refuses to prune a namespace that another entry of the file is in.
-    fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
+    fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
         let removals = transition.removals(|all| &all.namespaces);
         let pruned = BTreeSet::from_iter(removals.iter().map(|(id, _)| id.name.as_str()));
-        let mut objections = Vec::new();
         for (id, fields) in KINDS.iter().filter(|_| !pruned.is_empty()).flat_map(|it| it.1.entries(transition.file)) {
             let values = id.keys().chain(fields.iter().filter_map(|(key, value)| Some((*key, value.as_str()?))));
             let places = values.filter_map(|(key, value)| match key {
@@ -75,6 +72,5 @@ impl Kind for NamespaceKind {
                 Objection::new(&id, "", reason)
             }));
         }
-        objections
     }
 }

@@ -73,7 +73,7 @@ impl Kind for PolicyKind {
         }
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         let step = |request: SetPolicyRequest| {
             // Whether these are valid depends on earlier steps, so `validate` checks them.
             let independent = SetPolicyRequest {
@@ -88,11 +88,10 @@ impl Kind for PolicyKind {
             let step = Step::new(&id, Phase::Policies, Request::Policy(request));
             Step { check: Some(Request::Policy(independent)), ..step }
         };
-        requests(transition).into_iter().map(step).collect()
+        steps.extend(requests(transition).into_iter().map(step));
     }
 
-    fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
-        let mut objections = Vec::new();
+    fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
         for (prefix, own) in &transition.target.policies.own {
             let id = SECTION.id(prefix);
             let [old, new] = [transition.current(), transition.target].map(|all| all.policies.resolved(prefix));
@@ -111,12 +110,11 @@ impl Kind for PolicyKind {
                 objections.push(Objection::new(&id, "residency", reason));
             }
         }
-        objections
     }
 
-    fn previews(&self, transition: &Transition<'_>) -> Vec<PreviewChangeRequest> {
+    fn previews(&self, transition: &Transition<'_>, previews: &mut Vec<PreviewChangeRequest>) {
         let policies = requests(transition);
-        Vec::from_iter((!policies.is_empty()).then(|| PreviewChangeRequest { policies, ..Default::default() }))
+        previews.extend((!policies.is_empty()).then(|| PreviewChangeRequest { policies, ..Default::default() }));
     }
 
     fn is_prunable(&self, id: &ResourceId, _: &Settings) -> bool {

@@ -14,7 +14,7 @@ use crate::commands::policies::apply::values::{self, word};
 use crate::commands::policies::apply::{
     Entries, Environment, Fields, Phase, Request, ResourceId, Section, Step, Table, fields,
 };
-use crate::commands::robot::{DEFAULT_ROBOT_TTL_MS, NO_OVERLAP};
+use crate::commands::robot::{DEFAULT_ROBOT_TTL_MS, NO_OVERLAP, stored_federation};
 use crate::value_parsers::duration_ms;
 
 const KEYS: &[&str] = &["name", "ttl", "overlap", "secret_env", "secret_file", "issuer", "audience", "claims"];
@@ -47,13 +47,9 @@ pub(crate) struct Robot {
 
 impl Robot {
     pub(crate) fn stored(account: Principal) -> Robot {
-        let Principal { issuer, audience, claims, left_ms, supports_overlap, .. } = account;
-        Robot {
-            identity: (!issuer.is_empty()).then_some(Federation { issuer, audience, claims }),
-            left_ms: left_ms.unwrap_or(NEVER_MS),
-            supports_overlap,
-            ..Robot::default()
-        }
+        let Principal { left_ms, supports_overlap, .. } = account;
+        let identity = stored_federation(account);
+        Robot { identity, left_ms: left_ms.unwrap_or(NEVER_MS), supports_overlap, ..Robot::default() }
     }
 
     /// A lifetime starts with a new robot or a new secret. Otherwise it only gets shorter, or ends up unlimited.
@@ -116,8 +112,7 @@ impl Kind for RobotKind {
         target.robots = merge.complete(|all| &all.robots, Robot::complete);
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
-        let mut steps = Vec::new();
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         for (id, old, new) in transition.writes(|all| &all.robots) {
             let declared = new.identity.as_ref().map(Federation::encode).or_else(|| new.secret_hash.clone());
             let (robot_secret, hash) = (new.has_new_credential && declared.is_none()).then(new_robot_secret).unzip();
@@ -135,11 +130,9 @@ impl Kind for RobotKind {
             let request = RemovePrincipalRequest { name: id.name.clone() };
             steps.push(Step::new(id, Phase::RemoveRobots, Request::RemovePrincipal(request)));
         }
-        steps
     }
 
-    fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
-        let mut objections = Vec::new();
+    fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
         for (id, old, new) in transition.writes(|all| &all.robots) {
             if new.overlap_ms > 0 && old.is_some_and(|old| !old.supports_overlap) {
                 objections.push(Objection::new(id, "overlap", NO_OVERLAP));
@@ -153,7 +146,6 @@ impl Kind for RobotKind {
                 objections.push(Objection::new(id, "issuer", reason));
             }
         }
-        objections
     }
 
     fn warnings(&self, transition: &Transition<'_>) -> Vec<String> {

@@ -32,12 +32,11 @@ impl Kind for RoleKind {
         target.roles = merge.combine_for_accounts(|all| &all.roles);
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         let step = |id: &ResourceId, phase, role: &str| {
             let request = Request::Role(SetRoleRequest { grantee: id.name.clone(), role: role.to_owned() });
             Step { needs_owner: true, ..Step::new(id, phase, request) }
         };
-        let mut steps = Vec::new();
         for (id, old, new) in transition.writes(|all| &all.roles) {
             let is_reduced = old.is_some_and(|old| Role::parse(old) > Role::parse(new));
             let phase = if is_reduced { Phase::ReduceRoles } else { Phase::RaiseRoles };
@@ -46,11 +45,9 @@ impl Kind for RoleKind {
         for (id, _) in transition.removals(|all| &all.roles) {
             steps.push(step(id, Phase::ReduceRoles, ""));
         }
-        steps
     }
 
-    fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
-        let mut objections = Vec::new();
+    fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
         for id in transition.file.roles.keys() {
             let name = id.name.strip_prefix('@').unwrap_or(&id.name);
             if !is_operator_name(name) && !transition.target.users.contains(&id.name) {
@@ -61,7 +58,6 @@ impl Kind for RoleKind {
                 objections.extend(checked.err().map(|reason| Objection::new(id, "grantee", reason)));
             }
         }
-        objections
     }
 
     fn export_note(&self, id: &ResourceId, cluster: &Settings) -> Option<String> {

@@ -46,7 +46,7 @@ impl Kind for ScanDatabaseKind {
         target.scan_database = merge.combine(|all| &all.scan_database);
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         let request = |settings: Option<ScanDatabaseSettings>| {
             Request::ScanDatabase(SetScanDatabaseRequest {
                 remove: settings.is_none(),
@@ -54,13 +54,11 @@ impl Kind for ScanDatabaseKind {
                 accept: String::new(),
             })
         };
-        let mut steps = Vec::new();
         for (id, _, new) in transition.writes(|all| &all.scan_database) {
             steps.push(Step::new(id, Phase::SetGateInputs, request(Some(new.clone()))));
         }
         for (id, _) in transition.removals(|all| &all.scan_database) {
             steps.push(Step::new(id, Phase::RemoveGateInputs, request(None)));
         }
-        steps
     }
 }

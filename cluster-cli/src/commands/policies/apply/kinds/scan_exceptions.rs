@@ -74,8 +74,7 @@ impl Kind for ScanExceptionKind {
             .retain(|id, new| new.expires_at_ms > merge.cluster.now_ms || stored.get(id) == Some(&*new));
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
-        let mut steps = Vec::new();
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         for (id, _, new) in transition.writes(|all| &all.scan_exceptions) {
             let request = SetScanExceptionsRequest { set: vec![new.clone()], remove: Vec::new() };
             steps.push(Step::new(id, Phase::SetGateInputs, Request::ScanExceptions(request)));
@@ -86,7 +85,6 @@ impl Kind for ScanExceptionKind {
             let request = SetScanExceptionsRequest { set: Vec::new(), remove };
             steps.push(Step::new(id, Phase::RemoveGateInputs, Request::ScanExceptions(request)));
         }
-        steps
     }
 
     fn warnings(&self, transition: &Transition<'_>) -> Vec<String> {

@@ -67,12 +67,11 @@ impl Kind for SignerKind {
         target.signers = merge.combine(|all| &all.signers);
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         let request = |id: &ResourceId, trust: Option<SignerTrust>| {
             let remove = trust.is_none();
             Request::Signer(SetSignerRequest { name: id.name.clone(), trust, replace: true, remove, dry_run: false })
         };
-        let mut steps = Vec::new();
         for (id, _, new) in transition.writes(|all| &all.signers) {
             steps.push(Step::new(id, Phase::SetGateInputs, request(id, Some(new.clone()))));
         }
@@ -80,6 +79,5 @@ impl Kind for SignerKind {
             // A check would warn of gates that no longer name the signer by then.
             steps.push(Step::new(id, Phase::RemoveGateInputs, request(id, None)).unchecked_if(true));
         }
-        steps
     }
 }

@@ -122,8 +122,7 @@ impl Kind for UpstreamKind {
         target.upstreams = merge.complete(|all| &all.upstreams, Upstream::complete);
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
-        let mut steps = Vec::new();
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         for (id, old, new) in transition.writes(|all| &all.upstreams) {
             let step = Step::new(id, Phase::SetUpstreams, Request::Upstream(new.request(old.is_some())));
             steps.push(step.unchecked_if(takes_freed_prefix(transition, new)));
@@ -131,11 +130,9 @@ impl Kind for UpstreamKind {
         for (id, _) in transition.removals(|all| &all.upstreams) {
             steps.push(Step::new(id, Phase::RemoveUpstreams, Request::RemoveUpstream(removal(id))));
         }
-        steps
     }
 
-    fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
-        let mut objections = Vec::new();
+    fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
         for (id, old, new) in transition.writes(|all| &all.upstreams) {
             objections.extend(new.connection.validate(id));
             let mut others = transition.target.upstreams.values().filter(|other| other.name != new.name);
@@ -147,11 +144,9 @@ impl Kind for UpstreamKind {
                 objections.push(Objection::new(id, "prefix", reason));
             }
         }
-        objections
     }
 
-    fn previews(&self, transition: &Transition<'_>) -> Vec<PreviewChangeRequest> {
-        let mut previews = Vec::new();
+    fn previews(&self, transition: &Transition<'_>, previews: &mut Vec<PreviewChangeRequest>) {
         for (id, _) in transition.removals(|all| &all.upstreams) {
             previews.push(PreviewChangeRequest { remove_upstream: Some(removal(id)), ..Default::default() });
         }
@@ -161,7 +156,6 @@ impl Kind for UpstreamKind {
                 previews.push(PreviewChangeRequest { add_upstream: Some(request), ..Default::default() });
             }
         }
-        previews
     }
 
     fn comparisons(&self, file: &Settings, cluster: &Settings) -> Vec<(ResourceId, Request)> {

@@ -136,8 +136,7 @@ impl Kind for WebhookKind {
         }
     }
 
-    fn steps(&self, transition: &Transition<'_>) -> Vec<Step> {
-        let mut steps = Vec::new();
+    fn steps(&self, transition: &Transition<'_>, steps: &mut Vec<Step>) {
         for (id, _, new) in transition.writes(|all| &all.webhooks) {
             steps.push(Step::new(id, Phase::SetWebhooks, new.request(id)));
         }
@@ -145,20 +144,18 @@ impl Kind for WebhookKind {
             let request = ChangeWebhookRequest { name: id.name.clone(), change: Some(Change::Remove(true)) };
             steps.push(Step::new(id, Phase::RemoveWebhooks, Request::Webhook(request)));
         }
-        steps
     }
 
-    fn validate(&self, transition: &Transition<'_>) -> Vec<Objection> {
+    fn validate(&self, transition: &Transition<'_>, objections: &mut Vec<Objection>) {
         let writes = transition.writes(|all| &all.webhooks).into_iter();
         let incomplete = writes.filter(|(_, _, new)| new.receiver.is_empty());
         let reason = "it does not exist yet, so it needs `url` or `url_env`";
-        let mut objections: Vec<_> = incomplete.map(|(id, ..)| Objection::new(id, "url", reason)).collect();
+        objections.extend(incomplete.map(|(id, ..)| Objection::new(id, "url", reason)));
         // The team could change or delete what the file declares.
         let taken = transition.file.webhooks.keys().filter(|id| self.is_self_service(id, transition.current()));
         let owner = if transition.current().is_team { "an operator" } else { "a team" };
         let reason = format!("{owner}'s webhook has this name; choose another name");
         objections.extend(taken.map(|id| Objection::new(id, "name", reason.as_str())));
-        objections
     }
 
     fn comparisons(&self, file: &Settings, cluster: &Settings) -> Vec<(ResourceId, Request)> {
