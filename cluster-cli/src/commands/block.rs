@@ -14,27 +14,24 @@ use crate::{Client, CommonArgs, Failure, WRITE};
 #[derive(Debug, Subcommand)]
 pub(crate) enum BlockCommand {
     /// Refuse every pull and push of an image, and show where it is stored and deployed
-    Create(BlockCreate),
-    /// List the blocks
-    List(ListOptions),
-    /// Serve a blocked image again
-    Remove(Target),
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
+    #[command(after_help = "\
 Examples:
   cluster-cli block create sha256:… --reason 'poisoned upstream, incident 42'
   cluster-cli block create team/api:v7 --reason 'leaks a token' --dry-run
 
 A tag stands for its digest. The block applies in every repository and cache, and to the platform images of an index.
 Nothing is deleted.")]
-pub(crate) struct BlockCreate {
-    /// Why the image is blocked. Every client that is refused sees it
-    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
-    reason: String,
-    #[command(flatten)]
-    target: Target,
+    Create {
+        /// Why the image is blocked. Every client that is refused sees it
+        #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+        reason: String,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// List the blocks
+    List(ListOptions),
+    /// Serve a blocked image again
+    Remove(Target),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -50,7 +47,7 @@ pub(crate) struct Target {
 
 pub(crate) async fn run(command: BlockCommand) -> Result<(), Failure> {
     let (Target { image, dry_run, common }, reason) = match command {
-        BlockCommand::Create(BlockCreate { reason, target }) => (target, Some(reason)),
+        BlockCommand::Create { reason, target } => (target, Some(reason)),
         BlockCommand::Remove(target) => (target, None),
         BlockCommand::List(list) => {
             let request = |after, limit| ListBlocksRequest { after, limit };

@@ -1,6 +1,5 @@
 //! `repo delete`, `image delete` and `tags delete`, and the confirmation and progress that `trash` shares with them.
 
-use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
@@ -10,7 +9,7 @@ use proto::admin::{
 };
 use tokio::time::Instant;
 
-use crate::output::prompt::require_answer;
+use crate::output::prompt::{require_answer, require_terminal};
 use crate::output::{errln, units};
 use crate::{Client, Endpoints, Failure, Output, READ, WRITE, value_parsers};
 
@@ -135,10 +134,7 @@ pub(crate) async fn tags(
 
 /// Asks the user to type `name`. Scripts must pass `--yes`.
 pub(crate) fn confirm(name: &str, previews: &[TrashOperation]) -> Result<(), Failure> {
-    if !std::io::stdin().is_terminal() {
-        let failure = Failure::usage("this change requires confirmation, but stdin is not a terminal", "add --yes");
-        return Err(failure.with_details(previews.iter().map(|preview| preview.summary.clone()).collect()));
-    }
+    require_terminal("this change", previews.iter().map(|preview| preview.summary.clone()).collect())?;
     errln!("{}Type `{name}` to confirm:", previews.iter().map(render).collect::<String>());
     require_answer(|answer| answer == name)
 }

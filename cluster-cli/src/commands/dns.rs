@@ -8,6 +8,8 @@ mod nearest;
 mod push;
 pub(super) mod rpc;
 
+use std::net::IpAddr;
+
 use dns_check::DELEGATION_TTL_S;
 pub(super) use dns_check::Record;
 use domain::text::escape;
@@ -15,25 +17,25 @@ use domain::{Network, RegionName};
 use proto::admin::set_dns_request::Change;
 use proto::admin::{DnsMapping, DnsMember, DnsName, DnsNewKey, DnsRegion, DnsTexts, DnsWay, DnsWhy, ShowDnsResponse};
 
-use self::args::{DnsCommand, DnsExplain, DnsMap, DnsRemoveKey, DnsTxt, DnsUnmap};
+use self::args::DnsCommand;
 use self::rpc::{change_dns, dns_status, status_json};
 use crate::output::{Cell, Style, outln, table, units};
 use crate::{CommonArgs, Endpoints, Failure, Output};
 
 /// `own_address` is the public address of this machine, if its node is behind NAT.
-pub(crate) async fn run(command: DnsCommand, own_address: Option<std::net::IpAddr>) -> Result<(), Failure> {
+pub(crate) async fn run(command: DnsCommand, own_address: Option<IpAddr>) -> Result<(), Failure> {
     match command {
         DnsCommand::Set(options) => name::set(options).await,
-        DnsCommand::Stop(options) => name::stop(options).await,
-        DnsCommand::RemoveName(options) => name::remove(options).await,
+        DnsCommand::Stop { yes, endpoints } => name::stop(yes, endpoints).await,
+        DnsCommand::RemoveName { name, force, endpoints } => name::remove(name, force, endpoints).await,
         DnsCommand::Show(options) => show(options).await,
-        DnsCommand::Explain(options) => explain_routing(options).await,
-        DnsCommand::Map(DnsMap { region, networks, endpoints }) => map(&endpoints, &networks, Some(region)).await,
-        DnsCommand::Unmap(DnsUnmap { networks, endpoints }) => map(&endpoints, &networks, None).await,
-        DnsCommand::Txt(options) => set_txt_records(options).await,
+        DnsCommand::Explain { client, common } => explain_routing(client, common).await,
+        DnsCommand::Map { region, networks, endpoints } => map(&endpoints, &networks, Some(region)).await,
+        DnsCommand::Unmap { networks, endpoints } => map(&endpoints, &networks, None).await,
+        DnsCommand::Txt { name, texts, endpoints } => set_txt_records(name, texts, endpoints).await,
         DnsCommand::Delegation(options) => delegation(options).await,
         DnsCommand::CreateKey(options) => add_key(options).await,
-        DnsCommand::RemoveKey(options) => remove_key(options).await,
+        DnsCommand::RemoveKey { tag, ds_withdrawn, endpoints } => remove_key(tag, ds_withdrawn, endpoints).await,
         DnsCommand::Ds(options) => ds(options).await,
         DnsCommand::Check(options) => check::run(options, own_address).await,
         DnsCommand::Export(options) => export::run(options).await,
@@ -46,7 +48,7 @@ async fn show(options: CommonArgs) -> Result<(), Failure> {
     options.output.print(&status_json(&status), |colour| render_status(&status, colour))
 }
 
-async fn explain_routing(DnsExplain { client, common }: DnsExplain) -> Result<(), Failure> {
+async fn explain_routing(client: IpAddr, common: CommonArgs) -> Result<(), Failure> {
     let status = dns_status(&common.endpoints, Some(client)).await?;
     let routing = status.why.clone().unwrap_or_default();
     common.output.print(&routing, |colour| render_routing(&client.to_string(), &status, &routing, colour))
@@ -65,7 +67,7 @@ async fn map(endpoints: &Endpoints, networks: &[Network], region: Option<RegionN
     Ok(())
 }
 
-async fn set_txt_records(DnsTxt { name, texts, endpoints }: DnsTxt) -> Result<(), Failure> {
+async fn set_txt_records(name: String, texts: Vec<String>, endpoints: Endpoints) -> Result<(), Failure> {
     let count = units::count(texts.len() as u64, "TXT record");
     let relative = if name == "@" { String::new() } else { name.clone() };
     let revision = change_dns(&endpoints, Change::Texts(DnsTexts { name: relative, texts })).await?;
@@ -88,7 +90,7 @@ async fn add_key(endpoints: Endpoints) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn remove_key(DnsRemoveKey { tag, ds_withdrawn, endpoints }: DnsRemoveKey) -> Result<(), Failure> {
+async fn remove_key(tag: u32, ds_withdrawn: bool, endpoints: Endpoints) -> Result<(), Failure> {
     if dns_status(&endpoints, None).await?.keys.iter().all(|key| key.tag != tag) {
         let hint = "run `cluster-cli dns show` to list the keys";
         return Err(Failure::failed(format!("DNSSEC key {tag} not found"), hint));

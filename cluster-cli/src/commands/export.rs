@@ -16,7 +16,7 @@ use serde::Serialize;
 use self::download::{Download, Received};
 use super::listing;
 use crate::output::{errln, outln, print_json, shell_word, units};
-use crate::{Endpoints, Failure, Output, Progress};
+use crate::{CommonArgs, Failure, Progress};
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
@@ -47,9 +47,7 @@ pub(crate) struct Export {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 #[derive(Serialize)]
@@ -72,7 +70,8 @@ fn local_path(text: &str) -> Result<PathBuf, String> {
 }
 
 pub(crate) async fn export(options: Export) -> Result<(), Failure> {
-    let Export { prefix, to, since, allow_incomplete, inventory_only, dry_run, endpoints, output } = options;
+    let Export { prefix, to, since, allow_incomplete, inventory_only, dry_run, common } = options;
+    let CommonArgs { endpoints, output } = common;
     let request =
         ExportRequest { prefix: prefix.clone(), allow_incomplete, dry_run, inventory_only, ..ExportRequest::default() };
     let endpoints = if dry_run || inventory_only { endpoints } else { endpoints.inside_placement(&prefix).await };

@@ -3,7 +3,7 @@
 mod contents;
 mod render;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use domain::RepositoryName;
 use health::images::{ImageState, image_name, transfer_estimate};
 use proto::admin::{
@@ -36,53 +36,44 @@ impl Image {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
     /// List all manifests of a repository, with or without tags, newest first
-    List(ImageList),
-    /// Show an image's tags, platforms, layers, configuration, signatures, pulls and regions
-    Show(ImageShow),
-    /// Show how much of an image each region stores
-    Status(ImageStatus),
-    /// Delete an image with its tags, platforms and referrers
-    Delete(delete::ImageArgs),
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
+    #[command(after_help = "\
 Examples:
   cluster-cli image list team/api --limit 20")]
-pub(crate) struct ImageList {
-    /// Repository name
-    #[arg(value_name = "REPOSITORY", value_parser = repository)]
-    repository: RepositoryName,
-    #[command(flatten)]
-    list: ListOptions,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
+    List {
+        /// Repository name
+        #[arg(value_name = "REPOSITORY", value_parser = repository)]
+        repository: RepositoryName,
+        #[command(flatten)]
+        list: ListOptions,
+    },
+    /// Show an image's tags, platforms, layers, configuration, signatures, pulls and regions
+    #[command(after_help = "\
 Examples:
   cluster-cli image show team/api:v1.4
   cluster-cli image show team/api:v1.4 --json
 
 The configuration, and a Helm chart's README and values, need the role operate.")]
-pub(crate) struct ImageShow {
-    /// REPOSITORY:TAG or REPOSITORY@DIGEST
-    #[arg(value_name = "IMAGE", value_parser = image)]
-    image: Image,
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
+    Show {
+        /// REPOSITORY:TAG or REPOSITORY@DIGEST
+        #[arg(value_name = "IMAGE", value_parser = image)]
+        image: Image,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Show how much of an image each region stores
+    #[command(after_help = "\
 Examples:
   cluster-cli image status team/api:v1.4
   cluster-cli image status team/api@sha256:… --json")]
-pub(crate) struct ImageStatus {
-    /// REPOSITORY:TAG or REPOSITORY@DIGEST
-    #[arg(value_name = "IMAGE", value_parser = image)]
-    image: Image,
-    #[command(flatten)]
-    common: CommonArgs,
+    Status {
+        /// REPOSITORY:TAG or REPOSITORY@DIGEST
+        #[arg(value_name = "IMAGE", value_parser = image)]
+        image: Image,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Delete an image with its tags, platforms and referrers
+    Delete(delete::ImageArgs),
 }
 
 /// Parses `team/api:v1` or `team/api@sha256:…`.
@@ -93,23 +84,23 @@ pub(crate) fn image(text: &str) -> Result<Image, String> {
 pub(crate) async fn run(command: ImageCommand) -> Result<(), Failure> {
     match command {
         ImageCommand::Delete(options) => delete::image(options).await,
-        ImageCommand::List(ImageList { repository, list }) => {
+        ImageCommand::List { repository, list } => {
             let request = |after, limit| ListImagesRequest { repository: repository.to_string(), after, limit };
             list.print(request, Client::list_images, render::list).await
         }
-        ImageCommand::Show(options) => show(options).await,
-        ImageCommand::Status(options) => status(options).await,
+        ImageCommand::Show { image, common } => show(image, common).await,
+        ImageCommand::Status { image, common } => status(image, common).await,
     }
 }
 
-async fn show(ImageShow { image, common }: ImageShow) -> Result<(), Failure> {
+async fn show(image: Image, common: CommonArgs) -> Result<(), Failure> {
     let request = ShowImageRequest { repository: image.repository.to_string(), reference: image.reference.clone() };
     let response = common.endpoints.call(QUERY, &request, Client::show_image).await?;
     warn_if_stale(&common.endpoints).await;
     common.output.print(&response, |colour| render::show(&image.to_string(), &response, colour))
 }
 
-async fn status(ImageStatus { image, common: CommonArgs { endpoints, output } }: ImageStatus) -> Result<(), Failure> {
+async fn status(image: Image, CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let replication = image_replication(&endpoints, &image).await?;
     output.print(&replication, |colour| render_status(&image.to_string(), &replication, colour))
 }

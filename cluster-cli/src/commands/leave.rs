@@ -17,7 +17,7 @@ use crate::commands::delete::tag_list;
 use crate::commands::dns::name::check_leave;
 use crate::commands::members::Scope;
 use crate::commands::policies::policy::rpc::fetch_policies;
-use crate::output::prompt::require_answer;
+use crate::output::prompt::{require_answer, require_terminal};
 use crate::output::{errln, out, outln, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, Output, Progress, WRITE};
 
@@ -276,10 +276,7 @@ fn affected_repositories(impact: &LeaveResponse) -> Option<String> {
 
 /// Prompts for confirmation on a terminal. Scripts must pass `--yes`.
 fn confirm(scope: &Scope, impact: &LeaveResponse, force: bool) -> Result<(), Failure> {
-    if !std::io::stdin().is_terminal() {
-        let message = format!("permanently removing {scope} requires confirmation, but stdin is not a terminal");
-        return Err(Failure::usage(message, "add --yes").with_details(vec![describe_impact(scope, impact, force)]));
-    }
+    require_terminal(&format!("permanently removing {scope}"), vec![describe_impact(scope, impact, force)])?;
     outln!("{}", describe_impact(scope, impact, force));
     out!("Permanently remove {scope} from the cluster? Type the {} name to confirm: ", scope.kind());
     require_answer(|answer| answer == scope.name())

@@ -10,7 +10,7 @@ use crate::client::CallOptions;
 use crate::output::units::{self, DASH};
 use crate::output::{Cell, Style, errln};
 use crate::value_parsers::repository;
-use crate::{Client, Endpoints, Failure, Output, READ};
+use crate::{Client, CommonArgs, Endpoints, Failure, READ};
 
 /// A node builds its index for the first query.
 pub(crate) const QUERY: CallOptions = CallOptions { deadline: std::time::Duration::from_secs(60), ..READ };
@@ -23,9 +23,7 @@ pub(crate) struct ListOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
     #[command(flatten)]
-    pub(super) endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    pub(super) common: CommonArgs,
 }
 
 pub(super) trait Paged: Serialize {
@@ -65,10 +63,10 @@ impl ListOptions {
         rpc: impl AsyncFn(&Client, Q) -> Result<T, Status>,
         render: impl FnOnce(&T, bool) -> String,
     ) -> Result<(), Failure> {
-        let all = fetch_pages(&self.endpoints, self.limit, request, rpc).await?;
-        warn_if_stale(&self.endpoints).await;
+        let all = fetch_pages(&self.common.endpoints, self.limit, request, rpc).await?;
+        warn_if_stale(&self.common.endpoints).await;
         let note = if all.next().is_some() { "The list stops at --limit.\n" } else { "" };
-        self.output.print(&all, |colour| render(&all, colour) + note)
+        self.common.output.print(&all, |colour| render(&all, colour) + note)
     }
 }
 

@@ -1,12 +1,10 @@
 //! `merge-region`: makes the members of one region siblings of the members of another.
 
-use std::io::IsTerminal as _;
-
 use clap::Args;
 use domain::RegionName;
 use proto::admin::MergeRegionRequest;
 
-use crate::output::prompt::require_answer;
+use crate::output::prompt::{require_answer, require_terminal};
 use crate::output::{errln, units, warn};
 use crate::value_parsers::region_name;
 use crate::{Client, CommonArgs, Failure, WRITE};
@@ -53,7 +51,9 @@ pub(crate) async fn merge(options: MergeRegion) -> Result<(), Failure> {
         return output.print(&preview, |_| effect + "\n");
     }
     if !yes {
-        confirm(source.as_str(), effect)?;
+        require_terminal(&format!("permanently merging {source}"), vec![effect.clone()])?;
+        errln!("{effect}\nThis cannot be undone. Type {source} to confirm:");
+        require_answer(|answer| answer == source.as_str())?;
     }
     let request = MergeRegionRequest { dry_run: false, ..request };
     let merged = endpoints.call(WRITE, &request, Client::merge_region).await?;
@@ -65,14 +65,4 @@ pub(crate) async fn merge(options: MergeRegion) -> Result<(), Failure> {
 
 fn list(members: &[String]) -> String {
     format!("{} {}", if members.len() == 1 { "member" } else { "members" }, members.join(", "))
-}
-
-/// Prompts for confirmation on a terminal. Scripts must pass `--yes`.
-fn confirm(source: &str, effect: String) -> Result<(), Failure> {
-    if !std::io::stdin().is_terminal() {
-        let message = format!("permanently merging {source} requires confirmation, but stdin is not a terminal");
-        return Err(Failure::usage(message, "add --yes").with_details(vec![effect]));
-    }
-    errln!("{effect}\nThis cannot be undone. Type {source} to confirm:");
-    require_answer(|answer| answer == source)
 }

@@ -15,7 +15,7 @@ use crate::client::{CallOptions, dry_run};
 use crate::commands::delete::{STALL_TIMEOUT, confirm, tag_list};
 use crate::commands::listing::{self, ListOptions, QUERY};
 use crate::output::{errln, table, units, warn};
-use crate::{Client, Endpoints, Failure, Output, Progress, value_parsers};
+use crate::{Client, CommonArgs, Failure, Progress, value_parsers};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The node first reads the whole namespace.
@@ -51,9 +51,7 @@ pub(crate) struct Target {
     #[arg(value_name = "NAMESPACE", value_parser = parse_name)]
     namespace: String,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 #[derive(Args, Debug)]
@@ -78,18 +76,19 @@ pub(crate) fn parse_name(text: &str) -> Result<String, String> {
 impl Target {
     async fn fetch(&self) -> Result<Namespace, Failure> {
         let request = ShowNamespaceRequest { namespace: self.namespace.clone() };
-        self.endpoints.call(QUERY, &request, Client::show_namespace).await
+        self.common.endpoints.call(QUERY, &request, Client::show_namespace).await
     }
 }
 
 pub(crate) async fn run(command: NamespaceCommand) -> Result<(), Failure> {
     match command {
-        NamespaceCommand::Create { target: Target { namespace, endpoints, output }, admin, quota, keep_trash } => {
+        NamespaceCommand::Create { target: Target { namespace, common }, admin, quota, keep_trash } => {
             let quota = quota.map(Into::into);
             let request = CreateNamespaceRequest { namespace, admins: admin, quota, keep_trash, may_exist: false };
-            let response = endpoints.call(CHANGE, &request, Client::create_namespace).await?;
+            let response = common.endpoints.call(CHANGE, &request, Client::create_namespace).await?;
             let revision = units::thousands(response.revision);
-            output.print(&response, |_| format!("created the namespace {} at revision {revision}\n", request.namespace))
+            let text = format!("created the namespace {} at revision {revision}\n", request.namespace);
+            common.output.print(&response, |_| text)
         }
         NamespaceCommand::List(options) => {
             let request = |after, limit| ListNamespacesRequest { after, limit };
@@ -101,7 +100,7 @@ pub(crate) async fn run(command: NamespaceCommand) -> Result<(), Failure> {
                 let message = format!("there is no namespace `{}`", found.name);
                 return Err(Failure::usage(message, "run `cluster-cli namespace list` to check the name"));
             }
-            target.output.print(&found, |_| render(&found))
+            target.common.output.print(&found, |_| render(&found))
         }
         NamespaceCommand::Remove(options) => remove(options).await,
     }
@@ -113,7 +112,7 @@ async fn remove(Remove { target, purge, force, yes }: Remove) -> Result<(), Fail
     if !dry_run::is_requested() {
         let setting = Some(Setting::RemoveNamespace(request.clone()));
         let check = CheckSettingRequest { setting, compare_only: false };
-        let preview = target.endpoints.call(QUERY, &check, Client::check_setting).await?;
+        let preview = target.common.endpoints.call(QUERY, &check, Client::check_setting).await?;
         let planned = preview.planned.unwrap_or_default();
         errln!("{}\n  {}", planned.summary, planned.details.join("\n  "));
         warn(&preview.warnings);
@@ -121,9 +120,9 @@ async fn remove(Remove { target, purge, force, yes }: Remove) -> Result<(), Fail
             confirm(name, &[])?;
         }
     }
-    target.endpoints.call(CHANGE, &request, Client::remove_namespace).await?;
+    target.common.endpoints.call(CHANGE, &request, Client::remove_namespace).await?;
     let left = await_removal(&target).await?;
-    target.output.print(&left, |_| format!("removed the namespace {name}\n"))?;
+    target.common.output.print(&left, |_| format!("removed the namespace {name}\n"))?;
     if left.state == "removed" {
         errln!("next: to free the name before the trash expires, run `cluster-cli namespace remove {name} --purge`");
     }

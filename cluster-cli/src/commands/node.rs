@@ -1,6 +1,6 @@
 //! `node reload`: makes a node reload its configuration file.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use proto::admin::{ReloadRequest, ReloadResponse};
 
 use crate::client::call_node;
@@ -12,26 +12,23 @@ use crate::{Client, Failure, Output};
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// Reload a node's configuration without a restart
-    Reload(NodeReload),
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
+    #[command(after_help = "\
 Example:
   cluster-cli node reload --node 10.1.0.4:7000
 
 Changes to the log level, access log, bandwidth and limits apply immediately. The output lists changed settings that
 need a restart. If the file is invalid, nothing changes. Sending SIGHUP to the node has the same effect.")]
-pub(crate) struct NodeReload {
-    /// Peer address of the node
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
-    node: String,
-    #[command(flatten)]
-    output: Output,
+    Reload {
+        /// Peer address of the node
+        #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+        node: String,
+        #[command(flatten)]
+        output: Output,
+    },
 }
 
 pub(crate) async fn run(command: NodeCommand) -> Result<(), Failure> {
-    let NodeCommand::Reload(NodeReload { node, output }) = command;
+    let NodeCommand::Reload { node, output } = command;
     let result = call_node(&node, ReloadRequest {}, Client::reload).await?;
     output.print(&Json::of(&result).null_if_default(&["node"]), |_| describe(&result) + "\n")
 }

@@ -29,7 +29,12 @@ pub(crate) enum OperatorCommand {
     /// List operators
     List(CommonArgs),
     /// Remove an operator and revoke all their keys
-    Remove(OperatorRemove),
+    Remove {
+        /// Operator name
+        name: String,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -85,14 +90,6 @@ pub(crate) struct OperatorBind {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct OperatorRemove {
-    /// Operator name
-    name: String,
-    #[command(flatten)]
-    endpoints: Endpoints,
-}
-
-#[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
   sudo cluster-cli recover-admin ada --socket /var/lib/longshore/admin.sock
@@ -121,7 +118,7 @@ pub(crate) async fn run(command: OperatorCommand) -> Result<(), Failure> {
         OperatorCommand::Invite(options) => invite_operator(options).await,
         OperatorCommand::Bind(options) => bind_oidc_operator(options).await,
         OperatorCommand::List(options) => list_operators(options).await,
-        OperatorCommand::Remove(options) => remove_operator(options).await,
+        OperatorCommand::Remove { name, endpoints } => remove_operator(name, endpoints).await,
     }
 }
 
@@ -205,7 +202,7 @@ fn operators_table(trust: &ShowTrustResponse, colour: bool) -> String {
         + &table::section(&binding_heading, trust.appointments.iter().map(binding_row), colour)
 }
 
-async fn remove_operator(OperatorRemove { name, endpoints }: OperatorRemove) -> Result<(), Failure> {
+async fn remove_operator(name: String, endpoints: Endpoints) -> Result<(), Failure> {
     let request = RemoveOperatorRequest { name: name.clone() };
     let revision = match endpoints.call(WRITE, &request, Client::remove_operator).await {
         Err(refusal) if refusal.exit == Exit::Refused => return revoke_invitations(&endpoints, &name, refusal).await,

@@ -20,9 +20,33 @@ use crate::{Client, CommonArgs, Failure, WRITE};
 #[derive(Debug, Subcommand)]
 pub(crate) enum RepoCommand {
     /// List repositories with their sizes
-    List(RepoList),
+    #[command(after_help = "\
+Examples:
+  cluster-cli repo list
+  cluster-cli repo list team --filter api --json
+
+SIZE counts each layer once. SHARED is the part that other repositories also have.")]
+    List {
+        /// Only this repository and those under it
+        #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
+        prefix: Option<String>,
+        /// Only names that contain this text
+        #[arg(long, value_name = "TEXT")]
+        filter: Option<String>,
+        #[command(flatten)]
+        list: ListOptions,
+    },
     /// Show a repository's size, quotas, placement and pulls
-    Show(RepoShow),
+    #[command(after_help = "\
+Examples:
+  cluster-cli repo show team/api")]
+    Show {
+        /// Repository name
+        #[arg(value_name = "REPOSITORY", value_parser = repository)]
+        repository: RepositoryName,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
     /// Set or remove a repository's description
     Describe(RepoDescribe),
     /// Delete a repository with all of its images
@@ -33,36 +57,6 @@ pub(crate) enum RepoCommand {
         #[arg(hide = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Examples:
-  cluster-cli repo list
-  cluster-cli repo list team --filter api --json
-
-SIZE counts each layer once. SHARED is the part that other repositories also have.")]
-pub(crate) struct RepoList {
-    /// Only this repository and those under it
-    #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
-    prefix: Option<String>,
-    /// Only names that contain this text
-    #[arg(long, value_name = "TEXT")]
-    filter: Option<String>,
-    #[command(flatten)]
-    list: ListOptions,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Examples:
-  cluster-cli repo show team/api")]
-pub(crate) struct RepoShow {
-    /// Repository name
-    #[arg(value_name = "REPOSITORY", value_parser = repository)]
-    repository: RepositoryName,
-    #[command(flatten)]
-    common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -110,12 +104,12 @@ pub(crate) async fn run(command: RepoCommand) -> Result<(), Failure> {
         )),
         RepoCommand::Delete(options) => delete::repository(options).await,
         RepoCommand::Describe(options) => describe(options).await,
-        RepoCommand::List(RepoList { prefix, filter, list }) => {
+        RepoCommand::List { prefix, filter, list } => {
             let (prefix, q) = (prefix.unwrap_or_default(), filter.unwrap_or_default());
             let request = |after, limit| ListRepositoriesRequest { prefix: prefix.clone(), q: q.clone(), after, limit };
             list.print(request, Client::list_repositories, render_list).await
         }
-        RepoCommand::Show(RepoShow { repository, common }) => {
+        RepoCommand::Show { repository, common } => {
             let request = ShowRepositoryRequest { repository: repository.to_string() };
             let response = common.endpoints.call(QUERY, &request, Client::show_repository).await?;
             listing::warn_if_stale(&common.endpoints).await;

@@ -1,6 +1,6 @@
 //! `site`: lists the edge sites that follow this registry, and removes retired ones.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use domain::site::parse_site_name;
 use proto::admin::{ListSitesRequest, ListSitesResponse, RemoveSiteRequest, SiteStatus};
 
@@ -11,7 +11,23 @@ use crate::{Client, CommonArgs, Failure, WRITE};
 #[derive(Debug, Subcommand)]
 pub(crate) enum SiteCommand {
     /// List edge sites with their lag
-    List(SiteList),
+    #[command(after_help = "\
+Examples:
+  cluster-cli site list
+  cluster-cli site list --behind --json
+
+LAG is the age of the oldest change that the site's account may pull, and that the site has not applied. A site is
+silent after 3 minutes without a poll.")]
+    List {
+        /// Only sites that have a lag, or are failing or silent
+        #[arg(long)]
+        behind: bool,
+        /// Only sites whose name or account contains this text
+        #[arg(long, value_name = "TEXT")]
+        filter: Option<String>,
+        #[command(flatten)]
+        list: ListOptions,
+    },
     /// Remove a retired site from the list. It keeps its access, and appears again if it still polls
     Remove {
         /// Site name
@@ -25,28 +41,9 @@ pub(crate) enum SiteCommand {
     },
 }
 
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Examples:
-  cluster-cli site list
-  cluster-cli site list --behind --json
-
-LAG is the age of the oldest change that the site's account may pull, and that the site has not applied. A site is
-silent after 3 minutes without a poll.")]
-pub(crate) struct SiteList {
-    /// Only sites that have a lag, or are failing or silent
-    #[arg(long)]
-    behind: bool,
-    /// Only sites whose name or account contains this text
-    #[arg(long, value_name = "TEXT")]
-    filter: Option<String>,
-    #[command(flatten)]
-    list: ListOptions,
-}
-
 pub(crate) async fn run(command: SiteCommand) -> Result<(), Failure> {
     match command {
-        SiteCommand::List(SiteList { behind, filter, list }) => {
+        SiteCommand::List { behind, filter, list } => {
             let q = filter.unwrap_or_default();
             let request = |after, limit| ListSitesRequest { q: q.clone(), behind, after, limit };
             list.print(request, Client::list_sites, render).await

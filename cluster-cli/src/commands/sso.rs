@@ -229,10 +229,9 @@ async fn list(CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failur
         ]
     };
     output.print_each(&issuers, |colour| {
-        if issuers.is_empty() {
-            return "no identity providers found; see `cluster-cli sso create --help`\n".to_owned();
-        }
-        table::render(&["NAME", "ISSUER URL", "CLIENT", "USERS", "ADMITS", "GROUPS"], issuers.iter().map(row), colour)
+        let empty = "no identity providers found; see `cluster-cli sso create --help`";
+        let heading = ["NAME", "ISSUER URL", "CLIENT", "USERS", "ADMITS", "GROUPS"];
+        table::render_or(empty, &heading, issuers.iter().map(row), colour)
             + &issuers.iter().map(render_logins).collect::<String>()
     })
 }

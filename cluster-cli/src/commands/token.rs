@@ -17,7 +17,7 @@ use crate::options::read_text;
 use crate::output::private_file::PrivateFile;
 use crate::output::{Json, errln, outln, print_json, shell_word, table, units};
 use crate::value_parsers::{duration_ms, host_port, region_name};
-use crate::{Client, CommonArgs, Endpoints, Failure, Output, READ, WRITE};
+use crate::{Client, CommonArgs, Endpoints, Failure, READ, WRITE};
 
 pub(super) const NODE_ADVICE: &str = "add --node HOST:PORT if the new node's peer port is not 7000";
 
@@ -28,7 +28,12 @@ pub(crate) enum TokenCommand {
     /// List unused join tokens and operator enrollment tokens
     List(CommonArgs),
     /// Revoke an unused token
-    Revoke(TokenRevoke),
+    Revoke {
+        /// Token id from `token list`, or a prefix of the id
+        id: String,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -64,17 +69,7 @@ pub(crate) struct TokenCreate {
     #[arg(long)]
     quiet: bool,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(crate) struct TokenRevoke {
-    /// Token id from `token list`, or a prefix of the id
-    id: String,
-    #[command(flatten)]
-    endpoints: Endpoints,
+    common: CommonArgs,
 }
 
 // The options that pass a join token. It is parsed after clap, whose errors would echo it.
@@ -111,12 +106,13 @@ pub(crate) async fn run(command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Create(options) => create_token(options).await,
         TokenCommand::List(options) => list_tokens(options).await,
-        TokenCommand::Revoke(options) => revoke_token(options).await,
+        TokenCommand::Revoke { id, endpoints } => revoke_token(id, endpoints).await,
     }
 }
 
 async fn create_token(options: TokenCreate) -> Result<(), Failure> {
-    let TokenCreate { join: _, region, uses, ttl, output_file, node, quiet, endpoints, output } = options;
+    let TokenCreate { join: _, region, uses, ttl, output_file, node, quiet, common } = options;
+    let CommonArgs { endpoints, output } = common;
     let file = output_file.as_deref().map(PrivateFile::prepare).transpose()?;
     let region = region.map(|region| region.to_string()).unwrap_or_default();
     let (token, address) = issue_token(&endpoints, None, &region, Duration::from_millis(ttl), uses).await?;
@@ -182,7 +178,7 @@ fn unused_name(regions: &[Region], region: Option<&str>) -> String {
     (existing + 1..).map(|number| format!("{stem}-{number}")).find(is_unused).unwrap_or_default()
 }
 
-async fn revoke_token(TokenRevoke { id, endpoints }: TokenRevoke) -> Result<(), Failure> {
+async fn revoke_token(id: String, endpoints: Endpoints) -> Result<(), Failure> {
     let revision = endpoints.call(WRITE, &UninviteRequest { id }, Client::uninvite).await?.revision;
     outln!("token revoked at revision {}", units::thousands(revision));
     Ok(())

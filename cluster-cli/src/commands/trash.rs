@@ -15,27 +15,24 @@ const COMBINED_RESTORES_MAX: usize = 10_000;
 #[derive(Debug, Subcommand)]
 pub(crate) enum TrashCommand {
     /// List deleted images, tags and repositories that can be restored
-    List(TrashList),
+    #[command(after_help = "\
+Examples:
+  cluster-cli trash list
+  cluster-cli trash list team/api --json")]
+    List {
+        /// Repository or prefix. Name a deleted repository to see its images. Default: all repositories
+        #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
+        prefix: Option<String>,
+        /// Only list what was deleted at or after this revision
+        #[arg(long, value_name = "REVISION")]
+        since: Option<u64>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
     /// Restore a deleted image, tag or repository
     Restore(TrashRestore),
     /// Permanently remove content from the trash before it expires
     Purge(TrashPurge),
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Examples:
-  cluster-cli trash list
-  cluster-cli trash list team/api --json")]
-pub(crate) struct TrashList {
-    /// Repository or prefix. Name a deleted repository to see its images. Default: all repositories
-    #[arg(value_name = "PREFIX", value_parser = listing::prefix)]
-    prefix: Option<String>,
-    /// Only list what was deleted at or after this revision
-    #[arg(long, value_name = "REVISION")]
-    since: Option<u64>,
-    #[command(flatten)]
-    common: CommonArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -85,7 +82,7 @@ pub(crate) struct TrashPurge {
 
 pub(crate) async fn run(command: TrashCommand) -> Result<(), Failure> {
     match command {
-        TrashCommand::List(options) => list(options).await,
+        TrashCommand::List { prefix, since, common } => list(prefix, since, common).await,
         TrashCommand::Restore(options) => restore(options).await,
         TrashCommand::Purge(options) => purge(options).await,
     }
@@ -102,7 +99,11 @@ async fn fetch(endpoints: &Endpoints, request: ListTrashRequest) -> Result<ListT
     }
 }
 
-async fn list(TrashList { prefix, since, common: CommonArgs { endpoints, output } }: TrashList) -> Result<(), Failure> {
+async fn list(
+    prefix: Option<String>,
+    since: Option<u64>,
+    CommonArgs { endpoints, output }: CommonArgs,
+) -> Result<(), Failure> {
     let (prefix, since) = (prefix.unwrap_or_default(), since.unwrap_or(0));
     let trash = fetch(&endpoints, ListTrashRequest { prefix, since, ..Default::default() }).await?;
     listing::warn_if_stale(&endpoints).await;
@@ -182,23 +183,18 @@ async fn restore(TrashRestore { selection, since, options }: TrashRestore) -> Re
 
 async fn purge(TrashPurge { selection, force, options }: TrashPurge) -> Result<(), Failure> {
     let targets = selection.resolve(&options.endpoints, 0).await?;
-    let requests = |dry_run| {
-        targets.iter().cloned().map(move |(repository, reference)| PurgeTrashRequest {
-            repository,
-            reference,
-            dry_run,
-            force,
-        })
-    };
-    if options.should_confirm() && !targets.is_empty() {
+    let request = |(repository, reference)| PurgeTrashRequest { repository, reference, dry_run: true, force };
+    let requests = Vec::from_iter(targets.into_iter().map(request));
+    if options.should_confirm() && !requests.is_empty() {
         let mut previews = Vec::new();
-        for request in requests(true) {
-            previews.push(options.endpoints.call(WRITE, &request, Client::purge_trash).await?);
+        for request in &requests {
+            previews.push(options.endpoints.call(WRITE, request, Client::purge_trash).await?);
         }
         let name = selection.target.split([':', '@']).next().filter(|name| !matches!(*name, "" | "/"));
         confirm(name.unwrap_or("all repositories"), &previews)?;
     }
-    for request in requests(options.dry_run) {
+    for mut request in requests {
+        request.dry_run = options.dry_run;
         options.finish(options.endpoints.call(WRITE, &request, Client::purge_trash).await?).await?;
     }
     Ok(())

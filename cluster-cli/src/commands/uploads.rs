@@ -1,6 +1,6 @@
 //! `uploads list` and `uploads cancel`: manage the unfinished upload sessions of one node.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use proto::admin::{CancelUploadsRequest, ListUploadsRequest, Upload};
 
 use crate::client::call_node;
@@ -11,53 +11,47 @@ use crate::{Client, Failure, Output};
 #[derive(Debug, Subcommand)]
 pub(crate) enum UploadsCommand {
     /// List a node's upload sessions and other unfinished transfers, most recently active first
-    List(UploadsList),
-    /// Cancel upload sessions and free their disk space
-    Cancel(UploadsCancel),
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
+    #[command(after_help = "\
 Examples:
   cluster-cli uploads list --node 10.1.0.4:7000
   cluster-cli uploads list --node 10.1.0.4:7000 --json | jq 'select(.silent_ms > 300000).uuid'")]
-pub(crate) struct UploadsList {
-    /// Peer address of the node
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
-    node: String,
-    #[command(flatten)]
-    output: Output,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
+    List {
+        /// Peer address of the node
+        #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+        node: String,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Cancel upload sessions and free their disk space
+    #[command(after_help = "\
 Examples:
   cluster-cli uploads cancel --node 10.1.0.4:7000 0b5c1f2e-8f3a-4c1d-9e57-3f1a2b4c5d6e
 
 Any request that is still writing to the upload is aborted.")]
-pub(crate) struct UploadsCancel {
-    /// Upload ids, as shown by `uploads list`
-    #[arg(value_name = "UPLOAD", required = true)]
-    uuids: Vec<String>,
-    /// Peer address of the node
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
-    node: String,
+    Cancel {
+        /// Upload ids, as shown by `uploads list`
+        #[arg(value_name = "UPLOAD", required = true)]
+        uuids: Vec<String>,
+        /// Peer address of the node
+        #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+        node: String,
+    },
 }
 
 pub(crate) async fn run(command: UploadsCommand) -> Result<(), Failure> {
     match command {
-        UploadsCommand::List(options) => list(options).await,
-        UploadsCommand::Cancel(options) => cancel(options).await,
+        UploadsCommand::List { node, output } => list(node, output).await,
+        UploadsCommand::Cancel { uuids, node } => cancel(uuids, node).await,
     }
 }
 
-async fn list(UploadsList { node, output }: UploadsList) -> Result<(), Failure> {
+async fn list(node: String, output: Output) -> Result<(), Failure> {
     let uploads = fetch_uploads(&node).await?;
     let to_json = |upload| Json::of(upload).null_if_default(&["client", "owner", "digest"]);
     output.print_each(uploads.iter().map(to_json), |colour| uploads_table(&uploads, colour))
 }
 
-async fn cancel(UploadsCancel { uuids, node }: UploadsCancel) -> Result<(), Failure> {
+async fn cancel(uuids: Vec<String>, node: String) -> Result<(), Failure> {
     let requested = uuids.len();
     let unknown = call_node(&node, CancelUploadsRequest { uuids }, Client::cancel_uploads).await?.unknown;
     outln!("{} cancelled", units::count((requested - unknown.len().min(requested)) as u64, "upload"));

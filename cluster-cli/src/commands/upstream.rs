@@ -47,7 +47,19 @@ pub(crate) enum UpstreamCommand {
         review: Review,
     },
     /// Download an image into the cache before a client asks for it
-    Warm(UpstreamWarm),
+    #[command(after_help = "\
+Examples:
+  cluster-cli upstream warm docker.io/library/nginx:1.27 --platform linux/amd64 --platform linux/arm64")]
+    Warm {
+        /// Image under the upstream's prefix, as REPOSITORY[:TAG] or REPOSITORY@DIGEST
+        #[arg(value_parser = image_or_latest)]
+        image: Image,
+        /// Only download this platform, such as linux/arm64 (repeatable). Default: all platforms
+        #[arg(long = "platform", value_name = "OS/ARCH", value_delimiter = ',')]
+        platforms: Vec<String>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -109,21 +121,6 @@ pub(crate) struct UpstreamAdd {
     connection: Connection,
 }
 
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Examples:
-  cluster-cli upstream warm docker.io/library/nginx:1.27 --platform linux/amd64 --platform linux/arm64")]
-pub(crate) struct UpstreamWarm {
-    /// Image under the upstream's prefix, as REPOSITORY[:TAG] or REPOSITORY@DIGEST
-    #[arg(value_parser = image_or_latest)]
-    image: Image,
-    /// Only download this platform, such as linux/arm64 (repeatable). Default: all platforms
-    #[arg(long = "platform", value_name = "OS/ARCH", value_delimiter = ',')]
-    platforms: Vec<String>,
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
 fn duration_or_zero(text: &str) -> Result<u64, domain::units::Error> {
     if text == "0" { Ok(0) } else { parse_duration_ms(text) }
 }
@@ -137,7 +134,7 @@ pub(crate) async fn run(command: UpstreamCommand) -> Result<(), Failure> {
         UpstreamCommand::Create(options) => add(*options).await,
         UpstreamCommand::List(common) => show(String::new(), common, render_list).await,
         UpstreamCommand::Status { name, common } => show(or_empty(name), common, render_each).await,
-        UpstreamCommand::Warm(options) => warm(options).await,
+        UpstreamCommand::Warm { image, platforms, common } => warm(image, platforms, common).await,
         UpstreamCommand::Remove { upstream, keep_images, review } => {
             let Named { name, common } = &upstream;
             let request = RemoveUpstreamRequest { name: name.clone(), keep_images };
@@ -184,7 +181,7 @@ async fn add(options: UpstreamAdd) -> Result<(), Failure> {
     Named { name: request.name, common }.print_change(&change, &text)
 }
 
-async fn warm(UpstreamWarm { image, platforms, common }: UpstreamWarm) -> Result<(), Failure> {
+async fn warm(image: Image, platforms: Vec<String>, common: CommonArgs) -> Result<(), Failure> {
     let request =
         WarmUpstreamRequest { repository: image.repository.to_string(), reference: image.reference, platforms };
     let endpoints = common.endpoints.inside_placement(&request.repository).await;

@@ -25,7 +25,15 @@ pub(crate) enum UserCommand {
     /// Create users from the htpasswd file of another registry
     Import(import::UserImport),
     /// Change a user's password and invalidate tokens issued for the old one
-    Passwd(UserPasswd),
+    Passwd {
+        /// User name
+        name: String,
+        /// Read the password from standard input instead of prompting
+        #[arg(long)]
+        password_stdin: bool,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
     /// Replace the groups of a user or robot
     Groups(UserGroups),
     /// End all access of a user and their robots at once, and keep their grants
@@ -57,17 +65,6 @@ pub(crate) struct UserAdd {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct UserPasswd {
-    /// User name
-    name: String,
-    /// Read the password from standard input instead of prompting
-    #[arg(long)]
-    password_stdin: bool,
-    #[command(flatten)]
-    endpoints: Endpoints,
-}
-
-#[derive(Args, Clone, Debug)]
 pub(crate) struct UserGroups {
     /// User or robot name
     pub(crate) name: String,
@@ -91,7 +88,7 @@ pub(crate) async fn run(command: UserCommand) -> Result<(), Failure> {
         UserCommand::List(options) => list_principals(options, false).await,
         UserCommand::Create(options) => add_user(options).await,
         UserCommand::Import(options) => import::run(options).await,
-        UserCommand::Passwd(options) => set_password(options).await,
+        UserCommand::Passwd { name, password_stdin, endpoints } => set_password(name, password_stdin, endpoints).await,
         UserCommand::Groups(options) => set_groups(options).await,
         UserCommand::Disable(options) => set_disabled(options, true).await,
         UserCommand::Enable(options) => set_disabled(options, false).await,
@@ -148,7 +145,7 @@ async fn add_user(UserAdd { name, groups, password_stdin, endpoints }: UserAdd) 
     Ok(())
 }
 
-async fn set_password(UserPasswd { name, password_stdin, endpoints }: UserPasswd) -> Result<(), Failure> {
+async fn set_password(name: String, password_stdin: bool, endpoints: Endpoints) -> Result<(), Failure> {
     if endpoints.is_registry() && endpoints.get("/whoami").await?["name"] == name {
         return super::account::change_password(&endpoints, &read_password(&name, password_stdin)?).await;
     }

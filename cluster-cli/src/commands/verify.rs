@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use health::cluster::member_name;
+use itertools::Itertools as _;
 use proto::admin::{Break, VerifyRequest, VerifyResponse};
 
 use crate::client::{BLOB_READ, CallOptions};
@@ -140,20 +141,12 @@ fn add_page(report: &mut VerifyResponse, page: VerifyResponse) -> Vec<Break> {
     report.unrepairable += page.unrepairable;
     // An older node names only regions, which have one member each.
     let members = if page.silent_members.is_empty() { &page.silent } else { &page.silent_members };
-    add_names(&mut report.silent_members, members);
-    add_names(&mut report.silent, &page.silent);
+    report.silent_members = report.silent_members.iter().chain(members).unique().cloned().collect();
+    report.silent = report.silent.iter().chain(&page.silent).unique().cloned().collect();
 
     let remaining = PROBLEMS_MAX.saturating_sub(report.breaks.len());
     report.breaks.extend(page.breaks.iter().take(remaining).cloned());
     page.breaks
-}
-
-fn add_names(list: &mut Vec<String>, names: &[String]) {
-    for name in names {
-        if !list.contains(name) {
-            list.push(name.clone());
-        }
-    }
 }
 
 /// Runs an integrity check. Calls `on_progress` after each page with the report so far and that page's problems.

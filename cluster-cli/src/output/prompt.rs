@@ -22,3 +22,12 @@ pub(crate) fn confirm_on_terminal(effect: &str) -> Result<(), Failure> {
     errln!("{effect}\nContinue? [y/N]");
     require_answer(|answer| matches!(answer.to_ascii_lowercase().as_str(), "y" | "yes"))
 }
+
+/// Fails if there is no terminal on which to confirm `action`. The error then lists its `effects`.
+pub(crate) fn require_terminal(action: &str, effects: Vec<String>) -> Result<(), Failure> {
+    if std::io::stdin().is_terminal() {
+        return Ok(());
+    }
+    let message = format!("{action} requires confirmation, but stdin is not a terminal");
+    Err(Failure::usage(message, "add --yes").with_details(effects))
+}

@@ -15,7 +15,7 @@ use self::rpc::{AuditRecord, audit_page};
 use self::verify::{print_report, verify_cluster_log, verify_export};
 use crate::output::{self, Cell, errln, out, print_json, table, units};
 use crate::value_parsers::duration_ms;
-use crate::{Client, Endpoints, Exit, Failure, Output, WRITE};
+use crate::{Client, CommonArgs, Endpoints, Exit, Failure, WRITE};
 
 /// How long the node holds a request open while waiting for new records. Also the delay before a retry.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -68,13 +68,12 @@ pub(crate) struct Audit {
     #[arg(long, value_name = "N", conflicts_with_all = ["follow", "verify"])]
     keep_records: Option<u64>,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 pub(crate) async fn audit(options: Audit) -> Result<(), Failure> {
-    let Audit { last, from, follow, verify, file, checkpoint, keep, keep_records, endpoints, output, .. } = options;
+    let Audit { last, from, follow, verify, file, checkpoint, keep, keep_records, common, .. } = options;
+    let CommonArgs { endpoints, output } = common;
     if keep.is_some() || keep_records.is_some() {
         let request = KeepAuditRequest { records: keep_records, age_ms: keep };
         let retention = endpoints.call(WRITE, &request, Client::keep_audit).await?;

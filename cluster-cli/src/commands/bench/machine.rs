@@ -20,12 +20,8 @@ const CHUNKS_PER_FILE: usize = 64;
 pub(crate) fn measure(directory: &Path) -> Result<MachineThroughput, Failure> {
     let mut chunk = vec![0u8; CHUNK_BYTES];
     blake3::Hasher::new().finalize_xof().fill(&mut chunk);
-    let sha256 = measure_hash_rate(|| {
-        std::hint::black_box(digest(&SHA256, &chunk));
-    });
-    let blake3 = measure_hash_rate(|| {
-        std::hint::black_box(blake3::hash(&chunk));
-    });
+    let sha256 = measure_hash_rate(|| digest(&SHA256, &chunk));
+    let blake3 = measure_hash_rate(|| blake3::hash(&chunk));
     let write_and_fsync = measure_write_rate(directory, &chunk).map_err(|error| {
         Failure::io(
             "measure disk throughput in",
@@ -37,10 +33,10 @@ pub(crate) fn measure(directory: &Path) -> Result<MachineThroughput, Failure> {
     Ok(MachineThroughput { sha256, blake3, write_and_fsync })
 }
 
-fn measure_hash_rate(hash: impl Fn()) -> f64 {
+fn measure_hash_rate<T>(hash: impl Fn() -> T) -> f64 {
     let started = Instant::now();
     for _ in 0..HASHED_CHUNKS {
-        hash();
+        std::hint::black_box(hash());
     }
     (HASHED_CHUNKS * CHUNK_BYTES) as f64 / started.elapsed().as_secs_f64()
 }

@@ -16,28 +16,94 @@ pub(crate) enum DnsCommand {
     /// Set the hostname that the nodes serve DNS for
     Set(DnsSet),
     /// Stop serving DNS for the registry's hostname
-    Stop(DnsStop),
+    Stop {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
     /// Stop answering for a former hostname
-    RemoveName(DnsRemoveName),
+    RemoveName {
+        /// Former hostname, as shown by `dns show`
+        name: String,
+        /// Remove it even if nodes still use it, or if the current name does not work
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
     /// Show the DNS settings and which regions receive clients
     Show(CommonArgs),
     /// Explain how the region for a client IP address is chosen
     #[command(alias = "why")]
-    Explain(DnsExplain),
+    #[command(after_help = "\
+Example:
+  cluster-cli dns explain 192.0.2.7
+
+If the client's resolver does not send EDNS Client Subnet, routing uses the resolver's address. Pass that one.")]
+    Explain {
+        /// IP address of a client or its resolver
+        #[arg(value_name = "ADDRESS")]
+        client: IpAddr,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
     /// Route clients in the given networks to a specific region
-    Map(DnsMap),
+    #[command(after_help = "\
+Example:
+  cluster-cli dns map tokyo 10.81.0.0/16 2001:db8:81::/48
+
+The longest matching prefix wins. While the mapped region is unhealthy, its clients go to the region nearest to it.")]
+    Map {
+        /// Region to route the clients to
+        #[arg(value_name = "REGION", value_parser = region_name)]
+        region: RegionName,
+        /// Client networks in CIDR notation
+        #[arg(value_name = "NETWORK", required = true)]
+        networks: Vec<Network>,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
     /// Remove network mappings, so that their clients use the nearest region again
-    Unmap(DnsUnmap),
+    Unmap {
+        /// Networks, exactly as given to `dns map`
+        #[arg(value_name = "NETWORK", required = true)]
+        networks: Vec<Network>,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
     /// Set or delete TXT records in the registry's zone
     #[command(alias = "text")]
-    Txt(DnsTxt),
+    #[command(after_help = "\
+Examples:
+  cluster-cli dns txt _acme-challenge gfj9Xq…      publish an ACME DNS-01 challenge
+  cluster-cli dns txt _acme-challenge              delete the record
+  cluster-cli dns txt @ 'site-verification=…'      set a record on the registry's hostname")]
+    Txt {
+        /// Record name relative to the registry's hostname, or @ for the hostname itself
+        name: String,
+        /// TXT values, which replace the existing ones. Omit to delete the records
+        #[arg(value_name = "TEXT")]
+        texts: Vec<String>,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
     /// Print the delegation records to add to the parent zone
     Delegation(CommonArgs),
     /// Generate a DNSSEC signing key. Adding a second key starts a rollover
     #[command(alias = "add-key")]
     CreateKey(Endpoints),
     /// Permanently delete a DNSSEC signing key
-    RemoveKey(DnsRemoveKey),
+    RemoveKey {
+        /// Key tag, as shown by `dns show`
+        tag: u32,
+        /// Confirm that the key's DS record has been absent from the parent zone for at least that record's TTL
+        #[arg(long)]
+        ds_withdrawn: bool,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
     /// Print the DNSSEC DS records to add to the parent zone
     Ds(CommonArgs),
     /// Check the parent zone, every name server and every registry port from this machine
@@ -71,93 +137,6 @@ pub(crate) struct DnsSet {
     /// Do not ask for confirmation
     #[arg(long)]
     pub(crate) yes: bool,
-    #[command(flatten)]
-    pub(crate) endpoints: Endpoints,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(crate) struct DnsStop {
-    /// Do not ask for confirmation
-    #[arg(long)]
-    pub(crate) yes: bool,
-    #[command(flatten)]
-    pub(crate) endpoints: Endpoints,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(crate) struct DnsRemoveName {
-    /// Former hostname, as shown by `dns show`
-    pub(crate) name: String,
-    /// Remove it even if nodes still use it, or if the current name does not work
-    #[arg(long)]
-    pub(crate) force: bool,
-    #[command(flatten)]
-    pub(crate) endpoints: Endpoints,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(crate) struct DnsRemoveKey {
-    /// Key tag, as shown by `dns show`
-    pub(crate) tag: u32,
-    /// Confirm that the key's DS record has been absent from the parent zone for at least that record's TTL
-    #[arg(long)]
-    pub(crate) ds_withdrawn: bool,
-    #[command(flatten)]
-    pub(crate) endpoints: Endpoints,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Example:
-  cluster-cli dns explain 192.0.2.7
-
-If the client's resolver does not send EDNS Client Subnet, routing uses the resolver's address. Pass that one.")]
-pub(crate) struct DnsExplain {
-    /// IP address of a client or its resolver
-    #[arg(value_name = "ADDRESS")]
-    pub(crate) client: IpAddr,
-    #[command(flatten)]
-    pub(crate) common: CommonArgs,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Example:
-  cluster-cli dns map tokyo 10.81.0.0/16 2001:db8:81::/48
-
-The longest matching prefix wins. While the mapped region is unhealthy, its clients go to the region nearest to it.")]
-pub(crate) struct DnsMap {
-    /// Region to route the clients to
-    #[arg(value_name = "REGION", value_parser = region_name)]
-    pub(crate) region: RegionName,
-    /// Client networks in CIDR notation
-    #[arg(value_name = "NETWORK", required = true)]
-    pub(crate) networks: Vec<Network>,
-    #[command(flatten)]
-    pub(crate) endpoints: Endpoints,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(crate) struct DnsUnmap {
-    /// Networks, exactly as given to `dns map`
-    #[arg(value_name = "NETWORK", required = true)]
-    pub(crate) networks: Vec<Network>,
-    #[command(flatten)]
-    pub(crate) endpoints: Endpoints,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Examples:
-  cluster-cli dns txt _acme-challenge gfj9Xq…      publish an ACME DNS-01 challenge
-  cluster-cli dns txt _acme-challenge              delete the record
-  cluster-cli dns txt @ 'site-verification=…'      set a record on the registry's hostname")]
-pub(crate) struct DnsTxt {
-    /// Record name relative to the registry's hostname, or @ for the hostname itself
-    pub(crate) name: String,
-    /// TXT values, which replace the existing ones. Omit to delete the records
-    #[arg(value_name = "TEXT")]
-    pub(crate) texts: Vec<String>,
     #[command(flatten)]
     pub(crate) endpoints: Endpoints,
 }

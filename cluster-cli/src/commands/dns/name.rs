@@ -6,12 +6,12 @@ use itertools::Itertools as _;
 use proto::admin::set_dns_request::Change;
 use proto::admin::{DnsName, ShowDnsResponse};
 
-use super::args::{DnsRemoveName, DnsSet, DnsStop};
+use super::args::DnsSet;
 use super::rpc::{change_dns, dns_status};
-use crate::Failure;
 use crate::cluster::Cluster;
 use crate::output::prompt::confirm_on_terminal;
 use crate::output::{outln, units};
+use crate::{Endpoints, Failure};
 
 /// The TTL is short, because it is how long the clients of a failed region keep failing.
 pub(in crate::commands) fn new_zone(name: &str) -> DnsName {
@@ -55,7 +55,7 @@ pub(super) async fn set(options: DnsSet) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) async fn stop(DnsStop { yes, endpoints }: DnsStop) -> Result<(), Failure> {
+pub(super) async fn stop(yes: bool, endpoints: Endpoints) -> Result<(), Failure> {
     let names = served_names(&dns_status(&endpoints, None).await?).join(", ");
     if !yes && !names.is_empty() {
         confirm_on_terminal(&format!("The nodes will stop answering for {names}, so clients may lose the registry."))?;
@@ -66,7 +66,7 @@ pub(super) async fn stop(DnsStop { yes, endpoints }: DnsStop) -> Result<(), Fail
     Ok(())
 }
 
-pub(super) async fn remove(DnsRemoveName { name, force, endpoints }: DnsRemoveName) -> Result<(), Failure> {
+pub(super) async fn remove(name: String, force: bool, endpoints: Endpoints) -> Result<(), Failure> {
     let name = name.trim_end_matches('.').to_ascii_lowercase();
     let status = dns_status(&endpoints, None).await?;
     if !served_names(&status).any(|served| served.eq_ignore_ascii_case(&name)) {

@@ -35,7 +35,7 @@ use crate::commands::policies::policy::placement::render_scan;
 use crate::commands::policies::preview::{self, Review};
 use crate::failure::describe_io_error;
 use crate::output::{errln, out, outln, print_json, shell_word, should_use_colour, units, warn};
-use crate::{Endpoints, Exit, Failure, Output, Progress};
+use crate::{CommonArgs, Endpoints, Exit, Failure, Progress};
 
 // The types that every kind of entry uses.
 use self::document::{Problem, Table};
@@ -80,9 +80,7 @@ pub(crate) struct Apply {
     #[arg(long, conflicts_with_all = ["file", "dry_run", "check", "prune", "show_secrets"])]
     export: bool,
     #[command(flatten)]
-    endpoints: Endpoints,
-    #[command(flatten)]
-    output: Output,
+    common: CommonArgs,
 }
 
 #[derive(Default, Serialize)]
@@ -105,8 +103,8 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
     let Some(path) = &options.file else { return print_export(&options).await };
     let file = read_file(path)?;
     let is_needed = |section: &Section| file.sections.contains(section.name);
-    let mut cluster = rpc::read_cluster(&options.endpoints, &file.teams, is_needed).await?;
-    let endpoints = options.endpoints.clone().quiet();
+    let mut cluster = rpc::read_cluster(&options.common.endpoints, &file.teams, is_needed).await?;
+    let endpoints = options.common.endpoints.clone().quiet();
     rpc::read_owners(&endpoints, &file.teams, &mut cluster.settings).await?;
     let problems = team::problems(&file, &cluster.settings);
     if !problems.is_empty() {
@@ -124,14 +122,14 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
     if !report.plan.problems.is_empty() {
         return Err(invalid_file(path, report.plan.problems));
     }
-    if !options.output.json {
+    if !options.common.output.json {
         print_plan(&report);
     }
-    if !dry_run && !options.output.json {
+    if !dry_run && !options.common.output.json {
         options.review.confirm(&report.preview)?;
     }
     let result = if dry_run { Ok(()) } else { execute(&endpoints, options.show_secrets, &mut report).await };
-    if options.output.json {
+    if options.common.output.json {
         print_json(&report)?;
     } else {
         print_outcome(&report);
@@ -144,12 +142,12 @@ pub(crate) async fn run(options: Apply) -> Result<(), Failure> {
 }
 
 async fn print_export(options: &Apply) -> Result<(), Failure> {
-    let mut settings = rpc::read_cluster(&options.endpoints, &Names::new(), |_| true).await?.settings;
-    rpc::read_owners(&options.endpoints, &Names::new(), &mut settings).await?;
+    let mut settings = rpc::read_cluster(&options.common.endpoints, &Names::new(), |_| true).await?.settings;
+    rpc::read_owners(&options.common.endpoints, &Names::new(), &mut settings).await?;
     if settings.is_team {
         team::confine(&mut settings, None);
     }
-    if !options.output.json {
+    if !options.common.output.json {
         out!("{}", export::to_toml(&settings));
         return Ok(());
     }

@@ -2,7 +2,7 @@
 
 pub(crate) mod retention;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use proto::admin::{RemovalsRequest, RemovalsResponse, Removed, RemovedKind, RunGcRequest, RunGcResponse};
 
 use self::retention::{preview_json, preview_retention, render_preview};
@@ -15,50 +15,44 @@ pub(crate) enum GcCommand {
     /// Run retention and garbage collection now. The grace period still applies
     Run(CommonArgs),
     /// Show which tags and manifests the retention rules would delete now
-    Preview(GcPreview),
-    /// Show what retention and garbage collection deleted, newest first
-    Report(GcReport),
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
+    #[command(after_help = "\
 Examples:
   cluster-cli gc preview                 preview all repositories
   cluster-cli gc preview team --json
 
 Retention runs automatically at least every 10 minutes. Unreferenced blobs are deleted after their grace period.")]
-pub(crate) struct GcPreview {
-    /// Repository prefix (complete path components), or / for all repositories
-    #[arg(value_name = "PREFIX", default_value = "/", value_parser = listing::prefix)]
-    prefix: String,
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
+    Preview {
+        /// Repository prefix (complete path components), or / for all repositories
+        #[arg(value_name = "PREFIX", default_value = "/", value_parser = listing::prefix)]
+        prefix: String,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Show what retention and garbage collection deleted, newest first
+    #[command(after_help = "\
 Examples:
   cluster-cli gc report team/api
   cluster-cli gc report --limit 1000 --json
 
 The report covers the latest 1,000 deletion batches. You can restore a deleted tag with `cluster-cli tags rollback` as
 long as its manifest exists.")]
-pub(crate) struct GcReport {
-    /// Repository prefix (complete path components), or / for all repositories
-    #[arg(value_name = "PREFIX", default_value = "/", value_parser = listing::prefix)]
-    prefix: String,
-    /// Maximum number of entries to show
-    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
-    limit: u32,
-    #[command(flatten)]
-    common: CommonArgs,
+    Report {
+        /// Repository prefix (complete path components), or / for all repositories
+        #[arg(value_name = "PREFIX", default_value = "/", value_parser = listing::prefix)]
+        prefix: String,
+        /// Maximum number of entries to show
+        #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
+        limit: u32,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
 }
 
 pub(crate) async fn run(command: GcCommand) -> Result<(), Failure> {
     match command {
         GcCommand::Run(options) => collect(options).await,
-        GcCommand::Preview(options) => preview(options).await,
-        GcCommand::Report(options) => report(options).await,
+        GcCommand::Preview { prefix, common } => preview(prefix, common).await,
+        GcCommand::Report { prefix, limit, common } => report(prefix, limit, common).await,
     }
 }
 
@@ -92,14 +86,14 @@ pub(crate) fn describe_next_run(next_retention_ms: Option<u64>) -> String {
     }
 }
 
-async fn preview(GcPreview { prefix, common: CommonArgs { endpoints, output } }: GcPreview) -> Result<(), Failure> {
+async fn preview(prefix: String, CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let preview = preview_retention(&endpoints, &prefix, None).await?;
     output.print(&preview_json(&preview), |_| {
         render_preview(&preview) + &describe_next_run(preview.next_retention_ms) + "\n"
     })
 }
 
-async fn report(GcReport { prefix, limit, common: CommonArgs { endpoints, output } }: GcReport) -> Result<(), Failure> {
+async fn report(prefix: String, limit: u32, CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let all = fetch_deletions(&endpoints, &prefix, limit as usize).await?;
     output.print_each(all.removed.iter().map(deletion_json), |colour| {
         deletions_table(&all.removed, colour) + &describe_next_run(all.next_retention_ms) + "\n"

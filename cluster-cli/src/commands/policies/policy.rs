@@ -4,6 +4,7 @@ pub(crate) mod args;
 pub(crate) mod placement;
 pub(crate) mod rpc;
 
+use domain::RepositoryName;
 use domain::units::{exact_size, parse_size};
 use itertools::Itertools as _;
 use policy::{EVERYWHERE, PolicySettings, Setting};
@@ -13,7 +14,7 @@ use proto::admin::{
 };
 use serde_json::json;
 
-use self::args::{Admission, PolicyCommand, PolicyExplain, PolicyRemove, PolicySet, PolicyShow};
+use self::args::{Admission, PolicyCommand, PolicyRemove, PolicySet};
 use self::placement::{placement_report, render_scan, scan_json};
 use self::rpc::{acts_for_team, fetch_policies, group_teams, policies_json, set_policy, set_policy_in_turn};
 use crate::commands::policies::gc::describe_next_run;
@@ -26,8 +27,8 @@ pub(crate) async fn run(command: PolicyCommand) -> Result<(), Failure> {
     match command {
         PolicyCommand::Set(options) => set(*options).await,
         PolicyCommand::Remove(options) => remove(options).await,
-        PolicyCommand::Show(options) => show(options).await,
-        PolicyCommand::Explain(options) => explain(options).await,
+        PolicyCommand::Show { repository, common } => show(repository, common).await,
+        PolicyCommand::Explain { repository, common } => explain(repository, common).await,
     }
 }
 
@@ -132,7 +133,7 @@ async fn print_surveys(
     Ok(())
 }
 
-async fn explain(PolicyExplain { repository, common }: PolicyExplain) -> Result<(), Failure> {
+async fn explain(repository: RepositoryName, common: CommonArgs) -> Result<(), Failure> {
     // The survey needs more permissions than the policy, so its denial comes first.
     let request = SurveyPolicyRequest { prefix: repository.to_string(), ..Default::default() };
     let scan = placement_report(&common.endpoints, request).await?;
@@ -325,7 +326,7 @@ fn effective_table(TeamPolicy { immutable_tags, trash_ms, retention, scan, .. }:
     table::section(&["IN EFFECT", ""], rows, colour)
 }
 
-async fn show(PolicyShow { repository, common: CommonArgs { endpoints, output } }: PolicyShow) -> Result<(), Failure> {
+async fn show(repository: Option<RepositoryName>, CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let list = fetch_policies(&endpoints, repository.as_ref()).await?;
     output.print_each(policies_json(&list), |colour| render(&list, repository.is_some(), colour))
 }

@@ -1,6 +1,6 @@
 //! `scan database`: chooses the artifact that holds the advisory database, and shows its state.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use domain::Digest;
 use domain::units::exact_duration;
 use policy::parse_period;
@@ -12,7 +12,26 @@ use crate::{Client, CommonArgs, Failure, READ, WRITE};
 #[derive(Debug, Subcommand)]
 pub(crate) enum DatabaseCommand {
     /// Choose the advisory database. Whenever its tag moves, a worker checks it, and all images are rescanned
-    Set(DatabaseSet),
+    #[command(after_help = "\
+Examples:
+  cluster-cli scan database set tools/trivy-db:2
+  cluster-cli scan database set tools/trivy-db:2 --java tools/trivy-java-db:1 --max-age 30d
+
+The database is an artifact in this registry: push it, import it, or name it under a pull-through cache.
+This replaces all earlier settings.")]
+    Set {
+        /// Trivy's advisory database
+        #[arg(value_name = "REPOSITORY:TAG")]
+        artifact: String,
+        /// Trivy's Java index. Without it, scans of images with JAR files are incomplete
+        #[arg(long, value_name = "REPOSITORY:TAG")]
+        java: Option<String>,
+        /// A database that was built longer ago is stale, which raises an alert and stops gated promotions. Default: 7d
+        #[arg(long, value_name = "DURATION", value_parser = parse_period)]
+        max_age: Option<u64>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
     /// Show the database in use, its age, and who can replace it
     Show(CommonArgs),
     /// Accept a database that was rejected because it lacks advisories of the active one
@@ -27,31 +46,9 @@ pub(crate) enum DatabaseCommand {
     Remove(CommonArgs),
 }
 
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Examples:
-  cluster-cli scan database set tools/trivy-db:2
-  cluster-cli scan database set tools/trivy-db:2 --java tools/trivy-java-db:1 --max-age 30d
-
-The database is an artifact in this registry: push it, import it, or name it under a pull-through cache.
-This replaces all earlier settings.")]
-pub(crate) struct DatabaseSet {
-    /// Trivy's advisory database
-    #[arg(value_name = "REPOSITORY:TAG")]
-    artifact: String,
-    /// Trivy's Java index. Without it, scans of images with JAR files are incomplete
-    #[arg(long, value_name = "REPOSITORY:TAG")]
-    java: Option<String>,
-    /// A database that was built longer ago is stale, which raises an alert and stops gated promotions. Default: 7d
-    #[arg(long, value_name = "DURATION", value_parser = parse_period)]
-    max_age: Option<u64>,
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
 pub(super) async fn run(command: DatabaseCommand) -> Result<(), Failure> {
     match command {
-        DatabaseCommand::Set(DatabaseSet { artifact, java, max_age, common }) => {
+        DatabaseCommand::Set { artifact, java, max_age, common } => {
             let java = java.unwrap_or_default();
             let settings = Some(ScanDatabaseSettings { artifact, java, max_age_ms: max_age.unwrap_or(0) });
             change(SetScanDatabaseRequest { settings, ..Default::default() }, common).await

@@ -32,7 +32,7 @@ pub(crate) struct ScanShow {
 
 pub(super) async fn run(ScanShow { image, sbom, list }: ScanShow) -> Result<(), Failure> {
     if sbom {
-        return print_sbom(&list.endpoints, &image).await;
+        return print_sbom(&list.common.endpoints, &image).await;
     }
     let request = |after, limit| image.scan_request(after, limit);
     list.print(request, Client::show_scan, |response, colour| render(&image.to_string(), response, colour)).await

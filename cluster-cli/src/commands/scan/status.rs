@@ -53,12 +53,9 @@ pub(super) async fn show(CommonArgs { endpoints, output }: CommonArgs) -> Result
 fn render(status: &ScanStatusResponse, colour: bool) -> String {
     let mut text = database::render(status.database.as_ref(), colour);
     text += &format!("{:<12}{}\n\n", "Queue", describe_queue(status));
-    if status.workers.is_empty() {
-        text += "no worker is running; start one with `cluster-cli scan worker`\n";
-    } else {
-        let heading = ["WORKER", "ACCOUNT", "REGION", "SCANNER", "ISOLATION", "LAST SEEN"];
-        text += &table::render(&heading, status.workers.iter().map(worker_row), colour);
-    }
+    let empty = "no worker is running; start one with `cluster-cli scan worker`";
+    let heading = ["WORKER", "ACCOUNT", "REGION", "SCANNER", "ISOLATION", "LAST SEEN"];
+    text += &table::render_or(empty, &heading, status.workers.iter().map(worker_row), colour);
     text += &table::section(&["REPOSITORY", "JOBS", "OLDEST", "REASON"], status.waits.iter().map(wait_row), colour);
     if status.more {
         text += "more jobs are waiting than are listed\n";

@@ -68,11 +68,8 @@ impl FailedLine {
     fn new(line: usize, error: &LineError, groups: &[String]) -> FailedLine {
         let command = match error {
             LineError::NotBcrypt(name) | LineError::Cost(name) => {
-                let options = groups.iter().map(|group| format!(" --group {}", shell_word(group)));
-                Some(
-                    options
-                        .fold(format!("cluster-cli user create {}", shell_word(name)), |line, option| line + &option),
-                )
+                let options: String = groups.iter().map(|group| format!(" --group {}", shell_word(group))).collect();
+                Some(format!("cluster-cli user create {}{options}", shell_word(name)))
             }
             LineError::Syntax | LineError::Name | LineError::Reserved(_) => None,
         };

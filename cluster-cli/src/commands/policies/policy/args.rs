@@ -9,18 +9,6 @@ use crate::commands::listing;
 use crate::commands::policies::preview::Review;
 use crate::value_parsers::{durability, duration_ms, repository};
 
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Example:
-  cluster-cli policy explain team/api")]
-pub(crate) struct PolicyExplain {
-    /// Repository name
-    #[arg(value_name = "REPOSITORY", value_parser = repository)]
-    pub(crate) repository: RepositoryName,
-    #[command(flatten)]
-    pub(crate) common: CommonArgs,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
     /// Set the policy of a repository prefix
@@ -28,9 +16,24 @@ pub(crate) enum PolicyCommand {
     /// Remove the policy of a prefix, so that it inherits from its parent prefix
     Remove(PolicyRemove),
     /// Show all policies, or the effective policy of a repository
-    Show(PolicyShow),
+    Show {
+        /// Show the effective policy of this repository. Default: all policies
+        #[arg(value_name = "REPOSITORY", value_parser = repository)]
+        repository: Option<RepositoryName>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
     /// Show a repository's placement, how much each region stores, and which images are under-replicated
-    Explain(PolicyExplain),
+    #[command(after_help = "\
+Example:
+  cluster-cli policy explain team/api")]
+    Explain {
+        /// Repository name
+        #[arg(value_name = "REPOSITORY", value_parser = repository)]
+        repository: RepositoryName,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -143,13 +146,4 @@ pub(crate) enum Admission {
     Accept,
     /// Reject such manifests
     Refuse,
-}
-
-#[derive(Args, Clone, Debug)]
-pub(crate) struct PolicyShow {
-    /// Show the effective policy of this repository. Default: all policies
-    #[arg(value_name = "REPOSITORY", value_parser = repository)]
-    pub(crate) repository: Option<RepositoryName>,
-    #[command(flatten)]
-    pub(crate) common: CommonArgs,
 }

@@ -15,7 +15,7 @@ use api::{ErrorKind, Precondition, Resource};
 use maud::{Markup, Render};
 
 use crate::route::Handler;
-use crate::{Field, Nav, Page, PageRequest, Params, Route};
+use crate::{Field, Nav, Page, PageRequest, Params, Route, ui};
 
 /// The longest value of a one-line field, and the longest word of a text area.
 const VALUE_BYTES_MAX: usize = 16 * 1024;
@@ -41,6 +41,11 @@ impl Form {
     pub(crate) fn new(nav: Nav, title: impl Into<String>, submit_label: &str, back_url: impl Into<String>) -> Form {
         let (title, submit_label, back_url) = (title.into(), submit_label.into(), back_url.into());
         Form { nav, title, submit_label, back_url, ..Form::default() }
+    }
+
+    /// A form that does `label` to the resource `name`, and returns to that resource's `page`.
+    pub(crate) fn control(nav: Nav, label: &str, name: &str, page: &str) -> Form {
+        Form::new(nav, format!("{label}: {name}"), label, ui::url(page, &[("name", name)]))
     }
 
     pub(crate) fn intro(self, intro: impl Render) -> Form {

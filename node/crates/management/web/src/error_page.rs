@@ -21,7 +21,7 @@ pub(crate) fn title(error: &api::Error) -> &'static str {
 pub(crate) fn notice(error: &api::Error) -> Markup {
     let error = error.clone().shortened();
     html! {
-        div role="alert" { (ui::notice(Tone::Bad, &ui::sentence(&error.message), "", &ui::sentence(error.hint()))) }
+        div role="alert" { (ui::notice(Tone::BAD, &ui::sentence(&error.message), "", &ui::sentence(error.hint()))) }
     }
 }
 

@@ -104,7 +104,7 @@ pub(crate) fn shell(request: &PageRequest, page: &Page, age: Markup) -> Markup {
                     }
                     @if as_of.stale {
                         @let behind = ui::format_duration(as_of.age_ms.max(1000));
-                        (ui::badge(Tone::Warning, &format!("Up to {behind} behind")))
+                        (ui::badge(Tone::WARNING, &format!("Up to {behind} behind")))
                     }
                     @if page.is_live {
                         button.live.needs-script #live data-client title="Pause or resume live updates" { "Connecting" }
@@ -130,7 +130,7 @@ pub(crate) fn shell(request: &PageRequest, page: &Page, age: Markup) -> Markup {
 fn offline_notice(region: &str) -> Markup {
     html! {
         div.notice.bad #offline role="alert" hidden {
-            (Tone::Bad.icon())
+            (Tone::BAD.icon())
             p {
                 strong { "Connection lost. " }
                 "The node in " (region) " has not responded since " span #offline-since data-client {} ". "

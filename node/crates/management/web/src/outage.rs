@@ -7,11 +7,6 @@ use maud::{Markup, html};
 
 use crate::{Tone, ui};
 
-/// The regions that this node cannot reach, as far as the viewer may know.
-pub(crate) fn unreachable_regions(context: &api::Context) -> Vec<(String, Outage)> {
-    status::summary(context).map(|summary| summary.unreachable).unwrap_or_default()
-}
-
 pub(crate) fn since(outage: &Outage) -> Markup {
     html! { "since " @if !outage.is_start_known { "at least " } (ui::timestamp(outage.since_ms)) }
 }
@@ -25,9 +20,9 @@ pub(crate) fn notice(context: &api::Context) -> Markup {
     if !takes_no_pushes && unreachable.is_empty() {
         return html! {};
     }
-    let tone = if takes_no_pushes { Tone::Bad } else { Tone::Warning };
+    let tone = if takes_no_pushes { Tone::BAD } else { Tone::WARNING };
     html! {
-        div.notice.(tone.class()) #outage role="status" {
+        div.notice.(tone.class) #outage role="status" {
             (tone.icon())
             div {
                 p.strong { (pulls) @if takes_no_pushes { " Pushes are unavailable here." } }

@@ -27,7 +27,7 @@ pub(crate) async fn notice(request: &PageRequest, repository: Option<&str>) -> R
     } else {
         format!("A push by the robot `{}` to `{}` was refused", refusal.account, target(&refusal))
     };
-    Ok(ui::notice(Tone::Warning, &title, &cause(&refusal, &hint), &ui::sentence(&hint)))
+    Ok(ui::notice(Tone::WARNING, &title, &cause(&refusal, &hint), &ui::sentence(&hint)))
 }
 
 /// The refused pushes of the viewer, their robots and their teams' robots. Empty if there are none.

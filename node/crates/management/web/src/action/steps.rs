@@ -56,7 +56,7 @@ fn form(flow: &Flow, fields: &[Field], version: &str) -> Markup {
 pub(super) fn preview(flow: &Flow, outcome: &Outcome, error: Option<&api::Error>) -> Page {
     let form = &flow.form;
     let is_destructive = form.name_to_type.is_some();
-    let tone = if is_destructive { Tone::Warning } else { Tone::Neutral };
+    let tone = if is_destructive { Tone::WARNING } else { Tone::NEUTRAL };
     let body = html! {
         form.action.card method="post" action=(flow.request.url) {
             div.card-head { div { h2 { "Dry run" } p.muted { "This is what happens when you confirm." } } }
@@ -83,7 +83,7 @@ pub(super) fn result(flow: &Flow, outcome: &Outcome) -> Page {
     let body = html! {
         div.action.card {
             div.card-head { h2 { "Result" } }
-            div.card-body { (describe(Tone::Good, outcome)) }
+            div.card-body { (describe(Tone::GOOD, outcome)) }
             div.card-foot { a.button.primary href=(url) data-after-change { (label) } }
         }
     };

@@ -24,7 +24,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let body = html! {
         @if request.get("password") == "changed" {
             div role="status" {
-                (ui::notice(Tone::Good, "Your password was changed", "", "Run `docker login` again where you use it."))
+                (ui::notice(Tone::GOOD, "Your password was changed", "", "Run `docker login` again where you use it."))
             }
         }
         (parts::open_registry_notice(&request))

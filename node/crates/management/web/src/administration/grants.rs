@@ -36,9 +36,9 @@ fn grantee_name(grant: &Grant) -> Markup {
 
 fn grantee_notes(grant: &Grant) -> Markup {
     html! {
-        @if grant.public { " " (ui::badge(Tone::Warning, "Public")) }
+        @if grant.public { " " (ui::badge(Tone::WARNING, "Public")) }
         @if grant.unclaimed {
-            " " (ui::badge(Tone::Warning, "Unclaimed"))
+            " " (ui::badge(Tone::WARNING, "Unclaimed"))
             span.sub { "No account or group that you can see has this name" }
         }
         @if grant.limited_by_owner { span.sub { "Counts only where the robot's user has the same permissions" } }

@@ -169,7 +169,7 @@ pub(crate) fn open_registry_notice(request: &PageRequest) -> Markup {
         "Ask an operator to require a login."
     };
     html! {
-        @if request.viewer.is_registry_open() { (ui::notice(Tone::Warning, "Grants have no effect", cause, next_step)) }
+        @if request.viewer.is_registry_open() { (ui::notice(Tone::WARNING, "Grants have no effect", cause, next_step)) }
     }
 }
 

@@ -84,7 +84,7 @@ async fn single_sign_on(request: &PageRequest) -> Result<Markup, Error> {
                     }
                     td {
                         @if login.refusal.is_empty() { "Accepted" } @else {
-                            (ui::badge(Tone::Bad, "Refused")) span.sub { (ui::prose(&login.refusal)) }
+                            (ui::badge(Tone::BAD, "Refused")) span.sub { (ui::prose(&login.refusal)) }
                         }
                     }
                 }

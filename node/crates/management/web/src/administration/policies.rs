@@ -111,8 +111,8 @@ fn locations(policy: &Policy, regions: &[String]) -> Markup {
                     s.location title="Outside the placement" { span.sr-only { "not " } (region) }
                 }
             }
-            @if policy.effective.is_resident() { (ui::badge(Tone::Neutral, "Strict residency")) }
-            @if policy.moving { (ui::badge(Tone::Busy, "Moving")) }
+            @if policy.effective.is_resident() { (ui::badge(Tone::NEUTRAL, "Strict residency")) }
+            @if policy.moving { (ui::badge(Tone::BUSY, "Moving")) }
         }
         span.sub {
             "A push waits for " (describe_durability(&policy.effective.durability))
@@ -140,9 +140,9 @@ pub(crate) fn quota_gauges(limits: QuotaLimits, usage: PolicyUsage) -> Markup {
 pub(crate) fn gauge(used: u64, limit: Option<u64>, figure: fn(u64) -> Markup, unit: &str) -> Markup {
     let Some(limit) = limit else { return html! {} };
     let (tone, note) = match limit.saturating_sub(used) {
-        0 => (Tone::Bad, "Full"),
-        left if left <= limit / 10 => (Tone::Warning, "Almost full"),
-        _ => (Tone::Busy, ""),
+        0 => (Tone::BAD, "Full"),
+        left if left <= limit / 10 => (Tone::WARNING, "Almost full"),
+        _ => (Tone::BUSY, ""),
     };
     html! {
         div.gauge {

@@ -19,8 +19,8 @@ const BUTTONS: [(&str, &str); 2] = [("Delete", DELETE), ("Renew", RENEW)];
 fn expiry(robot: &Robot) -> Markup {
     match robot.expires_in_ms {
         None => html! { "Never" },
-        Some(0) => ui::badge(Tone::Bad, "Expired"),
-        Some(ms @ ..EXPIRES_SOON_MS) => ui::badge(Tone::Warning, &format!("in {}", ui::format_duration(ms))),
+        Some(0) => ui::badge(Tone::BAD, "Expired"),
+        Some(ms @ ..EXPIRES_SOON_MS) => ui::badge(Tone::WARNING, &format!("in {}", ui::format_duration(ms))),
         Some(ms) => html! { "in " (ui::format_duration(ms)) },
     }
 }
@@ -40,7 +40,7 @@ fn last_use(robot: &Robot) -> Markup {
 fn login_method(robot: &Robot) -> Markup {
     html! {
         @if let Some(login) = &robot.federation { "OIDC: " (ui::text(&login.issuer)) } @else { "Secret" }
-        @if robot.issuer_withdrawn { " " (ui::badge(Tone::Bad, "Not approved")) }
+        @if robot.issuer_withdrawn { " " (ui::badge(Tone::BAD, "Not approved")) }
     }
 }
 
@@ -141,11 +141,11 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     facts.extend(request.can_view().then(|| ("Activity", parts::activity_link(name))));
     let body = html! {
         @if robot.expires_in_ms == Some(0) {
-            (ui::notice(Tone::Bad, "This robot cannot log in", "It has expired.", "Renew it. It keeps its grants."))
+            (ui::notice(Tone::BAD, "This robot cannot log in", "It has expired.", "Renew it. It keeps its grants."))
         }
         @if robot.issuer_withdrawn {
             @let cause = "An operator has withdrawn the approval of its identity provider.";
-            (ui::notice(Tone::Bad, "This robot cannot log in", cause, "Ask an operator to approve it again."))
+            (ui::notice(Tone::BAD, "This robot cannot log in", cause, "Ask an operator to approve it again."))
         }
         (ui::panel(ui::facts(facts)))
         (access)

@@ -25,11 +25,9 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let entered = input::prefix(&request).unwrap_or_default();
     let name = api::resources::inventory::local_name(&request.api, &entered).unwrap_or(&entered);
     let prefix = domain::image_name::split(name).0.to_owned();
-    let after = request.get("after").to_owned();
-    let query = ListTrashRequest { prefix: prefix.clone(), after, limit: input::ROWS_PER_PAGE, ..Default::default() };
     // Text that is no name matches nothing. An error page would take the filter away.
     let is_valid = prefix.is_empty() || RepositoryName::parse(&prefix).is_ok();
-    let found = if is_valid { trash::list(&request.api, query).await? } else { Default::default() };
+    let found = if is_valid { list(&request, &prefix).await? } else { Default::default() };
     let body = html! {
         (summary(&found))
         @if !found.items.is_empty() || !prefix.is_empty() {
@@ -40,10 +38,17 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     Ok(Page::new(Nav::Trash, "Trash", body).subtitle(SUBTITLE))
 }
 
+/// The requested page of the trash under `prefix`.
+pub(crate) async fn list(request: &PageRequest, prefix: &str) -> Result<ListTrashResponse, Error> {
+    let after = request.get("after").to_owned();
+    let query = ListTrashRequest { prefix: prefix.into(), after, limit: input::ROWS_PER_PAGE, ..Default::default() };
+    trash::list(&request.api, query).await
+}
+
 /// The running operations and the totals.
 pub(crate) fn summary(found: &ListTrashResponse) -> Markup {
     html! {
-        @for operation in &found.running { (ui::notice(Tone::Busy, &operation.summary, "", "")) }
+        @for operation in &found.running { (ui::notice(Tone::BUSY, &operation.summary, "", "")) }
         @if !found.items.is_empty() {
             (ui::stats([
                 ui::stat("Size", ui::size(found.total_bytes), "Including shared layers"),

@@ -30,7 +30,7 @@ async fn get(request: &PageRequest) -> Result<User, Error> {
 fn login_method(user: &User) -> Markup {
     html! {
         @if let Some(issuer) = &user.sso_issuer { "Single sign-on: " (ui::text(issuer)) } @else { "Password" }
-        @if user.disabled { " " (ui::badge(Tone::Paused, "Disabled")) }
+        @if user.disabled { " " (ui::badge(Tone::PAUSED, "Disabled")) }
     }
 }
 

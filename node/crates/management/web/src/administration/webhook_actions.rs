@@ -148,9 +148,7 @@ fn with_secret(change: &Change<Secret>) -> Outcome {
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
     let Webhook { name, namespace, .. } = changeable(&request).await?;
     let (nav, _) = home(namespace.as_deref());
-    let form = |label: &str, intro: &str| {
-        Form::new(nav, format!("{label}: {name}"), label, parts::named(parts::WEBHOOK, &name)).intro(intro)
-    };
+    let form = |label: &str, intro: &str| Form::control(nav, label, &name, parts::WEBHOOK).intro(intro);
     Ok(match request.path.as_str() {
         DELETE => form("Delete webhook", "Its pending events are never delivered.")
             .guard(Resource::Webhook(name.clone()))

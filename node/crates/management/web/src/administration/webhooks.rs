@@ -10,10 +10,10 @@ use crate::{Icon, NamespaceTab, Nav, Page, PageRequest, Tone, ui};
 
 fn state(hook: &Webhook) -> Markup {
     match hook.state.as_str() {
-        "paused" => ui::badge(Tone::Paused, "Paused"),
-        "failing" => ui::badge(Tone::Bad, "Failing"),
-        _ if hook.gaps > 0 || !hook.dead_lettered.is_empty() => ui::badge(Tone::Warning, "Events undelivered"),
-        _ => ui::badge(Tone::Good, "Active"),
+        "paused" => ui::badge(Tone::PAUSED, "Paused"),
+        "failing" => ui::badge(Tone::BAD, "Failing"),
+        _ if hook.gaps > 0 || !hook.dead_lettered.is_empty() => ui::badge(Tone::WARNING, "Events undelivered"),
+        _ => ui::badge(Tone::GOOD, "Active"),
     }
 }
 
@@ -103,19 +103,19 @@ fn warnings(hook: &Webhook) -> Markup {
     html! {
         @if hook.state == "paused" {
             @let cause = "It was paused, or the receiver answered 410 Gone.";
-            (ui::notice(Tone::Paused, "Nothing is being sent", cause, "Resume it to deliver the pending events."))
+            (ui::notice(Tone::PAUSED, "Nothing is being sent", cause, "Resume it to deliver the pending events."))
         } @else if let Some(last) = hook.last_delivery.as_ref().filter(|last| !last.delivered) {
             @let next_step = "Repair the receiver or correct the URL. Pending events are retried automatically.";
-            (ui::notice(Tone::Bad, &format!("The last attempt failed: {}", last.result), "", next_step))
+            (ui::notice(Tone::BAD, &format!("The last attempt failed: {}", last.result), "", next_step))
         }
         @if !hook.dead_lettered.is_empty() {
             @let title = ui::plural(hook.dead_lettered.len() as u64, "event is", "events are") + " dead-lettered";
             @let cause = "The receiver kept refusing them, so they are no longer retried.";
-            (ui::notice(Tone::Warning, &title, cause, "Redeliver them once the receiver is repaired, or discard them."))
+            (ui::notice(Tone::WARNING, &title, cause, "Redeliver them once the receiver is repaired, or discard them."))
         }
         @if hook.gaps > 0 {
             @let next_step = "Have the receiver read the current tags, then discard this warning.";
-            (ui::notice(Tone::Warning, "Events were missed", "They expired before they were delivered.", next_step))
+            (ui::notice(Tone::WARNING, "Events were missed", "They expired before they were delivered.", next_step))
         }
     }
 }
@@ -147,15 +147,13 @@ fn is_retry(later: &Delivery, earlier: &Delivery) -> bool {
 }
 
 fn deliveries(webhook: &str, attempts: &[Delivery], can_change: bool) -> Markup {
-    if attempts.is_empty() {
-        return ui::empty(Icon::CLOCK, "Nothing was sent yet", "The next matching event will appear here.", html! {});
-    }
+    let empty = ui::empty(Icon::CLOCK, "Nothing was sent yet", "The next matching event will appear here.", html! {});
     let rows = html! {
         @for retries in attempts.chunk_by(is_retry) {
             @let Delivery { event, at_ms, took_ms, delivered, result } = &retries[0];
             @let url = ui::url(actions::REDELIVER, &[("name", webhook), ("event", event)]);
             tr id={ "attempt-" (event) "-" (retries[retries.len() - 1].at_ms) } {
-                td { (if *delivered { ui::badge(Tone::Good, "Delivered") } else { ui::badge(Tone::Bad, "Failed") }) }
+                td { (if *delivered { ui::badge(Tone::GOOD, "Delivered") } else { ui::badge(Tone::BAD, "Failed") }) }
                 td { (ui::code(event)) }
                 td { (ui::text(result)) @if retries.len() > 1 { span.sub { (retries.len()) " attempts in a row" } } }
                 td { (ui::ago(*at_ms)) }
@@ -164,5 +162,5 @@ fn deliveries(webhook: &str, attempts: &[Delivery], can_change: bool) -> Markup 
             }
         }
     };
-    ui::table("Deliveries", &["Result", "Event", "Response", "Time", "~>Duration", ""], rows)
+    ui::table_or(empty, "Deliveries", &["Result", "Event", "Response", "Time", "~>Duration", ""], rows)
 }

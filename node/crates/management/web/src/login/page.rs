@@ -30,7 +30,7 @@ fn issuer_buttons(issuers: &[(String, String)], hidden: &[Field], has_logout: im
 }
 
 fn alert(message: &str) -> Markup {
-    html! { div role="alert" { (ui::notice(Tone::Bad, &ui::sentence(message), "", "")) } }
+    html! { div role="alert" { (ui::notice(Tone::BAD, &ui::sentence(message), "", "")) } }
 }
 
 pub(super) struct LoginPage<'a> {
@@ -50,7 +50,7 @@ impl LoginPage<'_> {
             @if let Some((_, message)) = self.problem { (alert(message)) }
             @if let Some((_, label)) = issuers.iter().find(|(name, _)| name == logged_out) {
                 @let cause = format!("You may still be logged in to {label}, so one click can log you in again.");
-                (ui::notice(Tone::Warning, "Logged out of the registry", &cause, "Log out there too."))
+                (ui::notice(Tone::WARNING, "Logged out of the registry", &cause, "Log out there too."))
             }
             @if !issuers.is_empty() {
                 (issuer_buttons(&issuers, &[Field::hidden("next", self.next)], |name| is_refused || name == logged_out))
@@ -111,7 +111,7 @@ pub(super) fn helper_code(code: &str) -> Markup {
     let body = html! {
         p { "Paste this code into your terminal. It works once, within five minutes." }
         div #login-code { (ui::copyable("login code", code)) }
-        (ui::notice(Tone::Warning, "Never send this code to anyone", "It would give them your access.", ""))
+        (ui::notice(Tone::WARNING, "Never send this code to anyone", "It would give them your access.", ""))
     };
     layout::standalone("Your login code", body)
 }

@@ -133,7 +133,7 @@ fn row(entry: &Activity) -> Markup {
         tr.record id={ "activity-" (entry.id) } {
             td.nowrap {
                 @if is_refusal {
-                    (ui::badge(Tone::Bad, "Push refused"))
+                    (ui::badge(Tone::BAD, "Push refused"))
                 } @else {
                     span.strong { (describe(entry)) }
                 }

@@ -34,7 +34,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
                 td { div.row {
                     (parts::name_link(Icon::FOLDER, name, &NamespaceTab::OVERVIEW.url(name)))
                     (ui::public_badge(&request, name))
-                        @if namespace.state != "active" { (ui::badge(Tone::Warning, "Removed")) }
+                        @if namespace.state != "active" { (ui::badge(Tone::WARNING, "Removed")) }
                 } }
                 td { (parts::chips(&namespace.admins)) }
             }
@@ -67,7 +67,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let body = html! {
         @if matches!(namespace.state.as_str(), "removing" | "removed") {
             @let next = "To free the name, remove it permanently. To restore images, create it again with its trash.";
-            (ui::notice(Tone::Warning, "Removed", "The name is reserved until its images have left the trash.", next))
+            (ui::notice(Tone::WARNING, "Removed", "The name is reserved until its images have left the trash.", next))
         }
         (ui::stats([
             ui::stat("Repositories", ui::count(namespace.repositories), last_push),
@@ -107,7 +107,7 @@ fn limits_card(namespace: &Namespace) -> Markup {
     };
     let placement = html! {
         @if namespace.placement.is_empty() { "All regions" } @else { (parts::chips(&namespace.placement)) }
-        @if namespace.strict_residency { (ui::badge(Tone::Neutral, "Strict residency")) }
+        @if namespace.strict_residency { (ui::badge(Tone::NEUTRAL, "Strict residency")) }
     };
     let durability = html! { "A push waits for " (describe_durability(&namespace.durability)) };
     let facts = ui::facts([("Quota", quota), ("Stored in", placement), ("Durability", durability)]);

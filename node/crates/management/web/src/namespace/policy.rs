@@ -36,7 +36,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let namespace = &shown.namespace;
     let inherited_note = "You can add to these protections. Only those who set them can weaken them.";
     let body = html! {
-        @for warning in &shown.warnings { (ui::notice(Tone::Warning, &ui::sentence(warning), "", "")) }
+        @for warning in &shown.warnings { (ui::notice(Tone::WARNING, &ui::sentence(warning), "", "")) }
         (ui::card_with("In effect", "Your settings and the inherited ones together.", html! {}, effective(&shown)))
         (ui::card("Set by your team", own(&shown.settings)))
         (layers_card("Inherited", inherited_note, &shown.inherited))
@@ -83,7 +83,7 @@ fn layers_card(title: &str, description: &str, layers: &[PolicyLayer]) -> Markup
 fn storage(OperatorStorage { durability, placement, strict_residency, quotas }: &OperatorStorage) -> Markup {
     let regions = html! {
         @if placement.is_empty() { "All regions" } @else { (parts::chips(placement)) }
-        @if *strict_residency { (ui::badge(Tone::Neutral, "Strict residency")) }
+        @if *strict_residency { (ui::badge(Tone::NEUTRAL, "Strict residency")) }
     };
     let mut facts = vec![
         ("Stored in".to_owned(), regions),

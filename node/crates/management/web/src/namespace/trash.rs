@@ -1,22 +1,15 @@
 //! The Trash tab: what was deleted in a namespace, and can still be restored.
 
-use admin::images::trash::ListTrashRequest;
 use api::Error;
 use maud::html;
 
 use super::frame;
-use crate::administration::{input, trash};
+use crate::administration::trash;
 use crate::{Icon, NamespaceTab, Page, PageRequest, ui};
 
 pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let namespace = frame::namespace(&request)?;
-    let query = ListTrashRequest {
-        prefix: namespace.clone(),
-        after: request.get("after").to_owned(),
-        limit: input::ROWS_PER_PAGE,
-        ..Default::default()
-    };
-    let found = api::resources::trash::list(&request.api, query).await?;
+    let found = trash::list(&request, &namespace).await?;
     let explanation = "Deleted images wait here if the policy has a trash period. Otherwise a deletion is permanent.";
     let policy = ui::button("Show the policy", &NamespaceTab::POLICY.url(&namespace));
     let empty = ui::empty(Icon::TRASH, "The trash is empty", explanation, policy);

@@ -38,7 +38,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
         Some(region) => follow(&status, region),
         None => html! {
             @if let Some(peer) = status.regions.iter().find_map(Region::node) { (commands(&request, &plan, peer)) }
-            (ui::notice(Tone::Busy, &format!("Waiting for {name} to join"), "Its progress will appear here.", ""))
+            (ui::notice(Tone::BUSY, &format!("Waiting for {name} to join"), "Its progress will appear here.", ""))
         },
     };
     Ok(Page::new(Nav::RegionSettings, format!("Add {name}"), body))
@@ -62,7 +62,7 @@ fn form(request: &PageRequest, status: &Status, error: Option<&str>) -> Page {
         Field::hidden("taken", taken.join(" ")),
     ];
     let body = html! {
-        @if let Some(error) = error { (ui::notice(Tone::Bad, error, "", "")) }
+        @if let Some(error) = error { (ui::notice(Tone::BAD, error, "", "")) }
         form.card.action action=(PATH) {
             div.card-body { div.fields { @for field in &fields { (field) } } }
             div.card-foot { button.button.primary { "Show the commands" } (ui::button("Cancel", "/console")) }
@@ -94,7 +94,7 @@ fn follow(status: &Status, region: &Region) -> Markup {
             (bar)
             p.muted { "This continues if you close the page." }
         } @else if region.state == RegionState::Ready && region.reachable == Some(true) && !region.degraded {
-            (ui::notice(Tone::Good, &format!("{} is ready", region.name), service,
+            (ui::notice(Tone::GOOD, &format!("{} is ready", region.name), service,
                 "If you use a load balancer or an external DNS service, add the region there."))
         } @else {
             (labels::badges(region))

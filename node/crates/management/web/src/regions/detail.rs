@@ -64,12 +64,12 @@ fn risk_card(status: &Status, region: &Region, figures: &RegionFigures, risk: &A
         div.findings {
             @if let Some(loss) = loss { (blob_outcome(loss)) }
             @if status.regions.len() == 1 {
-                (ui::notice(Tone::Warning, "Tags and settings would be lost", "This is the only region.",
+                (ui::notice(Tone::WARNING, "Tags and settings would be lost", "This is the only region.",
                     "Add regions, or keep a copy from `cluster-cli backup` elsewhere."))
             } @else if risk.writes_would_continue {
-                (ui::notice(Tone::Good, "The cluster would keep its quorum", "The other regions are a majority.", ""))
+                (ui::notice(Tone::GOOD, "The cluster would keep its quorum", "The other regions are a majority.", ""))
             } @else {
-                (ui::notice(Tone::Warning, "Pushes would be unavailable",
+                (ui::notice(Tone::WARNING, "Pushes would be unavailable",
                     "The other reachable regions are not a majority.", "Start any stopped region, or add one."))
             }
         }
@@ -81,16 +81,16 @@ fn risk_card(status: &Status, region: &Region, figures: &RegionFigures, risk: &A
 fn blob_outcome(loss: &Loss) -> Markup {
     html! {
         @if loss.blobs > 0 {
-            (ui::notice(Tone::Warning, &format!("{} would be lost", ui::format_size(loss.bytes)),
+            (ui::notice(Tone::WARNING, &format!("{} would be lost", ui::format_size(loss.bytes)),
                 &format!("There is no other replica of {}.", figures::blobs(loss.blobs)),
                 "Let other regions catch up, or add a region to the placement of these repositories."))
         }
         @if loss.unconfirmed_blobs > 0 {
-            (ui::notice(Tone::Warning, &format!("{} could be lost", ui::format_size(loss.unconfirmed_bytes)),
+            (ui::notice(Tone::WARNING, &format!("{} could be lost", ui::format_size(loss.unconfirmed_bytes)),
                 &format!("All other replicas of {} are unreachable.", figures::blobs(loss.unconfirmed_blobs)),
                 "Restore the unreachable regions."))
         } @else if loss.blobs == 0 {
-            (ui::notice(Tone::Good, "No image would be lost", "No blob is stored only here.", ""))
+            (ui::notice(Tone::GOOD, "No image would be lost", "No blob is stored only here.", ""))
         }
     }
 }
@@ -171,7 +171,7 @@ fn node_facts(node: &Node) -> Vec<(&'static str, Markup)> {
         facts.push(("Timeouts", ui::text(&format!("Election {election}, read lease {lease} ({})", node.profile))));
     }
     let (free, total) = (node.disk_free_bytes, node.disk_total_bytes);
-    let tone = if free <= node.disk_reserve_bytes { Tone::Bad } else { Tone::Busy };
+    let tone = if free <= node.disk_reserve_bytes { Tone::BAD } else { Tone::BUSY };
     let disk = html! {
         (ui::format_size(free)) " free of " (ui::format_size(total))
         (ui::meter(tone, "Disk space used", total.saturating_sub(free), total))

@@ -108,7 +108,7 @@ impl<'a> Progress<'a> {
         Some(html! {
             div.region-progress {
                 p { strong { (label) } span { (done.saturating_mul(100) / total.max(1)) " %" } }
-                (ui::meter(Tone::Busy, &label, done, total))
+                (ui::meter(Tone::BUSY, &label, done, total))
                 p.muted.small {
                     span { (text) }
                     @if self.paused { span { "Paused. Resume replication to continue." } }

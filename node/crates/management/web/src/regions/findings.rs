@@ -16,20 +16,20 @@ pub(super) fn problems(status: &Status, region: Option<&str>) -> Markup {
         matches!(problem.code.as_str(), "region_joining" | "region_backfilling")
             || region.is_none() && has_lost_quorum && is_lost_quorum(problem) && problem.region.is_some()
     };
-    list(status, region, Tone::Bad, status.problems.iter().filter(|problem| !is_redundant(problem)))
+    list(status, region, Tone::BAD, status.problems.iter().filter(|problem| !is_redundant(problem)))
 }
 
 pub(super) fn warnings(status: &Status, region: Option<&str>) -> Markup {
-    list(status, region, Tone::Warning, status.warnings.iter())
+    list(status, region, Tone::WARNING, status.warnings.iter())
 }
 
 fn list<'a>(status: &Status, region: Option<&str>, tone: Tone, all: impl Iterator<Item = &'a Problem>) -> Markup {
     let listed: Vec<_> = all.filter(|problem| region.is_none() || problem.region.as_deref() == region).collect();
     html! {
         @if !listed.is_empty() {
-            div.findings data-key=(tone.class()) {
+            div.findings data-key=(tone.class) {
                 @for problem in listed {
-                    @let tone = if is_join_progress(&problem.code) { Tone::Busy } else { tone };
+                    @let tone = if is_join_progress(&problem.code) { Tone::BUSY } else { tone };
                     @let cause = ui::sentence(cause(status, problem));
                     (ui::notice(tone, &title(status, problem), &cause, &problem.next_step))
                 }

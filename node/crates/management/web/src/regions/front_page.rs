@@ -29,7 +29,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     };
     let tone = tone(&status);
     let verdict = html! { @if status.verdict == Verdict::ReadOnly { (status.pulls) " " } (status.summary) };
-    let heading = html! { span.verdict.(tone.class()) { (tone.icon()) span { (verdict) } } };
+    let heading = html! { span.verdict.(tone.class) { (tone.icon()) span { (verdict) } } };
     let page = Page::new(Nav::Regions, "Regions", body).heading(heading).subtitle(subtitle(&status));
     Ok(Page { has_outage_notice: false, ..page.actions(html! { (name::button(&status)) (add::button(&request)) }) })
 }
@@ -37,12 +37,12 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
 fn tone(status: &Status) -> Tone {
     let is_join = !status.problems.is_empty() && status.problems.iter().all(|problem| is_join_progress(&problem.code));
     match status.verdict {
-        Verdict::Ok => Tone::Good,
-        Verdict::Degraded if status.pushes.is_total => Tone::Bad,
-        Verdict::Degraded if is_join => Tone::Busy,
-        Verdict::Degraded => Tone::Warning,
-        Verdict::ReadOnly => Tone::Bad,
-        Verdict::Unknown => Tone::Neutral,
+        Verdict::Ok => Tone::GOOD,
+        Verdict::Degraded if status.pushes.is_total => Tone::BAD,
+        Verdict::Degraded if is_join => Tone::BUSY,
+        Verdict::Degraded => Tone::WARNING,
+        Verdict::ReadOnly => Tone::BAD,
+        Verdict::Unknown => Tone::NEUTRAL,
     }
 }
 

@@ -22,20 +22,20 @@ struct Condition {
 impl Condition {
     /// The states that apply, the most important first. There is always one.
     fn states(&self) -> Vec<(Tone, &'static str)> {
-        let Some(state) = self.state else { return vec![(Tone::Bad, "No node")] };
+        let Some(state) = self.state else { return vec![(Tone::BAD, "No node")] };
         let all = [
-            (self.reachable.is_none(), Tone::Neutral, "Checking"),
-            (self.reachable == Some(false), Tone::Bad, "Unreachable"),
-            (self.reachable == Some(true) && self.degraded, Tone::Warning, "Degraded"),
-            (state == RegionState::Joining, Tone::Busy, "Joining"),
-            (state == RegionState::Backfilling, Tone::Busy, "Backfilling"),
-            (state == RegionState::Leaving, Tone::Busy, "Leaving"),
-            (self.cordoned, Tone::Paused, "Cordoned"),
-            (self.paused, Tone::Paused, "Paused"),
+            (self.reachable.is_none(), Tone::NEUTRAL, "Checking"),
+            (self.reachable == Some(false), Tone::BAD, "Unreachable"),
+            (self.reachable == Some(true) && self.degraded, Tone::WARNING, "Degraded"),
+            (state == RegionState::Joining, Tone::BUSY, "Joining"),
+            (state == RegionState::Backfilling, Tone::BUSY, "Backfilling"),
+            (state == RegionState::Leaving, Tone::BUSY, "Leaving"),
+            (self.cordoned, Tone::PAUSED, "Cordoned"),
+            (self.paused, Tone::PAUSED, "Paused"),
         ];
         let states: Vec<_> =
             all.into_iter().filter_map(|(applies, tone, word)| applies.then_some((tone, word))).collect();
-        if states.is_empty() { vec![(Tone::Good, "Ready")] } else { states }
+        if states.is_empty() { vec![(Tone::GOOD, "Ready")] } else { states }
     }
 }
 
@@ -61,7 +61,7 @@ pub(super) fn badges(region: &Region) -> Markup {
     html! {
         span.row {
             @for (tone, word) in states(region) { (ui::badge(tone, word)) }
-            @if region.in_rotation == Some(false) { (ui::badge(Tone::Paused, "Out of rotation")) }
+            @if region.in_rotation == Some(false) { (ui::badge(Tone::PAUSED, "Out of rotation")) }
             @if region.in_rotation == Some(true) { (ui::chip("In rotation")) }
             @if let Some(nodes) = nodes(region) { (ui::chip(&nodes)) }
             @if let Some(role) = role(region) { (ui::chip(role)) }

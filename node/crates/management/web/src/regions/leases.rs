@@ -41,8 +41,8 @@ pub(super) fn card(status: &Status) -> Markup {
 
 pub(super) fn state(lease: &ReadLease) -> Markup {
     html! {
-        @if let Some(reason) = &lease.reason { (ui::badge(Tone::Neutral, "None")) span.sub { (reason) } }
-        @else { (ui::badge(Tone::Good, "Held")) }
+        @if let Some(reason) = &lease.reason { (ui::badge(Tone::NEUTRAL, "None")) span.sub { (reason) } }
+        @else { (ui::badge(Tone::GOOD, "Held")) }
     }
 }
 

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 use self::geometry::{Canvas, Curve, Point, Rect};
 use super::{figures, labels};
-use crate::{Tone, assets};
+use crate::assets;
 
 /// The map is laid out for each of these sizes, so that its text stays legible. The stylesheet shows one.
 const LAYOUTS: [(&str, Point); 3] =
@@ -146,20 +146,12 @@ fn label_size(region: &Region, has_caption: bool) -> Point {
 
 fn marker(region: &Region, at: Point, label: Option<Rect>, has_caption: bool) -> Markup {
     let tone = labels::states(region)[0].0;
-    let glyph = match tone {
-        Tone::Good => "M-3.5 0l2.5 2.5 4.5-5",
-        Tone::Busy => "M0-4v8m-3-3 3 3 3-3",
-        Tone::Warning => "M0-4v4.5m0 3.4v.1",
-        Tone::Bad => "M-3-3l6 6m0-6-6 6",
-        Tone::Paused => "M-2-3v6m4-6v6",
-        Tone::Neutral => "M-3 0h6",
-    };
     html! {
-        a.map-region.(tone.class()) href=(labels::url(region)) aria-label={ (region.name) " " (caption(region)) } {
+        a.map-region.(tone.class) href=(labels::url(region)) aria-label={ (region.name) " " (caption(region)) } {
             g transform=(translate(at)) {
                 circle.map-halo.leader[region.is_leader] r="14" {}
                 circle.map-dot r="9" {}
-                path d=(glyph) {}
+                path d=(tone.glyph) {}
             }
             @if let Some(label) = label {
                 g transform=(translate(label.center)) {

@@ -37,10 +37,10 @@ fn row(NameCheck { check, member, result, message, next_step }: &NameCheck) -> M
         other => other,
     };
     let badge = match result {
-        Outcome::Ok => ui::badge(Tone::Good, "Passed"),
-        Outcome::Warning => ui::badge(Tone::Warning, "Warning"),
-        Outcome::Failed => ui::badge(Tone::Bad, "Failed"),
-        Outcome::Skipped => ui::badge(Tone::Neutral, "Skipped"),
+        Outcome::Ok => ui::badge(Tone::GOOD, "Passed"),
+        Outcome::Warning => ui::badge(Tone::WARNING, "Warning"),
+        Outcome::Failed => ui::badge(Tone::BAD, "Failed"),
+        Outcome::Skipped => ui::badge(Tone::NEUTRAL, "Skipped"),
     };
     html! {
         tr {

@@ -10,9 +10,9 @@ use crate::{Tone, ui};
 
 fn tone(severity: Severity) -> Tone {
     match severity {
-        Severity::Critical | Severity::High => Tone::Bad,
-        Severity::Medium => Tone::Warning,
-        Severity::Low | Severity::Unknown => Tone::Neutral,
+        Severity::Critical | Severity::High => Tone::BAD,
+        Severity::Medium => Tone::WARNING,
+        Severity::Low | Severity::Unknown => Tone::NEUTRAL,
     }
 }
 
@@ -22,7 +22,7 @@ fn capitalized(text: &str) -> String {
 
 pub(crate) fn severity_badge(severity: &str, is_excepted: bool) -> Markup {
     match Severity::parse(severity) {
-        Ok(_) if is_excepted => ui::badge(Tone::Paused, &format!("{}, excepted", capitalized(severity))),
+        Ok(_) if is_excepted => ui::badge(Tone::PAUSED, &format!("{}, excepted", capitalized(severity))),
         Ok(parsed) => ui::badge(tone(parsed), &capitalized(severity)),
         Err(_) => ui::none(),
     }
@@ -31,12 +31,12 @@ pub(crate) fn severity_badge(severity: &str, is_excepted: bool) -> Markup {
 /// Only a clean image is green.
 pub(super) fn status_badge(status: &str, is_clean: bool, worst: Option<Severity>, label: &str) -> Markup {
     let tone = match (status, worst) {
-        _ if is_clean => Tone::Good,
+        _ if is_clean => Tone::GOOD,
         ("scanned", Some(severity)) => tone(severity),
-        (_, Some(Severity::Critical | Severity::High)) => Tone::Bad,
-        ("pending", _) => Tone::Busy,
-        ("not_scanned" | "unsupported", None) => Tone::Neutral,
-        _ => Tone::Warning,
+        (_, Some(Severity::Critical | Severity::High)) => Tone::BAD,
+        ("pending", _) => Tone::BUSY,
+        ("not_scanned" | "unsupported", None) => Tone::NEUTRAL,
+        _ => Tone::WARNING,
     };
     ui::badge(tone, &capitalized(label))
 }
@@ -64,7 +64,7 @@ pub(super) fn database_age(database: Option<ScanDatabaseAge>) -> Markup {
     html! {
         @if let Some(database) = database {
             "Built " (ui::ago(database.built_at_ms))
-            @if database.stale { " " (ui::badge(Tone::Warning, "Stale")) }
+            @if database.stale { " " (ui::badge(Tone::WARNING, "Stale")) }
         } @else {
             span.muted { "None" }
         }
@@ -72,7 +72,7 @@ pub(super) fn database_age(database: Option<ScanDatabaseAge>) -> Markup {
 }
 
 pub(crate) fn warnings(warnings: &[String]) -> Markup {
-    html! { @for warning in warnings { (ui::notice(Tone::Warning, &ui::sentence(warning), "", "")) } }
+    html! { @for warning in warnings { (ui::notice(Tone::WARNING, &ui::sentence(warning), "", "")) } }
 }
 
 #[cfg(test)]

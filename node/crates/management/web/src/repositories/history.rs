@@ -66,7 +66,7 @@ fn table(
                 td { (revision) }
                 td {
                     @if current == Some(change) {
-                        (ui::badge(Tone::Good, "Current"))
+                        (ui::badge(Tone::GOOD, "Current"))
                     } @else if can_push && change.stored && current.is_some_and(|now| now.digest != change.digest) {
                         @let params = [("repository", repository), ("tag", tag), ("to", &revision)];
                         (ui::button("Roll back", &ui::url("/console/tag/rollback", &params)))

@@ -109,22 +109,22 @@ fn notices(request: &PageRequest, shown: &ShowImageResponse, state: ImageState) 
     html! {
         @if shown.lost_blobs > 0 {
             @let cause = format!("No region has a replica of {}.", ui::plural(shown.lost_blobs, "blob", "blobs"));
-            (ui::notice(Tone::Bad, "Part of this image is lost", &cause, "Push the image again."))
+            (ui::notice(Tone::BAD, "Part of this image is lost", &cause, "Push the image again."))
         } @else if state == ImageState::Unavailable {
             @let cause = "The regions that store some of its blobs are down, or their replicas are damaged.";
-            (ui::notice(Tone::Bad, "This image cannot be pulled", cause, repair))
+            (ui::notice(Tone::BAD, "This image cannot be pulled", cause, repair))
         }
         @if state == ImageState::PartlyCached {
             @let cause = "Its platforms and layers are fetched from the other registry when they are first pulled.";
-            (ui::notice(Tone::Neutral, "Only part of this image is stored here", cause, ""))
+            (ui::notice(Tone::NEUTRAL, "Only part of this image is stored here", cause, ""))
         } @else if shown.missing > 0 && state != ImageState::Available {
             @let missing = ui::plural(shown.missing, "manifest or blob", "manifests or blobs");
             @let cause = format!("It references {missing} that the repository does not have.");
             @let next_step = "Push the image again, or restore the deleted parts from the trash.";
-            (ui::notice(Tone::Warning, "Part of this image is missing", &cause, next_step))
+            (ui::notice(Tone::WARNING, "Part of this image is missing", &cause, next_step))
         }
         @if shown.truncated {
-            (ui::notice(Tone::Neutral, "Long lists are shortened", "Sizes and regions cover the whole image.", ""))
+            (ui::notice(Tone::NEUTRAL, "Long lists are shortened", "Sizes and regions cover the whole image.", ""))
         }
     }
 }

@@ -90,10 +90,10 @@ pub(super) fn quota_meter(quota: &QuotaUsage) -> Markup {
         unit => format!("{} of {} {unit}", ui::format_count(quota.used), ui::format_count(quota.limit)),
     };
     let (tone, state) = match quota.used {
-        _ if quota.counting => (Tone::Busy, Some("Counting")),
-        used if used >= quota.limit => (Tone::Bad, Some("Full")),
-        used if used >= quota.limit - quota.limit / 10 => (Tone::Warning, Some("Almost full")),
-        _ => (Tone::Busy, None),
+        _ if quota.counting => (Tone::BUSY, Some("Counting")),
+        used if used >= quota.limit => (Tone::BAD, Some("Full")),
+        used if used >= quota.limit - quota.limit / 10 => (Tone::WARNING, Some("Almost full")),
+        _ => (Tone::BUSY, None),
     };
     html! {
         div.quota {
@@ -111,7 +111,7 @@ pub(super) fn quota_notices(quotas: &[QuotaUsage]) -> Markup {
     html! {
         @for quota in quotas.iter().filter(|quota| quota.used >= quota.limit) {
             (ui::notice(
-                Tone::Warning,
+                Tone::WARNING,
                 &format!("{} is full", quota_title(quota)),
                 &format!("Pushes that add {} are refused.", quota.resource),
                 &ui::sentence(api::resources::refusals::quota_advice(&quota.resource)),

@@ -100,8 +100,8 @@ pub(super) async fn status(request: &PageRequest, repository: &str, tag: &str) -
 
 fn retention(is_immutable: bool, expiry: &str, expires_at_ms: Option<u64>) -> Option<Markup> {
     Some(match (expiry, expires_at_ms) {
-        _ if is_immutable => ui::badge(Tone::Neutral, "Immutable"),
-        ("due", _) => ui::badge(Tone::Warning, "Due for deletion"),
+        _ if is_immutable => ui::badge(Tone::NEUTRAL, "Immutable"),
+        ("due", _) => ui::badge(Tone::WARNING, "Due for deletion"),
         (_, Some(at_ms)) => {
             let date = parts::date(at_ms);
             html! { "Expires on " time datetime=(date) { (date) } }
@@ -145,18 +145,18 @@ fn image_cells(image: &ImageSummary, scans: &Overviews, pushed: Option<&PushInfo
             @for platform in image.platforms.iter().take(PLATFORMS_SHOWN) { (ui::chip(platform)) }
             @if image.platforms.len() > PLATFORMS_SHOWN { span.sub { "and more" } }
             @if image.platforms.is_empty() { (ui::chip(parts::kind_label(&image.kind))) }
-            @for kind in &image.attached { (ui::badge(Tone::Neutral, parts::kind_label(kind))) }
+            @for kind in &image.attached { (ui::badge(Tone::NEUTRAL, parts::kind_label(kind))) }
         } }
         td { @if let Some(scan) = scans.get(&image.digest) { (findings::overview_cell(scan)) } }
         td {
             @let state = ImageState::from_code(&image.availability);
             @if state != ImageState::Available {
-                (ui::badge(if state.is_broken() { Tone::Bad } else { Tone::Neutral }, state.label()))
+                (ui::badge(if state.is_broken() { Tone::BAD } else { Tone::NEUTRAL }, state.label()))
             } @else if !image.incomplete_regions.is_empty() {
-                (ui::badge(Tone::Busy, "Incomplete"))
+                (ui::badge(Tone::BUSY, "Incomplete"))
                 span.sub { "in " (image.incomplete_regions.join(", ")) }
             } @else if image.bytes.is_some() {
-                (ui::badge(Tone::Good, "Complete"))
+                (ui::badge(Tone::GOOD, "Complete"))
             } @else {
                 span.sub { "See the image" }
             }

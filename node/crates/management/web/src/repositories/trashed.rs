@@ -26,7 +26,7 @@ pub(super) async fn page(request: &PageRequest, repository: &str, reference: &st
         ("Restorable until", ui::timestamp(item.expires_at_ms)),
         ("Image", if is_image_stored { parts::digest_link(repository, &digest) } else { ui::digest(&digest) }),
     ];
-    let body = html! { (ui::notice(Tone::Warning, title, cause, next_step)) (ui::card("Deletion", ui::facts(facts))) };
+    let body = html! { (ui::notice(Tone::WARNING, title, cause, next_step)) (ui::card("Deletion", ui::facts(facts))) };
     let restore_url = ui::url("/console/trash/restore", &[("repository", repository), ("reference", reference)]);
     let actions = html! { @if may_restore { (ui::primary_button(Icon::ARROW, "Restore", &restore_url)) } };
     // The repository may be deleted too, so the breadcrumbs lead to the trash.

@@ -3,19 +3,19 @@
 use maud::{Markup, Render, html};
 
 use super::icons::{Icon, Tone, icon};
-use super::values::{prose, text};
+use super::values::{prose, sentence, text};
 use crate::PageRequest;
 
 /// A state as word, shape and colour.
 pub(crate) fn badge(tone: Tone, word: &str) -> Markup {
-    html! { span.badge.(tone.class()) { (tone.icon()) (text(word)) } }
+    html! { span.badge.(tone.class) { (tone.icon()) (text(word)) } }
 }
 
 /// Marks a repository or prefix that is readable without a login. Empty for any other.
 pub(crate) fn public_badge(request: &PageRequest, prefix: &str) -> Markup {
     html! {
         @if request.api.is_public(prefix) {
-            span.badge.(Tone::Warning.class()) title="Readable without a login" { (icon(Icon::GLOBE)) "Public" }
+            span.badge.(Tone::WARNING.class) title="Readable without a login" { (icon(Icon::GLOBE)) "Public" }
         }
     }
 }
@@ -65,7 +65,7 @@ pub(crate) fn facts(facts: impl IntoIterator<Item = (impl AsRef<str>, Markup)>) 
 
 /// A bar. Only screen readers get `label`, so print the figures next to it.
 pub(crate) fn meter(tone: Tone, label: &str, value: u64, max: u64) -> Markup {
-    html! { progress.meter.(tone.class()) aria-label=(label) value=(value.min(max)) max=(max.max(1)) {} }
+    html! { progress.meter.(tone.class) aria-label=(label) value=(value.min(max)) max=(max.max(1)) {} }
 }
 
 /// Stands in for an empty list, and says how to fill it.
@@ -82,7 +82,7 @@ pub(crate) fn empty(symbol: Icon, title: &str, explanation: &str, action: Markup
 
 pub(crate) fn notice(tone: Tone, title: &str, cause: &str, next_step: &str) -> Markup {
     html! {
-        div.notice.(tone.class()) {
+        div.notice.(tone.class) {
             (tone.icon())
             div {
                 p.strong { (prose(title)) }
@@ -98,5 +98,5 @@ pub(crate) fn disclosure(summary: &str, body: Markup) -> Markup {
 }
 
 pub(crate) fn warnings<T>(change: &api::Change<T>) -> Markup {
-    html! { @for warning in &change.warnings { (notice(Tone::Warning, &super::values::sentence(&warning.text), "", "")) } }
+    html! { @for warning in &change.warnings { (notice(Tone::WARNING, &sentence(&warning.text), "", "")) } }
 }

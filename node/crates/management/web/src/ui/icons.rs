@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 /// The data of an SVG path.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Icon(&'static str);
 
 impl Icon {
@@ -52,36 +52,23 @@ pub(crate) fn icon(icon: Icon) -> Markup {
 
 /// A kind of state. Each has its own shape, so that colour is never the only difference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tone {
-    Good,
-    Busy,
-    Warning,
-    Bad,
-    Paused,
-    Neutral,
+pub(crate) struct Tone {
+    /// The CSS class that sets `--tone` and `--tone-soft`.
+    pub(crate) class: &'static str,
+    icon: Icon,
+    /// The SVG path inside a region's marker on the map.
+    pub(crate) glyph: &'static str,
 }
 
 impl Tone {
-    /// The CSS class that sets `--tone` and `--tone-soft`.
-    pub(crate) fn class(self) -> &'static str {
-        match self {
-            Tone::Good => "good",
-            Tone::Busy => "busy",
-            Tone::Warning => "warning",
-            Tone::Bad => "bad",
-            Tone::Paused => "paused",
-            Tone::Neutral => "neutral",
-        }
-    }
+    pub(crate) const GOOD: Tone = Tone { class: "good", icon: Icon::CHECK, glyph: "M-3.5 0l2.5 2.5 4.5-5" };
+    pub(crate) const BUSY: Tone = Tone { class: "busy", icon: Icon::PROGRESS, glyph: "M0-4v8m-3-3 3 3 3-3" };
+    pub(crate) const WARNING: Tone = Tone { class: "warning", icon: Icon::WARNING, glyph: "M0-4v4.5m0 3.4v.1" };
+    pub(crate) const BAD: Tone = Tone { class: "bad", icon: Icon::ERROR, glyph: "M-3-3l6 6m0-6-6 6" };
+    pub(crate) const PAUSED: Tone = Tone { class: "paused", icon: Icon::PAUSE, glyph: "M-2-3v6m4-6v6" };
+    pub(crate) const NEUTRAL: Tone = Tone { class: "neutral", icon: Icon::INFO, glyph: "M-3 0h6" };
 
     pub(crate) fn icon(self) -> Markup {
-        icon(match self {
-            Tone::Good => Icon::CHECK,
-            Tone::Busy => Icon::PROGRESS,
-            Tone::Warning => Icon::WARNING,
-            Tone::Bad => Icon::ERROR,
-            Tone::Paused => Icon::PAUSE,
-            Tone::Neutral => Icon::INFO,
-        })
+        icon(self.icon)
     }
 }

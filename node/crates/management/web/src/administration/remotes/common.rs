@@ -27,12 +27,12 @@ pub(super) fn list_page(request: &PageRequest, title: &str, body: Markup) -> Pag
 
 pub(super) fn state(state: &str) -> Markup {
     let tone = match state {
-        "ok" => return ui::badge(Tone::Good, "OK"),
-        "active" | "copied" | "following" | "finished" | "completed" => Tone::Good,
-        "failing" | "failed" => Tone::Bad,
-        "rate-limited" | "interrupted" => Tone::Warning,
-        "paused" => Tone::Paused,
-        _ => Tone::Busy,
+        "ok" => return ui::badge(Tone::GOOD, "OK"),
+        "active" | "copied" | "following" | "finished" | "completed" => Tone::GOOD,
+        "failing" | "failed" => Tone::BAD,
+        "rate-limited" | "interrupted" => Tone::WARNING,
+        "paused" => Tone::PAUSED,
+        _ => Tone::BUSY,
     };
     let (first, rest) = state.split_at_checked(1).unwrap_or_default();
     ui::badge(tone, &(first.to_uppercase() + rest))
@@ -61,7 +61,7 @@ pub(super) fn settings_card(facts: Facts, buttons: Markup) -> Markup {
 
 /// Backticks are replaced, so that another registry's text cannot look like a command that the console suggests.
 pub(super) fn error_notice(title: &str, error: &str, next_step: &str) -> Markup {
-    html! { @if !error.is_empty() { (ui::notice(Tone::Bad, title, &error.replace('`', "'"), next_step)) } }
+    html! { @if !error.is_empty() { (ui::notice(Tone::BAD, title, &error.replace('`', "'"), next_step)) } }
 }
 
 /// `total` includes the problems that the node did not list.

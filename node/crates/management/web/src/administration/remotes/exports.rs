@@ -23,7 +23,7 @@ fn row(Export { region, member, run }: &Export) -> Markup {
             td { (parts::namespace(&run.prefix)) span.sub { @if run.incremental { "incremental" } @else { "full" } } }
             td { (common::state(&run.state)) @if !run.error.is_empty() { span.sub { (ui::text(&run.error)) } } }
             td {
-                @let tone = if run.state == "completed" { Tone::Good } else { Tone::Busy };
+                @let tone = if run.state == "completed" { Tone::GOOD } else { Tone::BUSY };
                 (ui::meter(tone, "Bytes sent", run.done_bytes, run.total_bytes))
                 span.sub { (ui::size(run.done_bytes)) " of " (ui::size(run.total_bytes)) }
             }

@@ -120,9 +120,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
 
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
     let name = find(&request).await?.name;
-    let form = |label: &str, intro: &str| {
-        Form::new(Nav::Registries, format!("{label}: {name}"), label, parts::named(IMPORT, &name)).intro(intro)
-    };
+    let form = |label: &str, intro: &str| Form::control(Nav::Registries, label, &name, IMPORT).intro(intro);
     Ok(match request.path.as_str() {
         CUTOVER => form("Cut over", "The imported repositories accept pushes, and reads fall back to the source.")
             .field(

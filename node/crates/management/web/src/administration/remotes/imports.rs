@@ -24,9 +24,9 @@ pub(super) fn routes() -> Vec<Route> {
 fn progress_bar(import: &ImportStatus) -> Markup {
     let progress = import.progress.unwrap_or_default();
     let tone = match (import.busy, progress.images_failed) {
-        (true, _) => Tone::Busy,
-        (false, 0) => Tone::Good,
-        (false, _) => Tone::Warning,
+        (true, _) => Tone::BUSY,
+        (false, 0) => Tone::GOOD,
+        (false, _) => Tone::WARNING,
     };
     html! {
         (ui::meter(tone, "Images processed", progress.images_done, progress.images_total))
@@ -61,7 +61,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     next_steps.retain(|(_, path)| import.state != "paused" && !(import.cutover && *path == CUTOVER));
     let body = html! {
         (common::error_notice("The last attempt failed", &import.last_error, "Fix the cause, and run it again."))
-        @for notice in &import.notices { (ui::notice(Tone::Warning, "Note", notice, "")) }
+        @for notice in &import.notices { (ui::notice(Tone::WARNING, "Note", notice, "")) }
         (figures(&import))
         (ui::card_with("Migration", "", offer(&next_steps), steps(&import)))
         (common::problems_card("Problems", &import.problems, import_problem_count(&import)))
@@ -104,7 +104,7 @@ fn figures(import: &ImportStatus) -> Markup {
 fn steps(import: &ImportStatus) -> Markup {
     let verification = html! {
         @if let Some(result) = &import.verification {
-            @let tone = if result.difference_count + result.unchecked_count == 0 { Tone::Good } else { Tone::Warning };
+            @let tone = if result.difference_count + result.unchecked_count == 0 { Tone::GOOD } else { Tone::WARNING };
             span.row { (ui::badge(tone, &verification_summary(result))) (ui::ago(result.at_ms)) }
             @for limitation in &result.limitations { span.sub { "Not checked: " (ui::text(limitation)) } }
         } @else { "Not verified yet" }

@@ -123,9 +123,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
 
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
     let name = find(&request).await?.name;
-    let form = |label: &str, intro: &str| {
-        Form::new(Nav::Registries, format!("{label}: {name}"), label, parts::named(MIRROR, &name)).intro(intro)
-    };
+    let form = |label: &str, intro: &str| Form::control(Nav::Registries, label, &name, MIRROR).intro(intro);
     Ok(match request.path.as_str() {
         REMOVE => form("Remove mirror", "The target keeps its images.").guard(resource(&request)).destructive(&name),
         PAUSE => form("Pause", "Nothing is pushed until you resume the mirror."),

@@ -20,8 +20,8 @@ pub(super) fn routes() -> Vec<Route> {
 
 fn state(site: &SiteStatus) -> Markup {
     match site.state.as_str() {
-        "idle" => ui::badge(Tone::Good, "Idle"),
-        "silent" => ui::badge(Tone::Bad, "Silent"),
+        "idle" => ui::badge(Tone::GOOD, "Idle"),
+        "silent" => ui::badge(Tone::BAD, "Silent"),
         other => common::state(other),
     }
 }

@@ -151,8 +151,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
 
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
     let name = find(&request).await?.name;
-    let form =
-        |label: &str| Form::new(Nav::Registries, format!("{label}: {name}"), label, parts::named(UPSTREAM, &name));
+    let form = |label: &str| Form::control(Nav::Registries, label, &name, UPSTREAM);
     if request.path == REMOVE {
         let form = form("Remove upstream").intro("Its cached images are deleted, unless you keep them.");
         let keep_images = Field::checkbox("keep_images", "Keep the cached images as ordinary repositories", false);

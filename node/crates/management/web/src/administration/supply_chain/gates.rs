@@ -47,9 +47,9 @@ fn row(request: &PageRequest, gate: &Gate) -> Markup {
     let url = |path| ui::url(path, &[("prefix", name)]);
     let buttons = parts::row_buttons(request.can_operate(), name, &[("Remove", url(REMOVE)), ("Edit", url(EDIT))]);
     let state = match gate.state.as_str() {
-        "observing" => ui::badge(Tone::Neutral, "Observing"),
-        "preparing" => ui::badge(Tone::Busy, "Preparing"),
-        _ => ui::badge(Tone::Good, "Enforcing"),
+        "observing" => ui::badge(Tone::NEUTRAL, "Observing"),
+        "preparing" => ui::badge(Tone::BUSY, "Preparing"),
+        _ => ui::badge(Tone::GOOD, "Enforcing"),
     };
     html! {
         tr {
@@ -57,7 +57,7 @@ fn row(request: &PageRequest, gate: &Gate) -> Markup {
             td { (parts::chips(&rules.tags)) @if rules.pulls { span.sub { "And all pulls" } } }
             td {
                 (parts::chips(&rules.signed_by))
-                @for signer in &gate.missing_signers { (ui::badge(Tone::Bad, &format!("{signer} was removed"))) }
+                @for signer in &gate.missing_signers { (ui::badge(Tone::BAD, &format!("{signer} was removed"))) }
             }
             td {
                 @if let Some(severity) = &rules.deny { (severity) " and above" } @else { (ui::none()) }
@@ -142,7 +142,7 @@ fn preview(preview: &GatePreview) -> Markup {
             }
         }
     };
-    let tone = if preview.failing.is_empty() && preview.complete { Tone::Good } else { Tone::Warning };
+    let tone = if preview.failing.is_empty() && preview.complete { Tone::GOOD } else { Tone::WARNING };
     html! {
         (ui::notice(tone, &ui::sentence(&preview.summary), "", ""))
         @if !preview.failing.is_empty() {

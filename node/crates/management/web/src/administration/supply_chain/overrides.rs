@@ -58,10 +58,6 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
     ]))
 }
 
-fn name(request: &PageRequest) -> ImageDigest {
-    ImageDigest { repository: request.get("repository").to_owned(), digest: request.get("digest").to_owned() }
-}
-
 async fn add(request: PageRequest) -> Result<Outcome, Error> {
     let (repository, _, digest) = domain::image_name::split(request.local_name("repository")?);
     let repository = repository.to_owned();
@@ -72,5 +68,6 @@ async fn add(request: PageRequest) -> Result<Outcome, Error> {
 }
 
 async fn revoke(request: PageRequest) -> Result<Outcome, Error> {
-    Ok(parts::outcome(&overrides::delete(&request.api, name(&request)).await?))
+    let [repository, digest] = ["repository", "digest"].map(|name| request.get(name).to_owned());
+    Ok(parts::outcome(&overrides::delete(&request.api, ImageDigest { repository, digest }).await?))
 }

@@ -29,7 +29,7 @@ pub(super) fn routes() -> Vec<Route> {
 async fn page(request: PageRequest) -> Result<Page, Error> {
     let status = status::get(&request.api, NoInput {}).await?;
     let body = html! {
-        @for warning in &status.warnings { (ui::notice(Tone::Warning, &ui::sentence(warning), "", "")) }
+        @for warning in &status.warnings { (ui::notice(Tone::WARNING, &ui::sentence(warning), "", "")) }
         @if !status.scheduled_refusals.is_empty() { (refusals_card(&status.scheduled_refusals)) }
         (database_card(&request, status.database.as_ref()))
         (queue_card(&request, &status))
@@ -73,9 +73,9 @@ fn database_facts(database: &ScanDatabase) -> Vec<(&'static str, Markup)> {
     let in_use = html! {
         @if let Some(built_ms) = database.built_ms {
             (ui::digest(&database.digest)) ", built " (ui::ago(built_ms)) " "
-            @if database.stale { (ui::badge(Tone::Bad, "Stale")) }
+            @if database.stale { (ui::badge(Tone::BAD, "Stale")) }
         } @else {
-            (ui::badge(Tone::Warning, "None yet"))
+            (ui::badge(Tone::WARNING, "None yet"))
         }
     };
     let mut facts = vec![

@@ -71,7 +71,7 @@ fn row(request: &PageRequest, namespace: &str, exception: &ScanException) -> Mar
             }
             td { (ui::text(&exception.reason)) span.sub { "by " (ui::text(&exception.author)) } }
             td {
-                @if exception.expired { (ui::badge(Tone::Neutral, "Expired")) }
+                @if exception.expired { (ui::badge(Tone::NEUTRAL, "Expired")) }
                 @else { (ui::ago(exception.expires_at_ms)) }
             }
             td { @if request.can_operate() { (parts::row_button("Remove", &subject, &ui::url(REMOVE, &params))) } }

@@ -28,7 +28,7 @@ pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Marku
         match api::resources::scan::find::search(&request.api, query, PAGE_WAIT).await {
             Ok(found) => results(request, &found),
             Err(error) if matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::FailedPrecondition) => {
-                ui::notice(Tone::Bad, &ui::sentence(&error.message), "", &ui::sentence(error.hint()))
+                ui::notice(Tone::BAD, &ui::sentence(&error.message), "", &ui::sentence(error.hint()))
             }
             Err(error) => return Err(error),
         }

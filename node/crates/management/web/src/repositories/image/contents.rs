@@ -78,7 +78,7 @@ fn platform(shown: &ShowImageResponse, manifest: &ImageManifest, is_open: bool, 
         details data-key=(name) open[is_open] {
             summary {
                 strong { (shortened(name)) }
-                @if manifest.missing { (ui::badge(Tone::Warning, "Missing")) } @else {
+                @if manifest.missing { (ui::badge(Tone::WARNING, "Missing")) } @else {
                     span.muted { (ui::plural(manifest.layers.len() as u64, "layer", "layers")) }
                     (ui::size(manifest.bytes))
                 }
@@ -88,11 +88,11 @@ fn platform(shown: &ShowImageResponse, manifest: &ImageManifest, is_open: bool, 
                     li title=(layer.media_type) {
                         div {
                             (ui::digest(&layer.digest)) " "
-                            @if layer.missing { (ui::badge(Tone::Warning, "Missing")) }
+                            @if layer.missing { (ui::badge(Tone::WARNING, "Missing")) }
                             @else if layer.shared { span.muted { "shared" } }
                             @if !layer.title.is_empty() { span.sub { (shortened(&layer.title)) } }
                         }
-                        div aria-hidden="true" { (ui::meter(Tone::Busy, "Size", layer.bytes, largest)) }
+                        div aria-hidden="true" { (ui::meter(Tone::BUSY, "Size", layer.bytes, largest)) }
                         (ui::size(layer.bytes))
                         @if !layer.command.is_empty() { code.layer-note { (shortened(&one_line(&layer.command))) } }
                     }

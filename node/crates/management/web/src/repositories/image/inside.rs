@@ -51,11 +51,11 @@ fn platform_note(shown: &ShowImageResponse, contents: &ImageContents) -> String 
 
 fn absence(contents: &ImageContents) -> Markup {
     let (tone, title, next_step) = match contents.state.as_str() {
-        "loading" => (Tone::Busy, "Loading the contents", "They appear here when they arrive, or after a reload."),
-        "unavailable" => (Tone::Neutral, "The contents are not available here", ""),
-        "unreadable" => (Tone::Warning, "The contents cannot be shown", ""),
+        "loading" => (Tone::BUSY, "Loading the contents", "They appear here when they arrive, or after a reload."),
+        "unavailable" => (Tone::NEUTRAL, "The contents are not available here", ""),
+        "unreadable" => (Tone::WARNING, "The contents cannot be shown", ""),
         "denied" => {
-            (Tone::Neutral, "The contents are hidden", "Ask an admin of the namespace or an operator for `pull`.")
+            (Tone::NEUTRAL, "The contents are hidden", "Ask an admin of the namespace or an operator for `pull`.")
         }
         _ => return html! {},
     };
@@ -108,7 +108,7 @@ fn chart_cards(chart: &ImageChart) -> Markup {
     html! {
         @if chart.truncated {
             @let next_step = "`helm show readme` and `helm show values` print the files in full.";
-            (ui::notice(Tone::Neutral, "Only part of this chart is shown", "", next_step))
+            (ui::notice(Tone::NEUTRAL, "Only part of this chart is shown", "", next_step))
         }
         (ui::card("README", html! { div.file role="group" aria-label="README" tabindex="0" { (readme) } }))
         (ui::card("Values", if chart.values.is_empty() { missing("values.yaml") } else { values }))

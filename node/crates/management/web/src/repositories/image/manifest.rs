@@ -26,7 +26,7 @@ pub(crate) async fn page(request: PageRequest) -> Result<Page, api::Error> {
         }
         Err(error) if error.kind == api::ErrorKind::PermissionDenied => {
             let cause = ui::sentence(&error.message);
-            ui::notice(Tone::Neutral, "The manifest is hidden", &cause, &ui::sentence(error.hint()))
+            ui::notice(Tone::NEUTRAL, "The manifest is hidden", &cause, &ui::sentence(error.hint()))
         }
         Err(error) => return Err(error),
     };

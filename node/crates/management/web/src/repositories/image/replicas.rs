@@ -2,12 +2,13 @@
 
 use admin::monitor::Outage;
 use admin::types::ImageRegion;
+use api::resources::status;
 use maud::{Markup, html};
 
 use crate::{PageRequest, Tone, outage, ui};
 
 pub(super) fn card(request: &PageRequest, regions: &[ImageRegion]) -> Markup {
-    let outages = outage::unreachable_regions(&request.api);
+    let outages = status::summary(&request.api).map(|summary| summary.unreachable).unwrap_or_default();
     let tiles = html! {
         ul.replicas {
             @for region in regions {
@@ -20,28 +21,28 @@ pub(super) fn card(request: &PageRequest, regions: &[ImageRegion]) -> Markup {
 
 fn tile(region: &ImageRegion, outage: Option<&Outage>) -> Markup {
     let (tone, state, explanation) = match region.state.as_str() {
-        "complete" => (Tone::Good, "Complete", ""),
-        "partial" => (Tone::Neutral, "Partly cached", "It has everything that was fetched."),
-        "missing_layers" => (Tone::Neutral, "Missing layers", "It has everything that is in the repository."),
-        "unavailable" => (Tone::Bad, "Unavailable", "No region can serve some of the blobs."),
-        "paused" => (Tone::Paused, "Paused", "Replication continues when an operator resumes it."),
-        "not_placed" => (Tone::Neutral, "Not stored here", "The policy places this repository in other regions."),
-        "lost" => (Tone::Bad, "Unavailable", "No region has the rest. Push the image again."),
-        _ if outage.is_some() => (Tone::Warning, "Incomplete", ""),
-        _ => (Tone::Busy, "Replicating", "Pulls fetch the rest from other regions."),
+        "complete" => (Tone::GOOD, "Complete", ""),
+        "partial" => (Tone::NEUTRAL, "Partly cached", "It has everything that was fetched."),
+        "missing_layers" => (Tone::NEUTRAL, "Missing layers", "It has everything that is in the repository."),
+        "unavailable" => (Tone::BAD, "Unavailable", "No region can serve some of the blobs."),
+        "paused" => (Tone::PAUSED, "Paused", "Replication continues when an operator resumes it."),
+        "not_placed" => (Tone::NEUTRAL, "Not stored here", "The policy places this repository in other regions."),
+        "lost" => (Tone::BAD, "Unavailable", "No region has the rest. Push the image again."),
+        _ if outage.is_some() => (Tone::WARNING, "Incomplete", ""),
+        _ => (Tone::BUSY, "Replicating", "Pulls fetch the rest from other regions."),
     };
     let total = region.held_bytes + region.remaining_bytes;
     let arrived = region.transfer.map_or(region.held_bytes, |transfer| transfer.arrived_bytes);
-    let (held, total) = if tone == Tone::Good { (1, 1) } else { (arrived, total) };
+    let (held, total) = if tone == Tone::GOOD { (1, 1) } else { (arrived, total) };
     let pulls = region.pulls.unwrap_or_default();
     html! {
         li id={ "region-" (region.region) } {
             div.row { h3 { (region.region) } (ui::badge(tone, state)) }
             (ui::meter(tone, &format!("Stored in {}", region.region), held, total))
             p.small {
-                @if tone == Tone::Good {
+                @if tone == Tone::GOOD {
                     (region.held_layers) " of " (ui::plural(region.layers, "layer", "layers"))
-                } @else if tone != Tone::Neutral && region.state != "unavailable" {
+                } @else if tone != Tone::NEUTRAL && region.state != "unavailable" {
                     (region.summary)
                 }
             }

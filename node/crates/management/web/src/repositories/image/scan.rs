@@ -27,7 +27,7 @@ pub(super) async fn card(request: &PageRequest, repository: &str, digest: &str, 
         Ok(scan) if scan.platforms.is_empty() => return html! {},
         Ok(scan) => scan,
         Err(error) => {
-            let notice = ui::notice(Tone::Warning, "The scan cannot be shown", &ui::sentence(&error.message), "");
+            let notice = ui::notice(Tone::WARNING, "The scan cannot be shown", &ui::sentence(&error.message), "");
             return ui::card(TITLE, notice);
         }
     };

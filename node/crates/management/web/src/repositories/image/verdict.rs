@@ -21,7 +21,7 @@ pub(super) async fn card(request: &PageRequest, repository: &str, digest: &str) 
     let body = match verdicts::explain(&request.api, &repository, digest, PAGE_WAIT).await {
         Ok(Some(explanation)) => body(&repository, &digest, &explanation),
         Ok(None) => return html! {},
-        Err(error) => ui::notice(Tone::Warning, "The verdict cannot be shown", &ui::sentence(&error.message), ""),
+        Err(error) => ui::notice(Tone::WARNING, "The verdict cannot be shown", &ui::sentence(&error.message), ""),
     };
     ui::card(TITLE, body)
 }
@@ -55,12 +55,12 @@ fn body(repository: &RepositoryName, digest: &Digest, explanation: &Explanation)
 fn describe(repository: &RepositoryName, digest: &Digest, verdict: &Verdict) -> Markup {
     let has_causes = verdict.gates.iter().any(|gate| !gate.causes.is_empty());
     let (tone, word) = match &verdict.exemption {
-        Some(GateExemption::Override(_)) => (Tone::Warning, "Allowed by an override"),
-        Some(GateExemption::Attachment { .. }) => (Tone::Neutral, "Exempt as a signature or attestation"),
-        None if !verdict.is_allowed() => (Tone::Bad, "Refused"),
-        None if has_causes => (Tone::Warning, "Allowed, but would be refused"),
-        None if verdict.gates.iter().any(|gate| gate.grace_ends_ms.is_some()) => (Tone::Warning, "Allowed for now"),
-        None => (Tone::Good, "Allowed"),
+        Some(GateExemption::Override(_)) => (Tone::WARNING, "Allowed by an override"),
+        Some(GateExemption::Attachment { .. }) => (Tone::NEUTRAL, "Exempt as a signature or attestation"),
+        None if !verdict.is_allowed() => (Tone::BAD, "Refused"),
+        None if has_causes => (Tone::WARNING, "Allowed, but would be refused"),
+        None if verdict.gates.iter().any(|gate| gate.grace_ends_ms.is_some()) => (Tone::WARNING, "Allowed for now"),
+        None => (Tone::GOOD, "Allowed"),
     };
     html! {
         (ui::badge(tone, word))
