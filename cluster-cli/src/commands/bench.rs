@@ -170,6 +170,7 @@ where
     let baseline_results = report::BenchResult::from_rounds(&baseline_workload, baseline_results);
     print_result(&target_results, common)?;
     print_result(&baseline_results, common)?;
+    // Above 1, the targets are faster than the `--compare-with` baseline.
     let ratio = target_results.per_second / baseline_results.per_second;
     let comparison = Json::default().with("what", workload.operation).with("beside", baseline.url());
     let comparison = comparison.with("rounds", rounds).with("ratio", ratio);

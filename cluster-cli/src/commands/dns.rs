@@ -58,6 +58,7 @@ async fn explain_routing(client: IpAddr, common: CommonArgs) -> Result<(), Failu
 async fn map(endpoints: &Endpoints, networks: &[Network], region: Option<RegionName>) -> Result<(), Failure> {
     let count = units::count(networks.len() as u64, "network");
     let networks = networks.iter().map(ToString::to_string).collect();
+    // An empty region removes the mappings.
     let mapping = DnsMapping { networks, region: region.as_ref().map(ToString::to_string).unwrap_or_default() };
     let revision = units::thousands(change_dns(endpoints, Change::Mapping(mapping)).await?);
     match region {

@@ -82,7 +82,9 @@ pub(crate) struct TrashPurge {
 
 pub(crate) async fn run(command: TrashCommand) -> Result<(), Failure> {
     match command {
-        TrashCommand::List { prefix, since, common } => list(prefix, since, common).await,
+        TrashCommand::List { prefix, since, common } => {
+            list(prefix.unwrap_or_default(), since.unwrap_or(0), common).await
+        }
         TrashCommand::Restore(options) => restore(options).await,
         TrashCommand::Purge(options) => purge(options).await,
     }
@@ -99,12 +101,7 @@ async fn fetch(endpoints: &Endpoints, request: ListTrashRequest) -> Result<ListT
     }
 }
 
-async fn list(
-    prefix: Option<String>,
-    since: Option<u64>,
-    CommonArgs { endpoints, output }: CommonArgs,
-) -> Result<(), Failure> {
-    let (prefix, since) = (prefix.unwrap_or_default(), since.unwrap_or(0));
+async fn list(prefix: String, since: u64, CommonArgs { endpoints, output }: CommonArgs) -> Result<(), Failure> {
     let trash = fetch(&endpoints, ListTrashRequest { prefix, since, ..Default::default() }).await?;
     listing::warn_if_stale(&endpoints).await;
     output.print_each(&trash.items, |colour| render(&trash, colour))

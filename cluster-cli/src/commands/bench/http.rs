@@ -35,7 +35,6 @@ impl Client {
         Client { http: WebClient::new(target.tls.clone()), target, authorization: None }
     }
 
-    /// Sends a request, logging in first if needed. Returns the response with its body unread.
     async fn log_in_if_due(&mut self) -> Result<(), Failure> {
         let needs_login =
             self.authorization.as_ref().is_none_or(|(_, due)| due.is_some_and(|due| due <= Instant::now()));
@@ -61,6 +60,7 @@ impl Client {
         Ok(())
     }
 
+    /// Returns the response with its body unread.
     async fn send(
         &self,
         method: &str,
