@@ -13,10 +13,11 @@ use proto::admin::{CallOffLeaveRequest, LeaveRequest, LeaveResponse, Policy};
 use self::rpc::{impact_json, leave_request, preview_leave, send_leave};
 use crate::client::older_node::explain_older_node;
 use crate::cluster::Cluster;
+use crate::commands::delete::tag_list;
 use crate::commands::dns::name::check_leave;
 use crate::commands::members::Scope;
 use crate::commands::policies::policy::rpc::fetch_policies;
-use crate::output::prompt::require_answer;
+use crate::output::prompt::{require_answer, require_terminal};
 use crate::output::{errln, out, outln, units};
 use crate::{Client, CommonArgs, Endpoints, Failure, Output, Progress, WRITE};
 
@@ -269,21 +270,13 @@ fn example_lines(impact: &LeaveResponse) -> Vec<String> {
 
 /// Lists the repositories whose images would break if the sole replicas were lost.
 fn affected_repositories(impact: &LeaveResponse) -> Option<String> {
-    let names = impact.repositories.join(", ");
-    let unlisted = impact.repositories_total.saturating_sub(impact.repositories.len() as u64);
-    match (names.is_empty(), unlisted) {
-        (true, _) => None,
-        (false, 0) => Some(format!("used by {names}")),
-        (false, _) => Some(format!("used by {names} and {} more", units::thousands(unlisted))),
-    }
+    let names = tag_list(&impact.repositories, impact.repositories_total, usize::MAX);
+    (!impact.repositories.is_empty()).then(|| format!("used by {names}"))
 }
 
 /// Prompts for confirmation on a terminal. Scripts must pass `--yes`.
 fn confirm(scope: &Scope, impact: &LeaveResponse, force: bool) -> Result<(), Failure> {
-    if !std::io::stdin().is_terminal() {
-        let message = format!("permanently removing {scope} requires confirmation, but stdin is not a terminal");
-        return Err(Failure::usage(message, "add --yes").with_details(vec![describe_impact(scope, impact, force)]));
-    }
+    require_terminal(&format!("permanently removing {scope}"), vec![describe_impact(scope, impact, force)])?;
     outln!("{}", describe_impact(scope, impact, force));
     out!("Permanently remove {scope} from the cluster? Type the {} name to confirm: ", scope.kind());
     require_answer(|answer| answer == scope.name())

@@ -29,7 +29,12 @@ pub(crate) enum OperatorCommand {
     /// List operators
     List(CommonArgs),
     /// Remove an operator and revoke all their keys
-    Remove(OperatorRemove),
+    Remove {
+        /// Operator name
+        name: String,
+        #[command(flatten)]
+        endpoints: Endpoints,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -44,7 +49,6 @@ Roles:
   own      also manage regions, nodes and operators, and take backups")]
 pub(crate) struct OperatorInvite {
     /// Operator name (letters, digits and . _ - @)
-    #[arg(value_name = "NAME")]
     name: String,
     /// Operator role: view, operate or own
     #[arg(long, value_name = "ROLE", default_value = "view", value_parser = role)]
@@ -68,7 +72,6 @@ Register cluster-cli with your identity provider as a public client, and enable 
 Choose claims that uniquely identify the operator. Each login is valid for 12 hours.")]
 pub(crate) struct OperatorBind {
     /// Operator name (letters, digits and . _ - @)
-    #[arg(value_name = "NAME")]
     name: String,
     /// Operator role: view, operate or own
     #[arg(long, value_name = "ROLE", default_value = "view", value_parser = role)]
@@ -87,15 +90,6 @@ pub(crate) struct OperatorBind {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct OperatorRemove {
-    /// Operator name
-    #[arg(value_name = "NAME")]
-    name: String,
-    #[command(flatten)]
-    endpoints: Endpoints,
-}
-
-#[derive(Args, Clone, Debug)]
 #[command(after_help = "\
 Examples:
   sudo cluster-cli recover-admin ada --socket /var/lib/longshore/admin.sock
@@ -107,7 +101,6 @@ Run this command as root or as the user that runs the node. The audit log record
   sudo cluster-cli operator remove NAME --endpoint unix:/var/lib/longshore/admin.sock")]
 pub(crate) struct RecoverAdmin {
     /// Name of the new owner (letters, digits and . _ - @)
-    #[arg(value_name = "NAME")]
     name: String,
     /// Path to the node's admin socket: `peer.socket` if configured, otherwise `admin.sock` in the data directory
     #[arg(long, value_name = "FILE")]
@@ -125,7 +118,7 @@ pub(crate) async fn run(command: OperatorCommand) -> Result<(), Failure> {
         OperatorCommand::Invite(options) => invite_operator(options).await,
         OperatorCommand::Bind(options) => bind_oidc_operator(options).await,
         OperatorCommand::List(options) => list_operators(options).await,
-        OperatorCommand::Remove(options) => remove_operator(options).await,
+        OperatorCommand::Remove { name, endpoints } => remove_operator(name, endpoints).await,
     }
 }
 
@@ -209,7 +202,7 @@ fn operators_table(trust: &ShowTrustResponse, colour: bool) -> String {
         + &table::section(&binding_heading, trust.appointments.iter().map(binding_row), colour)
 }
 
-async fn remove_operator(OperatorRemove { name, endpoints }: OperatorRemove) -> Result<(), Failure> {
+async fn remove_operator(name: String, endpoints: Endpoints) -> Result<(), Failure> {
     let request = RemoveOperatorRequest { name: name.clone() };
     let revision = match endpoints.call(WRITE, &request, Client::remove_operator).await {
         Err(refusal) if refusal.exit == Exit::Refused => return revoke_invitations(&endpoints, &name, refusal).await,

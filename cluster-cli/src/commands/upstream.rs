@@ -13,7 +13,7 @@ use proto::admin::{
 use super::image::{Image, image};
 use super::policies::preview::Review;
 use super::remote::connection::Connection;
-use super::remote::{CONNECT, Named, not_found, or_empty, print_change, render_facts, state_cell, time};
+use super::remote::{CONNECT, Named, not_found, or_empty, render_facts, state_cell, time};
 use crate::client::{BLOB_READ, CallOptions, dry_run};
 use crate::output::units::{self, count, thousands};
 use crate::output::{Cell, errln, table};
@@ -47,7 +47,19 @@ pub(crate) enum UpstreamCommand {
         review: Review,
     },
     /// Download an image into the cache before a client asks for it
-    Warm(UpstreamWarm),
+    #[command(after_help = "\
+Examples:
+  cluster-cli upstream warm docker.io/library/nginx:1.27 --platform linux/amd64 --platform linux/arm64")]
+    Warm {
+        /// Image under the upstream's prefix, as REPOSITORY[:TAG] or REPOSITORY@DIGEST
+        #[arg(value_parser = image_or_latest)]
+        image: Image,
+        /// Only download this platform, such as linux/arm64 (repeatable). Default: all platforms
+        #[arg(long = "platform", value_name = "OS/ARCH", value_delimiter = ',')]
+        platforms: Vec<String>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
 }
 
 #[derive(Args, Clone, Debug)]
@@ -109,21 +121,6 @@ pub(crate) struct UpstreamAdd {
     connection: Connection,
 }
 
-#[derive(Args, Clone, Debug)]
-#[command(after_help = "\
-Examples:
-  cluster-cli upstream warm docker.io/library/nginx:1.27 --platform linux/amd64 --platform linux/arm64")]
-pub(crate) struct UpstreamWarm {
-    /// Image under the upstream's prefix, as REPOSITORY[:TAG] or REPOSITORY@DIGEST
-    #[arg(value_parser = image_or_latest)]
-    image: Image,
-    /// Only download this platform, such as linux/arm64 (repeatable). Default: all platforms
-    #[arg(long = "platform", value_name = "OS/ARCH", value_delimiter = ',')]
-    platforms: Vec<String>,
-    #[command(flatten)]
-    common: CommonArgs,
-}
-
 fn duration_or_zero(text: &str) -> Result<u64, domain::units::Error> {
     if text == "0" { Ok(0) } else { parse_duration_ms(text) }
 }
@@ -137,18 +134,17 @@ pub(crate) async fn run(command: UpstreamCommand) -> Result<(), Failure> {
         UpstreamCommand::Create(options) => add(*options).await,
         UpstreamCommand::List(common) => show(String::new(), common, render_list).await,
         UpstreamCommand::Status { name, common } => show(or_empty(name), common, render_each).await,
-        UpstreamCommand::Warm(options) => warm(options).await,
-        UpstreamCommand::Remove { upstream: Named { name, common }, keep_images, review } => {
+        UpstreamCommand::Warm { image, platforms, common } => warm(image, platforms, common).await,
+        UpstreamCommand::Remove { upstream, keep_images, review } => {
+            let Named { name, common } = &upstream;
             let request = RemoveUpstreamRequest { name: name.clone(), keep_images };
-            review
-                .run(&common, PreviewChangeRequest { remove_upstream: Some(request.clone()), ..Default::default() })
-                .await?;
-            if review.dry_run {
+            let preview = PreviewChangeRequest { remove_upstream: Some(request.clone()), ..Default::default() };
+            if !review.approve(common, preview).await? {
                 return Ok(());
             }
             let change = common.endpoints.call(WRITE, &request, Client::remove_upstream).await?;
             let effect = if keep_images { "kept" } else { "deleted" };
-            print_change(common.output, &name, &change, &format!("upstream {name} is removed; its images are {effect}"))
+            upstream.print_change(&change, &format!("upstream {name} is removed; its images are {effect}"))
         }
     }
 }
@@ -178,15 +174,14 @@ async fn add(options: UpstreamAdd) -> Result<(), Failure> {
     let connection = options.connection.resolve(options.url)?;
     let request = AddUpstreamRequest { name, connection, settings: Some(settings), replace };
     let add_upstream = Some(AddUpstreamRequest { connection: None, ..request.clone() });
-    review.run(&common, PreviewChangeRequest { add_upstream, ..Default::default() }).await?;
-    if review.dry_run {
+    if !review.approve(&common, PreviewChangeRequest { add_upstream, ..Default::default() }).await? {
         return Ok(());
     }
     let change = common.endpoints.call(CONNECT, &request, Client::add_upstream).await?;
-    print_change(common.output, &request.name, &change, &text)
+    Named { name: request.name, common }.print_change(&change, &text)
 }
 
-async fn warm(UpstreamWarm { image, platforms, common }: UpstreamWarm) -> Result<(), Failure> {
+async fn warm(image: Image, platforms: Vec<String>, common: CommonArgs) -> Result<(), Failure> {
     let request =
         WarmUpstreamRequest { repository: image.repository.to_string(), reference: image.reference, platforms };
     let endpoints = common.endpoints.inside_placement(&request.repository).await;

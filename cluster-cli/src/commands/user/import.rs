@@ -26,7 +26,6 @@ Users keep their passwords. Existing accounts are not changed, and no permission
 imported are listed, and the exit code is then 1.")]
 pub(crate) struct UserImport {
     /// File with bcrypt hashes, at most 4 MiB
-    #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Add the new users to this group (repeatable)
     #[arg(long = "group", value_name = "GROUP")]
@@ -69,11 +68,8 @@ impl FailedLine {
     fn new(line: usize, error: &LineError, groups: &[String]) -> FailedLine {
         let command = match error {
             LineError::NotBcrypt(name) | LineError::Cost(name) => {
-                let options = groups.iter().map(|group| format!(" --group {}", shell_word(group)));
-                Some(
-                    options
-                        .fold(format!("cluster-cli user create {}", shell_word(name)), |line, option| line + &option),
-                )
+                let options: String = groups.iter().map(|group| format!(" --group {}", shell_word(group))).collect();
+                Some(format!("cluster-cli user create {}{options}", shell_word(name)))
             }
             LineError::Syntax | LineError::Name | LineError::Reserved(_) => None,
         };

@@ -14,12 +14,13 @@ use crate::{Icon, Page, PageRequest, Tone, ui};
 const GRANTS_READ_MAX: u32 = 1000;
 const GRANTS_SHOWN_MAX: usize = 3;
 const EXPIRES_SOON_MS: u64 = 14 * 86_400_000;
+const BUTTONS: [(&str, &str); 2] = [("Delete", DELETE), ("Renew", RENEW)];
 
 fn expiry(robot: &Robot) -> Markup {
     match robot.expires_in_ms {
         None => html! { "Never" },
-        Some(0) => ui::badge(Tone::Bad, "Expired"),
-        Some(ms @ ..EXPIRES_SOON_MS) => ui::badge(Tone::Warning, &format!("in {}", ui::format_duration(ms))),
+        Some(0) => ui::badge(Tone::BAD, "Expired"),
+        Some(ms @ ..EXPIRES_SOON_MS) => ui::badge(Tone::WARNING, &format!("in {}", ui::format_duration(ms))),
         Some(ms) => html! { "in " (ui::format_duration(ms)) },
     }
 }
@@ -39,7 +40,7 @@ fn last_use(robot: &Robot) -> Markup {
 fn login_method(robot: &Robot) -> Markup {
     html! {
         @if let Some(login) = &robot.federation { "OIDC: " (ui::text(&login.issuer)) } @else { "Secret" }
-        @if robot.issuer_withdrawn { " " (ui::badge(Tone::Bad, "Not approved")) }
+        @if robot.issuer_withdrawn { " " (ui::badge(Tone::BAD, "Not approved")) }
     }
 }
 
@@ -98,22 +99,19 @@ async fn grants_matching(request: &PageRequest, q: Option<String>) -> Result<api
 
 fn empty() -> Markup {
     let explanation = "A robot gives a pipeline or a cluster its own login, with only the access that it needs.";
-    ui::empty(Icon::Robot, "No robots yet", explanation, html! {})
+    ui::empty(Icon::ROBOT, "No robots yet", explanation, html! {})
 }
 
 fn table(request: &PageRequest, robots: &[Robot], granted: &api::Page<Grant>) -> Markup {
     let rows = html! {
         @for robot in robots {
             tr id={ "robot-" (robot.name) } {
-                td { (parts::name_link(Icon::Robot, &robot.name, &parts::named(parts::ROBOT, &robot.name))) }
+                td { (parts::name_link(Icon::ROBOT, &robot.name, &parts::named(parts::ROBOT, &robot.name))) }
                 td { (access_summary(robot, granted)) }
                 td { (login_method(robot)) }
                 td { (expiry(robot)) }
                 td { (last_use(robot)) }
-                td { @if is_editable(request, robot) { div.row.buttons {
-                    (parts::row_button("Delete", &robot.name, &parts::named(DELETE, &robot.name)))
-                    (parts::row_button("Renew", &robot.name, &parts::named(RENEW, &robot.name)))
-                } } }
+                td { (parts::named_buttons(is_editable(request, robot), &robot.name, BUTTONS)) }
             }
         }
     };
@@ -143,11 +141,11 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     facts.extend(request.can_view().then(|| ("Activity", parts::activity_link(name))));
     let body = html! {
         @if robot.expires_in_ms == Some(0) {
-            (ui::notice(Tone::Bad, "This robot cannot log in", "It has expired.", "Renew it. It keeps its grants."))
+            (ui::notice(Tone::BAD, "This robot cannot log in", "It has expired.", "Renew it. It keeps its grants."))
         }
         @if robot.issuer_withdrawn {
             @let cause = "An operator has withdrawn the approval of its identity provider.";
-            (ui::notice(Tone::Bad, "This robot cannot log in", cause, "Ask an operator to approve it again."))
+            (ui::notice(Tone::BAD, "This robot cannot log in", cause, "Ask an operator to approve it again."))
         }
         (ui::panel(ui::facts(facts)))
         (access)

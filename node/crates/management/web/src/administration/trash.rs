@@ -25,11 +25,9 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     let entered = input::prefix(&request).unwrap_or_default();
     let name = api::resources::inventory::local_name(&request.api, &entered).unwrap_or(&entered);
     let prefix = domain::image_name::split(name).0.to_owned();
-    let after = request.get("after").to_owned();
-    let query = ListTrashRequest { prefix: prefix.clone(), after, limit: input::ROWS_PER_PAGE, ..Default::default() };
     // Text that is no name matches nothing. An error page would take the filter away.
     let is_valid = prefix.is_empty() || RepositoryName::parse(&prefix).is_ok();
-    let found = if is_valid { trash::list(&request.api, query).await? } else { Default::default() };
+    let found = if is_valid { list(&request, &prefix).await? } else { Default::default() };
     let body = html! {
         (summary(&found))
         @if !found.items.is_empty() || !prefix.is_empty() {
@@ -40,10 +38,17 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     Ok(Page::new(Nav::Trash, "Trash", body).subtitle(SUBTITLE))
 }
 
+/// The requested page of the trash under `prefix`.
+pub(crate) async fn list(request: &PageRequest, prefix: &str) -> Result<ListTrashResponse, Error> {
+    let after = request.get("after").to_owned();
+    let query = ListTrashRequest { prefix: prefix.into(), after, limit: input::ROWS_PER_PAGE, ..Default::default() };
+    trash::list(&request.api, query).await
+}
+
 /// The running operations and the totals.
 pub(crate) fn summary(found: &ListTrashResponse) -> Markup {
     html! {
-        @for operation in &found.running { (ui::notice(Tone::Busy, &operation.summary, "", "")) }
+        @for operation in &found.running { (ui::notice(Tone::BUSY, &operation.summary, "", "")) }
         @if !found.items.is_empty() {
             (ui::stats([
                 ui::stat("Size", ui::size(found.total_bytes), "Including shared layers"),
@@ -56,23 +61,19 @@ pub(crate) fn summary(found: &ListTrashResponse) -> Markup {
 
 pub(crate) fn panel(request: &PageRequest, found: &ListTrashResponse, if_empty: Markup) -> Markup {
     let rows = html! { @for item in &found.items { (row(request, item)) } };
-    let list = if found.items.is_empty() {
-        if_empty
-    } else {
-        ui::table("Trash", &["Name", "Tags", ">Size", "Deleted", "Expires", ""], rows)
-    };
+    let list = ui::table_or(if_empty, "Trash", &["Name", "Tags", ">Size", "Deleted", "Expires", ""], rows);
     ui::panel(html! { (list) (ui::pager(request, "after", found.next.as_deref())) })
 }
 
 fn empty(request: &PageRequest, prefix: &str) -> Markup {
     if !prefix.is_empty() {
         let (title, all) = (format!("Nothing from `{prefix}` is in the trash"), ui::button("Show all", parts::TRASH));
-        return ui::empty(Icon::Search, &title, "The filter takes the full name of a namespace or repository.", all);
+        return ui::empty(Icon::SEARCH, &title, "The filter takes the full name of a namespace or repository.", all);
     }
     let explanation = "Deleted images wait here if their namespace's policy has a trash period. \
                        Without one, a deletion is permanent.";
     let policies = html! { @if request.can_view() { a href=(parts::POLICIES) { "See the policies" } } };
-    ui::empty(Icon::Trash, "The trash is empty", explanation, policies)
+    ui::empty(Icon::TRASH, "The trash is empty", explanation, policies)
 }
 
 /// The name as the CLI takes it. An empty reference selects the whole repository.

@@ -18,7 +18,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     let checks = status::get(&request.api, NoInput {}).await?.name_checks.unwrap_or_default();
     let body = if checks.is_empty() {
         let explanation = "The nodes check the name once it is set, and they have dns.addresses.";
-        ui::empty(Icon::Globe, "Nothing to check", explanation, ui::command("cluster-cli dns set NAME"))
+        ui::empty(Icon::GLOBE, "Nothing to check", explanation, ui::command("cluster-cli dns set NAME"))
     } else {
         let rows = html! { @for check in &checks { (row(check)) } };
         ui::card("Checks", ui::table("Checks", &["Check", "Member", "Result", "Detail"], rows))
@@ -37,10 +37,10 @@ fn row(NameCheck { check, member, result, message, next_step }: &NameCheck) -> M
         other => other,
     };
     let badge = match result {
-        Outcome::Ok => ui::badge(Tone::Good, "Passed"),
-        Outcome::Warning => ui::badge(Tone::Warning, "Warning"),
-        Outcome::Failed => ui::badge(Tone::Bad, "Failed"),
-        Outcome::Skipped => ui::badge(Tone::Neutral, "Skipped"),
+        Outcome::Ok => ui::badge(Tone::GOOD, "Passed"),
+        Outcome::Warning => ui::badge(Tone::WARNING, "Warning"),
+        Outcome::Failed => ui::badge(Tone::BAD, "Failed"),
+        Outcome::Skipped => ui::badge(Tone::NEUTRAL, "Skipped"),
     };
     html! {
         tr {

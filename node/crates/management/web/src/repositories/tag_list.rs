@@ -31,11 +31,11 @@ pub(super) async fn tags(request: &PageRequest, repository: &str) -> Result<Mark
     if tags.total == 0 && filter.is_empty() {
         let explanation = "Push a tag, or look for untagged images under All manifests.";
         let commands = parts::push_commands(request, repository);
-        return Ok(html! { (ui::empty(Icon::Tag, "No tags", explanation, commands)) (folding) });
+        return Ok(html! { (ui::empty(Icon::TAG, "No tags", explanation, commands)) (folding) });
     } else if tags.total == 0 {
         let title = format!("No tag contains `{filter}`");
         let reset = ui::button("Show all tags", &request.url_with("q", ""));
-        return Ok(html! { (ui::empty(Icon::Search, &title, "Try a shorter text.", reset)) (folding) });
+        return Ok(html! { (ui::empty(Icon::SEARCH, &title, "Try a shorter text.", reset)) (folding) });
     }
     let may_delete = parts::is_allowed(request, repository, Actions::DELETE);
     let digests = tags.items.iter().flat_map(|tag| &tag.image).map(|image| image.digest.clone()).collect();
@@ -73,7 +73,7 @@ fn folding_link(request: &PageRequest, folded: u64) -> Markup {
 
 fn tag_row(repository: &str, tag: &TagSummary, scans: &Overviews, may_delete: bool) -> Markup {
     let Some(image) = &tag.image else { return html! {} };
-    let entry = parts::entry(Icon::Tag, &tag.name, &ui::image_url(repository, &tag.name), ui::digest(&image.digest));
+    let entry = parts::entry(Icon::TAG, &tag.name, &ui::image_url(repository, &tag.name), ui::digest(&image.digest));
     html! {
         tr {
             td { div.entry {
@@ -100,8 +100,8 @@ pub(super) async fn status(request: &PageRequest, repository: &str, tag: &str) -
 
 fn retention(is_immutable: bool, expiry: &str, expires_at_ms: Option<u64>) -> Option<Markup> {
     Some(match (expiry, expires_at_ms) {
-        _ if is_immutable => ui::badge(Tone::Neutral, "Immutable"),
-        ("due", _) => ui::badge(Tone::Warning, "Due for deletion"),
+        _ if is_immutable => ui::badge(Tone::NEUTRAL, "Immutable"),
+        ("due", _) => ui::badge(Tone::WARNING, "Due for deletion"),
         (_, Some(at_ms)) => {
             let date = parts::date(at_ms);
             html! { "Expires on " time datetime=(date) { (date) } }
@@ -118,7 +118,7 @@ pub(super) async fn manifests(request: &PageRequest, repository: &str) -> Result
     let images = inventory::images(&request.api, query).await?;
     if images.total == 0 {
         let commands = parts::push_commands(request, repository);
-        return Ok(ui::empty(Icon::File, "No manifests", "Push an image to this repository.", commands));
+        return Ok(ui::empty(Icon::FILE, "No manifests", "Push an image to this repository.", commands));
     }
     let digests = images.items.iter().map(|image| image.digest.clone()).collect();
     let scans = overviews(&request.api, repository, digests).await?;
@@ -130,7 +130,7 @@ pub(super) async fn manifests(request: &PageRequest, repository: &str) -> Result
             };
             @let href = ui::image_url(repository, &image.digest);
             tr {
-                td { (parts::entry(Icon::File, ui::short_digest(&image.digest), &href, note)) }
+                td { (parts::entry(Icon::FILE, ui::short_digest(&image.digest), &href, note)) }
                 (image_cells(image, &scans, image.pushed.as_ref()))
             }
         }
@@ -145,18 +145,18 @@ fn image_cells(image: &ImageSummary, scans: &Overviews, pushed: Option<&PushInfo
             @for platform in image.platforms.iter().take(PLATFORMS_SHOWN) { (ui::chip(platform)) }
             @if image.platforms.len() > PLATFORMS_SHOWN { span.sub { "and more" } }
             @if image.platforms.is_empty() { (ui::chip(parts::kind_label(&image.kind))) }
-            @for kind in &image.attached { (ui::badge(Tone::Neutral, parts::kind_label(kind))) }
+            @for kind in &image.attached { (ui::badge(Tone::NEUTRAL, parts::kind_label(kind))) }
         } }
         td { @if let Some(scan) = scans.get(&image.digest) { (findings::overview_cell(scan)) } }
         td {
             @let state = ImageState::from_code(&image.availability);
             @if state != ImageState::Available {
-                (ui::badge(if state.is_broken() { Tone::Bad } else { Tone::Neutral }, state.label()))
+                (ui::badge(if state.is_broken() { Tone::BAD } else { Tone::NEUTRAL }, state.label()))
             } @else if !image.incomplete_regions.is_empty() {
-                (ui::badge(Tone::Busy, "Incomplete"))
+                (ui::badge(Tone::BUSY, "Incomplete"))
                 span.sub { "in " (image.incomplete_regions.join(", ")) }
             } @else if image.bytes.is_some() {
-                (ui::badge(Tone::Good, "Complete"))
+                (ui::badge(Tone::GOOD, "Complete"))
             } @else {
                 span.sub { "See the image" }
             }

@@ -56,7 +56,7 @@ async fn list(request: PageRequest) -> Result<Page, Error> {
     };
     let table = ui::table("Mirrors", &["Mirror", "State", "Namespace", "Progress", "~>Pushed"], rows);
     let explanation = "A mirror can keep your old registry up to date, so that you can switch back to it.";
-    let empty = ui::empty(Icon::Arrow, "No mirrors yet", explanation, html! {});
+    let empty = ui::empty(Icon::ARROW, "No mirrors yet", explanation, html! {});
     Ok(common::list_page(&request, "Mirrors", ui::panel(parts::paged(&request, &page, table, empty)))
         .subtitle("Other registries that receive every push to a namespace.")
         .actions(parts::create_button(&request, "New mirror", NEW)))
@@ -123,9 +123,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
 
 async fn control_form(request: PageRequest) -> Result<Form, Error> {
     let name = find(&request).await?.name;
-    let form = |label: &str, intro: &str| {
-        Form::new(Nav::Registries, format!("{label}: {name}"), label, parts::named(MIRROR, &name)).intro(intro)
-    };
+    let form = |label: &str, intro: &str| Form::control(Nav::Registries, label, &name, MIRROR).intro(intro);
     Ok(match request.path.as_str() {
         REMOVE => form("Remove mirror", "The target keeps its images.").guard(resource(&request)).destructive(&name),
         PAUSE => form("Pause", "Nothing is pushed until you resume the mirror."),

@@ -25,7 +25,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     let rows = html! { @for item in &page.items { (row(&request, item)) } };
     let table = ui::table("Overrides", &["Image", "Reason", ">Expires in", ""], rows);
     let explanation = "In an emergency, an override lets one image pass every gate for a limited time.";
-    let list = parts::paged(&request, &page, table, ui::empty(Icon::Clock, "No overrides", explanation, html! {}));
+    let list = parts::paged(&request, &page, table, ui::empty(Icon::CLOCK, "No overrides", explanation, html! {}));
     Ok(frame::page(&request, "Overrides", Some("Filter overrides"), ui::panel(list))
         .subtitle("The images that pass every gate, whatever their signatures and findings.")
         .actions(parts::create_button(&request, "New override", NEW)))
@@ -58,10 +58,6 @@ async fn form(request: PageRequest) -> Result<Form, Error> {
     ]))
 }
 
-fn name(request: &PageRequest) -> ImageDigest {
-    ImageDigest { repository: request.get("repository").to_owned(), digest: request.get("digest").to_owned() }
-}
-
 async fn add(request: PageRequest) -> Result<Outcome, Error> {
     let (repository, _, digest) = domain::image_name::split(request.local_name("repository")?);
     let repository = repository.to_owned();
@@ -72,5 +68,6 @@ async fn add(request: PageRequest) -> Result<Outcome, Error> {
 }
 
 async fn revoke(request: PageRequest) -> Result<Outcome, Error> {
-    Ok(parts::outcome(&overrides::delete(&request.api, name(&request)).await?))
+    let [repository, digest] = ["repository", "digest"].map(|name| request.get(name).to_owned());
+    Ok(parts::outcome(&overrides::delete(&request.api, ImageDigest { repository, digest }).await?))
 }
