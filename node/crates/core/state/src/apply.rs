@@ -69,7 +69,9 @@ use self::admission::JoinAttempt;
 use self::remote::ingest::{check_imported_put, check_writer};
 use crate::command::{Command, Evidence, Ingest, LegacyInput, Proposal, PutManifest};
 use crate::level::{AUDIT_LEVEL, LEGACY_RULES, MIGRATED_INCARNATION, Rules, rules};
-use crate::outcome::{GroupingRefusal, InvalidCommand, LimitKind, Outcome, Refusal, RemoteRefusal, TeamRefusal};
+use crate::outcome::{
+    GateError, GroupingRefusal, InvalidCommand, LimitKind, Outcome, Refusal, RemoteRefusal, ScanRefusal, TeamRefusal,
+};
 use crate::rows::{EventData, Meta};
 use crate::table::cluster::Marker;
 use crate::table::read::ReadState;
@@ -209,7 +211,7 @@ pub(crate) use takeover::is_takeover_pending;
 /// The reason a command did not complete.
 #[derive(derive_more::From)]
 enum ApplyError {
-    #[from(Refusal, InvalidCommand, GroupingRefusal, RemoteRefusal, TeamRefusal)]
+    #[from(Refusal, InvalidCommand, GateError, GroupingRefusal, RemoteRefusal, ScanRefusal, TeamRefusal)]
     Refused(Refusal),
     /// Reading or writing the state failed.
     #[from]
@@ -218,17 +220,23 @@ enum ApplyError {
 
 type ApplyResult = Result<Outcome, ApplyError>;
 
+/// Refuses the command with `refusal` unless `condition` holds.
+fn require(condition: bool, refusal: impl Into<ApplyError>) -> Result<(), ApplyError> {
+    if condition { Ok(()) } else { Err(refusal.into()) }
+}
+
 /// Refuses the command if `given` exceeds `allowed`.
 fn check_limit(kind: LimitKind, given: usize, allowed: usize) -> Result<(), ApplyError> {
-    if given <= allowed {
-        return Ok(());
-    }
-    Err(InvalidCommand::TooMany { kind, given: given as u64, allowed: allowed as u64 }.into())
+    require(given <= allowed, InvalidCommand::TooMany { kind, given: given as u64, allowed: allowed as u64 })
 }
 
 /// Refuses the command unless `prefix` is empty or a repository name.
 fn check_prefix(prefix: &str) -> Result<(), ApplyError> {
-    if prefix.is_empty() || names::is_repository(prefix) { Ok(()) } else { Err(InvalidCommand::Prefix.into()) }
+    require(prefix.is_empty() || names::is_repository(prefix), InvalidCommand::Prefix)
+}
+
+fn check_lifetime(ttl_ms: u64, at_most_ms: u64) -> Result<(), ApplyError> {
+    require((1..=at_most_ms).contains(&ttl_ms), InvalidCommand::Lifetime { at_most_ms })
 }
 
 /// The context for applying one log entry. Submodules add the command handlers as methods.

@@ -44,7 +44,7 @@ pub enum Outcome {
 }
 
 /// Why a command was refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, derive_more::From)]
 pub enum Refusal {
     #[error("the cluster is not initialized")]
     Uninitialized,
@@ -103,7 +103,8 @@ pub enum Refusal {
     #[error("permission denied")]
     Denied,
     #[error(transparent)]
-    Invalid(#[from] InvalidCommand),
+    #[from(InvalidCommand, GroupingRefusal, TeamRefusal, GateError, ScanRefusal)]
+    Invalid(InvalidCommand),
     #[error(transparent)]
     Remote(#[from] RemoteRefusal),
     /// A gate does not let a tag move.
@@ -242,13 +243,13 @@ pub enum InvalidCommand {
     #[error("the repository is being deleted, restored or purged")]
     RepositoryBusy,
     #[error(transparent)]
-    Grouping(GroupingRefusal),
+    Grouping(#[from] GroupingRefusal),
     #[error(transparent)]
-    Team(TeamRefusal),
+    Team(#[from] TeamRefusal),
     #[error(transparent)]
-    Gate(GateError),
+    Gate(#[from] GateError),
     #[error(transparent)]
-    Scan(ScanRefusal),
+    Scan(#[from] ScanRefusal),
 }
 
 impl InvalidCommand {
@@ -291,18 +292,6 @@ impl InvalidCommand {
             ),
             _ => self.to_string(),
         }
-    }
-}
-
-impl From<GroupingRefusal> for Refusal {
-    fn from(refusal: GroupingRefusal) -> Self {
-        Refusal::Invalid(InvalidCommand::Grouping(refusal))
-    }
-}
-
-impl From<TeamRefusal> for Refusal {
-    fn from(refusal: TeamRefusal) -> Self {
-        Refusal::Invalid(InvalidCommand::Team(refusal))
     }
 }
 

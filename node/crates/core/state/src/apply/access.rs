@@ -7,7 +7,7 @@ use domain::{Digest, RepositoryName, Tag};
 
 use super::namespaces::check_inside;
 use super::roles::is_content_change;
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit, check_prefix};
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit, check_prefix, require};
 use crate::access::{effective_permissions, grantee_network, is_grantee, union_of_grants};
 use crate::command::{AuthChange, Command, GateChange, NO_EXPIRY, SetPrincipal, TeamChange};
 use crate::condition::Resource;
@@ -147,9 +147,7 @@ impl ApplyContext<'_> {
 
     pub(super) fn remove_principal(&mut self, name: &str) -> ApplyResult {
         let key = space::principal(name);
-        if !self.state.contains_key(&key)? {
-            return Err(InvalidCommand::UnknownPrincipal.into());
-        }
+        require(self.state.contains_key(&key)?, InvalidCommand::UnknownPrincipal)?;
         self.has_removed_team_robot = self.namespace_of(name)?.is_some();
         self.state.delete(key)?;
         for space in [Space::Roles, Space::SsoUsers, Space::EndedSessions, Space::DisabledUsers] {
@@ -438,9 +436,7 @@ impl ApplyContext<'_> {
     fn check_pull_everywhere(&self, client: &str) -> Result<(), ApplyError> {
         let find = |prefix: &str, grantee: &str| self.state.row::<Grant>(&space::grant(prefix, grantee));
         for name in std::iter::once(client).chain(self.owner_of(client)?) {
-            if !union_of_grants("", self.active_principal(name)?.as_ref(), find)?.actions.pull {
-                return Err(Refusal::Denied.into());
-            }
+            require(union_of_grants("", self.active_principal(name)?.as_ref(), find)?.actions.pull, Refusal::Denied)?;
         }
         Ok(())
     }
@@ -497,9 +493,7 @@ impl ApplyContext<'_> {
     ) -> Result<(), ApplyError> {
         let permissions = self.permissions(client, repository)?;
         let globs = if needed.push { &permissions.push_tags } else { &permissions.delete_tags };
-        if !permissions.actions.includes(needed) {
-            return Err(Refusal::Denied.into());
-        }
+        require(permissions.actions.includes(needed), Refusal::Denied)?;
         let comparisons = globs.0.iter().map(Vec::len).sum::<usize>().saturating_mul(tags.len());
         check_limit(LimitKind::GlobMatches, comparisons, self.rules.glob_matches_max)?;
         for alternatives in &globs.0 {
@@ -511,9 +505,7 @@ impl ApplyContext<'_> {
                 let glob = glob::Glob::new(text);
                 unmatched.retain(|tag| !glob.matches(tag.as_str()));
             }
-            if !unmatched.is_empty() {
-                return Err(Refusal::Denied.into());
-            }
+            require(unmatched.is_empty(), Refusal::Denied)?;
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use domain::token::PASSWORD_HASH_PREFIX;
 
-use super::{ApplyContext, ApplyError};
+use super::{ApplyContext, ApplyError, require};
 use crate::access::client_name;
 use crate::outcome::{Refusal, TeamRefusal};
 use crate::rows::Principal;
@@ -57,9 +57,7 @@ impl ApplyContext<'_> {
             return Err(TeamRefusal::NoPassword.into());
         }
         // A client that knew the old password must not undo an operator's reset.
-        if row.credential != before {
-            return Err(TeamRefusal::PasswordConflict.into());
-        }
+        require(row.credential == before, TeamRefusal::PasswordConflict)?;
         let actor = self.proposal.actor.clone();
         let row = PrincipalRow { credential: after.to_owned(), generation: self.index, actor, ..row };
         Ok(self.state.put(space::principal(name), &row)?)

@@ -3,7 +3,7 @@
 use domain::{Coordinates, InvitationId, JoinAttemptId, MemberId, NodeId, RegionId};
 
 use super::cluster::{member_row, node_row};
-use super::{ApplyContext, ApplyError, ApplyResult};
+use super::{ApplyContext, ApplyError, ApplyResult, require};
 use crate::command::NewNode;
 use crate::outcome::{GroupingRefusal, InvalidCommand, Outcome};
 use crate::rows::{MemberState, region_started_by};
@@ -57,10 +57,7 @@ impl ApplyContext<'_> {
         format_level_max: u32,
         JoinAttempt { join_attempt, witness, token }: JoinAttempt,
     ) -> ApplyResult {
-        let active = self.meta.format_level;
-        if format_level_max < active {
-            return Err(InvalidCommand::NodeTooOld { supported: format_level_max, active }.into());
-        }
+        self.check_node_level(format_level_max)?;
         // The first release (cc11a46) had no join attempt ids, so it neither resumed nor replaced an unfinished join.
         let has_attempt_id = self.legacy.is_none();
         let join_attempt = if has_attempt_id { join_attempt } else { JoinAttemptId(self.meta.cluster.0) };
@@ -173,9 +170,7 @@ impl ApplyContext<'_> {
         let siblings = target.sibling_ids();
         if target.existing.is_some() {
             // Whether a member is a witness is fixed when the member is created.
-            if witness != self.state.is_witness(target.member)? {
-                return Err(InvalidCommand::WitnessConflict(target.member).into());
-            }
+            require(witness == self.state.is_witness(target.member)?, InvalidCommand::WitnessConflict(target.member))?;
         } else if let Some(sibling) = siblings.first() {
             if witness || self.state.is_witness(*sibling)? {
                 return Err(GroupingRefusal::WitnessWithSiblings { region: node.region.to_string() }.into());

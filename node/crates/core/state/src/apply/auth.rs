@@ -3,7 +3,7 @@
 use domain::role::is_operator_name;
 use domain::{InvitationId, KeyId, MemberId, NodeId, RegionName, Revision, Role};
 
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
+use super::{ApplyContext, ApplyError, ApplyResult, check_lifetime, check_limit, require};
 use crate::codec::Row;
 use crate::command::AuthChange;
 use crate::level::CONTINUITY_LEVEL;
@@ -37,9 +37,7 @@ impl ApplyContext<'_> {
             AuthChange::CreateToken { token, purpose, ttl_ms } => self.create_token(*token, purpose, *ttl_ms)?,
             AuthChange::RevokeToken { token } => {
                 let key = space::token(*token);
-                if !self.state.contains_key(&key)? {
-                    return Err(InvalidCommand::UnknownToken.into());
-                }
+                require(self.state.contains_key(&key)?, InvalidCommand::UnknownToken)?;
                 self.state.delete(key)?;
             }
             AuthChange::AddOperator { key, name, role } => self.add_operator(*key, name, *role)?,
@@ -139,9 +137,7 @@ impl ApplyContext<'_> {
     }
 
     fn add_operator(&mut self, key: KeyId, name: &str, role: Role) -> Result<(), ApplyError> {
-        if !is_operator_name(name) {
-            return Err(InvalidCommand::OperatorName.into());
-        }
+        require(is_operator_name(name), InvalidCommand::OperatorName)?;
         let existing = self.keyed_rows::<OperatorRow>(Space::Operators)?.len();
         check_limit(LimitKind::Operators, existing + 1, self.rules.operators_max)?;
         let (at_ms, actor) = (self.proposal.wall_ms, self.proposal.actor.clone());
@@ -183,9 +179,7 @@ impl ApplyContext<'_> {
         oidc_config: &str,
         secret_hash: InvitationId,
     ) -> Result<(), ApplyError> {
-        if !is_operator_name(name) {
-            return Err(InvalidCommand::OperatorName.into());
-        }
+        require(is_operator_name(name), InvalidCommand::OperatorName)?;
         let key = space::oidc_binding(name);
         if !self.state.contains_key(&key)? {
             let others = self.state.entries_with_prefix(&space::root(Space::OidcBindings), None, usize::MAX)?.len();
@@ -205,10 +199,7 @@ impl ApplyContext<'_> {
         if row.is_none_or(|row| row.since != binding_revision) {
             return Err(InvalidCommand::UnknownOperator.into());
         }
-        let ttl_ms_max = self.rules.session_ms_max;
-        if !(1..=ttl_ms_max).contains(&ttl_ms) {
-            return Err(InvalidCommand::Lifetime { at_most_ms: ttl_ms_max }.into());
-        }
+        check_lifetime(ttl_ms, self.rules.session_ms_max)?;
         let (now_ms, session_key) = (self.now_ms(), space::session(key));
         let mut others = Vec::new();
         let sessions = self.keyed_rows::<SessionRow>(Space::Sessions)?;
@@ -239,10 +230,7 @@ impl ApplyContext<'_> {
 
     /// Creates a join or enrollment token, and deletes expired ones.
     fn create_token(&mut self, token: InvitationId, purpose: &TokenPurpose, ttl_ms: u64) -> Result<(), ApplyError> {
-        let ttl_ms_max = self.rules.token_ttl_ms_max;
-        if !(1..=ttl_ms_max).contains(&ttl_ms) {
-            return Err(InvalidCommand::Lifetime { at_most_ms: ttl_ms_max }.into());
-        }
+        check_lifetime(ttl_ms, self.rules.token_ttl_ms_max)?;
         if matches!(purpose, TokenPurpose::Enroll { name, .. } if !is_operator_name(name)) {
             return Err(InvalidCommand::OperatorName.into());
         }

@@ -4,7 +4,7 @@
 use domain::{Digest, MemberId};
 
 use super::replicas::BlobInfo;
-use super::{ApplyContext, ApplyResult};
+use super::{ApplyContext, ApplyResult, require};
 use crate::outcome::{InvalidCommand, Outcome};
 use crate::rows::MemberState;
 use crate::table::cluster::{BlobTotals, MemberCounters};
@@ -100,13 +100,9 @@ impl ApplyContext<'_> {
 
     pub(super) fn advance_backfill(&mut self, member: MemberId, from: Option<&Digest>) -> ApplyResult {
         let row = self.require_member(member)?;
-        if row.state != MemberState::Backfilling {
-            return Err(InvalidCommand::NotBackfilling(member).into());
-        }
+        require(row.state == MemberState::Backfilling, InvalidCommand::NotBackfilling(member))?;
         let counters = self.state.member_counters(member)?;
-        if counters.cursor.as_ref() != from {
-            return Err(InvalidCommand::StaleCursor(member).into());
-        }
+        require(counters.cursor.as_ref() == from, InvalidCommand::StaleCursor(member))?;
         if self.legacy.is_some() {
             return self.advance_legacy_backfill(member, from);
         }

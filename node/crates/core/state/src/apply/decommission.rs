@@ -24,7 +24,7 @@ use domain::{Digest, MemberId, RegionId};
 
 use super::durability::check_policies_without;
 use super::members::has_ready_member_except;
-use super::{ApplyContext, ApplyError, ApplyResult};
+use super::{ApplyContext, ApplyError, ApplyResult, require};
 use crate::level::{HANDOFF_LEVEL, PLACEMENT_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{GroupingRefusal, InvalidCommand, Outcome, Refusal};
 use crate::rows::{Blob, Decommission, Holder, MemberState, Placement, Requirement};
@@ -70,9 +70,7 @@ impl ApplyContext<'_> {
         unreachable: &[MemberId],
     ) -> ApplyResult {
         let mut decommission = self.state.decommission(member)?.ok_or(InvalidCommand::NotLeaving(member))?;
-        if decommission.next.as_ref() != from {
-            return Err(InvalidCommand::StaleCursor(member).into());
-        }
+        require(decommission.next.as_ref() == from, InvalidCommand::StaleCursor(member))?;
         if unreachable.iter().any(|member| !decommission.unreachable.contains(member)) {
             decommission.unreachable.extend(unreachable);
             decommission.unreachable.sort_unstable();
@@ -254,9 +252,7 @@ impl SiblingHandover {
 pub(super) fn check_region_removal(state: &impl ReadState, region: RegionId) -> Result<(), ApplyError> {
     let members: Vec<MemberId> = state.members_of(region)?.into_iter().map(|(id, _)| id).collect();
     let first = *members.first().ok_or(InvalidCommand::UnknownRegion(region))?;
-    if !has_ready_member_except(state, &members)? {
-        return Err(InvalidCommand::LastReadyMember(first).into());
-    }
+    require(has_ready_member_except(state, &members)?, InvalidCommand::LastReadyMember(first))?;
     if let Some((other, _)) = state.active_decommission()?.filter(|(other, _)| !members.contains(other)) {
         return Err(InvalidCommand::DecommissionInProgress(other).into());
     }

@@ -14,7 +14,7 @@ pub(crate) mod verdict;
 use domain::role::is_operator_name;
 use domain::{Digest, RepositoryName, Revision};
 
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit, names};
+use super::{ApplyContext, ApplyError, ApplyResult, check_lifetime, check_limit, names, require};
 use crate::command::GateChange;
 use crate::outcome::{GateError, InvalidCommand, LimitKind, Outcome};
 use crate::rows::{Gate, GateOverride, GateRow, LastChange, Signer, SignerTrust};
@@ -28,12 +28,6 @@ use crate::table::space::{self, Space};
 /// Part of the format level.
 const OVERRIDES_PER_TICK: usize = 250;
 const NAMESPACE_GATES_MAX: usize = 100;
-
-impl From<GateError> for ApplyError {
-    fn from(error: GateError) -> Self {
-        InvalidCommand::Gate(error).into()
-    }
-}
 
 impl ApplyContext<'_> {
     pub(super) fn change_gate(&mut self, change: &GateChange) -> ApplyResult {
@@ -79,9 +73,7 @@ impl ApplyContext<'_> {
     }
 
     fn set_signer(&mut self, name: &str, trust: &SignerTrust) -> Result<(), ApplyError> {
-        if !is_operator_name(name) {
-            return Err(InvalidCommand::OperatorName.into());
-        }
+        require(is_operator_name(name), InvalidCommand::OperatorName)?;
         let bytes = match trust {
             SignerTrust::Key(pem) => pem.len(),
             SignerTrust::Keyless { issuer, identity, trusted_root } => {
@@ -183,9 +175,7 @@ impl ApplyContext<'_> {
         if reason.bytes().all(|byte| byte.is_ascii_whitespace()) || reason.len() > GateOverride::REASON_BYTES_MAX {
             return Err(GateError::Reason.into());
         }
-        if !(1..=GateOverride::TTL_MS_MAX).contains(&ttl_ms) {
-            return Err(InvalidCommand::Lifetime { at_most_ms: GateOverride::TTL_MS_MAX }.into());
-        }
+        check_lifetime(ttl_ms, GateOverride::TTL_MS_MAX)?;
         if !self.state.contains_key(&image_key(Space::GateOverrides, repository, digest))? {
             self.check_room_in(Space::GateOverrides, LimitKind::GateOverrides, GateOverride::COUNT_MAX)?;
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use domain::Revision;
 use domain::role::{RESERVED_NAMES, is_operator_name};
 
-use super::{ApplyContext, ApplyError, check_limit};
+use super::{ApplyContext, ApplyError, check_limit, require};
 use crate::command::{IdentityChange, SsoLink};
 use crate::level::SAFETY_LEVEL;
 use crate::outcome::{InvalidCommand, LimitKind, Refusal};
@@ -182,9 +182,7 @@ impl ApplyContext<'_> {
 
     /// Refuses a name that another account has, in any letter case.
     fn create_user(&mut self, name: &str, accounts_max: usize) -> Result<(), ApplyError> {
-        if !is_operator_name(name) {
-            return Err(InvalidCommand::OperatorName.into());
-        }
+        require(is_operator_name(name), InvalidCommand::OperatorName)?;
         let access = self.state.access()?;
         let mut taken = access.indexes.accounts_by_lowercase_name.get(&name.to_ascii_lowercase()).chain(RESERVED_NAMES);
         if taken.any(|other| other.eq_ignore_ascii_case(name)) {

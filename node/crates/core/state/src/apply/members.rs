@@ -3,7 +3,7 @@
 use domain::event::Kind;
 use domain::{MemberId, NodeId};
 
-use super::{ApplyContext, ApplyError, ApplyResult};
+use super::{ApplyContext, ApplyError, ApplyResult, require};
 use crate::level::AUDIT_LEVEL;
 use crate::outcome::{InvalidCommand, Outcome};
 use crate::rows::{EventData, MemberState, region_started_by};
@@ -19,6 +19,12 @@ impl ApplyContext<'_> {
 
     pub(super) fn require_node(&self, node: NodeId) -> Result<NodeRow, ApplyError> {
         Ok(self.state.node(node)?.filter(|row| !row.removed).ok_or(InvalidCommand::UnknownNode(node))?)
+    }
+
+    /// Refuses a node whose release does not support the active format level.
+    pub(super) fn check_node_level(&self, supported: u32) -> Result<(), ApplyError> {
+        let active = self.meta.format_level;
+        require(supported >= active, InvalidCommand::NodeTooOld { supported, active })
     }
 
     /// Marks a node as removed and its stores as lost.
@@ -128,9 +134,7 @@ impl ApplyContext<'_> {
     pub(super) fn remove_member(&mut self, member: MemberId, force: bool) -> ApplyResult {
         let row = self.require_member(member)?;
         if row.state != MemberState::Leaving {
-            if !has_ready_member_except(self.state, &[member])? {
-                return Err(InvalidCommand::LastReadyMember(member).into());
-            }
+            require(has_ready_member_except(self.state, &[member])?, InvalidCommand::LastReadyMember(member))?;
             if !force {
                 return self.start_decommission(member);
             }

@@ -8,14 +8,14 @@ pub(crate) mod belongings;
 use domain::RepositoryName;
 
 use self::belongings::{belongings, entries_under};
-use super::trash::PERIOD_MS_MAX;
+use super::trash::check_trash_period;
 use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::access::covers;
 use crate::command::{
     AuthChange, Command, EventsChange, GateChange, RemoteChange, ScanChange, TeamChange, TrashChange, WebhookChange,
 };
 use crate::level::{IN_USE_LEVEL, OWNERSHIP_LEVEL};
-use crate::outcome::{InvalidCommand, Outcome, TeamRefusal};
+use crate::outcome::{Outcome, TeamRefusal};
 use crate::rows::{Gate, NamespaceRemoval, NamespaceRow, TrashAction};
 use crate::table::Error;
 use crate::table::identity::named;
@@ -100,9 +100,7 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn remove_namespace(&mut self, name: &str, trash_ms: u64) -> Result<(), ApplyError> {
-        if trash_ms > PERIOD_MS_MAX {
-            return Err(InvalidCommand::Lifetime { at_most_ms: PERIOD_MS_MAX }.into());
-        }
+        check_trash_period(trash_ms)?;
         let key = named(Space::NamespaceRemovals, name);
         if trash_ms == 0 || !self.state.contains_key(&key)? {
             let removal = NamespaceRemoval { actor: self.stored_actor()?, trash_ms, stage: 0 };

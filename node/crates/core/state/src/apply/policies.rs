@@ -3,7 +3,7 @@
 use domain::event::Kind;
 
 use super::durability::{check_policies_satisfiable, check_replica_count};
-use super::trash::PERIOD_MS_MAX;
+use super::trash::check_trash_period;
 use super::{ApplyContext, ApplyError, ApplyResult, check_limit, check_prefix};
 use crate::command::SetPolicy;
 use crate::glob;
@@ -41,9 +41,7 @@ impl ApplyContext<'_> {
         if let Some(placement) = placement {
             self.check_placement(prefix, placement, durability.filter(|_| is_combined))?;
         }
-        if change.trash_ms.is_some_and(|period_ms| period_ms > PERIOD_MS_MAX) {
-            return Err(InvalidCommand::Lifetime { at_most_ms: PERIOD_MS_MAX }.into());
-        }
+        change.trash_ms.map_or(Ok(()), check_trash_period)?;
         match change.gc_grace_ms {
             Some(_) if !prefix.is_empty() => Err(InvalidCommand::GraceNotGlobal.into()),
             Some(grace_ms) if grace_ms < self.rules.grace_ms_min => {

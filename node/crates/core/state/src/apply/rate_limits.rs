@@ -2,7 +2,7 @@
 
 use domain::rate_limit::{RateLimit, is_account, is_subject};
 
-use super::{ApplyContext, ApplyError, check_limit};
+use super::{ApplyContext, ApplyError, check_limit, require};
 use crate::outcome::{InvalidCommand, LimitKind};
 use crate::table::identity::named;
 use crate::table::read::ReadState;
@@ -13,9 +13,7 @@ const RATE_LIMITS_MAX: usize = 1000;
 
 impl ApplyContext<'_> {
     pub(super) fn set_rate_limit(&mut self, subject: &str, limit: Option<&RateLimit>) -> Result<(), ApplyError> {
-        if !is_subject(subject) {
-            return Err(InvalidCommand::OperatorName.into());
-        }
+        require(is_subject(subject), InvalidCommand::OperatorName)?;
         let key = named(Space::RateLimits, subject);
         if limit.is_some() && !self.state.contains_key(&key)? {
             // A misspelled name would limit nobody, and an exemption must not pass to a later account of that name.

@@ -9,7 +9,7 @@ mod upstreams;
 
 use domain::{NodeId, Revision};
 
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit, names};
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit, names, require};
 use crate::codec::Row;
 use crate::command::RemoteChange;
 use crate::outcome::{LimitKind, Outcome, RemoteRefusal};
@@ -24,10 +24,6 @@ const NAME_BYTES_MAX: usize = 128;
 /// Applies separately to the settings, and to the URLs, user name and secrets together.
 const SETTINGS_BYTES_MAX: usize = 256 * 1024;
 const PROGRESS_BYTES_MAX: usize = 64 * 1024;
-
-fn require(condition: bool, refusal: RemoteRefusal) -> Result<(), ApplyError> {
-    if condition { Ok(()) } else { Err(refusal.into()) }
-}
 
 fn check_prefix(prefix: &str) -> Result<(), ApplyError> {
     require(prefix.is_empty() || names::is_repository(prefix), RemoteRefusal::InvalidPrefix)

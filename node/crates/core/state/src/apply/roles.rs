@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::Role;
 use domain::role::is_operator_name;
 
-use super::{ApplyContext, ApplyError, check_limit};
+use super::{ApplyContext, ApplyError, check_limit, require};
 use crate::access::{GROUP_PREFIX, allows_anonymous_writes, client_name, role_grantees};
 use crate::command::{AuthChange, Command, EventsChange, IdentityChange, TeamChange};
 use crate::outcome::{InvalidCommand, LimitKind, Refusal, TeamRefusal};
@@ -111,9 +111,7 @@ impl<'a> ApplyContext<'a> {
         add: &BTreeSet<String>,
         remove: &BTreeSet<String>,
     ) -> Result<(), ApplyError> {
-        if !is_operator_name(group) {
-            return Err(InvalidCommand::Grantee.into());
-        }
+        require(is_operator_name(group), InvalidCommand::Grantee)?;
         let access = self.state.access()?;
         let replaced = access.members_of(group).take_while(|_| replace).map(|member| &member.name);
         let mut accounts = BTreeMap::new();

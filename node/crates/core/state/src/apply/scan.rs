@@ -22,22 +22,12 @@ mod reuse;
 mod stored_reason;
 mod workers;
 
-use super::{ApplyContext, ApplyError, ApplyResult, check_prefix};
+use super::{ApplyContext, ApplyError, ApplyResult, check_prefix, require};
 use crate::command::ScanChange;
-use crate::outcome::{InvalidCommand, Outcome, Refusal, ScanRefusal};
+use crate::outcome::{Outcome, Refusal, ScanRefusal};
 use crate::rows::Actions;
 use crate::table::Error;
 use crate::table::scan::Outdated;
-
-impl From<ScanRefusal> for ApplyError {
-    fn from(refusal: ScanRefusal) -> Self {
-        InvalidCommand::Scan(refusal).into()
-    }
-}
-
-fn require(is_met: bool, refusal: ScanRefusal) -> Result<(), ApplyError> {
-    if is_met { Ok(()) } else { Err(refusal.into()) }
-}
 
 fn check_size(given: usize, allowed: usize) -> Result<(), ApplyError> {
     require(given <= allowed, ScanRefusal::TooLarge)

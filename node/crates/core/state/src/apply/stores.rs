@@ -3,7 +3,7 @@
 use domain::{Boot, MemberId, NodeId, RegionName, StorageKind, StoreId};
 
 use super::takeover::has_offline_dependents;
-use super::{ApplyContext, ApplyError, ApplyResult};
+use super::{ApplyContext, ApplyError, ApplyResult, require};
 use crate::command::StoreClaim;
 use crate::level::{MEMBERS_LEVEL, SHARED_BUCKET_LEVEL};
 use crate::outcome::{GroupingRefusal, InvalidCommand, Outcome, Refusal};
@@ -35,15 +35,10 @@ impl ApplyContext<'_> {
             _ => return Err(InvalidCommand::NodeNotInMember { node }.into()),
         };
         let member_row = self.require_member(member)?;
-        if format_level_max < self.meta.format_level {
-            let (supported, active) = (format_level_max, self.meta.format_level);
-            return Err(InvalidCommand::NodeTooOld { supported, active }.into());
-        }
+        self.check_node_level(format_level_max)?;
         let before = self.state.store(store)?;
         if let Some(row) = before {
-            if row.member != member {
-                return Err(InvalidCommand::StoreInOtherMember { store, member: row.member }.into());
-            }
+            require(row.member == member, InvalidCommand::StoreInOtherMember { store, member: row.member })?;
             if row.open && row.node != node {
                 return Err(InvalidCommand::StoreInUse { store, node: row.node }.into());
             }

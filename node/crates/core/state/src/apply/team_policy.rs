@@ -6,9 +6,9 @@
 use domain::event::Kind;
 
 use super::retention::pulls_tracked_since;
-use super::trash::PERIOD_MS_MAX;
+use super::trash::check_trash_period;
 use super::{ApplyContext, ApplyError, check_limit};
-use crate::outcome::{InvalidCommand, LimitKind};
+use crate::outcome::LimitKind;
 use crate::rows::{EventData, Policy, RetentionRow, TeamPolicy, TeamPolicyRow};
 use crate::table::read::ReadState;
 use crate::table::space::{self, Space};
@@ -67,9 +67,7 @@ impl ApplyContext<'_> {
 
     fn check_team_policy(&self, policy: &TeamPolicy) -> Result<(), ApplyError> {
         self.check_policy_globs(&policy.immutable_tags)?;
-        if policy.trash_ms.is_some_and(|period_ms| period_ms > PERIOD_MS_MAX) {
-            return Err(InvalidCommand::Lifetime { at_most_ms: PERIOD_MS_MAX }.into());
-        }
+        policy.trash_ms.map_or(Ok(()), check_trash_period)?;
         policy.retention.iter().try_for_each(|rules| self.check_retention(rules))
     }
 

@@ -3,7 +3,7 @@
 use domain::role::team_name;
 
 use super::namespaces::first_component;
-use super::{ApplyContext, ApplyError, check_limit, check_prefix};
+use super::{ApplyContext, ApplyError, check_limit, check_prefix, require};
 use crate::command::SetPrincipal;
 use crate::outcome::{InvalidCommand, LimitKind, TeamRefusal};
 use crate::rows::{ApprovedIssuer, Principal};
@@ -53,9 +53,7 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn approve_issuer(&mut self, url: &str, prefix: &str, is_approved: bool) -> Result<(), ApplyError> {
-        if !is_issuer_url(url) {
-            return Err(TeamRefusal::IssuerUrl.into());
-        }
+        require(is_issuer_url(url), TeamRefusal::IssuerUrl)?;
         check_prefix(prefix)?;
         let key = issuer_key(url, prefix);
         if self.state.contains_key(&key)? == is_approved {

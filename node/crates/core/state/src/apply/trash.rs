@@ -20,7 +20,7 @@ use self::jobs::{IMAGE_COST_MAX, STEP_COST};
 use self::removal::RemovalPlan;
 use self::restore::{RestorePlan, TagAge};
 use super::immutability::Immutability;
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit, require};
 use crate::command::TrashChange;
 use crate::level::IN_USE_LEVEL;
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
@@ -31,7 +31,7 @@ use crate::table::space::{self, Space};
 use crate::table::trash::{Index, Item, job_key};
 
 /// The longest trash period: 365 days.
-pub(super) const PERIOD_MS_MAX: u64 = 365 * 86_400_000;
+const PERIOD_MS_MAX: u64 = 365 * 86_400_000;
 /// Tags in one `DeleteTags`.
 const TAGS_MAX: usize = 100;
 
@@ -53,6 +53,10 @@ pub(crate) fn expired_items(
         items.push((repository, item));
     }
     Ok(items)
+}
+
+pub(super) fn check_trash_period(period_ms: u64) -> Result<(), ApplyError> {
+    require(period_ms <= PERIOD_MS_MAX, InvalidCommand::Lifetime { at_most_ms: PERIOD_MS_MAX })
 }
 
 impl ApplyContext<'_> {

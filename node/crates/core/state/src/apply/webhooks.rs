@@ -10,7 +10,7 @@ use domain::event::{Kind, Kinds, Position};
 use domain::role::team_name;
 
 use super::namespaces::check_inside;
-use super::{ApplyContext, ApplyError, check_limit, check_prefix, names};
+use super::{ApplyContext, ApplyError, check_limit, check_prefix, names, require};
 use crate::command::{DeliveryReport, EventsChange, WebhookChange};
 use crate::level::WEBHOOK_GAPS_LEVEL;
 use crate::outcome::{InvalidCommand, LimitKind, Refusal, TeamRefusal};
@@ -147,9 +147,7 @@ impl ApplyContext<'_> {
 
     fn check_subscription(&self, name: &str, subscription: &Subscription) -> Result<(), ApplyError> {
         let Subscription { receiver, sealed, prefix, tags, .. } = subscription;
-        if !names::is_repository(name) {
-            return Err(InvalidCommand::WebhookName.into());
-        }
+        require(names::is_repository(name), InvalidCommand::WebhookName)?;
         check_prefix(prefix)?;
         check_limit(LimitKind::WebhookBytes, receiver.len() + sealed.len(), self.rules.webhook_bytes_max)?;
         self.check_globs(tags)

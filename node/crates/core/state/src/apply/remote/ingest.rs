@@ -283,9 +283,7 @@ impl<'a> ApplyContext<'a> {
             Command::DeleteManifest { repository, digest } => {
                 let row = self.state.manifest(repository, digest)?.ok_or(Refusal::UnknownManifest)?;
                 require(owns(Ingest::job_of(&row.actor)), RemoteRefusal::OutOfScope)?;
-                if !self.graph(repository).live_parents(digest, 1)?.is_empty() {
-                    return Err(Refusal::Referenced.into());
-                }
+                require(self.graph(repository).live_parents(digest, 1)?.is_empty(), Refusal::Referenced)?;
                 (repository, self.state.tags_of(repository, digest)?)
             }
             _ => return Ok(()),

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::{check_prefix, check_size, require};
-use crate::apply::{ApplyContext, ApplyError};
+use crate::apply::{ApplyContext, ApplyError, check_lifetime};
 use crate::command::{NewException, ScanChange};
-use crate::outcome::{InvalidCommand, ScanRefusal};
+use crate::outcome::ScanRefusal;
 use crate::rows::{ExceptionKey, NewAdvisory, ScanException};
 use crate::table::Error;
 use crate::table::cluster::Marker;
@@ -28,10 +28,7 @@ fn check_exception(NewException { key, reason, ttl_ms, .. }: &NewException) -> R
         && package.as_ref().is_none_or(|package| fits(package, ScanException::PACKAGE_BYTES_MAX))
         && (digest.is_none() || !prefix.is_empty());
     require(is_valid, ScanRefusal::Exception)?;
-    if !(1..=ScanException::TTL_MS_MAX).contains(ttl_ms) {
-        return Err(InvalidCommand::Lifetime { at_most_ms: ScanException::TTL_MS_MAX }.into());
-    }
-    Ok(())
+    check_lifetime(*ttl_ms, ScanException::TTL_MS_MAX)
 }
 
 impl ApplyContext<'_> {

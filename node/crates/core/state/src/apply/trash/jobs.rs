@@ -10,7 +10,7 @@ use super::removal::RemovalPlan;
 use super::restore::{RestorePlan, TagAge};
 use crate::apply::immutability::Immutability;
 use crate::apply::retention::last_push;
-use crate::apply::{ApplyContext, ApplyError};
+use crate::apply::{ApplyContext, ApplyError, into_refusal};
 use crate::command::{Evidence, PutManifest};
 use crate::level::{OWNERSHIP_LEVEL, Rules};
 use crate::outcome::{InvalidCommand, Refusal};
@@ -62,11 +62,7 @@ pub(crate) fn preview(
             Ok(())
         }
     };
-    match checked {
-        Ok(()) => Ok(Ok(report)),
-        Err(ApplyError::Refused(refusal)) => Ok(Err(refusal)),
-        Err(ApplyError::Storage(error)) => Err(error),
-    }
+    Ok(into_refusal(checked)?.map_or(Ok(report), Err))
 }
 
 pub(crate) fn oldest_deletion(
