@@ -46,6 +46,11 @@ impl Durability {
         }
     }
 
+    /// The number of replicas, if the setting names one.
+    pub fn fixed_replicas(self) -> Option<u32> {
+        if let Durability::AtLeast(replicas) = self { Some(replicas) } else { None }
+    }
+
     /// True if only the number of regions matters, so that another one can stand in for a region that is down.
     pub fn allows_stand_ins(self) -> bool {
         matches!(self, Durability::Majority | Durability::AtLeast(_))

@@ -5,6 +5,7 @@
 mod auth;
 mod consensus;
 mod deployments;
+pub(crate) mod details;
 mod dns;
 mod events;
 mod gate;

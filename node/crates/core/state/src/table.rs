@@ -22,7 +22,7 @@ pub(crate) mod hash;
 pub(crate) mod identity;
 pub(crate) mod journal;
 pub(crate) mod placement;
-mod policy;
+pub(crate) mod policy;
 mod probe;
 pub(crate) mod pulls;
 pub(crate) mod read;

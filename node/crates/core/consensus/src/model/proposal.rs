@@ -5,7 +5,7 @@ use state::command::{Evidence, Ingest, Promotion};
 use state::outcome::{Outcome, Refusal};
 
 /// The author of a proposal, for the final authorization check and the audit log.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Origin {
     /// See [`state::access::client_actor`] for the format used for registry clients.
     pub actor: String,
@@ -32,18 +32,7 @@ pub struct Origin {
 impl Origin {
     /// An origin without an address.
     pub fn new(actor: impl Into<String>) -> Self {
-        Origin {
-            actor: actor.into(),
-            address: String::new(),
-            generation: None,
-            condition: None,
-            is_dry_run: false,
-            uses_role: false,
-            ingest: None,
-            evidence: Evidence::default(),
-            promotion: None,
-            is_forced: false,
-        }
+        Origin { actor: actor.into(), ..Origin::default() }
     }
 
     /// The origin of a write by a cache or an import.

@@ -10,18 +10,11 @@ use crate::table::activity::keys_of;
 use crate::table::cluster::Marker;
 
 impl ApplyContext<'_> {
-    pub(super) fn index_activity(&mut self, record: &Record) -> Result<(), Error> {
+    /// Adds a record to the index, or removes it when the audit log evicts it.
+    pub(super) fn index_activity(&mut self, record: &Record, is_added: bool) -> Result<(), Error> {
         if self.meta.format_level < TEAMS_LEVEL {
             return Ok(());
         }
-        keys_of(record).into_iter().try_for_each(|key| self.state.put(key, &Marker))
-    }
-
-    /// Called when the audit log evicts the record.
-    pub(super) fn unindex_activity(&mut self, record: &Record) -> Result<(), Error> {
-        if self.meta.format_level < TEAMS_LEVEL {
-            return Ok(());
-        }
-        keys_of(record).into_iter().try_for_each(|key| self.state.delete(key))
+        keys_of(record).into_iter().try_for_each(|key| self.state.set(key, is_added.then_some(&Marker)))
     }
 }

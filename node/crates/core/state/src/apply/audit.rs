@@ -44,7 +44,7 @@ impl ApplyContext<'_> {
         // Security control: audit-hash-chain
         chain.newest = record.chain_hash(&chain.newest);
         chain.records += 1;
-        self.index_activity(&record)?;
+        self.index_activity(&record, true)?;
         self.state.put(space::audit(self.index), &AuditRow::new(record, chain.newest))?;
         // Evict up to two records per append, so that an oversized log shrinks to its limit.
         let surplus = chain.records.saturating_sub(chain.retention.records).min(2);
@@ -66,7 +66,7 @@ impl ApplyContext<'_> {
     fn evict_record(&mut self, chain: &mut AuditChain, key: Vec<u8>, value: &[u8]) -> Result<(), Error> {
         let row: AuditRow = decode(&key, value)?;
         chain.before = row.link();
-        self.unindex_activity(&row.into_entry(parse_key(&key, 1)?).record)?;
+        self.index_activity(&row.into_entry(parse_key(&key, 1)?).record, false)?;
         chain.records -= 1;
         self.state.delete(key)
     }

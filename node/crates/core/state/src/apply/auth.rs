@@ -124,9 +124,7 @@ impl ApplyContext<'_> {
             self.state.delete(space::root(Space::PlannedExposure))?;
         }
         // Outstanding tokens pin the old CA, so their holders could not verify any node.
-        for (key, _) in self.state.entries_with_prefix(&space::root(Space::Tokens), None, usize::MAX)? {
-            self.state.delete(key)?;
-        }
+        self.state.delete_prefix(&space::root(Space::Tokens), usize::MAX)?;
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
 use crate::command::{ReplicaRef, StoreClaim};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{Blob, EventData, Holder, ReplicaAccess};
+use crate::table::cluster::StoreRow;
 use crate::table::read::ReadState;
 use crate::table::{Error, space};
 
@@ -66,13 +67,14 @@ impl ApplyContext<'_> {
         self.link_blob(repository, digest)
     }
 
-    pub(super) fn check_report_size(&self, replicas: &[ReplicaRef]) -> Result<(), ApplyError> {
-        check_limit(LimitKind::Replicas, replicas.len(), self.rules.report_replicas_max)
+    /// Checks the size and the sender of a report, and returns the sender's store.
+    pub(super) fn check_report(&self, claim: StoreClaim, replicas: &[ReplicaRef]) -> Result<StoreRow, ApplyError> {
+        check_limit(LimitKind::Replicas, replicas.len(), self.rules.report_replicas_max)?;
+        self.check_claim(claim)
     }
 
     pub(super) fn record_stored_replicas(&mut self, claim: StoreClaim, replicas: &[ReplicaRef]) -> ApplyResult {
-        self.check_report_size(replicas)?;
-        let store = self.check_claim(claim)?;
+        let store = self.check_report(claim, replicas)?;
         for ReplicaRef { digest, replica } in replicas {
             // A report never creates a blob. The node cleans up files that have no blob row.
             let Some(blob) = self.state.blob(digest)? else { continue };
@@ -101,8 +103,7 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn record_recovered_replicas(&mut self, claim: StoreClaim, replicas: &[ReplicaRef]) -> ApplyResult {
-        self.check_report_size(replicas)?;
-        self.check_claim(claim)?;
+        self.check_report(claim, replicas)?;
         for replica in replicas {
             if self.state.holders(&replica.digest)?.is_empty() {
                 self.record_stored_replicas(claim, std::slice::from_ref(replica))?;
@@ -112,8 +113,7 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn record_lost_replicas(&mut self, claim: StoreClaim, replicas: &[ReplicaRef]) -> ApplyResult {
-        self.check_report_size(replicas)?;
-        let store = self.check_claim(claim)?;
+        let store = self.check_report(claim, replicas)?;
         let region = self.require_member(store.member)?.region_name();
         for ReplicaRef { digest, replica } in replicas {
             let readers = self.state.holders(digest)?;
@@ -156,8 +156,7 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn record_deleted_replicas(&mut self, claim: StoreClaim, replicas: &[ReplicaRef]) -> ApplyResult {
-        self.check_report_size(replicas)?;
-        self.check_claim(claim)?;
+        self.check_report(claim, replicas)?;
         for ReplicaRef { digest, replica } in replicas {
             self.state.delete(space::condemned(claim.store, digest, *replica))?;
         }

@@ -7,23 +7,19 @@
 
 use domain::{Digest, RepositoryName};
 
+use super::durability::resident_placement;
 use super::{ApplyContext, quota};
 use crate::level::OWNERSHIP_LEVEL;
-use crate::rows::{Policy, QuotaRow};
+use crate::rows::{Placement, QuotaRow};
+use crate::table::Error;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
-use crate::table::remote::FlagRow;
 use crate::table::team::{DeletedBlobRow, TeamTrash};
-use crate::table::trash::CountRow;
-use crate::table::{Error, space};
-
-pub(crate) fn bytes_under(state: &impl ReadState, prefix: &str) -> Result<u64, Error> {
-    Ok(state.row::<CountRow>(&TeamTrash::deleted_bytes_key(prefix))?.unwrap_or_default().0)
-}
 
 /// True if the deleted blobs exceed one of these quotas.
 pub(crate) fn exceed_any(state: &impl ReadState, quotas: &[(String, QuotaRow)]) -> Result<bool, Error> {
     for (prefix, quota) in quotas {
-        if bytes_under(state, prefix)? > quota.allowed.bytes.unwrap_or(u64::MAX) {
+        if TeamTrash::DeletedBytes.bytes_under(state, prefix)? > quota.allowed.bytes.unwrap_or(u64::MAX) {
             return Ok(true);
         }
     }
@@ -52,11 +48,10 @@ pub(crate) fn is_surplus(state: &impl ReadState, digest: &Digest) -> Result<bool
 
 /// True if the blob has a replica that the repository's strict residency forbids.
 fn is_misplaced(state: &impl ReadState, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-    let (_, FlagRow(is_strict)) = state.effective(repository.as_str(), space::residency)?;
-    if !is_strict {
+    let placement = resident_placement(state, repository.as_str())?;
+    if placement == Placement::Everywhere {
         return Ok(false);
     }
-    let (_, placement) = state.effective_placement(repository.as_str())?;
     for (store, _) in state.holder_rows(digest)? {
         if let Some(store) = state.store(store)?
             && !placement.includes(state.region_of(store.member)?)
@@ -73,20 +68,13 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         self.state.put(TeamTrash::DeletedBlobs.blob_key(digest).build(), &DeletedBlobRow { owner: owner.clone() })?;
-        self.count_deleted_bytes(owner, size, true)
+        self.count_bytes(TeamTrash::DeletedBytes, owner, size, true)
     }
 
     pub(super) fn clear_blob_owner(&mut self, digest: &Digest, size: u64) -> Result<(), Error> {
         let key = TeamTrash::DeletedBlobs.blob_key(digest).build();
         let Some(DeletedBlobRow { owner }) = self.state.row(&key)? else { return Ok(()) };
         self.state.delete(key)?;
-        self.count_deleted_bytes(&owner, size, false)
-    }
-
-    fn count_deleted_bytes(&mut self, owner: &RepositoryName, size: u64, is_added: bool) -> Result<(), Error> {
-        for prefix in Policy::prefixes(owner.as_str()) {
-            self.change_count(TeamTrash::deleted_bytes_key(prefix), size, is_added)?;
-        }
-        Ok(())
+        self.count_bytes(TeamTrash::DeletedBytes, &owner, size, false)
     }
 }

@@ -10,6 +10,7 @@ use crate::command::SetPolicy;
 use crate::level::{HANDOFF_LEVEL, PLACEMENT_LEVEL, SAFETY_LEVEL};
 use crate::outcome::InvalidCommand;
 use crate::rows::{FailureDomains, Placement, Policy};
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::FlagRow;
 use crate::table::{Error, space};
@@ -23,11 +24,15 @@ pub(super) struct PlacedPolicy {
 
 /// True if other regions may hold the blobs of `name` while regions of its placement are down.
 pub(crate) fn allows_stand_ins(state: &impl ReadState, name: &str, durability: Durability) -> Result<bool, Error> {
-    if !durability.allows_stand_ins() || !state.is_level_active(HANDOFF_LEVEL)? {
-        return Ok(false);
-    }
+    Ok(durability.allows_stand_ins()
+        && state.is_level_active(HANDOFF_LEVEL)?
+        && resident_placement(state, name)? == Placement::Everywhere)
+}
+
+/// The regions that the blobs of `name` can reach, even in transit.
+pub(crate) fn resident_placement(state: &impl ReadState, name: &str) -> Result<Placement, Error> {
     let (_, FlagRow(is_strict)) = state.effective(name, space::residency)?;
-    Ok(!is_strict || state.effective_placement(name)?.1 == Placement::Everywhere)
+    Ok(if is_strict { state.effective_placement(name)?.1 } else { Placement::Everywhere })
 }
 
 /// Refuses a durability that needs more replicas than the staying regions can hold.
@@ -40,10 +45,7 @@ pub(super) fn check_replica_count(domains: &FailureDomains, durability: Option<D
 /// Every policy must stay satisfiable without these members, or its pushes would wait forever for a replica.
 pub(super) fn check_policies_without(state: &impl ReadState, members: &[MemberId]) -> Result<(), ApplyError> {
     let domains = state.failure_domains()?.without(members);
-    let replica_counts = state.policies()?.into_iter().filter_map(|(_, policy)| match policy.durability {
-        Durability::AtLeast(replicas) => Some(replicas),
-        Durability::Local | Durability::Majority | Durability::All => None,
-    });
+    let replica_counts = state.policies()?.into_iter().filter_map(|(_, policy)| policy.durability.fixed_replicas());
     check_replica_count(&domains, replica_counts.max().map(Durability::AtLeast))?;
     if state.is_level_active(PLACEMENT_LEVEL)? {
         check_policies_satisfiable(state, None, None, Some(&domains))?;
@@ -125,10 +127,8 @@ impl ApplyContext<'_> {
         for PlacedPolicy { prefix, placement, durability } in before {
             let inherited = self.state.effective_policy(&prefix)?.1.durability;
             let capacity = self.state.failure_domains()?.capacity(&placement);
-            let is_attainable = |durability: Durability| match durability {
-                Durability::AtLeast(replicas) => replicas <= capacity,
-                Durability::Local | Durability::Majority | Durability::All => true,
-            };
+            let is_attainable =
+                |durability: Durability| durability.fixed_replicas().is_none_or(|count| count <= capacity);
             if is_attainable(durability) && !is_attainable(inherited) {
                 self.write_push_rules(&SetPolicy { prefix, durability: Some(durability), ..SetPolicy::default() })?;
             }

@@ -234,9 +234,6 @@ impl ApplyContext<'_> {
     /// Deletes up to `limit` pending tags of a leaving member. Returns true when finished.
     pub(super) fn clear_pending_tags(&mut self, member: MemberId, limit: usize) -> Result<bool, Error> {
         self.state.delete(tag_scan_key(member))?;
-        let rows = self.state.entries_with_prefix(&pending_tags_prefix(member), None, limit)?;
-        let is_done = rows.len() < limit;
-        rows.into_iter().try_for_each(|(key, _)| self.state.delete(key))?;
-        Ok(is_done)
+        Ok(self.state.delete_prefix(&pending_tags_prefix(member), limit)? < limit)
     }
 }

@@ -91,11 +91,7 @@ impl ApplyContext<'_> {
                 let later = space::deleted_tag(self.now_ms() + period_ms, &repository, &tag);
                 self.state.put(later, &DeletedTagRow(deletion))?;
             } else if is_last_change {
-                let moves = self.state.entries_with_prefix(&history, None, budget - 1)?;
-                let has_more = moves.len() == budget - 1;
-                for (key, _) in moves {
-                    self.state.delete(key)?;
-                }
+                let has_more = self.state.delete_prefix(&history, budget - 1)? == budget - 1;
                 if has_more {
                     // The deletion is the last history row, so the next command resumes with this tag.
                     break;

@@ -9,6 +9,7 @@ use super::{ApplyError, into_refusal};
 use crate::level::SAFETY_LEVEL;
 use crate::outcome::Refusal;
 use crate::rows::{Manifest, TagGlobs};
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::{Error, space};
 

@@ -7,9 +7,10 @@ use domain::{Digest, RepositoryName};
 use super::{ApplyContext, ApplyResult};
 use crate::level::{NAMESPACES_LEVEL, OWNERSHIP_LEVEL};
 use crate::outcome::{Outcome, Refusal};
-use crate::rows::{EventData, Link, Policy, Repository};
+use crate::rows::{EventData, Link, Repository};
 use crate::table::cluster::Marker;
 use crate::table::content::BodyRow;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::team::TeamTrash;
 use crate::table::trash::{self, CountRow};
@@ -83,7 +84,7 @@ impl ApplyContext<'_> {
         if present(before) != present(after) {
             let size = self.count_link(repository, digest, present(after))?;
             if self.state.contains_key(&TeamTrash::Blobs.key(repository, digest))? {
-                self.change_team_trash(repository, size, !present(after))?;
+                self.count_bytes(TeamTrash::Bytes, repository, size, !present(after))?;
             }
             self.update_usage(repository, Some(digest), |used| {
                 used.bytes = if present(after) { used.bytes + size } else { used.bytes.saturating_sub(size) };
@@ -107,10 +108,7 @@ impl ApplyContext<'_> {
             let key = TeamTrash::HiddenIn.blob_key(digest).repository(repository).build();
             self.state.set(key, is_added.then_some(&Marker))?;
         }
-        for prefix in Policy::prefixes(repository.as_str()) {
-            self.change_count(TeamTrash::hidden_bytes_key(prefix), size, is_added)?;
-        }
-        Ok(())
+        self.count_bytes(TeamTrash::HiddenBytes, repository, size, is_added)
     }
 
     /// Updates a blob's references and placement for an added or removed link of any kind. Returns the blob's size.

@@ -235,12 +235,7 @@ impl ApplyContext<'_> {
         } else {
             self.deletion(repository)?
         };
-        for tag in tags {
-            if let Some(row) = self.state.tag(repository, &tag)? {
-                self.discard_tag(repository, &tag, &row, &deletion)?;
-            }
-        }
-        self.discard_manifest(repository, (digest, &row), None, &deletion)?;
+        self.erase_manifest(repository, digest, &deletion, &mut Vec::new())?;
         Ok(Outcome::Done)
     }
 

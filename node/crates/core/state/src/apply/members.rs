@@ -38,15 +38,7 @@ impl ApplyContext<'_> {
             }
             self.state.put(space::node(node), &row)?;
         }
-        let mut closed = false;
-        for (id, mut store) in self.state.stores()? {
-            if store.node == node && store.open {
-                store.open = false;
-                closed = true;
-                self.state.put(space::store(id), &store)?;
-            }
-        }
-        if closed { self.restart_decommission() } else { Ok(()) }
+        if self.close_stores(node, None)? { self.restart_decommission() } else { Ok(()) }
     }
 
     /// Removes every node except `node` for disaster recovery. Their members wait for replacement nodes, as after a

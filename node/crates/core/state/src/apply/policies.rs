@@ -12,6 +12,7 @@ use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{EventData, OwnSettings, Placement, Policy};
 use crate::table::Error;
 use crate::table::cluster::Marker;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::{FlagRow, schema1_key};
 use crate::table::space::{self, Space};

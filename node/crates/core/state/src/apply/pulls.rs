@@ -55,27 +55,11 @@ impl ApplyContext<'_> {
         let has_image =
             self.state.contains_key(&space::manifest(repository, digest))? || self.is_in_trash(repository, digest)?;
         if has_image {
-            let key = image_key(repository, digest);
-            let mut row: RegionPulls = self.state.row(&key)?.unwrap_or_default();
-            row.record(region, pulls);
-            self.state.put(key, &row)?;
+            self.state.update(image_key(repository, digest), |row: &mut RegionPulls| row.record(region, pulls))?;
         }
         if has_image || self.state.repository(repository)?.is_some() {
-            let key = repository_key(repository);
-            let mut row: RepositoryPulls = self.state.row(&key)?.unwrap_or_default();
-            row.record(region, pulls);
-            self.state.put(key, &row)?;
+            self.state.update(repository_key(repository), |row: &mut RepositoryPulls| row.record(region, pulls))?;
         }
         Ok(())
-    }
-
-    /// Deletes the statistics of a manifest that can no longer be restored.
-    pub(super) fn forget_image_pulls(&mut self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
-        self.state.delete(image_key(repository, digest))
-    }
-
-    /// Deletes the totals of a repository that can no longer be restored.
-    pub(super) fn forget_repository_pulls(&mut self, repository: &RepositoryName) -> Result<(), Error> {
-        self.state.delete(repository_key(repository))
     }
 }

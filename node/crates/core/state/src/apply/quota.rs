@@ -10,16 +10,16 @@ use std::collections::BTreeMap;
 use domain::injected::{Bug, is_active};
 use domain::{Digest, RepositoryName};
 
-use super::{ApplyContext, ApplyError, ApplyResult, team_trash};
+use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::level::{QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{Outcome, QuotaResource, Refusal};
 use crate::rows::{Link, Manifest, Policy, Quota, QuotaRow, Repository, Usage, UsageCursor};
 use crate::table::Error;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, KeyBuilder, Space};
 use crate::table::team::TeamTrash;
-use crate::table::trash::CountRow;
 
 /// Refuses `added` if it would exceed any quota that covers the repository.
 pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: &Usage) -> Result<(), ApplyError> {
@@ -28,8 +28,9 @@ pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: 
     }
     let is_new = state.repository(repository)?.is_none_or(|row| is_empty(&row));
     for (prefix, QuotaRow { allowed, used, cursor: _ }) in state.quotas_of(repository)? {
+        let trashed = TeamTrash::Bytes.bytes_under(state, &prefix)?;
         let limits = [
-            (QuotaResource::Bytes, allowed.bytes, used.bytes + team_trash::bytes_under(state, &prefix)?, added.bytes),
+            (QuotaResource::Bytes, allowed.bytes, used.bytes + trashed, added.bytes),
             (QuotaResource::Manifests, allowed.manifests, used.manifests, added.manifests),
             (QuotaResource::Tags, allowed.tags, used.tags, added.tags),
             (QuotaResource::Repositories, allowed.repositories, used.repositories, u64::from(is_new)),
@@ -49,8 +50,8 @@ pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: 
 /// True if every quota of the repository can fit all its hidden links together.
 pub(super) fn can_fit_hidden_links(state: &impl ReadState, repository: &RepositoryName) -> Result<bool, Error> {
     for (prefix, quota) in state.quotas_of(repository)? {
-        let hidden = state.row::<CountRow>(&TeamTrash::hidden_bytes_key(&prefix))?.unwrap_or_default().0;
-        let total = quota.used.bytes + team_trash::bytes_under(state, &prefix)? + hidden;
+        let hidden = TeamTrash::HiddenBytes.bytes_under(state, &prefix)?;
+        let total = quota.used.bytes + TeamTrash::Bytes.bytes_under(state, &prefix)? + hidden;
         if quota.allowed.bytes.is_some_and(|allowed| total > allowed) {
             return Ok(false);
         }

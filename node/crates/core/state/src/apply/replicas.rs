@@ -80,9 +80,7 @@ impl ApplyContext<'_> {
                     let key = space::condemned(store, digest, older.replica);
                     self.state.put(key, &CondemnedRow(self.index))?;
                 } else {
-                    let mut totals = self.state.store_counters(store)?;
-                    totals.add(size);
-                    self.state.put(space::store_counters(store), &totals)?;
+                    self.state.update(space::store_counters(store), |totals: &mut BlobTotals| totals.add(size))?;
                 }
                 let since_ms = self.now_ms();
                 self.state.put(space::holder(digest, store), &HolderRow { replica, since_ms })?;
@@ -128,9 +126,7 @@ impl ApplyContext<'_> {
         self.state.delete(space::holder(digest, store))?;
         self.state.delete(space::held(store, digest))?;
         self.unmark_surplus(store, digest)?;
-        let mut totals = self.state.store_counters(store)?;
-        totals.subtract(size);
-        self.state.put(space::store_counters(store), &totals)?;
+        self.state.update(space::store_counters(store), |totals: &mut BlobTotals| totals.subtract(size))?;
         self.rewind_decommission(digest)
     }
 
@@ -142,9 +138,7 @@ impl ApplyContext<'_> {
         }
         let since_ms = self.now_ms();
         self.state.put(space::wanted(member, digest), &WantedRow { size, since_ms })?;
-        let mut counters = self.state.member_counters(member)?;
-        counters.wanted.add(size);
-        self.state.put(space::member_counters(member), &counters)?;
+        self.state.update(space::member_counters(member), |row: &mut MemberCounters| row.wanted.add(size))?;
         if is_counted {
             self.decrement_backfill(member, digest, size)?;
         }
@@ -156,9 +150,7 @@ impl ApplyContext<'_> {
         let key = space::wanted(member, digest);
         let Some(WantedRow { size, since_ms: _ }) = self.state.row(&key)? else { return Ok(false) };
         self.state.delete(key)?;
-        let mut counters = self.state.member_counters(member)?;
-        counters.wanted.subtract(size);
-        self.state.put(space::member_counters(member), &counters)?;
+        self.state.update(space::member_counters(member), |row: &mut MemberCounters| row.wanted.subtract(size))?;
         Ok(true)
     }
 
@@ -230,14 +222,11 @@ impl ApplyContext<'_> {
                 self.state.put(space::idle_blob(since_ms, digest), &crate::table::cluster::Marker)?;
             }
         }
-        if before.is_some() != after.is_some() {
-            let mut totals: BlobTotals = self.state.totals()?;
-            match (before, after) {
-                (None, Some(blob)) => totals.add(blob.size),
-                (Some(blob), None) => totals.subtract(blob.size),
-                (None, None) | (Some(_), Some(_)) => {}
-            }
-            self.state.put(space::root(Space::Totals), &totals)?;
+        let key = space::root(Space::Totals);
+        match (before, after) {
+            (None, Some(blob)) => self.state.update(key, |totals: &mut BlobTotals| totals.add(blob.size))?,
+            (Some(blob), None) => self.state.update(key, |totals: &mut BlobTotals| totals.subtract(blob.size))?,
+            (None, None) | (Some(_), Some(_)) => {}
         }
         self.state.set(space::blob(digest), after)
     }

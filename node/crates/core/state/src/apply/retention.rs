@@ -19,6 +19,7 @@ use crate::level::{IN_USE_LEVEL, PULL_REPORTS_PER_WINDOW, QUOTA_LEVEL, SAFEGUARD
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
 use crate::rows::{DeletionRules, Manifest, Meta, RemovedItem, Retention, RetentionRow, TagRow};
 use crate::table::Error;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::remote::ReadRemotes as _;
 use crate::table::retention::{AgeRow, RemovalRow, RenewalRow, TimestampRow};

@@ -48,9 +48,7 @@ impl ApplyContext<'_> {
         for (name, generation, at_ms) in uses {
             if self.state.contains_key(&space::principal(name))? {
                 let key = named(Space::RobotUses, name);
-                let mut row: RobotUses = self.state.row(&key)?.unwrap_or_default();
-                row.record(*generation, *at_ms);
-                self.state.put(key, &row)?;
+                self.state.update(key, |row: &mut RobotUses| row.record(*generation, *at_ms))?;
             }
         }
         Ok(())

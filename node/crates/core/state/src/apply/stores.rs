@@ -11,7 +11,7 @@ use crate::rows::MemberState;
 use crate::table::cluster::StoreRow;
 use crate::table::read::ReadState;
 use crate::table::shared_bucket::{SharedBucketRow, storage_kind};
-use crate::table::space;
+use crate::table::{Error, space};
 
 impl ApplyContext<'_> {
     /// Returns the claimed store, or refuses the command if the claim's fencing token is stale.
@@ -53,14 +53,7 @@ impl ApplyContext<'_> {
         }
         let boot = Boot(self.index.0);
         // A node has one store, so any other store of this node was wiped or replaced.
-        let mut replaced = false;
-        for (id, mut other) in self.state.stores()? {
-            if other.node == node && other.open && id != store {
-                other.open = false;
-                replaced = true;
-                self.state.put(space::store(id), &other)?;
-            }
-        }
+        let mut replaced = self.close_stores(node, Some(store))?;
         self.state.put(space::store(store), &StoreRow { member, node, boot, open: true })?;
         let has_members_level = self.meta.format_level >= MEMBERS_LEVEL;
         if let Some(bucket) = bucket {
@@ -81,6 +74,16 @@ impl ApplyContext<'_> {
             self.restart_backfill(member, store_reopened)?;
         }
         Ok(Outcome::StoreOpened { boot })
+    }
+
+    /// Closes the open stores of a node, and returns true if there were any.
+    pub(super) fn close_stores(&mut self, node: NodeId, except: Option<StoreId>) -> Result<bool, Error> {
+        let mut stores = self.state.stores()?;
+        stores.retain(|(id, row)| row.node == node && row.open && Some(*id) != except);
+        for (id, row) in &stores {
+            self.state.put(space::store(*id), &StoreRow { open: false, ..*row })?;
+        }
+        Ok(!stores.is_empty())
     }
 
     /// Refuses storage that differs from that of these members of `region`. Their closed stores do not matter, so that
@@ -145,12 +148,7 @@ impl ApplyContext<'_> {
         if has_more {
             return unfinished;
         }
-        let condemned = self.state.entries_with_prefix(&space::condemned_prefix(store), None, page_size)?;
-        let has_more = condemned.len() == page_size;
-        for (key, _) in condemned {
-            self.state.delete(key)?;
-        }
-        if has_more {
+        if self.state.delete_prefix(&space::condemned_prefix(store), page_size)? == page_size {
             return unfinished;
         }
         let is_last = !self.state.stores()?.iter().any(|(id, other)| *id != store && other.member == row.member);

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use domain::injected::{Bug, is_active};
-use domain::{Digest, Durability, MemberId, NodeId, StoreId};
+use domain::{Digest, MemberId, NodeId, StoreId};
 
 use super::replicas::BlobInfo;
 use super::{ApplyContext, ApplyResult};
@@ -18,6 +18,7 @@ use crate::rows::{Holder, MemberState, ReplicaAccess};
 use crate::table::cluster::Marker;
 use crate::table::content::CondemnedRow;
 use crate::table::placement::BlobPlacementRow;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::{ReadState, TargetMembers};
 use crate::table::{Error, space};
 
@@ -67,10 +68,7 @@ fn required_domains(state: &impl ReadState, digest: &Digest, staying: usize) -> 
     if placement.is_none_or(|placement| placement.regions.len() <= staying) {
         return Ok(1);
     }
-    let counts = state.policies()?.into_iter().map(|(_, policy)| match policy.durability {
-        Durability::AtLeast(replicas) => replicas,
-        Durability::Local | Durability::Majority | Durability::All => 1,
-    });
+    let counts = state.policies()?.into_iter().filter_map(|(_, policy)| policy.durability.fixed_replicas());
     Ok(counts.fold(1, u32::max))
 }
 
@@ -141,8 +139,7 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn release_replicas(&mut self, claim: StoreClaim, replicas: &[ReplicaRef]) -> ApplyResult {
-        self.check_report_size(replicas)?;
-        self.check_claim(claim)?;
+        self.check_report(claim, replicas)?;
         for ReplicaRef { digest, replica } in replicas {
             let is_named = |holder: &Holder| holder.store == claim.store && holder.replica == *replica;
             if let Some(holder) = self.surplus_holders(digest)?.into_iter().find(is_named)

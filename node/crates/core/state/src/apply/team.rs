@@ -36,13 +36,7 @@ impl ApplyContext<'_> {
                 // Security control: description-requires-push
                 return self.check_permission(client, repository, Actions::PUSH, &[]);
             }
-            TeamChange::ApproveIssuer { .. }
-            | TeamChange::SetDisabled { .. }
-            | TeamChange::ChangePassword { .. }
-            | TeamChange::CreateNamespace { .. }
-            | TeamChange::RemoveNamespace { .. }
-            | TeamChange::AdvanceRemoval(_)
-            | TeamChange::RecordRefusals(_) => return Err(Refusal::Denied.into()),
+            _ => return Err(Refusal::Denied.into()),
         };
         self.require_admin(&self.acting_user(client)?, namespace)
     }

@@ -13,11 +13,7 @@ use crate::table::Error;
 use crate::table::cluster::Marker;
 use crate::table::read::ReadState;
 use crate::table::team::TeamTrash;
-use crate::table::trash::{CountRow, PeriodRow, TrashedManifest, period_key};
-
-pub(crate) fn bytes_under(state: &impl ReadState, prefix: &str) -> Result<u64, Error> {
-    Ok(state.row::<CountRow>(&TeamTrash::bytes_key(prefix))?.unwrap_or_default().0)
-}
+use crate::table::trash::{PeriodRow, TrashedManifest, period_key};
 
 /// True if a deletion with this period goes to the team trash. Operators choose the period of a namespace's removal.
 pub(super) fn is_team_period(state: &impl ReadState, name: &str, period_ms: u64) -> Result<bool, Error> {
@@ -46,12 +42,19 @@ impl ApplyContext<'_> {
                 bytes += self.state.blob(blob)?.map_or(0, |row| row.size);
             }
         }
-        self.change_team_trash(repository, bytes, is_added)
+        self.count_bytes(TeamTrash::Bytes, repository, bytes, is_added)
     }
 
-    pub(super) fn change_team_trash(&mut self, name: &RepositoryName, bytes: u64, is_added: bool) -> Result<(), Error> {
+    /// Changes `counter` for every prefix of `name`.
+    pub(super) fn count_bytes(
+        &mut self,
+        counter: TeamTrash,
+        name: &RepositoryName,
+        bytes: u64,
+        is_added: bool,
+    ) -> Result<(), Error> {
         for prefix in Policy::prefixes(name.as_str()) {
-            self.change_count(TeamTrash::bytes_key(prefix), bytes, is_added)?;
+            self.change_count(counter.prefix_key(prefix), bytes, is_added)?;
         }
         Ok(())
     }

@@ -20,6 +20,7 @@ use crate::outcome::{GateDenial, InvalidCommand, LimitKind, Refusal, RemoteRefus
 use crate::rows::{Holder, Manifest, Policy, Requirement, TagRow, Usage};
 use crate::table::content::ChildKind;
 use crate::table::gates::block_of;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
 use crate::table::{Error, space, trash};

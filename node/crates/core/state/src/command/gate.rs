@@ -2,6 +2,7 @@
 
 use domain::{Digest, RepositoryName, Revision};
 
+use super::details::{Details, prefix_or_all};
 use crate::rows::{Assessment, Gate, SignatureFact, SignerTrust};
 
 /// What a node has found out about images in the repository of its command. `apply` ignores outdated items, decides
@@ -83,8 +84,6 @@ pub enum GateChange {
     },
 }
 
-type Details = Vec<(&'static str, String)>;
-
 impl GateChange {
     /// False for the commands that only nodes propose. The others are audited.
     pub(crate) fn is_operator_change(&self) -> bool {
@@ -93,7 +92,7 @@ impl GateChange {
 
     /// The action, target and details. Audit records store them, so they must not change.
     pub(crate) fn describe(&self) -> (&'static str, String, Details) {
-        let or_all = |prefix: &str| if prefix.is_empty() { "*".to_owned() } else { prefix.to_owned() };
+        let or_all = |prefix: &str| prefix_or_all(prefix).to_owned();
         match self {
             Self::SetSigner { name, trust: Some(trust) } => ("signer.set", name.clone(), trust_details(trust)),
             Self::SetSigner { name, trust: None } => ("signer.remove", name.clone(), vec![]),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use domain::rate_limit::RateLimit;
 use domain::{Revision, Role};
 
+use super::details::Details;
 use crate::rows::{SsoAttempt, SsoIssuer};
 
 /// As the lifetime of an account, removes its expiry.
@@ -54,8 +55,6 @@ pub struct SsoLink {
     pub issuer: String,
     pub subject: String,
 }
-
-type Details = Vec<(&'static str, String)>;
 
 impl IdentityChange {
     /// True for a node's observations, which change no permission.

@@ -238,7 +238,8 @@ impl Command {
     /// True for commands that advance time or are needed to replace nodes. These are accepted even while the nodes'
     /// states have diverged without a majority.
     pub fn is_maintenance(&self) -> bool {
-        match self {
+        matches!(
+            self,
             Command::Genesis { .. }
             | Command::Tick { .. }
             | Command::AdmitNode { .. }
@@ -248,45 +249,7 @@ impl Command {
             | Command::Recover { .. }
             // Replacing a node needs a join token and a key rotation.
             | Command::Auth(AuthChange::CreateToken { .. } | AuthChange::SetSigningKey(_) | AuthChange::RotateCa { .. })
-            | Command::RaiseFormat { .. } => true,
-            Command::RecordBlob { .. }
-            | Command::ReplicasStored { .. }
-            | Command::ReplicasRecovered { .. }
-            | Command::ReleaseReplicas { .. }
-            | Command::ReplicasLost { .. }
-            | Command::ReplicasDeleted { .. }
-            | Command::MountBlob { .. }
-            | Command::UnlinkBlob { .. }
-            | Command::PutManifest(_)
-            | Command::DeleteManifest { .. }
-            | Command::DeleteTag { .. }
-            | Command::CollectGarbage { .. }
-            | Command::AdvanceBackfill { .. }
-            | Command::SetCordoned { .. }
-            | Command::SetPaused { .. }
-            | Command::SetRegionFlag { .. }
-            | Command::MergeRegion { .. }
-            | Command::RemoveMember { .. }
-            | Command::AdvanceDecommission { .. }
-            | Command::CancelDecommission { .. }
-            | Command::AdvancePlacementMove { .. }
-            | Command::CountUsage { .. }
-            | Command::Expire(_)
-            | Command::RecordPulls { .. }
-            | Command::ForgetStore { .. }
-            | Command::Auth(_)
-            | Command::Consensus(_)
-            | Command::Dns(_)
-            | Command::Events(_)
-            | Command::SetCertificate(_)
-            | Command::CountPulls(_)
-            | Command::Trash(_)
-            | Command::Remote(_)
-            | Command::Team(_)
-            | Command::Gate(_)
-            | Command::ReportDeployments(_)
-            | Command::Scan(_)
-            | Command::SetPolicy(_) => false,
-        }
+            | Command::RaiseFormat { .. }
+        )
     }
 }

@@ -3,6 +3,7 @@
 use domain::event::Position;
 use domain::{Digest, NodeId, Reference, RepositoryName, Revision, Tag};
 
+use super::details::Details;
 use crate::level::{REMOTE_LEVEL, SAFETY_LEVEL};
 use crate::rows::{EvictionLimits, ImportJob, ImportPhase, PushMirror, Remote, RemoteKind, Upstream};
 
@@ -202,8 +203,6 @@ pub struct Eviction {
     /// Cached blobs that no manifest references.
     pub blobs: Vec<Digest>,
 }
-
-type Details = Vec<(&'static str, String)>;
 
 fn remote_details(remote: &Remote, prefix: &str) -> Details {
     let networks: Vec<String> = remote.egress.networks.iter().map(ToString::to_string).collect();

@@ -2,6 +2,7 @@
 
 use domain::{Digest, RepositoryName, Revision};
 
+use super::details::{Details, prefix_or_all};
 use crate::rows::{
     DatabaseCandidate, DatabaseSource, ExceptionKey, ScanDocuments, ScanFindings, ScanJobId, ScanStatus,
     ScanWorkerReport,
@@ -81,8 +82,6 @@ pub enum JobOutcome {
     Released,
 }
 
-type Details = Vec<(&'static str, String)>;
-
 impl ScanChange {
     /// A `RecordBlob` by this actor stores a scan document. The blob gets the repository's placement, but no link, and
     /// counts for no quota. It is collected unless a result names it within the grace period.
@@ -138,7 +137,7 @@ impl ScanChange {
             Self::RescanImage { repository, digest } => ("scan.rescan", format!("{repository}@{digest}"), vec![]),
             Self::RescanPrefix { prefix, only_failed } => {
                 let details = Vec::from_iter(only_failed.then(|| ("only-failed", true.to_string())));
-                ("scan.rescan", prefix_or_all(prefix), details)
+                ("scan.rescan", prefix_or_all(prefix).to_owned(), details)
             }
             Self::ReportWorker { report, .. } => ("scan.worker", report.name.clone(), vec![]),
             Self::Claim { jobs, .. } => ("scan.claim", String::new(), count("jobs", jobs.len())),
@@ -148,10 +147,6 @@ impl ScanChange {
             Self::AdvanceBackfill => ("scan.backfill", String::new(), vec![]),
         }
     }
-}
-
-fn prefix_or_all(prefix: &str) -> String {
-    if prefix.is_empty() { "*".to_owned() } else { prefix.to_owned() }
 }
 
 /// The record has one detail for each exception. Its target is their prefix, or `*` if they have several.
@@ -168,5 +163,5 @@ fn describe_exceptions(set: &[NewException], remove: &[ExceptionKey]) -> (&'stat
     let first = prefixes.next().unwrap_or_default();
     let target = if prefixes.all(|prefix| prefix == first) { first } else { "" };
     let action = if set.is_empty() { "scan.exception.remove" } else { "scan.exception.set" };
-    (action, prefix_or_all(target), removed.chain(added).collect())
+    (action, prefix_or_all(target).to_owned(), removed.chain(added).collect())
 }

@@ -8,7 +8,7 @@ use domain::{Digest, RepositoryName};
 
 use super::{
     AuthChange, Command, ConsensusChange, DnsChange, EventsChange, ExpireRequest, NewNode, Precondition, PutManifest,
-    RemoteChange, ReplicaRef, SetPolicy, SetPrincipal, StoreClaim, TeamChange, WebhookChange, ZoneSettings,
+    ReplicaRef, SetPolicy, SetPrincipal, StoreClaim, WebhookChange, ZoneSettings,
 };
 use crate::rows::{AuditRetention, Grant, Placement, Quota, Retention, TokenPurpose};
 
@@ -146,22 +146,13 @@ fn consensus(change: ConsensusChange) -> (&'static str, Fields) {
     }
 }
 
-fn remote(change: &RemoteChange) -> (&'static str, Fields) {
-    let (action, name, details) = change.describe();
-    ("remote", [fields![action: action, name: name], details].concat())
-}
-
 fn blob(repository: &RepositoryName, digest: &Digest, size: u64, claim: &StoreClaim) -> (&'static str, Fields) {
     let blob = fields![repository: repository, digest: digest, size: size];
     ("record_blob", [blob, replica_fields(claim, &[])].concat())
 }
 
-fn team(change: &TeamChange) -> (&'static str, Fields) {
-    let (action, name, details) = change.describe();
-    ("team", [fields![action: action, name: name], details].concat())
-}
-
-fn described(kind: &'static str, (action, name, details): (&str, String, Fields)) -> (&'static str, Fields) {
+fn described(kind: &'static str, description: (impl Display, impl Display, Fields)) -> (&'static str, Fields) {
+    let (action, name, details) = description;
     (kind, [fields![action: action, name: name], details].concat())
 }
 
@@ -239,10 +230,7 @@ fn auth(change: &AuthChange) -> (&'static str, Fields) {
             ("invite", [fields![invitation: token, ttl_ms: ttl_ms], recipient].concat())
         }
         AuthChange::AuditOnly { action, target } => ("note", fields![action: action, target: target]),
-        AuthChange::Identity(change) => {
-            let (action, name, details) = change.describe();
-            ("identity", [fields![action: action, name: name], details].concat())
-        }
+        AuthChange::Identity(change) => described("identity", change.describe()),
         AuthChange::RotateSecrets => ("renew_secrets", Fields::new()),
         AuthChange::RotateCa { .. } => ("replace_authority", Fields::new()),
         AuthChange::RevokeToken { token } => ("uninvite", fields![invitation: token]),
@@ -345,8 +333,8 @@ impl Command {
             Command::Dns(change) => dns(change),
             Command::SetCertificate(row) => ("set_certificate", fields![acme: row.directory, failures: row.failures]),
             Command::Trash(change) => change.summary(),
-            Command::Remote(change) => remote(change),
-            Command::Team(change) => team(change),
+            Command::Remote(change) => described("remote", change.describe()),
+            Command::Team(change) => described("team", change.describe()),
             Command::Gate(change) => described("gate", change.describe()),
             Command::ReportDeployments(report) => ("report_deployments", fields![reporter: report.reporter]),
             Command::Scan(change) => described("scan", change.describe()),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use domain::RepositoryName;
 
+use super::details::{Details, prefix_or_all, retention_details};
 use crate::rows::{RefusedPush, TeamPolicy};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,8 +31,6 @@ pub enum TeamChange {
     AdvanceRemoval(RepositoryName),
 }
 
-type Details = Vec<(&'static str, String)>;
-
 impl TeamChange {
     pub(crate) fn is_audited(&self) -> bool {
         !matches!(self, Self::RecordRefusals(_) | Self::AdvanceRemoval(_))
@@ -57,8 +56,7 @@ impl TeamChange {
             }
             Self::ApproveIssuer { url, prefix, is_approved } => {
                 let action = if *is_approved { "issuer.approve" } else { "issuer.withdraw" };
-                let target = if prefix.is_empty() { "*" } else { prefix.as_str() };
-                (action, target, vec![("url", url.clone())])
+                (action, prefix_or_all(prefix), vec![("url", url.clone())])
             }
             Self::SetDisabled { name, is_disabled: true } => ("user.disable", name, vec![]),
             Self::SetDisabled { name, is_disabled: false } => ("user.enable", name, vec![]),
@@ -77,20 +75,10 @@ impl TeamChange {
 
 /// Uses the names of the details of `policy.set`.
 fn policy_details(policy: &TeamPolicy) -> Details {
-    let number = |value: Option<u64>| value.map(|value| value.to_string());
-    let list = |globs: &[String]| (!globs.is_empty()).then(|| globs.join(" "));
-    let mut details = vec![("immutable-tags", list(&policy.immutable_tags)), ("trash-ms", number(policy.trash_ms))];
-    details.push(("scan", policy.scan.then(|| "true".to_owned())));
-    if let Some(retention) = &policy.retention {
-        details.extend([
-            ("retention", Some("set".to_owned())),
-            ("last", number(retention.last.map(u64::from))),
-            ("pushed-ms", number(retention.pushed_ms)),
-            ("pulled-ms", number(retention.pulled_ms)),
-            ("matching", list(&retention.matching)),
-            ("untagged-ms", number(retention.untagged_ms)),
-            ("size-bytes", number(retention.size_bytes)),
-        ]);
-    }
-    details.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    let mut details = Details::new();
+    details.extend((!policy.immutable_tags.is_empty()).then(|| ("immutable-tags", policy.immutable_tags.join(" "))));
+    details.extend(policy.trash_ms.map(|period_ms| ("trash-ms", period_ms.to_string())));
+    details.extend(policy.scan.then(|| ("scan", "true".to_owned())));
+    details.extend(policy.retention.iter().flat_map(retention_details));
+    details
 }

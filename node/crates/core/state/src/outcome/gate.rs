@@ -32,44 +32,36 @@ pub enum GateError {
 }
 
 /// One requirement that an image does not meet. `image` is the image itself, or a manifest under its index.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum GateCause {
     /// None of these signers has a verified signature.
-    Unsigned {
-        signers: Vec<String>,
-    },
+    #[display("it has no valid signature by `{}`", signers.join("` or `"))]
+    Unsigned { signers: Vec<String> },
     /// The repository is not scanned, or there is no database.
+    #[display("it needs a vulnerability scan, but scanning is not set up")]
     ScanningOff,
     /// The image has not been scanned yet, or not with the active database.
-    ScanPending {
-        image: Digest,
-    },
+    #[display("the scan of {} has not finished", short(image))]
+    ScanPending { image: Digest },
     /// The scan ended without a result. `status` is its code, such as `no_packages`.
-    NotScanned {
-        image: Digest,
-        status: String,
-    },
+    #[display("{} was not fully scanned ({status})", short(image))]
+    NotScanned { image: Digest, status: String },
+    #[display("the vulnerability database is older than its maximum age")]
     DatabaseStale,
     /// The findings have not been compared with the current exceptions.
-    Unassessed {
-        image: Digest,
-    },
+    #[display("the findings of {} have not been compared with the exceptions yet", short(image))]
+    Unassessed { image: Digest },
     /// `severity` is the highest, and `advisory` is an example of it.
-    Vulnerable {
-        image: Digest,
-        severity: Severity,
-        count: u32,
-        advisory: String,
-    },
-    MissingImage {
-        image: Digest,
-    },
+    #[display("{} has {} {} ({severity})", short(image), vulnerabilities(*count), escape(advisory))]
+    Vulnerable { image: Digest, severity: Severity, count: u32, advisory: String },
+    #[display("{} is not in the repository, so it has no scan", short(image))]
+    MissingImage { image: Digest },
     /// The index has more manifests than a gate examines.
+    #[display("the index has too many manifests to check")]
     TooManyImages,
     /// No gate is needed for this, and nothing exempts from it.
-    Blocked {
-        reason: String,
-    },
+    #[display("it is blocked: {}", escape(reason))]
+    Blocked { reason: String },
 }
 
 impl GateCause {
@@ -119,28 +111,9 @@ impl GateCause {
     }
 }
 
-impl fmt::Display for GateCause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unsigned { signers } => write!(f, "it has no valid signature by `{}`", signers.join("` or `")),
-            Self::ScanningOff => f.write_str("it needs a vulnerability scan, but scanning is not set up"),
-            Self::ScanPending { image } => write!(f, "the scan of {} has not finished", short(image)),
-            Self::NotScanned { image, status } => write!(f, "{} was not fully scanned ({status})", short(image)),
-            Self::DatabaseStale => f.write_str("the vulnerability database is older than its maximum age"),
-            Self::Unassessed { image } => {
-                write!(f, "the findings of {} have not been compared with the exceptions yet", short(image))
-            }
-            Self::Vulnerable { image, severity, count: 1, advisory } => {
-                write!(f, "{} has the vulnerability {} ({severity})", short(image), escape(advisory))
-            }
-            Self::Vulnerable { image, severity, count, advisory } => {
-                write!(f, "{} has {count} vulnerabilities, such as {} ({severity})", short(image), escape(advisory))
-            }
-            Self::MissingImage { image } => write!(f, "{} is not in the repository, so it has no scan", short(image)),
-            Self::TooManyImages => f.write_str("the index has too many manifests to check"),
-            Self::Blocked { reason } => write!(f, "it is blocked: {}", escape(reason)),
-        }
-    }
+/// Introduces the advisory that a cause names.
+fn vulnerabilities(count: u32) -> String {
+    if count == 1 { "the vulnerability".to_owned() } else { format!("{count} vulnerabilities, such as") }
 }
 
 /// The algorithm and 12 hex digits.
@@ -190,40 +163,33 @@ impl GateDenial {
 
     /// The message without its remedy.
     pub fn causes(&self) -> String {
-        let mut causes = String::new();
-        // Writing to a string cannot fail.
-        _ = self.write_causes(&mut causes);
-        causes
-    }
-
-    fn write_causes(&self, f: &mut impl fmt::Write) -> fmt::Result {
         let GateDenial { repository, digest, tag, reasons } = self;
-        match tag {
-            Some(tag) => write!(f, "tag `{repository}:{tag}` cannot move to {}", short(digest))?,
-            None => write!(f, "image {} of `{repository}` is refused", short(digest))?,
-        }
+        let mut text = match tag {
+            Some(tag) => format!("tag `{repository}:{tag}` cannot move to {}", short(digest)),
+            None => format!("image {} of `{repository}` is refused", short(digest)),
+        };
         let mut previous = None;
         for (prefix, cause) in reasons.iter().take(REASONS_SHOWN_MAX) {
             let joint = if previous.is_some() { ", and" } else { "" };
             if previous.replace(prefix) == Some(prefix) {
-                write!(f, ", and {cause}")?;
+                text += &format!(", and {cause}");
             } else if self.is_blocked() {
-                write!(f, ", because {cause}")?;
+                text += &format!(", because {cause}");
             } else {
-                write!(f, "{joint} under the {}: {cause}", Gate::label(prefix))?;
+                text += &format!("{joint} under the {}: {cause}", Gate::label(prefix));
             }
         }
         if reasons.len() > REASONS_SHOWN_MAX {
-            f.write_str(", among other causes")?;
+            text += ", among other causes";
         }
-        Ok(())
+        text
     }
 }
 
 impl fmt::Display for GateDenial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let GateDenial { repository, digest, reasons, .. } = self;
-        self.write_causes(f)?;
+        f.write_str(&self.causes())?;
         reasons.first().map_or(Ok(()), |(_, cause)| write!(f, "; {}", cause.remedy(repository, digest)))
     }
 }

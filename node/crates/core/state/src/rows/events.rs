@@ -73,7 +73,7 @@ pub struct Event {
 }
 
 /// The settings and counters of the event log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventLog {
     pub events_max: u64,
     /// Maximum event age in cluster time.

@@ -240,6 +240,21 @@ impl Batch {
         self.change(key, row.map(Row::encode))
     }
 
+    /// Changes a row, which starts from its default if it does not exist.
+    pub(crate) fn update<R: Row + Default>(&mut self, key: Vec<u8>, change: impl FnOnce(&mut R)) -> Result<(), Error> {
+        let mut row = self.row(&key)?.unwrap_or_default();
+        change(&mut row);
+        self.put(key, &row)
+    }
+
+    /// Deletes the first `limit` rows whose keys start with `prefix`, and returns how many it deleted.
+    pub(crate) fn delete_prefix(&mut self, prefix: &[u8], limit: usize) -> Result<usize, Error> {
+        let rows = self.entries_with_prefix(prefix, None, limit)?;
+        let count = rows.len();
+        rows.into_iter().try_for_each(|(key, _)| self.delete(key))?;
+        Ok(count)
+    }
+
     fn change(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) -> Result<(), Error> {
         let bytes = key.len() + value.as_ref().map_or(0, Vec::len);
         if let Some(entry) = self.buffered.get_mut(&key) {

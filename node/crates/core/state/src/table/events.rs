@@ -46,12 +46,7 @@ pub(crate) fn event_log(state: &impl ReadState) -> Result<EventLog, Error> {
         events_max: DEFAULT_EVENTS_MAX,
         age_ms_max: DEFAULT_EVENT_AGE_MS_MAX,
         kinds: Kinds::DEFAULT,
-        subscribed: Kinds::default(),
-        written: 0,
-        retained: 0,
-        dropped: Position::default(),
-        newest: Position::default(),
-        recoveries: Vec::new(),
+        ..EventLog::default()
     }))
 }
 

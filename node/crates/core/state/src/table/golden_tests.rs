@@ -461,7 +461,7 @@ fn team_rows(lines: &mut GoldenLines) {
     lines.row("team-policy", &team::policy_key("a"), &row);
     let scanning = TeamPolicy { scan: true, ..TeamPolicy::default() };
     lines.row("team-scan", &team::policy_key("a"), &TeamPolicyRow { policy: scanning, ..TeamPolicyRow::default() });
-    lines.row("team-trash", &team::TeamTrash::bytes_key("a"), &super::trash::CountRow(3));
+    lines.row("team-trash", &team::TeamTrash::Bytes.prefix_key("a"), &super::trash::CountRow(3));
     let deleted = team::DeletedBlobRow { owner: RepositoryName::parse("a").unwrap() };
     lines.row("deleted-blob", &team::TeamTrash::DeletedBlobs.blob_key(&DIGEST).build(), &deleted);
     lines.row("owner", &team::owner_key("a\0gate a"), &team::OwnerRow { is_team: true, changed: Revision(4) });

@@ -29,20 +29,14 @@ impl HashSum {
     pub(crate) fn add(&mut self, other: HashSum) {
         let mut carry = false;
         for (limb, other_limb) in self.0.iter_mut().zip(other.0) {
-            let (sum, first) = limb.overflowing_add(other_limb);
-            let (sum, second) = sum.overflowing_add(u64::from(carry));
-            *limb = sum;
-            carry = first || second;
+            (*limb, carry) = limb.carrying_add(other_limb, carry);
         }
     }
 
     pub(crate) fn subtract(&mut self, other: HashSum) {
         let mut borrow = false;
         for (limb, other_limb) in self.0.iter_mut().zip(other.0) {
-            let (rest, first) = limb.overflowing_sub(other_limb);
-            let (rest, second) = rest.overflowing_sub(u64::from(borrow));
-            *limb = rest;
-            borrow = first || second;
+            (*limb, borrow) = limb.borrowing_sub(other_limb, borrow);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use domain::{Digest, Durability, MemberId, NodeId, RegionId, RepositoryName, Revision, StoreId, Tag};
+use domain::{Digest, MemberId, NodeId, RegionId, RepositoryName, Revision, StoreId, Tag};
 use kv::database::{Entry, Snapshot, prefix_end};
 
 use super::cache::CacheRow;
@@ -14,14 +14,12 @@ use super::placement::BlobPlacementRow;
 use super::retention::AgeRow;
 use super::shared_bucket::{Buckets, SharedBucketRow};
 use super::space::{self, KeyBuilder, KeyPart, Space};
-use super::trash::{PeriodRow, ceiling_key, period_key};
 use super::{Error, TABLE};
 use crate::codec::{DecodeError, Reader, Row, UNKNOWN_VERSION};
-use crate::level::{FORMAT_LEVEL, SAFETY_LEVEL};
+use crate::level::FORMAT_LEVEL;
 use crate::rows::{
-    BacklogEntry, Blob, Decommission, DeletionRules, FailureDomains, Holder, Link, Manifest, MemberDomain, MemberState,
-    Meta, NamespaceRemoval, OwnSettings, Placement, PlacementMove, Policy, PolicyLayer, QuotaRow, ReplicaAccess,
-    Repository, Retention, RetentionRow, TagRow, TeamPolicy, region_started_by,
+    BacklogEntry, Blob, Decommission, FailureDomains, Holder, Link, Manifest, MemberDomain, MemberState, Meta,
+    NamespaceRemoval, Placement, PlacementMove, Policy, ReplicaAccess, Repository, TagRow, region_started_by,
 };
 
 /// The key order of a scan.
@@ -85,13 +83,18 @@ pub(crate) trait ReadState {
     }
 
     /// Returns the longest prefix of `name` that has a row under `key`, and that row.
-    fn effective<R: Row + Default>(&self, name: &str, key: fn(&str) -> Vec<u8>) -> Result<(String, R), Error> {
+    fn nearest<R: Row>(&self, name: &str, key: fn(&str) -> Vec<u8>) -> Result<Option<(String, R)>, Error> {
         for prefix in Policy::prefixes(name) {
             if let Some(row) = self.row(&key(prefix))? {
-                return Ok((prefix.to_owned(), row));
+                return Ok(Some((prefix.to_owned(), row)));
             }
         }
-        Ok((String::new(), R::default()))
+        Ok(None)
+    }
+
+    /// Like `nearest`, but falls back to the empty prefix and the default row.
+    fn effective<R: Row + Default>(&self, name: &str, key: fn(&str) -> Vec<u8>) -> Result<(String, R), Error> {
+        Ok(self.nearest(name, key)?.unwrap_or_default())
     }
 
     fn meta(&self) -> Result<Option<Meta>, Error> {
@@ -292,12 +295,7 @@ pub(crate) trait ReadState {
 
     /// Returns the cache prefix that covers a name, even if its upstream was removed.
     fn cache_of(&self, name: &str) -> Result<Option<(String, CacheRow)>, Error> {
-        for prefix in Policy::prefixes(name).filter(|prefix| !prefix.is_empty()) {
-            if let Some(row) = self.row(&named(Space::Caches, prefix))? {
-                return Ok(Some((prefix.to_owned(), row)));
-            }
-        }
-        Ok(None)
+        Ok(self.nearest(name, |prefix| named(Space::Caches, prefix))?.filter(|(prefix, _)| !prefix.is_empty()))
     }
 
     fn active_cache_of(&self, name: &str) -> Result<Option<(String, CacheRow)>, Error> {
@@ -316,47 +314,6 @@ pub(crate) trait ReadState {
 
     fn is_level_active(&self, level: u32) -> Result<bool, Error> {
         Ok(self.meta()?.is_some_and(|meta| meta.format_level >= level))
-    }
-
-    fn own_settings(&self, prefix: &str) -> Result<OwnSettings, Error> {
-        if !self.contains_key(&space::policy(prefix))? {
-            return Ok(OwnSettings::default());
-        }
-        Ok(self.row(&space::own_settings(prefix))?.unwrap_or(OwnSettings::ALL))
-    }
-
-    /// Returns the longest prefix of `name` that has a policy, and that policy with the values that it inherits. Teams
-    /// can have more immutable tags: see `deletion_rules`.
-    fn effective_policy(&self, name: &str) -> Result<(String, Policy), Error> {
-        let (prefix, policy): (String, Policy) = self.effective(name, space::policy)?;
-        if let Some((cache, _)) = self.active_cache_of(name)?.filter(|(cache, _)| cache.len() > prefix.len()) {
-            return Ok((cache, cache_policy()));
-        }
-        let own: Option<OwnSettings> = if prefix.is_empty() { None } else { self.row(&space::own_settings(&prefix))? };
-        let Some(own) = own else { return Ok((prefix, policy)) };
-        let parent = self.inherited_policy(&prefix)?;
-        let policy = Policy {
-            durability: if own.durability { policy.durability } else { parent.durability },
-            sparse: if own.sparse { policy.sparse } else { parent.sparse },
-            immutable_tags: if own.immutable_tags { policy.immutable_tags } else { parent.immutable_tags },
-        };
-        Ok((prefix, policy))
-    }
-
-    /// Returns the policy that a prefix would have without one of its own.
-    fn inherited_policy(&self, prefix: &str) -> Result<Policy, Error> {
-        if self.active_cache_of(prefix)?.is_some_and(|(cache, _)| cache == prefix) {
-            return Ok(cache_policy());
-        }
-        let Some(parent) = Policy::prefixes(prefix).nth(1) else { return Ok(Policy::default()) };
-        Ok(self.effective_policy(parent)?.1)
-    }
-
-    /// True if `name` is in a cache below `prefix`. The retention and quota of `prefix` are for pushed content only.
-    fn is_exempt_from(&self, prefix: &str, name: &str) -> Result<bool, Error> {
-        let cache = self.cache_of(name)?.filter(|(_, row)| row.upstream.is_some() || row.is_purging);
-        let is_in_cache = cache.is_some_and(|(cache, _)| cache.len() > prefix.len());
-        Ok(is_in_cache && self.is_level_active(SAFETY_LEVEL)?)
     }
 
     fn effective_placement(&self, name: &str) -> Result<(String, Placement), Error> {
@@ -413,103 +370,6 @@ pub(crate) trait ReadState {
         Ok(TargetMembers { listed: Some(listed.map(|(id, _)| id).collect()), witnesses })
     }
 
-    /// Returns the quota set on exactly this prefix.
-    fn quota(&self, prefix: &str) -> Result<Option<QuotaRow>, Error> {
-        self.row(&space::quota(prefix))
-    }
-
-    /// Returns the quotas that a repository counts for, longest prefix first.
-    fn quotas_of(&self, repository: &RepositoryName) -> Result<Vec<(String, QuotaRow)>, Error> {
-        let mut quotas = Vec::new();
-        for prefix in Policy::prefixes(repository.as_str()) {
-            if let Some(row) = self.quota(prefix)?
-                && !self.is_exempt_from(prefix, repository.as_str())?
-            {
-                quotas.push((prefix.to_owned(), row));
-            }
-        }
-        Ok(quotas)
-    }
-
-    fn has_quotas(&self) -> Result<bool, Error> {
-        Ok(!self.entries_with_prefix(&space::root(Space::Quotas), None, 1)?.is_empty())
-    }
-
-    /// The retention that operators have set, without that of teams.
-    fn operator_retention(&self, name: &str) -> Result<(String, RetentionRow), Error> {
-        let (prefix, row): (String, RetentionRow) = self.effective(name, space::retention)?;
-        if row != RetentionRow::default() && self.is_exempt_from(&prefix, name)? {
-            return Ok((String::new(), RetentionRow::default()));
-        }
-        Ok((prefix, row))
-    }
-
-    /// The retention of all layers, and the prefix whose scan covers `name`.
-    fn effective_retention(&self, name: &str) -> Result<(String, RetentionRow), Error> {
-        let rules = self.deletion_rules(name)?;
-        Ok((rules.retention_prefix, rules.retention))
-    }
-
-    fn deletion_rules(&self, name: &str) -> Result<DeletionRules, Error> {
-        // Nothing may stop a removal halfway, and no rule may delete images that belong in the trash.
-        if let Some((_, removal)) = self.namespace_removal(name)? {
-            let is_cached = self.cache_of(name)?.is_some_and(|(_, row)| row.upstream.is_some() || row.is_purging);
-            let trash_ms = if is_cached { 0 } else { removal.trash_ms };
-            return Ok(DeletionRules { trash_ms, ..DeletionRules::default() });
-        }
-        let mut rules = DeletionRules::combine(&self.policy_layers(name)?);
-        if rules.trash_ms > 0 && self.is_trash_forbidden(name)? {
-            rules.trash_ms = 0;
-        }
-        Ok(rules)
-    }
-
-    fn is_trash_forbidden(&self, name: &str) -> Result<bool, Error> {
-        let (prefix, PeriodRow(period_ms)) = self.effective(name, period_key)?;
-        Ok(period_ms == 0 && self.contains_key(&ceiling_key(&prefix))?)
-    }
-
-    /// Returns the layers of a repository or prefix in order. Each setting of the operators is a layer, because each
-    /// can come from another prefix. A cache has no trash and no team's settings: its upstream has the originals.
-    fn policy_layers(&self, name: &str) -> Result<Vec<PolicyLayer>, Error> {
-        let mut layers = Vec::new();
-        let immutable_tags = self.effective_policy(name)?.1.immutable_tags;
-        if !immutable_tags.is_empty() {
-            let settings = TeamPolicy { immutable_tags, ..TeamPolicy::default() };
-            layers.push(PolicyLayer::of_operators(self.immutable_tags_source(name)?, settings));
-        }
-        let (prefix, RetentionRow { retention, pulls_tracked_since_ms }) = self.operator_retention(name)?;
-        if !prefix.is_empty() || retention != Retention::default() {
-            let settings = TeamPolicy { retention: Some(retention), ..TeamPolicy::default() };
-            layers.push(PolicyLayer { pulls_tracked_since_ms, ..PolicyLayer::of_operators(&prefix, settings) });
-        }
-        if self.active_cache_of(name)?.is_some() {
-            return Ok(layers);
-        }
-        let (prefix, PeriodRow(period_ms)) = self.effective(name, period_key)?;
-        if period_ms > 0 {
-            let settings = TeamPolicy { trash_ms: Some(period_ms), ..TeamPolicy::default() };
-            layers.push(PolicyLayer::of_operators(&prefix, settings));
-        }
-        let first_team = layers.len();
-        for prefix in Policy::prefixes(name).filter(|prefix| !prefix.is_empty()) {
-            if let Some(row) = self.row(&named(Space::TeamPolicies, prefix))? {
-                layers.insert(first_team, PolicyLayer::of_team(prefix, row));
-            }
-        }
-        Ok(layers)
-    }
-
-    /// The prefix that sets the operators' immutable tags.
-    fn immutable_tags_source<'a>(&self, name: &'a str) -> Result<&'a str, Error> {
-        for prefix in Policy::prefixes(name) {
-            if self.own_settings(prefix)?.immutable_tags {
-                return Ok(prefix);
-            }
-        }
-        Ok("")
-    }
-
     /// Returns the newest revision that is known to be at least `age_ms` old.
     fn revision_older_than(&self, now_ms: u64, age_ms: u64) -> Result<Revision, Error> {
         Ok(self.tick_older_than(now_ms, age_ms)?.map_or(Revision(0), |tick| tick.index))
@@ -545,17 +405,6 @@ pub(crate) trait ReadState {
         let next = self.keys::<RepositoryName>(&space::root(Space::Repositories), Some(after), 1)?.pop();
         Ok(next.filter(|next| next.as_str().starts_with(&below)))
     }
-
-    /// Returns all policies, sorted by prefix, with the values that they inherit.
-    fn policies(&self) -> Result<Vec<(String, Policy)>, Error> {
-        let prefixes: Vec<String> = self.keys(&space::root(Space::Policies), None, usize::MAX)?;
-        prefixes.iter().map(|prefix| self.effective_policy(prefix)).collect()
-    }
-}
-
-/// A cache inherits neither durability nor immutable tags, because its upstream has the original.
-fn cache_policy() -> Policy {
-    Policy { durability: Durability::Local, ..Policy::default() }
 }
 
 /// The members that should store a blob.
@@ -610,7 +459,7 @@ pub(crate) fn parse_key<K: KeyPart>(key: &[u8], skip: usize) -> Result<K, Error>
     rest.and_then(|mut rest| K::parse(&mut rest)).map_err(row_error(key))
 }
 
-fn decode_entries<K: KeyPart, R: Row>(entries: &[Entry], skip: usize) -> Result<Vec<(K, R)>, Error> {
+pub(crate) fn decode_entries<K: KeyPart, R: Row>(entries: &[Entry], skip: usize) -> Result<Vec<(K, R)>, Error> {
     entries.iter().map(|(key, value)| Ok((parse_key(key, skip)?, decode(key, value)?))).collect()
 }
 

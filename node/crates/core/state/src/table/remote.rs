@@ -6,6 +6,7 @@ use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use super::Error;
 use super::events::event_log;
 use super::identity::named;
+use super::policy::ReadPolicies as _;
 use super::read::ReadState;
 use super::space::{self, KeyBuilder, Space};
 use crate::access::covers;

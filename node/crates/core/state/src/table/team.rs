@@ -6,6 +6,7 @@ use super::Error;
 use super::identity::named;
 use super::read::ReadState;
 use super::space::{self, KeyBuilder, Space};
+use super::trash::CountRow;
 use crate::codec::{DecodeError, Field, Reader, Row, Writer, impl_row};
 use crate::rows::{
     ApprovedIssuer, Authority, Description, NamespaceRemoval, NamespaceRow, RefusedPush, Retention, TeamPolicy,
@@ -75,16 +76,14 @@ impl TeamTrash {
         KeyBuilder::new(Space::TeamTrash).raw(&[self as u8]).digest(digest)
     }
 
-    pub(crate) fn deleted_bytes_key(prefix: &str) -> Vec<u8> {
-        KeyBuilder::new(Space::TeamTrash).raw(&[Self::DeletedBytes as u8]).raw(prefix.as_bytes()).build()
+    /// The key of a prefix's counter in `Bytes`, `HiddenBytes` or `DeletedBytes`.
+    pub(crate) fn prefix_key(self, prefix: &str) -> Vec<u8> {
+        KeyBuilder::new(Space::TeamTrash).raw(&[self as u8]).raw(prefix.as_bytes()).build()
     }
 
-    pub(crate) fn hidden_bytes_key(prefix: &str) -> Vec<u8> {
-        KeyBuilder::new(Space::TeamTrash).raw(&[Self::HiddenBytes as u8]).raw(prefix.as_bytes()).build()
-    }
-
-    pub(crate) fn bytes_key(prefix: &str) -> Vec<u8> {
-        KeyBuilder::new(Space::TeamTrash).raw(&[Self::Bytes as u8]).raw(prefix.as_bytes()).build()
+    /// Reads the counter at `prefix_key`.
+    pub(crate) fn bytes_under(self, state: &impl ReadState, prefix: &str) -> Result<u64, Error> {
+        Ok(state.row::<CountRow>(&self.prefix_key(prefix))?.unwrap_or_default().0)
     }
 }
 

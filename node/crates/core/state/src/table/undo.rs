@@ -3,6 +3,7 @@
 use domain::{Digest, RepositoryName, Revision};
 
 use super::Error;
+use super::policy::ReadPolicies as _;
 use super::read::ReadState;
 use super::remote::LastUse;
 use super::retention::{RenewalRow, TimestampRow};

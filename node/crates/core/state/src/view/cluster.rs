@@ -5,6 +5,7 @@ use domain::{Digest, MemberId, MemberName, NodeId, RegionId, RepositoryName, Sto
 use super::{Error, View};
 use crate::table::cluster::{MemberCounters, MemberRow, NodeRow, StoreRow};
 use crate::table::placement::BlobPlacementRow;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::space;
 use crate::{apply, rows};

@@ -138,10 +138,6 @@ impl View {
         }
         Ok(sizes)
     }
-
-    pub(super) fn duplicate(&self) -> View {
-        View::new(self.rows.clone(), self.revision, self.freshness).at_wall_ms(self.wall_ms)
-    }
 }
 
 /// Forecasts the next run one repository at a time, for a listing of any length.
@@ -185,7 +181,7 @@ impl<'a> NextRun<'a> {
         }
         items.truncate(limit);
         let deleted: BTreeSet<Digest> = items.iter().map(|item| item.digest).collect();
-        let untagged = scan_retention(|| Ok(self.view.duplicate()), repository, limit)?.untagged;
+        let untagged = scan_retention(|| Ok(self.view.clone()), repository, limit)?.untagged;
         let unmarked = untagged.iter().filter(|manifest| !manifest.is_expired && !deleted.contains(&manifest.digest));
         Ok((items, unmarked.count() as u64))
     }
@@ -264,7 +260,7 @@ struct Forecaster<'a> {
 impl Forecaster<'_> {
     fn over(view: &View, repositories: Vec<RepositoryName>, rules: Vec<EvictionRule>, limit: usize) -> Self {
         Forecaster {
-            view: view.duplicate(),
+            view: view.clone(),
             repositories,
             rules,
             items: Vec::new(),
@@ -314,7 +310,7 @@ impl Forecaster<'_> {
             }
             let rows = self.view.repository(&repository)?.map_or(0, |row| row.tags.max(row.manifests));
             self.is_partial |= rows > self.rows_max as u64;
-            let read = || Ok(self.view.duplicate());
+            let read = || Ok(self.view.clone());
             let mut scan = RetentionScan::start(read, &repository, self.rows_max)?;
             let requests = scan.advance(read, self.rows_max, CANDIDATES_MAX)?.requests(&repository);
             changed.extend((!requests.is_empty()).then_some(repository));
@@ -403,9 +399,7 @@ impl Forecaster<'_> {
         meta.cluster_time_ms = sample.time_ms + LONG_TIME_MS;
         scratch.batch.put(space::root(Space::Meta), &meta)?;
         // The sites will report meanwhile.
-        for (key, _) in scratch.batch.entries_with_prefix(&space::root(Space::SiteUseTimes), None, usize::MAX)? {
-            scratch.batch.delete(key)?;
-        }
+        scratch.batch.delete_prefix(&space::root(Space::SiteUseTimes), usize::MAX)?;
         self.view = scratch.into_view(&self.view);
         Ok(())
     }

@@ -10,6 +10,7 @@ use crate::apply::immutability::Immutability;
 use crate::apply::retention::{RetentionEvaluator, last_push};
 use crate::level::PULL_REPORTS_PER_WINDOW;
 use crate::rows::{DeletionRules, RetentionRow, TagRow};
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::ReadRemotes as _;
 use crate::table::retention::AgeRow;
@@ -73,7 +74,7 @@ impl<'a> Predictor<'a> {
             repository,
             rules,
             evaluator: RetentionEvaluator::new(&view.rows, repository)?,
-            ranking: RetentionScan::start(|| Ok(view.duplicate()), repository, RANKED_TAGS_MAX)?,
+            ranking: RetentionScan::start(|| Ok(view.clone()), repository, RANKED_TAGS_MAX)?,
             is_ranking_complete: view.repository(repository)?.is_none_or(|row| row.tags <= RANKED_TAGS_MAX as u64),
             can_evict: !view.rows.eviction_rules_of(repository)?.is_empty(),
             ages: if can_expire { view.rows.all(Space::Ages)? } else { Vec::new() },

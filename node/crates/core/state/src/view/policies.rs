@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use domain::{RegionId, RepositoryName, Tag};
 
 use super::{Error, View};
+use crate::apply::durability::resident_placement;
 use crate::apply::immutability::Immutability;
 use crate::rows::{DeletionRules, OwnSettings, Placement, Policy, PolicyLayer, QuotaRow, RetentionRow, TeamPolicyRow};
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::{FlagRow, schema1_key};
 use crate::table::scan::setting_key;
@@ -106,10 +108,7 @@ impl View {
 
     /// Returns the only regions that may handle the blobs of `name`, or `None` if all may.
     pub fn resident_regions(&self, name: &str) -> Result<Option<BTreeSet<RegionId>>, Error> {
-        if !self.residency(name)?.1 {
-            return Ok(None);
-        }
-        Ok(match self.rows.effective_placement(name)?.1 {
+        Ok(match resident_placement(&self.rows, name)? {
             Placement::Everywhere => None,
             Placement::Regions(regions) => Some(regions),
         })

@@ -12,6 +12,7 @@ use crate::outcome::QuotaCause;
 use crate::table::TABLE;
 use crate::table::read::{Direction, ReadState, parse_key};
 use crate::table::space::{self, Space};
+use crate::table::team::TeamTrash;
 
 /// Bounds the work for one refusal.
 const IDLE_LINKS_READ_MAX: usize = 2_000;
@@ -19,7 +20,7 @@ const IDLE_LINKS_READ_MAX: usize = 2_000;
 impl View {
     /// The size of the deleted blobs under a prefix that are still stored.
     pub fn deleted_bytes(&self, prefix: &str) -> Result<u64, Error> {
-        Ok(deleted_blobs::bytes_under(&self.rows, prefix)?)
+        Ok(TeamTrash::DeletedBytes.bytes_under(&self.rows, prefix)?)
     }
 
     /// The deleted blobs that may be collected before their grace period ends, oldest first. Collecting the first ones

@@ -9,6 +9,7 @@ use crate::apply::attached_tags::attached_image;
 use crate::apply::retention::{RetentionEvaluator, is_referenced, last_push};
 use crate::command::ExpireRequest;
 use crate::rows::{Manifest, QuotaRow, Removal, Retention, RetentionRow, TagRow};
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::retention::{RemovalRow, TimestampRow};
 use crate::table::space::{self, KeyBuilder, Space};

@@ -13,7 +13,7 @@ use crate::rows::{
 };
 use crate::table::TABLE;
 use crate::table::identity::named;
-use crate::table::read::{ReadState, decode, parse_key};
+use crate::table::read::{ReadState, decode_entries, parse_key};
 use crate::table::scan::{self, QUEUE_KEY_PREFIX_BYTES, ReadScans as _};
 use crate::table::space::{self, Space};
 
@@ -107,13 +107,9 @@ impl View {
     pub fn repository_scan_counts(&self, prefix: &str) -> Result<Vec<(RepositoryName, ScanCounts)>, Error> {
         // No repository's key equals this one. For the empty prefix, it is the key of the cluster's counters.
         let start = named(Space::ScanCounts, prefix);
-        let mut counts = Vec::new();
-        for (key, value) in self.rows.entries_with_prefix(&start, Some(&start), usize::MAX)? {
-            let repository: RepositoryName = parse_key(&key, 1)?;
-            if covers(prefix, repository.as_str()) {
-                counts.push((repository, decode(&key, &value)?));
-            }
-        }
+        let entries = self.rows.entries_with_prefix(&start, Some(&start), usize::MAX)?;
+        let mut counts: Vec<(RepositoryName, ScanCounts)> = decode_entries(&entries, 1)?;
+        counts.retain(|(repository, _)| covers(prefix, repository.as_str()));
         Ok(counts)
     }
 

@@ -6,12 +6,11 @@ use domain::RepositoryName;
 
 use super::{Error, View};
 use crate::access::covers;
-use crate::apply::team_trash;
 use crate::rows::Description;
 use crate::table::identity::named;
 use crate::table::read::{ReadState, decode};
 use crate::table::space::{self, Space};
-use crate::table::team::{OwnerRow, description_key, owner_key};
+use crate::table::team::{OwnerRow, TeamTrash, description_key, owner_key};
 
 impl View {
     /// `None` if the repository has no description, or does not exist.
@@ -21,7 +20,7 @@ impl View {
 
     /// The part of a quota's usage that purging the trash frees.
     pub fn team_trash_bytes(&self, prefix: &str) -> Result<u64, Error> {
-        Ok(team_trash::bytes_under(&self.rows, prefix)?)
+        Ok(TeamTrash::Bytes.bytes_under(&self.rows, prefix)?)
     }
 
     /// Whether a team, rather than an operator, last changed or deleted each setting under a prefix. The key is the

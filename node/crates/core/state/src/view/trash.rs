@@ -12,8 +12,8 @@ use crate::apply::trash::restore::RestorePlan;
 use crate::apply::trash::{expired_items, jobs};
 use crate::level::{Rules, rules};
 use crate::outcome::Refusal;
-use crate::rows::{Deletion, Policy, TagSample, TrashAction, TrashReport, TrashUsage};
-use crate::table::read::ReadState;
+use crate::rows::{Deletion, TagSample, TrashAction, TrashReport, TrashUsage};
+use crate::table::read::{ReadState, decode_entries};
 use crate::table::space::{KeyBuilder, Space};
 use crate::table::trash::{self, CountRow, Index, Item, PeriodRow, TrashJob};
 
@@ -56,12 +56,8 @@ impl View {
 
     /// The operators' trash period of a repository or prefix, and its source. 0 and `None` both mean no trash.
     pub fn trash_period(&self, name: &str) -> Result<(String, Option<u64>), Error> {
-        for prefix in Policy::prefixes(name) {
-            if let Some(PeriodRow(period_ms)) = self.rows.row(&trash::period_key(prefix))? {
-                return Ok((prefix.to_owned(), Some(period_ms)));
-            }
-        }
-        Ok((String::new(), None))
+        let nearest = self.rows.nearest(name, trash::period_key)?;
+        Ok(nearest.map(|(prefix, PeriodRow(period_ms))| (prefix, Some(period_ms))).unwrap_or_default())
     }
 
     pub fn trash_usage(&self, repository: &RepositoryName) -> Result<TrashUsage, Error> {
@@ -93,13 +89,9 @@ impl View {
     /// The repositories at or under `prefix` that have trash, sorted by name.
     pub fn trash_usage_under(&self, prefix: &str) -> Result<Vec<(RepositoryName, TrashUsage)>, Error> {
         let start = KeyBuilder::new(Space::TrashUsage).raw(prefix.as_bytes()).build();
-        let mut repositories = Vec::new();
-        for (key, value) in self.rows.entries_with_prefix(&start, None, usize::MAX)? {
-            let name: RepositoryName = super::parse_key(&key, 1)?;
-            if crate::access::covers(prefix, name.as_str()) {
-                repositories.push((name, super::decode(&key, &value)?));
-            }
-        }
+        let entries = self.rows.entries_with_prefix(&start, None, usize::MAX)?;
+        let mut repositories: Vec<(RepositoryName, TrashUsage)> = decode_entries(&entries, 1)?;
+        repositories.retain(|(name, _)| crate::access::covers(prefix, name.as_str()));
         Ok(repositories)
     }
 

@@ -7,17 +7,18 @@ use std::borrow::Cow;
 
 use domain::event::Kind;
 use domain::token::OIDC_PREFIX;
-use domain::{Durability, MemberId, RegionId};
+use domain::{MemberId, RegionId};
 
 use crate::apply::ApplyContext;
 use crate::command::MemberFlag::{Cordoned, LeaseExcluded, Paused};
+use crate::command::details::{prefix_or_all, retention_details};
 use crate::command::{
     AuthChange, Command, ConsensusChange, DnsChange, EventsChange, LoginFailures, NewNode, PutManifest, SetPolicy,
     SetPrincipal, TrashChange, WebhookChange,
 };
 use crate::level::TEAMS_LEVEL;
 use crate::outcome::Outcome;
-use crate::rows::{AuditRetention, Certificate, Placement, Quota, Retention, TokenPurpose};
+use crate::rows::{AuditRetention, Certificate, Placement, Quota, TokenPurpose};
 use crate::table::Error;
 use crate::table::auth::OperatorRow;
 use crate::table::read::ReadState;
@@ -75,11 +76,6 @@ fn describe_failed_logins(failures: &[LoginFailures]) -> AuditRecord {
         format!("{}@{address}*{count}", if name.is_empty() { "?" } else { name })
     };
     AuditRecord::new("login.failed", total).with_list("from", failures.iter().map(describe))
-}
-
-/// Formats the empty prefix as `*`.
-fn prefix_or_all(prefix: &str) -> &str {
-    if prefix.is_empty() { "*" } else { prefix }
 }
 
 /// `region` resolves a region id to its name.
@@ -396,14 +392,9 @@ fn describe_policy(change: &SetPolicy) -> AuditRecord {
     if change.remove {
         return AuditRecord::new("policy.remove", prefix_or_all(prefix));
     }
-    let durability = durability.map(|durability| match durability {
-        Durability::Local => "local".to_owned(),
-        Durability::Majority => "majority".to_owned(),
-        Durability::All => "all".to_owned(),
-        Durability::AtLeast(number) => number.to_string(),
-    });
+
     let mut record = AuditRecord::new("policy.set", prefix_or_all(prefix))
-        .with_optional("durability", durability)
+        .with_optional("durability", *durability)
         .with_optional("sparse", *sparse)
         .with_optional("schema1", change.schema1)
         .with_optional("inherit-schema1", change.inherit.schema1.then_some(true))
@@ -435,15 +426,6 @@ fn describe_policy(change: &SetPolicy) -> AuditRecord {
             .with_optional("tags", *tags)
             .with_optional("repositories", *repositories);
     }
-    if let Some(Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }) = retention {
-        record = record
-            .with("retention", "set")
-            .with_optional("last", *last)
-            .with_optional("pushed-ms", *pushed_ms)
-            .with_optional("pulled-ms", *pulled_ms)
-            .with_list("matching", matching)
-            .with_optional("untagged-ms", *untagged_ms)
-            .with_optional("size-bytes", *size_bytes);
-    }
+    record.details.extend(retention.iter().flat_map(retention_details));
     record
 }

@@ -10,6 +10,7 @@ use super::query::{GateExemption, GatePurpose, GateQuery, Verdict};
 use super::verdict::{Examiner, applies_to, may_hold_attachment};
 use crate::apply::validate_put::CurrentTags;
 use crate::apply::{ApplyContext, ApplyError};
+use crate::command::details::prefix_or_all;
 use crate::command::{Evidence, Ingest, PutManifest};
 use crate::outcome::{GateDenial, Refusal};
 use crate::rows::GateRow;
@@ -56,8 +57,7 @@ impl<'a, S: ReadState> Promotions<'a, S> {
                 }
             }
         }
-        let observers = observers.into_iter().map(|prefix| if prefix.is_empty() { "*" } else { prefix });
-        let observers: Vec<&str> = observers.collect();
+        let observers: Vec<&str> = observers.into_iter().map(prefix_or_all).collect();
         let observers = (!observers.is_empty()).then(|| observers.join(" "));
         let details = [("override", reason), ("observed-by", observers)];
         details.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()

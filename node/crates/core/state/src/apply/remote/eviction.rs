@@ -11,6 +11,7 @@ use crate::level::SAFETY_LEVEL;
 use crate::rows::{Deletion, DeletionRules, Manifest, RemovedItem, TagGlobs};
 use crate::table::Error;
 use crate::table::identity::named;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::{LastUse, ReadRemotes as _, last_use_key};
 use crate::table::space::{self, Space};
@@ -119,7 +120,7 @@ impl ApplyContext<'_> {
     }
 
     /// Deletes a manifest and its tags. Returns the manifest's size.
-    pub(super) fn erase_manifest(
+    pub(in crate::apply) fn erase_manifest(
         &mut self,
         repository: &RepositoryName,
         digest: &Digest,

@@ -152,10 +152,7 @@ impl ApplyContext<'_> {
         for (task, _) in self.state.entries_with_prefix(&space::root(Space::ImportCleanup), None, PAGE_ROWS)? {
             for space in [Space::ImportRecords, Space::MirrorRecords] {
                 let range = KeyBuilder::new(space).raw(&task[1..]).build();
-                for (key, _) in self.state.entries_with_prefix(&range, None, budget)? {
-                    self.state.delete(key)?;
-                    budget -= 1;
-                }
+                budget -= self.state.delete_prefix(&range, budget)?;
             }
             if budget == 0 {
                 break;

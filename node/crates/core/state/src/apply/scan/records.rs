@@ -10,7 +10,6 @@ use crate::table::read::ReadState;
 use crate::table::remote::FlagRow;
 use crate::table::scan::{self, Index, ReadScans as _};
 use crate::table::space::{self, Space};
-use crate::table::trash::CountRow;
 
 pub(super) fn job_id(kind: ScanJobKind, repository: &RepositoryName, digest: &Digest) -> ScanJobId {
     ScanJobId { kind, digest: *digest, repository: repository.clone() }
@@ -142,10 +141,7 @@ impl ApplyContext<'_> {
         blob: &Digest,
         is_added: bool,
     ) -> Result<(), Error> {
-        let key = scan::link_key(repository, blob);
-        let CountRow(mut count) = self.state.row(&key)?.unwrap_or_default();
-        adjust(&mut count, 1, is_added);
-        self.state.set(key, (count > 0).then_some(&CountRow(count)))?;
+        let count = self.change_count(scan::link_key(repository, blob), 1, is_added)?;
         if count == u64::from(is_added) {
             self.count_link(repository, blob, is_added)?;
         }

@@ -3,16 +3,16 @@
 use domain::{Digest, RepositoryName, Revision};
 
 use super::records::job_id;
+use crate::apply::durability::resident_placement;
 use crate::apply::{ApplyContext, ApplyError};
 use crate::level::VERDICTS_LEVEL;
 use crate::rows::{
     ImageScan, PackageSet, Placement, ScanFindings, ScanJob, ScanJobId, ScanJobKind, ScanOrigin, ScanPriority,
     ScanStatus,
 };
+use crate::table::Error;
 use crate::table::read::ReadState;
-use crate::table::remote::FlagRow;
 use crate::table::scan::{self, Index, ReadScans as _};
-use crate::table::{Error, space};
 
 /// These limits are part of format level 14. This one is for the repositories that are searched for a result.
 const SOURCES_MAX: usize = 64;
@@ -167,7 +167,8 @@ impl ApplyContext<'_> {
 
     /// True if the result's worker could have produced it in `to`, and its documents may go where `to` is stored.
     fn may_reuse(&self, from: &RepositoryName, to: &RepositoryName, origin: &ScanOrigin) -> Result<bool, Error> {
-        let stays_inside = match (self.resident_placement(from)?, self.resident_placement(to)?) {
+        let resident = |repository: &RepositoryName| resident_placement(self.state, repository.as_str());
+        let stays_inside = match (resident(from)?, resident(to)?) {
             (Placement::Everywhere, _) => true,
             (Placement::Regions(_), Placement::Everywhere) => false,
             (Placement::Regions(allowed), Placement::Regions(regions)) => regions.is_subset(&allowed),
@@ -180,11 +181,5 @@ impl ApplyContext<'_> {
         };
         // Security control: scan-reuse
         Ok(stays_inside && is_granted)
-    }
-
-    /// The regions that a repository's blobs can reach, even in transit.
-    fn resident_placement(&self, repository: &RepositoryName) -> Result<Placement, Error> {
-        let (_, FlagRow(is_strict)) = self.state.effective(repository.as_str(), space::residency)?;
-        Ok(if is_strict { self.state.effective_placement(repository.as_str())?.1 } else { Placement::Everywhere })
     }
 }

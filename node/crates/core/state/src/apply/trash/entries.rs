@@ -13,7 +13,7 @@ use crate::table::content::ReferrerRow;
 use crate::table::read::ReadState;
 use crate::table::trash::{self, CountRow, EntryRow, Index, Item, TrashedManifest};
 use crate::table::undo::undo_key;
-use crate::table::{Batch, Error, space};
+use crate::table::{Batch, Error, pulls, space};
 
 impl ApplyContext<'_> {
     pub(in crate::apply) fn graph<'a>(&'a self, repository: &'a RepositoryName) -> Graph<'a, Batch> {
@@ -164,7 +164,7 @@ impl ApplyContext<'_> {
         for tag in self.graph(repository).trashed_tags(digest)? {
             self.remove_entry(repository, &Item::tag(digest, &tag))?;
         }
-        self.forget_image_pulls(repository, digest)?;
+        self.state.delete(pulls::image_key(repository, digest))?;
         self.forget_gate_facts(repository, digest)?;
         let documents = self.forget_scan(repository, digest)?;
         Ok([self.remove_entry(repository, &Item::manifest(digest))?, documents].concat())
@@ -202,7 +202,7 @@ impl ApplyContext<'_> {
         change(&mut usage);
         let is_empty = usage.manifests + usage.tags == 0;
         if is_empty && self.state.repository(repository)?.is_none() {
-            self.forget_repository_pulls(repository)?;
+            self.state.delete(pulls::repository_key(repository))?;
             self.forget_description(repository)?;
         }
         self.state.set(trash::usage_key(repository), (!is_empty).then_some(&usage))

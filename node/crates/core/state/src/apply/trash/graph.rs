@@ -7,6 +7,7 @@ use crate::apply::attached_tags::companion_subject;
 use crate::rows::{Manifest, TrashUsage};
 use crate::table::Error;
 use crate::table::content::BodyRow;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::{ReadState, parse_key};
 use crate::table::retention::RenewalRow;
 use crate::table::space::{self, KeyBuilder, Space};

@@ -14,6 +14,7 @@ use crate::apply::attached_tags::attached_image;
 use crate::apply::retention::last_push;
 use crate::rows::{Deletion, RemovedItem, TagGlobs, TagRow, TrashReport};
 use crate::table::Error;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::trash::{Index, Item};
 use crate::table::undo::last_restore;

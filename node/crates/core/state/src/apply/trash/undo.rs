@@ -6,6 +6,7 @@ use crate::apply::ApplyContext;
 use crate::apply::retention::is_referenced;
 use crate::command::Command;
 use crate::level::SAFETY_LEVEL;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
 use crate::table::remote::{FlagRow, ReadRemotes as _, Tombstone, imported_key, last_use_key};
 use crate::table::retention::RenewalRow;

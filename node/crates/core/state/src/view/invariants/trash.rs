@@ -83,7 +83,7 @@ fn check_team_trash(rows: &Rows<'_>, manifests: &BTreeMap<(RepositoryName, Diges
             }
         }
         for prefix in Policy::prefixes(name.as_str()).filter(|_| bytes > 0) {
-            *counts.entry(TeamTrash::bytes_key(prefix)).or_default() += bytes;
+            *counts.entry(TeamTrash::Bytes.prefix_key(prefix)).or_default() += bytes;
         }
     }
     let links: BTreeMap<(RepositoryName, Digest), Link> = rows.map(Space::Links);
@@ -92,7 +92,7 @@ fn check_team_trash(rows: &Rows<'_>, manifests: &BTreeMap<(RepositoryName, Diges
         let row = rows.0.row::<CountRow>(&TeamTrash::HiddenLinks.key(name, digest)).unwrap();
         let CountRow(size) = row.expect("a hidden link has a size");
         for prefix in Policy::prefixes(name.as_str()).filter(|_| size > 0) {
-            *counts.entry(TeamTrash::hidden_bytes_key(prefix)).or_default() += size;
+            *counts.entry(TeamTrash::HiddenBytes.prefix_key(prefix)).or_default() += size;
         }
     }
     let is_indexed = |(name, digest): &&(RepositoryName, Digest)| {
@@ -105,7 +105,7 @@ fn check_team_trash(rows: &Rows<'_>, manifests: &BTreeMap<(RepositoryName, Diges
         let Some(DeletedBlobRow { owner }) = row else { continue };
         markers += 1;
         for prefix in Policy::prefixes(owner.as_str()).filter(|_| blob.size > 0) {
-            *counts.entry(TeamTrash::deleted_bytes_key(prefix)).or_default() += blob.size;
+            *counts.entry(TeamTrash::DeletedBytes.prefix_key(prefix)).or_default() += blob.size;
         }
     }
     assert_eq!(rows.in_space(Space::TeamTrash).len(), markers + counts.len(), "rows of the team trash");
