@@ -4,13 +4,12 @@
 //! `false` and costs nothing. Only the simulations and `jepsen planted` enable the feature. `tests/tests/tidy`
 //! limits the number of injection points.
 
-use std::fmt;
-
 /// Defines the `Bug` enum. Each variant's one-line doc comment is also its description at run time.
 macro_rules! bugs {
     ($(#[doc = $about:literal] $name:ident,)+) => {
         /// A bug that tests can inject.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+        #[display(rename_all = "kebab-case")]
         pub enum Bug {
             $(#[doc = $about] $name,)+
         }
@@ -149,17 +148,6 @@ bugs! {
     TrustLists,
     /// Any response with an ETag is taken to mean that the bucket stored the correct bytes.
     TrustTags,
-}
-
-impl fmt::Display for Bug {
-    /// Formats `AckBeforeQuorum` as `ack-before-quorum`.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, char) in format!("{self:?}").char_indices() {
-            let dash = if index > 0 && char.is_ascii_uppercase() { "-" } else { "" };
-            write!(f, "{dash}{}", char.to_ascii_lowercase())?;
-        }
-        Ok(())
-    }
 }
 
 impl Bug {

@@ -20,15 +20,10 @@ struct Inner {
 }
 
 /// An invalid or unsupported key or certificate.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::From, thiserror::Error)]
+#[from(&str)]
 #[error("{0}")]
 pub struct KeyError(pub(crate) String);
-
-impl From<&str> for KeyError {
-    fn from(reason: &str) -> Self {
-        KeyError(reason.to_owned())
-    }
-}
 
 pub(crate) fn key_error(error: impl ToString) -> KeyError {
     KeyError(error.to_string())

@@ -35,6 +35,7 @@ use domain::{
 use identity::Keys;
 use runtime::{Tasks, ThreadPool};
 use state::command::NewNode;
+use state::view::View;
 use tls::{KeyError, NodeName};
 
 pub use self::adopt::adopt_store;
@@ -259,6 +260,11 @@ async fn format_store(
     let result =
         ThreadPool::new("format", 1).start(move || format(cluster, applicant)).await.map_err(files::storage_error)?;
     result.map_err(|detail| Error::Storage { detail })
+}
+
+fn store_applicant(view: &View, member: MemberId) -> Result<StoreApplicant, Error> {
+    let has_siblings = !view.siblings(member).map_err(files::storage_error)?.is_empty();
+    Ok(StoreApplicant { member, has_siblings, stores: view.stores_by_member().map_err(files::storage_error)? })
 }
 
 /// The node that a data directory belongs to, with the names that it needs to rejoin.

@@ -99,6 +99,7 @@ pub(crate) async fn run(proposer: Proposer) {
 }
 
 /// Reconciler state that lasts for one leadership term.
+#[derive(Default)]
 struct Reconciler {
     leading_since: Option<Instant>,
     /// The revision of the last periodic tick, or at which this term's timing began.
@@ -171,15 +172,7 @@ async fn rotate_secrets(
 
 impl Reconciler {
     fn new() -> Self {
-        Reconciler {
-            leading_since: None,
-            last_tick: None,
-            next_tick: TICK_FIRST,
-            caught_up_since: BTreeMap::new(),
-            lag_limit: LagLimit::default(),
-            next_key: random::bytes(),
-            last_logged: None,
-        }
+        Reconciler { next_tick: TICK_FIRST, next_key: random::bytes(), ..Reconciler::default() }
     }
 
     /// Performs the next action. Returns the pause before the next step.

@@ -3,7 +3,6 @@
 //! Built only with the `simulated` feature, which production builds never enable.
 
 use std::cell::Cell;
-use std::fmt;
 use std::sync::Arc;
 
 pub use domain::injected::{Bug, inject};
@@ -11,14 +10,9 @@ use futures_util::future::BoxFuture;
 use tonic::transport::{Channel, Endpoint};
 
 /// Creates the channel to a peer's endpoint.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Dial")]
 pub struct Dial(pub Arc<dyn Fn(&Endpoint) -> Channel + Send + Sync>);
-
-impl fmt::Debug for Dial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Dial")
-    }
-}
 
 tokio::task_local! {
     static READ_PAUSE: Cell<Option<BoxFuture<'static, ()>>>;

@@ -22,7 +22,7 @@ pub(crate) mod deleted_blobs;
 pub(crate) mod deployments;
 mod descriptions;
 mod dns;
-pub(crate) mod durability;
+mod durability;
 mod events;
 pub(crate) mod gates;
 mod gc;
@@ -205,7 +205,7 @@ pub(crate) fn deployment_refusal(state: &impl ReadState, name: &RepositoryName) 
 }
 
 pub(crate) use decommission::decommission_blocker;
-pub(crate) use durability::allows_stand_ins;
+pub(crate) use durability::{allows_stand_ins, resident_placement};
 pub(crate) use takeover::is_takeover_pending;
 
 /// The reason a command did not complete.

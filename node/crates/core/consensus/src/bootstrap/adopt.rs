@@ -3,13 +3,13 @@
 //! When the node opens that store, the cluster closes the previous one and the member backfills. The identity file is
 //! written last, so an interrupted change keeps the node from starting until it is repeated.
 
-use domain::{ClusterId, Revision, StoreApplicant, StoreId};
+use domain::{ClusterId, Revision, StoreId};
 use state::view::{Freshness, View};
 
 use super::compact::lock_databases;
 use super::files::{self, read_identity_header, storage_error};
 use super::identity_file::{self, IdentityFile};
-use super::{Error, FormatStore, UnconfirmedMarker};
+use super::{Error, FormatStore, UnconfirmedMarker, store_applicant};
 use crate::log::layout::METADATA;
 use crate::model::Config;
 
@@ -33,11 +33,7 @@ pub fn adopt_store(
         }
     }
     let view = View::new(state.read().map_err(storage_error)?, Revision(0), Freshness::Local);
-    let applicant = StoreApplicant {
-        member: identity.member,
-        has_siblings: !view.siblings(identity.member).map_err(storage_error)?.is_empty(),
-        stores: view.stores_by_member().map_err(storage_error)?,
-    };
+    let applicant = store_applicant(&view, identity.member)?;
     relabel(identity.store, identity.cluster).map_err(storage_error)?;
     let store = format(identity.cluster, applicant).map_err(storage_error)?.id;
     if view.store(store).map_err(storage_error)?.is_some_and(|row| row.member != identity.member) {

@@ -12,7 +12,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 
-use domain::{ClusterId, Incarnation, MemberName, NodeId, RegionName, Revision, StoreApplicant};
+use domain::{ClusterId, Incarnation, MemberName, NodeId, RegionName, Revision};
 use identity::{Keys, contains_key};
 use kv::database::{CommitMode, Database};
 use openraft::impls::BasicNode;
@@ -26,7 +26,7 @@ use super::compact::{ensure_stopped, lock_databases};
 use super::files::{log_path, open_log, open_state, read_identity_header, state_path, storage_error};
 use super::identity_file::{self, IdentityFile};
 use super::leftover::LeftoverFiles;
-use super::{Error, FormatStore, LocalNode, ensure_not_member, key_error, node_name, read_local_node};
+use super::{Error, FormatStore, LocalNode, ensure_not_member, key_error, node_name, read_local_node, store_applicant};
 use crate::log;
 use crate::model::{Config, DivergenceStatus, ignore_not_found};
 use crate::network::address_book;
@@ -286,11 +286,7 @@ pub fn restore(
     let nodes = view.nodes().map_err(storage_error)?;
     let regions = view.regions().map_err(storage_error)?;
     let (row, node) = select_member(&regions, &nodes, region, member).map_err(refused)?;
-    let applicant = StoreApplicant {
-        member: row.id,
-        has_siblings: !view.siblings(row.id).map_err(storage_error)?.is_empty(),
-        stores: view.stores_by_member().map_err(storage_error)?,
-    };
+    let applicant = store_applicant(&view, row.id)?;
     let store = format(meta.cluster, applicant).map_err(|detail| Error::Storage { detail })?.id;
     if let Some(other) = view.store(store).map_err(storage_error)?.filter(|store| store.member != row.id) {
         let owner = view.member(other.member).map_err(storage_error)?;

@@ -236,14 +236,7 @@ impl Reads {
     #[boxed]
     pub async fn wait_for_removal(&self) -> Removal {
         let mut removals = self.reader.raft_node.state_file.removal.subscribe();
-        loop {
-            if let Some(removal) = *removals.borrow_and_update() {
-                return removal;
-            }
-            if removals.changed().await.is_err() {
-                // The sender lives as long as this handle does.
-                std::future::pending::<()>().await;
-            }
-        }
+        let removal = removals.wait_for(Option::is_some).await.ok().and_then(|removal| *removal);
+        removal.expect("the sender lives as long as this handle does")
     }
 }

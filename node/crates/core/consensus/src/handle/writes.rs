@@ -49,15 +49,8 @@ impl Writes {
     #[boxed]
     pub async fn wait_for_claim(&self) -> StoreClaim {
         let mut claims = self.proposer.raft_node.claims.subscribe();
-        loop {
-            if let Some(claim) = *claims.borrow_and_update() {
-                return claim;
-            }
-            if claims.changed().await.is_err() {
-                // The sender lives as long as this handle does.
-                std::future::pending::<()>().await;
-            }
-        }
+        let claim = claims.wait_for(Option::is_some).await.ok().and_then(|claim| *claim);
+        claim.expect("the sender lives as long as this handle does")
     }
 
     /// The regions that must persist a write to `repository`, or `None` if a Raft commit already satisfies

@@ -2,7 +2,7 @@
 
 use domain::Revision;
 use state::command::{Evidence, Ingest, Promotion};
-use state::outcome::{Outcome, Refusal};
+use state::outcome::Refusal;
 
 /// The author of a proposal, for the final authorization check and the audit log.
 #[derive(Clone, Debug, Default)]
@@ -47,13 +47,8 @@ impl Origin {
     }
 }
 
-#[derive(Clone, Debug)]
-pub struct AppliedProposal {
-    /// The entry's log index. For a deduplicated retry, the index of the first attempt.
-    pub revision: Revision,
-    /// The result of `apply`. Never `Refused`.
-    pub outcome: Outcome,
-}
+/// The response to a proposal that was accepted, so its outcome is never `Refused`.
+pub type AppliedProposal = state::apply::CommandResponse;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProposeError {

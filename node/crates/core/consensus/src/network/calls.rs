@@ -147,16 +147,16 @@ pub(crate) async fn fetch_entry(mut client: Client, index: u64) -> Result<Option
     Ok(entry.map(|entry| (entry.encode_to_vec().into(), committed)))
 }
 
-/// Asks a peer for the concatenated key ids of `node`. Empty if the peer does not know the node.
-pub(crate) async fn fetch_node_keys(
+/// Asks a peer about `node`. The reply has its concatenated key ids, or none if the peer does not know the node.
+pub(crate) async fn fetch_node_status(
     channel: Channel,
     cluster: ClusterId,
     incarnation: Incarnation,
     node: NodeId,
-) -> Result<Bytes, Status> {
+) -> Result<NodeStatusReply, Status> {
     let cluster = Bytes::copy_from_slice(cluster.as_bytes());
     let request = NodeStatusRequest { cluster, incarnation: incarnation.0, node: node.0 };
-    Ok(JoinClient::new(channel).standing(request).await?.into_inner().keys)
+    Ok(JoinClient::new(channel).standing(request).await?.into_inner())
 }
 
 /// Asks a peer whether `node` was removed from the cluster.
@@ -166,9 +166,7 @@ pub(crate) async fn check_removal(
     incarnation: Incarnation,
     node: NodeId,
 ) -> Result<Option<Removal>, Status> {
-    let cluster = Bytes::copy_from_slice(cluster.as_bytes());
-    let request = NodeStatusRequest { cluster, incarnation: incarnation.0, node: node.0 };
-    let reply = JoinClient::new(channel).standing(request).await?.into_inner();
+    let reply = fetch_node_status(channel, cluster, incarnation, node).await?;
     let NodeStatusReply { removed, successor, revision, told_by: reported_by, keys: _, superseded } = reply;
     if superseded {
         return Ok(Some(Removal::superseded(NodeId(reported_by))));

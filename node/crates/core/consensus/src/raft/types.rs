@@ -1,22 +1,15 @@
 //! openraft's type configuration, and aliases for its generic types.
 
-use std::fmt;
-
 use bytes::Bytes;
 use domain::Revision;
 use openraft::impls::BasicNode;
 use state::outcome::Outcome;
 
 /// An encoded `Proposal`. The proposer encodes it once, and each node decodes it when applying it.
-#[derive(Clone, PartialEq, Eq, derive_more::Display)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug, derive_more::Display)]
+#[debug("{} bytes", _0.len())]
 #[display("{self:?}")]
 pub(crate) struct EntryData(pub(crate) Bytes);
-
-impl fmt::Debug for EntryData {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
-    }
-}
 
 /// The result of applying an entry.
 #[derive(Clone, Debug)]

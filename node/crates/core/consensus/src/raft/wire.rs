@@ -1,6 +1,6 @@
 //! Converts between openraft's types and the messages of `raft.proto`, which are used on disk and on the wire.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use openraft::EntryPayload;
 use openraft::impls::BasicNode;
 use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint, VoteRequest, VoteResponse};
@@ -114,35 +114,36 @@ pub(crate) fn encode_entry(entry: &Entry) -> Vec<u8> {
 
 /// Decodes an entry of the log file.
 pub(crate) fn decode_entry(bytes: Bytes) -> Result<Entry, Error> {
-    let wire = pb::Entry::decode(bytes).map_err(|error| Error { what: "entry", detail: error.to_string() })?;
-    entry_from_wire(wire)
+    entry_from_wire(decode(bytes, "entry")?)
 }
 
-macro_rules! stored {
-    ($encode:ident, $decode:ident, $own:ty, $wire:ty, $to:expr, $from:expr, $what:literal) => {
-        pub(crate) fn $encode(value: &$own) -> Vec<u8> {
-            let to: fn(&$own) -> $wire = $to;
-            to(value).encode_to_vec()
-        }
-
-        pub(crate) fn $decode(bytes: &[u8]) -> Result<$own, Error> {
-            let from: fn($wire) -> Result<$own, Error> = $from;
-            from(<$wire>::decode(bytes).map_err(|error| Error { what: $what, detail: error.to_string() })?)
-        }
-    };
+fn decode<M: Message + Default>(bytes: impl Buf, what: &'static str) -> Result<M, Error> {
+    M::decode(bytes).map_err(|error| Error { what, detail: error.to_string() })
 }
 
-stored!(encode_log_id, decode_log_id, LogId, pb::LogId, log_id_to_wire, |wire| Ok(log_id_from_wire(wire)), "log id");
-stored!(encode_vote, decode_vote, Vote, pb::Vote, vote_to_wire, |wire| Ok(vote_from_wire(wire)), "vote");
-stored!(
-    encode_stored_membership,
-    decode_stored_membership,
-    StoredMembership,
-    pb::StoredMembership,
-    stored_membership_to_wire,
-    stored_membership_from_wire,
-    "membership"
-);
+pub(crate) fn encode_log_id(log_id: &LogId) -> Vec<u8> {
+    log_id_to_wire(log_id).encode_to_vec()
+}
+
+pub(crate) fn decode_log_id(bytes: &[u8]) -> Result<LogId, Error> {
+    decode(bytes, "log id").map(log_id_from_wire)
+}
+
+pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
+    vote_to_wire(vote).encode_to_vec()
+}
+
+pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, Error> {
+    decode(bytes, "vote").map(vote_from_wire)
+}
+
+pub(crate) fn encode_stored_membership(stored: &StoredMembership) -> Vec<u8> {
+    stored_membership_to_wire(stored).encode_to_vec()
+}
+
+pub(crate) fn decode_stored_membership(bytes: &[u8]) -> Result<StoredMembership, Error> {
+    stored_membership_from_wire(decode(bytes, "membership")?)
+}
 
 pub(crate) fn append_to_wire(request: AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
     pb::AppendRequest {

@@ -33,15 +33,9 @@ impl LeaderCheck {
     /// Asks all voters and learners whether they accept this node as leader. Returns `None` on a follower.
     pub(crate) async fn poll_nodes(&self) -> Option<Reachability> {
         let me = self.context.identity.node;
-        let (leader, nodes) = {
-            let metrics = self.context.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let membership = metrics.membership_config.membership();
-            let nodes: Vec<NodeId> = membership.nodes().map(|(id, _)| NodeId(*id)).collect();
-            let is_leader = metrics.current_leader == Some(me.0);
-            let leader = is_leader.then_some(LeaderId { term: metrics.current_term, node_id: me.0 })?;
-            (leader, nodes)
-        };
+        let leader = self.own_leader_id()?;
+        let nodes: Vec<NodeId> =
+            self.context.membership().latest().membership().nodes().map(|(id, _)| NodeId(*id)).collect();
         let voters = self.context.membership().voter_sets();
         let timeout = self.poll_timeout();
         let requests = nodes.into_iter().map(|node| async move {

@@ -95,8 +95,8 @@ impl UnknownPeers {
             .map(|other| async move {
                 let channel = self.context.peers.channel(other, ChannelClass::Heartbeat)?;
                 let request =
-                    calls::fetch_node_keys(channel, self.context.identity.cluster, self.context.incarnation, node);
-                tokio::time::timeout(timeout, request).await.ok()?.ok()
+                    calls::fetch_node_status(channel, self.context.identity.cluster, self.context.incarnation, node);
+                tokio::time::timeout(timeout, request).await.ok()?.ok().map(|reply| reply.keys)
             })
             .collect();
         while let Some(keys) = responses.next().await {

@@ -35,9 +35,7 @@ impl ApplyContext<'_> {
         let key = space::principal(name);
         let before: Option<PrincipalRow> = self.state.row(&key)?;
         let owner = self.check_account_name(set, before.as_ref())?;
-        if groups.iter().flatten().any(|group| !is_operator_name(group)) {
-            return Err(InvalidCommand::Grantee.into());
-        }
+        require(groups.iter().flatten().all(|group| is_operator_name(group)), InvalidCommand::Grantee)?;
         check_limit(LimitKind::Groups, groups.as_ref().map_or(0, |groups| groups.len()), self.rules.groups_max)?;
         // A secret would let the user in after the issuer has disabled them.
         if credential.is_some() && self.state.contains_key(&named(Space::SsoUsers, name))? {
@@ -227,9 +225,7 @@ impl ApplyContext<'_> {
         if self.meta.format_level < NAMESPACES_LEVEL {
             namespace.map_or(Ok(()), |namespace| check_inside(namespace, prefix))?;
         }
-        if is_network && grant.actions != PULL {
-            return Err(RemoteRefusal::NetworkGrant.into());
-        }
+        require(!is_network || grant.actions == PULL, RemoteRefusal::NetworkGrant)?;
         self.check_globs(&grant.tags)?;
         let has_safeguards = self.meta.format_level >= SAFEGUARDS_LEVEL;
         if has_safeguards && grant.actions.admin && !grant.tags.is_empty() {
@@ -463,7 +459,7 @@ impl ApplyContext<'_> {
 
     /// True if an index references the manifest, or if the manifest has a subject.
     fn is_child_or_referrer(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, ApplyError> {
-        let in_index = !self.state.entries_with_prefix(&space::parents_prefix(repository, digest), None, 1)?.is_empty();
+        let in_index = self.state.contains_prefix(&space::parents_prefix(repository, digest))?;
         let manifest = self.state.manifest(repository, digest)?;
         Ok(in_index || manifest.is_some_and(|manifest| manifest.subject.is_some()))
     }
@@ -477,9 +473,7 @@ impl ApplyContext<'_> {
     pub(super) fn permissions_under(&self, client: &str, name: &str) -> Result<Permissions, ApplyError> {
         let principal = self.active_principal(client)?;
         let owner = self.owner_of(client)?.map(|owner| self.active_principal(owner)).transpose()?.flatten();
-        if owner.as_ref().is_some_and(|owner| !owner.has_active_robots(self.now_ms())) {
-            return Err(Refusal::Denied.into());
-        }
+        require(owner.as_ref().is_none_or(|owner| owner.has_active_robots(self.now_ms())), Refusal::Denied)?;
         let find = |prefix: &str, grantee: &str| self.state.row::<Grant>(&space::grant(prefix, grantee));
         Ok(effective_permissions(name, principal.as_ref(), owner.as_ref(), find)?)
     }

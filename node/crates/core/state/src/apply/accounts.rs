@@ -16,9 +16,7 @@ use crate::table::space::{self, Space};
 impl ApplyContext<'_> {
     pub(super) fn set_disabled(&mut self, name: &str, is_disabled: bool) -> Result<(), ApplyError> {
         let is_user = Principal::is_user_credential(&self.require_principal(name)?.credential);
-        if is_disabled && !is_user {
-            return Err(TeamRefusal::NotUser.into());
-        }
+        require(is_user || !is_disabled, TeamRefusal::NotUser)?;
         let key = named(Space::DisabledUsers, name);
         if self.state.contains_key(&key)? == is_disabled {
             return Ok(());
@@ -53,9 +51,7 @@ impl ApplyContext<'_> {
     pub(super) fn change_password(&mut self, name: &str, before: &str, after: &str) -> Result<(), ApplyError> {
         let row = self.require_principal(name)?;
         let has_password = Principal::is_user_credential(&row.credential) && row.credential != Principal::NO_PASSWORD;
-        if !has_password || !after.starts_with(PASSWORD_HASH_PREFIX) {
-            return Err(TeamRefusal::NoPassword.into());
-        }
+        require(has_password && after.starts_with(PASSWORD_HASH_PREFIX), TeamRefusal::NoPassword)?;
         // A client that knew the old password must not undo an operator's reset.
         require(row.credential == before, TeamRefusal::PasswordConflict)?;
         let actor = self.proposal.actor.clone();

@@ -148,9 +148,7 @@ impl ApplyContext<'_> {
         keys.retain(|(_, row)| row.name == name);
         let binding_key = space::oidc_binding(name);
         let has_binding = self.state.contains_key(&binding_key)?;
-        if keys.is_empty() && !has_binding {
-            return Err(InvalidCommand::UnknownOperator.into());
-        }
+        require(!keys.is_empty() || has_binding, InvalidCommand::UnknownOperator)?;
         for (key, _) in keys {
             self.state.delete(key)?;
         }

@@ -6,7 +6,7 @@ use domain::{Digest, MemberId};
 use super::replicas::BlobInfo;
 use super::{ApplyContext, ApplyResult, require};
 use crate::outcome::{InvalidCommand, Outcome};
-use crate::rows::MemberState;
+use crate::rows::{Blob, MemberState};
 use crate::table::cluster::{BlobTotals, MemberCounters};
 use crate::table::read::ReadState;
 use crate::table::{Error, space};
@@ -118,9 +118,19 @@ impl ApplyContext<'_> {
             rows_added += self.backfill_blob(member, BlobInfo { digest, size: blob.size, is_counted: true })?;
             scanned += 1;
         }
+        self.end_backfill_step(member, &page[..scanned], scanned < limit && scanned == page.len())
+    }
+
+    /// Moves the cursor past the `scanned` blobs. After the last step, no work remains.
+    pub(super) fn end_backfill_step(
+        &mut self,
+        member: MemberId,
+        scanned: &[(Digest, Blob)],
+        is_last: bool,
+    ) -> ApplyResult {
         let mut counters = self.state.member_counters(member)?;
-        counters.cursor = page[..scanned].last().map(|(digest, _)| *digest).or(counters.cursor);
-        if scanned < limit && scanned == page.len() {
+        counters.cursor = scanned.last().map(|(digest, _)| *digest).or(counters.cursor);
+        if is_last {
             counters.remaining = BlobTotals::default();
         }
         self.state.put(space::member_counters(member), &counters)?;

@@ -8,7 +8,7 @@ use domain::{Digest, Reference, RepositoryName, Tag};
 
 use super::attached_tags::attached_image;
 use super::immutability::{ANCESTORS_MAX, is_signature, is_signature_tag};
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit, require};
 use crate::command::{DeploymentReport, ImageName};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome, Refusal};
 use crate::rows::{Actions, Deployment, Reporter};
@@ -178,9 +178,7 @@ impl ApplyContext<'_> {
 
     fn new_reporter(&self, id: &str) -> Result<Reporter, ApplyError> {
         let (account, name) = Reporter::split(id);
-        if !is_site_name(name) || id.contains('\0') {
-            return Err(InvalidCommand::OperatorName.into());
-        }
+        require(is_site_name(name) && !id.contains('\0'), InvalidCommand::OperatorName)?;
         let ids: Vec<String> = self.state.keys(&space::root(Space::Reporters), None, usize::MAX)?;
         let own = ids.iter().filter(|other| !account.is_empty() && Reporter::split(other).0 == account).count();
         check_limit(LimitKind::Reporters, own + 1, Reporter::OF_ACCOUNT_MAX)?;

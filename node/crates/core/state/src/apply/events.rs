@@ -200,7 +200,7 @@ impl ApplyContext<'_> {
     pub(super) fn start_tag_scan(&mut self, member: MemberId) -> Result<(), Error> {
         if !self.should_record_arrivals()?
             || self.state.siblings(member)?.iter().any(|(_, sibling)| Self::is_replicating(sibling.state))
-            || self.state.entries_with_prefix(&space::root(Space::Tags), None, 1)?.is_empty()
+            || !self.state.has_rows(Space::Tags)?
         {
             return Ok(());
         }

@@ -115,20 +115,14 @@ impl ApplyContext<'_> {
     }
 
     fn check_gate(&self, id: &str, gate: &Gate) -> Result<(), ApplyError> {
-        if !id.is_empty() && !names::is_repository(Gate::prefix_of(id)) {
-            return Err(InvalidCommand::Prefix.into());
-        }
+        require(id.is_empty() || names::is_repository(Gate::prefix_of(id)), InvalidCommand::Prefix)?;
         self.check_policy_globs(&gate.tags)?;
         check_limit(LimitKind::GateSigners, gate.signed_by.len(), Gate::SIGNERS_MAX)?;
-        if gate.deny.is_none() && gate.signed_by.is_empty() {
-            return Err(GateError::NoRequirement.into());
-        }
+        require(gate.deny.is_some() || !gate.signed_by.is_empty(), GateError::NoRequirement)?;
         if gate.deny.is_none() && (gate.fixable || gate.allow_unscanned || gate.allow_artifacts) {
             return Err(GateError::NoSeverity.into());
         }
-        if gate.tags.is_empty() && !gate.pulls {
-            return Err(GateError::NoTarget.into());
-        }
+        require(!gate.tags.is_empty() || gate.pulls, GateError::NoTarget)?;
         for name in &gate.signed_by {
             signer_revision(self.state, name)?.ok_or_else(|| GateError::MissingSigner { name: name.clone() })?;
         }
@@ -158,7 +152,7 @@ impl ApplyContext<'_> {
         let row = GateRow { gate: gate.clone(), changed: self.last_change()?, checked, pass_due, reverifying };
         self.state.put(gate_key(id), &row)?;
         // The backfill also ends the notices of the images that pass the new settings.
-        let has_notices = !self.state.entries_with_prefix(&named(Space::PullNotices, prefix), None, 1)?.is_empty();
+        let has_notices = self.state.contains_prefix(&named(Space::PullNotices, prefix))?;
         if has_notices || did_scan != gate.deny.is_some() {
             self.start_scan_backfill(prefix)?;
         }

@@ -33,9 +33,7 @@ impl ApplyContext<'_> {
                 let key = named(Space::EndedSessions, name);
                 let mut ended: EndedSessions = self.state.row(&key)?.unwrap_or_default();
                 // The refusal lets only one node redeem a login code.
-                if !ended.insert(*session) {
-                    return Err(InvalidCommand::UnknownToken.into());
-                }
+                require(ended.insert(*session), InvalidCommand::UnknownToken)?;
                 Ok(self.state.put(key, &ended)?)
             }
             IdentityChange::SetIssuer { name, issuer } => self.set_issuer(name, issuer),
@@ -147,9 +145,7 @@ impl ApplyContext<'_> {
         let linked: Option<SsoUser> = self.state.row(&named(Space::SsoUsers, &link.name))?;
         if linked.is_some_and(|user| user.url == issuer.url && user.subject == link.subject) {
             let generation = self.active_principal(&link.name)?.map(|user| user.generation);
-            if renews.is_some() && renews != generation {
-                return Err(Refusal::Denied.into());
-            }
+            require(renews.is_none() || renews == generation, Refusal::Denied)?;
         } else if renews.is_some() {
             return Err(Refusal::Denied.into());
         } else {
@@ -185,9 +181,7 @@ impl ApplyContext<'_> {
         require(is_operator_name(name), InvalidCommand::OperatorName)?;
         let access = self.state.access()?;
         let mut taken = access.indexes.accounts_by_lowercase_name.get(&name.to_ascii_lowercase()).chain(RESERVED_NAMES);
-        if taken.any(|other| other.eq_ignore_ascii_case(name)) {
-            return Err(InvalidCommand::AccountConflict.into());
-        }
+        require(!taken.any(|other| other.eq_ignore_ascii_case(name)), InvalidCommand::AccountConflict)?;
         check_limit(LimitKind::Principals, access.account_count() + 1, accounts_max)?;
         let row = self.new_user();
         Ok(self.state.put(space::principal(name), &row)?)

@@ -7,10 +7,7 @@ use domain::{Digest, MemberId};
 
 use super::replicas::BlobInfo;
 use super::{ApplyContext, ApplyResult};
-use crate::outcome::Outcome;
-use crate::table::cluster::BlobTotals;
 use crate::table::read::ReadState;
-use crate::table::space;
 
 /// A legacy backfill pauses when the backlog holds this many blobs.
 const BACKFILL_WINDOW: u64 = 10_000;
@@ -31,12 +28,6 @@ impl ApplyContext<'_> {
                 self.add_to_backlog(member, BlobInfo { digest, size: blob.size, is_counted: true })?;
             }
         }
-        let mut counters = self.state.member_counters(member)?;
-        counters.cursor = page.last().map(|(digest, _)| *digest).or(counters.cursor);
-        if page.len() < limit {
-            counters.remaining = BlobTotals::default();
-        }
-        self.state.put(space::member_counters(member), &counters)?;
-        Ok(Outcome::Done)
+        self.end_backfill_step(member, &page, page.len() < limit)
     }
 }

@@ -4,7 +4,7 @@ use domain::event::Kind;
 use domain::injected::{Bug, is_active};
 use domain::{Digest, RepositoryName};
 
-use super::{ApplyContext, ApplyResult};
+use super::{ApplyContext, ApplyResult, require};
 use crate::level::{NAMESPACES_LEVEL, OWNERSHIP_LEVEL};
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{EventData, Link, Repository};
@@ -220,9 +220,7 @@ impl ApplyContext<'_> {
             }
             return Err(Refusal::UnknownDigests { digests: vec![*digest] }.into());
         };
-        if before.references > 0 {
-            return Err(Refusal::Referenced.into());
-        }
+        require(before.references == 0, Refusal::Referenced)?;
         // Security control: deleted-blob-unlinked
         self.write_link(repository, digest, Some(&before), None)?;
         self.events.push(EventData::for_content(Kind::BlobDeleted, repository, digest));

@@ -93,9 +93,7 @@ impl ApplyContext<'_> {
             }
             (MemberState::Backfilling, MemberState::Ready) => {
                 let remaining = self.state.member_counters(member)?.remaining;
-                if remaining.blobs > 0 {
-                    return Err(InvalidCommand::BackfillIncomplete { member, blobs: remaining.blobs }.into());
-                }
+                require(remaining.blobs == 0, InvalidCommand::BackfillIncomplete { member, blobs: remaining.blobs })?;
             }
             // Only `RemoveMember` can start the transition to `Leaving`.
             (from, to) => return Err(InvalidCommand::StateTransition { member, from, to }.into()),

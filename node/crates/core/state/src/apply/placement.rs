@@ -18,7 +18,7 @@ use kv::database::{Entry, prefix_end};
 
 use super::durability::check_policies_satisfiable;
 use super::replicas::BlobInfo;
-use super::{ApplyContext, ApplyError, ApplyResult};
+use super::{ApplyContext, ApplyError, ApplyResult, require};
 use crate::level::{PLACEMENT_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{InvalidCommand, Outcome};
 use crate::rows::{Blob, Link, Placement, PlacementMove, Policy, first_member_of};
@@ -109,9 +109,7 @@ impl ApplyContext<'_> {
         for region in listed.iter().filter(|_| !is_inherited) {
             self.require_staying_region(*region)?;
             let first = first_member_of(*region);
-            if self.state.is_witness(first)? {
-                return Err(InvalidCommand::WitnessConflict(first).into());
-            }
+            require(!self.state.is_witness(first)?, InvalidCommand::WitnessConflict(first))?;
         }
         check_policies_satisfiable(self.state, Some((prefix, placement)), durability.map(|new| (prefix, new)), None)
     }

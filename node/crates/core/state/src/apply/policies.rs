@@ -4,7 +4,7 @@ use domain::event::Kind;
 
 use super::durability::{check_policies_satisfiable, check_replica_count};
 use super::trash::check_trash_period;
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit, check_prefix};
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit, check_prefix, require};
 use crate::command::SetPolicy;
 use crate::glob;
 use crate::level::{MANAGEMENT_LEVEL, NAMESPACES_LEVEL, PLACEMENT_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
@@ -82,10 +82,8 @@ impl ApplyContext<'_> {
         if inherit.trash || change.trash_ms.is_some() {
             self.set_trash_period(prefix, change.trash_ms.filter(|_| !inherit.trash))?;
         }
-        if inherit.schema1 {
-            self.state.delete(schema1_key(prefix))?;
-        } else if let Some(is_accepted) = change.schema1 {
-            self.state.put(schema1_key(prefix), &FlagRow(is_accepted))?;
+        if inherit.schema1 || change.schema1.is_some() {
+            self.state.set(schema1_key(prefix), change.schema1.filter(|_| !inherit.schema1).map(FlagRow).as_ref())?;
         }
         if let Some(quota) = quota {
             self.set_quota(prefix, *quota)?;
@@ -95,10 +93,11 @@ impl ApplyContext<'_> {
         } else if let Some(retention) = retention {
             self.set_retention(prefix, retention)?;
         }
-        if inherit.residency {
-            self.state.delete(space::residency(prefix))?;
-        } else if let Some(is_strict) = change.strict_residency {
-            self.state.put(space::residency(prefix), &FlagRow(is_strict))?;
+        if inherit.residency || change.strict_residency.is_some() {
+            self.state.set(
+                space::residency(prefix),
+                change.strict_residency.filter(|_| !inherit.residency).map(FlagRow).as_ref(),
+            )?;
         }
         if inherit.scan || change.scan.is_some() {
             self.set_scanning(prefix, change.scan.filter(|_| !inherit.scan))?;
@@ -172,9 +171,7 @@ impl ApplyContext<'_> {
 
     /// Removes all settings of a prefix, so that it inherits from its parent.
     fn remove_policy(&mut self, prefix: &str) -> ApplyResult {
-        if prefix.is_empty() || !self.state.contains_key(&space::policy(prefix))? {
-            return Err(InvalidCommand::Prefix.into());
-        }
+        require(!prefix.is_empty() && self.state.contains_key(&space::policy(prefix))?, InvalidCommand::Prefix)?;
         let inherited = self.inherited_placement(prefix)?;
         if let Some(inherited) = &inherited {
             let durability = self.state.inherited_policy(prefix)?.durability;

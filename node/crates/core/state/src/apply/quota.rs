@@ -23,7 +23,7 @@ use crate::table::team::TeamTrash;
 
 /// Refuses `added` if it would exceed any quota that covers the repository.
 pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: &Usage) -> Result<(), ApplyError> {
-    if *added == Usage::default() || !state.has_quotas()? {
+    if *added == Usage::default() || !state.has_rows(Space::Quotas)? {
         return Ok(());
     }
     let is_new = state.repository(repository)?.is_none_or(|row| is_empty(&row));
@@ -126,7 +126,7 @@ impl ApplyContext<'_> {
         link: Option<&Digest>,
         change: impl Fn(&mut Usage),
     ) -> Result<(), Error> {
-        if self.meta.format_level < QUOTA_LEVEL || !self.state.has_quotas()? {
+        if self.meta.format_level < QUOTA_LEVEL || !self.state.has_rows(Space::Quotas)? {
             return Ok(());
         }
         for (prefix, mut row) in self.state.quotas_of(repository)? {

@@ -4,7 +4,7 @@ use domain::event::Kind;
 use domain::{MemberId, RegionId, RegionName};
 
 use super::durability::check_policies_satisfiable;
-use super::{ApplyContext, ApplyError, ApplyResult};
+use super::{ApplyContext, ApplyError, ApplyResult, require};
 use crate::command::{ConsensusChange, MemberFlag};
 use crate::outcome::{GroupingRefusal, InvalidCommand, Outcome};
 use crate::rows::{ConsensusSettings, EventData, LeaderPlacement, MemberState, Placement, PlacementMove};
@@ -79,9 +79,7 @@ impl ApplyContext<'_> {
         let members = self.require_region(source)?;
         let source_name = members[0].1.region_name();
         let target_name = self.require_region(target)?[0].1.region_name();
-        if source == target {
-            return Err(GroupingRefusal::SameRegion { region: source_name.to_string() }.into());
-        }
+        require(source != target, GroupingRefusal::SameRegion { region: source_name.to_string() })?;
         let moving = self.require_mergeable_members(source, &source_name)?;
         let staying = self.require_mergeable_members(target, &target_name)?;
         self.check_region_size(moving.len() + staying.len(), &target_name)?;
@@ -113,9 +111,7 @@ impl ApplyContext<'_> {
     fn require_mergeable_members(&self, region: RegionId, name: &RegionName) -> Result<Vec<MemberId>, ApplyError> {
         let members = self.require_remaining_members(region)?;
         for member in &members {
-            if self.state.decommission(*member)?.is_some() {
-                return Err(InvalidCommand::Leaving(*member).into());
-            }
+            require(self.state.decommission(*member)?.is_none(), InvalidCommand::Leaving(*member))?;
             if self.state.is_witness(*member)? {
                 return Err(GroupingRefusal::MergesWitness { region: name.to_string() }.into());
             }
@@ -142,9 +138,7 @@ impl ApplyContext<'_> {
             return Err(GroupingRefusal::NamedByWebhook { region, webhook }.into());
         }
         let settings: ConsensusSettings = self.state.row(&space::root(Space::Consensus))?.unwrap_or_default();
-        if settings.leader == LeaderPlacement::Pinned(id) {
-            return Err(GroupingRefusal::NamedByLeader { region }.into());
-        }
+        require(settings.leader != LeaderPlacement::Pinned(id), GroupingRefusal::NamedByLeader { region })?;
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use domain::{Digest, RepositoryName, Revision, Tag};
 
 use super::attached_tags::attached_image;
 use super::deployments::Deployments;
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit};
+use super::{ApplyContext, ApplyError, ApplyResult, check_limit, require};
 use crate::command::{Command, ExpireRequest};
 use crate::level::{IN_USE_LEVEL, PULL_REPORTS_PER_WINDOW, QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{InvalidCommand, LimitKind, Outcome};
@@ -213,17 +213,12 @@ pub(crate) fn is_referenced(
     digest: &Digest,
     row: &Manifest,
 ) -> Result<bool, Error> {
-    if !state.entries_with_prefix(&space::tagged_prefix(repository, digest), None, 1)?.is_empty() {
+    if state.contains_prefix(&space::tagged_prefix(repository, digest))?
+        || state.contains_prefix(&space::parents_prefix(repository, digest))?
+    {
         return Ok(true);
     }
-    let parents = space::parents_prefix(repository, digest);
-    if !state.entries_with_prefix(&parents, None, 1)?.is_empty() {
-        return Ok(true);
-    }
-    match &row.subject {
-        Some(subject) => Ok(state.manifest(repository, subject)?.is_some()),
-        None => Ok(false),
-    }
+    row.subject.map_or(Ok(false), |subject| Ok(state.manifest(repository, &subject)?.is_some()))
 }
 
 impl ApplyContext<'_> {
@@ -232,9 +227,7 @@ impl ApplyContext<'_> {
         let Retention { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes } = retention;
         check_limit(LimitKind::RetainedTags, last.map_or(0, |last| last as usize), self.rules.retained_tags_max)?;
         let limits = [pushed_ms, pulled_ms, untagged_ms, size_bytes];
-        if *last == Some(0) || limits.contains(&&Some(0)) {
-            return Err(InvalidCommand::ZeroRetention.into());
-        }
+        require(*last != Some(0) && !limits.contains(&&Some(0)), InvalidCommand::ZeroRetention)?;
         self.check_policy_globs(matching)
     }
 

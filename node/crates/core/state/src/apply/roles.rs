@@ -119,9 +119,7 @@ impl<'a> ApplyContext<'a> {
             accounts.insert(name.clone(), self.require_principal(name)?);
         }
         for name in add {
-            if self.namespace_of(name)?.is_some() {
-                return Err(TeamRefusal::OperatorGroup.into());
-            }
+            require(self.namespace_of(name)?.is_none(), TeamRefusal::OperatorGroup)?;
         }
         let mut changed = Vec::new();
         for (name, mut row) in accounts {

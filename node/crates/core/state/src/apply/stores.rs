@@ -39,9 +39,7 @@ impl ApplyContext<'_> {
         let before = self.state.store(store)?;
         if let Some(row) = before {
             require(row.member == member, InvalidCommand::StoreInOtherMember { store, member: row.member })?;
-            if row.open && row.node != node {
-                return Err(InvalidCommand::StoreInUse { store, node: row.node }.into());
-            }
+            require(!row.open || row.node == node, InvalidCommand::StoreInUse { store, node: row.node })?;
         }
         // A store cannot leave a bucket that it shares, so it may omit that bucket.
         let shared_bucket = self.state.buckets()?.shared_bucket_of(store);
@@ -116,9 +114,7 @@ impl ApplyContext<'_> {
 
     pub(super) fn forget_store(&mut self, store: StoreId) -> ApplyResult {
         let Some(row) = self.state.store(store)? else { return Ok(Outcome::StoreForgotten { done: true }) };
-        if row.open {
-            return Err(InvalidCommand::StoreStillOpen(store).into());
-        }
+        require(!row.open, InvalidCommand::StoreStillOpen(store))?;
         let unfinished = Ok(Outcome::StoreForgotten { done: false });
         if has_offline_dependents(self.state, store)? {
             return unfinished;

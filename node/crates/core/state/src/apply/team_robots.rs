@@ -27,9 +27,7 @@ impl ApplyContext<'_> {
     /// Checks a team robot's groups and credential, and that there is room for a new one.
     pub(super) fn check_team_robot(&self, set: &SetPrincipal, is_new: bool) -> Result<(), ApplyError> {
         let (namespace, _) = team_name(&set.name).ok_or(TeamRefusal::Name)?;
-        if set.groups.as_ref().is_some_and(|groups| !groups.is_empty()) {
-            return Err(TeamRefusal::OperatorGroup.into());
-        }
+        require(set.groups.as_ref().is_none_or(|groups| groups.is_empty()), TeamRefusal::OperatorGroup)?;
         if let Some(credential) = &set.credential {
             // A user would be free of the namespace.
             // Security control: team-robot-never-user

@@ -271,8 +271,6 @@ fn image_report(digest: Digest, cost: usize, fill: impl FnOnce(&mut TrashReport)
     check_limit(LimitKind::Children, cost, IMAGE_COST_MAX)?;
     let mut report = TrashReport::default();
     fill(&mut report);
-    if report == TrashReport::default() {
-        return Err(Refusal::UnknownManifest.into());
-    }
+    require(report != TrashReport::default(), Refusal::UnknownManifest)?;
     Ok(TrashReport { digest: Some(digest), ..report })
 }

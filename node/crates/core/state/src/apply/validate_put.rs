@@ -13,7 +13,7 @@ use domain::{Digest, MemberId, Tag};
 
 use super::attached_tags::companion_subject;
 use super::immutability::Immutability;
-use super::{ApplyError, check_limit, quota};
+use super::{ApplyError, check_limit, quota, require};
 use crate::command::{Ingest, PutManifest};
 use crate::level::{Rules, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{GateDenial, InvalidCommand, LimitKind, Refusal, RemoteRefusal};
@@ -154,7 +154,14 @@ fn resolve_children(
         *exempt &= child.exempt;
         *may_be_manifest |= child.may_be_manifest;
     }
-    let (mut children, mut unknown, mut size_check) = (Vec::new(), Vec::new(), SizeCheck(None));
+    let (mut children, mut unknown) = (Vec::new(), Vec::new());
+    // Remembers the first descriptor with a wrong size. Clients verify sizes, so they could never pull such an image.
+    let mut size_mismatch = None;
+    let mut compare_size = |digest: Digest, declared: u64, actual: Option<u64>| {
+        if let Some(actual) = actual.filter(|actual| *actual != declared) {
+            size_mismatch.get_or_insert(Refusal::SizeMismatch { digest, declared, actual });
+        }
+    };
     for (digest, (declared, exempt, may_be_manifest)) in descriptors {
         let row = if may_be_manifest { state.manifest(&put.repository, &digest)? } else { None };
         let manifest = row.is_some();
@@ -166,12 +173,12 @@ fn resolve_children(
         let holders = if linked || is_trashed { state.holders(&digest)? } else { Vec::new() };
         if !holders.is_empty() {
             if declared != UNKNOWN_SIZE || !is_schema1(&put.media_type) {
-                size_check.compare(digest, declared, state.blob(&digest)?.map(|blob| blob.size));
+                compare_size(digest, declared, state.blob(&digest)?.map(|blob| blob.size));
             }
             let kind = ChildKind { manifest, blob: true, missing: false };
             children.push(ResolvedChild { digest, kind, holders: Some(holders), is_trashed });
         } else if let Some(row) = row {
-            size_check.compare(digest, declared, fixed_size(&row));
+            compare_size(digest, declared, fixed_size(&row));
             let kind = ChildKind { manifest, blob: linked, missing: false };
             children.push(ResolvedChild { digest, kind, holders: None, is_trashed: false });
         } else if exempt || policy.sparse || is_active(Bug::AcceptWithoutBlobs) {
@@ -186,17 +193,15 @@ fn resolve_children(
         let seed = RandomState::new();
         unknown.sort_by_key(|digest| seed.hash_one(digest));
     }
-    if !unknown.is_empty() {
-        return Err(Refusal::UnknownDigests { digests: unknown }.into());
-    }
+    require(unknown.is_empty(), Refusal::UnknownDigests { digests: unknown })?;
     if let Some(subject) = &put.subject {
         let actual = state.manifest(&put.repository, &subject.digest)?;
-        size_check.compare(subject.digest, subject.size, actual.as_ref().and_then(fixed_size));
+        compare_size(subject.digest, subject.size, actual.as_ref().and_then(fixed_size));
     }
-    match size_check {
+    match size_mismatch {
         // Sparse repositories mirror third-party manifests, so they also accept wrong sizes.
-        SizeCheck(Some(refusal)) if !policy.sparse && rules.should_check_sizes => Err(refusal.into()),
-        SizeCheck(_) => Ok(children),
+        Some(refusal) if !policy.sparse && rules.should_check_sizes => Err(refusal.into()),
+        _ => Ok(children),
     }
 }
 
@@ -218,17 +223,6 @@ fn check_hidden_links(state: &impl ReadState, put: &PutManifest, children: &[Res
 /// `None` for schema 1, where the size depends on signatures that the digest does not cover.
 fn fixed_size(row: &Manifest) -> Option<u64> {
     (!is_schema1(&row.media_type)).then_some(row.size)
-}
-
-/// Remembers the first descriptor with a wrong size. Clients verify sizes, so they could never pull such an image.
-struct SizeCheck(Option<Refusal>);
-
-impl SizeCheck {
-    fn compare(&mut self, digest: Digest, declared: u64, actual: Option<u64>) {
-        if let Some(actual) = actual.filter(|actual| *actual != declared) {
-            self.0.get_or_insert(Refusal::SizeMismatch { digest, declared, actual });
-        }
-    }
 }
 
 /// Checks that every blob has enough replicas for the durability policy.

@@ -18,7 +18,6 @@ use crate::rows::{Deliveries, Egress, Principal, SITE_KINDS, Subscription, Webho
 use crate::table::Error;
 use crate::table::events::{deliveries_key, event_log, team_kinds_key, webhook_key, webhooks};
 use crate::table::read::ReadState;
-use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, Space};
 
 /// The events that mirrors follow.
@@ -93,9 +92,7 @@ impl ApplyContext<'_> {
         let should_cancel_redelivery = self.meta.format_level >= WEBHOOK_GAPS_LEVEL;
         let hook = match (change, before) {
             (WebhookChange::Set { subscription, replaces }, before) => {
-                if before.as_ref().map(|hook| hook.changed) != *replaces {
-                    return Err(InvalidCommand::WebhookConflict.into());
-                }
+                require(before.as_ref().map(|hook| hook.changed) == *replaces, InvalidCommand::WebhookConflict)?;
                 self.check_subscription(name, subscription)?;
                 self.admit_webhook(name, before.as_ref(), subscription)?;
                 if before.is_none() {

@@ -81,10 +81,6 @@ pub(crate) trait ReadPolicies: ReadState {
         Ok(quotas)
     }
 
-    fn has_quotas(&self) -> Result<bool, Error> {
-        Ok(!self.entries_with_prefix(&space::root(Space::Quotas), None, 1)?.is_empty())
-    }
-
     /// The retention that operators have set, without that of teams.
     fn operator_retention(&self, name: &str) -> Result<(String, RetentionRow), Error> {
         let (prefix, row): (String, RetentionRow) = self.effective(name, space::retention)?;

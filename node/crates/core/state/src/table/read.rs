@@ -52,6 +52,15 @@ pub(crate) trait ReadState {
         Ok(self.value(key)?.is_some())
     }
 
+    /// True if any key starts with `prefix`.
+    fn contains_prefix(&self, prefix: &[u8]) -> Result<bool, Error> {
+        Ok(!self.entries_with_prefix(prefix, None, 1)?.is_empty())
+    }
+
+    fn has_rows(&self, space: Space) -> Result<bool, Error> {
+        self.contains_prefix(&space::root(space))
+    }
+
     /// Returns up to `limit` entries that start with `prefix`. Resumes after the full key `last`, if given.
     fn entries_with_prefix(&self, prefix: &[u8], last: Option<&[u8]>, limit: usize) -> Result<Vec<Entry>, Error> {
         let end = prefix_end(prefix);
@@ -391,9 +400,14 @@ pub(crate) trait ReadState {
     /// Returns the next repository after `last` that equals `prefix` or is under it. The empty prefix matches all
     /// repositories.
     fn next_repository_under(&self, prefix: &str, last: Option<&str>) -> Result<Option<RepositoryName>, Error> {
+        self.next_under(Space::Repositories, prefix, last)
+    }
+
+    /// Like `next_repository_under`, for any space whose keys are repository names.
+    fn next_under(&self, space: Space, prefix: &str, last: Option<&str>) -> Result<Option<RepositoryName>, Error> {
         if last.is_none()
             && let Ok(exact) = RepositoryName::parse(prefix)
-            && self.repository(&exact)?.is_some()
+            && self.contains_key(&KeyBuilder::new(space).repository(&exact).build())?
         {
             return Ok(Some(exact));
         }
@@ -401,8 +415,8 @@ pub(crate) trait ReadState {
         let below = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         let after = last.filter(|last| *last > below.as_str()).unwrap_or(&below);
         // Names in keys end with 0x00, so this skips `after` but not the names that extend it.
-        let after = KeyBuilder::new(Space::Repositories).raw(after.as_bytes()).raw(&[0]).build();
-        let next = self.keys::<RepositoryName>(&space::root(Space::Repositories), Some(after), 1)?.pop();
+        let after = KeyBuilder::new(space).raw(after.as_bytes()).raw(&[0]).build();
+        let next = self.keys::<RepositoryName>(&space::root(space), Some(after), 1)?.pop();
         Ok(next.filter(|next| next.as_str().starts_with(&below)))
     }
 }

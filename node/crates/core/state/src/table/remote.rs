@@ -156,10 +156,6 @@ pub(crate) trait ReadRemotes: ReadState {
         self.is_restoring_import(job)
     }
 
-    fn has_rows(&self, space: Space) -> Result<bool, Error> {
-        Ok(!self.entries_with_prefix(&space::root(space), None, 1)?.is_empty())
-    }
-
     /// The shortest cluster time for which a deleted tag keeps its history, whatever the grace period.
     fn deleted_tag_ms_min(&self) -> Result<u64, Error> {
         Ok(if self.has_rows(Space::Mirrors)? { MIRRORED_HISTORY_MS } else { 0 })

@@ -20,6 +20,7 @@ use crate::table::cluster::{BlobTotals, DeferredBlobsRow};
 use crate::table::content::{BodyRow, ChildKind, DeletedTagRow, HeldRow, HolderRow, TagMoveRow, WantedRow};
 use crate::table::events::{EventsRow, event_log};
 use crate::table::placement::BlobPlacementRow;
+use crate::table::policy::ReadPolicies as _;
 use crate::table::read::{ReadState, decode};
 use crate::table::space::{KeyPart, Space, root};
 use crate::view::{Freshness, View};

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use domain::{RegionId, RepositoryName, Tag};
 
 use super::{Error, View};
-use crate::apply::durability::resident_placement;
 use crate::apply::immutability::Immutability;
+use crate::apply::resident_placement;
 use crate::rows::{DeletionRules, OwnSettings, Placement, Policy, PolicyLayer, QuotaRow, RetentionRow, TeamPolicyRow};
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;

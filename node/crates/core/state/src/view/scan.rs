@@ -198,7 +198,7 @@ impl View {
 
     /// True while existing images may lack a row or a job. See [`crate::command::ScanChange::AdvanceBackfill`].
     pub fn is_scan_backfill_running(&self) -> Result<bool, Error> {
-        Ok(!self.rows.entries_with_prefix(&space::root(Space::ScanBackfills), None, 1)?.is_empty())
+        Ok(self.rows.has_rows(Space::ScanBackfills)?)
     }
 
     /// The last report of each worker, however old, sorted by account and name.

@@ -97,14 +97,7 @@ impl View {
 
     /// Like [`View::next_repository_under`], for the repositories that have trash.
     pub fn next_trash_under(&self, prefix: &str, last: Option<&str>) -> Result<Option<RepositoryName>, Error> {
-        let key = |name: &str| KeyBuilder::new(Space::TrashUsage).raw(name.as_bytes()).raw(&[0]).build();
-        if last.is_none() && self.rows.contains_key(&key(prefix))? {
-            return Ok(RepositoryName::parse(prefix).ok());
-        }
-        let below = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        let after = key(last.unwrap_or_default().max(below.as_str()));
-        let next = self.rows.keys::<RepositoryName>(&KeyBuilder::new(Space::TrashUsage).build(), Some(after), 1)?.pop();
-        Ok(next.filter(|next| next.as_str().starts_with(&below)))
+        Ok(self.rows.next_under(Space::TrashUsage, prefix, last)?)
     }
 
     /// A page of the blobs that a repository's trash keeps.

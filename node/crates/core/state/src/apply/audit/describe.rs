@@ -392,7 +392,6 @@ fn describe_policy(change: &SetPolicy) -> AuditRecord {
     if change.remove {
         return AuditRecord::new("policy.remove", prefix_or_all(prefix));
     }
-
     let mut record = AuditRecord::new("policy.set", prefix_or_all(prefix))
         .with_optional("durability", *durability)
         .with_optional("sparse", *sparse)

@@ -69,7 +69,7 @@ impl ApplyContext<'_> {
         let Some(mut set) = self.state.package_set(repository, &documents.packages)? else { return Ok(()) };
         adjust(&mut set.images, live, is_added);
         let members = scan::set_images_prefix(repository, &documents.packages).build();
-        let has_members = !self.state.entries_with_prefix(&members, None, 1)?.is_empty();
+        let has_members = self.state.contains_prefix(&members)?;
         if set.images == 0 {
             self.remove_scan_job(&job_id(ScanJobKind::Match, repository, &documents.packages))?;
         }

@@ -2,10 +2,10 @@
 
 use domain::{Digest, Revision};
 
+use super::check_size;
 use super::records::job_id;
 use super::reuse::RECATALOGS_MAX;
-use super::{check_size, require};
-use crate::apply::{ApplyContext, ApplyError, into_refusal};
+use crate::apply::{ApplyContext, ApplyError, into_refusal, require};
 use crate::command::{JobOutcome, JobResult, ScanChange};
 use crate::level::VERDICTS_LEVEL;
 use crate::outcome::{Refusal, ScanRefusal};
@@ -155,9 +155,7 @@ impl ApplyContext<'_> {
 
     fn check_documents(&self, documents: Vec<Digest>) -> Result<(), ApplyError> {
         for digest in documents {
-            if self.state.blob(&digest)?.is_none() {
-                return Err(Refusal::UnknownDigests { digests: vec![digest] }.into());
-            }
+            require(self.state.blob(&digest)?.is_some(), Refusal::UnknownDigests { digests: vec![digest] })?;
         }
         Ok(())
     }

@@ -3,8 +3,7 @@
 use domain::{Digest, RepositoryName, Revision};
 
 use super::records::job_id;
-use crate::apply::durability::resident_placement;
-use crate::apply::{ApplyContext, ApplyError};
+use crate::apply::{ApplyContext, ApplyError, resident_placement};
 use crate::level::VERDICTS_LEVEL;
 use crate::rows::{
     ImageScan, PackageSet, Placement, ScanFindings, ScanJob, ScanJobId, ScanJobKind, ScanOrigin, ScanPriority,
