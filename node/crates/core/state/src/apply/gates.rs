@@ -14,7 +14,7 @@ pub(crate) mod verdict;
 use domain::role::is_operator_name;
 use domain::{Digest, RepositoryName, Revision};
 
-use super::{ApplyContext, ApplyError, ApplyResult, check_limit, names};
+use super::{ApplyContext, ApplyError, ApplyResult, check_lifetime, check_limit, names, require};
 use crate::command::GateChange;
 use crate::outcome::{GateError, InvalidCommand, LimitKind, Outcome};
 use crate::rows::{Gate, GateOverride, GateRow, LastChange, Signer, SignerTrust};
@@ -28,12 +28,6 @@ use crate::table::space::{self, Space};
 /// Part of the format level.
 const OVERRIDES_PER_TICK: usize = 250;
 const NAMESPACE_GATES_MAX: usize = 100;
-
-impl From<GateError> for ApplyError {
-    fn from(error: GateError) -> Self {
-        InvalidCommand::Gate(error).into()
-    }
-}
 
 impl ApplyContext<'_> {
     pub(super) fn change_gate(&mut self, change: &GateChange) -> ApplyResult {
@@ -79,9 +73,7 @@ impl ApplyContext<'_> {
     }
 
     fn set_signer(&mut self, name: &str, trust: &SignerTrust) -> Result<(), ApplyError> {
-        if !is_operator_name(name) {
-            return Err(InvalidCommand::OperatorName.into());
-        }
+        require(is_operator_name(name), InvalidCommand::OperatorName)?;
         let bytes = match trust {
             SignerTrust::Key(pem) => pem.len(),
             SignerTrust::Keyless { issuer, identity, trusted_root } => {
@@ -123,20 +115,14 @@ impl ApplyContext<'_> {
     }
 
     fn check_gate(&self, id: &str, gate: &Gate) -> Result<(), ApplyError> {
-        if !id.is_empty() && !names::is_repository(Gate::prefix_of(id)) {
-            return Err(InvalidCommand::Prefix.into());
-        }
+        require(id.is_empty() || names::is_repository(Gate::prefix_of(id)), InvalidCommand::Prefix)?;
         self.check_policy_globs(&gate.tags)?;
         check_limit(LimitKind::GateSigners, gate.signed_by.len(), Gate::SIGNERS_MAX)?;
-        if gate.deny.is_none() && gate.signed_by.is_empty() {
-            return Err(GateError::NoRequirement.into());
-        }
+        require(gate.deny.is_some() || !gate.signed_by.is_empty(), GateError::NoRequirement)?;
         if gate.deny.is_none() && (gate.fixable || gate.allow_unscanned || gate.allow_artifacts) {
             return Err(GateError::NoSeverity.into());
         }
-        if gate.tags.is_empty() && !gate.pulls {
-            return Err(GateError::NoTarget.into());
-        }
+        require(!gate.tags.is_empty() || gate.pulls, GateError::NoTarget)?;
         for name in &gate.signed_by {
             signer_revision(self.state, name)?.ok_or_else(|| GateError::MissingSigner { name: name.clone() })?;
         }
@@ -166,7 +152,7 @@ impl ApplyContext<'_> {
         let row = GateRow { gate: gate.clone(), changed: self.last_change()?, checked, pass_due, reverifying };
         self.state.put(gate_key(id), &row)?;
         // The backfill also ends the notices of the images that pass the new settings.
-        let has_notices = !self.state.entries_with_prefix(&named(Space::PullNotices, prefix), None, 1)?.is_empty();
+        let has_notices = self.state.contains_prefix(&named(Space::PullNotices, prefix))?;
         if has_notices || did_scan != gate.deny.is_some() {
             self.start_scan_backfill(prefix)?;
         }
@@ -183,9 +169,7 @@ impl ApplyContext<'_> {
         if reason.bytes().all(|byte| byte.is_ascii_whitespace()) || reason.len() > GateOverride::REASON_BYTES_MAX {
             return Err(GateError::Reason.into());
         }
-        if !(1..=GateOverride::TTL_MS_MAX).contains(&ttl_ms) {
-            return Err(InvalidCommand::Lifetime { at_most_ms: GateOverride::TTL_MS_MAX }.into());
-        }
+        check_lifetime(ttl_ms, GateOverride::TTL_MS_MAX)?;
         if !self.state.contains_key(&image_key(Space::GateOverrides, repository, digest))? {
             self.check_room_in(Space::GateOverrides, LimitKind::GateOverrides, GateOverride::COUNT_MAX)?;
         }

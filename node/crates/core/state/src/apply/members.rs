@@ -3,7 +3,7 @@
 use domain::event::Kind;
 use domain::{MemberId, NodeId};
 
-use super::{ApplyContext, ApplyError, ApplyResult};
+use super::{ApplyContext, ApplyError, ApplyResult, require};
 use crate::level::AUDIT_LEVEL;
 use crate::outcome::{InvalidCommand, Outcome};
 use crate::rows::{EventData, MemberState, region_started_by};
@@ -21,6 +21,12 @@ impl ApplyContext<'_> {
         Ok(self.state.node(node)?.filter(|row| !row.removed).ok_or(InvalidCommand::UnknownNode(node))?)
     }
 
+    /// Refuses a node whose release does not support the active format level.
+    pub(super) fn check_node_level(&self, supported: u32) -> Result<(), ApplyError> {
+        let active = self.meta.format_level;
+        require(supported >= active, InvalidCommand::NodeTooOld { supported, active })
+    }
+
     /// Marks a node as removed and its stores as lost.
     pub(super) fn remove_node(&mut self, node: NodeId) -> Result<(), Error> {
         if let Some(mut row) = self.state.node(node)? {
@@ -32,15 +38,7 @@ impl ApplyContext<'_> {
             }
             self.state.put(space::node(node), &row)?;
         }
-        let mut closed = false;
-        for (id, mut store) in self.state.stores()? {
-            if store.node == node && store.open {
-                store.open = false;
-                closed = true;
-                self.state.put(space::store(id), &store)?;
-            }
-        }
-        if closed { self.restart_decommission() } else { Ok(()) }
+        if self.close_stores(node, None)? { self.restart_decommission() } else { Ok(()) }
     }
 
     /// Removes every node except `node` for disaster recovery. Their members wait for replacement nodes, as after a
@@ -95,9 +93,7 @@ impl ApplyContext<'_> {
             }
             (MemberState::Backfilling, MemberState::Ready) => {
                 let remaining = self.state.member_counters(member)?.remaining;
-                if remaining.blobs > 0 {
-                    return Err(InvalidCommand::BackfillIncomplete { member, blobs: remaining.blobs }.into());
-                }
+                require(remaining.blobs == 0, InvalidCommand::BackfillIncomplete { member, blobs: remaining.blobs })?;
             }
             // Only `RemoveMember` can start the transition to `Leaving`.
             (from, to) => return Err(InvalidCommand::StateTransition { member, from, to }.into()),
@@ -128,9 +124,7 @@ impl ApplyContext<'_> {
     pub(super) fn remove_member(&mut self, member: MemberId, force: bool) -> ApplyResult {
         let row = self.require_member(member)?;
         if row.state != MemberState::Leaving {
-            if !has_ready_member_except(self.state, &[member])? {
-                return Err(InvalidCommand::LastReadyMember(member).into());
-            }
+            require(has_ready_member_except(self.state, &[member])?, InvalidCommand::LastReadyMember(member))?;
             if !force {
                 return self.start_decommission(member);
             }

@@ -3,7 +3,7 @@
 use domain::{Boot, MemberId, NodeId, RegionName, StorageKind, StoreId};
 
 use super::takeover::has_offline_dependents;
-use super::{ApplyContext, ApplyError, ApplyResult};
+use super::{ApplyContext, ApplyError, ApplyResult, require};
 use crate::command::StoreClaim;
 use crate::level::{MEMBERS_LEVEL, SHARED_BUCKET_LEVEL};
 use crate::outcome::{GroupingRefusal, InvalidCommand, Outcome, Refusal};
@@ -11,7 +11,7 @@ use crate::rows::MemberState;
 use crate::table::cluster::StoreRow;
 use crate::table::read::ReadState;
 use crate::table::shared_bucket::{SharedBucketRow, storage_kind};
-use crate::table::space;
+use crate::table::{Error, space};
 
 impl ApplyContext<'_> {
     /// Returns the claimed store, or refuses the command if the claim's fencing token is stale.
@@ -35,18 +35,11 @@ impl ApplyContext<'_> {
             _ => return Err(InvalidCommand::NodeNotInMember { node }.into()),
         };
         let member_row = self.require_member(member)?;
-        if format_level_max < self.meta.format_level {
-            let (supported, active) = (format_level_max, self.meta.format_level);
-            return Err(InvalidCommand::NodeTooOld { supported, active }.into());
-        }
+        self.check_node_level(format_level_max)?;
         let before = self.state.store(store)?;
         if let Some(row) = before {
-            if row.member != member {
-                return Err(InvalidCommand::StoreInOtherMember { store, member: row.member }.into());
-            }
-            if row.open && row.node != node {
-                return Err(InvalidCommand::StoreInUse { store, node: row.node }.into());
-            }
+            require(row.member == member, InvalidCommand::StoreInOtherMember { store, member: row.member })?;
+            require(!row.open || row.node == node, InvalidCommand::StoreInUse { store, node: row.node })?;
         }
         // A store cannot leave a bucket that it shares, so it may omit that bucket.
         let shared_bucket = self.state.buckets()?.shared_bucket_of(store);
@@ -58,14 +51,7 @@ impl ApplyContext<'_> {
         }
         let boot = Boot(self.index.0);
         // A node has one store, so any other store of this node was wiped or replaced.
-        let mut replaced = false;
-        for (id, mut other) in self.state.stores()? {
-            if other.node == node && other.open && id != store {
-                other.open = false;
-                replaced = true;
-                self.state.put(space::store(id), &other)?;
-            }
-        }
+        let mut replaced = self.close_stores(node, Some(store))?;
         self.state.put(space::store(store), &StoreRow { member, node, boot, open: true })?;
         let has_members_level = self.meta.format_level >= MEMBERS_LEVEL;
         if let Some(bucket) = bucket {
@@ -86,6 +72,16 @@ impl ApplyContext<'_> {
             self.restart_backfill(member, store_reopened)?;
         }
         Ok(Outcome::StoreOpened { boot })
+    }
+
+    /// Closes the open stores of a node, and returns true if there were any.
+    pub(super) fn close_stores(&mut self, node: NodeId, except: Option<StoreId>) -> Result<bool, Error> {
+        let mut stores = self.state.stores()?;
+        stores.retain(|(id, row)| row.node == node && row.open && Some(*id) != except);
+        for (id, row) in &stores {
+            self.state.put(space::store(*id), &StoreRow { open: false, ..*row })?;
+        }
+        Ok(!stores.is_empty())
     }
 
     /// Refuses storage that differs from that of these members of `region`. Their closed stores do not matter, so that
@@ -118,9 +114,7 @@ impl ApplyContext<'_> {
 
     pub(super) fn forget_store(&mut self, store: StoreId) -> ApplyResult {
         let Some(row) = self.state.store(store)? else { return Ok(Outcome::StoreForgotten { done: true }) };
-        if row.open {
-            return Err(InvalidCommand::StoreStillOpen(store).into());
-        }
+        require(!row.open, InvalidCommand::StoreStillOpen(store))?;
         let unfinished = Ok(Outcome::StoreForgotten { done: false });
         if has_offline_dependents(self.state, store)? {
             return unfinished;
@@ -150,12 +144,7 @@ impl ApplyContext<'_> {
         if has_more {
             return unfinished;
         }
-        let condemned = self.state.entries_with_prefix(&space::condemned_prefix(store), None, page_size)?;
-        let has_more = condemned.len() == page_size;
-        for (key, _) in condemned {
-            self.state.delete(key)?;
-        }
-        if has_more {
+        if self.state.delete_prefix(&space::condemned_prefix(store), page_size)? == page_size {
             return unfinished;
         }
         let is_last = !self.state.stores()?.iter().any(|(id, other)| *id != store && other.member == row.member);

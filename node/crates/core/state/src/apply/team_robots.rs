@@ -3,7 +3,7 @@
 use domain::role::team_name;
 
 use super::namespaces::first_component;
-use super::{ApplyContext, ApplyError, check_limit, check_prefix};
+use super::{ApplyContext, ApplyError, check_limit, check_prefix, require};
 use crate::command::SetPrincipal;
 use crate::outcome::{InvalidCommand, LimitKind, TeamRefusal};
 use crate::rows::{ApprovedIssuer, Principal};
@@ -27,9 +27,7 @@ impl ApplyContext<'_> {
     /// Checks a team robot's groups and credential, and that there is room for a new one.
     pub(super) fn check_team_robot(&self, set: &SetPrincipal, is_new: bool) -> Result<(), ApplyError> {
         let (namespace, _) = team_name(&set.name).ok_or(TeamRefusal::Name)?;
-        if set.groups.as_ref().is_some_and(|groups| !groups.is_empty()) {
-            return Err(TeamRefusal::OperatorGroup.into());
-        }
+        require(set.groups.as_ref().is_none_or(|groups| groups.is_empty()), TeamRefusal::OperatorGroup)?;
         if let Some(credential) = &set.credential {
             // A user would be free of the namespace.
             // Security control: team-robot-never-user
@@ -53,9 +51,7 @@ impl ApplyContext<'_> {
     }
 
     pub(super) fn approve_issuer(&mut self, url: &str, prefix: &str, is_approved: bool) -> Result<(), ApplyError> {
-        if !is_issuer_url(url) {
-            return Err(TeamRefusal::IssuerUrl.into());
-        }
+        require(is_issuer_url(url), TeamRefusal::IssuerUrl)?;
         check_prefix(prefix)?;
         let key = issuer_key(url, prefix);
         if self.state.contains_key(&key)? == is_approved {

@@ -10,7 +10,7 @@ use domain::event::{Kind, Kinds, Position};
 use domain::role::team_name;
 
 use super::namespaces::check_inside;
-use super::{ApplyContext, ApplyError, check_limit, check_prefix, names};
+use super::{ApplyContext, ApplyError, check_limit, check_prefix, names, require};
 use crate::command::{DeliveryReport, EventsChange, WebhookChange};
 use crate::level::WEBHOOK_GAPS_LEVEL;
 use crate::outcome::{InvalidCommand, LimitKind, Refusal, TeamRefusal};
@@ -18,7 +18,6 @@ use crate::rows::{Deliveries, Egress, Principal, SITE_KINDS, Subscription, Webho
 use crate::table::Error;
 use crate::table::events::{deliveries_key, event_log, team_kinds_key, webhook_key, webhooks};
 use crate::table::read::ReadState;
-use crate::table::remote::ReadRemotes as _;
 use crate::table::space::{self, Space};
 
 /// The events that mirrors follow.
@@ -93,9 +92,7 @@ impl ApplyContext<'_> {
         let should_cancel_redelivery = self.meta.format_level >= WEBHOOK_GAPS_LEVEL;
         let hook = match (change, before) {
             (WebhookChange::Set { subscription, replaces }, before) => {
-                if before.as_ref().map(|hook| hook.changed) != *replaces {
-                    return Err(InvalidCommand::WebhookConflict.into());
-                }
+                require(before.as_ref().map(|hook| hook.changed) == *replaces, InvalidCommand::WebhookConflict)?;
                 self.check_subscription(name, subscription)?;
                 self.admit_webhook(name, before.as_ref(), subscription)?;
                 if before.is_none() {
@@ -147,9 +144,7 @@ impl ApplyContext<'_> {
 
     fn check_subscription(&self, name: &str, subscription: &Subscription) -> Result<(), ApplyError> {
         let Subscription { receiver, sealed, prefix, tags, .. } = subscription;
-        if !names::is_repository(name) {
-            return Err(InvalidCommand::WebhookName.into());
-        }
+        require(names::is_repository(name), InvalidCommand::WebhookName)?;
         check_prefix(prefix)?;
         check_limit(LimitKind::WebhookBytes, receiver.len() + sealed.len(), self.rules.webhook_bytes_max)?;
         self.check_globs(tags)

@@ -6,6 +6,7 @@ use domain::{Digest, Reference, RepositoryName, Revision, Tag};
 use super::Error;
 use super::events::event_log;
 use super::identity::named;
+use super::policy::ReadPolicies as _;
 use super::read::ReadState;
 use super::space::{self, KeyBuilder, Space};
 use crate::access::covers;
@@ -153,10 +154,6 @@ pub(crate) trait ReadRemotes: ReadState {
     fn is_replay(&self, ingest: Option<&Ingest>) -> Result<bool, Error> {
         let Some(Ingest::Import { job, .. }) = ingest else { return Ok(false) };
         self.is_restoring_import(job)
-    }
-
-    fn has_rows(&self, space: Space) -> Result<bool, Error> {
-        Ok(!self.entries_with_prefix(&space::root(space), None, 1)?.is_empty())
     }
 
     /// The shortest cluster time for which a deleted tag keeps its history, whatever the grace period.

@@ -10,7 +10,6 @@ use crate::table::read::ReadState;
 use crate::table::remote::FlagRow;
 use crate::table::scan::{self, Index, ReadScans as _};
 use crate::table::space::{self, Space};
-use crate::table::trash::CountRow;
 
 pub(super) fn job_id(kind: ScanJobKind, repository: &RepositoryName, digest: &Digest) -> ScanJobId {
     ScanJobId { kind, digest: *digest, repository: repository.clone() }
@@ -70,7 +69,7 @@ impl ApplyContext<'_> {
         let Some(mut set) = self.state.package_set(repository, &documents.packages)? else { return Ok(()) };
         adjust(&mut set.images, live, is_added);
         let members = scan::set_images_prefix(repository, &documents.packages).build();
-        let has_members = !self.state.entries_with_prefix(&members, None, 1)?.is_empty();
+        let has_members = self.state.contains_prefix(&members)?;
         if set.images == 0 {
             self.remove_scan_job(&job_id(ScanJobKind::Match, repository, &documents.packages))?;
         }
@@ -142,10 +141,7 @@ impl ApplyContext<'_> {
         blob: &Digest,
         is_added: bool,
     ) -> Result<(), Error> {
-        let key = scan::link_key(repository, blob);
-        let CountRow(mut count) = self.state.row(&key)?.unwrap_or_default();
-        adjust(&mut count, 1, is_added);
-        self.state.set(key, (count > 0).then_some(&CountRow(count)))?;
+        let count = self.change_count(scan::link_key(repository, blob), 1, is_added)?;
         if count == u64::from(is_added) {
             self.count_link(repository, blob, is_added)?;
         }
