@@ -82,7 +82,7 @@ impl Handle {
         let remote = match (connection, stored) {
             (None, Some(stored)) => stored.remote,
             (connection, _) => {
-                let spec = connection.unwrap_or_default().into();
+                let spec = connection.unwrap_or_default();
                 self.context.remotes.prepare(&RemoteKind::Mirror.sealing_context(&name), spec).await?
             }
         };

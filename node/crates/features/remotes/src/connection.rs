@@ -53,38 +53,6 @@ impl From<state::view::Error> for OperationError {
     }
 }
 
-/// An operator's settings; see [`RemoteConnection`]. It has no `Debug`, so that the password cannot be logged.
-#[derive(Clone, Default)]
-pub struct RemoteSpec {
-    pub url: String,
-    pub username: String,
-    pub password: String,
-    pub credential_helper: String,
-    pub ca_bundle: String,
-    pub realm: String,
-    pub allow_networks: Vec<String>,
-    pub allow_ports: Vec<u32>,
-    pub allow_http: bool,
-    pub skip_check: bool,
-}
-
-impl From<RemoteConnection> for RemoteSpec {
-    fn from(connection: RemoteConnection) -> Self {
-        RemoteSpec {
-            url: connection.url,
-            username: connection.username,
-            password: connection.password,
-            credential_helper: connection.credential_helper,
-            ca_bundle: connection.ca_bundle,
-            realm: connection.realm,
-            allow_networks: connection.allow_networks,
-            allow_ports: connection.allow_ports,
-            allow_http: connection.plain,
-            skip_check: connection.skip_check,
-        }
-    }
-}
-
 /// A row without its secrets.
 pub fn summary(row: &Remote) -> RemoteSummary {
     RemoteSummary {
@@ -98,55 +66,52 @@ pub fn summary(row: &Remote) -> RemoteSummary {
     }
 }
 
-impl RemoteSpec {
-    fn validate(self) -> Result<(Remote, Secrets), OperationError> {
-        let RemoteSpec { url, username, password, credential_helper, ca_bundle, realm, .. } = self;
-        let is_invalid = |text: &String| text.len() > TEXT_BYTES_MAX || text.contains(domain::text::is_unprintable);
-        let checks = [
-            (
-                [&username, &credential_helper, &realm].into_iter().any(is_invalid),
-                "the user name, credential helper or realm is invalid",
-                "use at most 512 bytes of printable text",
-            ),
-            (username.contains(':'), "the user name contains a colon", "pass the password with --password-stdin"),
-            (
-                !credential_helper.is_empty() && !username.is_empty(),
-                "a credential helper supplies the whole login",
-                "use either --credential-helper or --username",
-            ),
-            (
-                username.is_empty() != password.is_empty(),
-                "a login needs both a user name and a password",
-                "use --username with --password-stdin or --password-file",
-            ),
-            (password.contains('\0'), "the password contains a NUL byte", "remove it, or save the text as UTF-8"),
-            (password.len() > PASSWORD_BYTES_MAX, "the password is longer than 16 KiB", "check the password file"),
-            (
-                ca_bundle.len() > CA_BUNDLE_BYTES_MAX,
-                "the CA bundle is larger than 64 KiB",
-                "pass only the private CA; the system's CAs stay trusted",
-            ),
-            (
-                self.allow_networks.len() + self.allow_ports.len() > RULES_MAX,
-                "more than 64 networks and ports are listed",
-                "use wider networks",
-            ),
-        ];
-        if let Some((_, message, hint)) = checks.into_iter().find(|(is_invalid, ..)| *is_invalid) {
-            return Err(OperationError::invalid(message, hint));
-        }
-        let networks: Result<BTreeSet<domain::Network>, _> = self.allow_networks.iter().map(|it| it.parse()).collect();
-        let networks = networks.map_err(|error| OperationError::invalid(error, ""))?;
-        let ports: Option<BTreeSet<u16>> =
-            self.allow_ports.iter().map(|port| u16::try_from(*port).ok().filter(|port| *port > 0)).collect();
-        let ports = ports.ok_or_else(|| OperationError::invalid("a port must be between 1 and 65535", ""))?;
-        let egress =
-            Egress { networks: Vec::from_iter(networks), ports: Vec::from_iter(ports), plain: self.allow_http };
-        Ok((
-            Remote { url, realm, username, credential_helper, egress, sealed: Vec::new() },
-            Secrets { password, ca_bundle },
-        ))
+fn validate(spec: RemoteConnection) -> Result<(Remote, Secrets), OperationError> {
+    let RemoteConnection { url, username, password, credential_helper, ca_bundle, realm, .. } = spec;
+    let is_invalid = |text: &String| text.len() > TEXT_BYTES_MAX || text.contains(domain::text::is_unprintable);
+    let checks = [
+        (
+            [&username, &credential_helper, &realm].into_iter().any(is_invalid),
+            "the user name, credential helper or realm is invalid",
+            "use at most 512 bytes of printable text",
+        ),
+        (username.contains(':'), "the user name contains a colon", "pass the password with --password-stdin"),
+        (
+            !credential_helper.is_empty() && !username.is_empty(),
+            "a credential helper supplies the whole login",
+            "use either --credential-helper or --username",
+        ),
+        (
+            username.is_empty() != password.is_empty(),
+            "a login needs both a user name and a password",
+            "use --username with --password-stdin or --password-file",
+        ),
+        (password.contains('\0'), "the password contains a NUL byte", "remove it, or save the text as UTF-8"),
+        (password.len() > PASSWORD_BYTES_MAX, "the password is longer than 16 KiB", "check the password file"),
+        (
+            ca_bundle.len() > CA_BUNDLE_BYTES_MAX,
+            "the CA bundle is larger than 64 KiB",
+            "pass only the private CA; the system's CAs stay trusted",
+        ),
+        (
+            spec.allow_networks.len() + spec.allow_ports.len() > RULES_MAX,
+            "more than 64 networks and ports are listed",
+            "use wider networks",
+        ),
+    ];
+    if let Some((_, message, hint)) = checks.into_iter().find(|(is_invalid, ..)| *is_invalid) {
+        return Err(OperationError::invalid(message, hint));
     }
+    let networks: Result<BTreeSet<domain::Network>, _> = spec.allow_networks.iter().map(|it| it.parse()).collect();
+    let networks = networks.map_err(|error| OperationError::invalid(error, ""))?;
+    let ports: Option<BTreeSet<u16>> =
+        spec.allow_ports.iter().map(|port| u16::try_from(*port).ok().filter(|port| *port > 0)).collect();
+    let ports = ports.ok_or_else(|| OperationError::invalid("a port must be between 1 and 65535", ""))?;
+    let egress = Egress { networks: Vec::from_iter(networks), ports: Vec::from_iter(ports), plain: spec.plain };
+    Ok((
+        Remote { url, realm, username, credential_helper, egress, sealed: Vec::new() },
+        Secrets { password, ca_bundle },
+    ))
 }
 
 /// Creates and shares the clients of this node. Cheap to clone.
@@ -180,9 +145,9 @@ impl Remotes {
 
     /// Validates the settings, records the token realm, checks the login and seals the secrets.
     #[boxed]
-    pub async fn prepare(&self, context: &str, spec: RemoteSpec) -> Result<Remote, OperationError> {
+    pub async fn prepare(&self, context: &str, spec: RemoteConnection) -> Result<Remote, OperationError> {
         let should_check = !spec.skip_check;
-        let (mut row, secrets) = spec.validate()?;
+        let (mut row, secrets) = validate(spec)?;
         let client = Client::new(&self.endpoint(&row)?, secrets.clone(), &self.settings);
         let client = client.map_err(|error| OperationError::invalid(error, ""))?;
         row.url = client.url().to_owned();
@@ -215,11 +180,11 @@ impl Remotes {
     }
 
     /// The settings of a row, with its secrets.
-    pub fn spec(&self, context: &str, row: &Remote) -> Result<RemoteSpec, Error> {
+    pub fn spec(&self, context: &str, row: &Remote) -> Result<RemoteConnection, Error> {
         let Secrets { password, ca_bundle } = self.unseal(context, row)?;
         let RemoteSummary { url, realm, username, credential_helper, allow_networks, allow_ports, plain } =
             summary(row);
-        Ok(RemoteSpec {
+        Ok(RemoteConnection {
             url,
             username,
             password,
@@ -228,7 +193,7 @@ impl Remotes {
             realm,
             allow_networks,
             allow_ports,
-            allow_http: plain,
+            plain,
             skip_check: false,
         })
     }
@@ -277,17 +242,18 @@ mod tests {
 
     #[test]
     fn invalid_settings_are_refused_without_repeating_the_password() {
-        let valid = RemoteSpec { username: "ci".into(), password: "s3cret".into(), ..RemoteSpec::default() };
+        let valid =
+            RemoteConnection { username: "ci".into(), password: "s3cret".into(), ..RemoteConnection::default() };
         for spec in [
-            RemoteSpec { username: "ci:s3cret".into(), ..valid.clone() },
-            RemoteSpec { username: String::new(), ..valid.clone() },
-            RemoteSpec { password: "s3cret".repeat(3000), ..valid.clone() },
-            RemoteSpec { credential_helper: "ecr-login".into(), ..valid.clone() },
-            RemoteSpec { allow_ports: vec![65_536], ..valid.clone() },
-            RemoteSpec { allow_networks: vec!["10.0.0.1/8".into()], ..valid.clone() },
+            RemoteConnection { username: "ci:s3cret".into(), ..valid.clone() },
+            RemoteConnection { username: String::new(), ..valid.clone() },
+            RemoteConnection { password: "s3cret".repeat(3000), ..valid.clone() },
+            RemoteConnection { credential_helper: "ecr-login".into(), ..valid.clone() },
+            RemoteConnection { allow_ports: vec![65_536], ..valid.clone() },
+            RemoteConnection { allow_networks: vec!["10.0.0.1/8".into()], ..valid.clone() },
         ] {
-            assert!(!spec.validate().err().unwrap().to_string().contains("s3cret"));
+            assert!(!validate(spec).err().unwrap().to_string().contains("s3cret"));
         }
-        assert!(valid.validate().is_ok());
+        assert!(validate(valid).is_ok());
     }
 }

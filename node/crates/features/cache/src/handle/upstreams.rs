@@ -7,7 +7,7 @@ use consensus::{Origin, ReadConsistency, WatchTopic};
 use domain::text::escape;
 use domain::{RegionName, RepositoryName};
 use proto::admin::{AddUpstreamRequest, ChangeRemoteResponse, RemoveUpstreamRequest, UpstreamSettings};
-use remotes::{OperationError, RemoteSpec};
+use remotes::OperationError;
 use state::View;
 use state::command::{Command, RemoteChange};
 use state::rows::{MemberState, RemoteKind, Upstream};
@@ -37,7 +37,7 @@ impl Handle {
         drop(view);
         let set = |row: &Upstream| Command::Remote(RemoteChange::SetUpstream(Box::new(row.clone())));
         if connection.is_some() || row.remote.url.is_empty() {
-            let mut spec = RemoteSpec::from(connection.unwrap_or_default());
+            let mut spec = connection.unwrap_or_default();
             spec.url = choose_url(&row.name, &spec.url, &row.remote.url)?;
             // Nothing is sent to the upstream for a request that would be refused anyway.
             self.writes.propose(Origin { is_dry_run: true, ..origin.clone() }, set(&row)).await?;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use consensus::Origin;
 use domain::RepositoryName;
-use proto::admin::ChangeRemoteResponse;
-use remotes::{OperationError, RemoteSpec};
+use proto::admin::{ChangeRemoteResponse, RemoteConnection};
+use remotes::OperationError;
 use state::access::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, covers};
 use state::command::RemoteChange;
 use state::rows::{ImportJob, ImportPhase, Policy, Principal, RemoteKind};
@@ -35,7 +35,7 @@ impl Handle {
                 return Err(OperationError::invalid("--source-url needs an import that reads a registry", hint));
             }
             let context = RemoteKind::Import.sealing_context(&name);
-            let mut spec = RemoteSpec { url, ..self.services.remotes.spec(&context, &job.row.remote)? };
+            let mut spec = RemoteConnection { url, ..self.services.remotes.spec(&context, &job.row.remote)? };
             // A token service on the registry's own host moves with it.
             if host(&spec.realm) == host(&before) {
                 spec.realm.clear();

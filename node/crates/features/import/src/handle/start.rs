@@ -225,7 +225,7 @@ impl Handle {
         if url.is_empty() {
             Err(OperationError::invalid("the import has no source", "pass --from with a URL, a path or s3://BUCKET"))
         } else if !is_storage(&url) {
-            self.services.remotes.prepare(&RemoteKind::Import.sealing_context(&job.row.name), connection.into()).await
+            self.services.remotes.prepare(&RemoteKind::Import.sealing_context(&job.row.name), connection).await
         } else if has_login || job.settings.options.uses_gitlab() {
             let hint = "omit them; a bucket's credentials belong in the [import] section of the node's configuration";
             Err(OperationError::invalid("a login and the GitLab options apply only to a registry", hint))

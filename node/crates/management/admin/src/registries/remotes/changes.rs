@@ -2,7 +2,7 @@
 
 use domain::Role;
 use domain::text::secret_warning;
-use remotes::{OperationError, RemoteSpec};
+use remotes::OperationError;
 use state::rows::RemoteKind;
 
 use super::{allowlist, stored};
@@ -83,20 +83,11 @@ pub(super) fn report(plan: &mut Plan, context: &Context, command: &str, result: 
 }
 
 /// A new connection replaces the whole stored one, also the options that it omits.
-fn dropped_options(connection: &Option<RemoteConnection>, stored: Option<RemoteSpec>) -> Vec<Detail> {
+fn dropped_options(connection: &Option<RemoteConnection>, stored: Option<RemoteConnection>) -> Vec<Detail> {
     let (Some(connection), Some(stored)) = (connection, stored) else { return Vec::new() };
-    let RemoteSpec { username, credential_helper, ca_bundle, realm, allow_networks, allow_ports, .. } = stored;
-    let before = RemoteConnection {
-        username,
-        credential_helper,
-        ca_bundle,
-        // The check of a new connection records the realm again.
-        realm: if connection.skip_check { realm } else { String::new() },
-        allow_networks,
-        allow_ports,
-        plain: stored.allow_http,
-        ..RemoteConnection::default()
-    };
+    // The check of a new connection records the realm again.
+    let realm = if connection.skip_check { stored.realm } else { String::new() };
+    let before = RemoteConnection { realm, password: String::new(), ..stored };
     connection_options(connection).dropped(&connection_options(&before))
 }
 
@@ -132,11 +123,11 @@ mod tests {
 
     #[test]
     fn new_connection_names_the_options_that_it_drops() {
-        let stored = || RemoteSpec {
+        let stored = || RemoteConnection {
             username: "ci".into(),
             ca_bundle: "PEM".into(),
             allow_ports: vec![5000],
-            ..RemoteSpec::default()
+            ..RemoteConnection::default()
         };
         let connection = RemoteConnection { allow_ports: vec![5000], plain: true, ..RemoteConnection::default() };
         let dropped = dropped_options(&Some(connection), Some(stored()));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use domain::Network;
-use remotes::{RemoteSpec, Remotes};
+use remotes::Remotes;
 use state::View;
 use state::rows::RemoteKind;
 
@@ -20,7 +20,7 @@ pub fn is_stored(services: &Services, view: &View, kind: RemoteKind, name: &str,
         && (&given.credential_helper, &given.ca_bundle) == (&stored.credential_helper, &stored.ca_bundle)
         && networks(&given.allow_networks) == networks(&stored.allow_networks)
         && BTreeSet::from_iter(&given.allow_ports) == BTreeSet::from_iter(&stored.allow_ports)
-        && given.plain == stored.allow_http
+        && given.plain == stored.plain
 }
 
 /// Names the secrets of `given` that differ from the stored ones, and normalizes its URL. Contacts no registry. The
@@ -39,7 +39,7 @@ pub(crate) async fn compare(
     ];
     let changed_secrets = secrets.into_iter().filter(|(_, differs)| *differs).map(|(key, _)| key.to_owned()).collect();
     let address =
-        RemoteSpec { url, allow_networks, allow_ports, allow_http: plain, skip_check: true, ..RemoteSpec::default() };
+        RemoteConnection { url, allow_networks, allow_ports, plain, skip_check: true, ..RemoteConnection::default() };
     let remotes = Remotes::new(&services.metadata, Default::default());
     // Checking the change itself explains an invalid URL.
     let url = Box::pin(remotes.prepare("", address)).await.map(|row| row.url).unwrap_or_default();
@@ -47,7 +47,7 @@ pub(crate) async fn compare(
 }
 
 /// `None` if the row is missing or cannot be decrypted.
-pub(super) fn read(services: &Services, view: &View, kind: RemoteKind, name: &str) -> Option<RemoteSpec> {
+pub(super) fn read(services: &Services, view: &View, kind: RemoteKind, name: &str) -> Option<RemoteConnection> {
     let row = match kind {
         RemoteKind::Upstream => view.upstream(name).ok()??.remote,
         RemoteKind::Import => view.import(name).ok()??.remote,
