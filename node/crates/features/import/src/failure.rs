@@ -5,8 +5,6 @@ use std::time::Duration;
 use registry::ingest;
 use state::outcome::{Refusal, RemoteRefusal};
 
-use crate::source::SourceError;
-
 /// Attempts of a step whose source fails temporarily.
 const ATTEMPTS_MAX: u32 = 6;
 const FIRST_DELAY: Duration = Duration::from_millis(100);
@@ -14,7 +12,7 @@ const DELAY_MAX: Duration = Duration::from_secs(60);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// The source lacks the object.
     #[error("{0}")]
     Missing(String),
@@ -69,15 +67,9 @@ impl Failure {
     }
 }
 
-impl From<SourceError> for Failure {
-    fn from(error: SourceError) -> Self {
-        match error {
-            SourceError::NotFound(reason) => Failure::Missing(reason),
-            SourceError::Permanent(reason) => Failure::Permanent(reason),
-            SourceError::Blocked(reason) => Failure::Skipped(reason),
-            SourceError::Transient(reason) => Failure::Transient(reason),
-            SourceError::RateLimited { message, retry_after } => Failure::Wait { reason: message, retry_after },
-        }
+impl From<tokio::task::JoinError> for Failure {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Failure::Transient(error.to_string())
     }
 }
 

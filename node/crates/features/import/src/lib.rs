@@ -39,4 +39,5 @@ mod uses;
 mod worker;
 
 pub use bandwidth::NodeBandwidth;
+pub use failure::Failure;
 pub use handle::{Handle, paused_by_restore};

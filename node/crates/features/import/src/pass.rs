@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use consensus::Origin;
 use domain::{Reference, RepositoryName};
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt as _, TryFutureExt as _};
 use parking_lot::Mutex;
 use runtime::clock;
 use state::command::Ingest;
@@ -298,7 +298,7 @@ impl Pass {
         if !matches!(failure, Failure::Transient(_)) {
             return Ok(());
         }
-        let answer = self.request(&|| Box::pin(self.source.ping().map_err(Failure::from))).await;
+        let answer = self.request(&|| self.source.ping()).await;
         answer.map_err(|failure| Failure::Outage(failure.to_string()))
     }
 

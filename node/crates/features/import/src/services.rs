@@ -16,11 +16,12 @@ use state::{Command, View};
 use upstream::Catalog;
 
 use crate::bandwidth::NodeBandwidth;
+use crate::failure::Failure;
 use crate::job::Job;
+use crate::source::Source;
 use crate::source::remote::RegistrySource;
 use crate::source::series::Series;
 use crate::source::storage::NodeSources;
-use crate::source::{Source, SourceError};
 
 pub(crate) struct Services {
     pub(crate) reads: consensus::Reads,
@@ -38,7 +39,7 @@ pub(crate) fn is_storage(location: &str) -> bool {
 }
 
 impl Services {
-    pub(crate) async fn open(&self, job: &Job) -> Result<Arc<dyn Source>, SourceError> {
+    pub(crate) async fn open(&self, job: &Job) -> Result<Arc<dyn Source>, Failure> {
         let (remote, options) = (&job.row.remote, &job.settings.options);
         if is_storage(&remote.url) {
             let default_repository = options.repositories.first().unwrap_or(&job.row.name);

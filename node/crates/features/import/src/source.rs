@@ -6,8 +6,6 @@ pub(crate) mod remote;
 pub(crate) mod series;
 pub mod storage;
 
-use std::time::Duration;
-
 use archive::provenance::Provenance;
 use bytes::Bytes;
 use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
@@ -16,39 +14,19 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use upstream::{HistoryCheck, HistoryMark};
 
+use crate::failure::Failure;
+
 /// Maximum repositories in a source.
 pub const REPOSITORIES_MAX: usize = 100_000;
 /// Maximum tags, and maximum manifests, in one repository of a source.
 pub const ENTRIES_MAX: usize = 1_000_000;
 
-pub type Reply<'a, T> = BoxFuture<'a, Result<T, SourceError>>;
+/// The message of a failure names the object and the cause.
+pub type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 pub type Referrers = Option<Vec<Digest>>;
-pub type BlobStream = BoxStream<'static, Result<Bytes, SourceError>>;
+pub type BlobStream = BoxStream<'static, Result<Bytes, Failure>>;
 /// Pages of names in any order, including invalid ones. After an error, the next item is the same page again.
-pub type Listing<'a> = BoxStream<'a, Result<Vec<String>, SourceError>>;
-
-/// Each message names the object and the cause.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SourceError {
-    /// The source has blocked the manifest.
-    #[error("{0}")]
-    Blocked(String),
-    #[error("{0}")]
-    NotFound(String),
-    /// The content is invalid or access is denied, so an immediate retry would fail too.
-    #[error("{0}")]
-    Permanent(String),
-    #[error("{0}")]
-    Transient(String),
-    #[error("{message}")]
-    RateLimited { message: String, retry_after: Option<Duration> },
-}
-
-impl From<tokio::task::JoinError> for SourceError {
-    fn from(error: tokio::task::JoinError) -> Self {
-        SourceError::Transient(error.to_string())
-    }
-}
+pub type Listing<'a> = BoxStream<'a, Result<Vec<String>, Failure>>;
 
 /// A listing that `read` returns in one piece.
 fn one_page<'a>(read: impl Fn() -> Reply<'a, Vec<String>> + Send + 'a) -> Listing<'a> {

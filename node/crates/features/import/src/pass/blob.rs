@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use domain::manifest::{Child, UNKNOWN_SIZE};
 use domain::{Digest, RepositoryName};
-use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, Semaphore};
@@ -206,7 +205,7 @@ impl Pass {
     }
 
     async fn source_blob_size(&self, repository: &Repository, digest: &Digest) -> Result<u64, Failure> {
-        self.request(&|| Box::pin(self.source.blob_size(&repository.source, digest).map_err(Failure::from))).await
+        self.request(&|| self.source.blob_size(&repository.source, digest)).await
     }
 
     async fn plan_blob(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {

@@ -30,7 +30,7 @@ impl Document {
         repository: &RepositoryName,
         reference: &Reference,
     ) -> Result<Document, Failure> {
-        let about = |error| Failure::from(error).about(format_args!("manifest {reference}"));
+        let about = |failure: Failure| failure.about(format_args!("manifest {reference}"));
         let mut fetched = source.manifest(repository, reference).await.map_err(about)?;
         if let Reference::Digest(requested) = reference {
             fetched.digest = *requested;

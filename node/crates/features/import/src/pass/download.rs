@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blobs::handle::{ByteStream, DownloadKey};
 use domain::manifest::{Child, UNKNOWN_SIZE};
-use futures_util::{StreamExt as _, TryFutureExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use registry::ingest;
 use registry::residency::Outside;
@@ -15,7 +15,7 @@ use super::listing::Repository;
 use super::{Pass, SMALL_BYTES_MAX};
 use crate::failure::{Failure, RetryBudget};
 use crate::settings::Check;
-use crate::source::{BlobStream, SourceError};
+use crate::source::BlobStream;
 
 /// A smaller blob starts again.
 const RESUMABLE_BYTES_MIN: u64 = 64 * 1024;
@@ -29,7 +29,7 @@ struct Attempt {
     offset: Option<u64>,
     received: u64,
     /// The store passes on only the text of a stream's error.
-    source_error: Option<SourceError>,
+    source_error: Option<Failure>,
     is_corrupt: bool,
 }
 
@@ -41,7 +41,7 @@ impl Attempt {
     fn explain(&mut self, error: ingest::Error, child: &Child) -> Failure {
         self.is_corrupt = matches!(error, ingest::Error::Content { .. });
         match (self.source_error.clone(), error) {
-            (Some(error), _) => error.into(),
+            (Some(failure), _) => failure,
             // One blob that is too large for the disk, or claims to be, must not stop the others.
             (None, ingest::Error::Storage { detail }) if child.size > SMALL_BYTES_MAX => Failure::Permanent(detail),
             (None, error) => error.into(),
@@ -111,8 +111,7 @@ impl Pass {
         attempt.lock().offset = offset;
         let offset = offset.unwrap_or(0);
         let source = &repository.source;
-        let body =
-            self.request(&|| Box::pin(self.source.blob(source, &child.digest, offset).map_err(Failure::from))).await?;
+        let body = self.request(&|| self.source.blob(source, &child.digest, offset)).await?;
         let body = self.meter(body, attempt.clone());
         let stored = ingester.store_blob(self.origin(None), &repository.target, child.digest, size, partial, body);
         let size = stored.await.map_err(explain)?;

@@ -8,7 +8,7 @@ use domain::media_type::is_schema1;
 use domain::reference::is_referrers_list;
 use domain::text::escape;
 use domain::{Digest, Reference, Tag};
-use futures_util::{StreamExt as _, TryFutureExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use registry::{Condition, ingest};
 use state::outcome::RemoteRefusal;
 use state::rows::{TagOwnership, TagRow};
@@ -190,7 +190,7 @@ impl ImageCopy<'_> {
         if known == [None, None] {
             return Ok(None);
         }
-        let digest = match pass.request(&|| Box::pin(pass.source.resolve(source, tag).map_err(Failure::from))).await {
+        let digest = match pass.request(&|| pass.source.resolve(source, tag)).await {
             Err(failure) if failure.is_confined_to_image() => return Ok(None),
             result => result?,
         };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use domain::{Digest, Reference, RepositoryName, Tag};
-use futures_util::{StreamExt as _, TryFutureExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use state::view::tag_subject;
 use tokio::sync::Mutex;
 
@@ -239,7 +239,7 @@ impl Pass {
     }
 
     async fn add_times_and_untagged(&self, source: &RepositoryName, contents: &mut Contents) -> Result<(), Failure> {
-        let listed = self.retry(&|| Box::pin(self.source.manifests(source).map_err(Failure::from))).await?;
+        let listed = self.retry(&|| self.source.manifests(source)).await?;
         let mut untagged: HashSet<Digest> = listed.into_iter().collect();
         let tags = stream::iter(std::mem::take(&mut contents.entries));
         let mut tags = tags.map(|entry| self.inspect(source, entry.reference)).buffered(LISTINGS_MAX);

@@ -8,7 +8,7 @@ mod scope;
 use std::collections::HashMap;
 
 use domain::{Digest, Reference, RepositoryName, Tag};
-use futures_util::{StreamExt as _, TryFutureExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use registry::Condition;
 use state::view::tag_subject;
 use state::{View, view};
@@ -219,7 +219,7 @@ impl Pass {
         }
         // A listing can be stale or truncated, and a HEAD can be wrong, so a GET must confirm each removal.
         let reference = Reference::Tag(tag.clone());
-        match self.request(&|| Box::pin(self.source.manifest(source, &reference).map_err(Failure::from))).await {
+        match self.request(&|| self.source.manifest(source, &reference)).await {
             Err(Failure::Missing(_)) => {}
             other => return other.map(|_| false).map_err(|failure| self.inconclusive(failure)),
         }

@@ -105,7 +105,7 @@ impl Pass {
         repository: &RepositoryName,
         subject: &Digest,
     ) -> Result<Option<Vec<Digest>>, Failure> {
-        match self.source.referrers(repository, subject).await.map_err(Failure::from) {
+        match self.source.referrers(repository, subject).await {
             // A request that has waited for its turn stops if an earlier one has failed.
             Err(Failure::Wait { reason, .. }) if self.retry_window(repository).unwrap_or_default().is_zero() => {
                 Err(Failure::Permanent(reason))

@@ -1,7 +1,6 @@
 //! Keeps a pass from following a source that has gone backwards.
 
 use domain::RepositoryName;
-use futures_util::TryFutureExt as _;
 
 use super::{Mode, Pass, Step};
 use crate::failure::Failure;
@@ -25,9 +24,7 @@ impl Pass {
     }
 
     async fn observe_history(&self) -> Result<(), Failure> {
-        let check = self
-            .request(&|| Box::pin(self.source.check_history(self.safeguards.seen()).map_err(Failure::from)))
-            .await?;
+        let check = self.request(&|| self.source.check_history(self.safeguards.seen())).await?;
         self.safeguards.observe(check);
         Ok(())
     }

@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use upstream::{Catalog, Client, ErrorKind, HistoryCheck, HistoryMark, Pages};
 
-use super::{BlobStream, Listing, Referrers, Reply, Source, SourceError, SourceKind, SourceManifest};
+use super::{BlobStream, Listing, Referrers, Reply, Source, SourceKind, SourceManifest};
+use crate::failure::Failure;
 
 /// Includes the wait for the probes of other images in the repository.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,23 +30,23 @@ pub(crate) struct RegistrySource {
     referrers_probes: Mutex<HashMap<RepositoryName, Arc<OnceCell<()>>>>,
 }
 
-impl From<upstream::Error> for SourceError {
+impl From<upstream::Error> for Failure {
     fn from(error: upstream::Error) -> Self {
         let message = error.to_string();
         match error.kind {
-            ErrorKind::NotFound => SourceError::NotFound(message),
-            _ if error.is_blocked => SourceError::Blocked(message),
-            _ if error.status == Some(GONE) => SourceError::NotFound(message),
-            ErrorKind::RateLimited => SourceError::RateLimited { message, retry_after: error.retry_after },
-            ErrorKind::Unavailable => SourceError::Transient(message),
-            _ => SourceError::Permanent(message),
+            ErrorKind::NotFound => Failure::Missing(message),
+            _ if error.is_blocked => Failure::Skipped(message),
+            _ if error.status == Some(GONE) => Failure::Missing(message),
+            ErrorKind::RateLimited => Failure::Wait { reason: message, retry_after: error.retry_after },
+            ErrorKind::Unavailable => Failure::Transient(message),
+            _ => Failure::Permanent(message),
         }
     }
 }
 
 fn listing(pages: Pages) -> Listing<'static> {
     let pages = stream::unfold(pages, |mut pages| async move {
-        let page = pages.next().await.map_err(SourceError::from).transpose()?;
+        let page = pages.next().await.map_err(Failure::from).transpose()?;
         Some((page, pages))
     });
     pages.boxed()
@@ -62,7 +63,7 @@ impl RegistrySource {
         }
     }
 
-    async fn probe_referrers(&self, repository: &RepositoryName, subject: &Digest) -> Result<(), SourceError> {
+    async fn probe_referrers(&self, repository: &RepositoryName, subject: &Digest) -> Result<(), Failure> {
         match self.client.referrers_api(repository, subject).await {
             Ok(Some(_)) => self.has_referrers_api.store(true, Ordering::Relaxed),
             Ok(None) => {}
@@ -74,14 +75,14 @@ impl RegistrySource {
     }
 
     /// Leaves the last pulls of a rate limit to the account's other users.
-    async fn check_budget(&self, repository: &RepositoryName, reference: &Reference) -> Result<(), SourceError> {
+    async fn check_budget(&self, repository: &RepositoryName, reference: &Reference) -> Result<(), Failure> {
         let low_budget = || self.client.budget().filter(|budget| budget.is_below_reserve());
         if low_budget().is_some() {
             self.client.refresh_budget(repository, reference).await;
         }
         let Some(budget) = low_budget() else { return Ok(()) };
         let message = format!("the source's rate limit has only {} pulls left", budget.remaining);
-        Err(SourceError::RateLimited { message, retry_after: None })
+        Err(Failure::Wait { reason: message, retry_after: None })
     }
 }
 
@@ -148,7 +149,7 @@ impl Source for RegistrySource {
             if !self.has_referrers_api.load(Ordering::Relaxed) {
                 let probe = self.referrers_probes.lock().entry(repository.clone()).or_default().clone();
                 let probing = probe.get_or_try_init(|| self.probe_referrers(repository, subject));
-                let late = |_| SourceError::Transient(format!("{} did not answer in time", self.client.url()));
+                let late = |_| Failure::Transient(format!("{} did not answer in time", self.client.url()));
                 tokio::time::timeout(PROBE_TIMEOUT, probing).await.map_err(late)??;
             }
             if !self.has_referrers_api.load(Ordering::Relaxed) {
@@ -171,7 +172,7 @@ impl Source for RegistrySource {
             } else {
                 self.client.get_blob_unverified(repository, digest, None, offset).await?
             };
-            Ok(blob.body.map_err(SourceError::from).boxed())
+            Ok(blob.body.map_err(Failure::from).boxed())
         })
     }
 }

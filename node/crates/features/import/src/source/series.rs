@@ -5,7 +5,8 @@ use std::sync::Arc;
 use archive::provenance::Provenance;
 use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
 
-use super::{BlobStream, Listing, Reply, Source, SourceError, SourceKind, SourceManifest};
+use super::{BlobStream, Listing, Reply, Source, SourceKind, SourceManifest};
+use crate::failure::Failure;
 
 pub(crate) struct Series {
     newest: Arc<dyn Source>,
@@ -13,8 +14,8 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    pub(crate) fn new(newest: Arc<dyn Source>, bases: Vec<Arc<dyn Source>>) -> Result<Series, SourceError> {
-        let invalid = |message: &str| Err(SourceError::Permanent(message.to_owned()));
+    pub(crate) fn new(newest: Arc<dyn Source>, bases: Vec<Arc<dyn Source>>) -> Result<Series, Failure> {
+        let invalid = |message: &str| Err(Failure::Permanent(message.to_owned()));
         for base in &bases {
             let Some((base, newest)) = base.provenance().zip(newest.provenance()) else {
                 return invalid("with --base, every source must be an export; name what `cluster-cli export` wrote");
@@ -28,10 +29,10 @@ impl Series {
         Ok(Series { newest, bases })
     }
 
-    async fn find<'a, T>(&'a self, read: impl Fn(&'a dyn Source) -> Reply<'a, T>) -> Result<T, SourceError> {
+    async fn find<'a, T>(&'a self, read: impl Fn(&'a dyn Source) -> Reply<'a, T>) -> Result<T, Failure> {
         let mut result = read(&*self.newest).await;
         for base in &self.bases {
-            if matches!(result, Err(SourceError::NotFound(_))) {
+            if matches!(result, Err(Failure::Missing(_))) {
                 result = read(&**base).await;
             }
         }

@@ -4,12 +4,11 @@
 use std::collections::{BTreeSet, HashSet};
 
 use domain::{Digest, Reference, RepositoryName, Tag};
-use futures_util::TryFutureExt as _;
 
 use super::scope::{Manifests, Scope};
 use crate::failure::Failure;
 use crate::pass::{Mode, Pass};
-use crate::source::{ENTRIES_MAX, SourceError};
+use crate::source::ENTRIES_MAX;
 
 impl Pass {
     pub(super) async fn prune_manifests(
@@ -60,7 +59,7 @@ impl Pass {
     /// A registry lists none.
     async fn listed_manifests(&self, source: &RepositoryName) -> Result<Vec<Digest>, Failure> {
         match self.source.manifests(source).await {
-            Err(SourceError::NotFound(_)) => Ok(Vec::new()),
+            Err(Failure::Missing(_)) => Ok(Vec::new()),
             other => Ok(other?),
         }
     }
@@ -76,7 +75,7 @@ impl Pass {
         let unsettled = self.tally.lock().unsettled(target.as_str());
         for name in unsettled {
             let Ok(tag) = Tag::parse(&name) else { continue };
-            match self.request(&|| Box::pin(self.source.resolve(source, &tag).map_err(Failure::from))).await {
+            match self.request(&|| self.source.resolve(source, &tag)).await {
                 Ok(digest) => images.push(digest),
                 Err(failure) if failure.is_permanent() => {}
                 Err(failure) => return Err(failure),

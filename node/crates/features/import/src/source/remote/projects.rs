@@ -10,7 +10,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use upstream::Client;
 
-use crate::source::{Listing, SourceError};
+use crate::failure::Failure;
+use crate::source::Listing;
 
 const PAGE_ROWS: usize = 100;
 const PAGES_MAX: usize = 1000;
@@ -30,12 +31,12 @@ struct Cursor {
 
 impl Cursor {
     /// Returns the proxy caches on a page, or `None` at the end. A page may be shorter than requested.
-    fn advance(&mut self, body: Value) -> Result<Option<Vec<String>>, SourceError> {
-        let invalid = |_| SourceError::Permanent("the response is not a list of projects".to_owned());
+    fn advance(&mut self, body: Value) -> Result<Option<Vec<String>>, Failure> {
+        let invalid = |_| Failure::Permanent("the response is not a list of projects".to_owned());
         let projects: Option<Vec<Project>> = serde_json::from_value(body).map_err(invalid)?;
         let mut projects = projects.unwrap_or_default();
         if self.seen.len() > PAGES_MAX * PAGE_ROWS || self.page > PAGES_MAX {
-            return Err(SourceError::Permanent(format!("it has more than {PAGES_MAX} pages of {PAGE_ROWS} projects")));
+            return Err(Failure::Permanent(format!("it has more than {PAGES_MAX} pages of {PAGE_ROWS} projects")));
         }
         projects.retain(|project| self.seen.insert(project.project_id));
         if projects.is_empty() {
@@ -50,7 +51,7 @@ impl Cursor {
 pub(super) fn proxy_caches(client: &Client) -> Listing<'_> {
     let pages = stream::unfold(Cursor { page: 1, seen: BTreeSet::new() }, move |mut cursor| async move {
         let path = format!("/api/v2.0/projects?page={}&page_size={PAGE_ROWS}", cursor.page);
-        let page = client.get_json(&path).await.map_err(SourceError::from).and_then(|body| cursor.advance(body));
+        let page = client.get_json(&path).await.map_err(Failure::from).and_then(|body| cursor.advance(body));
         page.transpose().map(|page| (page, cursor))
     });
     pages.boxed()

@@ -10,7 +10,8 @@ use archive::tree::Tree;
 use super::distribution::Distribution;
 use super::files::{Files, Medium};
 use super::layout::Layout;
-use crate::source::{Source, SourceError};
+use crate::failure::Failure;
+use crate::source::Source;
 
 /// Levels of directories that a tar file may have around its content.
 const WRAPPERS_MAX: usize = 8;
@@ -24,7 +25,7 @@ const UNSUPPORTED: [(&str, &str); 3] = [
     ),
 ];
 
-pub(super) async fn detect(medium: Medium, location: &str, repository: &str) -> Result<Arc<dyn Source>, SourceError> {
+pub(super) async fn detect(medium: Medium, location: &str, repository: &str) -> Result<Arc<dyn Source>, Failure> {
     let is_tar = matches!(&medium, Medium::Local(tree) if matches!(**tree, Tree::Tar(..)));
     let mut files = Files { medium, root: String::new() };
     for _ in 0..=WRAPPERS_MAX {
@@ -35,7 +36,7 @@ pub(super) async fn detect(medium: Medium, location: &str, repository: &str) -> 
         }
         for (path, problem) in UNSUPPORTED {
             if files.has(path).await? {
-                return Err(SourceError::Permanent(format!("{location} {problem}")));
+                return Err(Failure::Permanent(format!("{location} {problem}")));
             }
         }
         for root in ROOTS {
@@ -48,7 +49,7 @@ pub(super) async fn detect(medium: Medium, location: &str, repository: &str) -> 
             _ => break,
         }
     }
-    Err(SourceError::Permanent(format!(
+    Err(Failure::Permanent(format!(
         "{location} is neither an OCI layout, the output of `docker save`, nor the storage of a registry; name the \
          directory that contains index.json, manifest.json or docker/registry/v2"
     )))

@@ -7,9 +7,8 @@ use domain::{Algorithm, Digest, Reference, RepositoryName, Tag};
 use futures_util::future::join_all;
 
 use super::files::{File, Files, required};
-use crate::source::{
-    BlobStream, Listing, REPOSITORIES_MAX, Reply, Source, SourceError, SourceKind, SourceManifest, one_page,
-};
+use crate::failure::Failure;
+use crate::source::{BlobStream, Listing, REPOSITORIES_MAX, Reply, Source, SourceKind, SourceManifest, one_page};
 
 const CONCURRENCY: usize = 16;
 const DIRECTORIES_MAX: usize = 4 * REPOSITORIES_MAX;
@@ -18,33 +17,33 @@ pub(super) struct Distribution(pub(super) Files);
 
 impl Distribution {
     /// Returns the link's target, and the time of the push that wrote it.
-    async fn link(&self, path: &str) -> Result<(Digest, Option<u64>), SourceError> {
+    async fn link(&self, path: &str) -> Result<(Digest, Option<u64>), Failure> {
         let file = self.0.open(path).await?;
         let target = storage::parse_link(&file.read(LINK_BYTES_MAX).await?);
         Ok((target.ok_or_else(|| file.invalid(&"it does not contain a digest"))?, file.modified_ms))
     }
 
-    async fn tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<(Digest, Option<u64>), SourceError> {
+    async fn tag(&self, repository: &RepositoryName, tag: &Tag) -> Result<(Digest, Option<u64>), Failure> {
         self.link(&storage::tag_link(repository, tag)).await
     }
 
-    async fn follow(&self, link: &str) -> Result<(File, Option<u64>), SourceError> {
+    async fn follow(&self, link: &str) -> Result<(File, Option<u64>), Failure> {
         let (target, linked_ms) = self.link(link).await?;
         Ok((self.0.open(&storage::blob(&target)).await.map_err(required)?, linked_ms))
     }
 
-    async fn open_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<File, SourceError> {
+    async fn open_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<File, Failure> {
         Ok(self.follow(&storage::layer_link(repository, digest)).await?.0)
     }
 
     /// A directory that cannot be searched is returned as a repository, so that it is reported and the rest is copied.
-    async fn walk(&self) -> Result<Vec<String>, SourceError> {
+    async fn walk(&self) -> Result<Vec<String>, Failure> {
         let (mut found, mut pending, mut seen) = (Vec::new(), vec![REPOSITORIES.to_owned()], 0);
         while !pending.is_empty() {
             let batch = pending.split_off(pending.len().saturating_sub(CONCURRENCY));
             let listings: Vec<_> = batch.iter().map(|path| self.0.subdirectories(path)).collect();
             for (path, listing) in batch.iter().zip(join_all(listings).await) {
-                if path != REPOSITORIES && matches!(listing, Err(SourceError::Permanent(_))) {
+                if path != REPOSITORIES && matches!(listing, Err(Failure::Permanent(_))) {
                     found.push(path.clone());
                     continue;
                 }
@@ -61,7 +60,7 @@ impl Distribution {
                 }
             }
             if seen > DIRECTORIES_MAX || found.len() > REPOSITORIES_MAX {
-                return Err(SourceError::Permanent(format!(
+                return Err(Failure::Permanent(format!(
                     "the storage has more than {REPOSITORIES_MAX} repositories or {DIRECTORIES_MAX} directories; \
                      name the repositories with --repositories-file"
                 )));
@@ -70,17 +69,17 @@ impl Distribution {
         Ok(found.iter().filter_map(|path| Some(path.split_once('/')?.1.to_owned())).collect())
     }
 
-    async fn tag_names(&self, repository: &RepositoryName) -> Result<Vec<String>, SourceError> {
+    async fn tag_names(&self, repository: &RepositoryName) -> Result<Vec<String>, Failure> {
         let children = self.0.subdirectories(&format!("{REPOSITORIES}/{repository}")).await?;
         if !children.iter().any(|child| child.name == MANIFESTS) {
-            return Err(SourceError::Permanent(format!(
+            return Err(Failure::Permanent(format!(
                 "{REPOSITORIES}/{repository} is not a repository: it has no {MANIFESTS} directory"
             )));
         }
         Ok(self.0.subdirectories(&storage::tags(repository)).await?.into_iter().map(|tag| tag.name).collect())
     }
 
-    async fn revisions(&self, repository: &RepositoryName) -> Result<Vec<Digest>, SourceError> {
+    async fn revisions(&self, repository: &RepositoryName) -> Result<Vec<Digest>, Failure> {
         let (mut listed, mut linked) = (Vec::<Digest>::new(), Vec::new());
         for algorithm in [Algorithm::Sha256, Algorithm::Sha512] {
             for directory in self.0.subdirectories(&storage::revisions(repository, algorithm)).await? {
@@ -92,7 +91,7 @@ impl Distribution {
             let checks: Vec<_> = paths.iter().map(|path| self.0.has(path)).collect();
             for (digest, has_link) in batch.iter().zip(join_all(checks).await) {
                 // A damaged link is reported when its manifest is copied.
-                if matches!(has_link, Err(SourceError::Permanent(_))) || has_link? {
+                if matches!(has_link, Err(Failure::Permanent(_))) || has_link? {
                     linked.push(*digest);
                 }
             }

@@ -13,7 +13,8 @@ use domain::{Algorithm, Digest};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::Semaphore;
 
-use crate::source::{BlobStream, SourceError};
+use crate::failure::Failure;
+use crate::source::BlobStream;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 const CHUNKS_IN_FLIGHT: usize = 3;
@@ -57,45 +58,43 @@ pub(super) async fn blocking<T: Send + 'static>(
     tokio::time::timeout(deadline, running).await?
 }
 
-pub(super) fn describe(label: &str, error: &io::Error) -> SourceError {
+pub(super) fn describe(label: &str, error: &io::Error) -> Failure {
     let message = format!("cannot read {label}: {error}");
     match error.kind() {
-        ErrorKind::NotFound | ErrorKind::NotADirectory => SourceError::NotFound(format!("{label} is missing")),
-        ErrorKind::PermissionDenied => SourceError::Permanent(format!("{message}; give the node read access")),
-        ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::InvalidFilename => {
-            SourceError::Permanent(message)
-        }
-        _ => SourceError::Transient(message),
+        ErrorKind::NotFound | ErrorKind::NotADirectory => Failure::Missing(format!("{label} is missing")),
+        ErrorKind::PermissionDenied => Failure::Permanent(format!("{message}; give the node read access")),
+        ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::InvalidFilename => Failure::Permanent(message),
+        _ => Failure::Transient(message),
     }
 }
 
 /// For a file whose absence means damage, as opposed to a deletion.
-pub(super) fn required(error: SourceError) -> SourceError {
+pub(super) fn required(error: Failure) -> Failure {
     match error {
-        SourceError::NotFound(message) => SourceError::Permanent(message),
+        Failure::Missing(message) => Failure::Permanent(message),
         other => other,
     }
 }
 
 /// Adds the digest, because the caller may know only a tag.
-pub(super) fn missing_manifest(digest: &Digest, error: SourceError) -> SourceError {
+pub(super) fn missing_manifest(digest: &Digest, error: Failure) -> Failure {
     match error {
-        SourceError::NotFound(_) => SourceError::Permanent(format!("{digest} is listed, but its file is missing")),
+        Failure::Missing(_) => Failure::Permanent(format!("{digest} is listed, but its file is missing")),
         other => other,
     }
 }
 
-pub(super) fn optional<T>(result: Result<T, SourceError>) -> Result<Option<T>, SourceError> {
+pub(super) fn optional<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match result {
-        Err(SourceError::NotFound(_)) => Ok(None),
+        Err(Failure::Missing(_)) => Ok(None),
         other => other.map(Some),
     }
 }
 
 /// Passes on a temporary error. The inner error concerns only one file.
-pub(super) fn confined<T>(result: Result<T, SourceError>) -> Result<Result<T, SourceError>, SourceError> {
+pub(super) fn confined<T>(result: Result<T, Failure>) -> Result<Result<T, Failure>, Failure> {
     match result {
-        Err(error @ (SourceError::Transient(_) | SourceError::RateLimited { .. })) => Err(error),
+        Err(error @ (Failure::Transient(_) | Failure::Wait { .. })) => Err(error),
         other => Ok(other),
     }
 }
@@ -105,7 +104,7 @@ impl Files {
         Files { medium: self.medium.clone(), root: format!("{}{root}", self.root) }
     }
 
-    pub(super) async fn open(&self, path: &str) -> Result<File, SourceError> {
+    pub(super) async fn open(&self, path: &str) -> Result<File, Failure> {
         let path = format!("{}{path}", self.root);
         let opened = match self.medium.clone() {
             Medium::Local(tree) => {
@@ -119,12 +118,12 @@ impl Files {
         Ok(File { content, path, size, modified_ms })
     }
 
-    pub(super) async fn has(&self, path: &str) -> Result<bool, SourceError> {
+    pub(super) async fn has(&self, path: &str) -> Result<bool, Failure> {
         Ok(optional(self.open(path).await)?.is_some())
     }
 
     /// The names of at most `limit` files in a directory. Empty if it does not exist.
-    pub(super) async fn names(&self, path: &str, limit: usize) -> Result<Vec<String>, SourceError> {
+    pub(super) async fn names(&self, path: &str, limit: usize) -> Result<Vec<String>, Failure> {
         let path = format!("{}{path}", self.root);
         let label = format!("the directory {path}");
         let listed = match self.medium.clone() {
@@ -135,7 +134,7 @@ impl Files {
     }
 
     /// Empty if the directory does not exist.
-    pub(super) async fn subdirectories(&self, path: &str) -> Result<Vec<Subdirectory>, SourceError> {
+    pub(super) async fn subdirectories(&self, path: &str) -> Result<Vec<Subdirectory>, Failure> {
         let path = format!("{}{path}", self.root).trim_end_matches('/').to_owned();
         let label = if path.is_empty() { "the source".to_owned() } else { format!("the directory {path}") };
         let listed = match self.medium.clone() {
@@ -148,7 +147,7 @@ impl Files {
 }
 
 impl File {
-    pub(super) async fn read_at(&self, offset: u64, length: u64) -> Result<Bytes, SourceError> {
+    pub(super) async fn read_at(&self, offset: u64, length: u64) -> Result<Bytes, Failure> {
         let result = match &self.content {
             _ if length == 0 => Ok(Bytes::new()),
             Content::Local(slice) => {
@@ -160,7 +159,7 @@ impl File {
         result.map_err(|error| describe(&self.path, &error))
     }
 
-    pub(super) async fn read(&self, bytes_max: u64) -> Result<Bytes, SourceError> {
+    pub(super) async fn read(&self, bytes_max: u64) -> Result<Bytes, Failure> {
         if self.size > bytes_max {
             return Err(self.invalid(&format!("it is larger than the limit of {}", format_size(bytes_max))));
         }
@@ -168,7 +167,7 @@ impl File {
     }
 
     /// Reads the whole file.
-    pub(super) async fn digest(self) -> Result<Digest, SourceError> {
+    pub(super) async fn digest(self) -> Result<Digest, Failure> {
         let mut hasher = Algorithm::Sha256.hasher();
         let mut chunks = self.into_stream(0);
         while let Some(chunk) = chunks.next().await.transpose()? {
@@ -181,8 +180,8 @@ impl File {
         Ok(Algorithm::Sha256.finish(hasher))
     }
 
-    pub(super) fn invalid(&self, reason: &dyn std::fmt::Display) -> SourceError {
-        SourceError::Permanent(format!("{} is invalid: {reason}", self.path))
+    pub(super) fn invalid(&self, reason: &dyn std::fmt::Display) -> Failure {
+        Failure::Permanent(format!("{} is invalid: {reason}", self.path))
     }
 
     pub(super) fn into_stream(self, start: u64) -> BlobStream {

@@ -16,7 +16,8 @@ use runtime::spawn_blocking;
 
 use super::files::{File, Files, missing_manifest, optional};
 use super::saved::Saved;
-use crate::source::{BlobStream, Listing, Reply, Source, SourceError, SourceKind, SourceManifest, one_page};
+use crate::failure::Failure;
+use crate::source::{BlobStream, Listing, Reply, Source, SourceKind, SourceManifest, one_page};
 
 pub(super) struct Layout {
     files: Files,
@@ -28,7 +29,7 @@ pub(super) struct Layout {
     notices: Vec<String>,
 }
 
-async fn read_provenance(files: &Files) -> Result<Option<Provenance>, SourceError> {
+async fn read_provenance(files: &Files) -> Result<Option<Provenance>, Failure> {
     let Some(file) = optional(files.open(INVENTORY_FILE).await)? else { return Ok(None) };
     let body = file.read(DOCUMENT_BYTES_MAX).await?;
     let parsed = spawn_blocking(move || Provenance::parse(&String::from_utf8_lossy(&body))).await?;
@@ -41,7 +42,7 @@ async fn read_provenance(files: &Files) -> Result<Option<Provenance>, SourceErro
     Ok(Some(provenance))
 }
 
-async fn read_index(files: &Files) -> Result<Vec<Entry>, SourceError> {
+async fn read_index(files: &Files) -> Result<Vec<Entry>, Failure> {
     let Some(file) = optional(files.open(INDEX_FILE).await)? else { return Ok(Vec::new()) };
     let body = file.read(DOCUMENT_BYTES_MAX).await?;
     spawn_blocking(move || index::entries(&body)).await?.map_err(|error| file.invalid(&error))
@@ -65,7 +66,7 @@ fn describe_unnamed(repositories: &BTreeMap<String, Repository>, image: Digest) 
 }
 
 impl Layout {
-    pub(super) async fn open(files: Files, default_repository: String) -> Result<Layout, SourceError> {
+    pub(super) async fn open(files: Files, default_repository: String) -> Result<Layout, Failure> {
         let mut entries = read_index(&files).await?;
         let listing = if entries.is_empty() && files.has(MANIFEST_FILE).await? { MANIFEST_FILE } else { INDEX_FILE };
         let saved = Saved::read(&files, &mut entries).await?;
@@ -87,7 +88,7 @@ impl Layout {
         Ok(Layout { provenance: read_provenance(&files).await?, files, repositories, base, saved, notices })
     }
 
-    async fn read_manifest(&self, digest: &Digest) -> Result<Bytes, SourceError> {
+    async fn read_manifest(&self, digest: &Digest) -> Result<Bytes, Failure> {
         if let Some(body) = self.saved.manifests.get(digest) {
             return body.clone();
         }
@@ -95,7 +96,7 @@ impl Layout {
         self.files.open(&path).await?.read(MANIFEST_BYTES_MAX as u64).await
     }
 
-    async fn open_blob(&self, digest: &Digest) -> Result<File, SourceError> {
+    async fn open_blob(&self, digest: &Digest) -> Result<File, Failure> {
         let path = match self.saved.paths.get(digest) {
             Some(path) => path.clone(),
             None if self.saved.is_flat => digest.hex(),
@@ -104,17 +105,17 @@ impl Layout {
         self.files.open(&path).await
     }
 
-    fn repository(&self, name: &RepositoryName) -> Result<&Repository, SourceError> {
+    fn repository(&self, name: &RepositoryName) -> Result<&Repository, Failure> {
         let found = self.repositories.get(name.as_str());
-        found.ok_or_else(|| SourceError::NotFound(format!("the layout has no repository `{name}`")))
+        found.ok_or_else(|| Failure::Missing(format!("the layout has no repository `{name}`")))
     }
 
-    fn tag(&self, name: &RepositoryName, tag: &Tag) -> Result<(Digest, &Target), SourceError> {
+    fn tag(&self, name: &RepositoryName, tag: &Tag) -> Result<(Digest, &Target), Failure> {
         let mut targets = self.repository(name)?.tags.get(tag.as_str()).into_iter().flatten();
         match (targets.next(), targets.next()) {
-            (None, _) => Err(SourceError::NotFound(format!("the layout has no image `{name}:{tag}`"))),
+            (None, _) => Err(Failure::Missing(format!("the layout has no image `{name}:{tag}`"))),
             (Some((digest, target)), None) => Ok((*digest, target)),
-            (Some((first, _)), Some((second, _))) => Err(SourceError::Permanent(format!(
+            (Some((first, _)), Some((second, _))) => Err(Failure::Permanent(format!(
                 "{INDEX_FILE} gives the name `{name}:{tag}` to both {first} and {second}; rename one of them"
             ))),
         }

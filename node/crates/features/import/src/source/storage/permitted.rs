@@ -12,7 +12,8 @@ use serde_json::Value;
 use super::detect::detect;
 use super::files::{Medium, blocking, describe};
 use super::unpacked::Unpacked;
-use crate::source::{Source, SourceError};
+use crate::failure::Failure;
+use crate::source::Source;
 
 const DECOMPRESSION_TIME_MAX: Duration = Duration::from_mins(30);
 /// Opening a tar file also reads all of its headers.
@@ -83,26 +84,26 @@ impl Permitted {
     }
 
     /// Blocks. A location that is not permitted is not touched, so the error does not reveal whether it exists.
-    fn connect(&self, location: &str, unpacked: &Unpacked) -> Result<Medium, SourceError> {
+    fn connect(&self, location: &str, unpacked: &Unpacked) -> Result<Medium, Failure> {
         if let Some(config) = self.bucket(location) {
-            return BucketReader::connect(&config).map(Medium::Bucket).map_err(SourceError::Permanent);
+            return BucketReader::connect(&config).map(Medium::Bucket).map_err(Failure::Permanent);
         }
         if !is_bucket(location) && !location.starts_with('/') {
-            return Err(SourceError::Permanent(format!("{location} is not an absolute path on the node's machine")));
+            return Err(Failure::Permanent(format!("{location} is not an absolute path on the node's machine")));
         }
         if !self.has_directory(location) {
-            return Err(SourceError::Permanent(self.refusal(location)));
+            return Err(Failure::Permanent(self.refusal(location)));
         }
         let failed = |error| match describe(location, &error) {
-            SourceError::NotFound(_) => SourceError::Permanent(format!(
-                "{location} does not exist on the node's machine; copy or mount it there"
-            )),
+            Failure::Missing(_) => {
+                Failure::Permanent(format!("{location} does not exist on the node's machine; copy or mount it there"))
+            }
             other => other,
         };
         let path = normalize(Path::new(location)).canonicalize().map_err(failed)?;
         if !self.directories.iter().any(|directory| directory.canonicalize().is_ok_and(|root| path.starts_with(root))) {
             let refusal = self.refusal(&path.to_string_lossy());
-            return Err(SourceError::Permanent(format!("{location} leads through a symbolic link, and {refusal}")));
+            return Err(Failure::Permanent(format!("{location} leads through a symbolic link, and {refusal}")));
         }
         Ok(Medium::Local(unpacked.open(&path, DECOMPRESSION_TIME_MAX).map_err(failed)?))
     }
@@ -136,7 +137,7 @@ impl NodeSources {
 
     /// `default_repository` receives the entries of a layout that name no repository.
     #[boxed]
-    pub async fn open(&self, location: &str, default_repository: Option<&str>) -> Result<Arc<dyn Source>, SourceError> {
+    pub async fn open(&self, location: &str, default_repository: Option<&str>) -> Result<Arc<dyn Source>, Failure> {
         let permitted = self.permitted.lock().clone();
         let unpacked = self.unpacked.clone();
         let owned = location.to_owned();

@@ -15,14 +15,14 @@ use runtime::spawn_blocking;
 
 use super::files::{File, Files, confined, optional};
 use super::unlisted;
-use crate::source::SourceError;
+use crate::failure::Failure;
 
 const CONFIG_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Default)]
 pub(super) struct Saved {
     /// Manifests that have no file of their own, or why an image has no manifest.
-    pub(super) manifests: BTreeMap<Digest, Result<Bytes, SourceError>>,
+    pub(super) manifests: BTreeMap<Digest, Result<Bytes, Failure>>,
     /// Blobs that are not in `blobs/`.
     pub(super) paths: BTreeMap<Digest, String>,
     /// Files are named by their digest alone, as in skopeo's `dir:`.
@@ -76,7 +76,7 @@ fn referrers(entries: &[Entry], stored: &[(Digest, Manifest)]) -> Vec<Entry> {
 
 impl Saved {
     /// Adds the missing images to `entries`, which are those of the index.
-    pub(super) async fn read(files: &Files, entries: &mut Vec<Entry>) -> Result<Saved, SourceError> {
+    pub(super) async fn read(files: &Files, entries: &mut Vec<Entry>) -> Result<Saved, Failure> {
         let mut saved = Saved::default();
         if entries.iter().any(Entry::is_cosign_image) {
             let stored = unlisted::manifests(files).await?;
@@ -98,7 +98,7 @@ impl Saved {
         Ok(saved)
     }
 
-    async fn add_flat_image(&mut self, file: &File, entries: &mut Vec<Entry>) -> Result<(), SourceError> {
+    async fn add_flat_image(&mut self, file: &File, entries: &mut Vec<Entry>) -> Result<(), Failure> {
         let body = file.read(MANIFEST_BYTES_MAX as u64).await?;
         let digest = manifest::digest_of(Algorithm::Sha256, &body);
         self.manifests.insert(digest, Ok(body));
@@ -112,7 +112,7 @@ impl Saved {
         files: &Files,
         mut images: Vec<Image>,
         entries: &mut Vec<Entry>,
-    ) -> Result<(), SourceError> {
+    ) -> Result<(), Failure> {
         // An index that has any entries has the named images. Docker may leave out the others.
         images.retain(|image| entries.is_empty() || image.names.is_empty());
         if images.is_empty() {
@@ -149,14 +149,14 @@ impl Saved {
     }
 
     /// The digest is a placeholder, under which the pass finds the error and reports it for this image only.
-    fn add_broken(&mut self, image: &Image, error: &SourceError) -> Digest {
+    fn add_broken(&mut self, image: &Image, error: &Failure) -> Digest {
         let digest = Algorithm::Sha256.digest(image.config.as_bytes());
-        self.manifests.insert(digest, Err(SourceError::Permanent(error.to_string())));
+        self.manifests.insert(digest, Err(Failure::Permanent(error.to_string())));
         digest
     }
 
     /// Returns the config and the layers.
-    async fn describe(&mut self, files: &Files, image: &Image) -> Result<(Blob, Vec<Blob>), SourceError> {
+    async fn describe(&mut self, files: &Files, image: &Image) -> Result<(Blob, Vec<Blob>), Failure> {
         let file = files.open(&image.config).await?;
         let body = file.read(CONFIG_BYTES_MAX).await?;
         let (digest, diff_ids) =
@@ -176,12 +176,7 @@ impl Saved {
     }
 
     /// Reads the layer only if the archive does not state its digest. Copying checks it either way.
-    async fn describe_layer(
-        &mut self,
-        files: &Files,
-        path: &str,
-        diff_id: Option<Digest>,
-    ) -> Result<Blob, SourceError> {
+    async fn describe_layer(&mut self, files: &Files, path: &str, diff_id: Option<Digest>) -> Result<Blob, Failure> {
         if let Some(blob) = self.layers.get(path) {
             return Ok(*blob);
         }

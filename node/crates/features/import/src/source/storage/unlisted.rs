@@ -9,7 +9,7 @@ use domain::media_type::{OCI_INDEX, OCI_MANIFEST};
 use domain::{Algorithm, Digest};
 
 use super::files::{Files, confined};
-use crate::source::SourceError;
+use crate::failure::Failure;
 
 /// These tools save a few images, not a registry.
 const FILES_MAX: usize = 100_000;
@@ -20,7 +20,7 @@ fn parse(digest: &Digest, body: &[u8]) -> Option<Manifest> {
 }
 
 /// Returns `None` for a file that cannot be a manifest.
-async fn read_candidate(files: &Files, digest: &Digest) -> Result<Option<Bytes>, SourceError> {
+async fn read_candidate(files: &Files, digest: &Digest) -> Result<Option<Bytes>, Failure> {
     let file = files.open(&blob_path(digest)).await?;
     if file.size > MANIFEST_BYTES_MAX as u64 || file.read_at(0, 1).await?.first() != Some(&b'{') {
         return Ok(None);
@@ -29,11 +29,11 @@ async fn read_candidate(files: &Files, digest: &Digest) -> Result<Option<Bytes>,
 }
 
 /// Every intact manifest in `blobs/sha256`, whether it is listed or not, in the order of the digests.
-pub(super) async fn manifests(files: &Files) -> Result<Vec<(Digest, Manifest)>, SourceError> {
+pub(super) async fn manifests(files: &Files) -> Result<Vec<(Digest, Manifest)>, Failure> {
     let mut names = files.names("blobs/sha256", FILES_MAX + 1).await?;
     if names.len() > FILES_MAX {
         let message = format!("the archive has more than {FILES_MAX} blobs; save fewer images in each archive");
-        return Err(SourceError::Permanent(message));
+        return Err(Failure::Permanent(message));
     }
     names.sort();
     let mut found = Vec::new();
