@@ -77,8 +77,7 @@ impl Blobs {
     }
 
     pub(crate) fn start_cleanup(&self) {
-        let context = self.0.clone();
-        self.0.tasks.supervise("cache downloads", move || cleanup::run(context.clone()));
+        remotes::supervisor::keep_running(&self.0.tasks, "cache downloads", self.0.clone(), cleanup::run);
     }
 
     pub fn add_services(&self, routes: &mut tonic::service::RoutesBuilder) {

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use registry::manifest::{DeleteError, GetError, PutError};
 use registry::{ReadFault, ReadOptions, listing};
 use remotes::Remotes;
+use remotes::supervisor::keep_running;
 use runtime::Tasks;
 
 use crate::blob::Blobs;
@@ -93,7 +94,7 @@ pub struct Handle {
     blobs: Blobs,
     lookups: Arc<Lookups>,
     /// The last measured size of each cache, by prefix.
-    usage: Arc<Mutex<HashMap<String, status::Usage>>>,
+    usage: Arc<Mutex<HashMap<String, state::view::CacheUsage>>>,
     /// The revision of that measurement. Locked while one runs.
     measured: Arc<tokio::sync::Mutex<Revision>>,
 }
@@ -114,23 +115,11 @@ impl Handle {
         let (usage, measured) = (Arc::default(), Arc::default());
         let names = Arc::new(Names::new(reads.clone()));
         let handle = Handle { reads, writes, registry, remotes, sources, names, blobs, lookups, usage, measured };
-        tasks.supervise("cache usage", {
-            let (handle, tasks) = (handle.clone(), tasks.clone());
-            move || handle.clone().measure_periodically(tasks.clone())
+        keep_running(tasks, "cache usage", handle.clone(), Handle::measure_periodically);
+        keep_running(tasks, "saved tag lists", handle.clone(), |handle| {
+            handle.lookups.saved_tags.clone().sweep_periodically(handle.reads, handle.sources)
         });
-        tasks.supervise("saved tag lists", {
-            let handle = handle.clone();
-            let tasks = tasks.clone();
-            move || {
-                let saved = handle.lookups.saved_tags.clone();
-                saved.sweep_periodically(handle.reads.clone(), handle.sources.clone(), tasks.clone())
-            }
-        });
-        tasks.supervise("cache completion", {
-            let handle = handle.clone();
-            let tasks = tasks.clone();
-            move || handle.clone().complete_images(tasks.clone())
-        });
+        keep_running(tasks, "cache completion", handle.clone(), Handle::complete_images);
         handle
     }
 

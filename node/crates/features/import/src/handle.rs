@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
-use futures_util::FutureExt as _;
 use proto::admin::change_import_request::Change;
 use proto::admin::{ChangeImportRequest, ChangeRemoteResponse, FinishImport, ImportStatus};
 use remotes::{OperationError, Remotes, supervisor};
@@ -52,24 +51,13 @@ impl Handle {
     ) -> Handle {
         let (reads, writes, ingester) = (metadata.reads.clone(), metadata.writes.clone(), registry.ingest().clone());
         let residency = registry.residency().clone();
-        let unpacked = sources.clone();
-        let stop = tasks.token();
-        tasks.supervise("import archives", move || {
-            stop.clone().run_until_cancelled_owned(unpacked.clone().release_idle_archives()).map(drop)
-        });
+        supervisor::keep_running(tasks, "import archives", sources.clone(), NodeSources::release_idle_archives);
         let services = Arc::new(Services { reads, writes, ingester, remotes, residency, sources, bandwidth });
-        let cleaned = services.clone();
-        let stop = tasks.token();
-        tasks.supervise("import downloads", move || {
-            stop.clone().run_until_cancelled_owned(cleanup::run(cleaned.clone())).map(drop)
+        supervisor::keep_running(tasks, "import downloads", services.clone(), cleanup::run);
+        supervisor::keep_running(tasks, "imports", services.clone(), |services| {
+            supervisor::run(services.reads.clone(), Scheduler::new(services))
         });
-        let shutdown = tasks.token();
-        let handle = Handle { services: services.clone(), dry_runs: Arc::new(Semaphore::new(DRY_RUNS_MAX)) };
-        tasks.supervise("imports", move || {
-            let work = supervisor::run(services.reads.clone(), Scheduler::new(services.clone()));
-            shutdown.clone().run_until_cancelled_owned(work).map(drop)
-        });
-        handle
+        Handle { services, dry_runs: Arc::new(Semaphore::new(DRY_RUNS_MAX)) }
     }
 
     /// Describes one job with its problems, or all jobs without them.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use boxed::boxed;
 use consensus::{Origin, ReadConsistency};
 use events::assignment::Assigner;
-use futures_util::FutureExt as _;
 use proto::admin::change_mirror_request::Change;
 use proto::admin::{
     AddMirrorRequest, ChangeMirrorRequest, ChangeRemoteResponse, MirrorSettings, MirrorStatus, RemoteProblem,
@@ -44,14 +43,10 @@ pub struct Handle {
 impl Handle {
     pub fn start(metadata: &consensus::Handle, registry: registry::Handle, remotes: Remotes, tasks: &Tasks) -> Handle {
         let context = Context { reads: metadata.reads.clone(), writes: metadata.writes.clone(), registry, remotes };
-        tasks.supervise("push replication", {
-            let (context, shutdown) = (context.clone(), tasks.token());
-            let peers = metadata.peers.clone();
-            move || {
-                let assigner = Assigner::new(context.reads.identity().node, peers.clone());
-                let work = supervisor::run(context.reads.clone(), Scheduler { context: context.clone(), assigner });
-                shutdown.clone().run_until_cancelled_owned(work).map(drop)
-            }
+        let peers = metadata.peers.clone();
+        supervisor::keep_running(tasks, "push replication", context.clone(), move |context| {
+            let assigner = Assigner::new(context.reads.identity().node, peers.clone());
+            supervisor::run(context.reads.clone(), Scheduler { context, assigner })
         });
         Handle { context }
     }

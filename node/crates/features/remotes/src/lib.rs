@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! connection    settings, secrets and clients of other registries
-//! supervisor    runs the workers of imports and mirrors
+//! supervisor    runs background tasks, and the workers of imports and mirrors
 //! ```
 
 mod connection;

@@ -1,9 +1,11 @@
-//! Runs the workers of one kind of claimed job, such as imports or mirrors.
+//! Runs background tasks, and the workers of one kind of claimed job, such as imports or mirrors.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use consensus::WatchTopic;
+use futures_util::FutureExt as _;
+use runtime::Tasks;
 use state::View;
 use state::view::Error;
 use tokio::task::{AbortHandle, JoinSet};
@@ -41,6 +43,16 @@ impl Workers {
     pub fn stop_all_except(&mut self, keys: &[String]) {
         self.running.extract_if(|key, _| !keys.contains(key)).for_each(|(_, worker)| worker.abort());
     }
+}
+
+/// Runs `work` until shutdown, and again after a panic. It must be safe to cancel.
+pub fn keep_running<T, W>(tasks: &Tasks, name: &'static str, state: T, work: impl Fn(T) -> W + Send + 'static)
+where
+    T: Clone + Send + 'static,
+    W: Future<Output = ()> + Send + 'static,
+{
+    let shutdown = tasks.token();
+    tasks.supervise(name, move || shutdown.clone().run_until_cancelled_owned(work(state.clone())).map(drop));
 }
 
 /// Runs until the future is dropped, which also stops the workers. A worker's panic is passed on.

@@ -12,11 +12,10 @@ use super::fetch;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until shutdown.
 pub(super) async fn run(context: Arc<Context>) {
-    let stopping = context.tasks.token();
-    while tokio::time::timeout(INTERVAL, stopping.cancelled()).await.is_err() {
-        if let Some(Err(error)) = stopping.run_until_cancelled(sweep(&context)).await {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if let Err(error) = sweep(&context).await {
             tracing::debug!(%error, "failed to delete interrupted downloads; will retry");
         }
     }

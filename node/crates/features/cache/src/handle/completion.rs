@@ -11,7 +11,6 @@ use domain::manifest::attachment;
 use domain::{Digest, RepositoryName};
 use futures_util::future::join_all;
 use registry::read::blocking;
-use runtime::Tasks;
 use runtime::clock::{self, Instant};
 use state::rows::ScanStatus;
 use state::{View, view};
@@ -37,18 +36,14 @@ struct Retry {
 }
 
 impl Handle {
-    /// Runs until shutdown.
-    pub(super) async fn complete_images(self, tasks: Tasks) {
-        let work = async {
-            let mut retries = HashMap::new();
-            loop {
-                if let Err(error) = self.complete_next_images(&mut retries).await {
-                    tracing::debug!(%error, "failed to list the cached images that lack layers; will retry");
-                }
-                sleep(INTERVAL).await;
+    pub(super) async fn complete_images(self) {
+        let mut retries = HashMap::new();
+        loop {
+            if let Err(error) = self.complete_next_images(&mut retries).await {
+                tracing::debug!(%error, "failed to list the cached images that lack layers; will retry");
             }
-        };
-        tasks.token().run_until_cancelled(work).await;
+            sleep(INTERVAL).await;
+        }
     }
 
     async fn complete_next_images(&self, retries: &mut HashMap<ImageKey, Retry>) -> Result<(), Error> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use boxed::boxed;
 use proto::admin::{UpstreamActivity, UpstreamStatus};
-use runtime::Tasks;
 use state::rows::Upstream;
 use state::{View, view};
 
@@ -24,12 +23,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_FACTOR_MIN: u32 = 9;
 /// How long a request waits for current sizes.
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(2);
-
-#[derive(Clone, Copy, Default)]
-pub(super) struct Usage {
-    repositories: u64,
-    bytes: u64,
-}
 
 impl Handle {
     /// All upstreams, or only `name`. The sizes are those of the last [`Handle::refresh_usage`].
@@ -75,25 +68,19 @@ impl Handle {
         runtime::spawn_blocking(run).await.ok();
     }
 
-    pub(super) async fn measure_periodically(self, tasks: Tasks) {
+    pub(super) async fn measure_periodically(self) {
         loop {
             let started = runtime::clock::now();
-            tasks.token().run_until_cancelled(self.measure_usage()).await;
+            self.measure_usage().await;
             let took = started.elapsed();
             let pause = (took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX).max(took * PAUSE_FACTOR_MIN);
-            if tokio::time::timeout(pause, tasks.cancelled()).await.is_ok() {
-                return;
-            }
+            tokio::time::sleep(pause).await;
         }
     }
 }
 
-fn measure(view: &View) -> Result<HashMap<String, Usage>, view::Error> {
-    let measure = |row: Upstream| {
-        let usage = view.cache_usage(&row.prefix)?;
-        Ok((row.prefix, Usage { repositories: usage.repositories, bytes: usage.bytes }))
-    };
-    view.upstreams()?.into_iter().map(measure).collect()
+fn measure(view: &View) -> Result<HashMap<String, view::CacheUsage>, view::Error> {
+    view.upstreams()?.into_iter().map(|row| view.cache_usage(&row.prefix).map(|usage| (row.prefix, usage))).collect()
 }
 
 fn state(remote: &Remote) -> &'static str {

@@ -11,7 +11,7 @@ use std::{fs, iter};
 use consensus::{ReadConsistency, Reads};
 use domain::{Algorithm, RepositoryName, Tag};
 use parking_lot::Mutex;
-use runtime::{Tasks, clock};
+use runtime::clock;
 
 use crate::answer::Found;
 use crate::source::{Source, Sources};
@@ -96,23 +96,22 @@ impl SavedTags {
         Ok(())
     }
 
-    pub(crate) async fn sweep_periodically(self: Arc<Self>, reads: Reads, sources: Sources, tasks: Tasks) {
+    pub(crate) async fn sweep_periodically(self: Arc<Self>, reads: Reads, sources: Sources) {
         let mut swept = None;
         let mut due = clock::now();
-        while tokio::time::timeout(POLL_INTERVAL, tasks.cancelled()).await.is_err() {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
             let Ok(upstreams) = sources.upstreams() else { continue };
             let revisions = Some(Vec::from_iter(upstreams.iter().map(|remote| remote.changed)));
             if revisions != swept || clock::now() >= due {
                 // After a crash, the local state lacks the latest upstreams and repositories until it has caught up.
-                let current = tasks.token().run_until_cancelled(reads.view(ReadConsistency::Linearizable, None)).await;
-                if current.is_none_or(|view| view.is_err()) {
+                if reads.view(ReadConsistency::Linearizable, None).await.is_err() {
                     continue;
                 }
                 swept = revisions;
                 due = clock::now() + SWEEP_INTERVAL;
                 let owned = (self.clone(), reads.clone(), sources.clone());
-                let sweep = runtime::spawn_blocking(move || owned.0.sweep(&owned.1, &owned.2));
-                tasks.token().run_until_cancelled(sweep).await;
+                runtime::spawn_blocking(move || owned.0.sweep(&owned.1, &owned.2)).await.ok();
             }
         }
     }
