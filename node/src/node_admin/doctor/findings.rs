@@ -20,7 +20,8 @@ const OFFSET_FAILURE_MS: u64 = 30_000;
 const LOSS_WARNING_PERCENT: u64 = 3;
 const LOSS_WARNING_PACKETS: u64 = 9;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, derive_more::Display)]
+#[display(rename_all = "snake_case")]
 pub(super) enum Check {
     Reachability,
     RoundTrip,
@@ -54,21 +55,7 @@ impl Check {
     }
 
     fn finding(self, result: CheckResult, message: String, hint: &str) -> Finding {
-        let check = match self {
-            Check::Reachability => "reachability",
-            Check::RoundTrip => "round_trip",
-            Check::Throughput => "throughput",
-            Check::Mtu => "mtu",
-            Check::PacketLoss => "packet_loss",
-            Check::Clock => "clock",
-            Check::Certificate => "certificate",
-            Check::Store => "store",
-            Check::Dns => "dns",
-            Check::Quorum => "quorum",
-            Check::Token => "token",
-            Check::Region => "region",
-        };
-        Finding { check: check.to_owned(), result: result.into(), message, hint: hint.to_owned(), ..Finding::default() }
+        Finding { check: self.to_string(), result: result.into(), message, hint: hint.to_owned(), ..Finding::default() }
     }
 }
 

@@ -1,26 +1,19 @@
 //! DNS records in zone file syntax, and those that delegate the registry's name.
 
-use std::fmt;
-
 use itertools::Itertools as _;
 
 /// TTL of the NS, glue and DS records in the parent zone.
 pub const DELEGATION_TTL_S: u32 = 3600;
 
 /// A DNS resource record, with its data in zone file syntax.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, serde::Serialize, derive_more::Display)]
+#[display("{name}. {ttl_s} IN {kind} {data}")]
 pub struct Record {
     pub name: String,
     pub ttl_s: u32,
     #[serde(rename = "type")]
     pub kind: String,
     pub data: String,
-}
-
-impl fmt::Display for Record {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}. {} IN {} {}", self.name, self.ttl_s, self.kind, self.data)
-    }
 }
 
 impl Record {

@@ -163,8 +163,9 @@ pub(crate) struct FeedStatus {
     pub(crate) contact_ms: u64,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(rename_all = "snake_case")]
+#[display(rename_all = "snake_case")]
 pub(crate) enum FeedState {
     #[default]
     Connecting,
@@ -178,16 +179,6 @@ pub(crate) enum FeedState {
 }
 
 impl FeedState {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            FeedState::Connecting => "connecting",
-            FeedState::Connected => "connected",
-            FeedState::Disconnected => "disconnected",
-            FeedState::Refused => "refused",
-            FeedState::Absent => "absent",
-        }
-    }
-
     /// True if scheduled passes have to replace the feed.
     pub(crate) fn needs_fallback(self) -> bool {
         matches!(self, FeedState::Refused | FeedState::Absent)

@@ -41,8 +41,9 @@ fn one_page<'a>(read: impl Fn() -> Reply<'a, Vec<String>> + Send + 'a) -> Listin
     pages.boxed()
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, derive_more::Display)]
 #[serde(rename_all = "snake_case")]
+#[display(rename_all = "snake_case")]
 pub enum SourceKind {
     #[default]
     Registry,
@@ -51,14 +52,6 @@ pub enum SourceKind {
 }
 
 impl SourceKind {
-    pub fn name(self) -> &'static str {
-        match self {
-            SourceKind::Registry => "registry",
-            SourceKind::Layout => "layout",
-            SourceKind::Storage => "storage",
-        }
-    }
-
     /// The distribution API cannot list manifests that have no tag.
     pub fn lists_untagged(self) -> bool {
         self != SourceKind::Registry

@@ -26,7 +26,7 @@ pub(crate) fn describe(view: &View, job: &Job, with_problems: bool) -> Result<Im
         name: row.name.clone(),
         remote: Some(remotes::summary(&row.remote)),
         settings: Some(settings.options.to_message(row)),
-        source_kind: settings.kind.name().to_owned(),
+        source_kind: settings.kind.to_string(),
         state: state(job).to_owned(),
         paused_after_restore: row.is_paused && progress.is_restored,
         busy: is_busy(job),
@@ -70,7 +70,7 @@ fn describe_feed(job: &Job) -> Option<ImportFeed> {
     let feed = feed(job)?;
     Some(ImportFeed {
         site: job.settings.site().to_owned(),
-        state: feed.status.state.name().to_owned(),
+        state: feed.status.state.to_string(),
         error: feed.status.error.clone(),
         last_contact_ms: feed.status.contact_ms,
         pending_changes: feed.pending,

@@ -21,7 +21,8 @@ const NOTICES_MAX: usize = 10;
 /// Keeps the rows of a verification apart from those of a pass that have the same kind.
 const VERIFIED: &str = "verified-";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "kebab-case")]
 pub(crate) enum ProblemKind {
     Failed,
     /// A local push or deletion takes precedence over the source.
@@ -42,21 +43,9 @@ impl ProblemKind {
     pub(crate) const OF_VERIFICATION: &[ProblemKind] =
         &[ProblemKind::Difference, ProblemKind::Extra, ProblemKind::VerifiedUnavailable, ProblemKind::Unchecked];
 
-    fn name(self) -> &'static str {
-        match self {
-            ProblemKind::Failed => "failed",
-            ProblemKind::Conflict => "conflict",
-            ProblemKind::Difference => "difference",
-            ProblemKind::Extra => "extra",
-            ProblemKind::Unavailable => "unavailable",
-            ProblemKind::VerifiedUnavailable => "verified-unavailable",
-            ProblemKind::Unchecked => "unchecked",
-        }
-    }
-
     /// Names may be invalid ones from the source. Escaping keeps the separator out of them.
     fn key(self, repository: &str, reference: &str) -> String {
-        format!("{}\t{}\t{}", self.name(), printable(repository, 255), printable(reference, 135))
+        format!("{self}\t{}\t{}", printable(repository, 255), printable(reference, 135))
     }
 
     fn count(self, counts: &mut Counts) -> &mut u64 {
@@ -180,9 +169,9 @@ pub(crate) fn printable(text: &str, bytes_max: usize) -> String {
 
 pub(crate) fn load(view: &View, job: &ImportJob, kinds: &[ProblemKind]) -> Result<Problems, state::view::Error> {
     let mut problems = Problems::new();
-    for kind in kinds {
-        let rows = view.import_problems(job, Some(kind.name()), 2 * LISTED_MAX)?.into_iter();
-        let rows = rows.take_while(|(key, _)| key.starts_with(kind.name()));
+    for kind in kinds.iter().map(ProblemKind::to_string) {
+        let rows = view.import_problems(job, Some(&kind), 2 * LISTED_MAX)?.into_iter();
+        let rows = rows.take_while(|(key, _)| key.starts_with(&kind));
         problems.extend(rows.map(|(key, reason)| (key, String::from_utf8_lossy(&reason).into_owned())));
     }
     Ok(problems)
@@ -196,7 +185,7 @@ pub(crate) fn to_messages(problems: Problems) -> Vec<RemoteProblem> {
         RemoteProblem { repository, reference, kind, reason }
     };
     let mut messages: Vec<_> = problems.into_iter().map(to_message).collect();
-    messages.sort_by_key(|problem| problem.kind == ProblemKind::Conflict.name());
+    messages.sort_by_key(|problem| problem.kind == ProblemKind::Conflict.to_string());
     messages.truncate(LISTED_MAX);
     messages
 }

@@ -127,7 +127,7 @@ impl Handle {
             tags: listed.tags,
         };
         Ok(PlanImportResponse {
-            source_kind: job.settings.kind.name().to_owned(),
+            source_kind: job.settings.kind.to_string(),
             repositories: counts.repositories,
             tags: listed.iter().map(|listed| listed.tags).sum(),
             blobs: counts.blobs,
