@@ -25,4 +25,4 @@ mod write;
 
 pub(crate) use commands::{fetch, list};
 pub(crate) use schedule::start;
-pub(crate) use status::Status;
+pub(crate) use status::{Progress, Status};

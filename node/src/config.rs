@@ -32,7 +32,7 @@ pub use reader::Diagnostic;
 pub use reload::ConfigChanges;
 pub(crate) use source::INSTALLED_FILE;
 pub use source::Source;
-pub use value::{LogFormat, OtlpProtocol, ReadLease, StaleHead};
+pub use value::{LogFormat, OtlpProtocol, StaleHead};
 
 use files::SealCheck;
 use reader::{DIAGNOSTICS_SHOWN_MAX, Reader};

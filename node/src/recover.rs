@@ -15,7 +15,7 @@ use tls::ClusterKey;
 use crate::arguments::BackupKeys;
 use crate::config::Config;
 use crate::output::{CommandResult, fail, shell_quote};
-use crate::rejoin::{FormerNode, member_options};
+use crate::rejoin::member_options;
 use crate::seal;
 use crate::server::{consensus_config, format_store, socket_path};
 
@@ -148,7 +148,10 @@ pub(crate) fn reset(config: &Config, is_service: bool) -> CommandResult<String> 
     };
     let sudo = if is_service { "sudo " } else { "" };
     let reset = bootstrap::reset(&consensus_config(config, SealKeys::default())).map_err(|error| fail(error, hint))?;
-    let FormerNode { region, options, node } = FormerNode::new(reset.former);
+    let former = reset.former.as_ref();
+    let region = former.map_or("REGION", |it| it.region.as_str());
+    let options = former.map_or("--region REGION".to_owned(), |it| member_options(&it.region, &it.member, None));
+    let node = former.map_or("NODE".to_owned(), |it| it.node.to_string());
     let mut text = format!(
         "the node was reset. Its blobs are kept. Its metadata was moved to {}. Keep that until you have \
          checked your images.\n",

@@ -1,6 +1,5 @@
 //! Formats the commands that an operator pastes to join a node to its cluster again.
 
-use consensus::bootstrap::LocalNode;
 use domain::{AvailabilityZone, MemberName, RegionName};
 
 /// The options of `cluster-cli join` that select a member.
@@ -11,27 +10,6 @@ pub(crate) fn member_options(region: &RegionName, member: &MemberName, zone: Opt
     }
     options.extend(zone.map(|zone| format!(" --zone {zone}")));
     options
-}
-
-/// What the commands say about the node of a data directory. Unknown values are placeholders.
-pub(crate) struct FormerNode {
-    pub(crate) region: String,
-    pub(crate) options: String,
-    pub(crate) node: String,
-}
-
-impl FormerNode {
-    pub(crate) fn new(local: Option<LocalNode>) -> FormerNode {
-        let Some(LocalNode { node, region, member }) = local else {
-            let options = "--region REGION".to_owned();
-            return FormerNode { region: "REGION".to_owned(), options, node: "NODE".to_owned() };
-        };
-        FormerNode {
-            region: region.to_string(),
-            options: member_options(&region, &member, None),
-            node: node.to_string(),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -107,8 +107,7 @@ impl Server {
         let registry_routes = Swappable::new(node_http::unavailable_routes(limits.clone(), requests.clone(), None));
         let metrics = Metrics::new(phase.clone(), limits.clone(), certificate.clone());
         let backups = Arc::<backup::Status>::default();
-        let status = Arc::clone(&backups);
-        metrics.observe_backups(move || (status.last_success_ms(), status.failures(), status.interval()));
+        metrics.observe_backups(Arc::clone(&backups));
         let dns_server = DnsServer::new(dns_settings(&config), phase.clone(), certificate.clone(), &metrics);
         let import_sources = import::source::storage::NodeSources::new(config.storage.data.clone());
         import_sources.set(config.import.directories.0.clone(), config.import.bucket_configs());

@@ -8,28 +8,20 @@ use parking_lot::Mutex;
 #[derive(Debug, Default)]
 pub(crate) struct Status(Mutex<Progress>);
 
-#[derive(Debug, Default)]
-struct Progress {
-    interval: Option<Duration>,
-    last_success_ms: u64,
-    failures: u64,
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Progress {
+    /// `None` if scheduled backups are off.
+    pub(crate) interval: Option<Duration>,
+    /// Unix time of this member's newest backup, or 0 if there is none.
+    pub(crate) last_success_ms: u64,
+    /// Failed attempts since the process started.
+    pub(crate) failures: u64,
     last_error: Option<String>,
 }
 
 impl Status {
-    /// Unix time of this member's newest backup, or 0 if there is none.
-    pub(crate) fn last_success_ms(&self) -> u64 {
-        self.0.lock().last_success_ms
-    }
-
-    /// Failed attempts since the process started.
-    pub(crate) fn failures(&self) -> u64 {
-        self.0.lock().failures
-    }
-
-    /// `None` if scheduled backups are off.
-    pub(crate) fn interval(&self) -> Option<Duration> {
-        self.0.lock().interval
+    pub(crate) fn progress(&self) -> Progress {
+        self.0.lock().clone()
     }
 
     /// Describes the last attempt, if it failed.

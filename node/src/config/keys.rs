@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use consensus::Profile;
+use consensus::{LeaseMode, Profile};
 use domain::bandwidth::BandwidthSchedule;
 use domain::{AvailabilityZone, Coordinates, Durability, MemberName, RegionName};
 
@@ -14,8 +14,8 @@ use super::schema::Preset::{Set, Unset};
 use super::schema::{Key, KeyNames, Section, WrittenValues};
 use super::value::{
     AbsolutePaths, Addresses, Bandwidth, BootstrapMode, BucketUrls, ByteSize, Count, Endpoint, HostPort, HostPorts,
-    Hosts, Interval, LogFormat, LogLevel, Networks, OtlpProtocol, Programs, Ratio, ReadLease, Span, StaleHead,
-    UnixMillis, Url, Value, Via,
+    Hosts, Interval, LogFormat, LogLevel, Networks, OtlpProtocol, Programs, Ratio, Span, StaleHead, UnixMillis, Url,
+    Value, Via,
 };
 
 macro_rules! sections {
@@ -407,7 +407,7 @@ sections! {
         /// so only as the leader, and otherwise needs one round trip. "off": as the leader, it confirms each read with
         /// a quorum and grants no leases. Use "off" on all nodes if machines and their clocks can be paused for
         /// seconds, as during VM snapshots.
-        lease: ReadLease = Set("\"on\"");
+        lease: LeaseMode = Set("\"on\"");
         /// Response to a manifest HEAD when a linearizable read is unavailable: "serve" (marked stale) or "refuse"
         /// (503).
         stale_head: StaleHead = Set("\"serve\"");

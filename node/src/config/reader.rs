@@ -60,6 +60,7 @@ struct RawEntry {
 }
 
 /// The raw values of a configuration, indexed by `section.key`.
+#[derive(Default)]
 pub struct Reader {
     sections: &'static [Section],
     file: String,
@@ -77,16 +78,8 @@ pub struct Reader {
 impl Reader {
     /// Reads `text`, the content of `file`, and lets `environment` override it.
     pub fn new(sections: &'static [Section], file: &str, text: &str, environment: &[(String, String)]) -> Self {
-        let mut reader = Reader {
-            sections,
-            file: file.to_owned(),
-            line_ends: text.match_indices('\n').map(|(offset, _)| offset).collect(),
-            entries: BTreeMap::new(),
-            names: KeyNames::default(),
-            errors: Vec::new(),
-            unknown: Vec::new(),
-            warnings: Vec::new(),
-        };
+        let line_ends = text.match_indices('\n').map(|(offset, _)| offset).collect();
+        let mut reader = Reader { sections, file: file.to_owned(), line_ends, ..Reader::default() };
         reader.read_file(text);
         reader.read_environment(environment);
         reader

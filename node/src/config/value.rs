@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
-use consensus::Profile;
+use consensus::{LeaseMode, Profile};
 use domain::bandwidth::{BandwidthSchedule, TimeWindow, parse_rate};
 use domain::{AvailabilityZone, Coordinates, Durability, MemberName, NodeId, RegionName, units};
 use ipnet::IpNet;
@@ -457,19 +457,11 @@ impl Value for StaleHead {
     }
 }
 
-/// When a node serves linearizable reads under a lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadLease {
-    On,
-    Leader,
-    Off,
-}
-
-impl Value for ReadLease {
+impl Value for LeaseMode {
     const NAME: &'static str = "\"on\", \"leader\" or \"off\"";
 
     fn read(raw: &RawValue) -> Option<Self> {
-        keyword(raw, [("on", ReadLease::On), ("leader", ReadLease::Leader), ("off", ReadLease::Off)])
+        keyword(raw, [("on", LeaseMode::All), ("leader", LeaseMode::Leader), ("off", LeaseMode::Off)])
     }
 }
 

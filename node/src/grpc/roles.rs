@@ -32,39 +32,31 @@ const ADMIN: &str = "/longshore.admin.v1.Admin/";
 
 /// Returns `None` for an unknown method.
 pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
-    let method_of = |service| path.strip_prefix(service);
-    if let Some(method) = method_of(METADATA) {
-        return match method {
-            "Append" | "Heartbeat" | "Vote" | "PreVote" | "TransferLeader" | "OfferSnapshot" | "SendSnapshot"
-            | "AskState" | "FetchState" | "Propose" | "ReadIndex" | "Compare" | "Roll" | "FetchEntry" | "Ping"
-            | "Copies" | "ShareKeys" | "Gossip" => Some(RequiredAccess::Node),
-            _ => None,
-        };
-    }
-    if let Some(method) = method_of(BOOTSTRAP) {
+    let (service, method) = path.split_at(path.rfind('/')? + 1);
+    match (service, method) {
+        (
+            METADATA,
+            "Append" | "Heartbeat" | "Vote" | "PreVote" | "TransferLeader" | "OfferSnapshot" | "SendSnapshot",
+        )
+        | (
+            METADATA,
+            "AskState" | "FetchState" | "Propose" | "ReadIndex" | "Compare" | "Roll" | "FetchEntry" | "Ping",
+        )
+        | (METADATA, "Copies" | "ShareKeys" | "Gossip")
+        | (BLOBS, "Read" | "ReadMany" | "Urge" | "Sketch" | "Check" | "CountCached" | "Stage" | "Push" | "Locate")
+        | (BLOBS, "Presign" | "Progress" | "FindUploads" | "Space")
+        | (LINK, "Carry" | "Probe")
+        | (SESSIONS, "Status" | "Cancel" | "Append" | "Close" | "Adopt")
+        | (LOOKUPS, "Lookup")
+        | (FLIGHTS, "Acquire" | "Release" | "Follow" | "Head") => Some(RequiredAccess::Node),
         // A join request carries its own token, and a removed node must be able to learn that it was removed.
-        return matches!(method, "Mint" | "Standing").then_some(RequiredAccess::Public);
+        (BOOTSTRAP, "Mint" | "Standing") => Some(RequiredAccess::Public),
+        (ADMIN, _) => admin_access(method),
+        _ => None,
     }
-    if let Some(method) = method_of(BLOBS) {
-        return match method {
-            "Read" | "ReadMany" | "Urge" | "Sketch" | "Check" | "CountCached" | "Stage" | "Push" | "Locate"
-            | "Presign" | "Progress" | "FindUploads" | "Space" => Some(RequiredAccess::Node),
-            _ => None,
-        };
-    }
-    if let Some(method) = method_of(LINK) {
-        return matches!(method, "Carry" | "Probe").then_some(RequiredAccess::Node);
-    }
-    if let Some(method) = method_of(SESSIONS) {
-        return matches!(method, "Status" | "Cancel" | "Append" | "Close" | "Adopt").then_some(RequiredAccess::Node);
-    }
-    if method_of(LOOKUPS) == Some("Lookup") {
-        return Some(RequiredAccess::Node);
-    }
-    if let Some(method) = method_of(FLIGHTS) {
-        return matches!(method, "Acquire" | "Release" | "Follow" | "Head").then_some(RequiredAccess::Node);
-    }
-    let method = method_of(ADMIN)?;
+}
+
+fn admin_access(method: &str) -> Option<RequiredAccess> {
     Some(match (method, Operation::from_method(method)) {
         ("Init" | "Join" | "CheckJoin", _) => RequiredAccess::Local,
         ("Enrol" | "ProbeJoin", _) => RequiredAccess::Public,

@@ -13,7 +13,7 @@ use crate::server::Server;
 
 pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
     let phase = server.phase.get();
-    let last_backup_ms = server.backups.last_success_ms();
+    let crate::backup::Progress { interval, last_success_ms: last_backup_ms, .. } = server.backups.progress();
     let mut status = NodeStatusResponse {
         version: version::RELEASE.to_owned(),
         commit: version::COMMIT.to_owned(),
@@ -27,7 +27,7 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         insecure: server.config().peer.insecure && server.keys().is_none(),
         keys_in_clear: server.keys().is_some() && !server.has_sealed_keys(),
         profile: server.profile_name().to_owned(),
-        backup_interval_ms: server.backups.interval().and_then(|interval| interval.as_millis().try_into().ok()),
+        backup_interval_ms: interval.and_then(|interval| interval.as_millis().try_into().ok()),
         last_backup_ago_ms: (last_backup_ms > 0).then(|| runtime::clock::wall_ms().saturating_sub(last_backup_ms)),
         ..NodeStatusResponse::default()
     };

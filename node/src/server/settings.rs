@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 
 use crate::capacity::Capacity;
 use crate::config::value::{Count, Span};
-use crate::config::{Config, Dns, ReadLease, StaleHead};
+use crate::config::{Config, Dns, StaleHead};
 use crate::dns;
 
 const DISK_SCRUB_INTERVAL: Span = Span(Duration::from_hours(30 * 24));
@@ -127,11 +127,7 @@ pub fn consensus_config(config: &Config, seal_keys: SealKeys) -> consensus::Conf
         profile: raft.profile,
         strict_wait_ms_max: reads.strict_wait_max.map(Span::as_ms),
         failover_wait_ms_max: reads.failover_wait_max.map(Span::as_ms),
-        read_leases: match reads.lease {
-            ReadLease::On => consensus::LeaseMode::All,
-            ReadLease::Leader => consensus::LeaseMode::Leader,
-            ReadLease::Off => consensus::LeaseMode::Off,
-        },
+        read_leases: reads.lease,
         log_cache_bytes: usize::try_from(raft.log_cache_bytes.0).unwrap_or(usize::MAX),
         state_cache_bytes: usize::try_from(raft.state_cache_bytes.0).unwrap_or(usize::MAX),
         log_entries_kept: raft.log_entries_kept.0,

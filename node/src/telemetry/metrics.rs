@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use admin::phase::PhaseCell;
 use node_http::Limits;
@@ -17,6 +16,7 @@ use runtime::histogram::HistogramSnapshot;
 
 use super::names::{self, Metric};
 use super::samples::{Number, Value, samples};
+use crate::backup;
 use crate::certificate::Certificate;
 
 /// The metrics of a node. Cheap to clone.
@@ -32,10 +32,9 @@ impl Metrics {
         metrics
     }
 
-    /// `read` returns the Unix time of the last backup in milliseconds, the number of failures, and the interval.
-    pub fn observe_backups(&self, read: impl Fn() -> (u64, u64, Option<Duration>) + Send + Sync + 'static) {
+    pub(crate) fn observe_backups(&self, status: Arc<backup::Status>) {
         self.observe(move || {
-            let (last_success_ms, failures, interval) = read();
+            let backup::Progress { last_success_ms, failures, interval, .. } = status.progress();
             vec![
                 (names::BACKUP_SUCCESS, (last_success_ms / 1_000).into()),
                 (names::BACKUP_FAILURES, failures.into()),
@@ -78,11 +77,6 @@ impl Collector for NodeCollector {
             let mut line = encoder.encode_descriptor(metric.name, metric.help, None, metric.kind)?;
             match value {
                 Value::Single(number) => encode_number(line, metric.kind, number)?,
-                Value::Labelled(label, numbers) => {
-                    for (name, number) in numbers {
-                        encode_number(line.encode_family(&[(label, name.as_str())])?, metric.kind, number)?;
-                    }
-                }
                 Value::Series(series) => {
                     for (labels, number) in series {
                         encode_number(line.encode_family(&labels)?, metric.kind, number)?;

@@ -29,8 +29,6 @@ type Labels = Vec<(&'static str, String)>;
 
 pub(super) enum Value {
     Single(Number),
-    /// A label name, and one number per label value.
-    Labelled(&'static str, Vec<(String, Number)>),
     /// One number per set of label names and values.
     Series(Vec<(Labels, Number)>),
     /// A histogram in seconds.
@@ -222,7 +220,8 @@ fn scrub_age_seconds(services: &Services) -> u64 {
 }
 
 fn labelled(label: &'static str, values: impl IntoIterator<Item = (impl ToString, u64)>) -> Value {
-    Value::Labelled(label, values.into_iter().map(|(name, value)| (name.to_string(), Number::Integer(value))).collect())
+    let series = values.into_iter().map(|(name, value)| (vec![(label, name.to_string())], Number::Integer(value)));
+    Value::Series(series.collect())
 }
 
 fn http_samples(limits: &Limits) -> Vec<(Metric, Value)> {

@@ -81,8 +81,7 @@ async fn addresses_of(resolvers: &[SocketAddr], host: &str) -> Result<Vec<IpAddr
 async fn servers_of(resolvers: &[SocketAddr], zone: &str) -> Result<Vec<SocketAddr>, String> {
     let hosts = resolve(resolvers, zone, Rtype::NS).await?.data(zone, Rtype::NS);
     let found =
-        join_all(hosts.iter().take(SERVERS_MAX).map(|host| host_addresses(None, resolvers, host)).collect::<Vec<_>>())
-            .await;
+        join_all(hosts.iter().take(SERVERS_MAX).map(|host| addresses_of(resolvers, host)).collect::<Vec<_>>()).await;
     let usable = |all: Vec<IpAddr>| all.into_iter().map(|ip| SocketAddr::new(ip, 53)).find(|it| has_route(*it));
     let servers: Vec<SocketAddr> = found.into_iter().flatten().filter_map(usable).collect();
     if servers.is_empty() && !hosts.is_empty() {
@@ -140,7 +139,7 @@ pub async fn ask_parent(parent: SocketAddr, name: &str, resolvers: &[SocketAddr]
     let mut records: Vec<Record> = hosts.iter().map(|host| Record::new(name, 0, "NS", host)).collect();
     records.extend(inside.iter().flat_map(|host| response.glue(host)).cloned());
     let found = join_all(
-        outside.iter().take(SERVERS_MAX).map(|host| host_addresses(Some(server), resolvers, host)).collect::<Vec<_>>(),
+        outside.iter().take(SERVERS_MAX).map(|host| host_addresses(server, resolvers, host)).collect::<Vec<_>>(),
     )
     .await;
     if inside.is_empty() && found.iter().all(Result::is_err) {
@@ -180,13 +179,8 @@ async fn answer_for(server: NameServer, name: &str) -> Result<Answer, String> {
 }
 
 /// The addresses of a name server. The `parent` is asked first, because its record for that host may not exist yet.
-async fn host_addresses(
-    parent: Option<NameServer>,
-    resolvers: &[SocketAddr],
-    host: &str,
-) -> Result<Vec<IpAddr>, String> {
+async fn host_addresses(parent: NameServer, resolvers: &[SocketAddr], host: &str) -> Result<Vec<IpAddr>, String> {
     let host = host.trim_end_matches('.');
-    let Some(parent) = parent else { return addresses_of(resolvers, host).await };
     match tokio::join!(parent.query(host, Rtype::A, None), parent.query(host, Rtype::AAAA, None)) {
         (Ok(ipv4), Ok(ipv6)) if ipv4.is_authoritative => Ok([ipv4.addresses, ipv6.addresses].concat()),
         _ => addresses_of(resolvers, host).await,

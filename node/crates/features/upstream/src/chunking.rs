@@ -37,6 +37,7 @@ impl UploadLimit {
 }
 
 /// How one blob is sent.
+#[derive(Default)]
 pub(crate) struct Plan {
     size: u64,
     /// Equal to `size` for an upload in one request.
@@ -55,14 +56,7 @@ impl Plan {
             0 => size,
             bytes => bytes.max((size / CHUNKS_PREFERRED_MAX).min(chunk_bytes_max(size))).max(chunk_bytes_min).min(size),
         };
-        Plan {
-            size,
-            request_bytes,
-            chunk_bytes_min,
-            whole_failure: None,
-            has_lost_connection: false,
-            has_changed: false,
-        }
+        Plan { size, request_bytes, chunk_bytes_min, ..Plan::default() }
     }
 
     pub(crate) fn is_chunked(&self) -> bool {

@@ -137,14 +137,7 @@ fn region_of(context: &Context, node: NodeId) -> Option<RegionId> {
 
 pub(super) fn request(source: &Source, digest: Digest) -> FollowRequest {
     let (repository, digest) = (source.repository.to_string(), digest.to_string());
-    FollowRequest {
-        source: source_key(source),
-        repository,
-        digest,
-        offset: 0,
-        should_start: false,
-        is_from_sibling: false,
-    }
+    FollowRequest { source: source_key(source), repository, digest, ..FollowRequest::default() }
 }
 
 /// Asks the source for a blob's size, through its `via` region if that answers.
