@@ -14,13 +14,12 @@ use state::view::{self, GatePurpose, MissingFacts, View};
 use tokio::time::{sleep, timeout_at};
 
 use crate::Gates;
-use crate::decisions::DecisionKind;
-use crate::evidence::{Extent, Gathered};
+use crate::evidence::Gathered;
 use crate::image::Image;
-use crate::layers::{self, Position};
+use crate::layers::Position;
 
 /// For reading signatures and findings once.
-const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The shortest time between two verdicts of a waiting tag move.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 /// After an import has waited in vain, none waits for this long. Otherwise each image would wait for a missing worker.
@@ -78,7 +77,11 @@ fn needed_facts(image: &Image, tags: &[Tag]) -> Result<MissingFacts, view::Error
 }
 
 /// The refusal of the first of these tags that would move to the image.
-fn first_denial(image: &Image, tags: &[Tag], evidence: &Evidence) -> Result<Option<GateDenial>, view::Error> {
+pub(crate) fn first_denial(
+    image: &Image,
+    tags: &[Tag],
+    evidence: &Evidence,
+) -> Result<Option<GateDenial>, view::Error> {
     for tag in tags {
         if image.view.tag(&image.repository, tag)?.is_some_and(|row| row.digest == image.digest) {
             continue;
@@ -107,22 +110,6 @@ impl Gates {
         self.gated_view(repository).is_some()
     }
 
-    pub(crate) async fn evidence_for_push(&self, put: &PutManifest) -> Result<Evidence, ReadFault> {
-        let view = self.metadata.reads.local_view()?;
-        let deadline = clock::now() + GATHER_TIMEOUT;
-        let mut evidence = self.gather_needed(&Image::pushed(view.clone(), put), &put.tags, deadline).await?.evidence;
-        if let Some(signed) = layers::signed_image(put) {
-            let image = Image::stored(view, &put.repository, signed);
-            let manifest = put.digest;
-            let body = put.body.clone();
-            let page = image.read(move |image| layers::of_push(image, manifest, &body)).await?;
-            // This includes the signers that have a fact, because the push may replace its signature.
-            let verified = self.verify(&image, page, image.signers()?, Extent::Sufficient, deadline).await?;
-            evidence.signatures.extend(verified.evidence.signatures);
-        }
-        Ok(evidence)
-    }
-
     /// The facts that pointing `tag` to a stored image needs, as far as they can be gathered before `deadline`.
     #[boxed]
     pub async fn evidence_for_tag(
@@ -138,17 +125,15 @@ impl Gates {
         gathered.unwrap_or_default().evidence
     }
 
-    async fn gather_needed(&self, image: &Image, tags: &[Tag], deadline: Instant) -> Result<Gathered, ReadFault> {
+    pub(crate) async fn gather_needed(
+        &self,
+        image: &Image,
+        tags: &[Tag],
+        deadline: Instant,
+    ) -> Result<Gathered, ReadFault> {
         let tags = tags.to_vec();
         let missing = image.read(move |image| needed_facts(image, &tags)).await?;
         self.gather(image, missing, Position::default(), deadline).await
-    }
-
-    pub(crate) async fn push_denial(&self, put: &PutManifest) -> Result<Option<GateDenial>, ReadFault> {
-        let image = Image::pushed(self.metadata.reads.local_view()?, put);
-        let evidence = self.gather_needed(&image, &put.tags, clock::now() + GATHER_TIMEOUT).await?.evidence;
-        let tags = put.tags.clone();
-        image.read(move |image| first_denial(image, &tags, &evidence)).await
     }
 
     pub(crate) async fn reconsider(&self, put: &PutManifest, limits: &WaitLimits<'_>) -> Result<Ruling, ReadFault> {
@@ -202,46 +187,6 @@ impl Gates {
             *timed_out = Some(clock::now());
         }
         timed_out.is_none_or(|at| at.elapsed() > IMPORT_PAUSE)
-    }
-
-    pub(crate) async fn may_pass(&self, denial: &GateDenial, source: &RepositoryName) -> Result<bool, ReadFault> {
-        let view = self.metadata.reads.local_view()?;
-        let deadline = clock::now() + GATHER_TIMEOUT;
-        let mut repositories = vec![source, &denial.repository];
-        repositories.dedup();
-        'reasons: for (_, cause) in &denial.reasons {
-            match cause {
-                GateCause::Unsigned { signers } => {
-                    for repository in &repositories {
-                        let image = Image::stored(view.clone(), repository, denial.digest);
-                        let missing = MissingFacts { signers: signers.clone(), assessments: Vec::new() };
-                        let gathered = self.gather(&image, missing, Position::default(), deadline).await?;
-                        if !gathered.evidence.is_empty() || !gathered.is_complete() {
-                            continue 'reasons;
-                        }
-                    }
-                    return Ok(false);
-                }
-                GateCause::ScanPending { .. } | GateCause::Unassessed { .. } | GateCause::MissingImage { .. } => {}
-                _ => return Ok(false),
-            }
-        }
-        Ok(true)
-    }
-
-    pub(crate) async fn count_promotion(&self, put: &PutManifest) {
-        let Ok(view) = self.metadata.reads.local_view() else { return };
-        let decisions = self.decisions.clone();
-        let tags = put.tags.clone();
-        let record = move |image: &Image| -> Result<(), view::Error> {
-            for tag in &tags {
-                let query = image.query(GatePurpose::Promotion(Some(tag)), Evidence::NONE);
-                decisions.record_pass(DecisionKind::Promotion, &image.view.verdict(&query)?, &query);
-            }
-            Ok(())
-        };
-        // The push has succeeded, whatever happens here.
-        let _result = Image::stored(view, &put.repository, put.digest).read(record).await;
     }
 }
 

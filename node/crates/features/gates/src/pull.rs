@@ -2,21 +2,17 @@
 
 use std::time::Duration;
 
-use consensus::Origin;
-use domain::{Digest, RepositoryName, Tag};
+use domain::Tag;
 use itertools::Itertools as _;
 use registry::ReadFault;
-use registry::gate::{DecisionResult, GateChecks as _, mark_passed};
 use runtime::clock::{self, Instant};
-use state::command::{Command, Evidence, GateChange, PutManifest};
-use state::outcome::{GateCause, GateDenial};
-use state::view::{self, GateExemption, GatePurpose, MissingFacts, Verdict, View};
-use tokio::time::{sleep, timeout};
+use state::command::Evidence;
+use state::outcome::GateCause;
+use state::view::{self, GateExemption, GatePurpose, Verdict, View};
+use tokio::time::sleep;
 
 use crate::Gates;
-use crate::decisions::DecisionKind;
 use crate::image::Image;
-use crate::layers::Position;
 
 const TAR_HEADER_BYTES: usize = 512;
 const TAR_CHECKSUM: std::ops::Range<usize> = 148..156;
@@ -25,7 +21,7 @@ const SAMPLED_LAYERS_MAX: usize = 4;
 /// For the local store.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a refused pull waits for facts that are being recorded.
-const FACTS_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const FACTS_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// False if the start of a layer is binary or could begin an archive, which no signature or attestation does.
@@ -73,42 +69,6 @@ pub(crate) fn add_platform(index: &mut Verdict, platform: Verdict) {
 }
 
 impl Gates {
-    pub(crate) async fn check_pull(
-        &self,
-        repository: &RepositoryName,
-        digest: Digest,
-        tag: Option<&Tag>,
-        unstored: Option<&PutManifest>,
-    ) -> Result<Option<GateDenial>, ReadFault> {
-        let view = self.metadata.reads.local_view()?;
-        let mut image = match unstored {
-            Some(put) => Image::pushed(view, put),
-            None => Image::stored(view, repository, digest),
-        };
-        let verdict = self.pull_verdict(&mut image, tag, clock::now() + FACTS_WAIT).await?;
-        let query = image.query(GatePurpose::Pull(tag), Evidence::NONE);
-        if let Some(denial) = verdict.denial(&query) {
-            self.count_pull(DecisionResult::Refused);
-            return Ok(Some(denial));
-        }
-        self.decisions.record_pass(DecisionKind::Pull, &verdict, &query);
-        // An exemption can depend on the tag, and an observed pull must be counted as such.
-        if verdict.gates.iter().all(|gate| gate.causes.is_empty()) {
-            mark_passed(&image.view, repository, digest);
-        }
-        Ok(None)
-    }
-
-    pub(crate) async fn pull_denial(
-        &self,
-        repository: &RepositoryName,
-        digest: Digest,
-    ) -> Result<Option<GateDenial>, ReadFault> {
-        let image = Image::stored(self.metadata.reads.local_view()?, repository, digest);
-        let verdict = self.whole_pull_verdict(image.clone(), None, clock::now() + FACTS_WAIT).await?;
-        Ok(verdict.denial(&image.query(GatePurpose::Pull(None), Evidence::NONE)))
-    }
-
     /// The verdict on the pull of an image with all its stored platforms.
     pub(crate) async fn whole_pull_verdict(
         &self,
@@ -131,7 +91,7 @@ impl Gates {
     }
 
     /// The verdict on one manifest GET. It leaves the view that has decided in `image`.
-    async fn pull_verdict(
+    pub(crate) async fn pull_verdict(
         &self,
         image: &mut Image,
         tag: Option<&Tag>,
@@ -150,25 +110,6 @@ impl Gates {
             sleep(POLL_INTERVAL).await;
             image.view = self.metadata.reads.local_view()?;
         }
-    }
-
-    pub(crate) async fn record_signatures(&self, repository: &RepositoryName, digest: Digest) -> Result<(), ReadFault> {
-        let image = Image::stored(self.metadata.reads.local_view()?, repository, digest);
-        let missing = MissingFacts { assessments: Vec::new(), ..image.read(Image::missing_facts).await? };
-        let gathered = self.gather(&image, missing, Position::default(), clock::now() + FACTS_WAIT).await?;
-        if gathered.is_complete() && gathered.evidence.is_empty() {
-            return Ok(());
-        }
-        let change = GateChange::RecordFacts {
-            repository: repository.clone(),
-            deferred: Vec::from_iter((!gathered.is_complete()).then_some(digest)),
-            evidence: gathered.evidence,
-            checked: Vec::new(),
-            seen: image.view.revision(),
-        };
-        // The next refused pull tries again.
-        let _result = timeout(FACTS_WAIT, self.metadata.writes.propose(Origin::system(), Command::Gate(change))).await;
-        Ok(())
     }
 
     /// Withdraws the exemption from an image whose layers only have the media types of an attachment.

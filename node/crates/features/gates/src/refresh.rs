@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use consensus::{Origin, ProposeError, WatchTopic};
+use consensus::{Origin, WatchTopic};
 use domain::{Digest, RepositoryName, Revision};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use registry::ReadFault;
@@ -41,16 +41,8 @@ const DEFERRED_WAIT_MAX: Duration = Duration::from_mins(5);
 const QUEUED_MAX: usize = 100_000;
 
 type ImageKey = (RepositoryName, Digest);
-
-#[derive(Debug, thiserror::Error)]
-enum Error {
-    #[error(transparent)]
-    State(#[from] view::Error),
-    #[error(transparent)]
-    Read(#[from] ReadFault),
-    #[error(transparent)]
-    Propose(#[from] ProposeError),
-}
+/// It is only logged.
+type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// How far the check of one image has come.
 #[derive(Clone, Copy)]
