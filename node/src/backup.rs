@@ -9,7 +9,7 @@
 //! worker               runs the destination's blocking calls
 //! directory, bucket    the two destinations
 //! destination, plan    their interface; eligibility, due time and retention
-//! name, status         file names; the outcome, for metrics and status
+//! name                 file names
 //! ```
 
 mod bucket;
@@ -19,10 +19,8 @@ mod directory;
 mod name;
 mod plan;
 mod schedule;
-mod status;
 mod worker;
 mod write;
 
 pub(crate) use commands::{fetch, list};
 pub(crate) use schedule::start;
-pub(crate) use status::{Progress, Status};

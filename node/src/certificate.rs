@@ -66,11 +66,6 @@ impl Certificate {
         self.0.current.lock().as_ref().map_or(0, CertificatePair::not_after)
     }
 
-    /// Like [`Certificate::not_after`], for the certificate of the chain that expires first.
-    pub fn chain_not_after(&self) -> i64 {
-        self.0.current.lock().as_ref().map_or(0, CertificatePair::chain_not_after)
-    }
-
     /// Whether a certificate is installed and within its validity period.
     pub fn is_valid(&self) -> bool {
         self.0.current.lock().as_ref().is_some_and(|pair| pair.is_valid_at(now()))

@@ -31,12 +31,8 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
         NodeCommand::Store(StoreCommand::Check(file)) => store::check(&load_as_caller(&file)?)?,
         NodeCommand::Store(StoreCommand::Move { file, to, finish, leave_unreadable }) => {
             let config = load_as_caller(&file)?;
-            store::relocate(
-                &config,
-                &load_as_caller(&ConfigFile { config: Some(to), ..file })?,
-                finish,
-                leave_unreadable,
-            )?;
+            let target = load_as_caller(&ConfigFile { config: Some(to), ..file })?;
+            store::relocate(&config, &target, finish, leave_unreadable)?;
         }
         NodeCommand::Store(StoreCommand::Format { file, replace }) => store::format(&load(&file)?, replace)?,
         NodeCommand::Store(StoreCommand::Adopt { file, yes }) => store::adopt(&load(&file)?, yes)?,

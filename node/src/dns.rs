@@ -35,7 +35,6 @@ use domain::injected::{Bug, is_active};
 use domain::{MemberId, Revision};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use runtime::clock::{self, Instant};
@@ -63,11 +62,6 @@ pub(crate) use self::status::{MemberStatus, RegionStatus};
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(1500);
 /// Interval between fetches of other members' round-trip reports.
 const REPORT_FETCH_INTERVAL: Duration = Duration::from_secs(5);
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ResponseLabels {
-    code: &'static str,
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
@@ -115,7 +109,7 @@ struct Inner {
     last_advertised: Swappable<Option<Instant>>,
     /// The view reflects the state at this revision or later.
     revision: Swappable<Revision>,
-    responses: Family<ResponseLabels, Counter>,
+    responses: Family<[(&'static str, &'static str); 1], Counter>,
 }
 
 /// The zone and its regions, with the reason why each member is excluded from answers, if any.
@@ -191,7 +185,7 @@ impl DnsServer {
             self.0.name_checker.record_query(source);
         }
         if !reply.code.is_empty() {
-            self.0.responses.get_or_create(&ResponseLabels { code: reply.code }).inc();
+            self.0.responses.get_or_create(&[("code", reply.code)]).inc();
         }
         reply
     }

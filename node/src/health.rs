@@ -14,20 +14,13 @@ use serde_json::json;
 use crate::swappable::Swappable;
 use crate::telemetry::Metrics;
 
-#[derive(Clone)]
-struct HealthState {
-    phase: PhaseCell,
-    metrics: Metrics,
-}
-
 pub fn router(phase: PhaseCell, metrics: Metrics) -> Router {
     let [liveness_path, readiness_path, metrics_path] = HEALTH_PATHS;
     Router::new()
         .route(liveness_path, get(async || "alive\n"))
-        .route(readiness_path, get(readyz))
-        .route(metrics_path, get(show_metrics))
+        .route(readiness_path, get(readyz).with_state(phase))
+        .route(metrics_path, get(show_metrics).with_state(metrics))
         .method_not_allowed_fallback(async |method: Method| node_http::method_not_allowed(&method))
-        .with_state(HealthState { phase, metrics })
 }
 
 /// True if login is required, or the setting is unreadable. Metrics reveal regions, traffic and webhook names, so they
@@ -57,13 +50,13 @@ pub fn merge_with_registry(registry: Swappable<Routes>, health: Router, phase: P
     })
 }
 
-async fn readyz(State(state): State<HealthState>, RawQuery(query): RawQuery) -> Response {
+async fn readyz(State(phase): State<PhaseCell>, RawQuery(query): RawQuery) -> Response {
     let purpose = match query.as_deref() {
         None | Some("" | "for=pull") => Traffic::Pull,
         Some("for=push") => Traffic::Push,
         Some(_) => return (StatusCode::BAD_REQUEST, "the query must be for=pull or for=push\n").into_response(),
     };
-    let phase = state.phase.get();
+    let phase = phase.get();
     let health = HealthSnapshot::gather(&phase);
     let readiness = health.readiness(purpose);
     let own = phase.services().map(|services| services.metadata.own_member());
@@ -84,8 +77,8 @@ async fn readyz(State(state): State<HealthState>, RawQuery(query): RawQuery) -> 
     (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, RETRY_AFTER_S)], response).into_response()
 }
 
-async fn show_metrics(State(state): State<HealthState>) -> Response {
-    match state.metrics.render() {
+async fn show_metrics(State(metrics): State<Metrics>) -> Response {
+    match metrics.render() {
         Ok(text) => {
             let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
             ([(header::CONTENT_TYPE, kind)], text).into_response()

@@ -52,7 +52,7 @@ pub struct Server {
     pub(crate) phase: PhaseCell,
     pub(crate) logs: Logs,
     pub(crate) metrics: Metrics,
-    pub(crate) backups: Arc<backup::Status>,
+    pub(crate) backups: Arc<parking_lot::Mutex<crate::telemetry::BackupStatus>>,
     pub(crate) monitor: Arc<admin::monitor::Monitor>,
     /// Concurrency limits of the registry listener.
     /// Set once the node is a member.
@@ -106,7 +106,7 @@ impl Server {
         let limits = node_http::Limits::new(http_settings(&config, Capacity::detect()));
         let registry_routes = Swappable::new(node_http::unavailable_routes(limits.clone(), requests.clone(), None));
         let metrics = Metrics::new(phase.clone(), limits.clone(), certificate.clone());
-        let backups = Arc::<backup::Status>::default();
+        let backups = Arc::default();
         metrics.observe_backups(Arc::clone(&backups));
         let dns_server = DnsServer::new(dns_settings(&config), phase.clone(), certificate.clone(), &metrics);
         let import_sources = import::source::storage::NodeSources::new(config.storage.data.clone());

@@ -8,15 +8,16 @@ use admin::phase::PhaseCell;
 use admin::readiness::HealthSnapshot;
 use consensus::ReadConsistency;
 use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use runtime::clock::{self, Instant};
 use runtime::{Backoff, TaskKind, Tasks};
 
 use super::name::{BackupName, Series};
 use super::plan::{self, Eligibility, History};
-use super::status::Status;
 use super::worker::Worker;
 use super::write::{Summary, write};
 use crate::config::Config;
+use crate::telemetry::BackupStatus;
 
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_mins(1);
@@ -25,9 +26,9 @@ const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 const INACTIVE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts the schedule, if a destination is configured. Shutdown abandons a running backup.
-pub(crate) fn start(config: Arc<Config>, phase: PhaseCell, status: Arc<Status>, tasks: &Tasks) {
+pub(crate) fn start(config: Arc<Config>, phase: PhaseCell, status: Arc<Mutex<BackupStatus>>, tasks: &Tasks) {
     let Some(destination) = config.backup.destination() else { return };
-    status.enable(config.backup.interval.0);
+    status.lock().interval = Some(config.backup.interval.0);
     let worker = Worker::new(Arc::clone(&config));
     let schedule = Schedule { config, destination, phase, status, worker, due: None };
     tasks.spawn(TaskKind::Worker, "backups", tasks.token().run_until_cancelled_owned(schedule.run()).map(drop));
@@ -37,7 +38,7 @@ struct Schedule {
     config: Arc<Config>,
     destination: String,
     phase: PhaseCell,
-    status: Arc<Status>,
+    status: Arc<Mutex<BackupStatus>>,
     worker: Worker,
     /// When the next backup is due. Derived from the destination once, and from the monotonic clock afterwards.
     due: Option<Instant>,
@@ -60,17 +61,23 @@ impl Schedule {
             });
             match result {
                 Ok(()) => {
-                    self.status.clear_error();
+                    self.status.lock().problem = None;
                     backoff.reset();
                 }
                 Err(_) if self.eligibility() == Eligibility::Inactive => {}
                 Err(error) => {
                     tracing::warn!(code = "backup_failed", error, "scheduled backup failed; will retry");
-                    self.status.record_failure(&error);
+                    self.record_failure(&error);
                     tokio::time::sleep(backoff.next_delay()).await;
                 }
             }
         }
+    }
+
+    fn record_failure(&self, error: &str) {
+        let mut status = self.status.lock();
+        status.failures += 1;
+        status.problem = Some(format!("scheduled backup failed: {}", domain::text::escape(error)));
     }
 
     async fn attempt(&mut self, services: &Services) -> Result<(), String> {
@@ -78,7 +85,7 @@ impl Schedule {
         let history = History::new(&series, self.worker.run("list", |destination| destination.list()).await?);
         if self.due.is_none() {
             let now_ms = clock::wall_ms();
-            self.status.record_success(history.last_success_ms(now_ms).unwrap_or(0));
+            self.status.lock().last_success_ms = history.last_success_ms(now_ms).unwrap_or(0);
             self.due = Some(clock::now() + history.due_in(interval, now_ms).unwrap_or_default());
         }
         if self.due > Some(clock::now()) && history.leftovers.is_empty() {
@@ -99,7 +106,7 @@ impl Schedule {
             drop(self.discard(name).await);
             return Err(error);
         }
-        self.status.record_success(started_ms);
+        self.status.lock().last_success_ms = started_ms;
         // Set before deleting, so that a failed deletion does not cause more backups.
         self.due = Some(started + interval);
         if may_delete && services.metadata.outdated().is_none() { self.delete_expired(&history).await } else { Ok(()) }

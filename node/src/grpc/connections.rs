@@ -140,29 +140,25 @@ impl Connections {
             }
         }
         drop(open);
-        let registration = Registration { connections: self.clone(), id, cancel: Box::pin(cancel.cancelled_owned()) };
-        Connection { stream, info, registration, is_for_transfers: false }
+        let cancel = Box::pin(cancel.cancelled_owned());
+        Connection { stream, info, connections: self.clone(), id, cancel, is_for_transfers: false }
     }
 }
 
-/// Removes the connection from [`Connections`] when dropped.
-struct Registration {
-    connections: Connections,
-    id: u64,
-    cancel: Pin<Box<WaitForCancellationFutureOwned>>,
-}
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        self.connections.0.open.lock().remove(&self.id);
-    }
-}
-
+/// Leaves [`Connections`] when dropped.
 pub(crate) struct Connection {
     stream: Pin<Box<dyn Stream>>,
     info: ConnectionInfo,
-    registration: Registration,
+    connections: Connections,
+    id: u64,
+    cancel: Pin<Box<WaitForCancellationFutureOwned>>,
     is_for_transfers: bool,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.connections.0.open.lock().remove(&self.id);
+    }
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send {}
@@ -179,7 +175,7 @@ impl Connected for Connection {
 
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.registration.cancel.as_mut().poll(cx).is_ready() {
+        if self.cancel.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         self.stream.as_mut().poll_read(cx, buffer)
@@ -293,7 +289,9 @@ async fn handshake<K: Fn() -> Option<PeerServer>>(acceptor: &Acceptor<K>, stream
         let (stream, caller) = server.accept(stream).await?;
         let is_for_transfers = PeerServer::is_for_transfers(&stream);
         let info = ConnectionInfo::new(Transport::Tls, caller, remote);
-        return Ok(Connection { is_for_transfers, ..acceptor.connections.register(Box::pin(stream), info) });
+        let mut connection = acceptor.connections.register(Box::pin(stream), info);
+        connection.is_for_transfers = is_for_transfers;
+        return Ok(connection);
     }
     let (remote_ip, local_ip) = (stream.peer_addr()?.ip(), stream.local_addr()?.ip());
     let is_local = remote_ip.is_loopback() || remote_ip == local_ip;

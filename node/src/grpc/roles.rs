@@ -34,15 +34,9 @@ const ADMIN: &str = "/longshore.admin.v1.Admin/";
 pub(super) fn required_access(path: &str) -> Option<RequiredAccess> {
     let (service, method) = path.split_at(path.rfind('/')? + 1);
     match (service, method) {
-        (
-            METADATA,
-            "Append" | "Heartbeat" | "Vote" | "PreVote" | "TransferLeader" | "OfferSnapshot" | "SendSnapshot",
-        )
-        | (
-            METADATA,
-            "AskState" | "FetchState" | "Propose" | "ReadIndex" | "Compare" | "Roll" | "FetchEntry" | "Ping",
-        )
-        | (METADATA, "Copies" | "ShareKeys" | "Gossip")
+        (METADATA, "Append" | "Heartbeat" | "Vote" | "PreVote" | "TransferLeader" | "OfferSnapshot")
+        | (METADATA, "SendSnapshot" | "AskState" | "FetchState" | "Propose" | "ReadIndex" | "Compare")
+        | (METADATA, "Roll" | "FetchEntry" | "Ping" | "Copies" | "ShareKeys" | "Gossip")
         | (BLOBS, "Read" | "ReadMany" | "Urge" | "Sketch" | "Check" | "CountCached" | "Stage" | "Push" | "Locate")
         | (BLOBS, "Presign" | "Progress" | "FindUploads" | "Space")
         | (LINK, "Carry" | "Probe")

@@ -13,7 +13,8 @@ use crate::server::Server;
 
 pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
     let phase = server.phase.get();
-    let crate::backup::Progress { interval, last_success_ms: last_backup_ms, .. } = server.backups.progress();
+    let backups = server.backups.lock().clone();
+    let last_backup_ms = backups.last_success_ms;
     let mut status = NodeStatusResponse {
         version: version::RELEASE.to_owned(),
         commit: version::COMMIT.to_owned(),
@@ -27,7 +28,7 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         insecure: server.config().peer.insecure && server.keys().is_none(),
         keys_in_clear: server.keys().is_some() && !server.has_sealed_keys(),
         profile: server.profile_name().to_owned(),
-        backup_interval_ms: interval.and_then(|interval| interval.as_millis().try_into().ok()),
+        backup_interval_ms: backups.interval.and_then(|interval| interval.as_millis().try_into().ok()),
         last_backup_ago_ms: (last_backup_ms > 0).then(|| runtime::clock::wall_ms().saturating_sub(last_backup_ms)),
         ..NodeStatusResponse::default()
     };
@@ -45,11 +46,10 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         let renewal = cluster_cert::renewal_warning(&services);
         status.warnings.splice(..0, renewal.map(|text| ProblemCode::CertificateRenewalFailing.with(text)));
         status.warnings.extend(admin::policies::residency::warnings(&services).unwrap_or_default());
-        status.problems.extend(server.backups.problem().map(|text| ProblemCode::BackupFailing.with(text)));
+        status.problems.extend(backups.problem.map(|text| ProblemCode::BackupFailing.with(text)));
         let checks = &services.checks;
-        status
-            .warnings
-            .extend(checks.settings_error.lock().clone().map(|text| ProblemCode::SettingsNotApplied.with(text)));
+        let unapplied = checks.settings_error.lock().clone();
+        status.warnings.extend(unapplied.map(|text| ProblemCode::SettingsNotApplied.with(text)));
         let scaled = checks.scaled_below_members.lock().clone().filter(|_| services.metadata.quorum().has_quorum);
         status.warnings.extend(scaled.map(|text| ProblemCode::ScaledBelowMembers.with(text)));
         if services.metadata.quorum().is_leader {
@@ -97,9 +97,8 @@ fn describe_name(server: &Server, services: &Services, status: &mut NodeStatusRe
 pub(crate) async fn watch_regions(server: Arc<Server>) {
     let token = server.tasks.token();
     if let Some(services) = token.run_until_cancelled(server.phase.wait_for_services()).await.flatten() {
-        token
-            .run_until_cancelled(admin::policies::residency::watch_regions(&services, &|| server.config().public_url()))
-            .await;
+        let public_url = || server.config().public_url();
+        token.run_until_cancelled(admin::policies::residency::watch_regions(&services, &public_url)).await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use admin::phase::PhaseCell;
 use node_http::Limits;
@@ -16,8 +17,20 @@ use runtime::histogram::HistogramSnapshot;
 
 use super::names::{self, Metric};
 use super::samples::{Number, Value, samples};
-use crate::backup;
 use crate::certificate::Certificate;
+
+/// The state of this node's scheduled backups, for metrics and `cluster-cli status`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BackupStatus {
+    /// `None` if scheduled backups are off.
+    pub(crate) interval: Option<Duration>,
+    /// Unix time of this member's newest backup, or 0 if there is none.
+    pub(crate) last_success_ms: u64,
+    /// Failed attempts since the process started.
+    pub(crate) failures: u64,
+    /// Describes the last attempt, if it failed.
+    pub(crate) problem: Option<String>,
+}
 
 /// The metrics of a node. Cheap to clone.
 #[derive(Clone)]
@@ -32,9 +45,9 @@ impl Metrics {
         metrics
     }
 
-    pub(crate) fn observe_backups(&self, status: Arc<backup::Status>) {
+    pub(crate) fn observe_backups(&self, status: Arc<Mutex<BackupStatus>>) {
         self.observe(move || {
-            let backup::Progress { last_success_ms, failures, interval, .. } = status.progress();
+            let BackupStatus { last_success_ms, failures, interval, .. } = *status.lock();
             vec![
                 (names::BACKUP_SUCCESS, (last_success_ms / 1_000).into()),
                 (names::BACKUP_FAILURES, failures.into()),

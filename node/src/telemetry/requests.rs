@@ -34,15 +34,10 @@ struct LatencyLabels {
     route: &'static str,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OverloadLabels {
-    cause: String,
-}
-
 struct RequestMetrics {
     responses: Family<StatusLabels, Counter>,
     seconds: Family<LatencyLabels, Histogram>,
-    refused: Family<OverloadLabels, Counter>,
+    refused: Family<[(&'static str, String); 1], Counter>,
     received: Counter,
     sent: Counter,
     logs: Logs,
@@ -67,7 +62,7 @@ impl RequestMetrics {
                 drop(self.responses.get_or_create(&StatusLabels { method, route, code }));
             }
         }
-        drop(self.refused.get_or_create(&OverloadLabels { cause: Overload::Requests.to_string() }));
+        drop(self.refused.get_or_create(&[("cause", Overload::Requests.to_string())]));
     }
 }
 
@@ -108,7 +103,7 @@ async fn observe(requests: Arc<RequestMetrics>, routes: Routes, mut request: Req
     let code = response.status().as_u16();
     let entry = pending.record(code);
     if let Some(busy) = response.extensions().get::<Overload>() {
-        pending.requests.refused.get_or_create(&OverloadLabels { cause: busy.to_string() }).inc();
+        pending.requests.refused.get_or_create(&[("cause", busy.to_string())]).inc();
     }
     let has_no_body = method == "HEAD" || matches!(code, 204 | 304);
     let is_complete = has_no_body || response.body().is_end_stream();

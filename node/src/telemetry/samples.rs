@@ -111,7 +111,7 @@ fn certificate_samples(phase: &Phase, certificate: &Certificate) -> [(Metric, Va
     let timestamp = |seconds: i64| Value::from(u64::try_from(seconds).unwrap_or_default());
     [
         (names::CERTIFICATE_EXPIRY, timestamp(certificate.not_after())),
-        (names::CHAIN_EXPIRY, timestamp(certificate.chain_not_after())),
+        (names::CHAIN_EXPIRY, timestamp(certificate.current().map_or(0, |pair| pair.chain_not_after()))),
         (names::RENEWAL_ON_SCHEDULE, (uses_acme && certificate.expiry_warning().is_none()).into()),
     ]
 }
