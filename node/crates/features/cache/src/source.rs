@@ -1,7 +1,6 @@
 //! The source of a local repository: an upstream of the cache, or the old registry during a cut-over.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 
 use consensus::Origin;
@@ -23,6 +22,8 @@ pub(crate) use table::Route;
 pub use table::Sources;
 
 /// Another registry. An operator's change replaces this value, which ends any backoff.
+#[derive(derive_more::Display)]
+#[display("{} `{name}`", if job.is_some() { "the source of import" } else { "upstream" })]
 pub struct Remote {
     pub name: String,
     pub prefix: String,
@@ -72,13 +73,6 @@ impl Remote {
     }
 }
 
-impl fmt::Display for Remote {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = if self.job.is_some() { "the source of import" } else { "upstream" };
-        write!(formatter, "{kind} `{}`", self.name)
-    }
-}
-
 /// One repository of a [`Remote`].
 #[derive(Clone)]
 pub struct Source {
@@ -96,11 +90,8 @@ impl Source {
     /// The author of the writes that store this source's content.
     pub fn origin(&self) -> Origin {
         let name = self.remote.name.clone();
-        Origin::ingest(if self.is_fallback() {
-            Ingest::Fallback { job: name }
-        } else {
-            Ingest::Cache { upstream: name }
-        })
+        let ingest = if self.is_fallback() { Ingest::Fallback { job: name } } else { Ingest::Cache { upstream: name } };
+        Origin::ingest(ingest)
     }
 
     pub fn client(&self) -> Result<upstream::Client, Failure> {
@@ -206,9 +197,8 @@ impl Source {
     /// True if the cut-over has ended in `view`, whose tombstones may therefore be gone.
     pub(crate) fn is_detached(&self, view: &View) -> Result<bool, view::Error> {
         let Some(job) = &self.remote.job else { return Ok(false) };
-        Ok(view
-            .import(&job.name)?
-            .is_none_or(|row| row.created != job.created || row.phase != rows::ImportPhase::Cutover))
+        let current = view.import(&job.name)?;
+        Ok(current.is_none_or(|row| row.created != job.created || row.phase != rows::ImportPhase::Cutover))
     }
 
     /// True if a local push, a deletion or a tag filter takes precedence over the source of a cut-over.

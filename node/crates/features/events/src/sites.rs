@@ -14,7 +14,7 @@ use std::sync::Arc;
 use boxed::boxed;
 use consensus::{ReadConsistency, ReadError};
 use domain::event::{Kind, Kinds};
-use domain::site::{SiteId, SiteState, UseReply, UseReport};
+use domain::site::{SiteId, SiteState};
 use runtime::{Tasks, clock};
 use state::rows::SiteContact;
 use state::view;
@@ -118,17 +118,6 @@ impl Sites {
         let applied = applied.and_then(|id| parse_event_id(self.feed.cluster(), id));
         let applied = applied.map(|(incarnation, position)| resume_position(incarnation, position, &recoveries));
         self.reporter.record(site, SiteContact { revision: view.revision(), at_ms: clock::wall_ms(), state, applied })
-    }
-
-    /// Answers a site's report, whose images the caller has recorded. Leaves the reply's interval at 0.
-    #[boxed]
-    pub async fn exchange(
-        &self,
-        site: Option<SiteId>,
-        scope: &Scope,
-        report: &UseReport,
-    ) -> Result<UseReply, ExchangeError> {
-        uses::exchange(&self.reporter.metadata, site, scope, report).await
     }
 
     /// Reports the remaining polls before shutdown. Takes at most two seconds.

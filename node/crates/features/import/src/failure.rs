@@ -11,38 +11,35 @@ const FIRST_DELAY: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(60);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Failure {
     /// The source lacks the object.
-    #[error("{0}")]
     Missing(String),
     /// The source lists a tag or referrer, but answers that it does not exist.
-    #[error("{0}")]
     Unavailable(String),
     /// The source refuses what a verification would compare.
-    #[error("{0}")]
     Unchecked(String),
     /// The image is blocked, or it is deployed here. That is reported, but is no failure.
-    #[error("{0}")]
     Skipped(String),
     /// Repeating the step now would not help.
-    #[error("{0}")]
     Permanent(String),
-    #[error("{0}")]
     Transient(String),
     /// The source's rate limit, or this cluster, needs time.
-    #[error("{reason}")]
-    Wait { reason: String, retry_after: Option<Duration> },
+    #[display("{reason}")]
+    Wait {
+        reason: String,
+        retry_after: Option<Duration>,
+    },
     /// No image can be copied now. The pass resumes later from its checkpoint.
-    #[error("{0}")]
     Outage(String),
     /// A delta relies on a blob that the cluster lacks. This ends the pass.
-    #[error("{0}")]
     MissingBase(String),
     /// Another region has to run the pass, because of the placements of these repositories.
-    #[error("this region is outside the placement")]
+    #[display("this region is outside the placement")]
     Misplaced(Vec<String>),
 }
+
+impl std::error::Error for Failure {}
 
 impl Failure {
     /// True if the pass reports the image and continues.

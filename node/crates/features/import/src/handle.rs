@@ -7,7 +7,7 @@ mod start;
 use std::sync::Arc;
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::Origin;
 use proto::admin::change_import_request::Change;
 use proto::admin::{ChangeImportRequest, ChangeRemoteResponse, FinishImport, ImportStatus};
 use remotes::{OperationError, Remotes, supervisor};
@@ -107,8 +107,7 @@ impl Handle {
     }
 
     async fn find(&self, origin: &Origin, name: &str) -> Result<Option<Job>, OperationError> {
-        let consistency = if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable };
-        let view = self.services.reads.view(consistency, None).await?;
+        let view = self.services.reads.view(remotes::consistency_for(origin), None).await?;
         Ok(view.import(name)?.map(Job::decode).transpose()?)
     }
 }

@@ -104,8 +104,7 @@ fn source_notices(job: &Job, source: &dyn Source, mode: Mode) -> Vec<String> {
 }
 
 async fn next_page(listing: &tokio::sync::Mutex<Listing<'_>>) -> Result<Option<Vec<String>>, Failure> {
-    let mut listing = listing.lock().await;
-    Ok(listing.next().await.transpose()?)
+    listing.lock().await.next().await.transpose()
 }
 
 fn problem_kind(mode: Mode, failure: &Failure) -> ProblemKind {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::Origin;
 use events::assignment::Assigner;
 use proto::admin::change_mirror_request::Change;
 use proto::admin::{
@@ -55,8 +55,7 @@ impl Handle {
     pub async fn add(&self, origin: Origin, request: AddMirrorRequest) -> Result<ChangeRemoteResponse, OperationError> {
         let AddMirrorRequest { name, connection, settings, replace } = request;
         let MirrorSettings { prefix, deletes, via, strip_prefix } = settings.unwrap_or_default();
-        let consistency = if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable };
-        let view = self.context.reads.view(consistency, None).await?;
+        let view = self.context.reads.view(remotes::consistency_for(&origin), None).await?;
         let stored = view.mirror(&name)?;
         if stored.is_some() && !replace {
             let message = format!("mirror `{name}` already exists; change it with --replace, or choose another --name");

@@ -15,10 +15,8 @@ const MANIFESTS_MAX: usize = 100_000;
 pub(crate) fn push_order(view: &View, repository: &RepositoryName, root: Digest) -> Result<Vec<Digest>, Error> {
     // Security control: block-mirror
     if let Some(block) = view.block_within(repository, root)? {
-        return Err(Error::Image(format!(
-            "it is left out, because it is blocked: {}",
-            domain::text::escape(&block.reason)
-        )));
+        let reason = domain::text::escape(&block.reason);
+        return Err(Error::Image(format!("it is left out, because it is blocked: {reason}")));
     }
     let (mut order, mut seen, mut pending) = (Vec::new(), HashSet::new(), vec![(root, false)]);
     while let Some((digest, is_expanded)) = pending.pop() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use boxed::boxed;
-use consensus::{ProposeError, ReadError};
+use consensus::{Origin, ProposeError, ReadConsistency, ReadError};
 use parking_lot::Mutex;
 use proto::admin::{RemoteConnection, RemoteSummary};
 use state::rows::{Egress, Remote};
@@ -51,6 +51,11 @@ impl From<state::view::Error> for OperationError {
     fn from(error: state::view::Error) -> Self {
         OperationError::Read(error.into())
     }
+}
+
+/// How a change reads the state. A dry run needs no quorum.
+pub fn consistency_for(origin: &Origin) -> ReadConsistency {
+    if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable }
 }
 
 /// A row without its secrets.

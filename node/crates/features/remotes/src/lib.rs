@@ -8,4 +8,4 @@
 mod connection;
 pub mod supervisor;
 
-pub use connection::{OperationError, Remotes, summary};
+pub use connection::{OperationError, Remotes, consistency_for, summary};

@@ -41,16 +41,12 @@ pub fn compress(bytes: &[u8]) -> Vec<u8> {
 }
 
 pub fn decompress(compressed: &[u8]) -> Result<Vec<u8>, Error> {
-    if compressed.len() > COMPRESSED_BYTES_MAX {
-        return Err(Error::TooLarge);
-    }
+    check_size(compressed, COMPRESSED_BYTES_MAX)?;
     let mut bytes = Vec::new();
     let mut decoder = GzDecoder::new(compressed).take(BYTES_MAX as u64 + 1);
     decoder.read_to_end(&mut bytes).map_err(|error| Error::invalid("gzip data", error))?;
     // Security control: scan-document-size
-    if bytes.len() > BYTES_MAX {
-        return Err(Error::TooLarge);
-    }
+    check_size(&bytes, BYTES_MAX)?;
     Ok(bytes)
 }
 
@@ -59,9 +55,7 @@ pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(crate) fn parse<T: DeserializeOwned>(kind: &'static str, json: &[u8]) -> Result<T, Error> {
-    if json.len() > BYTES_MAX {
-        return Err(Error::TooLarge);
-    }
+    check_size(json, BYTES_MAX)?;
     serde_json::from_slice(json).map_err(|error| Error::invalid(kind, error))
 }
 
@@ -69,6 +63,10 @@ pub(crate) fn parse<T: DeserializeOwned>(kind: &'static str, json: &[u8]) -> Res
 pub fn printable(text: &str, bytes_max: usize) -> String {
     let escaped = domain::text::escape(text);
     escaped[..escaped.floor_char_boundary(bytes_max)].to_owned()
+}
+
+pub(crate) fn check_size(bytes: &[u8], bytes_max: usize) -> Result<(), Error> {
+    if bytes.len() > bytes_max { Err(Error::TooLarge) } else { Ok(()) }
 }
 
 pub(crate) fn check_count(kind: &'static str, count: usize) -> Result<(), Error> {

@@ -96,9 +96,7 @@ impl Findings {
         document::check_count(KIND, findings.len())?;
         let findings = Findings(findings);
         // Escaping makes text longer, and what is stored must remain readable.
-        if document::to_json(&findings).len() > document::BYTES_MAX {
-            return Err(Error::TooLarge);
-        }
+        document::check_size(&document::to_json(&findings), document::BYTES_MAX)?;
         Ok(findings)
     }
 

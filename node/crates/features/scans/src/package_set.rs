@@ -121,9 +121,7 @@ impl PackageSet {
         packages.dedup();
         let set = PackageSet { os, packages, analysis };
         // Escaping makes text longer, and what is stored must remain readable.
-        if document::to_json(&set).len() > document::BYTES_MAX {
-            return Err(Error::TooLarge);
-        }
+        document::check_size(&document::to_json(&set), document::BYTES_MAX)?;
         Ok(set)
     }
 

@@ -185,9 +185,7 @@ impl Submission {
     /// Fails if a node would refuse the submission for its size.
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
         let json = document::to_json(self);
-        if json.len() > document::BYTES_MAX {
-            return Err(Error::TooLarge);
-        }
+        document::check_size(&json, document::BYTES_MAX)?;
         let body = document::compress(&json);
         if body.len() > document::COMPRESSED_BYTES_MAX { Err(Error::TooLarge) } else { Ok(body) }
     }

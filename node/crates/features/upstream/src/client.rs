@@ -156,10 +156,8 @@ impl Client {
         let challenge = response.challenge();
         if response.is_foreign && response.status == StatusCode::UNAUTHORIZED {
             let target = response.url.origin().ascii_serialization();
-            return Err(Error::new(
-                ErrorKind::Misconfigured,
-                format!("{} redirects to {target}; use that URL", self.url()),
-            ));
+            let message = format!("{} redirects to {target}; use that URL", self.url());
+            return Err(Error::new(ErrorKind::Misconfigured, message));
         }
         if challenge.is_none() && !response.status.is_success() {
             let error = response.into_error(&[]).await;
@@ -182,15 +180,11 @@ impl Client {
         if self.0.auth.login.is_anonymous() && self.probe().await?.is_some() {
             return Ok(());
         }
-        match self.send(Request::new(Method::GET, self.api_url("")), "").await {
-            Ok(mut response) => {
-                response.drain().await;
-                Ok(())
-            }
+        match self.send_and_drain(Request::new(Method::GET, self.api_url("")), "").await {
             Err(error) if error.status == Some(401) && !self.0.auth.login.is_anonymous() => {
                 Err(Error { denial: Denial::Login, ..error })
             }
-            Err(error) => Err(error),
+            result => result.map(drop),
         }
     }
 

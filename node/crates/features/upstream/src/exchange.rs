@@ -39,6 +39,13 @@ impl Client {
         })
     }
 
+    /// For a response whose body does not matter.
+    pub(crate) async fn send_and_drain(&self, request: Request, scope: &str) -> Result<Response, Error> {
+        let mut response = self.send(request, scope).await?;
+        response.drain().await;
+        Ok(response)
+    }
+
     /// How long a request is repeated after a 429. By default 12 s, which is less than a cache's client waits.
     pub(crate) fn retry_window(&self) -> Duration {
         self.0.transport.timeout * 2 / 5

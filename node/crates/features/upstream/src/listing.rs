@@ -346,10 +346,7 @@ impl Pages {
 
 fn with_parameter(url: &Url, name: &str, value: &str) -> Url {
     let mut changed = url.clone();
-    changed
-        .query_pairs_mut()
-        .clear()
-        .extend_pairs(url.query_pairs().filter(|(key, _)| key != name))
-        .append_pair(name, value);
+    let others = url.query_pairs().filter(|(key, _)| key != name);
+    changed.query_pairs_mut().clear().extend_pairs(others).append_pair(name, value);
     changed
 }

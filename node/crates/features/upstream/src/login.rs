@@ -49,10 +49,8 @@ impl LoginSource {
         }
         let program = node.helper_program(name).ok_or_else(|| {
             let advice = "add it to `upstream.credential_helpers` in the configuration of every node, and restart them";
-            Error::new(
-                ErrorKind::Misconfigured,
-                format!("this node may not run the credential helper `{name}`; {advice}"),
-            )
+            let message = format!("this node may not run the credential helper `{name}`; {advice}");
+            Error::new(ErrorKind::Misconfigured, message)
         })?;
         let is_hub = root.origin().ascii_serialization() == well_known::DOCKER_HUB;
         let server = if is_hub { DOCKER_HUB_KEY } else { root.authority() }.to_owned();

@@ -21,8 +21,8 @@ impl Client {
         body: Bytes,
     ) -> Result<(), Error> {
         let request = Request::new(Method::PUT, self.repository_url(name, &format!("manifests/{reference}")));
-        let mut response = self.send(request.body(media_type, body.clone()), &self.scope(name, "pull,push")).await?;
-        response.drain().await;
+        let request = request.body(media_type, body.clone());
+        let response = self.send_and_drain(request, &self.scope(name, "pull,push")).await?;
         let stored = response.content_digest();
         if let Some(stored) = stored.filter(|stored| *stored != digest_of(stored.algorithm(), &body)) {
             return Err(response.error(ErrorKind::Invalid, format!("changed the manifest, and stored it as {stored}")));
@@ -42,8 +42,7 @@ impl Client {
         let mut url = self.repository_url(name, &format!("manifests/{digest}"));
         url.query_pairs_mut().append_pair("tag", tag.as_str());
         let request = Request::new(Method::PUT, url).body(media_type, body);
-        let mut response = self.send(request, &self.scope(name, "pull,push")).await?;
-        response.drain().await;
+        let response = self.send_and_drain(request, &self.scope(name, "pull,push")).await?;
         if response.header("oci-tag") == Some(tag.as_str()) {
             return Ok(());
         }

@@ -93,9 +93,7 @@ impl Client {
     }
 
     async fn post(&self, url: Url, scope: &str) -> Result<Response, Error> {
-        let mut response = self.send(Request::new(Method::POST, url).header("content-length", 0), scope).await?;
-        response.drain().await;
-        Ok(response)
+        self.send_and_drain(Request::new(Method::POST, url).header("content-length", 0), scope).await
     }
 
     /// Sends the whole blob, and updates `limit` if the registry refuses requests of some size. After an error, start

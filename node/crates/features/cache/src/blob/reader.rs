@@ -28,10 +28,8 @@ pub(super) fn read(
         if verify_first || range.start >= range.end {
             flight.verified().await?;
         }
-        Ok::<_, Error>(stream::try_unfold(
-            Reader { context, flight, range, stored: None, catch_up: CatchUp::default() },
-            Reader::next,
-        ))
+        let reader = Reader { context, flight, range, stored: None, catch_up: CatchUp::default() };
+        Ok::<_, Error>(stream::try_unfold(reader, Reader::next))
     };
     stream::once(open).try_flatten().boxed()
 }

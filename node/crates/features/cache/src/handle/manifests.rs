@@ -98,22 +98,15 @@ impl Handle {
         request: ManifestRequest<'_>,
         revision: Option<Revision>,
     ) -> Result<Option<StoredManifest>, Error> {
-        let options = ReadOptions { min_revision: request.options.min_revision.max(revision), ..request.options };
-        Ok(self
-            .registry
-            .manifests()
-            .get_if_stored(request.repository, request.reference, options, request.is_head)
-            .await?)
+        let ManifestRequest { repository, reference, options, is_head, .. } = request;
+        let options = ReadOptions { min_revision: options.min_revision.max(revision), ..options };
+        Ok(self.registry.manifests().get_if_stored(repository, reference, options, is_head).await?)
     }
 
     /// Reads the manifest as if its repository had no source.
     pub(super) async fn read_confirmed(&self, request: ManifestRequest<'_>) -> Result<Served<StoredManifest>, Error> {
-        Ok(self
-            .registry
-            .manifests()
-            .get(request.repository, request.reference, request.options, request.is_head)
-            .await?
-            .into())
+        let ManifestRequest { repository, reference, options, is_head, .. } = request;
+        Ok(self.registry.manifests().get(repository, reference, options, is_head).await?.into())
     }
 
     pub(super) fn unstored(&self, content: Content, request: ManifestRequest<'_>) -> StoredManifest {

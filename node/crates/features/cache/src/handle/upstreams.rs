@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency, WatchTopic};
+use consensus::{Origin, WatchTopic};
 use domain::text::escape;
 use domain::{RegionName, RepositoryName};
 use proto::admin::{AddUpstreamRequest, ChangeRemoteResponse, RemoveUpstreamRequest, UpstreamSettings};
@@ -31,8 +31,7 @@ impl Handle {
         request: AddUpstreamRequest,
     ) -> Result<ChangeRemoteResponse, OperationError> {
         let AddUpstreamRequest { name, connection, settings, replace } = request;
-        let consistency = if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable };
-        let view = self.reads.view(consistency, None).await?;
+        let view = self.reads.view(remotes::consistency_for(&origin), None).await?;
         let mut row = build_row(&view, name, &settings.unwrap_or_default(), replace)?;
         drop(view);
         let set = |row: &Upstream| Command::Remote(RemoteChange::SetUpstream(Box::new(row.clone())));
@@ -62,8 +61,7 @@ impl Handle {
         request: RemoveUpstreamRequest,
     ) -> Result<ChangeRemoteResponse, OperationError> {
         let RemoveUpstreamRequest { name, keep_images } = request;
-        let consistency = if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable };
-        let row = self.reads.view(consistency, None).await?.upstream(&name)?;
+        let row = self.reads.view(remotes::consistency_for(&origin), None).await?.upstream(&name)?;
         let row =
             row.ok_or_else(|| OperationError::NotFound(format!("upstream `{:.128}` not found", escape(&name))))?;
         let mut applied = self.reads.watch(WatchTopic::Applied);

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::Origin;
 use domain::manifest::Child;
 use domain::manifest::walk::{Limits, Parts, Visit, Walk};
 use domain::text::escape;
@@ -79,9 +79,8 @@ impl Plan {
         let names = |only_selected: bool| {
             let offered = self.offered.iter().filter(|offered| !only_selected || self.selects(offered));
             // BuildKit lists attestations under this name.
-            Vec::from_iter(
-                offered.map(Platform::name).filter(|name| name != "unknown/unknown").collect::<BTreeSet<_>>(),
-            )
+            let names: BTreeSet<_> = offered.map(Platform::name).filter(|name| name != "unknown/unknown").collect();
+            Vec::from_iter(names)
         };
         match self.wanted.iter().find(|wanted| !self.offered.iter().any(|offered| wanted.matches(offered))) {
             Some(missing) if !self.offered.is_empty() => Err(OperationError::invalid(
@@ -104,8 +103,7 @@ impl Handle {
         let reference = if request.reference.is_empty() { "latest" } else { &request.reference };
         let reference = Reference::parse(reference).map_err(|error| OperationError::invalid(error, ""))?;
         let wanted = parse_platforms(&request.platforms)?;
-        let consistency = if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable };
-        self.reads.view(consistency, None).await.map(drop)?;
+        self.reads.view(remotes::consistency_for(&origin), None).await.map(drop)?;
         let source = self.upstream_source(&request.repository)?;
         if let Some(outside) = self.registry.residency().outside(source.repository.as_str())? {
             return Err(OperationError::Conflict(outside.to_string()));
@@ -197,9 +195,8 @@ impl Handle {
         if let Found::Stored(digest) | Found::Unstored(Content { digest, .. }) = &answer.found
             && let Some(block) = self.reads.local_view().and_then(|view| view.block_of(digest)).map_err(unavailable)?
         {
-            return Err(OperationError::Conflict(
-                GateDenial::blocked(&source.repository, *digest, block.reason).to_string(),
-            ));
+            let denial = GateDenial::blocked(&source.repository, *digest, block.reason);
+            return Err(OperationError::Conflict(denial.to_string()));
         }
         match answer {
             Answer { failure: Some(failure), .. } if failure.kind == FailureKind::RateLimited => {
@@ -230,10 +227,8 @@ impl Handle {
 
 fn parse_platforms(texts: &[String]) -> Result<Vec<Platform>, OperationError> {
     if texts.len() > PLATFORMS_MAX {
-        return Err(OperationError::invalid(
-            format!("more than {PLATFORMS_MAX} platforms"),
-            "omit --platform to fetch all",
-        ));
+        let message = format!("more than {PLATFORMS_MAX} platforms");
+        return Err(OperationError::invalid(message, "omit --platform to fetch all"));
     }
     let invalid = |text: &str| {
         let message = format!("invalid platform `{:.100}`", escape(text));

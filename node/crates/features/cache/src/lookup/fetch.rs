@@ -72,11 +72,9 @@ impl Lookups {
     /// True if a client can be served although the lookup fails.
     fn has_copy(&self, source: &Source, query: &Query) -> bool {
         match query {
-            Query::Manifest(Reference::Tag(tag)) => self
-                .reads
-                .local_view()
-                .and_then(|view| view.tag(&source.repository, tag))
-                .is_ok_and(|row| row.is_some()),
+            Query::Manifest(Reference::Tag(tag)) => {
+                matches!(self.reads.local_view().and_then(|view| view.tag(&source.repository, tag)), Ok(Some(_)))
+            }
             Query::Manifest(Reference::Digest(_)) | Query::Body(_) => false,
             Query::Tags | Query::Referrers(_) => {
                 let earlier = self.memo.get(source, query);

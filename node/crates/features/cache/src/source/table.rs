@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use consensus::{Reads, WatchTopic};
-use domain::RepositoryName;
+use domain::{RepositoryName, Revision};
 use parking_lot::{Mutex, RwLock};
 use registry::ReadFault;
 use remotes::Remotes;
 use runtime::Tasks;
 use state::access::covers;
 use state::command::Ingest;
-use state::rows::{ImportJob, ImportPhase, NameMap, Upstream};
+use state::rows::{self, ImportJob, ImportPhase, NameMap, Upstream};
 use state::view;
 use tokio::sync::{Semaphore, watch};
 
@@ -139,41 +139,32 @@ impl Sources {
     fn upstream(&self, row: Upstream, stats: Arc<Stats>) -> Remote {
         let settings = Settings::decode(&row.settings);
         let (include, exclude) = (settings.allow.clone(), settings.deny.clone());
+        let names = NameMap { prefix: row.prefix, include, exclude, ..NameMap::default() };
+        Remote { stats, ..self.remote(row.name, names, settings, row.changed, row.remote) }
+    }
+
+    fn fallback(&self, job: ImportJob) -> Remote {
+        let ImportSettings { via, repositories, tags } = serde_json::from_slice(&job.settings).unwrap_or_default();
+        let settings = Settings::for_fallback(via.filter(|region| !region.is_empty()));
+        let remote = self.remote(job.name.clone(), job.names.clone(), settings, job.changed, job.remote.clone());
+        Remote { job: Some(job), tags: NameMap { include: tags, ..NameMap::default() }, repositories, ..remote }
+    }
+
+    fn remote(&self, name: String, names: NameMap, settings: Settings, changed: Revision, row: rows::Remote) -> Remote {
         Remote {
-            names: NameMap { prefix: row.prefix.clone(), include, exclude, ..NameMap::default() },
-            name: row.name,
-            prefix: row.prefix,
+            name,
+            prefix: names.prefix.clone(),
+            names,
             settings,
-            stats,
-            changed: row.changed,
+            stats: Arc::default(),
+            changed,
             health: Mutex::default(),
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
             running_lookups: Semaphore::new(RUNNING_LOOKUPS_MAX),
             job: None,
             tags: NameMap::default(),
             repositories: BTreeSet::new(),
-            connection: row.remote,
-            clients: self.clients.clone(),
-            tasks: self.tasks.clone(),
-        }
-    }
-
-    fn fallback(&self, job: ImportJob) -> Remote {
-        let ImportSettings { via, repositories, tags } = serde_json::from_slice(&job.settings).unwrap_or_default();
-        Remote {
-            names: job.names.clone(),
-            name: job.name.clone(),
-            prefix: job.names.prefix.clone(),
-            settings: Settings::for_fallback(via.filter(|region| !region.is_empty())),
-            stats: Arc::default(),
-            changed: job.changed,
-            health: Mutex::default(),
-            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
-            running_lookups: Semaphore::new(RUNNING_LOOKUPS_MAX),
-            connection: job.remote.clone(),
-            job: Some(job),
-            tags: NameMap { include: tags, ..NameMap::default() },
-            repositories,
+            connection: row,
             clients: self.clients.clone(),
             tasks: self.tasks.clone(),
         }

@@ -1,5 +1,6 @@
 //! Records how far a site has reported its uses, and hands it the blocks.
 
+use boxed::boxed;
 use consensus::{Origin, ProposeError};
 use domain::site::{SiteId, UseReply, UseReport, fingerprint};
 use state::command::{Command, EventsChange};
@@ -7,7 +8,7 @@ use state::level::IN_USE_LEVEL;
 use state::rows::SiteUse;
 use state::view::{self, View};
 
-use super::Scope;
+use super::{Scope, Sites};
 
 /// Limits the log entries that one site can cause.
 const INTERVAL_MS_MIN: u64 = 500;
@@ -20,17 +21,22 @@ pub enum ExchangeError {
     Write(#[from] ProposeError),
 }
 
-pub(super) async fn exchange(
-    metadata: &consensus::Handle,
-    site: Option<SiteId>,
-    scope: &Scope,
-    report: &UseReport,
-) -> Result<UseReply, ExchangeError> {
-    let (reply, row) = decide(&metadata.reads.local_view()?, site.as_ref(), scope, report)?;
-    if let Some((site, row)) = site.zip(row).filter(|_| metadata.reads.format_level() >= IN_USE_LEVEL) {
-        metadata.writes.propose(Origin::system(), Command::Events(EventsChange::ReportSiteUse(site, row))).await?;
+impl Sites {
+    /// Answers a site's report, whose images the caller has recorded. Leaves the reply's interval at 0.
+    #[boxed]
+    pub async fn exchange(
+        &self,
+        site: Option<SiteId>,
+        scope: &Scope,
+        report: &UseReport,
+    ) -> Result<UseReply, ExchangeError> {
+        let metadata = &self.reporter.metadata;
+        let (reply, row) = decide(&metadata.reads.local_view()?, site.as_ref(), scope, report)?;
+        if let Some((site, row)) = site.zip(row).filter(|_| metadata.reads.format_level() >= IN_USE_LEVEL) {
+            metadata.writes.propose(Origin::system(), Command::Events(EventsChange::ReportSiteUse(site, row))).await?;
+        }
+        Ok(reply)
     }
-    Ok(reply)
 }
 
 /// The reply, and the row to store, if any.

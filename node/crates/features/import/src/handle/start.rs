@@ -135,13 +135,7 @@ impl Handle {
             untagged_visible: job.settings.kind.lists_untagged(),
             planned: listed.iter().take(LISTED_MAX).map(to_planned).collect(),
             problems,
-            warnings: notices
-                .into_iter()
-                .chain(source_notices)
-                .chain(warnings.into_iter().flatten())
-                .chain(placement)
-                .chain(changes)
-                .collect(),
+            warnings: [notices, source_notices, warnings.into_iter().flatten().collect(), placement, changes].concat(),
         })
     }
 
@@ -149,10 +143,8 @@ impl Handle {
     async fn open_plan(&self, job: &mut Job, tally: Arc<Mutex<Tally>>) -> Result<Arc<Pass>, OperationError> {
         let bases = &job.settings.options.bases;
         if bases.iter().any(|base| !is_storage(base) || !is_storage(&job.row.remote.url)) {
-            return Err(OperationError::invalid(
-                "--base applies only to exports",
-                "use paths on a node, or s3://BUCKET",
-            ));
+            let hint = "use paths on a node, or s3://BUCKET";
+            return Err(OperationError::invalid("--base applies only to exports", hint));
         }
         if job.settings.options.no_tags && !is_storage(&job.row.remote.url) {
             let message = "--no-tags needs a directory, a tar file or a bucket";

@@ -103,11 +103,8 @@ impl Pass {
         let mut pending = vec![image.clone()];
         while let Some(reference) = pending.pop().filter(|_| seen.len() < ENTRIES_MAX) {
             let Document { blobs, manifests, .. } = Document::fetch(&*self.source, source, &reference).await?;
-            if blobs
-                .iter()
-                .chain(&manifests)
-                .any(|child| !child.is_external && self.is_unfetched(repository, &child.digest))
-            {
+            let mut parts = blobs.iter().chain(&manifests).filter(|child| !child.is_external);
+            if parts.any(|child| self.is_unfetched(repository, &child.digest)) {
                 return Ok(true);
             }
             let children = manifests.iter().map(|child| child.digest);

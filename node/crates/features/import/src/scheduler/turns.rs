@@ -30,12 +30,8 @@ pub(super) struct Line {
 impl Line {
     pub(super) fn new(region: &Region, rank: Rank, nodes: &[Node], history: &History) -> Line {
         let member_of = |id: NodeId| nodes.iter().find(|node| node.id == id).map(|node| node.member);
-        let takes_pushes = |id: NodeId| {
-            region
-                .members
-                .iter()
-                .any(|member| Some(member.id) == member_of(id) && member.is_staying() && !member.witness)
-        };
+        let storing = || region.members.iter().filter(|member| member.is_staying() && !member.witness);
+        let takes_pushes = |id: NodeId| storing().any(|member| Some(member.id) == member_of(id));
         let keeper = history.owner.filter(|_| !history.may_owner_lack_files);
         let mut line: Vec<NodeId> = Vec::new();
         while let Some(next) = worker_in(region, nodes, keeper, |node| takes_pushes(node) && !line.contains(&node)) {

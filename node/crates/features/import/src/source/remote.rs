@@ -54,13 +54,8 @@ fn listing(pages: Pages) -> Listing<'static> {
 
 impl RegistrySource {
     pub(crate) fn new(client: Client, catalog: Catalog, is_followed: bool) -> Self {
-        RegistrySource {
-            client,
-            catalog,
-            is_followed,
-            has_referrers_api: false.into(),
-            referrers_probes: Mutex::default(),
-        }
+        let has_referrers_api = AtomicBool::new(false);
+        RegistrySource { client, catalog, is_followed, has_referrers_api, referrers_probes: Mutex::default() }
     }
 
     async fn probe_referrers(&self, repository: &RepositoryName, subject: &Digest) -> Result<(), Failure> {
@@ -81,8 +76,8 @@ impl RegistrySource {
             self.client.refresh_budget(repository, reference).await;
         }
         let Some(budget) = low_budget() else { return Ok(()) };
-        let message = format!("the source's rate limit has only {} pulls left", budget.remaining);
-        Err(Failure::Wait { reason: message, retry_after: None })
+        let reason = format!("the source's rate limit has only {} pulls left", budget.remaining);
+        Err(Failure::Wait { reason, retry_after: None })
     }
 }
 

@@ -60,7 +60,7 @@ impl Pass {
     async fn listed_manifests(&self, source: &RepositoryName) -> Result<Vec<Digest>, Failure> {
         match self.source.manifests(source).await {
             Err(Failure::Missing(_)) => Ok(Vec::new()),
-            other => Ok(other?),
+            other => other,
         }
     }
 
