@@ -20,7 +20,7 @@ use crate::failure::Failure;
 use crate::job::Job;
 use crate::source::Source;
 use crate::source::remote::RegistrySource;
-use crate::source::series::Series;
+use crate::source::series::add_bases;
 use crate::source::storage::NodeSources;
 
 pub(crate) struct Services {
@@ -43,12 +43,13 @@ impl Services {
         let (remote, options) = (&job.row.remote, &job.settings.options);
         if is_storage(&remote.url) {
             let default_repository = options.repositories.first().unwrap_or(&job.row.name);
-            let newest = self.sources.open(&remote.url, Some(default_repository)).await?;
+            let mut source = self.sources.open(&remote.url, default_repository).await?;
             let mut bases = Vec::new();
             for base in &options.bases {
-                bases.push(self.sources.open(base, Some(default_repository)).await?);
+                bases.push(self.sources.open(base, default_repository).await?);
             }
-            return Ok(if bases.is_empty() { newest } else { Arc::new(Series::new(newest, bases)?) });
+            add_bases(&mut *source, bases)?;
+            return Ok(source.into());
         }
         let catalog = if options.uses_gitlab() {
             Catalog::GitLab { api: options.gitlab_api.clone(), path: options.gitlab_path.clone() }

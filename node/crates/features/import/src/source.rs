@@ -78,6 +78,9 @@ pub trait Source: Send + Sync {
         None
     }
 
+    /// Lets an export read the blobs that it lacks from `base`. Earlier bases are asked first.
+    fn add_base(&mut self, _base: Box<dyn Source>) {}
+
     /// True if the source omits content that the cluster is expected to hold. The import then checks every image
     /// before it writes anything.
     fn is_delta(&self) -> bool {
@@ -132,9 +135,9 @@ pub trait Source: Send + Sync {
         Box::pin(async { Ok(None) })
     }
 
-    /// `NotFound` unless the blob belongs to this repository.
+    /// `Missing` unless the blob belongs to this repository.
     fn blob_size<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, u64>;
 
-    /// The bytes from `offset` on. `NotFound` unless the blob belongs to this repository.
+    /// The bytes from `offset` on. `Missing` unless the blob belongs to this repository.
     fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream>;
 }

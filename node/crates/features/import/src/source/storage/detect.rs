@@ -1,7 +1,5 @@
 //! Recognizes what a directory, tar file or bucket holds.
 
-use std::sync::Arc;
-
 use archive::docker::MANIFEST_FILE;
 use archive::layout::{INDEX_FILE, MARKER_FILE, VERSION_FILE};
 use archive::storage::{REPOSITORIES, ROOTS};
@@ -25,14 +23,14 @@ const UNSUPPORTED: [(&str, &str); 3] = [
     ),
 ];
 
-pub(super) async fn detect(medium: Medium, location: &str, repository: &str) -> Result<Arc<dyn Source>, Failure> {
+pub(super) async fn detect(medium: Medium, location: &str, repository: &str) -> Result<Box<dyn Source>, Failure> {
     let is_tar = matches!(&medium, Medium::Local(tree) if matches!(**tree, Tree::Tar(..)));
     let mut files = Files { medium, root: String::new() };
     for _ in 0..=WRAPPERS_MAX {
         // A listing comes first, because a bucket explains why it refuses one, but not why it refuses a HEAD.
         let directories = files.subdirectories("").await?;
         if files.has(INDEX_FILE).await? || files.has(MANIFEST_FILE).await? {
-            return Ok(Arc::new(Layout::open(files, repository.to_owned()).await?));
+            return Ok(Box::new(Layout::open(files, repository.to_owned()).await?));
         }
         for (path, problem) in UNSUPPORTED {
             if files.has(path).await? {
@@ -41,7 +39,7 @@ pub(super) async fn detect(medium: Medium, location: &str, repository: &str) -> 
         }
         for root in ROOTS {
             if files.subdirectories(root).await?.iter().any(|directory| directory.name == REPOSITORIES) {
-                return Ok(Arc::new(Distribution(files.below(root))));
+                return Ok(Box::new(Distribution(files.below(root))));
             }
         }
         match directories.as_slice() {

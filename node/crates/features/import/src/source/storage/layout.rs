@@ -24,6 +24,8 @@ pub(super) struct Layout {
     repositories: BTreeMap<String, Repository>,
     /// The blobs that an incremental export omits.
     base: BTreeMap<Digest, Blake3Root>,
+    /// The earlier exports that hold them.
+    bases: Vec<Box<dyn Source>>,
     provenance: Option<Provenance>,
     saved: Saved,
     notices: Vec<String>,
@@ -85,7 +87,8 @@ impl Layout {
             let parsed = spawn_blocking(move || parse_base(&String::from_utf8_lossy(&body))).await?;
             base = parsed.map_err(|error| file.invalid(&error))?;
         }
-        Ok(Layout { provenance: read_provenance(&files).await?, files, repositories, base, saved, notices })
+        let provenance = read_provenance(&files).await?;
+        Ok(Layout { files, repositories, base, bases: Vec::new(), provenance, saved, notices })
     }
 
     async fn read_manifest(&self, digest: &Digest) -> Result<Bytes, Failure> {
@@ -103,6 +106,20 @@ impl Layout {
             None => blob_path(digest),
         };
         self.files.open(&path).await
+    }
+
+    /// Asks the bases for a blob that is missing here.
+    async fn or_from_bases<'a, T>(
+        &'a self,
+        mut result: Result<T, Failure>,
+        read: impl Fn(&'a dyn Source) -> Reply<'a, T>,
+    ) -> Result<T, Failure> {
+        for base in &self.bases {
+            if matches!(result, Err(Failure::Missing(_))) {
+                result = read(&**base).await;
+            }
+        }
+        result
     }
 
     fn repository(&self, name: &RepositoryName) -> Result<&Repository, Failure> {
@@ -131,6 +148,10 @@ impl Source for Layout {
         self.provenance.as_ref()
     }
 
+    fn add_base(&mut self, base: Box<dyn Source>) {
+        self.bases.push(base);
+    }
+
     fn is_delta(&self) -> bool {
         !self.base.is_empty()
     }
@@ -140,7 +161,7 @@ impl Source for Layout {
     }
 
     fn notices(&self) -> Vec<String> {
-        self.notices.clone()
+        if self.bases.is_empty() { self.notices.clone() } else { Vec::new() }
     }
 
     fn repositories(&self) -> Listing<'_> {
@@ -172,11 +193,17 @@ impl Source for Layout {
         })
     }
 
-    fn blob_size<'a>(&'a self, _repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, u64> {
-        Box::pin(async { Ok(self.open_blob(digest).await?.size) })
+    fn blob_size<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, u64> {
+        Box::pin(async {
+            let size = self.open_blob(digest).await.map(|file| file.size);
+            self.or_from_bases(size, |base| base.blob_size(repository, digest)).await
+        })
     }
 
-    fn blob<'a>(&'a self, _repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream> {
-        Box::pin(async move { Ok(self.open_blob(digest).await?.into_stream(offset)) })
+    fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream> {
+        Box::pin(async move {
+            let stream = self.open_blob(digest).await.map(|file| file.into_stream(offset));
+            self.or_from_bases(stream, move |base| base.blob(repository, digest, offset)).await
+        })
     }
 }

@@ -137,13 +137,13 @@ impl NodeSources {
 
     /// `default_repository` receives the entries of a layout that name no repository.
     #[boxed]
-    pub async fn open(&self, location: &str, default_repository: Option<&str>) -> Result<Arc<dyn Source>, Failure> {
+    pub async fn open(&self, location: &str, default_repository: &str) -> Result<Box<dyn Source>, Failure> {
         let permitted = self.permitted.lock().clone();
         let unpacked = self.unpacked.clone();
         let owned = location.to_owned();
         let medium = blocking(OPEN_TIMEOUT, move || Ok(permitted.connect(&owned, &unpacked))).await;
         let medium = medium.map_err(|error| describe(location, &error))??;
-        Box::pin(detect(medium, location, default_repository.unwrap_or("image"))).await
+        Box::pin(detect(medium, location, default_repository)).await
     }
 }
 
