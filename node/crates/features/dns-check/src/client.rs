@@ -112,16 +112,11 @@ impl NameServer {
         let exchange = async {
             if self.over_tcp { send_tcp(self.address, packet).await } else { send_udp(self.address, packet).await }
         };
-        let response = timeout(RESPONSE_TIMEOUT, exchange)
-            .await
-            .map_err(|_| "timed out waiting for a response")?
-            .map_err(|error| describe_io_error(&error))?;
-        let matches_query =
-            |response: &Message<Vec<u8>>| response.header().qr() && response.as_slice()[..2] == packet[..2];
-        Message::from_octets(response)
-            .ok()
-            .filter(matches_query)
-            .ok_or_else(|| "the reply is not a valid response to the query".to_owned())
+        let reply = timeout(RESPONSE_TIMEOUT, exchange).await.map_err(|_| "timed out waiting for a response")?;
+        match Message::from_octets(reply.map_err(|error| describe_io_error(&error))?) {
+            Ok(response) if response.header().qr() && response.as_slice()[..2] == packet[..2] => Ok(response),
+            _ => Err("the reply is not a valid response to the query".to_owned()),
+        }
     }
 }
 

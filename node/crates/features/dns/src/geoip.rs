@@ -63,10 +63,9 @@ pub fn parse_geoip(file: &[u8]) -> Result<PrefixMap, GeoIpError> {
     // Only a MaxMind DB file has NUL bytes. The ignored columns of a CSV file may be in a legacy encoding.
     let ranges = if text.contains(&0) { parse_mmdb(file)? } else { parse_csv(&String::from_utf8_lossy(&text))? };
     if ranges.iter().all(|range| range.origin == Origin::Unknown) {
-        Err(GeoIpError::Empty)
-    } else {
-        Ok(PrefixMap::new(&ranges))
+        return Err(GeoIpError::Empty);
     }
+    Ok(PrefixMap::new(&ranges))
 }
 
 fn country_origin(code: &str) -> Origin {
@@ -152,9 +151,8 @@ fn parse_mmdb(file: &[u8]) -> Result<Vec<AddressRange>, GeoIpError> {
     let to_error = |error: MaxMindDbError| GeoIpError::Database(error.to_string());
     let reader = Reader::from_source(file).map_err(to_error)?;
     let (mut ranges, mut origins) = (Vec::<AddressRange>::new(), HashMap::new());
-    for (count, entry) in
-        reader.networks(WithinOptions::default().include_networks_without_data()).map_err(to_error)?.enumerate()
-    {
+    let networks = reader.networks(WithinOptions::default().include_networks_without_data()).map_err(to_error)?;
+    for (count, entry) in networks.enumerate() {
         if count == NETWORKS_MAX {
             return Err(GeoIpError::Database(format!("more than {NETWORKS_MAX} networks")));
         }
@@ -162,10 +160,8 @@ fn parse_mmdb(file: &[u8]) -> Result<Vec<AddressRange>, GeoIpError> {
         let network = entry.network().map_err(to_error)?;
         let code = || COUNTRY_CODE_PATHS.iter().find_map(|path| entry.decode_path::<&str>(path).ok().flatten());
         let origin = *origins.entry(entry.offset()).or_insert_with(|| code().map_or(Origin::Unknown, country_origin));
-        let Some(network) = Network::containing(network.ip(), network.prefix()).filter(|_| origin != Origin::Unknown)
-        else {
-            continue;
-        };
+        let located = Network::containing(network.ip(), network.prefix()).filter(|_| origin != Origin::Unknown);
+        let Some(network) = located else { continue };
         let range = AddressRange::from_network(network, origin);
         match ranges.last_mut() {
             Some(previous) if previous.origin == origin && previous.last.checked_add(1) == Some(range.first) => {

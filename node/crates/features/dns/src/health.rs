@@ -47,14 +47,8 @@ struct TargetState {
 
 /// The health of each target. The first probe takes effect immediately, so that a newly started node does not advertise
 /// a target that has long been down.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct HealthTracker<Id>(BTreeMap<Id, TargetState>);
-
-impl<Id> Default for HealthTracker<Id> {
-    fn default() -> Self {
-        HealthTracker(BTreeMap::new())
-    }
-}
 
 impl<Id: Copy + Ord> HealthTracker<Id> {
     /// Records a probe result and returns true if the target's health changed. `now_ms` must come from a monotonic

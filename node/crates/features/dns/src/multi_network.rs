@@ -72,12 +72,8 @@ impl MultiNetwork {
             }
             let lowest = bounds(samples, regions, region)?.0.saturating_sub(MARGIN_MS);
             let is_possible = |ms: &&u32| elsewhere.iter().all(|other_ms| !is_same_distance(**ms, *other_ms));
-            Some((
-                region.id,
-                *alike
-                    .get(alike.len() / 2)
-                    .or_else(|| unplaced.iter().filter(|ms| **ms >= lowest).find(is_possible))?,
-            ))
+            let nearest_possible = || unplaced.iter().filter(|ms| **ms >= lowest).find(is_possible);
+            Some((region.id, *alike.get(alike.len() / 2).or_else(nearest_possible)?))
         };
         let missing = regions.iter().filter(|region| !samples.contains_key(&region.id));
         let borrowed: Vec<_> = missing.filter_map(borrow).collect();

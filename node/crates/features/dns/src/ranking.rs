@@ -37,9 +37,7 @@ fn rendezvous_hash(origin: Origin, region: RegionId) -> u64 {
     for number in [kind, first, second, region.0] {
         hasher.update(&number.to_le_bytes());
     }
-    let mut hash = [0; 8];
-    hash.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
-    u64::from_le_bytes(hash)
+    u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 
 /// Returns the regions, best first. A client of unknown origin is assumed to be near `local_region`,
