@@ -23,7 +23,6 @@ use tokio::sync::Mutex;
 pub use self::settings::consensus_config;
 pub(crate) use self::settings::format_store;
 use self::settings::{dns_settings, http_settings, uploads_open_max};
-use crate::backup;
 use crate::capacity::Capacity;
 use crate::certificate::Certificate;
 use crate::config::{Config, ConfigChanges, ConfigErrors, LoadMode, Source};
@@ -61,7 +60,7 @@ pub struct Server {
     /// The registry's TLS certificate. `None` if it serves only plain HTTP.
     pub(crate) certificate: Option<Certificate>,
     /// Keys that encrypt the node's secrets at rest.
-    seals: SealKeys,
+    pub(crate) seals: SealKeys,
     /// The node's mTLS credentials, once issued.
     keys: Swappable<Option<Keys>>,
     /// The directories and buckets that imports may read.
@@ -169,11 +168,6 @@ impl Server {
     /// The node's mTLS credentials. `None` if the node has not joined a cluster, or the cluster does not use mTLS.
     pub fn keys(&self) -> Option<Keys> {
         self.keys.get()
-    }
-
-    /// Whether the node's keys are encrypted at rest.
-    pub fn has_sealed_keys(&self) -> bool {
-        self.seals.is_enabled()
     }
 
     /// Path of the Unix socket that gives local users admin access to the node and its cluster.

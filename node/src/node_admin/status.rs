@@ -26,7 +26,7 @@ pub(crate) fn node_status(server: &Server) -> NodeStatusResponse {
         registry_url: server.config().public_url(),
         peer_address: server.config().peer_address(),
         insecure: server.config().peer.insecure && server.keys().is_none(),
-        keys_in_clear: server.keys().is_some() && !server.has_sealed_keys(),
+        keys_in_clear: server.keys().is_some() && !server.seals.is_enabled(),
         profile: server.profile_name().to_owned(),
         backup_interval_ms: backups.interval.and_then(|interval| interval.as_millis().try_into().ok()),
         last_backup_ago_ms: (last_backup_ms > 0).then(|| runtime::clock::wall_ms().saturating_sub(last_backup_ms)),

@@ -122,14 +122,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
         event.record(&mut fields);
         if let Some(NodeLabels { region, member, node }) = &*self.0.read() {
             // An event's own `region`, `member` or `node` field takes precedence.
-            if !fields.pairs.contains(" region=") {
-                write!(line, " region={region}")?;
-            }
-            if !fields.pairs.contains(" member=") {
-                write!(line, " member={member}")?;
-            }
-            if !fields.pairs.contains(" node=") {
-                write!(line, " node={node}")?;
+            let labels: [(_, &dyn fmt::Display); 3] = [(" region=", region), (" member=", member), (" node=", node)];
+            for (key, value) in labels.into_iter().filter(|(key, _)| !fields.pairs.contains(key)) {
+                write!(line, "{key}{value}")?;
             }
         }
         for (name, value) in request_fields(event) {

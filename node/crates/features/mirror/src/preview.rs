@@ -65,7 +65,7 @@ async fn compare(target: &Target, preview: &Mutex<Preview>) -> Result<(), Error>
         let row = target.row.clone();
         let page = target.context.read(move |view| Ok(scan::page(view, &row, position)?)).await?;
         let Some((items, next)) = page else { return Ok(()) };
-        target.usage.clear();
+        target.usage.lock().clear();
         let results = stream::iter(items).map(|item| compare_item(target, item, preview).boxed());
         let mut results = results.buffer_unordered(CONCURRENT_ITEMS);
         while results.next().await.transpose()?.is_some() {}

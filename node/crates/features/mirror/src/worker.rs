@@ -33,14 +33,6 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state of a target that answers.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Health {
-    Responding,
-    /// A rate limit on all requests has just ended.
-    WasLimited,
-}
-
 struct Worker {
     target: Target,
     cursor: Mutex<Position>,
@@ -180,7 +172,7 @@ impl Worker {
     }
 
     async fn sync_all(&self, items: Vec<Item>) -> Result<(), Error> {
-        self.target.usage.clear();
+        self.target.usage.lock().clear();
         let mut results = stream::iter(items).map(|item| self.sync(item).boxed()).buffer_unordered(CONCURRENT_ITEMS);
         while results.next().await.transpose()?.is_some() {}
         Ok(())
@@ -195,7 +187,8 @@ impl Worker {
                 // The target has answered, whatever it says for `/v2/`.
                 Error::Target(cause) if matches!(cause.kind, ErrorKind::Rejected | ErrorKind::NotFound) => false,
                 Error::Target(cause) => {
-                    if self.check_health().await? == Health::WasLimited && cause.kind == ErrorKind::RateLimited {
+                    let was_limited = self.check_health().await?;
+                    if was_limited && cause.kind == ErrorKind::RateLimited {
                         continue;
                     }
                     cause.is_retryable()
@@ -214,10 +207,10 @@ impl Worker {
     }
 
     /// After a failed request, tells an outage from a problem with that request. Waits while the whole target limits
-    /// the rate, and shows that in the status.
-    async fn check_health(&self) -> Result<Health, Error> {
+    /// the rate, and shows that in the status. Returns true if such a limit has just ended.
+    async fn check_health(&self) -> Result<bool, Error> {
         let Target { context, row, progress, .. } = &self.target;
-        let mut health = Health::Responding;
+        let mut was_limited = false;
         let mut backoff = Backoff::new(FIRST_DELAY, OUTAGE_DELAY_MAX);
         loop {
             let error = match context.client(row)?.check_health().await {
@@ -225,16 +218,16 @@ impl Worker {
                 Err(error) if error.kind == ErrorKind::RateLimited => error,
                 Err(error) => return Err(error.into()),
             };
-            health = Health::WasLimited;
+            was_limited = true;
             let was_healthy = std::mem::replace(&mut progress.lock().error, bounded_reason(&error)).is_empty();
             if was_healthy {
                 warn_of_stall(row, &error.into());
             }
             sleep(backoff.next_delay()).await;
         }
-        if health == Health::WasLimited {
+        if was_limited {
             progress.lock().error.clear();
         }
-        Ok(health)
+        Ok(was_limited)
     }
 }

@@ -63,9 +63,8 @@ impl Reader {
             let (content, _) = self.flight.content().await?;
             match content {
                 Content::Spool(spool) if spool.is_released(self.range.start) => {
-                    if let Some(bytes) =
-                        Box::pin(self.catch_up.read(&self.context, &self.flight, &spool, self.range)).await?
-                    {
+                    let read = Box::pin(self.catch_up.read(&self.context, &self.flight, &spool, self.range));
+                    if let Some(bytes) = read.await? {
                         return Ok(bytes);
                     }
                 }

@@ -28,14 +28,7 @@ const REFUSAL_ADVICE: &str = "delete it at the target by other means, or replace
 type Usage = Arc<OnceCell<HashSet<Digest>>>;
 
 /// The manifests that the target's tags reach. One batch of deletions reads them once for each repository.
-#[derive(Default)]
-pub(crate) struct UsageCache(Mutex<HashMap<RepositoryName, Usage>>);
-
-impl UsageCache {
-    pub(crate) fn clear(&self) {
-        self.0.lock().clear();
-    }
-}
+pub(crate) type UsageCache = Mutex<HashMap<RepositoryName, Usage>>;
 
 /// The state at the target of something that was deleted here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +100,7 @@ impl Repository<'_> {
     }
 
     async fn is_in_use(&self, digest: &Digest) -> Result<bool, Error> {
-        let usage = self.target.usage.0.lock().entry(self.local.clone()).or_default().clone();
+        let usage = self.target.usage.lock().entry(self.local.clone()).or_default().clone();
         if usage.get_or_try_init(|| self.read_usage()).await?.contains(digest) {
             return Ok(true);
         }
