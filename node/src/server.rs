@@ -28,7 +28,7 @@ use crate::certificate::Certificate;
 use crate::config::{Config, ConfigChanges, ConfigErrors, LoadMode, Source};
 use crate::dns::DnsServer;
 use crate::swappable::Swappable;
-use crate::telemetry::{Logs, Metrics};
+use crate::telemetry::{BackupStatus, Logs, Metrics};
 
 #[derive(Clone, Debug, Default)]
 pub struct JoinOptions {
@@ -51,7 +51,7 @@ pub struct Server {
     pub(crate) phase: PhaseCell,
     pub(crate) logs: Logs,
     pub(crate) metrics: Metrics,
-    pub(crate) backups: Arc<parking_lot::Mutex<crate::telemetry::BackupStatus>>,
+    pub(crate) backups: Arc<parking_lot::Mutex<BackupStatus>>,
     pub(crate) monitor: Arc<admin::monitor::Monitor>,
     /// Concurrency limits of the registry listener.
     /// Set once the node is a member.
