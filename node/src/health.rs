@@ -117,8 +117,7 @@ mod tests {
     async fn readyz_lists_problems_with_codes() {
         let phase = PhaseCell::default();
         phase.set(admin::phase::Phase::Unjoined);
-        let metrics = Metrics::new(phase.clone(), node_http::Limits::new(node_http::Settings::default()), None);
-        let response = readyz(State(HealthState { phase, metrics }), RawQuery(None)).await;
+        let response = readyz(State(phase), RawQuery(None)).await;
         let body = axum::body::to_bytes(response.into_body(), 10_000).await.unwrap();
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(body["problems"], json!([{ "code": "node_unjoined", "message": body["impaired"][0] }]));
