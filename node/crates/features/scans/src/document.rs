@@ -46,7 +46,9 @@ pub fn decompress(compressed: &[u8]) -> Result<Vec<u8>, Error> {
     let mut decoder = GzDecoder::new(compressed).take(BYTES_MAX as u64 + 1);
     decoder.read_to_end(&mut bytes).map_err(|error| Error::invalid("gzip data", error))?;
     // Security control: scan-document-size
-    check_size(&bytes, BYTES_MAX)?;
+    if bytes.len() > BYTES_MAX {
+        return Err(Error::TooLarge);
+    }
     Ok(bytes)
 }
 
