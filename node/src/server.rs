@@ -23,13 +23,12 @@ use tokio::sync::Mutex;
 pub use self::settings::consensus_config;
 pub(crate) use self::settings::format_store;
 use self::settings::{dns_settings, http_settings, uploads_open_max};
-use crate::backup;
 use crate::capacity::Capacity;
 use crate::certificate::Certificate;
 use crate::config::{Config, ConfigChanges, ConfigErrors, LoadMode, Source};
 use crate::dns::DnsServer;
 use crate::swappable::Swappable;
-use crate::telemetry::{Logs, Metrics};
+use crate::telemetry::{BackupStatus, Logs, Metrics};
 
 #[derive(Clone, Debug, Default)]
 pub struct JoinOptions {
@@ -52,7 +51,7 @@ pub struct Server {
     pub(crate) phase: PhaseCell,
     pub(crate) logs: Logs,
     pub(crate) metrics: Metrics,
-    pub(crate) backups: Arc<backup::Status>,
+    pub(crate) backups: Arc<parking_lot::Mutex<BackupStatus>>,
     pub(crate) monitor: Arc<admin::monitor::Monitor>,
     /// Concurrency limits of the registry listener.
     /// Set once the node is a member.
@@ -61,7 +60,7 @@ pub struct Server {
     /// The registry's TLS certificate. `None` if it serves only plain HTTP.
     pub(crate) certificate: Option<Certificate>,
     /// Keys that encrypt the node's secrets at rest.
-    seals: SealKeys,
+    pub(crate) seals: SealKeys,
     /// The node's mTLS credentials, once issued.
     keys: Swappable<Option<Keys>>,
     /// The directories and buckets that imports may read.
@@ -106,9 +105,8 @@ impl Server {
         let limits = node_http::Limits::new(http_settings(&config, Capacity::detect()));
         let registry_routes = Swappable::new(node_http::unavailable_routes(limits.clone(), requests.clone(), None));
         let metrics = Metrics::new(phase.clone(), limits.clone(), certificate.clone());
-        let backups = Arc::<backup::Status>::default();
-        let status = Arc::clone(&backups);
-        metrics.observe_backups(move || (status.last_success_ms(), status.failures(), status.interval()));
+        let backups = Arc::default();
+        metrics.observe_backups(Arc::clone(&backups));
         let dns_server = DnsServer::new(dns_settings(&config), phase.clone(), certificate.clone(), &metrics);
         let import_sources = import::source::storage::NodeSources::new(config.storage.data.clone());
         import_sources.set(config.import.directories.0.clone(), config.import.bucket_configs());
@@ -170,11 +168,6 @@ impl Server {
     /// The node's mTLS credentials. `None` if the node has not joined a cluster, or the cluster does not use mTLS.
     pub fn keys(&self) -> Option<Keys> {
         self.keys.get()
-    }
-
-    /// Whether the node's keys are encrypted at rest.
-    pub fn has_sealed_keys(&self) -> bool {
-        self.seals.is_enabled()
     }
 
     /// Path of the Unix socket that gives local users admin access to the node and its cluster.

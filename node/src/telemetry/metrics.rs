@@ -19,6 +19,19 @@ use super::names::{self, Metric};
 use super::samples::{Number, Value, samples};
 use crate::certificate::Certificate;
 
+/// The state of this node's scheduled backups, for metrics and `cluster-cli status`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct BackupStatus {
+    /// `None` if scheduled backups are off.
+    pub(crate) interval: Option<Duration>,
+    /// Unix time of this member's newest backup, or 0 if there is none.
+    pub(crate) last_success_ms: u64,
+    /// Failed attempts since the process started.
+    pub(crate) failures: u64,
+    /// Describes the last attempt, if it failed.
+    pub(crate) problem: Option<String>,
+}
+
 /// The metrics of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Metrics(Arc<Mutex<Registry>>);
@@ -32,10 +45,9 @@ impl Metrics {
         metrics
     }
 
-    /// `read` returns the Unix time of the last backup in milliseconds, the number of failures, and the interval.
-    pub fn observe_backups(&self, read: impl Fn() -> (u64, u64, Option<Duration>) + Send + Sync + 'static) {
+    pub(crate) fn observe_backups(&self, status: Arc<Mutex<BackupStatus>>) {
         self.observe(move || {
-            let (last_success_ms, failures, interval) = read();
+            let BackupStatus { last_success_ms, failures, interval, .. } = *status.lock();
             vec![
                 (names::BACKUP_SUCCESS, (last_success_ms / 1_000).into()),
                 (names::BACKUP_FAILURES, failures.into()),
@@ -78,11 +90,6 @@ impl Collector for NodeCollector {
             let mut line = encoder.encode_descriptor(metric.name, metric.help, None, metric.kind)?;
             match value {
                 Value::Single(number) => encode_number(line, metric.kind, number)?,
-                Value::Labelled(label, numbers) => {
-                    for (name, number) in numbers {
-                        encode_number(line.encode_family(&[(label, name.as_str())])?, metric.kind, number)?;
-                    }
-                }
                 Value::Series(series) => {
                     for (labels, number) in series {
                         encode_number(line.encode_family(&labels)?, metric.kind, number)?;

@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use consensus::Origin;
 use domain::{Reference, RepositoryName};
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt as _, TryFutureExt as _};
 use parking_lot::Mutex;
 use runtime::clock;
 use state::command::Ingest;
@@ -104,8 +104,7 @@ fn source_notices(job: &Job, source: &dyn Source, mode: Mode) -> Vec<String> {
 }
 
 async fn next_page(listing: &tokio::sync::Mutex<Listing<'_>>) -> Result<Option<Vec<String>>, Failure> {
-    let mut listing = listing.lock().await;
-    Ok(listing.next().await.transpose()?)
+    listing.lock().await.next().await.transpose()
 }
 
 fn problem_kind(mode: Mode, failure: &Failure) -> ProblemKind {
@@ -298,7 +297,7 @@ impl Pass {
         if !matches!(failure, Failure::Transient(_)) {
             return Ok(());
         }
-        let answer = self.request(&|| Box::pin(self.source.ping().map_err(Failure::from))).await;
+        let answer = self.request(&|| self.source.ping()).await;
         answer.map_err(|failure| Failure::Outage(failure.to_string()))
     }
 

@@ -6,8 +6,6 @@ pub(crate) mod remote;
 pub(crate) mod series;
 pub mod storage;
 
-use std::time::Duration;
-
 use archive::provenance::Provenance;
 use bytes::Bytes;
 use domain::{Blake3Root, Digest, Reference, RepositoryName, Tag};
@@ -16,39 +14,19 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use upstream::{HistoryCheck, HistoryMark};
 
+use crate::failure::Failure;
+
 /// Maximum repositories in a source.
 pub const REPOSITORIES_MAX: usize = 100_000;
 /// Maximum tags, and maximum manifests, in one repository of a source.
 pub const ENTRIES_MAX: usize = 1_000_000;
 
-pub type Reply<'a, T> = BoxFuture<'a, Result<T, SourceError>>;
+/// The message of a failure names the object and the cause.
+pub type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 pub type Referrers = Option<Vec<Digest>>;
-pub type BlobStream = BoxStream<'static, Result<Bytes, SourceError>>;
+pub type BlobStream = BoxStream<'static, Result<Bytes, Failure>>;
 /// Pages of names in any order, including invalid ones. After an error, the next item is the same page again.
-pub type Listing<'a> = BoxStream<'a, Result<Vec<String>, SourceError>>;
-
-/// Each message names the object and the cause.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SourceError {
-    /// The source has blocked the manifest.
-    #[error("{0}")]
-    Blocked(String),
-    #[error("{0}")]
-    NotFound(String),
-    /// The content is invalid or access is denied, so an immediate retry would fail too.
-    #[error("{0}")]
-    Permanent(String),
-    #[error("{0}")]
-    Transient(String),
-    #[error("{message}")]
-    RateLimited { message: String, retry_after: Option<Duration> },
-}
-
-impl From<tokio::task::JoinError> for SourceError {
-    fn from(error: tokio::task::JoinError) -> Self {
-        SourceError::Transient(error.to_string())
-    }
-}
+pub type Listing<'a> = BoxStream<'a, Result<Vec<String>, Failure>>;
 
 /// A listing that `read` returns in one piece.
 fn one_page<'a>(read: impl Fn() -> Reply<'a, Vec<String>> + Send + 'a) -> Listing<'a> {
@@ -63,8 +41,9 @@ fn one_page<'a>(read: impl Fn() -> Reply<'a, Vec<String>> + Send + 'a) -> Listin
     pages.boxed()
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, derive_more::Display)]
 #[serde(rename_all = "snake_case")]
+#[display(rename_all = "snake_case")]
 pub enum SourceKind {
     #[default]
     Registry,
@@ -73,14 +52,6 @@ pub enum SourceKind {
 }
 
 impl SourceKind {
-    pub fn name(self) -> &'static str {
-        match self {
-            SourceKind::Registry => "registry",
-            SourceKind::Layout => "layout",
-            SourceKind::Storage => "storage",
-        }
-    }
-
     /// The distribution API cannot list manifests that have no tag.
     pub fn lists_untagged(self) -> bool {
         self != SourceKind::Registry
@@ -106,6 +77,9 @@ pub trait Source: Send + Sync {
     fn provenance(&self) -> Option<&Provenance> {
         None
     }
+
+    /// Lets an export read the blobs that it lacks from `base`. Earlier bases are asked first.
+    fn add_base(&mut self, _base: Box<dyn Source>) {}
 
     /// True if the source omits content that the cluster is expected to hold. The import then checks every image
     /// before it writes anything.
@@ -161,9 +135,9 @@ pub trait Source: Send + Sync {
         Box::pin(async { Ok(None) })
     }
 
-    /// `NotFound` unless the blob belongs to this repository.
+    /// `Missing` unless the blob belongs to this repository.
     fn blob_size<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, u64>;
 
-    /// The bytes from `offset` on. `NotFound` unless the blob belongs to this repository.
+    /// The bytes from `offset` on. `Missing` unless the blob belongs to this repository.
     fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream>;
 }

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use boxed::boxed;
-use consensus::{Origin, ReadConsistency};
+use consensus::Origin;
 use events::assignment::Assigner;
-use futures_util::FutureExt as _;
 use proto::admin::change_mirror_request::Change;
 use proto::admin::{
     AddMirrorRequest, ChangeMirrorRequest, ChangeRemoteResponse, MirrorSettings, MirrorStatus, RemoteProblem,
@@ -44,14 +43,10 @@ pub struct Handle {
 impl Handle {
     pub fn start(metadata: &consensus::Handle, registry: registry::Handle, remotes: Remotes, tasks: &Tasks) -> Handle {
         let context = Context { reads: metadata.reads.clone(), writes: metadata.writes.clone(), registry, remotes };
-        tasks.supervise("push replication", {
-            let (context, shutdown) = (context.clone(), tasks.token());
-            let peers = metadata.peers.clone();
-            move || {
-                let assigner = Assigner::new(context.reads.identity().node, peers.clone());
-                let work = supervisor::run(context.reads.clone(), Scheduler { context: context.clone(), assigner });
-                shutdown.clone().run_until_cancelled_owned(work).map(drop)
-            }
+        let peers = metadata.peers.clone();
+        supervisor::keep_running(tasks, "push replication", context.clone(), move |context| {
+            let assigner = Assigner::new(context.reads.identity().node, peers.clone());
+            supervisor::run(context.reads.clone(), Scheduler { context, assigner })
         });
         Handle { context }
     }
@@ -60,8 +55,7 @@ impl Handle {
     pub async fn add(&self, origin: Origin, request: AddMirrorRequest) -> Result<ChangeRemoteResponse, OperationError> {
         let AddMirrorRequest { name, connection, settings, replace } = request;
         let MirrorSettings { prefix, deletes, via, strip_prefix } = settings.unwrap_or_default();
-        let consistency = if origin.is_dry_run { ReadConsistency::Local } else { ReadConsistency::Linearizable };
-        let view = self.context.reads.view(consistency, None).await?;
+        let view = self.context.reads.view(remotes::consistency_for(&origin), None).await?;
         let stored = view.mirror(&name)?;
         if stored.is_some() && !replace {
             let message = format!("mirror `{name}` already exists; change it with --replace, or choose another --name");
@@ -82,7 +76,7 @@ impl Handle {
         let remote = match (connection, stored) {
             (None, Some(stored)) => stored.remote,
             (connection, _) => {
-                let spec = connection.unwrap_or_default().into();
+                let spec = connection.unwrap_or_default();
                 self.context.remotes.prepare(&RemoteKind::Mirror.sealing_context(&name), spec).await?
             }
         };

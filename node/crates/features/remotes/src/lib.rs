@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! connection    settings, secrets and clients of other registries
-//! supervisor    runs the workers of imports and mirrors
+//! supervisor    runs background tasks, and the workers of imports and mirrors
 //! ```
 
 mod connection;
 pub mod supervisor;
 
-pub use connection::{OperationError, RemoteSpec, Remotes, summary};
+pub use connection::{OperationError, Remotes, consistency_for, summary};

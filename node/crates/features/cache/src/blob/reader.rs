@@ -28,10 +28,8 @@ pub(super) fn read(
         if verify_first || range.start >= range.end {
             flight.verified().await?;
         }
-        Ok::<_, Error>(stream::try_unfold(
-            Reader { context, flight, range, stored: None, catch_up: CatchUp::default() },
-            Reader::next,
-        ))
+        let reader = Reader { context, flight, range, stored: None, catch_up: CatchUp::default() };
+        Ok::<_, Error>(stream::try_unfold(reader, Reader::next))
     };
     stream::once(open).try_flatten().boxed()
 }
@@ -65,9 +63,8 @@ impl Reader {
             let (content, _) = self.flight.content().await?;
             match content {
                 Content::Spool(spool) if spool.is_released(self.range.start) => {
-                    if let Some(bytes) =
-                        Box::pin(self.catch_up.read(&self.context, &self.flight, &spool, self.range)).await?
-                    {
+                    let read = Box::pin(self.catch_up.read(&self.context, &self.flight, &spool, self.range));
+                    if let Some(bytes) = read.await? {
                         return Ok(bytes);
                     }
                 }

@@ -127,7 +127,7 @@ impl Handle {
             tags: listed.tags,
         };
         Ok(PlanImportResponse {
-            source_kind: job.settings.kind.name().to_owned(),
+            source_kind: job.settings.kind.to_string(),
             repositories: counts.repositories,
             tags: listed.iter().map(|listed| listed.tags).sum(),
             blobs: counts.blobs,
@@ -135,13 +135,7 @@ impl Handle {
             untagged_visible: job.settings.kind.lists_untagged(),
             planned: listed.iter().take(LISTED_MAX).map(to_planned).collect(),
             problems,
-            warnings: notices
-                .into_iter()
-                .chain(source_notices)
-                .chain(warnings.into_iter().flatten())
-                .chain(placement)
-                .chain(changes)
-                .collect(),
+            warnings: [notices, source_notices, warnings.into_iter().flatten().collect(), placement, changes].concat(),
         })
     }
 
@@ -149,10 +143,8 @@ impl Handle {
     async fn open_plan(&self, job: &mut Job, tally: Arc<Mutex<Tally>>) -> Result<Arc<Pass>, OperationError> {
         let bases = &job.settings.options.bases;
         if bases.iter().any(|base| !is_storage(base) || !is_storage(&job.row.remote.url)) {
-            return Err(OperationError::invalid(
-                "--base applies only to exports",
-                "use paths on a node, or s3://BUCKET",
-            ));
+            let hint = "use paths on a node, or s3://BUCKET";
+            return Err(OperationError::invalid("--base applies only to exports", hint));
         }
         if job.settings.options.no_tags && !is_storage(&job.row.remote.url) {
             let message = "--no-tags needs a directory, a tar file or a bucket";
@@ -225,7 +217,7 @@ impl Handle {
         if url.is_empty() {
             Err(OperationError::invalid("the import has no source", "pass --from with a URL, a path or s3://BUCKET"))
         } else if !is_storage(&url) {
-            self.services.remotes.prepare(&RemoteKind::Import.sealing_context(&job.row.name), connection.into()).await
+            self.services.remotes.prepare(&RemoteKind::Import.sealing_context(&job.row.name), connection).await
         } else if has_login || job.settings.options.uses_gitlab() {
             let hint = "omit them; a bucket's credentials belong in the [import] section of the node's configuration";
             Err(OperationError::invalid("a login and the GitLab options apply only to a registry", hint))

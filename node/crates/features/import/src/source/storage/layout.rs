@@ -16,19 +16,22 @@ use runtime::spawn_blocking;
 
 use super::files::{File, Files, missing_manifest, optional};
 use super::saved::Saved;
-use crate::source::{BlobStream, Listing, Reply, Source, SourceError, SourceKind, SourceManifest, one_page};
+use crate::failure::Failure;
+use crate::source::{BlobStream, Listing, Reply, Source, SourceKind, SourceManifest, one_page};
 
 pub(super) struct Layout {
     files: Files,
     repositories: BTreeMap<String, Repository>,
     /// The blobs that an incremental export omits.
     base: BTreeMap<Digest, Blake3Root>,
+    /// The earlier exports that hold them.
+    bases: Vec<Box<dyn Source>>,
     provenance: Option<Provenance>,
     saved: Saved,
     notices: Vec<String>,
 }
 
-async fn read_provenance(files: &Files) -> Result<Option<Provenance>, SourceError> {
+async fn read_provenance(files: &Files) -> Result<Option<Provenance>, Failure> {
     let Some(file) = optional(files.open(INVENTORY_FILE).await)? else { return Ok(None) };
     let body = file.read(DOCUMENT_BYTES_MAX).await?;
     let parsed = spawn_blocking(move || Provenance::parse(&String::from_utf8_lossy(&body))).await?;
@@ -41,7 +44,7 @@ async fn read_provenance(files: &Files) -> Result<Option<Provenance>, SourceErro
     Ok(Some(provenance))
 }
 
-async fn read_index(files: &Files) -> Result<Vec<Entry>, SourceError> {
+async fn read_index(files: &Files) -> Result<Vec<Entry>, Failure> {
     let Some(file) = optional(files.open(INDEX_FILE).await)? else { return Ok(Vec::new()) };
     let body = file.read(DOCUMENT_BYTES_MAX).await?;
     spawn_blocking(move || index::entries(&body)).await?.map_err(|error| file.invalid(&error))
@@ -65,7 +68,7 @@ fn describe_unnamed(repositories: &BTreeMap<String, Repository>, image: Digest) 
 }
 
 impl Layout {
-    pub(super) async fn open(files: Files, default_repository: String) -> Result<Layout, SourceError> {
+    pub(super) async fn open(files: Files, default_repository: String) -> Result<Layout, Failure> {
         let mut entries = read_index(&files).await?;
         let listing = if entries.is_empty() && files.has(MANIFEST_FILE).await? { MANIFEST_FILE } else { INDEX_FILE };
         let saved = Saved::read(&files, &mut entries).await?;
@@ -84,10 +87,11 @@ impl Layout {
             let parsed = spawn_blocking(move || parse_base(&String::from_utf8_lossy(&body))).await?;
             base = parsed.map_err(|error| file.invalid(&error))?;
         }
-        Ok(Layout { provenance: read_provenance(&files).await?, files, repositories, base, saved, notices })
+        let provenance = read_provenance(&files).await?;
+        Ok(Layout { files, repositories, base, bases: Vec::new(), provenance, saved, notices })
     }
 
-    async fn read_manifest(&self, digest: &Digest) -> Result<Bytes, SourceError> {
+    async fn read_manifest(&self, digest: &Digest) -> Result<Bytes, Failure> {
         if let Some(body) = self.saved.manifests.get(digest) {
             return body.clone();
         }
@@ -95,7 +99,7 @@ impl Layout {
         self.files.open(&path).await?.read(MANIFEST_BYTES_MAX as u64).await
     }
 
-    async fn open_blob(&self, digest: &Digest) -> Result<File, SourceError> {
+    async fn open_blob(&self, digest: &Digest) -> Result<File, Failure> {
         let path = match self.saved.paths.get(digest) {
             Some(path) => path.clone(),
             None if self.saved.is_flat => digest.hex(),
@@ -104,17 +108,31 @@ impl Layout {
         self.files.open(&path).await
     }
 
-    fn repository(&self, name: &RepositoryName) -> Result<&Repository, SourceError> {
-        let found = self.repositories.get(name.as_str());
-        found.ok_or_else(|| SourceError::NotFound(format!("the layout has no repository `{name}`")))
+    /// Asks the bases for a blob that is missing here.
+    async fn or_from_bases<'a, T>(
+        &'a self,
+        mut result: Result<T, Failure>,
+        read: impl Fn(&'a dyn Source) -> Reply<'a, T>,
+    ) -> Result<T, Failure> {
+        for base in &self.bases {
+            if matches!(result, Err(Failure::Missing(_))) {
+                result = read(&**base).await;
+            }
+        }
+        result
     }
 
-    fn tag(&self, name: &RepositoryName, tag: &Tag) -> Result<(Digest, &Target), SourceError> {
+    fn repository(&self, name: &RepositoryName) -> Result<&Repository, Failure> {
+        let found = self.repositories.get(name.as_str());
+        found.ok_or_else(|| Failure::Missing(format!("the layout has no repository `{name}`")))
+    }
+
+    fn tag(&self, name: &RepositoryName, tag: &Tag) -> Result<(Digest, &Target), Failure> {
         let mut targets = self.repository(name)?.tags.get(tag.as_str()).into_iter().flatten();
         match (targets.next(), targets.next()) {
-            (None, _) => Err(SourceError::NotFound(format!("the layout has no image `{name}:{tag}`"))),
+            (None, _) => Err(Failure::Missing(format!("the layout has no image `{name}:{tag}`"))),
             (Some((digest, target)), None) => Ok((*digest, target)),
-            (Some((first, _)), Some((second, _))) => Err(SourceError::Permanent(format!(
+            (Some((first, _)), Some((second, _))) => Err(Failure::Permanent(format!(
                 "{INDEX_FILE} gives the name `{name}:{tag}` to both {first} and {second}; rename one of them"
             ))),
         }
@@ -130,6 +148,10 @@ impl Source for Layout {
         self.provenance.as_ref()
     }
 
+    fn add_base(&mut self, base: Box<dyn Source>) {
+        self.bases.push(base);
+    }
+
     fn is_delta(&self) -> bool {
         !self.base.is_empty()
     }
@@ -139,7 +161,7 @@ impl Source for Layout {
     }
 
     fn notices(&self) -> Vec<String> {
-        self.notices.clone()
+        if self.bases.is_empty() { self.notices.clone() } else { Vec::new() }
     }
 
     fn repositories(&self) -> Listing<'_> {
@@ -171,11 +193,17 @@ impl Source for Layout {
         })
     }
 
-    fn blob_size<'a>(&'a self, _repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, u64> {
-        Box::pin(async { Ok(self.open_blob(digest).await?.size) })
+    fn blob_size<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest) -> Reply<'a, u64> {
+        Box::pin(async {
+            let size = self.open_blob(digest).await.map(|file| file.size);
+            self.or_from_bases(size, |base| base.blob_size(repository, digest)).await
+        })
     }
 
-    fn blob<'a>(&'a self, _repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream> {
-        Box::pin(async move { Ok(self.open_blob(digest).await?.into_stream(offset)) })
+    fn blob<'a>(&'a self, repository: &'a RepositoryName, digest: &'a Digest, offset: u64) -> Reply<'a, BlobStream> {
+        Box::pin(async move {
+            let stream = self.open_blob(digest).await.map(|file| file.into_stream(offset));
+            self.or_from_bases(stream, move |base| base.blob(repository, digest, offset)).await
+        })
     }
 }
