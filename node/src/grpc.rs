@@ -2,8 +2,8 @@
 
 pub(crate) mod auth;
 pub(crate) mod connections;
+pub(crate) mod detour;
 mod errors;
-pub(crate) mod relay;
 mod roles;
 mod routes;
 mod service;

@@ -263,7 +263,7 @@ fn serve_peers(server: &Arc<Server>, groups: &TaskGroups, peers: TcpListener) {
     let (stream_window, connection_window) = server.config().raft.profile.windows();
     let admin = admin_routes(Arc::clone(server));
     let routes = node_http::propagate_request_id(admin.fallback_service(server.peer_routes.clone()));
-    let routes = crate::grpc::relay::with_relay(telemetry::trace_peer_calls(routes), Arc::clone(server));
+    let routes = crate::grpc::detour::with_detour(telemetry::trace_peer_calls(routes), Arc::clone(server));
     let routes = node_http::with_cache_control(with_authorization(routes, Arc::clone(server)));
     let shutdown = groups.peers.clone();
     let (connections, key_source) = (Connections::default(), Arc::clone(server));

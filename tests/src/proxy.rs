@@ -220,8 +220,8 @@ async fn forward(client: TcpStream, mut state: watch::Receiver<State>) {
     // Each direction ends independently, which preserves half-closed connections.
     let is_reply_due = AtomicBool::new(false);
     tokio::join!(
-        relay(client_read, server_write, state.clone(), Flow::Request, &is_reply_due),
-        relay(server_read, client_write, state, Flow::Reply, &is_reply_due),
+        pump(client_read, server_write, state.clone(), Flow::Request, &is_reply_due),
+        pump(server_read, client_write, state, Flow::Reply, &is_reply_due),
     );
 }
 
@@ -231,7 +231,7 @@ struct QueuedBytes {
     bytes: Bytes,
 }
 
-async fn relay(
+async fn pump(
     read: OwnedReadHalf,
     write: OwnedWriteHalf,
     state: watch::Receiver<State>,

@@ -38,7 +38,7 @@ fn policies_delete_only_what_they_announce() {
 }
 
 #[test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 fn deployed_images_stay_and_blocked_ones_are_refused() {
     run(1, 15, "in-use,retention,trash");
 }
@@ -61,7 +61,7 @@ fn caches_and_mirrors_harm_neither_registry() {
 }
 
 #[test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 fn failing_and_leaving_regions_lose_no_other_replicas() {
     run(3, 12, "placement,faults,membership");
 }

@@ -104,7 +104,7 @@ pub(crate) struct UpstreamAdd {
     /// Evict images that were not pulled for this long. 0 keeps them. Default: 30d
     #[arg(long, value_name = "DURATION", value_parser = duration_or_zero)]
     unused: Option<u64>,
-    /// Relay range requests for uncached blobs without waiting for their digest to be verified
+    /// Proxy range requests for uncached blobs without waiting for their digest to be verified
     #[arg(long)]
     unverified_ranges: bool,
     /// Stop background downloads when the upstream's rate limit has fewer requests left

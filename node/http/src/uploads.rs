@@ -168,7 +168,7 @@ async fn mount(
     };
     let Some(from) = from else { return start_session(request, &name).await };
     match request.registry().uploads().mount(&name, digest, from, request.origin(), &uploader(request)).await? {
-        MountOutcome::Linked(recorded) => created(&name, digest, recorded),
+        MountOutcome::Mounted(recorded) => created(&name, digest, recorded),
         MountOutcome::Session(session) => new_session_response(request, &name, &session),
     }
 }

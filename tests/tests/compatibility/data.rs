@@ -61,31 +61,31 @@ async fn cluster_of_cc11a46_keeps_its_data_and_interface() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cluster_of_6ee22d1_keeps_its_data_and_interface() {
     opens_and_answers_as_before(SECOND).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cluster_of_36cb10a3_keeps_its_data_and_interface() {
     opens_and_answers_as_before(THIRD).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cluster_of_8b98c12d_keeps_its_data_and_interface() {
     opens_and_answers_as_before(FOURTH).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cluster_of_988fad1d_keeps_its_data_and_interface() {
     opens_and_answers_as_before(FIFTH).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cluster_of_8f3784d4_keeps_its_data_and_interface() {
     opens_and_answers_as_before(SIXTH).await;
 }
@@ -133,13 +133,13 @@ async fn region_gains_a_member(commit: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn region_of_36cb10a3_gains_a_member_and_keeps_its_json() {
     region_gains_a_member(THIRD).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn region_of_8b98c12d_gains_a_member_and_keeps_its_json() {
     region_gains_a_member(FOURTH).await;
 }
@@ -179,7 +179,7 @@ async fn backup_of_988fad1d_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn backup_of_8f3784d4_restores() {
     backup_restores(SIXTH).await;
 }
@@ -236,19 +236,19 @@ async fn dev_continues_with_another_region(commit: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn dev_continues_on_the_directory_of_cc11a46() {
     dev_continues_with_another_region(FIRST).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn dev_continues_on_the_directory_of_6ee22d1() {
     dev_continues_with_another_region(SECOND).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn dev_continues_on_the_directory_of_36cb10a3() {
     dev_continues_with_another_region(THIRD).await;
 }

@@ -26,7 +26,7 @@ fn parse_tests(file: &str, text: &str) -> Vec<Test> {
         if line.starts_with("#[") {
             is_test |= line.starts_with("#[test") || line.starts_with("#[tokio::test");
             match line {
-                "#[ignore = \"ci\"]" => tier = Tier::Ci,
+                "#[ignore = \"runs in CI\"]" => tier = Tier::Ci,
                 "#[ignore = \"long\"]" => tier = Tier::Long,
                 _ => {}
             }
@@ -56,7 +56,9 @@ fn ci_runs_the_test_of_every_security_control() {
     let names = Vec::from_iter(mutants.lines().filter_map(|line| line.strip_prefix("  test: ")));
     assert!(names.len() > 100, "failed to parse the mutants");
     let missing = names.iter().filter(|name| !tests.iter().any(|test| test.name == **name));
-    assert_tidy(&Vec::from_iter(missing.map(|name| format!("mark {name} \"ci\": it tests a security control"))));
+    assert_tidy(&Vec::from_iter(
+        missing.map(|name| format!("mark {name} \"runs in CI\": it tests a security control")),
+    ));
 }
 
 #[test]
@@ -70,7 +72,7 @@ fn ci_runs_a_test_of_every_file_that_a_guarantee_cites() {
         |test: &Test, module: &str| test.file.strip_prefix(module).is_some_and(|rest| rest.starts_with(['.', '/']));
     let missing = modules.iter().filter(|module| !tests.iter().any(|test| is_in(test, module)));
     assert_tidy(&Vec::from_iter(
-        missing.map(|module| format!("mark a test in {module}.rs \"ci\": a guarantee cites it")),
+        missing.map(|module| format!("mark a test in {module}.rs \"runs in CI\": a guarantee cites it")),
     ));
 }
 
@@ -78,5 +80,8 @@ fn ci_runs_a_test_of_every_file_that_a_guarantee_cites() {
 fn quick_tier_has_few_end_to_end_tests() {
     let is_quick = |test: &&Test| test.tier == Tier::Quick && test.file.starts_with("tests/tests/e2e/");
     let count = all_tests().iter().filter(is_quick).count();
-    assert!((50..=QUICK_END_TO_END_TESTS_MAX).contains(&count), "{count} are quick; mark a new one #[ignore = \"ci\"]");
+    assert!(
+        (50..=QUICK_END_TO_END_TESTS_MAX).contains(&count),
+        "{count} are quick; mark a new one #[ignore = \"runs in CI\"]"
+    );
 }

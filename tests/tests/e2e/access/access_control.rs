@@ -442,7 +442,7 @@ fn check_cli_exit_codes(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn grants_are_enforced_in_every_region() {
     let mut cluster = Cluster::start(2, Options::default()).await;
     let image = Image::new(scale::seed("login"), &[60_000]);
@@ -526,7 +526,7 @@ async fn grants_are_enforced_in_every_region() {
 /// A region without quorum cannot learn of revocations, so it uses its cached permissions only for
 /// `http.stale_rights_ms_max`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cached_permissions_expire_without_quorum() {
     let settings =
         vec![("http.stale_rights_ms_max", "\"3s\"".to_owned()), ("reads.failover_wait_ms_max", "\"1s\"".to_owned())];

@@ -91,7 +91,7 @@ async fn logged_in() -> (MockCluster, Home) {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn logout_undoes_the_configuration_of_every_client_and_region() {
     let (cluster, home) = (MockCluster::start("ours").await, Home::new());
     let files = [DOCKER, "containers/auth.json", ".config/helm/registry/config.json"];
@@ -117,7 +117,7 @@ async fn erase_ends_the_login_in_every_region() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn parallel_stores_all_reach_a_private_file() {
     let (home, hosts) = (Home::new(), Vec::from_iter((0..16).map(|number| format!("r{number}.example.com"))));
     join_all(hosts.iter().map(|host| home.store(host, "ci", "secret"))).await;
@@ -127,7 +127,7 @@ async fn parallel_stores_all_reach_a_private_file() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn password_overrides_the_login_but_a_copy_of_the_login_does_not() {
     let (cluster, home) = logged_in().await;
     home.store(&cluster.hosts[0], "payments-dev", "lss1-1").await;
@@ -138,7 +138,7 @@ async fn password_overrides_the_login_but_a_copy_of_the_login_does_not() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn valid_credential_is_returned_while_its_renewal_is_stalled() {
     let (cluster, home) = logged_in().await;
     cluster.state.send_modify(|state| state.is_issuer_stalled = true);
@@ -170,7 +170,7 @@ async fn renewal_fails_over_to_a_working_region_with_the_newest_token() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn renewal_in_progress_does_not_undo_a_logout() {
     let (cluster, home) = logged_in().await;
     cluster.state.send_modify(|state| state.is_issuer_stalled = true);
@@ -185,7 +185,7 @@ async fn renewal_in_progress_does_not_undo_a_logout() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn refused_renewal_names_the_login_command_and_is_not_repeated() {
     let (cluster, home) = logged_in().await;
     cluster.state.send_modify(|state| state.generation = 9);
@@ -199,7 +199,7 @@ async fn refused_renewal_names_the_login_command_and_is_not_repeated() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn renewal_follows_removed_and_added_regions() {
     let (cluster, home) = logged_in().await;
     let all = cluster.state.borrow().listed.clone();
@@ -212,7 +212,7 @@ async fn renewal_follows_removed_and_added_regions() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn listed_address_of_another_registry_is_skipped() {
     let (cluster, other, home) = (MockCluster::start("ours").await, MockCluster::start("other").await, Home::new());
     cluster.state.send_modify(|state| state.listed.push(format!("http://{}", other.hosts[0])));
@@ -221,7 +221,7 @@ async fn listed_address_of_another_registry_is_skipped() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cluster_with_the_same_id_cannot_take_over_a_login() {
     let ((cluster, home), other) = (logged_in().await, MockCluster::start("ours").await);
     other.state.send_modify(|state| (state.generation, state.listed) = (50, cluster.state.borrow().listed.clone()));
@@ -233,7 +233,7 @@ async fn cluster_with_the_same_id_cannot_take_over_a_login() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn login_at_another_region_replaces_the_previous_one() {
     let (cluster, home) = logged_in().await;
     home.log_in(&cluster.hosts[1]).await;

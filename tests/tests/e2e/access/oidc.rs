@@ -23,7 +23,7 @@ fn cli(cluster: &Cluster, arguments: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn ci_job_logs_in_only_with_matching_id_token() {
     let folder = tempfile::tempdir().expect("a folder");
     let (issuer, certificate) = Issuer::start(folder.path()).await;
@@ -189,7 +189,7 @@ fn field(response: &HttpResponse, name: &str) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn refresh_token_replaces_the_id_token_until_the_robot_is_removed() {
     let folder = tempfile::tempdir().expect("a folder");
     let (issuer, certificate) = Issuer::start(folder.path()).await;
@@ -241,7 +241,7 @@ async fn refresh_token_replaces_the_id_token_until_the_robot_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn issuer_ca_file_extends_system_trust_store() {
     let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
     let ((private, ca_file), (public, system)) =

@@ -58,7 +58,7 @@ async fn limiting_subject(registry: &Registry) -> Option<String> {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn burst_completes_through_queueing() {
     let (cluster, cli) = start_open(1).await;
     cli.run("limit set anonymous --requests 10/s --burst 1").await;
@@ -73,7 +73,7 @@ async fn burst_completes_through_queueing() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn flooding_account_is_refused_while_another_is_not_queued() {
     let fixture = start_with_login().await;
     let flooding = fixture.add_robot("flooding").await;
@@ -88,7 +88,7 @@ async fn flooding_account_is_refused_while_another_is_not_queued() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn user_and_their_robots_share_one_bucket() {
     let fixture = start_with_login().await;
     let user = fixture.add_tenant("web").await;
@@ -100,7 +100,7 @@ async fn user_and_their_robots_share_one_bucket() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn most_specific_rule_applies_to_a_token_that_was_issued_earlier() {
     let fixture = start_with_login().await;
     let robot = fixture.add_robot("ci").await;
@@ -148,7 +148,7 @@ async fn only_their_own_limit_refuses_manifest_pushes() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn blobs_are_paced_in_both_directions() {
     let (cluster, cli) = start_open(1).await;
     cli.run("limit set * --bandwidth 200kB/s").await;
@@ -166,7 +166,7 @@ async fn blobs_are_paced_in_both_directions() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn rule_applies_in_another_region_with_separate_counters() {
     let (cluster, cli) = start_open(2).await;
     cli.run(&format!("limit set anonymous {ONE_REQUEST}")).await;
@@ -200,7 +200,7 @@ async fn set(fixture: &Fixture, front_end: &str, (subject, options, body, keys):
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn every_front_end_stores_the_same_rule() {
     let fixture = Fixture::start(1).await;
     let cases: [Case; 3] = [
@@ -236,7 +236,7 @@ async fn every_front_end_stores_the_same_rule() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn every_front_end_explains_bad_input_and_stores_nothing() {
     let fixture = Fixture::start(1).await;
     let for_subject = |subject| (subject, "--requests 1/h", json!({ "requests_per_hour": 1 }), "requests = '1/h'");

@@ -267,7 +267,7 @@ async fn check_revocation_during_partition(cluster: &Cluster, latencies: &mut La
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn revocation_takes_effect_in_every_region() {
     let options = Options { login: true, allowed: vec!["node_removed", "registry_closed"], ..Options::meshed() };
     let mut cluster = Cluster::start_with_spare(REGIONS, 1, options).await;
@@ -291,7 +291,7 @@ async fn revocation_takes_effect_in_every_region() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn tokens_survive_a_planned_leave_until_the_keys_are_distrusted() {
     let allowed = vec!["node_removed", "registry_closed"];
     let cluster = Cluster::start(REGIONS, Options { allowed, ..Options::default() }).await;

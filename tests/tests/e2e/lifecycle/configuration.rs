@@ -42,7 +42,7 @@ fn check_fails_for_every_unusable_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn node_survives_a_reload_with_a_huge_value() {
     let cluster = Cluster::start(1, Options { allowed: vec!["config_reload_failed"], ..Options::default() }).await;
     cluster.configure(0, &[("log.level", quoted("x".repeat(70_000)))]);
@@ -73,7 +73,7 @@ async fn reload_refuses_an_empty_file_and_keeps_the_settings() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn file_of_the_first_release_starts_a_node_and_sets_the_grace_period() {
     let mut cluster = Cluster::start(1, Options { allowed: vec!["operator_port_in_use"], ..Options::default() }).await;
     cluster.stop(0).await;

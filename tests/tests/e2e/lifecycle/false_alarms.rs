@@ -75,7 +75,7 @@ async fn release_and_crash(regions: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn no_guard_fires_on_a_single_node() {
     release_and_crash(1).await;
 }

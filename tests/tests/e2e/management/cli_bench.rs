@@ -23,7 +23,7 @@ async fn time_limit_ends_pushes_early_and_only_pushed_tags_are_read() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn server_cpu_time_is_reported_only_with_a_process_id() {
     if skip_if_portable("the CPU time of a process is read from /proc") {
         return;

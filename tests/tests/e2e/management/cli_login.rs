@@ -139,7 +139,7 @@ async fn pipeline_with_only_a_team_robot_pushes_waits_checks_and_promotes() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn account_gets_the_output_of_an_operator_or_the_role_that_it_lacks() {
     let fixture = Fixture::start(1).await;
     fixture.add_tenant("payments").await;
@@ -195,7 +195,7 @@ const TEAM_FILE: &str = "
 ";
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn file_of_a_team_converges_and_prunes_only_its_own_namespace() {
     let fixture = Fixture::start(1).await;
     let api = fixture.add_tenant("payments").await;
@@ -260,7 +260,7 @@ async fn start_with_ci_robot(machine: &Machine) -> (Cluster, Issuer) {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn identity_token_of_docker_is_reused() {
     let machine = Machine::new();
     let (cluster, issuer) = start_with_ci_robot(&machine).await;
@@ -275,7 +275,7 @@ async fn identity_token_of_docker_is_reused() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn developer_lists_their_own_refusals_under_a_prefix() {
     let fixture = Fixture::start(1).await;
     for name in ["other", "dev"] {
@@ -298,7 +298,7 @@ async fn developer_lists_their_own_refusals_under_a_prefix() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn ci_identity_replaces_a_refused_token() {
     let machine = Machine::new();
     let (cluster, issuer) = start_with_ci_robot(&machine).await;
@@ -310,7 +310,7 @@ async fn ci_identity_replaces_a_refused_token() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn wait_names_a_missing_login_and_reports_an_outage() {
     let fixture = Fixture::start(1).await;
     let machine = Machine::new();
@@ -322,7 +322,7 @@ async fn wait_names_a_missing_login_and_reports_an_outage() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn query_needs_no_push_permit() {
     let settings = vec![("http.pushes_max", "1".to_owned())];
     let cluster = Cluster::start(1, Options { login: true, settings, ..Options::default() }).await;

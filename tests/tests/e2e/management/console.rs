@@ -30,7 +30,7 @@ async fn root_leads_to_a_console_that_serves_its_own_assets() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn session_cookie_is_http_only_same_site_and_secure_over_tls() {
     for (transport, is_tls) in [(HttpTransport::Plain, false), (HttpTransport::Http2, true)] {
         let site = Site::with_login(transport).await;
@@ -44,7 +44,7 @@ async fn session_cookie_is_http_only_same_site_and_secure_over_tls() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn confirmation_from_another_site_changes_nothing() {
     let site = Site::open().await;
     site.push("web/app", "1", 1).await;
@@ -94,7 +94,7 @@ async fn markup_and_direction_marks_stay_text() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn next_page_continues_a_filtered_list() {
     let site = Site::open().await;
     let (manifest, registry) = (site.push("web/app", "z", 1).await, site.cluster.at(0));
@@ -110,7 +110,7 @@ async fn next_page_continues_a_filtered_list() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn administration_opens_its_first_page() {
     let site = Site::open().await;
     assert_eq!(site.anonymous().get("/console/admin").await.header("location"), "/console/admin/policies");

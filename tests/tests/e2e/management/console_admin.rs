@@ -82,7 +82,7 @@ async fn user_creates_a_robot_that_can_push() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn mistakes_in_a_form_are_explained_before_any_change() {
     let site = Site::start().await;
     site.add_user("web-dev").await;
@@ -104,7 +104,7 @@ async fn mistakes_in_a_form_are_explained_before_any_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn view_role_gets_no_buttons() {
     let site = Site::start().await;
     site.fill_trash().await;
@@ -135,7 +135,7 @@ async fn view_role_gets_no_buttons() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn listed_delivery_is_sent_again_by_the_action_and_by_its_command() {
     let site = Site::start().await;
     site.operator.run(&format!("webhook add ci {}/ci --kind tag-moved", site.receiver.url)).await;
@@ -159,7 +159,7 @@ async fn listed_delivery_is_sent_again_by_the_action_and_by_its_command() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn audit_log_lists_matching_records_newest_first() {
     let site = Site::start().await;
     for prefix in ["team/first", "elsewhere", "team/second"] {

@@ -63,7 +63,7 @@ async fn compare(group: &str) {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn front_ends_agree_on_cordons_groups_and_passwords() {
     compare("differences").await;
 }

@@ -52,7 +52,7 @@ async fn repeated_put_and_put_of_a_get_change_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn omitted_policy_settings_follow_the_parent_again() {
     let fixture = Fixture::start(1).await;
     let (api, [(path, policy), ..]) = (&fixture.operator, resources(&fixture));
@@ -156,7 +156,7 @@ async fn dry_runs_work_from_the_moment_that_the_leader_fails() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn feed_is_not_read_for_a_caller_who_may_pull_nothing() {
     let fixture = Fixture::start(1).await;
     // Only a read of the feed finds out that the cursor is unknown.
@@ -188,7 +188,7 @@ async fn links_lead_through_every_item_once() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn mistakes_are_named_and_change_nothing() {
     let fixture = Fixture::start(1).await;
     for (line, body, status, code, named) in [
@@ -214,7 +214,7 @@ async fn mistakes_are_named_and_change_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cross_site_request_is_refused_whatever_its_credentials() {
     let cluster = Cluster::start(1, Options::default()).await;
     let login = access_control::basic("ci", &access_control::cli(&cluster, &["robot", "create", "ci"]));
@@ -229,7 +229,7 @@ async fn cross_site_request_is_refused_whatever_its_credentials() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn new_secret_or_password_replaces_the_old_one() {
     let fixture = Fixture::start(1).await;
     let (api, robot) = (&fixture.operator, fixture.add_robot("ci").await);
@@ -246,7 +246,7 @@ async fn new_secret_or_password_replaces_the_old_one() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn edited_webhook_redelivers_with_its_hidden_url_and_secret() {
     let fixture = Fixture::start(1).await;
     let api = &fixture.operator;

@@ -45,7 +45,7 @@ async fn commands_accept_pasted_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn deletion_hits_only_the_image_that_is_meant() {
     let (cluster, operator) = start(&["app", "hub.test/app", "registry.test/app"]).await;
     operator.run("image delete hub.test/app:v1 --yes").await;
@@ -73,7 +73,7 @@ async fn deletion_hits_only_the_image_that_is_meant() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn console_accepts_pasted_names() {
     let (cluster, operator) = start(&["team/api"]).await;
     operator.run("role set tests operate").await;

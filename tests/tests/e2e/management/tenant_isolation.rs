@@ -140,7 +140,7 @@ async fn wrong_answers(operation: &Operation, callers: &[Api], statuses: [u16; 6
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn every_route_admits_only_the_expected_callers() {
     let fixture = Fixture::start(1).await;
     let (admin, other) = (fixture.add_tenant("payments").await, fixture.add_tenant("web").await);
@@ -192,7 +192,7 @@ async fn answers(caller: &Api, requests: &[HttpRequest]) -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn answers_do_not_change_with_the_data_of_other_tenants() {
     let fixture = Fixture::start(1).await;
     fixture.operator.call(200, "PUT /policies/_", json!({ "quota": { "tags": 1000 } })).await;

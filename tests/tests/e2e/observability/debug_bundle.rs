@@ -31,7 +31,7 @@ async fn bundle(cluster: &Cluster, operator: &Operator) -> BTreeMap<String, Stri
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn bundle_contains_no_secret() {
     let seal = "a-seal-key-of-more-than-32-characters";
     let settings = vec![("peer.seal_key_command", quoted(format!("echo {seal}")))];
@@ -60,7 +60,7 @@ async fn bundle_contains_no_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn bundle_names_a_frozen_node_and_needs_no_quorum() {
     let cluster = Cluster::start(2, options()).await;
     cluster.regions[1].process().pause();

@@ -48,7 +48,7 @@ fn field(events: &[Value], name: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn events_are_delivered_despite_crashes_and_receiver_faults() {
     const WRITERS: u64 = 50;
     let (seed, pushes) = (scale::seed("webhooks"), scale::scaled(300, 10_000));
@@ -398,7 +398,7 @@ async fn forbidden_addresses_are_never_contacted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn webhook_goes_through_the_proxy_only_to_allowed_addresses() {
     let (mut cluster, operator, receiver) = start(1, Options::default()).await;
     let proxy = Receiver::plain([127, 0, 0, 1].into()).await;

@@ -170,7 +170,7 @@ impl RoundRobinClient {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn regions_respond_as_one_registry() {
     let seed = scale::seed("cross region consistency");
     let rounds = scale::scaled(12, 1000);

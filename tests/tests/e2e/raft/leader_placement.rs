@@ -55,7 +55,7 @@ async fn leader_stays_on_a_local_network() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn named_transfer_holds_until_placement_is_automatic_again() {
     let cluster = start(DISTANT).await;
     let printed = run(&cluster, &format!("transfer-leader {}", NAMES[0])).await;

@@ -135,7 +135,7 @@ fn assert_linearizable(record: &Recorder, fixtures: &Fixtures) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn concurrent_workload_is_linearizable() {
     let seed = scale::seed("crowd");
     let fixtures = Arc::new(Fixtures::new(seed));

@@ -84,7 +84,7 @@ async fn check_partition(isolate_leader: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn partitioned_follower_serves_pulls_and_rejects_pushes() {
     check_partition(false).await;
 }
@@ -97,7 +97,7 @@ async fn partitioned_leader_serves_pulls_and_rejects_pushes() {
 
 /// Quorum never returns and the failover wait outlasts the test, so a pull that waits for either would hang.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn first_pull_after_partition_does_not_wait_for_failover() {
     let settings = vec![("reads.failover_wait_ms_max", "\"1h\"".to_owned())];
     let cluster = Cluster::start(2, Options { settings, ..Options::meshed() }).await;

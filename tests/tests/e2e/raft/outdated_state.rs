@@ -117,7 +117,7 @@ async fn node_keeps_serving_the_push_that_a_reverted_majority_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn clone_is_refused_even_while_the_original_restarts() {
     let mut cluster = Cluster::start_with_spare(3, 1, options()).await;
     cluster.regions[3].revert(&cluster.regions[1].snapshot(), Volume::Both);
@@ -134,7 +134,7 @@ async fn clone_is_refused_even_while_the_original_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn copied_blob_disk_is_refused_before_it_joins() {
     let mut cluster = Cluster::start_with_spare(1, 1, Options::short_timeouts()).await;
     cluster.regions[1].revert(&cluster.regions[0].snapshot(), Volume::Blobs);

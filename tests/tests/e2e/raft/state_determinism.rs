@@ -127,7 +127,7 @@ async fn await_purged(cluster: &Cluster, index: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn states_are_equal_after_random_commands_restarts_and_snapshots() {
     let seed = scale::seed("state determinism");
     let steps = scale::scaled(320, 10_000) / 8;

@@ -33,7 +33,7 @@ async fn await_status(cluster: &Cluster, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn blobs_go_around_a_broken_link_unless_residency_forbids_it() {
     let cluster = Cluster::start(3, options()).await;
     let paris = operator(&cluster, 0);
@@ -72,7 +72,7 @@ async fn blobs_go_around_a_broken_link_unless_residency_forbids_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn uploads_through_a_balancer_survive_a_one_way_link_between_siblings() {
     let cluster = Cluster::start(3, Options { layout: PARIS.to_vec(), ..options() }).await;
     cluster.links().block(2, 0);
@@ -91,8 +91,8 @@ async fn uploads_through_a_balancer_survive_a_one_way_link_between_siblings() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
-async fn node_relays_only_for_other_nodes() {
+#[ignore = "runs in CI"]
+async fn node_is_a_detour_only_for_other_nodes() {
     let cluster = Cluster::start(2, Options::default()).await;
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.regions[0].peer)).unwrap();
     let hello = async |host: &str| {

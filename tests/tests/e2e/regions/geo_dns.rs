@@ -352,7 +352,7 @@ async fn region_signs_after_missing_key_rotation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn check_reports_problems_and_export_lists_healthy_regions() {
     let cluster = start(Options::meshed(), |_, _| Vec::new()).await;
     cli(&cluster, 0, &["dns", "set", NAME]);

@@ -82,7 +82,7 @@ async fn upload_with_early_replica(cluster: &Cluster) -> (Blob, StatusCode) {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn second_replica_is_stored_before_the_blob_commits() {
     let cluster = two_regions().await;
     let (blob, status) = upload_with_early_replica(&cluster).await;
@@ -93,7 +93,7 @@ async fn second_replica_is_stored_before_the_blob_commits() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn second_replica_of_a_refused_blob_is_deleted() {
     let cluster = two_regions().await;
     operator(&cluster).run("policy set app --quota 1KiB").await;

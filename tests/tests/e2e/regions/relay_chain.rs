@@ -37,7 +37,7 @@ async fn await_staged(cluster: &Cluster, regions: &[usize], bytes: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn running_upload_reaches_every_region_and_bypasses_one_that_dies() {
     let (mut cluster, operator) = start(5).await;
     operator.run("pause oslo").await;
@@ -70,7 +70,7 @@ async fn running_upload_reaches_every_region_and_bypasses_one_that_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn small_ranges_outside_the_placement_bring_little_more_than_their_bytes() {
     let (cluster, operator) = start(2).await;
     operator.run("policy set cold --durability local --placement paris").await;
@@ -94,7 +94,7 @@ async fn small_ranges_outside_the_placement_bring_little_more_than_their_bytes()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn upload_continues_in_a_distant_region() {
     let (cluster, _) = start(2).await;
     let (owner, other) = (cluster.at(0), cluster.at(1));

@@ -46,7 +46,7 @@ async fn await_output(operator: &Operator, command: &str, expected: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn witness_holds_the_layers_of_a_dead_region_and_outlives_their_origin() {
     let (mut cluster, operator) = start(Member::witness("oslo")).await;
     let [healthy, first, later] = [10, 20, 30].map(image);
@@ -72,7 +72,7 @@ async fn witness_holds_the_layers_of_a_dead_region_and_outlives_their_origin() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn idle_region_stands_in_where_the_policy_allows_and_hands_back() {
     let (mut cluster, operator) = start(Member::plain("tokyo")).await;
     for (prefix, flags) in [("eu", ""), ("every", " --durability all"), ("strict", " --residency strict")] {

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 const CONNECTIONS_MAX: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn listeners_log_requests_limit_connections_and_drain() {
     let settings =
         vec![("http.connections_max", CONNECTIONS_MAX.to_string()), ("shutdown.lame_duck_ms", "10000".to_owned())];
@@ -148,7 +148,7 @@ async fn check_lame_duck(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn console_and_management_api_can_be_turned_off() {
     let settings = vec![("http.management", "false".to_owned())];
     let cluster = Cluster::start(1, Options { settings, ..Options::default() }).await;

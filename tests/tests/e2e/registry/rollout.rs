@@ -169,7 +169,7 @@ async fn rollout_in_a_region_without_the_blobs_fetches_them_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn rollout_through_a_cold_cache_downloads_each_blob_once() {
     let testbed = start(Origin::Upstream, Options::default()).await;
     assert_pulls_share_downloads(&testbed, 1..=1).await;
@@ -177,7 +177,7 @@ async fn rollout_through_a_cold_cache_downloads_each_blob_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn pulls_beyond_a_configured_limit_queue_without_starving_another_tenant() {
     const PULLS_MAX: usize = 16;
     const QUEUED: &str = r#"longshore_http_places_taken{pool="queue"}"#;

@@ -70,7 +70,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn eviction_keeps_shared_layers_recent_digests_and_their_signatures() {
     let fixture = Fixture::start("--size 350kB").await;
     let shown = fixture.run("policy show hub/app").await;
@@ -98,7 +98,7 @@ async fn eviction_keeps_shared_layers_recent_digests_and_their_signatures() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn unused_image_leaves_the_cache() {
     let fixture = Fixture::start("").await;
     fixture.fill("v1", &image(1)).await;
@@ -109,7 +109,7 @@ async fn unused_image_leaves_the_cache() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn size_in_retention_deletes_what_the_dry_run_lists() {
     let cluster = Cluster::start(1, Options::default()).await;
     for seed in 1..=3 {
@@ -128,7 +128,7 @@ async fn size_in_retention_deletes_what_the_dry_run_lists() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn index_is_partial_until_every_platform_is_pulled() {
     let (fixture, [first, second]) = (Fixture::start("").await, [1, 2].map(image));
     fixture.source.push_index("app", "v1", &[&first, &second]).await;

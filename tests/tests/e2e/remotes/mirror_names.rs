@@ -93,7 +93,7 @@ async fn prefix_ns_and_alias_share_one_cached_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn only_the_registrys_own_names_reach_a_local_namesake() {
     let fixture = Fixture::start(false).await;
     let request =
@@ -112,7 +112,7 @@ async fn only_the_registrys_own_names_reach_a_local_namesake() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn link_keeps_the_clients_name_and_ns() {
     let fixture = Fixture::start(false).await;
     fixture.source.push_image("library/nginx", "v2", &remote_image()).await;
@@ -124,7 +124,7 @@ async fn link_keeps_the_clients_name_and_ns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn token_for_the_unprefixed_name_has_the_permissions_of_the_mapped_name() {
     let fixture = Fixture::start(true).await;
     let mapped = || get(format!("{UNPREFIXED}?ns=docker.io"));
@@ -147,7 +147,7 @@ async fn token_for_the_unprefixed_name_has_the_permissions_of_the_mapped_name() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn foreign_credentials_are_anonymous_only_on_the_alias() {
     let fixture = Fixture::start(true).await;
     let (path, login) = ("/token?scope=repository:library/nginx:pull", basic("hub-account", "hub-password"));
@@ -162,7 +162,7 @@ async fn foreign_credentials_are_anonymous_only_on_the_alias() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn wrong_passwords_on_the_alias_have_a_limit_of_their_own() {
     let fixture = Fixture::start(true).await;
     let login = fixture.add_user("ci", "docker.io").await;
@@ -176,7 +176,7 @@ async fn wrong_passwords_on_the_alias_have_a_limit_of_their_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn network_grant_allows_only_pulls_from_that_network() {
     let fixture = Fixture::start(true).await;
     fixture.operator.run("grant * pull library --network 192.0.2.0/24 --network 2001:db8::/32").await;
@@ -198,7 +198,7 @@ async fn network_grant_allows_only_pulls_from_that_network() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn address_of_a_proxy_earns_no_network_grant() {
     let fixture = Fixture::start(true).await;
     fixture.operator.run("grant * pull library --network 127.0.0.0/8 --network 192.0.2.0/24").await;
@@ -213,7 +213,7 @@ async fn address_of_a_proxy_earns_no_network_grant() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn every_response_says_who_may_cache_it() {
     let fixture = Fixture::start(false).await;
     for (name, image) in [("library/nginx", local_image()), ("docker.io/library/nginx", remote_image())] {
@@ -237,7 +237,7 @@ async fn every_response_says_who_may_cache_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn network_grant_is_the_same_resource_in_files_and_the_api() {
     let fixture = Fixture::start(true).await;
     let file = fixture.cluster.directory().join("grants.toml");
@@ -252,7 +252,7 @@ async fn network_grant_is_the_same_resource_in_files_and_the_api() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn override_path_reaches_a_cache_with_its_own_prefix() {
     let fixture = Fixture::start(false).await;
     let source = &fixture.source;

@@ -65,7 +65,7 @@ fn get_from(address: &str, path: &str) -> HttpRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn new_cluster_denies_access_and_hides_account_names() {
     let (cluster, warnings) = start_with_defaults(&[]).await;
     assert!(warnings.contains("stored unencrypted") && warnings.contains("peer.seal_key_file"), "{warnings}");
@@ -183,7 +183,7 @@ async fn send_with_pause(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn secret_rotation_rejects_in_flight_manifest() {
     let (cluster, _) = start_with_defaults(&[]).await;
     let (attacker, manifest) =
@@ -197,7 +197,7 @@ async fn secret_rotation_rejects_in_flight_manifest() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn secret_rotation_rejects_in_flight_blob() {
     let (cluster, _) = start_with_defaults(&[]).await;
     let (mut login, body) = (create_owner(&cluster), Bytes::from_static(b"of a thief"));
@@ -217,7 +217,7 @@ async fn secret_rotation_rejects_in_flight_blob() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn revoked_access_stays_revoked() {
     let (cluster, _) = start_with_defaults(&[]).await;
     let (owner, ada) = (create_owner(&cluster), create_ada(&cluster));
@@ -272,7 +272,7 @@ async fn revoked_access_stays_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn secrets_do_not_leak_into_logs_or_output() {
     let (cluster, _) = start_with_defaults(&[("log.access", "true"), ("log.level", "\"debug\"")]).await;
     let (region, ada, robot) = (&cluster.regions[0], create_ada(&cluster), cli(&cluster, &["robot", "create", "ci"]));
@@ -344,7 +344,7 @@ async fn tokens_per_second(cluster: &Cluster, login: &str, duration: Duration) -
 
 /// To measure: `LONGSHORE_TEST_SCALE=100 cargo test --release --test e2e login_flood -- --ignored --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn login_flood_uses_bounded_memory_and_admits_valid_logins() {
     const MIB: u64 = 1024 * 1024;
     let (cluster, _) = start_with_defaults(&[]).await;
@@ -396,7 +396,7 @@ async fn login_flood_uses_bounded_memory_and_admits_valid_logins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn anonymous_slow_requests_do_not_block_other_clients() {
     let limits =
         [("http.connections_max", "48"), ("http.pulls_max", "8"), ("http.pushes_max", "8"), ("http.waiters_max", "8")];

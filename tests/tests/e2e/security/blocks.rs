@@ -20,7 +20,7 @@ async fn assert_refused(registry: &Registry, repository: &str, reference: &str) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn block_applies_in_every_region_and_repository_when_the_command_returns() {
     let mut cluster = Cluster::start(3, Options::default()).await;
     let cli = Operator(cluster.regions[0].endpoint());
@@ -64,7 +64,7 @@ async fn block_applies_in_every_region_and_repository_when_the_command_returns()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn caches_imports_mirrors_and_exports_leave_a_blocked_image_out() {
     let options = Options { allowed: vec!["mirror_images_failed"], ..Options::default() };
     let (cluster, remote) = (Cluster::start(1, options).await, SourceRegistry::in_memory().await);

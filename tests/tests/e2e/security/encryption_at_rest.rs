@@ -5,7 +5,7 @@ use std::fs;
 use tests::cluster::{Cluster, Options, WAIT_TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn node_keys_are_sealed_on_disk() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("seal");

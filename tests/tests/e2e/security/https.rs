@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn tls_listener_resists_abuse_and_reloads_certificates() {
     let options = Options {
         transport: HttpTransport::Https,

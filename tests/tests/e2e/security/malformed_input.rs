@@ -67,7 +67,7 @@ async fn one_region() -> (Cluster, Registry, Image) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn malformed_names_digests_and_queries() {
     let (cluster, registry, image) = one_region().await;
     let upper = EMPTY_DIGEST.to_uppercase().replace("SHA256", "sha256");
@@ -124,7 +124,7 @@ async fn malformed_names_digests_and_queries() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn malformed_ranges() {
     let (cluster, registry, image) = one_region().await;
     let path = format!("/v2/team/app/blobs/{}", image.blobs[1].digest());
@@ -214,7 +214,7 @@ async fn malformed_manifests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn malformed_uploads() {
     let (cluster, registry, _image) = one_region().await;
     let content = Content::new(99, 3000);
@@ -270,7 +270,7 @@ async fn send_raw(address: &str, request: &[u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn truncated_bodies_and_invalid_http() {
     let (cluster, registry, _image) = one_region().await;
     let address = cluster.regions[0].http.to_string();

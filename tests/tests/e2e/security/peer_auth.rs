@@ -196,7 +196,7 @@ fn check_no_secrets_in_files(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn peer_listener_requires_known_key() {
     let cluster = Cluster::start(2, Options::default()).await;
     check_unknown_peers_are_rejected(&cluster).await;

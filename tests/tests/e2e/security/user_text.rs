@@ -23,7 +23,7 @@ fn assert_escaped(printed: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cli_escapes_control_characters_in_text_json_and_errors() {
     const TEXT: &str = "a\u{1b}[2J\u{9b}\u{202e}\u{2028}\nforged";
     let cluster = Cluster::start(1, Options::default()).await;
@@ -39,7 +39,7 @@ async fn cli_escapes_control_characters_in_text_json_and_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn logs_escape_request_paths_in_both_formats() {
     for format in ["text", "json"] {
         let settings = vec![("log.access", "true".to_owned()), ("log.format", format!("{format:?}"))];
@@ -71,7 +71,7 @@ async fn password_is_the_first_line_without_a_byte_order_mark() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn password_ignores_blank_lines_and_warns_about_spaces() {
     let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
     let region = &cluster.regions[0];
@@ -96,7 +96,7 @@ async fn password_ignores_blank_lines_and_warns_about_spaces() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn api_warns_about_a_no_break_space_in_the_password_of_another_registry() {
     let fixture = Fixture::start(1).await;
     let source = source_with_image().await;
@@ -112,7 +112,7 @@ async fn api_warns_about_a_no_break_space_in_the_password_of_another_registry() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn password_with_a_nul_or_a_no_break_space_is_never_kept_silently() {
     let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
     let region = &cluster.regions[0];
@@ -135,7 +135,7 @@ async fn password_with_a_nul_or_a_no_break_space_is_never_kept_silently() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn empty_ca_file_is_reported() {
     let cluster = Cluster::start(1, Options::default()).await;
     let operator = Operator(cluster.regions[0].endpoint());

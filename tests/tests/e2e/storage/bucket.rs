@@ -104,7 +104,7 @@ async fn start(server: &MinioServer, address: SocketAddr) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn bucket_regions_survive_restart_object_loss_and_outage() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let Some(mut server) = MinioServer::start_or_skip(directory.path(), &["first", "second"]) else { return };

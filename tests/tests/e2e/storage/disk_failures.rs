@@ -248,7 +248,7 @@ async fn cache_makes_room_for_pushes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn disk_below_reserve_rejects_uploads() {
     let seed = scale::seed("disk full");
     let Some((mut cluster, disk)) = start_on_small_disk().await else { return };

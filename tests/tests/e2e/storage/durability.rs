@@ -192,7 +192,7 @@ async fn assert_nothing_is_lost(registry: &Registry, journal: &Journal) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn power_cut_loses_no_acknowledged_write() {
     cut_power(None, scale::scaled(3, 30)).await;
 }

@@ -68,13 +68,13 @@ async fn assert_absorbed(fault: Fault, seconds: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn throttling_fails_no_client() {
     assert_absorbed(Fault::SlowDown, 5).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn unanswered_requests_fail_no_client() {
     assert_absorbed(Fault::Unanswered, 1).await;
 }
@@ -108,7 +108,7 @@ async fn other_region_waits_for_the_bucket_of_the_only_holder() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn archived_object_is_reported_and_affects_no_other() {
     let Some(fixture) = Fixture::start(1).await else { return };
     let registry = fixture.cluster.at(0);
@@ -125,7 +125,7 @@ async fn archived_object_is_reported_and_affects_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn scrub_record_outlives_the_local_disk() {
     let Some(mut fixture) = Fixture::start(1).await else { return };
     let record = fixture.await_scrub("damaged = 0").await;

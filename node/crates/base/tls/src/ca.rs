@@ -20,7 +20,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use zeroize::Zeroizing;
 
-use self::lineage::Link;
+use self::lineage::Handover;
 use crate::key::{Key, KeyError, certificate_key_id, certificate_parameters, key_error};
 use crate::provider;
 
@@ -106,21 +106,21 @@ impl ClusterCa {
     #[must_use]
     pub fn successor(&self) -> ClusterCa {
         let key = Key::generate();
-        let links = [vec![Link::signed(&self.key, key.id())], self.certificate.links()].concat();
-        ClusterCa::with_lineage(self.cluster, key, &links)
+        let handovers = [vec![Handover::signed(&self.key, key.id())], self.certificate.handovers()].concat();
+        ClusterCa::with_lineage(self.cluster, key, &handovers)
     }
 
     /// A new CA for a cluster whose keys are lost. Its certificate proves only that its creator had a state with
     /// `state_secret`.
     pub fn restored(cluster: ClusterId, state_secret: &[u8]) -> ClusterCa {
         let key = Key::generate();
-        let link = Link::restored(state_secret, key.id());
-        ClusterCa::with_lineage(cluster, key, &[link])
+        let handover = Handover::restored(state_secret, key.id());
+        ClusterCa::with_lineage(cluster, key, &[handover])
     }
 
-    fn with_lineage(cluster: ClusterId, key: Key, links: &[Link]) -> ClusterCa {
+    fn with_lineage(cluster: ClusterId, key: Key, handovers: &[Handover]) -> ClusterCa {
         let mut parameters = ca_parameters(cluster);
-        parameters.custom_extensions.extend((!links.is_empty()).then(|| lineage::encode(links)));
+        parameters.custom_extensions.extend((!handovers.is_empty()).then(|| lineage::encode(handovers)));
         let certificate = parameters.self_signed(key.pair()).expect("the certificate parameters are valid");
         let anchor = TrustAnchor::from_der(certificate.der()).expect("a new certificate parses");
         ClusterCa { cluster, key, certificate: anchor }
@@ -221,15 +221,15 @@ impl TrustAnchor {
 
     /// Whether this CA replaced `earlier`, directly or indirectly.
     pub fn succeeds(&self, earlier: &TrustAnchor) -> bool {
-        lineage::predecessors(&self.links(), self.key).any(|key| key == earlier.key)
+        lineage::predecessors(&self.handovers(), self.key).any(|key| key == earlier.key)
     }
 
     /// Whether this CA or a predecessor was created by [`ClusterCa::restored`] with this secret.
     pub(crate) fn is_restored_from(&self, state_secret: &[u8]) -> bool {
-        lineage::is_restored_from(&self.links(), self.key, state_secret)
+        lineage::is_restored_from(&self.handovers(), self.key, state_secret)
     }
 
-    fn links(&self) -> Vec<Link> {
+    fn handovers(&self) -> Vec<Handover> {
         lineage::decode(&self.der).unwrap_or_default()
     }
 
@@ -255,7 +255,7 @@ mod tests {
     #[test]
     fn lineage_leads_forward_for_a_bounded_number_of_rotations() {
         let first = ClusterCa::generate(ClusterId([7; 16]));
-        let last = (0..lineage::LINKS_MAX).fold(first.clone(), |ca, _| ca.successor());
+        let last = (0..lineage::HANDOVERS_MAX).fold(first.clone(), |ca, _| ca.successor());
         assert!(last.anchor().succeeds(first.anchor()) && !first.anchor().succeeds(last.anchor()));
         assert!(!last.successor().anchor().succeeds(first.anchor()));
         assert!(!first.successor().anchor().succeeds(first.successor().anchor()), "siblings are unrelated");
@@ -266,7 +266,7 @@ mod tests {
         let restored = ClusterCa::restored(ClusterId([7; 16]), b"secret");
         for genuine in [restored.successor(), restored.clone()] {
             assert!(genuine.anchor().is_restored_from(b"secret") && !genuine.anchor().is_restored_from(b"other"));
-            let forged = ClusterCa::with_lineage(genuine.cluster, Key::generate(), &genuine.anchor().links());
+            let forged = ClusterCa::with_lineage(genuine.cluster, Key::generate(), &genuine.anchor().handovers());
             assert!(!forged.anchor().succeeds(restored.anchor()) && !forged.anchor().is_restored_from(b"secret"));
         }
     }

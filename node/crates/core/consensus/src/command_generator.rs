@@ -37,7 +37,7 @@ pub fn kind(command: &Command) -> &'static str {
         Command::ReplicasLost { .. } => "replicas lost",
         Command::ReplicasDeleted { .. } => "replicas deleted",
         Command::MountBlob { .. } => "mount blob",
-        Command::UnlinkBlob { .. } => "unlink blob",
+        Command::DeleteBlobEntry { .. } => "unlink blob",
         Command::PutManifest(_) => "put manifest",
         Command::DeleteManifest { .. } => "delete manifest",
         Command::DeleteTag { .. } => "delete tag",
@@ -182,7 +182,7 @@ pub fn random_command(rng: &mut SeededRng, model: &ClusterModel) -> Command {
             let from = rng.once_in(2).then(|| rng.repository());
             Command::MountBlob { from, to: rng.repository(), digest: rng.blob() }
         }
-        36..=38 => Command::UnlinkBlob { repository: rng.repository(), digest: rng.blob() },
+        36..=38 => Command::DeleteBlobEntry { repository: rng.repository(), digest: rng.blob() },
         39..=57 => put(rng),
         58..=61 => {
             let digest = Digest::Sha256([rng.manifest(); 32]);
@@ -195,8 +195,8 @@ pub fn random_command(rng: &mut SeededRng, model: &ClusterModel) -> Command {
         66 if rng.once_in(2) => expire(rng),
         66..=69 => Command::Tick { elapsed_ms: rng.below(60_000), hash_index: Revision(0), hash: [0; 32] },
         70..=74 => {
-            let links = (0..8).map(|_| (rng.repository(), rng.blob())).collect();
-            Command::CollectGarbage { links, blobs: (0..8).map(|_| rng.blob()).collect() }
+            let blob_entries = (0..8).map(|_| (rng.repository(), rng.blob())).collect();
+            Command::CollectGarbage { blob_entries, blobs: (0..8).map(|_| rng.blob()).collect() }
         }
         _ => random_cluster_command(rng, model),
     }

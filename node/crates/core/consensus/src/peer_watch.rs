@@ -49,7 +49,7 @@ pub(crate) async fn run(raft_node: RaftNode) {
 }
 
 /// Pings the target of another node's request.
-pub(crate) async fn relay_ping(raft_node: &RaftNode, request: pb::PingRequest) -> Option<pb::PingReply> {
+pub(crate) async fn pass_on_ping(raft_node: &RaftNode, request: pb::PingRequest) -> Option<pb::PingReply> {
     let watcher = Watcher { raft_node, node: NodeId(request.target) };
     watcher.update(|peer| peer.is_due = true)?;
     watcher.ping(ChannelClass::Heartbeat, request.padding).await
@@ -168,14 +168,14 @@ impl Watcher<'_> {
         let padding = if self.update(|peer| peer.needs_padding)? { path_mtu::PADDING } else { Bytes::new() };
         let request = &pb::PingRequest { node: self.raft_node.identity.node.0, target: self.node.0, padding };
         let timeout = self.raft_node.timing().ping_timeout();
-        let ask = |relay| async move {
-            let mut client = peers.client(relay, ChannelClass::Heartbeat)?;
-            Some((relay, calls::within(timeout, relay, "Ping", client.ping(request.clone())).await?.into_inner()))
+        let ask = |detour| async move {
+            let mut client = peers.client(detour, ChannelClass::Heartbeat)?;
+            Some((detour, calls::within(timeout, detour, "Ping", client.ping(request.clone())).await?.into_inner()))
         };
-        let relays = peers.connectivity().possible_relays(self.node);
-        let replies = relays.into_iter().map(ask).collect::<FuturesUnordered<_>>();
+        let detours = peers.connectivity().possible_detours(self.node);
+        let replies = detours.into_iter().map(ask).collect::<FuturesUnordered<_>>();
         let replies = replies.filter_map(std::future::ready).collect().await;
-        self.update(|peer| peer.record_relayed(replies))
+        self.update(|peer| peer.record_detours(replies))
     }
 
     fn is_log_waiting(&self) -> bool {

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! service                  receives segments and probes, and wraps the services that use links
-//! links, relay             the table of links; downloads for a node whose own link is broken
+//! links, detour            the table of links; downloads for a node whose own link is broken
 //! transfer                 one call
 //! upload_window            how much of an upload may be unacknowledged
 //! body                     moves an HTTP body into segments, and out of them
@@ -24,6 +24,7 @@ mod activity;
 mod body;
 mod controller;
 mod delay;
+mod detour;
 mod driver;
 mod inbox;
 mod link;
@@ -31,17 +32,16 @@ mod links;
 mod meter;
 mod outbox;
 mod ports;
-mod relay;
 mod service;
 mod transfer;
 mod upload_window;
 
 pub use activity::Priority;
+pub use detour::detour_origin;
 pub use inbox::BUFFERED_BYTES_MAX;
 pub use link::{ChannelKind, LinkStatus, Network};
 pub use links::Links;
 pub use meter::Speed;
-pub use relay::relayed_for;
 pub use service::{CallingNode, LinkedService};
 pub use transfer::{CallKind, Transfer};
 pub use upload_window::UploadWindow;

@@ -18,10 +18,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::activity::Activity;
 use crate::body::{ReceivedBody, SentBody};
+use crate::detour;
 use crate::link::Shared;
 use crate::links::Links;
 use crate::outbox::SEGMENT_BYTES_MAX;
-use crate::relay;
 use crate::transfer::{CallHeader, CallKind};
 
 impl Links {
@@ -125,10 +125,10 @@ where
             return Box::pin(self.inner.call(request.map(|body| ReceivedBody::wrap(body, link, stream, None))));
         }
         let activity = Arc::new(Activity::new(priority, clock::now()));
-        let response: Self::Future = match relay::take_target(request.headers_mut()) {
+        let response: Self::Future = match detour::take_target(request.headers_mut()) {
             Some(target) => {
                 let transfer = self.links.transfer(target, CallKind::Download, priority);
-                Box::pin(async move { Ok(relay::forward(transfer, caller, request).await) })
+                Box::pin(async move { Ok(detour::forward(transfer, caller, request).await) })
             }
             None => Box::pin(self.inner.call(request)),
         };

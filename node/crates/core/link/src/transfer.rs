@@ -20,7 +20,7 @@ use crate::link::{ChannelKind, Link};
 use crate::upload_window::UploadWindow;
 
 /// Names the node to which the server passes a call on.
-pub(crate) const RELAY_TO: &str = "longshore-relay-to";
+pub(crate) const DETOUR_TO: &str = "longshore-relay-to";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallKind {
@@ -156,7 +156,7 @@ impl Service<Request<Body>> for Transfer {
         let header = CallHeader { caller: link.shared.network.own_node(), stream, is_upload, priority };
         header.insert_into(request.headers_mut());
         if let Some(target) = self.target {
-            request.headers_mut().insert(RELAY_TO, target.0.into());
+            request.headers_mut().insert(DETOUR_TO, target.0.into());
         }
         if is_upload {
             return Box::pin(self.channel.call(request.map(|body| SentBody::wrap(body, link, stream, activity))));

@@ -56,27 +56,27 @@ pub struct BlobInfo {
     pub as_of: AsOf,
 }
 
-/// Returns the blob's row if the blob is linked to the repository.
-pub(crate) fn find_linked(
+/// Returns the blob's row if the repository contains the blob.
+pub(crate) fn find_in_repository(
     view: &View,
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<Option<rows::Blob>, view::Error> {
-    match view.link(repository, digest)? {
-        Some(link) if link.present => view.blob(digest),
+    match view.blob_entry(repository, digest)? {
+        Some(entry) if entry.present => view.blob(digest),
         // Security control: blob-repository-link
         Some(_) | None => Ok(None),
     }
 }
 
-/// Returns the blob's row if a client may skip uploading it. The blob must be linked, not close to garbage collection,
-/// and have a replica in an open store.
+/// Returns the blob's row if a client may skip uploading it. The blob must be in the repository, not close to garbage
+/// collection, and have a replica in an open store.
 pub(crate) fn find_reusable(
     view: &View,
     repository: &RepositoryName,
     digest: &Digest,
 ) -> Result<Option<rows::Blob>, view::Error> {
-    if !has_lasting_link(view, repository, digest)? || view.holders(digest)?.is_empty() {
+    if !has_lasting_entry(view, repository, digest)? || view.holders(digest)?.is_empty() {
         return Ok(None);
     }
     view.blob(digest)
@@ -90,7 +90,7 @@ fn find_reusable_in(
     digest: &Digest,
     store: StoreId,
 ) -> Result<Option<(rows::Blob, Option<ReplicaId>)>, view::Error> {
-    if !has_lasting_link(view, repository, digest)? {
+    if !has_lasting_entry(view, repository, digest)? {
         return Ok(None);
     }
     let replica = match view.replica_in(digest, store)? {
@@ -101,19 +101,19 @@ fn find_reusable_in(
     Ok(view.blob(digest)?.map(|row| (row, replica)))
 }
 
-/// True if the blob is linked, and not close to garbage collection.
-fn has_lasting_link(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, view::Error> {
-    let Some(link) = view.link(repository, digest)?.filter(|link| link.present) else { return Ok(false) };
-    if link.unreferenced_since_ms.is_none() {
+/// True if the blob is in the repository, and not close to garbage collection.
+fn has_lasting_entry(view: &View, repository: &RepositoryName, digest: &Digest) -> Result<bool, view::Error> {
+    let Some(entry) = view.blob_entry(repository, digest)?.filter(|entry| entry.present) else { return Ok(false) };
+    if entry.unreferenced_since_ms.is_none() {
         return Ok(true);
     }
-    Ok(view.meta()?.is_some_and(|meta| !is_near_gc(&link, meta.cluster_time_ms, meta.gc_grace_ms)))
+    Ok(view.meta()?.is_some_and(|meta| !is_near_gc(&entry, meta.cluster_time_ms, meta.gc_grace_ms)))
 }
 
-/// True if the link has been unreferenced for more than half the grace period. The client must then upload the blob
+/// True if the entry has been unreferenced for more than half the grace period. The client must then upload the blob
 /// again, which restarts the grace period.
-fn is_near_gc(link: &rows::Link, now_ms: u64, grace_ms: u64) -> bool {
-    link.unreferenced_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) > grace_ms / 2)
+fn is_near_gc(entry: &rows::BlobEntry, now_ms: u64, grace_ms: u64) -> bool {
+    entry.unreferenced_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) > grace_ms / 2)
 }
 
 pub struct Blobs {
@@ -174,8 +174,8 @@ impl Blobs {
         Ok(BlobInfo { row, as_of: latest })
     }
 
-    /// Looks up a blob for a GET. A linked blob with a local replica needs no read index, provided that this node has
-    /// completed a linearizable read since it started.
+    /// Looks up a blob for a GET. A blob with an entry and a local replica needs no read index, provided that this node
+    /// has completed a linearizable read since it started.
     #[boxed]
     pub async fn find(
         &self,
@@ -191,7 +191,7 @@ impl Blobs {
         }
         let target = ReadTarget::BlobData(repository, &digest, self.store.store());
         let (row, as_of) =
-            self.metadata.lookup_of(target, options, |view| find_linked(view, repository, &digest)).await?;
+            self.metadata.lookup_of(target, options, |view| find_in_repository(view, repository, &digest)).await?;
         let row = row.ok_or_else(|| unknown(repository, digest, as_of))?;
         Ok(BlobInfo { row, as_of })
     }
@@ -206,7 +206,7 @@ impl Blobs {
         if options.min_revision.is_some_and(|minimum| view.revision() < minimum) {
             return Ok(None);
         }
-        let Some(row) = find_linked(&view, repository, digest)? else { return Ok(None) };
+        let Some(row) = find_in_repository(&view, repository, digest)? else { return Ok(None) };
         let has_local_replica = view.replica_in(digest, self.store.store())?.is_some();
         Ok(has_local_replica.then(|| BlobInfo { row, as_of: AsOf::at(view.revision()) }))
     }
@@ -228,7 +228,7 @@ impl Blobs {
         Ok(Box::pin(self.replication.read(digest, row, range)).await?)
     }
 
-    /// Unlinks a blob from a repository if the condition holds.
+    /// Deletes a blob from a repository if the condition holds.
     #[boxed]
     pub async fn delete(
         &self,
@@ -239,13 +239,13 @@ impl Blobs {
     ) -> Result<AsOf, DeleteError> {
         if condition.is_some_and(|condition| !condition.holds(&digest)) {
             // A missing blob returns 404 regardless of the condition.
-            let find = |view: &View| find_linked(view, repository, &digest);
+            let find = |view: &View| find_in_repository(view, repository, &digest);
             let target = ReadTarget::Blob(repository, &digest);
             let (row, _) = self.metadata.lookup_of(target, ReadOptions::default().strict(), find).await?;
             let unknown = || DeleteError::Unknown { digest, repository: repository.clone() };
             return Err(row.map_or_else(unknown, |_| DeleteError::Precondition { current: digest }));
         }
-        let command = Command::UnlinkBlob { repository: repository.clone(), digest };
+        let command = Command::DeleteBlobEntry { repository: repository.clone(), digest };
         let refusal = match self.deletions.propose(origin, command, repository, &Reference::Digest(digest)).await? {
             Ok(as_of) => return Ok(as_of),
             Err(refusal) => refusal,
@@ -266,11 +266,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn link_is_near_gc_after_half_the_grace_period() {
-        let link = |since| rows::Link { present: true, references: 0, unreferenced_since_ms: since };
-        assert!(!is_near_gc(&link(None), u64::MAX, 100));
-        assert!(!is_near_gc(&link(Some(50)), 100, 100));
-        assert!(is_near_gc(&link(Some(50)), 101, 100));
-        assert!(!is_near_gc(&link(Some(50)), 0, 100));
+    fn entry_is_near_gc_after_half_the_grace_period() {
+        let entry = |since| rows::BlobEntry { present: true, references: 0, unreferenced_since_ms: since };
+        assert!(!is_near_gc(&entry(None), u64::MAX, 100));
+        assert!(!is_near_gc(&entry(Some(50)), 100, 100));
+        assert!(is_near_gc(&entry(Some(50)), 101, 100));
+        assert!(!is_near_gc(&entry(Some(50)), 0, 100));
     }
 }

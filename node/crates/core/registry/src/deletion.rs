@@ -1,4 +1,4 @@
-//! Deletes tags, manifests and blob links, and waits until the deletion meets the repository's durability policy.
+//! Deletes tags, manifests and blob entries, and waits until the deletion meets the repository's durability policy.
 //!
 //! If that wait times out, the client retries and finds nothing to delete. The retry then waits for the original
 //! deletion to become durable, provided that it is within the deduplication window. The revision of a tag deletion

@@ -221,10 +221,10 @@ impl Ingester {
         }
     }
 
-    /// Links a blob that the cluster holds. Returns false if it must be downloaded instead. The caller must know that
-    /// the source has these bytes, or a source could expose any blob by naming its digest.
+    /// Adds a blob that the cluster holds to the repository. Returns false if it must be downloaded instead. The caller
+    /// must know that the source has these bytes, or a source could expose any blob by naming its digest.
     #[boxed]
-    pub async fn link_blob(
+    pub async fn add_blob_entry(
         &self,
         origin: Origin,
         from: Option<&RepositoryName>,

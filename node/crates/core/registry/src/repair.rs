@@ -66,7 +66,7 @@ impl Repairs {
                 let digest = child.digest;
                 if (child.manifest || child.missing) && view.manifest(repository, &digest)?.is_some() {
                     pending.push(digest);
-                } else if view.is_linked(repository, &digest)? {
+                } else if view.contains_blob(repository, &digest)? {
                     let holders = view.holders(&digest)?;
                     if holders.is_empty() {
                         return Ok(None);

@@ -110,16 +110,16 @@ impl Residency {
         }
     }
 
-    /// See [`state::View::may_link`].
+    /// See [`state::View::may_add_blob`].
     #[boxed]
-    pub async fn may_link(&self, repository: &RepositoryName, digest: Digest) -> Result<bool, Error> {
+    pub async fn may_add_blob(&self, repository: &RepositoryName, digest: Digest) -> Result<bool, Error> {
         let zones = self.reads.zones()?;
         if !zones.has_strict() {
             return Ok(true);
         }
         let view = self.reads.local_view()?;
         let repository = repository.clone();
-        let check = runtime::spawn_blocking(move || view.may_link(&zones, &repository, digest));
+        let check = runtime::spawn_blocking(move || view.may_add_blob(&zones, &repository, digest));
         check.await.map_err(|error| Error { detail: error.to_string() })?
     }
 

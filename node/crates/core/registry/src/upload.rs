@@ -199,7 +199,7 @@ impl Uploads {
     }
 
     /// True if the local, possibly stale, state has the blob, so that a closing PUT could succeed without its session.
-    fn is_linked_locally(&self, repository: &RepositoryName, digest: &Digest) -> bool {
+    fn contains_blob_locally(&self, repository: &RepositoryName, digest: &Digest) -> bool {
         let found = self.metadata.reads.local_view().and_then(|view| blob::find_reusable(&view, repository, digest));
         found.is_ok_and(|row| row.is_some())
     }
@@ -231,14 +231,14 @@ impl Uploads {
     ) -> Result<MountOutcome, Error> {
         self.metadata.check_writable(repository).await?;
         if !self.is_mountable(digest, from.as_ref()).await?
-            || !self.metadata.residency.may_link(repository, digest).await.map_err(ReadFault::from)?
+            || !self.metadata.residency.may_add_blob(repository, digest).await.map_err(ReadFault::from)?
             || self.replication.is_last_replica_corrupt(digest).await
         {
             return self.create(repository, uploader).await.map(MountOutcome::Session);
         }
         let command = Command::MountBlob { from, to: repository.clone(), digest };
         let refusal = match self.metadata.writes.propose(origin, command).await {
-            Ok(applied) => return Ok(MountOutcome::Linked(BlobCommit { revision: applied.revision })),
+            Ok(applied) => return Ok(MountOutcome::Mounted(BlobCommit { revision: applied.revision })),
             Err(error) => fault::extract_refusal(error, &self.metadata.unavailable(""))?,
         };
         match refusal {
@@ -262,7 +262,7 @@ impl Uploads {
                 view.next_repository_under(prefix, last)
             })?;
             for repository in all {
-                if blob::find_linked(view, &repository, &digest)?.is_some() {
+                if blob::find_in_repository(view, &repository, &digest)?.is_some() {
                     return Ok(Some(repository));
                 }
             }
@@ -274,16 +274,16 @@ impl Uploads {
     async fn is_mountable(&self, digest: Digest, from: Option<&RepositoryName>) -> Result<bool, ReadFault> {
         let target = from.map_or(ReadTarget::Everything, |from| ReadTarget::Blob(from, &digest));
         let view = self.metadata.view_of(target, ReadConsistency::Linearizable, None).await?;
-        let linked = match from {
-            Some(from) => blob::find_linked(&view, from, &digest)?.is_some(),
-            None => view.blob(&digest)?.map_or(0, |row| row.references) > view.trash_links(&digest)?,
+        let stored = match from {
+            Some(from) => blob::find_in_repository(&view, from, &digest)?.is_some(),
+            None => view.blob(&digest)?.map_or(0, |row| row.references) > view.trash_blob_entries(&digest)?,
         };
-        Ok(linked && !view.holders(&digest)?.is_empty())
+        Ok(stored && !view.holders(&digest)?.is_empty())
     }
 
-    /// Makes a retried closing PUT idempotent: it succeeds if the digest is already linked. Returns `error` if the blob
-    /// has no replica in an open store or is close to garbage collection, so that the client uploads it again.
-    async fn succeed_if_linked(
+    /// Makes a retried closing PUT idempotent: it succeeds if the repository already has the blob. Returns `error` if
+    /// the blob has no replica in an open store or is close to garbage collection, so that the client uploads it again.
+    async fn succeed_if_stored(
         &self,
         repository: &RepositoryName,
         digest: Digest,

@@ -131,7 +131,7 @@ impl Peers {
             let rtt = self.context.cluster.round_trip(*node);
             let source = stats.entry(*node).or_default();
             source.rtt_ms = rtt.map(|rtt| u64::try_from(rtt.as_millis()).unwrap_or(u64::MAX)).or(source.rtt_ms);
-            source.is_relayed = !self.context.cluster.relays(*node).is_empty();
+            source.needs_detour = !self.context.cluster.detours(*node).is_empty();
             source.bytes_per_s = self.context.links.status(*node).receive_speed.sustained(clock::now());
         }
     }

@@ -18,7 +18,7 @@ use crate::model::findings::ConfirmOptions;
 use crate::staged_copies::{self, CopyOwner};
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// For each file and link that a sweep reads. This bounds the cost of a large cache or zone.
+/// For each file and blob entry that a sweep reads. This bounds the cost of a large cache or zone.
 const PAUSE_PER_ITEM: Duration = Duration::from_micros(500);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
 
@@ -78,14 +78,14 @@ impl Sweeper {
             let view = self.reads.local_view()?;
             let zones = zones.clone();
             let found = blocking(move || view.replicas_outside(&zones)).await?;
-            items_read += found.links_read;
+            items_read += found.entries_read;
             replicas = Some(Arc::new(found));
         }
         Ok(ResidencyReport { zones: Some(zones), temporary, replicas, items_read })
     }
 
-    /// Discards the copies of deleted and barred blobs. A copy of a linked blob may be its last, so it stays until a
-    /// holder confirms a replica. Returns how many barred blobs remain.
+    /// Discards the copies of deleted and barred blobs. A copy of a blob with entries may be its last, so it stays
+    /// until a holder confirms a replica. Returns how many barred blobs remain.
     async fn discard_copies(&self, zones: Arc<Zones>, cached: Vec<Digest>) -> Result<usize, BoxError> {
         let blobs = &self.context.blobs;
         let region = self.reads.region();

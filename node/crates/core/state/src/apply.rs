@@ -13,6 +13,7 @@ pub(crate) mod attached_tags;
 mod audit;
 mod auth;
 mod backfill;
+mod blob_entries;
 mod blobs;
 mod cluster;
 mod consensus;
@@ -29,7 +30,6 @@ mod gc;
 mod identity;
 pub(crate) mod immutability;
 mod legacy;
-mod links;
 mod manifests;
 mod members;
 mod names;
@@ -330,13 +330,13 @@ impl<'a> ApplyContext<'a> {
             Command::ReleaseReplicas { claim, replicas } => self.release_replicas(*claim, replicas),
             Command::ReplicasDeleted { claim, replicas } => self.record_deleted_replicas(*claim, replicas),
             Command::MountBlob { from, to, digest } => self.mount_blob(from.as_ref(), to, digest),
-            Command::UnlinkBlob { repository, digest } => self.unlink_blob(repository, digest),
+            Command::DeleteBlobEntry { repository, digest } => self.delete_blob_entry(repository, digest),
             Command::PutManifest(put) => self.put_manifest(put),
             Command::DeleteManifest { repository, digest } => self.delete_manifest(repository, digest),
             Command::DeleteTag { repository, tag, precondition } => {
                 self.delete_tag(repository, tag, precondition.as_ref())
             }
-            Command::CollectGarbage { links, blobs } => self.collect_garbage(links, blobs),
+            Command::CollectGarbage { blob_entries, blobs } => self.collect_garbage(blob_entries, blobs),
             Command::AdvanceBackfill { member, from } => self.advance_backfill(*member, from.as_ref()),
             Command::SetMemberState { member, state } => self.set_member_state(*member, *state),
             Command::SetCordoned { member, cordoned } => self.set_cordoned(*member, *cordoned),

@@ -155,7 +155,7 @@ pub struct SetPolicy {
     pub immutable_tags: Option<Vec<String>>,
     /// Garbage collection grace period in cluster time. It is registry-wide, so `prefix` must be `""`.
     pub gc_grace_ms: Option<u64>,
-    /// The regions that store the blobs. Existing links move gradually, see [`Command::AdvancePlacementMove`].
+    /// The regions that store the blobs. Existing blob entries move gradually, see [`Command::AdvancePlacementMove`].
     pub placement: Option<Placement>,
     /// Limits the combined usage under the prefix, in addition to the quotas of other prefixes. A quota without limits
     /// removes the quota.
@@ -260,7 +260,7 @@ pub enum Command {
         /// with a disk could join it.
         bucket: Option<StoreId>,
     },
-    /// Records a completed upload that is durable in one store. Creates the blob, holder and link rows, and adds the
+    /// Records a completed upload that is durable in one store. Creates the blob, holder and entry rows, and adds the
     /// blob to the other target members' backlogs.
     RecordBlob {
         repository: RepositoryName,
@@ -300,7 +300,7 @@ pub enum Command {
         /// At most `limits::REPORT_DIGESTS_MAX`.
         replicas: Vec<ReplicaRef>,
     },
-    /// Links an existing blob into a repository.
+    /// Adds an existing blob to a repository.
     MountBlob {
         /// The source repository, which must contain the blob. `None` accepts any source.
         from: Option<RepositoryName>,
@@ -308,7 +308,7 @@ pub enum Command {
         digest: Digest,
     },
     /// Deletes a blob from a repository. Refused while a manifest there references it.
-    UnlinkBlob {
+    DeleteBlobEntry {
         repository: RepositoryName,
         digest: Digest,
     },
@@ -328,7 +328,7 @@ pub enum Command {
     /// Proposes garbage collection candidates. `apply` deletes those that are still unreferenced and past the grace
     /// period. It also prunes the history of deleted tags.
     CollectGarbage {
-        links: Vec<(RepositoryName, Digest)>,
+        blob_entries: Vec<(RepositoryName, Digest)>,
         blobs: Vec<Digest>,
     },
     /// Adds the next page of missing blobs to a backfilling member's backlog. Compare-and-set on `from`.
@@ -406,9 +406,9 @@ pub enum Command {
     CancelDecommission {
         member: MemberId,
     },
-    /// Moves the next page of links to their new placement. Compare-and-set on `from`.
+    /// Moves the next page of blob entries to their new placement. Compare-and-set on `from`.
     AdvancePlacementMove {
-        /// The last moved link as the proposer observed it, or `None` at the start.
+        /// The last moved entry as the proposer observed it, or `None` at the start.
         from: Option<(RepositoryName, Digest)>,
     },
     /// Continues counting the existing usage for a new quota.

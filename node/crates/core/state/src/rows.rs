@@ -229,9 +229,9 @@ pub struct Blob {
     pub size: u64,
     /// Root of the blob's BLAKE3 tree.
     pub root: Blake3Root,
-    /// Number of links with `present` set, plus trash links and scan links.
+    /// Number of entries with `present` set, plus trash blob entries and scan entries.
     pub references: u64,
-    /// Cluster time at which the last link was removed. `None` while the blob is linked.
+    /// Cluster time at which the last entry was removed. `None` while the blob has an entry.
     pub unreferenced_since_ms: Option<u64>,
 }
 
@@ -276,10 +276,10 @@ pub struct CondemnedReplica {
     pub index: Revision,
 }
 
-/// A blob's link into a repository.
+/// The record that a repository contains a blob.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Link {
-    /// False if a sparse manifest references the blob but it has not been pushed, and for a hidden link.
+pub struct BlobEntry {
+    /// False if a sparse manifest references the blob but it has not been pushed, and for a hidden entry.
     pub present: bool,
     /// Number of manifests in the repository that reference the blob.
     pub references: u64,
@@ -287,10 +287,10 @@ pub struct Link {
     pub unreferenced_since_ms: Option<u64>,
 }
 
-impl Link {
-    /// The blob's last manifest was deleted under a quota (format level 16 and later). The link counts for no quota and
-    /// serves no pull. Until it is collected, a push that has already seen the blob can still reference it,
-    /// provided that all hidden links fit in the unused quota.
+impl BlobEntry {
+    /// The blob's last manifest was deleted under a quota (format level 16 and later). The entry counts for no quota
+    /// and serves no pull. Until it is collected, a push that has already seen the blob can still reference it,
+    /// provided that all hidden entries fit in the unused quota.
     pub fn is_hidden(&self) -> bool {
         !self.present && self.references == 0
     }
@@ -418,14 +418,14 @@ impl Placement {
     }
 }
 
-/// A placement change in progress. Links switch to the new placement in key order.
+/// A placement change in progress. Entries switch to the new placement in key order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementMove {
     /// The prefix whose placement changed.
     pub prefix: String,
     /// The previous placement.
     pub before: Placement,
-    /// The last link processed, or `None` at the start.
+    /// The last entry processed, or `None` at the start.
     pub last: Option<(RepositoryName, Digest)>,
 }
 
@@ -436,7 +436,7 @@ pub struct Repository {
     pub created: Revision,
     pub manifests: u64,
     pub tags: u64,
-    pub links: u64,
+    pub blob_entries: u64,
 }
 
 /// One page of a tag listing.

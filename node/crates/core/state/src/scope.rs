@@ -26,11 +26,11 @@ enum Key<'a> {
     FirstBlob(&'a RepositoryName),
     /// The repository's tags, manifests, referrers, description or verdicts change, or it is deleted.
     Manifests(&'a RepositoryName),
-    /// Links change that the command does not name.
-    AnyLink(&'a RepositoryName),
-    /// A link is created, gains a reference or restarts its grace period.
-    LinkAdded(&'a RepositoryName, &'a Digest),
-    LinkRemoved(&'a RepositoryName, &'a Digest),
+    /// Blob entries change that the command does not name.
+    AnyBlobEntry(&'a RepositoryName),
+    /// An entry is created, gains a reference or restarts its grace period.
+    BlobEntryAdded(&'a RepositoryName, &'a Digest),
+    BlobEntryRemoved(&'a RepositoryName, &'a Digest),
     ReplicaAdded(&'a Digest),
     /// A replica is lost that may be the last. Placement never releases the last one.
     ReplicaLost(&'a Digest),

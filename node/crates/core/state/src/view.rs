@@ -352,23 +352,23 @@ impl View {
             Ok(decode::<ReferrerRow>(&key, &value)?.into_referrer(digest))
         }))
     }
-    pub fn link(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<rows::Link>, Error> {
-        Ok(self.rows.link(repository, digest)?)
+    pub fn blob_entry(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<rows::BlobEntry>, Error> {
+        Ok(self.rows.blob_entry(repository, digest)?)
     }
 
     /// True if the blob is in the repository, and not only named by one of its manifests.
-    pub fn is_linked(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        Ok(self.link(repository, digest)?.is_some_and(|link| link.present))
+    pub fn contains_blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
+        Ok(self.blob_entry(repository, digest)?.is_some_and(|entry| entry.present))
     }
-    /// Lists up to `limit` links after `last`, including those to blobs that were never pushed.
-    pub fn links(
+    /// Lists up to `limit` entries after `last`, including those of blobs that were never pushed.
+    pub fn blob_entries(
         &self,
         repository: &RepositoryName,
         last: Option<&Digest>,
         limit: usize,
-    ) -> Result<Vec<(Digest, rows::Link)>, Error> {
-        let prefix = KeyBuilder::new(Space::Links).repository(repository).build();
-        let last = last.map(|digest| space::link(repository, digest));
+    ) -> Result<Vec<(Digest, rows::BlobEntry)>, Error> {
+        let prefix = KeyBuilder::new(Space::BlobEntries).repository(repository).build();
+        let last = last.map(|digest| space::blob_entry(repository, digest));
         Ok(self.rows.list(&prefix, last, limit)?)
     }
     pub fn blob(&self, digest: &Digest) -> Result<Option<rows::Blob>, Error> {
@@ -445,7 +445,7 @@ impl View {
             age_ms => before_ms.min(self.cluster_time_ms()?.saturating_sub(age_ms)),
         };
         Ok(GcCandidates {
-            links: self.list_before(Space::IdleLinks, before_ms, limit)?,
+            blob_entries: self.list_before(Space::IdleBlobEntries, before_ms, limit)?,
             blobs: self.list_before(Space::IdleBlobs, before_ms, limit)?,
             tags: self.list_before(Space::DeletedTags, tags_before_ms, limit)?,
         })
@@ -455,9 +455,9 @@ impl View {
 /// Candidates for a `CollectGarbage` command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GcCandidates {
-    /// Unreferenced links.
-    pub links: Vec<(RepositoryName, Digest)>,
-    /// Blobs without links.
+    /// Unreferenced blob entries.
+    pub blob_entries: Vec<(RepositoryName, Digest)>,
+    /// Blobs without entries.
     pub blobs: Vec<Digest>,
     /// Deleted tags whose history has expired. `apply` finds these itself.
     pub tags: Vec<(RepositoryName, Tag)>,
@@ -465,6 +465,6 @@ pub struct GcCandidates {
 
 impl GcCandidates {
     pub fn is_empty(&self) -> bool {
-        self.links.is_empty() && self.blobs.is_empty() && self.tags.is_empty()
+        self.blob_entries.is_empty() && self.blobs.is_empty() && self.tags.is_empty()
     }
 }

@@ -53,7 +53,7 @@ use crate::source::{Source, Sources};
 /// How many unrecorded blobs are kept for further range requests.
 const LINGERING_MAX: usize = 16;
 /// Downloads that serve a single client. Each needs a connection to the source, and its buffers.
-const RELAYS_MAX: usize = 256;
+const PROXIED_MAX: usize = 256;
 /// How long a push during a cut-over waits to learn whether the source has a blob.
 const FALLBACK_HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -72,8 +72,19 @@ impl Blobs {
     ) -> Self {
         let (flights, leases) = Default::default();
         let lingering = Semaphore::new(LINGERING_MAX);
-        let relays = Arc::new(Semaphore::new(RELAYS_MAX));
-        Blobs(Arc::new(Context { sources, registry, store, reads, peers, tasks, flights, leases, lingering, relays }))
+        let proxy_slots = Arc::new(Semaphore::new(PROXIED_MAX));
+        Blobs(Arc::new(Context {
+            sources,
+            registry,
+            store,
+            reads,
+            peers,
+            tasks,
+            flights,
+            leases,
+            lingering,
+            proxy_slots,
+        }))
     }
 
     pub(crate) fn start_cleanup(&self) {
@@ -129,8 +140,8 @@ impl Blobs {
 
     fn linked_size(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<u64>, Error> {
         let view = self.0.reads.local_view()?;
-        let is_linked = view.is_linked(repository, digest)?;
-        Ok(view.blob(digest)?.filter(|_| is_linked).map(|row| row.size))
+        let contains_blob = view.contains_blob(repository, digest)?;
+        Ok(view.blob(digest)?.filter(|_| contains_blob).map(|row| row.size))
     }
 
     /// Reads a recorded blob of any repository. If no member can supply it and the repository has a source, the blob is

@@ -88,7 +88,7 @@ fn locate(
     candidate: Candidate,
 ) -> Result<Layer, view::Error> {
     // A sparse manifest can name any digest, and a reason would quote from another tenant's blob.
-    let is_available = view.is_linked(repository, &candidate.blob)? && !view.holders(&candidate.blob)?.is_empty();
+    let is_available = view.contains_blob(repository, &candidate.blob)? && !view.holders(&candidate.blob)?.is_empty();
     let blob = match (candidate.check_size(), view.blob(&candidate.blob)?.filter(|_| is_available)) {
         (Err(refusal), _) => Err(refusal.to_string()),
         (Ok(()), None) => Err("the repository does not have its layer".to_owned()),

@@ -49,7 +49,7 @@ pub(crate) fn load(view: &View, repository: &RepositoryName, digest: Digest) -> 
     let mut blobs = Vec::new();
     for child in view.children(repository, &digest)? {
         // A sparse manifest can name the blob of another repository, which must not leave the registry.
-        if view.is_linked(repository, &child.digest)? {
+        if view.contains_blob(repository, &child.digest)? {
             blobs.extend(view.blob(&child.digest)?.map(|blob| (child.digest, blob)));
         }
     }

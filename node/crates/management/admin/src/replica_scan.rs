@@ -21,7 +21,7 @@ const PAGE_SIZE: usize = 1000;
 /// Where a scan resumes. Opaque to the client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cursor {
-    /// Sole replicas were found, so the scan must also find the repositories that link them.
+    /// Sole replicas were found, so the scan must also find the repositories that contain them.
     found: bool,
     at: ScanPosition,
 }
@@ -30,8 +30,8 @@ pub(crate) struct Cursor {
 enum ScanPosition {
     /// Resume after a replica in `store`, or at the start of the first store with this id or a higher one.
     Copies { store: [u8; 16], after: Option<String> },
-    /// Resume after a link of `repository`, or after the whole repository.
-    Links { repository: Option<String>, after: Option<String> },
+    /// Resume after an entry of `repository`, or after the whole repository.
+    BlobEntries { repository: Option<String>, after: Option<String> },
 }
 
 impl Default for ScanPosition {
@@ -88,7 +88,9 @@ pub(crate) fn scan_batch(
         let view = read()?;
         let next = match cursor.at {
             ScanPosition::Copies { store, after } => totals.scan_replicas(&view, scope, cursor.found, store, after)?,
-            ScanPosition::Links { repository, after } => totals.scan_links(&view, scope, repository, after)?,
+            ScanPosition::BlobEntries { repository, after } => {
+                totals.scan_blob_entries(&view, scope, repository, after)?
+            }
         };
         totals.response.revision = view.revision().0;
         cursor = match next {
@@ -129,8 +131,8 @@ impl ScanTotals {
         let stores = view.stores()?.into_iter().filter(|store| store.open && scope.members.contains(&store.member));
         let mut stores: Vec<StoreId> = stores.map(|store| store.id).filter(|store| store.0 >= from).collect();
         stores.sort_unstable_by_key(|store| store.0);
-        let links = ScanPosition::Links { repository: None, after: None };
-        let Some(store) = stores.first() else { return Ok(found.then_some(Cursor { found, at: links })) };
+        let blob_entries = ScanPosition::BlobEntries { repository: None, after: None };
+        let Some(store) = stores.first() else { return Ok(found.then_some(Cursor { found, at: blob_entries })) };
         // If the cursor's store has been closed, start the next store from its beginning.
         let after = after.filter(|_| store.0 == from).map(|after| parse(Digest::parse(&after))).transpose()?;
         let page = view.held_by(*store, after.as_ref(), PAGE_SIZE)?;
@@ -159,14 +161,14 @@ impl ScanTotals {
                 ScanPosition::Copies { store: store.0, after: Some(last.to_string()) }
             }
             (_, Some(next)) => ScanPosition::Copies { store: next.0, after: None },
-            (_, None) if found => links,
+            (_, None) if found => blob_entries,
             (_, None) => return Ok(None),
         };
         Ok(Some(Cursor { found, at }))
     }
 
-    /// Scans about one page of links, and returns the next cursor.
-    fn scan_links(
+    /// Scans about one page of blob entries, and returns the next cursor.
+    fn scan_blob_entries(
         &mut self,
         view: &View,
         scope: &Scope<'_>,
@@ -181,22 +183,22 @@ impl ScanTotals {
         }
         let next = |repository: &RepositoryName, after: Option<Digest>| {
             let (repository, after) = (Some(repository.to_string()), after.map(|after| after.to_string()));
-            Ok(Some(Cursor { found: true, at: ScanPosition::Links { repository, after } }))
+            Ok(Some(Cursor { found: true, at: ScanPosition::BlobEntries { repository, after } }))
         };
         let mut rows = 0;
         let mut pages = Vec::new();
         for repository in &pending {
-            let page = view.links(repository, after.take().as_ref(), PAGE_SIZE)?;
+            let page = view.blob_entries(repository, after.take().as_ref(), PAGE_SIZE)?;
             rows += page.len() + 1;
             pages.push((repository, page));
             if rows >= PAGE_SIZE {
                 break;
             }
         }
-        let linked = pages.iter().flat_map(|(_, page)| page).map(|(digest, _)| *digest);
-        let sole = (scope.find_sole_replicas)(linked.collect())?;
+        let stored = pages.iter().flat_map(|(_, page)| page).map(|(digest, _)| *digest);
+        let sole = (scope.find_sole_replicas)(stored.collect())?;
         for (repository, page) in &pages {
-            if page.iter().any(|(digest, link)| link.present && sole.contains(digest)) {
+            if page.iter().any(|(digest, entry)| entry.present && sole.contains(digest)) {
                 self.response.repositories_total += 1;
                 if self.response.repositories.len() < EXAMPLES_MAX {
                     self.response.repositories.push(repository.to_string());

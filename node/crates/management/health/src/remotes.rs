@@ -136,7 +136,7 @@ pub fn upstream_settings(upstream: &UpstreamStatus) -> Facts {
         ("Deleted upstream", if settings.gone == "follow" { "deleted here too" } else { "still served" }.to_owned()),
         ("Size limit", settings.size_bytes.map_or("none".to_owned(), exact_size)),
         ("Evicted if unused for", settings.unused_ms.filter(|ms| *ms > 0).map(exact_duration).unwrap_or_default()),
-        ("Uncached ranges", text_if(settings.unverified_ranges, "relayed without verification")),
+        ("Uncached ranges", text_if(settings.unverified_ranges, "proxied without verification")),
     ];
     with_connection(&upstream.remote, facts)
 }

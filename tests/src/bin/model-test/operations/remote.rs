@@ -97,7 +97,7 @@ pub(super) async fn pull_through(world: &mut World) -> Step {
     let pull = async |world: &World| pull_platform(world, member, &name, &artifact).await;
     world.expect(Rule::KeepBytes, "a cache serves what its upstream has", pull).await;
     world.settle().await;
-    // A node that cannot store the image relays it.
+    // A node that cannot store the image proxies it.
     let reachable = world.stored().reachable;
     if !world.model.metadata.jobs[&JobKind::Upstream].deletes
         && artifact.images[0].blobs.iter().all(|blob| reachable.contains(&blob.digest()))

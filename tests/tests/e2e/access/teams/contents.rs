@@ -120,7 +120,7 @@ async fn start() -> (Fixture, Api, Api) {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn contents_are_shown_only_to_those_who_may_pull() {
     let (fixture, developer, auditor) = start().await;
     let image = application(json!({
@@ -258,7 +258,7 @@ async fn check_buildkit_sbom(fixture: &Fixture, developer: &Api, image: &Image) 
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn description_is_set_by_those_who_may_push_and_shown_as_safe_markdown() {
     let (fixture, developer, auditor) = start().await;
     push(&fixture.operator.0, "team/app:v1", &application(json!({}))).await;
@@ -282,7 +282,7 @@ async fn description_is_set_by_those_who_may_push_and_shown_as_safe_markdown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn contents_follow_replication_placement_and_residency() {
     let cluster = Cluster::start(2, Options { durability: "local", ..Options::default() }).await;
     let cli = Operator(cluster.regions[0].endpoint());

@@ -80,7 +80,7 @@ async fn new_namespace_is_visible_only_to_its_admin() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn password_change_needs_the_current_password_and_keeps_the_browser_logged_in() {
     const NEW: &str = "a newer password";
     let fixture = Fixture::start(1).await;
@@ -102,7 +102,7 @@ async fn password_change_needs_the_current_password_and_keeps_the_browser_logged
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn api_and_console_agree_on_password_changes() {
     let fixture = Fixture::start(1).await;
     let user = add_user(&fixture, "by-api", "pull shop").await;
@@ -146,7 +146,7 @@ async fn login_answers(fixture: &Fixture, name: &str, secret: &str) -> Vec<Strin
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn inactive_account_is_explained_only_to_its_correct_secret() {
     let fixture = Fixture::start(1).await;
     let user = add_user(&fixture, "dev", "pull shop").await;
@@ -183,7 +183,7 @@ async fn inactive_account_is_explained_only_to_its_correct_secret() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn refusal_names_the_account_and_what_it_lacks() {
     let fixture = Fixture::start(1).await;
     let user = add_user(&fixture, "dev", "pull shop").await;
@@ -208,7 +208,7 @@ async fn refusal_names_the_account_and_what_it_lacks() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn browser_is_led_to_the_page_or_through_the_login() {
     let fixture = Fixture::start(1).await;
     add_user(&fixture, "dev", "pull shop").await;
@@ -238,7 +238,7 @@ async fn browser_is_led_to_the_page_or_through_the_login() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn change_with_an_ambiguous_path_is_refused() {
     let fixture = Fixture::start(1).await;
     let api = &fixture.operator;
@@ -254,7 +254,7 @@ async fn change_with_an_ambiguous_path_is_refused() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn oversized_input_gets_a_short_answer() {
     let fixture = Fixture::start(1).await;
     let user = add_user(&fixture, "dev", "admin shop").await;

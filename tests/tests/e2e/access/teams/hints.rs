@@ -32,7 +32,7 @@ async fn advice(api: &Api, repository: &str, image: &Image) -> String {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn push_to_a_mistyped_namespace_gets_its_reason() {
     let fixture = Fixture::start(1).await;
     let dev = add_user(&fixture, "dev", "push", "payments").await;
@@ -63,7 +63,7 @@ async fn push_to_a_mistyped_namespace_gets_its_reason() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn refusals_of_a_team_robot_are_shown_to_its_team() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "payments").await;
@@ -105,7 +105,7 @@ async fn advice_at_each_kind_of_quota_works() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn advice_covers_a_teams_trash_and_failed_pushes() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "q").await;
@@ -124,7 +124,7 @@ async fn advice_covers_a_teams_trash_and_failed_pushes() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn retention_preview_says_how_much_is_freed() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "ci").await;
@@ -152,7 +152,7 @@ async fn retention_preview_says_how_much_is_freed() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn promotion_is_one_entry_with_its_source() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "prod").await;
@@ -171,7 +171,7 @@ async fn promotion_is_one_entry_with_its_source() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn webhook_that_matches_no_event_causes_a_warning() {
     let fixture = Fixture::start(1).await;
     for (options, is_ineffective) in [
@@ -187,7 +187,7 @@ async fn webhook_that_matches_no_event_causes_a_warning() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn setting_without_an_effect_causes_a_warning() {
     let fixture = Fixture::start(1).await;
     let _source = fixture.add_remotes("x").await;

@@ -146,7 +146,7 @@ async fn read_in_pages(api: &Api, path: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn developer_and_lead_see_why_a_push_was_refused() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "payments").await;
@@ -184,7 +184,7 @@ async fn developer_and_lead_see_why_a_push_was_refused() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn refusals_tell_an_admin_nothing_about_other_namespaces() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "org%2Fpayments").await;
@@ -206,7 +206,7 @@ async fn refusals_tell_an_admin_nothing_about_other_namespaces() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn robot_named_like_an_operator_is_another_actor() {
     let fixture = Fixture::start(1).await;
     push(&fixture.operator, "app", "v1", 1).await;

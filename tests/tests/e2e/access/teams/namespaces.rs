@@ -10,7 +10,7 @@ use crate::access::access_control::PASSWORD;
 use crate::management::management_api::fixture::{Api, Fixture};
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn next_team_inherits_nothing() {
     let fixture = Fixture::start(1).await;
     let lead = fixture.add_tenant("pay").await;
@@ -54,7 +54,7 @@ async fn next_team_inherits_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn new_parent_sees_nothing_of_a_removed_namespace() {
     let fixture = Fixture::start(1).await;
     let cli = &fixture.cli;
@@ -102,7 +102,7 @@ async fn new_parent_sees_nothing_of_a_removed_namespace() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn new_namespace_sees_nothing_of_deleted_repositories() {
     let fixture = Fixture::start(1).await;
     fixture.cli.run("policy set / --trash 7d").await;
@@ -125,7 +125,7 @@ async fn new_namespace_sees_nothing_of_deleted_repositories() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn deleted_repository_stays_hidden_when_its_name_is_used_again() {
     let fixture = Fixture::start(1).await;
     let operator = &fixture.operator;
@@ -181,7 +181,7 @@ async fn deleted_repository_stays_hidden_when_its_name_is_used_again() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn team_keeps_the_past_of_a_live_repository() {
     let fixture = Fixture::start(1).await;
     let operator = &fixture.operator;
@@ -201,7 +201,7 @@ async fn team_keeps_the_past_of_a_live_repository() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn operators_robot_looks_like_a_missing_name() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "pay").await;
@@ -227,7 +227,7 @@ async fn operators_robot_looks_like_a_missing_name() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn hidden_removed_and_missing_grantees_get_the_same_answer() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "pay").await;
@@ -253,7 +253,7 @@ async fn hidden_removed_and_missing_grantees_get_the_same_answer() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cause_of_a_refusal_decides_who_reads_it() {
     let fixture = Fixture::start(1).await;
     let lead = add_user(&fixture, "lead", "admin", "pay").await;
@@ -274,7 +274,7 @@ async fn cause_of_a_refusal_decides_who_reads_it() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn purge_counts_what_is_in_the_trash() {
     let fixture = Fixture::start(1).await;
     fixture.add_tenant("pay").await;
@@ -289,7 +289,7 @@ async fn purge_counts_what_is_in_the_trash() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn pruned_namespace_can_be_restored_from_its_trash() {
     let fixture = Fixture::start(1).await;
     let folder = tempfile::tempdir().unwrap();
@@ -315,7 +315,7 @@ async fn pruned_namespace_can_be_restored_from_its_trash() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn namespace_without_an_admin_can_be_created_with_a_warning() {
     let fixture = Fixture::start(1).await;
     fixture.cli.run("robot create pay/ci").await;

@@ -88,7 +88,7 @@ async fn team_adds_to_the_operators_policy_and_cannot_weaken_it() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn shared_quota_shows_no_figures_to_a_tenant() {
     let (fixture, lead) = start().await;
     let Fixture { operator, cli, .. } = &fixture;
@@ -116,7 +116,7 @@ async fn shared_quota_shows_no_figures_to_a_tenant() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn promotion_and_restore_name_the_cause_to_those_who_see_the_quota() {
     let (fixture, lead) = start().await;
     fixture.cli.run("policy set org --trash 7d").await;
@@ -137,7 +137,7 @@ async fn promotion_and_restore_name_the_cause_to_those_who_see_the_quota() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn new_size_limit_names_the_command_that_enforces_it() {
     let (fixture, lead) = start().await;
     lead.create(POLICY, json!({ "trash_ms": 365 * 86_400_000_u64, "immutable_tags": ["*"] })).await;
@@ -146,7 +146,7 @@ async fn new_size_limit_names_the_command_that_enforces_it() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn later_trash_off_ends_the_trash_of_a_team_and_keeps_its_contents() {
     let (fixture, lead) = start().await;
     let cli = &fixture.cli;
@@ -168,7 +168,7 @@ async fn later_trash_off_ends_the_trash_of_a_team_and_keeps_its_contents() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn team_cannot_keep_more_than_the_operators_allow() {
     let (fixture, lead) = start().await;
     let cli = &fixture.cli;
@@ -200,7 +200,7 @@ async fn team_cannot_keep_more_than_the_operators_allow() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn deleted_images_free_the_quota_but_cannot_be_cycled() {
     let (fixture, lead) = start().await;
     fixture.cli.run("policy set org/shop --quota 15kB --trash off").await;
@@ -232,7 +232,7 @@ async fn deleted_images_free_the_quota_but_cannot_be_cycled() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn team_gate_applies_beside_the_operators_gate() {
     let (fixture, lead) = start().await;
     let Fixture { operator, cli, .. } = &fixture;
@@ -250,7 +250,7 @@ async fn team_gate_applies_beside_the_operators_gate() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn unchanged_file_undoes_no_change_by_the_team() {
     let (fixture, lead) = start().await;
     let cli = &fixture.cli;

@@ -117,7 +117,7 @@ async fn promotion_copies_platforms_and_attachments_and_keeps_signatures() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn promotion_obeys_the_policies_of_a_push() {
     let fixture = Fixture::start(1).await;
     let api = &fixture.operator;
@@ -149,7 +149,7 @@ async fn promotion_obeys_the_policies_of_a_push() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn promotion_needs_grants_whatever_the_role() {
     let fixture = Fixture::start(1).await;
     let developer = fixture.add_robot("developer").await;
@@ -187,7 +187,7 @@ async fn list(api: &Api, query: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn listing_sorts_versions_folds_signatures_and_dates_expiry() {
     let fixture = Fixture::start(1).await;
     let api = &fixture.operator;
@@ -226,7 +226,7 @@ async fn listing_sorts_versions_folds_signatures_and_dates_expiry() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn several_tags_are_deleted_together_and_can_be_found_in_the_trash() {
     let fixture = Fixture::start(1).await;
     let api = &fixture.operator;

@@ -119,7 +119,7 @@ const NEWEST: [(&str, &str, u64); 4] =
     [("team/app", "prod", 5), ("team/app", "v1", 6), ("team/new", "v1", 7), ("us/app", "v1", 8)];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn newer_export_decides_the_tags() {
     let mut site = Site::start().await;
     site.drill.follow("Take a backup").await;

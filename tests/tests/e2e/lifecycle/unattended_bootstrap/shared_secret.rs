@@ -90,7 +90,7 @@ async fn first_account_exists_when_the_node_is_ready_and_is_created_once() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn settings_follow_the_file_and_a_mistake_only_warns() {
     let paris = first_region();
     paris.await_ready().await;
@@ -103,7 +103,7 @@ async fn settings_follow_the_file_and_a_mistake_only_warns() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn wrong_secret_is_refused_and_can_be_corrected() {
     let paris = first_region();
     let mut tokyo = further_region("tokyo", &paris);
@@ -120,7 +120,7 @@ async fn wrong_secret_is_refused_and_can_be_corrected() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn node_with_a_copied_name_does_not_evict_the_member() {
     let paris = first_region();
     let mut copy = further_region("paris", &paris);
@@ -130,7 +130,7 @@ async fn node_with_a_copied_name_does_not_evict_the_member() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn losing_every_volume_creates_no_cluster_until_the_record_is_cleared() {
     let api = ApiServer::start(1).await;
     let [mut pod] = pods(&api);
@@ -149,7 +149,7 @@ async fn losing_every_volume_creates_no_cluster_until_the_record_is_cleared() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cluster_made_by_hand_is_recorded_and_gets_no_account() {
     let api = ApiServer::start(1).await;
     let mut paris = Node::with_secret("paris", "manual");

@@ -18,7 +18,7 @@ async fn log_in(cluster: &Cluster, robot: &str, grants: &[&str]) -> Machine {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn team_reports_and_sees_only_its_own() {
     let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
     let owner = Operator(cluster.regions[0].endpoint());

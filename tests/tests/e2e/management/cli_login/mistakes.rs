@@ -8,7 +8,7 @@ use crate::access::access_control::PASSWORD;
 use crate::registry::in_use::push;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn mistakes_are_named_and_removed_namespaces_are_not() {
     let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
     let (owner, lead) = (Operator(cluster.regions[0].endpoint()), Machine::new());

@@ -9,7 +9,7 @@ use crate::management::apply_file::{apply, report};
 use crate::management::management_api::fixture::Fixture;
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn export_changes_nothing_for_any_caller() {
     let fixture = Fixture::start(1).await;
     let cli = &fixture.cli;
@@ -57,7 +57,7 @@ async fn export_changes_nothing_for_any_caller() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cli_shows_a_new_team_nothing_of_a_deleted_repository() {
     let fixture = Fixture::start(1).await;
     let old = Image::new(1, &[10]);
@@ -76,7 +76,7 @@ async fn cli_shows_a_new_team_nothing_of_a_deleted_repository() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn result_states_what_is_in_effect() {
     let fixture = Fixture::start(1).await;
     let api = fixture.add_tenant("payments").await;
@@ -107,7 +107,7 @@ async fn result_states_what_is_in_effect() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn refusal_names_the_least_right_that_suffices() {
     let fixture = Fixture::start(1).await;
     fixture.add_tenant("payments").await;

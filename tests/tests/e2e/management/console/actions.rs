@@ -22,7 +22,7 @@ async fn deletion_happens_only_after_the_name_is_typed() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn previewed_commands_run_as_printed() {
     let site = Site::open().await;
     for action in ["tag/rollback", "tag/delete", "image/delete", "repository/delete"] {
@@ -38,7 +38,7 @@ async fn previewed_commands_run_as_printed() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn push_after_the_preview_needs_a_new_confirmation() {
     let site = Site::open().await;
     let (visitor, url) = (site.anonymous(), "/console/tag/rollback?repository=web/app&tag=live");
@@ -55,7 +55,7 @@ async fn push_after_the_preview_needs_a_new_confirmation() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn entered_values_survive_an_error_and_a_step_back() {
     let site = Site::with_login(HttpTransport::Plain).await;
     let user = site.user("web-dev").await;
@@ -70,7 +70,7 @@ async fn entered_values_survive_an_error_and_a_step_back() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn image_that_was_tagged_after_the_preview_is_not_deleted() {
     let site = Site::open().await;
     let url = format!("/console/image/delete?repository=web/app&digest={}", site.push("web/app", "1", 1).await.digest);

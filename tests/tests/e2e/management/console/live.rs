@@ -7,7 +7,7 @@ use super::fixture::{Site, form};
 const LIST: &str = "/console/repositories?view=list";
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn tenant_gets_no_update_about_another_tenant() {
     let site = Site::with_login(HttpTransport::Plain).await;
     let (tenant, auditor) = (site.user("web-dev").await, site.user("auditor").await);
@@ -26,7 +26,7 @@ async fn tenant_gets_no_update_about_another_tenant() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn open_page_loses_a_repository_with_its_grant() {
     let site = Site::with_login(HttpTransport::Plain).await;
     let tenant = site.user("web-dev").await;
@@ -41,7 +41,7 @@ async fn open_page_loses_a_repository_with_its_grant() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn logout_ends_the_streams_of_that_session_only() {
     let site = Site::with_login(HttpTransport::Plain).await;
     let (staying, leaving) = (site.user("web-dev").await, site.log_in("web-dev").await);
@@ -54,7 +54,7 @@ async fn logout_ends_the_streams_of_that_session_only() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn heartbeats_continue_until_shutdown_ends_the_stream() {
     let mut site = Site::open().await;
     let visitor = site.anonymous();
@@ -67,7 +67,7 @@ async fn heartbeats_continue_until_shutdown_ends_the_stream() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn stream_ends_once_the_permissions_are_too_stale() {
     let settings = vec![("http.stale_permissions_max", "\"1s\"".to_owned())];
     let mut site = Site { cluster: Cluster::start(2, Options { login: true, settings, ..Options::default() }).await };

@@ -22,7 +22,7 @@ async fn dry_run_names_the_target_and_changes_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn rollback_and_its_dry_run_are_refused_like_a_push() {
     let test = Fixture::with_login().await;
     test.push("app:latest", 1).await;
@@ -40,7 +40,7 @@ async fn rollback_and_its_dry_run_are_refused_like_a_push() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn repeated_conditional_rollback_does_not_undo_itself() {
     let test = Fixture::open().await;
     test.push("app:latest", 1).await;

@@ -26,7 +26,7 @@ async fn start_with_remotes(regions: usize) -> (Fixture, SourceRegistry) {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn repeated_put_of_a_remote_changes_nothing() {
     let (fixture, source) = (Fixture::start(1).await, source_with_image().await);
     let api = &fixture.operator;
@@ -40,7 +40,7 @@ async fn repeated_put_of_a_remote_changes_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn etag_follows_settings_but_not_progress() {
     let (fixture, source) = (Fixture::start(1).await, source_with_image().await);
     for (path, wait) in PATHS.into_iter().zip(["upstream list", "import status old --wait", "mirror status old --wait"])
@@ -56,7 +56,7 @@ async fn etag_follows_settings_but_not_progress() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn only_an_owner_reaches_beyond_the_allowlist() {
     let (fixture, source) = (Fixture::start(1).await, source_with_image().await);
     fixture.cli.run("webhook forbid --network 127.0.0.1").await;
@@ -69,7 +69,7 @@ async fn only_an_owner_reaches_beyond_the_allowlist() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn stored_password_cannot_be_read_or_sent_elsewhere() {
     let (fixture, source, other) = (Fixture::start(1).await, source_with_image().await, source_with_image().await);
     let api = &fixture.operator;
@@ -127,7 +127,7 @@ async fn activity_of_other_regions_is_included() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn waiting_for_a_paused_mirror_fails_with_the_command_that_resumes_it() {
     let (fixture, _source) = start_with_remotes(1).await;
     fixture.operator.call(200, "POST /mirrors/old/pause", Null).await;
@@ -136,7 +136,7 @@ async fn waiting_for_a_paused_mirror_fails_with_the_command_that_resumes_it() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn operator_deletes_a_tag_that_only_the_source_of_a_cutover_has() {
     let (fixture, source) = start_with_remotes(1).await;
     fixture.cli.run("import cutover old").await;

@@ -120,7 +120,7 @@ async fn wrong_answers(method: &str, callers: &[Api]) -> Vec<String> {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn every_method_admits_only_the_expected_accounts() {
     let fixture = Fixture::start(1).await;
     let lead = fixture.add_tenant("payments").await;
@@ -155,7 +155,7 @@ async fn every_method_admits_only_the_expected_accounts() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn protobuf_requests_give_a_tenant_no_more_than_json_routes() {
     let fixture = Fixture::start(1).await;
     let lead = fixture.add_tenant("payments").await;

@@ -67,7 +67,7 @@ async fn assert_reads_reflect_writes(cluster: &Cluster, far: &Client, image: &Im
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn every_read_reflects_the_preceding_write() {
     let (cluster, far, image) = start().await;
     // A write through the far region reads there too, so it stays outside the counted rounds.

@@ -106,7 +106,7 @@ async fn blob_whose_only_holder_is_down_is_fetched_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn response_continues_from_the_upstream_when_the_only_replica_is_corrupt() {
     let fixture = Fixture::start(1).await;
     fixture.pull(0, "hub/app").await;
@@ -135,7 +135,7 @@ async fn region_without_a_quorum_serves_a_cold_blob_and_records_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn blob_beyond_the_quota_is_served_without_being_kept() {
     let fixture = Fixture::start(1).await;
     fixture.run("policy set hub --quota 100kB").await;
@@ -150,7 +150,7 @@ async fn blob_beyond_the_quota_is_served_without_being_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn blob_larger_than_the_quota_is_served_without_using_the_disk() {
     let fixture = Fixture::start(1).await;
     fixture.run("policy set hub --quota 100kB").await;
@@ -204,8 +204,8 @@ async fn running_download_ends_when_residency_bars_its_region() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
-async fn region_with_a_full_disk_relays_the_blob() {
+#[ignore = "runs in CI"]
+async fn region_with_a_full_disk_proxies_the_blob() {
     let mut fixture = Fixture::start(1).await;
     fixture.cluster.stop(0).await;
     fixture.cluster.configure(0, &[("storage.reserve_bytes", "\"1000TiB\"".to_owned())]);
@@ -220,7 +220,7 @@ async fn region_with_a_full_disk_relays_the_blob() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn denied_blob_is_not_reported_as_missing() {
     let fixture = Fixture::start(1).await;
     fixture.source.set_auth(Auth::anonymous_bearer());

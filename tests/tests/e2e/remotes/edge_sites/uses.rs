@@ -11,7 +11,7 @@ use super::{APP, Fleet, cli};
 use crate::registry::in_use::{await_deletion, exists, push};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn use_at_a_site_keeps_an_image_even_while_its_link_is_down() {
     let fleet = Fleet::start().await;
     let (central, site) = (cli(&fleet.central), fleet.site.at(0));
@@ -40,7 +40,7 @@ async fn use_at_a_site_keeps_an_image_even_while_its_link_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn site_follows_a_block_and_keeps_it_offline() {
     let mut fleet = Fleet::start().await;
     let image = fleet.push("v1", 1).await;
@@ -67,7 +67,7 @@ async fn site_follows_a_block_and_keeps_it_offline() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn site_reports_uses_only_where_it_may_pull() {
     let fleet = Fleet::start().await;
     let secret = std::fs::read_to_string(fleet.site.directory().join("secret")).unwrap();

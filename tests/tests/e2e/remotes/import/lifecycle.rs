@@ -7,7 +7,7 @@ use tests::source_registry::{Fault, Match, SourceRegistry};
 use super::{Migration, await_status, subjects, text};
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn verify_reports_each_difference_and_copies_nothing() {
     let test = Migration::with_source(SourceRegistry::in_memory().await).await;
     let signed = test.seed("app", "signed", 1).await;
@@ -30,7 +30,7 @@ async fn verify_reports_each_difference_and_copies_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn finish_with_differences_needs_force() {
     let test = Migration::new().await;
     let image = test.seed("app", "v1", 1).await;
@@ -42,7 +42,7 @@ async fn finish_with_differences_needs_force() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn finish_copies_the_rest_from_the_second_address_and_keeps_local_pushes() {
     let test = Migration::new().await;
     let old = test.seed("app", "v1", 1).await;
@@ -61,7 +61,7 @@ async fn finish_copies_the_rest_from_the_second_address_and_keeps_local_pushes()
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn resumed_import_continues_from_its_checkpoint() {
     let test = Migration::new().await;
     for number in 1..=3 {
@@ -78,7 +78,7 @@ async fn resumed_import_continues_from_its_checkpoint() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cancel_keeps_the_images_and_allows_pushes() {
     let test = Migration::new().await;
     let image = test.seed("app", "v1", 1).await;
@@ -106,7 +106,7 @@ async fn scheduled_mirror_follows_the_source() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn nothing_is_pruned_beyond_the_limit() {
     let test = Migration::with_source(SourceRegistry::in_memory().await).await;
     for tag in ["a", "b", "c"] {
@@ -121,7 +121,7 @@ async fn nothing_is_pruned_beyond_the_limit() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn truncated_listing_prunes_nothing() {
     let test = Migration::new().await;
     test.seed("app", "a", 1).await;
@@ -135,7 +135,7 @@ async fn truncated_listing_prunes_nothing() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn stored_password_is_not_sent_to_a_new_gitlab_address() {
     let test = Migration::new().await;
     test.seed("app", "v1", 1).await;
@@ -147,7 +147,7 @@ async fn stored_password_is_not_sent_to_a_new_gitlab_address() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn finish_completes_a_partial_image() {
     let test = Migration::new().await;
     let image = Image::new(1, &[1000]);
@@ -163,7 +163,7 @@ async fn finish_completes_a_partial_image() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn cutover_warns_until_an_imported_account_has_a_grant_for_the_images() {
     let test = Migration::new().await;
     test.seed("team/app", "v1", 1).await;
@@ -179,7 +179,7 @@ async fn cutover_warns_until_an_imported_account_has_a_grant_for_the_images() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn source_without_a_feed_is_followed_by_scheduled_passes() {
     let test = Migration::new().await;
     test.seed("app", "v1", 1).await;
@@ -193,7 +193,7 @@ async fn source_without_a_feed_is_followed_by_scheduled_passes() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn clock_that_was_ahead_delays_no_pass() {
     let Some(library) = faketime::library_or_skip() else { return };
     let mut test = Migration::with_source(SourceRegistry::in_memory().await).await;

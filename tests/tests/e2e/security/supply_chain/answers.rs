@@ -97,7 +97,7 @@ fn column(response: &Value, field: &str) -> Value {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn image_shows_its_findings_and_exceptions_only_to_its_tenant() {
     let mut site = Site::start(1).await;
     check_statuses(&mut site).await;
@@ -318,7 +318,7 @@ async fn check_unused_image(site: &mut Site) {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn raised_severity_is_announced_before_pulls_are_refused() {
     let mut site = Site::start(1).await;
     let Fixture { cli, receiver, operator, .. } = &site.fixture;

@@ -258,7 +258,7 @@ async fn pulls_and_promotions_follow_signers_findings_and_exceptions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn import_and_its_fallback_move_a_guarded_tag_only_after_its_signature() {
     let test = Gated::start(1, Options::default()).await;
     test.cli.run("gate set team --tags prod-* --signed-by release").await;
@@ -297,7 +297,7 @@ async fn import_and_its_fallback_move_a_guarded_tag_only_after_its_signature() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn partial_rescan_stops_no_pull_before_the_upgrade_is_complete() {
     let settings = vec![("raft.format_level_max", "14".to_owned())];
     let test = Gated::start(1, Options { settings, login: true, ..Options::default() }).await;

@@ -138,7 +138,7 @@ async fn assert_bad_results_are_refused(fixture: &Fixture, worker: &Worker, data
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn node_stores_only_valid_results_within_the_grant() {
     let fixture = Fixture::start(1).await;
     let image = push(&fixture, "team/api", "v1", 1).await;
@@ -248,7 +248,7 @@ async fn only_a_good_newer_database_replaces_the_active_one() {
 }
 
 #[tokio::test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn job_stays_inside_its_placement_and_outlives_the_leader() {
     let mut fixture = Fixture::start(3).await;
     let workers = add_workers(&fixture).await;

@@ -77,7 +77,7 @@ fn pem_body(pem: &str) -> impl Iterator<Item = &str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 async fn every_front_end_manages_and_explains_gates() {
     let site = Site::start().await;
     check_bad_input(&site).await;

@@ -1,4 +1,4 @@
-//! Decodes the checksums and links in redb's pages. Performs no I/O.
+//! Decodes the checksums and pointers in redb's pages. Performs no I/O.
 //!
 //! A redb file is a Merkle tree: the header holds the checksums of the root pages, and each page holds those of its
 //! children. Source: redb's design document, and `table_tree_base.rs` for table definitions.
@@ -28,7 +28,7 @@ pub(super) enum Tree {
 
 /// A reference to a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Link {
+pub(super) struct Pointer {
     /// The page's position in the file, in bytes.
     pub(super) offset: u64,
     pub(super) checksum: Checksum,
@@ -40,19 +40,19 @@ pub(super) fn hash(bytes: &[u8]) -> Checksum {
 }
 
 /// The root pages of the last commit. `None` if the region size, which no checksum covers, is not redb's default.
-pub(super) fn roots(header: &[u8]) -> Option<Vec<Link>> {
+pub(super) fn roots(header: &[u8]) -> Option<Vec<Pointer>> {
     if read_u32(header, 16)? != 0 || u64::from(read_u32(header, 20)?) != REGION_PAGES {
         return None;
     }
     let slot = header.get(64 + 128 * usize::from(header.get(9)? & 1)..)?;
-    let mut links = Vec::new();
+    let mut pointers = Vec::new();
     // The user's tables, then redb's own. Each has a flag that is 0 if there is no root.
     for (flag, root) in [(1, 8), (2, 40)] {
         if *slot.get(flag)? != 0 {
-            links.push(read_link(slot, root, root + 8, Tree::Catalog)?);
+            pointers.push(read_pointer(slot, root, root + 8, Tree::Catalog)?);
         }
     }
-    Some(links)
+    Some(pointers)
 }
 
 /// The checksum of a page's used bytes, as its parent stores it. `None` if the page is malformed.
@@ -78,14 +78,14 @@ pub(super) fn checksum(page: &[u8], tree: Tree) -> Option<Checksum> {
 
 /// The children of a branch, or the roots of the tables that a leaf of the catalog defines. `None` if the page is
 /// malformed.
-pub(super) fn links(page: &[u8], tree: Tree) -> Option<Vec<Link>> {
+pub(super) fn pointers(page: &[u8], tree: Tree) -> Option<Vec<Pointer>> {
     let count = read_count(page)?;
     if *page.first()? == BRANCH {
         let children = count + 1;
-        let child = |index| read_link(page, 8 + 16 * children + 8 * index, 8 + 16 * index, tree);
+        let child = |index| read_pointer(page, 8 + 16 * children + 8 * index, 8 + 16 * index, tree);
         return (0..children).map(child).collect();
     }
-    let mut links = Vec::new();
+    let mut pointers = Vec::new();
     if tree == Tree::Catalog {
         for index in 0..count {
             // A value starts at the end of the previous one. The first starts at the end of the last key.
@@ -93,21 +93,21 @@ pub(super) fn links(page: &[u8], tree: Tree) -> Option<Vec<Link>> {
             if *definition.get(9)? != 0 {
                 let key_width = read_width(definition, 42)?;
                 let value_width = read_width(definition, 47)?;
-                links.push(read_link(definition, 10, 18, Tree::Table { key_width, value_width })?);
+                pointers.push(read_pointer(definition, 10, 18, Tree::Table { key_width, value_width })?);
             }
         }
     }
-    Some(links)
+    Some(pointers)
 }
 
-fn read_link(bytes: &[u8], number_at: usize, checksum_at: usize, tree: Tree) -> Option<Link> {
+fn read_pointer(bytes: &[u8], number_at: usize, checksum_at: usize, tree: Tree) -> Option<Pointer> {
     // From the lowest bit: 20 bits of index, 20 bits of region, and in the highest 5 the log2 of the size in pages.
     let number = u64::from_le_bytes(*bytes.get(number_at..)?.first_chunk()?);
     let in_region = (number << (number >> 59)) % REGION_PAGES;
     let region = (number >> 20) % (1 << 20);
     // The header takes the first page.
     let offset = (1 + region * REGION_PAGES + in_region) * PAGE_BYTES;
-    Some(Link { offset, checksum: read_u32(bytes, checksum_at)?, tree })
+    Some(Pointer { offset, checksum: read_u32(bytes, checksum_at)?, tree })
 }
 
 /// Reads a flag and a width. The inner `None` means that the width varies.

@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
-use super::page::{self, Checksum, HEADER_BYTES, Link, PAGE_BYTES, Tree};
+use super::page::{self, Checksum, HEADER_BYTES, PAGE_BYTES, Pointer, Tree};
 
 thread_local! {
     static SHOULD_UNWIND: Cell<bool> = const { Cell::new(false) };
@@ -40,12 +40,12 @@ impl Drop for UnwindOnCorruption {
 /// What a page must contain.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Expected {
-    /// No verified page links to it.
+    /// No verified page points to it.
     #[default]
     Unknown,
     /// The checksum that its parent lists.
     Listed(Checksum, Tree),
-    /// The hash of the whole page. Nothing more can be learned from its links.
+    /// The hash of the whole page. Nothing more can be learned from its pointers.
     Whole(Checksum),
 }
 
@@ -62,11 +62,11 @@ impl Expectations {
         &mut self.0[index]
     }
 
-    fn learn<'a>(&mut self, links: impl IntoIterator<Item = &'a Link>) {
-        for link in links {
-            let expected = self.at(link.offset);
+    fn learn<'a>(&mut self, pointers: impl IntoIterator<Item = &'a Pointer>) {
+        for pointer in pointers {
+            let expected = self.at(pointer.offset);
             if *expected == Expected::Unknown {
-                *expected = Expected::Listed(link.checksum, link.tree);
+                *expected = Expected::Listed(pointer.checksum, pointer.tree);
             }
         }
     }
@@ -123,20 +123,20 @@ impl Verifier {
         match expected {
             Expected::Whole(checksum) if page::hash(bytes) == checksum => Ok(()),
             Expected::Listed(checksum, tree) if page::checksum(bytes, tree) == Some(checksum) => {
-                self.learn_links(offset, bytes, tree)
+                self.learn_pointers(offset, bytes, tree)
             }
             _ => Err("does not match its checksum"),
         }
     }
 
-    fn learn_links(&self, offset: u64, bytes: &[u8], tree: Tree) -> Result<(), &'static str> {
-        let links = page::links(bytes, tree).ok_or("is malformed")?;
-        // redb would reuse the pages that a truncation cut off, and this link would then lead to other rows.
-        if links.iter().any(|link| Some(&link.offset) >= self.length_at_opening.get()) {
+    fn learn_pointers(&self, offset: u64, bytes: &[u8], tree: Tree) -> Result<(), &'static str> {
+        let pointers = page::pointers(bytes, tree).ok_or("is malformed")?;
+        // redb would reuse the pages that a truncation cut off, and this pointer would then lead to other rows.
+        if pointers.iter().any(|pointer| Some(&pointer.offset) >= self.length_at_opening.get()) {
             return Err("refers to a page beyond the end of the file");
         }
-        if !links.is_empty() {
-            self.expectations.lock().learn(&links);
+        if !pointers.is_empty() {
+            self.expectations.lock().learn(&pointers);
             self.record(offset, bytes);
         }
         Ok(())

@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use crate::model::{ChannelClass, PathMtu};
 use crate::network::connectivity::Peer;
 use crate::network::path_mtu;
-use crate::network::peers::{Peers, RELAY_SUFFIX};
+use crate::network::peers::{DETOUR_SUFFIX, Peers};
 
 /// Connections to the other nodes. Cheap to clone.
 #[derive(Clone)]
@@ -34,8 +34,8 @@ impl PeerChannels {
     }
 
     /// The nodes that reach `node` while this one's link to it is broken, the best first. Otherwise empty.
-    pub fn relays(&self, node: NodeId) -> Vec<NodeId> {
-        self.peers.connectivity().relays(node)
+    pub fn detours(&self, node: NodeId) -> Vec<NodeId> {
+        self.peers.connectivity().detours(node)
     }
 
     /// How long no node has reached a peer. `None` while it is running.
@@ -43,9 +43,9 @@ impl PeerChannels {
         self.peers.connectivity().get(node)?.down_since().map(|since| since.elapsed())
     }
 
-    /// The node to which a request for `host` is to be relayed.
-    pub fn relay_target(host: &str) -> Option<NodeId> {
-        host.strip_suffix(RELAY_SUFFIX)?.parse().ok().map(NodeId)
+    /// The node to which a request for `host` is to be passed on.
+    pub fn detour_target(host: &str) -> Option<NodeId> {
+        host.strip_suffix(DETOUR_SUFFIX)?.parse().ok().map(NodeId)
     }
 
     /// Changes when the open connections to a peer should be replaced.

@@ -7,7 +7,7 @@ pub enum ChannelClass {
     Raft,
     /// Heartbeats and votes.
     Heartbeat,
-    /// Forwarded client requests and status queries. While the link is broken, a third node relays them.
+    /// Forwarded client requests and status queries. While the link is broken, they take a detour through a third node.
     Forward,
     /// Blob transfers, with large flow control windows.
     Bulk,

@@ -26,8 +26,8 @@ pub(crate) struct Peer {
     /// The peer was running when the last ping failed.
     is_running: bool,
     /// The nodes through which the silent peer answers, the fastest first.
-    relays: Vec<NodeId>,
-    /// Its latest reply, direct or relayed. `None` while there is none.
+    detours: Vec<NodeId>,
+    /// Its latest reply, direct or over a detour. `None` while there is none.
     pub(crate) reply: Option<PingReply>,
     pub(crate) called_at: Option<Instant>,
     /// The latest round trip, until `crate::timing` takes it.
@@ -44,24 +44,24 @@ impl Peer {
     pub(crate) fn record_reply(&mut self, reply: PingReply) {
         self.silent_since = None;
         self.is_running = false;
-        self.relays.clear();
+        self.detours.clear();
         self.reply = Some(reply);
     }
 
     pub(crate) fn record_failure(&mut self, now: Instant) {
         let since = *self.silent_since.get_or_insert(now);
         let has_called = self.called_at.is_some_and(|at| at > since && now < at + CALL_LIFETIME);
-        self.is_running = has_called || !self.relays.is_empty();
+        self.is_running = has_called || !self.detours.is_empty();
         if self.is_running {
             let is_recent = self.struck_at.replace(now).is_some_and(|at| now < at + STRIKE_LIFETIME);
             self.strikes = if is_recent { self.strikes.saturating_add(1) } else { 1 };
         }
     }
 
-    /// Relays that still work keep their position, so that connections are not moved between them.
-    pub(crate) fn record_relayed(&mut self, mut replies: Vec<(NodeId, PingReply)>) {
-        replies.sort_by_key(|(relay, _)| self.relays.iter().position(|known| known == relay).unwrap_or(usize::MAX));
-        self.relays = replies.iter().map(|(relay, _)| *relay).collect();
+    /// Detours that still work keep their position, so that connections are not moved between them.
+    pub(crate) fn record_detours(&mut self, mut replies: Vec<(NodeId, PingReply)>) {
+        replies.sort_by_key(|(detour, _)| self.detours.iter().position(|known| known == detour).unwrap_or(usize::MAX));
+        self.detours = replies.iter().map(|(detour, _)| *detour).collect();
         self.reply = replies.pop().map(|(_, reply)| reply);
     }
 
@@ -71,7 +71,7 @@ impl Peer {
 
     /// Since when the peer has shown no sign of running, directly or through other nodes.
     pub(crate) fn down_since(&self) -> Option<Instant> {
-        self.silent_since.filter(|_| !self.is_running && self.relays.is_empty())
+        self.silent_since.filter(|_| !self.is_running && self.detours.is_empty())
     }
 
     /// Unlike the opposite of [`Peer::is_silent`], this is false until the first reply.
@@ -124,15 +124,15 @@ impl Connectivity {
     }
 
     /// The peers that may reach `target`.
-    pub(crate) fn possible_relays(&self, target: NodeId) -> Vec<NodeId> {
+    pub(crate) fn possible_detours(&self, target: NodeId) -> Vec<NodeId> {
         self.select(|peer| {
             peer.is_answering() && peer.report().is_some_and(|report| !report.silent.contains(&target.0))
         })
     }
 
     /// The nodes through which to call `target`. Empty unless the link to it is broken.
-    pub(crate) fn relays(&self, target: NodeId) -> Vec<NodeId> {
-        self.get(target).filter(|peer| peer.is_broken()).map(|peer| peer.relays.clone()).unwrap_or_default()
+    pub(crate) fn detours(&self, target: NodeId) -> Vec<NodeId> {
+        self.get(target).filter(|peer| peer.is_broken()).map(|peer| peer.detours.clone()).unwrap_or_default()
     }
 
     /// Combines the reports of all nodes.
@@ -193,7 +193,7 @@ impl Matrix {
 mod tests {
     use super::*;
 
-    /// `x` is a failed ping, `o` an answer, `r` a relayed answer, `-` none, and `c` a call by the peer.
+    /// `x` is a failed ping, `o` an answer, `r` an answer over a detour, `-` none, and `c` a call by the peer.
     fn is_broken_after(events: &str) -> bool {
         let mut peer = Peer::default();
         let mut now = runtime::clock::now();
@@ -202,9 +202,9 @@ mod tests {
             match event {
                 'x' => peer.record_failure(now),
                 'o' => peer.record_reply(PingReply::default()),
-                'r' => peer.record_relayed(vec![(NodeId(9), PingReply::default())]),
+                'r' => peer.record_detours(vec![(NodeId(9), PingReply::default())]),
                 'c' => peer.called_at = Some(now),
-                _ => peer.record_relayed(Vec::new()),
+                _ => peer.record_detours(Vec::new()),
             }
         }
         peer.is_broken()

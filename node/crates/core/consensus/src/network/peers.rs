@@ -33,8 +33,8 @@ use crate::raft::types::LeaderId;
 /// The gRPC metadata key that lets a node reject requests meant for another cluster, incarnation or node.
 pub(crate) const CLUSTER_HEADER: &str = "longshore-cluster";
 
-/// A request whose host is a node id with this suffix is to be relayed to that node.
-pub(crate) const RELAY_SUFFIX: &str = ".relay.invalid";
+/// A request whose host is a node id with this suffix is to be passed on to that node.
+pub(crate) const DETOUR_SUFFIX: &str = ".relay.invalid";
 
 /// How long a round-trip measurement stays valid.
 const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(30);
@@ -290,9 +290,9 @@ impl Peers {
         if state.retired && class != ChannelClass::Forward {
             return None;
         }
-        let relay =
-            if class == ChannelClass::Forward { self.connectivity().relays(node).first().copied() } else { None };
-        let hop = relay.unwrap_or(node);
+        let detour =
+            if class == ChannelClass::Forward { self.connectivity().detours(node).first().copied() } else { None };
+        let hop = detour.unwrap_or(node);
         let address = self.0.via.get(&hop).or(state.learned_addresses.get(&hop)).or(state.addresses.get(&hop))?.clone();
         if let Some((cached_address, channel)) = state.channels.get(&(node, class))
             && *cached_address == address
@@ -306,8 +306,8 @@ impl Peers {
             _ => Profile::Lan,
         };
         let mut endpoint = endpoint(&address, class, profile)?;
-        if relay.is_some() {
-            endpoint = endpoint.origin(format!("http://{node}{RELAY_SUFFIX}").parse().ok()?);
+        if detour.is_some() {
+            endpoint = endpoint.origin(format!("http://{node}{DETOUR_SUFFIX}").parse().ok()?);
         }
         state.sockets.entry(node).or_default();
         #[cfg(not(feature = "simulated"))]

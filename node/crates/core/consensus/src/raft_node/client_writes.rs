@@ -16,7 +16,7 @@ impl ClientWrites {
             proposal.command,
             Command::RecordBlob { .. }
                 | Command::MountBlob { .. }
-                | Command::UnlinkBlob { .. }
+                | Command::DeleteBlobEntry { .. }
                 | Command::PutManifest(_)
                 | Command::DeleteManifest { .. }
                 | Command::DeleteTag { .. }

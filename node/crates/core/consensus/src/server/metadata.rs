@@ -299,7 +299,7 @@ impl Metadata for Service {
     async fn ping(&self, request: Request<pb::PingRequest>) -> Result<Response<pb::PingReply>, Status> {
         let request = request.into_inner();
         if request.target != 0 {
-            let reply = peer_watch::relay_ping(&self.raft_node, request).await;
+            let reply = peer_watch::pass_on_ping(&self.raft_node, request).await;
             return reply.map(Response::new).ok_or_else(|| Status::unavailable("the target does not answer"));
         }
         let links = (request.node != 0).then(|| {

@@ -71,7 +71,7 @@ fn add_copies(view: &View, request: &Request, plan: &mut Plan) -> Result<(), Err
             continue;
         }
         // Security control: promotion-residency
-        if zones.has_strict() && !view.may_link(&zones, &request.target, *digest)? {
+        if zones.has_strict() && !view.may_add_blob(&zones, &request.target, *digest)? {
             return Err(Error::Confined);
         }
         plan.blobs.push(*digest);
@@ -140,7 +140,7 @@ impl Content {
         check_limit("levels of indexes", depth, DEPTH_MAX)?;
         let mut height = 0;
         for child in &put.children {
-            if view.is_linked(&request.source, &child.digest)? {
+            if view.contains_blob(&request.source, &child.digest)? {
                 self.blobs.insert(child.digest);
             }
             if child.may_be_manifest

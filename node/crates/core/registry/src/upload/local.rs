@@ -65,7 +65,7 @@ pub(super) struct LocalSessions {
     locks: SessionLocks,
     /// The digest that each recent session completed with, or `None` if it was cancelled or failed permanently. A
     /// closing PUT for a finished session may succeed only if it retries the successful one. For an evicted session, as
-    /// for an unreachable owner, the PUT succeeds if its digest is linked.
+    /// for an unreachable owner, the PUT succeeds if the repository has the blob.
     outcomes: BoundedMap<SessionKey, Option<Digest>>,
     replication: replication::Handle,
     eager: EagerUploads,

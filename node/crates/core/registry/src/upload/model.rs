@@ -128,7 +128,7 @@ pub struct BlobCommit {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MountOutcome {
-    Linked(BlobCommit),
+    Mounted(BlobCommit),
     /// The blob could not be mounted, so an upload session was opened instead.
     Session(Session),
 }

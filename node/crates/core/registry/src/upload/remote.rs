@@ -113,7 +113,7 @@ impl RemoteSessions {
         let plain = transfer.clone().bypassing_link(metadata.peers.channel(node, ChannelClass::Forward)?);
         let connect = |transfer| SessionsClient::new(InterceptedService::new(transfer, RequestIdInterceptor));
         let client = connect(plain);
-        let has_link = metadata.reads.format_level() >= state::HANDOFF_LEVEL && metadata.peers.relays(node).is_empty();
+        let has_link = metadata.reads.format_level() >= state::HANDOFF_LEVEL && metadata.peers.detours(node).is_empty();
         Some(RemoteSessions {
             body_client: if has_link { connect(transfer) } else { client.clone() },
             node,

@@ -115,7 +115,7 @@ impl Uploads {
         self.check_resident(repository).await?;
         let digest = request.digest;
         match self.close_anywhere(id, content, repository, uploader, request).await {
-            Err(error) if error.may_follow_success(&digest) => self.succeed_if_linked(repository, digest, error).await,
+            Err(error) if error.may_follow_success(&digest) => self.succeed_if_stored(repository, digest, error).await,
             other => other,
         }
     }
@@ -146,7 +146,7 @@ impl Uploads {
         match self.locate(id, content, repository, error).await {
             Ok(id) => self.close_at(id, repository, with_body(body)).await,
             Err(error @ Error::OwnerUnreachable { .. })
-                if may_be_complete && !self.is_linked_locally(repository, &digest) =>
+                if may_be_complete && !self.contains_blob_locally(repository, &digest) =>
             {
                 self.check_accepts_uploads().await.map_err(|_| error.clone())?;
                 // The digest shows whether this body is the whole blob. If it is not, the owner may have the rest.
@@ -253,10 +253,10 @@ impl Uploads {
             Owner::Local => self.local.close(id, repository, request).await,
             Owner::Remote(remote) if !remote.may_receive(&self.metadata, repository) => Err(Error::Unknown),
             Owner::Remote(remote) => {
-                // Even if the digest is already linked, the session may still be open with different data. Only the
-                // owner knows, so try it briefly.
-                let is_linked = self.is_linked_locally(repository, &request.digest);
-                let remote = if is_linked { remote.with_short_timeout() } else { *remote };
+                // Even if the repository already has the blob, the session may still be open with different data. Only
+                // the owner knows, so try it briefly.
+                let contains_blob = self.contains_blob_locally(repository, &request.digest);
+                let remote = if contains_blob { remote.with_short_timeout() } else { *remote };
                 let repository = repository.clone();
                 let operation = async move { remote.close(id, &repository, request).await };
                 self.local.run_to_completion("forward closing PUT", operation).await

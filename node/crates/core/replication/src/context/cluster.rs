@@ -98,8 +98,8 @@ pub(crate) trait Cluster: Send + Sync + 'static {
     fn can_relay(&self) -> bool {
         true
     }
-    /// See [`consensus::PeerChannels::relays`].
-    fn relays(&self, _node: NodeId) -> Vec<NodeId> {
+    /// See [`consensus::PeerChannels::detours`].
+    fn detours(&self, _node: NodeId) -> Vec<NodeId> {
         Vec::new()
     }
     /// See [`consensus::PeerChannels::generation`].
@@ -418,8 +418,8 @@ impl Cluster for Metadata {
         self.reads.format_level() >= state::HANDOFF_LEVEL
     }
 
-    fn relays(&self, node: NodeId) -> Vec<NodeId> {
-        self.peers.relays(node)
+    fn detours(&self, node: NodeId) -> Vec<NodeId> {
+        self.peers.detours(node)
     }
 
     fn generation(&self, node: NodeId) -> u64 {

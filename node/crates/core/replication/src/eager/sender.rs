@@ -218,15 +218,15 @@ impl Sender {
             let Input { length, digest, .. } = *input.borrow_and_update();
             let Some(role) = chain.borrow_and_update().role(node) else { return Ok(()) };
             let offset = sent.load(Ordering::Relaxed);
-            let is_relayed = window.lock().take_if(|_| !carries_data(role)).is_some() || window.lock().is_none();
+            let needs_detour = window.lock().take_if(|_| !carries_data(role)).is_some() || window.lock().is_none();
             let part = if let Some(digest) = digest.filter(|digest| sent_digest != Some(*digest)) {
                 sent_digest = Some(digest);
                 Part::Digest(wire::digest_to_wire(&digest))
-            } else if is_relayed && sent_role != Some(role) {
+            } else if needs_detour && sent_role != Some(role) {
                 sent_role = Some(role);
                 let source = role.source.unwrap_or(self.context.cluster.node());
                 Part::Source(StageSource { node: source.0, is_awaited: role.is_awaited })
-            } else if is_relayed || offset >= length {
+            } else if needs_detour || offset >= length {
                 // The chain can change while the client is idle.
                 drop(tokio::time::timeout(REVIEW_INTERVAL, input.changed()).await);
                 continue;

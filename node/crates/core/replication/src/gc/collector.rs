@@ -22,7 +22,7 @@ use crate::context::cluster::{Cluster as _, blocking};
 use crate::metadata::Metadata;
 use crate::model::error::BoxError;
 
-/// Links and blobs per command. Each can touch about ten rows, and a command may touch a thousand.
+/// Blob entries and blobs per command. Each can touch about ten rows, and a command may touch a thousand.
 const BATCH_SIZE: usize = 64;
 /// Minimum interval between cluster time updates to the blob store.
 const TIME_UPDATE_INTERVAL_MS: u64 = 500;
@@ -192,10 +192,10 @@ async fn collect(
             return Ok(());
         }
         previous = candidates.clone();
-        let GcCandidates { links, blobs, tags } = candidates;
-        let counts = (links.len(), blobs.len(), tags.len());
-        metadata.writes.propose(Origin::system(), Command::CollectGarbage { links, blobs }).await?;
-        info!(links = counts.0, blobs = counts.1, deleted_tags = counts.2, "garbage collection proposed");
+        let GcCandidates { blob_entries, blobs, tags } = candidates;
+        let counts = (blob_entries.len(), blobs.len(), tags.len());
+        metadata.writes.propose(Origin::system(), Command::CollectGarbage { blob_entries, blobs }).await?;
+        info!(blob_entries = counts.0, blobs = counts.1, deleted_tags = counts.2, "garbage collection proposed");
     }
     Ok(())
 }

@@ -133,7 +133,7 @@ pub(super) async fn collect_surplus(metadata: &Metadata, is_requested: bool) -> 
             return Ok(started.elapsed());
         }
         previous.clone_from(&blobs);
-        metadata.writes.propose(Origin::system(), Command::CollectGarbage { links: Vec::new(), blobs }).await?;
+        metadata.writes.propose(Origin::system(), Command::CollectGarbage { blob_entries: Vec::new(), blobs }).await?;
         info!(blobs = previous.len(), "early garbage collection proposed for a quota or residency");
     }
     Ok(Duration::ZERO)

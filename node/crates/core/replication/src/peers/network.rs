@@ -75,7 +75,7 @@ pub(crate) fn transfer(context: &Context, node: NodeId, kind: CallKind, priority
     context.links.transfer(node, kind, priority).ok_or_else(unknown_node)
 }
 
-/// The channel for reading `digests` from `node`. If the link is broken, it leads through the relay that strict
+/// The channel for reading `digests` from `node`. If the link is broken, it leads through the detour that strict
 /// residency allows to see most of them.
 pub(crate) async fn route(
     context: &Context,
@@ -84,14 +84,16 @@ pub(crate) async fn route(
     kind: CallKind,
     priority: Priority,
 ) -> Result<Transfer> {
-    let mut relays = Vec::new();
-    for relay in context.cluster.relays(node) {
-        let barred = context.barred_blobs(relay, digests).await.map_or(digests.len(), |barred| barred.len());
-        relays.push((relay, barred));
+    let mut detours = Vec::new();
+    for detour in context.cluster.detours(node) {
+        let barred = context.barred_blobs(detour, digests).await.map_or(digests.len(), |barred| barred.len());
+        detours.push((detour, barred));
     }
-    match relays.into_iter().min_by_key(|(relay, barred)| (*barred, context.is_limited(*relay))) {
+    match detours.into_iter().min_by_key(|(detour, barred)| (*barred, context.is_limited(*detour))) {
         None => transfer(context, node, kind, priority),
-        Some((relay, barred)) if barred < digests.len() => Ok(transfer(context, relay, kind, priority)?.towards(node)),
+        Some((detour, barred)) if barred < digests.len() => {
+            Ok(transfer(context, detour, kind, priority)?.towards(node))
+        }
         Some(_) => {
             Err(SourceError::BadReplica("the link is broken, and strict residency allows no other route".to_owned()))
         }
@@ -115,7 +117,7 @@ async fn unless_stalled<T>(
 
 /// A client for calls without blob data.
 pub(crate) fn client(context: &Context, node: NodeId, class: ChannelClass) -> Result<BlobsClient<CorrelatedChannel>> {
-    let class = if context.cluster.relays(node).is_empty() { class } else { ChannelClass::Forward };
+    let class = if context.cluster.detours(node).is_empty() { class } else { ChannelClass::Forward };
     let channel = context.cluster.channel(node, class).ok_or_else(unknown_node)?;
     Ok(BlobsClient::new(RequestIdInterceptor::wrap(channel)).max_decoding_message_size(2 * limits::HASH_CHUNK_BYTES))
 }

@@ -34,7 +34,7 @@ pub(crate) struct PeerStats {
     /// Set by the first query that times out: the monotonic time from which the peer counts as frozen.
     pub(crate) frozen_from_ms: Option<u64>,
     /// The link is broken, so a read would pass through a third node.
-    pub(crate) is_relayed: bool,
+    pub(crate) needs_detour: bool,
     /// Busy responses since process start.
     pub(crate) refusals: u32,
     /// The monotonic time until which backlog fetches avoid this peer.
@@ -111,7 +111,7 @@ pub(crate) fn rank(
 ) -> Vec<NodeId> {
     let sort_key = |node: &NodeId| {
         let source = sources.get(node).copied().unwrap_or_default();
-        let health = (source.backoff_until_ms > now_ms, source.is_relayed, source.failures_at(now_ms).min(3));
+        let health = (source.backoff_until_ms > now_ms, source.needs_detour, source.failures_at(now_ms).min(3));
         (health, source.cost_ms(size.max(1)), (spread(digest, *node), *node))
     };
     let mut keyed: Vec<_> = holders.iter().map(sort_key).collect();
@@ -131,7 +131,7 @@ pub(crate) fn faster_holder(
     let current_ms = PeerStats { running: current.running.saturating_sub(1), ..*current }.cost_ms(remaining);
     let others = holders.iter().filter(|node| **node != source).filter_map(|node| Some((*node, sources.get(node)?)));
     let healthy = others
-        .filter(|(_, stats)| !stats.is_relayed && stats.backoff_until_ms <= now_ms && stats.failures_at(now_ms) == 0);
+        .filter(|(_, stats)| !stats.needs_detour && stats.backoff_until_ms <= now_ms && stats.failures_at(now_ms) == 0);
     let promising = healthy.filter(|(_, stats)| stats.bytes_per_s.is_some() || current_ms > EXPLORE_MS_MIN);
     let costs = promising.map(|(node, stats)| (node, stats.cost_ms(remaining)));
     let (node, cost_ms) = costs.min_by(|a, b| a.1.total_cmp(&b.1))?;

@@ -184,7 +184,7 @@ impl Blobs for Server {
 
     async fn read(&self, request: Request<wire::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let receivers =
-            Vec::from_iter(CallerIdentity::node_of(&request).into_iter().chain(link::relayed_for(&request)));
+            Vec::from_iter(CallerIdentity::node_of(&request).into_iter().chain(link::detour_origin(&request)));
         if !request.get_ref().upload.is_empty() {
             let slot = self.shared.relay_slots.clone().try_acquire_owned();
             let slot = slot.map_err(|_| Status::resource_exhausted("too many uploads are being relayed"))?;
@@ -235,7 +235,7 @@ impl Blobs for Server {
         request: Request<wire::ReadManyRequest>,
     ) -> Result<Response<Self::ReadManyStream>, Status> {
         let receivers =
-            Vec::from_iter(CallerIdentity::node_of(&request).into_iter().chain(link::relayed_for(&request)));
+            Vec::from_iter(CallerIdentity::node_of(&request).into_iter().chain(link::detour_origin(&request)));
         let wire::ReadManyRequest { digests } = request.into_inner();
         let digests = ours::digests(&digests).map_err(|error| invalid(&error))?;
         let slot = self.acquire_slot().await?;

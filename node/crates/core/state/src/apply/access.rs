@@ -396,7 +396,7 @@ impl ApplyContext<'_> {
             // Security control: tag-push-globs
             Command::PutManifest(put) => self.check_permission(client, &put.repository, PUSH, &put.tags),
             // Security control: blob-delete-permission
-            Command::UnlinkBlob { repository, .. } => self.check_permission(client, repository, DELETE, &[]),
+            Command::DeleteBlobEntry { repository, .. } => self.check_permission(client, repository, DELETE, &[]),
             Command::DeleteTag { repository, tag, .. } => {
                 // Security control: tag-delete-globs
                 self.check_permission(client, repository, DELETE, std::slice::from_ref(tag))

@@ -65,7 +65,7 @@ impl ApplyContext<'_> {
     /// Deletes the oldest record and advances the start of the hash chain.
     fn evict_record(&mut self, chain: &mut AuditChain, key: Vec<u8>, value: &[u8]) -> Result<(), Error> {
         let row: AuditRow = decode(&key, value)?;
-        chain.before = row.link();
+        chain.before = row.hash();
         self.index_activity(&row.into_entry(parse_key(&key, 1)?).record, false)?;
         chain.records -= 1;
         self.state.delete(key)

@@ -37,7 +37,7 @@ impl ApplyContext<'_> {
                 return Err(InvalidCommand::Condemned { digest: *digest, replica }.into());
             }
             // This is a retry, and a later push has replaced its replica. The newer replica serves both pushes.
-            self.link_upload(repository, digest)?;
+            self.record_upload(repository, digest)?;
             return Ok(Outcome::Done);
         }
         if before.is_none() {
@@ -46,8 +46,8 @@ impl ApplyContext<'_> {
         }
         let blob = BlobInfo { digest, size, is_counted: before.is_some() };
         if is_repair && blob.is_counted {
-            // Link first: a new link releases replicas outside its placement, and must not release this one.
-            self.link_upload(repository, digest)?;
+            // Add the entry first: a new entry releases replicas outside its placement, and must not release this one.
+            self.record_upload(repository, digest)?;
             self.add_replica(claim.store, store.member, blob, replica)?;
             self.schedule_replication(blob, |_| true)?;
             return Ok(Outcome::Done);
@@ -55,16 +55,16 @@ impl ApplyContext<'_> {
         self.add_replica(claim.store, store.member, blob, replica)?;
         // Do not wait for backfill cursors. A pushed blob starts replicating immediately.
         self.schedule_replication(blob, |_| true)?;
-        self.link_upload(repository, digest)?;
+        self.record_upload(repository, digest)?;
         self.handle_surplus_replicas(blob)?;
         Ok(Outcome::Done)
     }
 
-    fn link_upload(&mut self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+    fn record_upload(&mut self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
         if self.is_scan_document() {
             return self.place_scan_document(repository, digest);
         }
-        self.link_blob(repository, digest)
+        self.add_blob_entry(repository, digest)
     }
 
     /// Checks the size and the sender of a report, and returns the sender's store.

@@ -5,7 +5,7 @@
 //! when:
 //! - a replica in another member is lost,
 //! - the leaving member gains a replica,
-//! - a blob is linked again,
+//! - a blob gets an entry again,
 //! - a store opens or closes, or
 //! - a member becomes unreachable.
 //!

@@ -1,6 +1,6 @@
 //! Limits the blobs that wait out their grace period (format level 18 and later).
 //!
-//! A blob without links belongs to the repository that had the last one. Such blobs may take as much space again as
+//! A blob without entries belongs to the repository that had the last one. Such blobs may take as much space again as
 //! each byte quota of their owner. Beyond that they are *surplus*, and are collected early. So are those with a replica
 //! outside their owner's strict placement, because placement moves skip them. The grace period protects running pushes,
 //! so a blob stays if a manifest could still reference it where it is.
@@ -26,7 +26,7 @@ pub(crate) fn exceed_any(state: &impl ReadState, quotas: &[(String, QuotaRow)]) 
     Ok(false)
 }
 
-/// The repositories with a hidden link to the blob.
+/// The repositories with a hidden entry for the blob.
 pub(super) fn hidden_in(state: &impl ReadState, digest: &Digest) -> Result<Vec<RepositoryName>, Error> {
     state.keys(&TeamTrash::HiddenIn.blob_key(digest).build(), None, usize::MAX)
 }
@@ -39,7 +39,7 @@ pub(crate) fn is_surplus(state: &impl ReadState, digest: &Digest) -> Result<bool
         return Ok(false);
     }
     for repository in hidden_in(state, digest)? {
-        if quota::can_fit_hidden_links(state, &repository)? && !is_misplaced(state, &repository, digest)? {
+        if quota::can_fit_hidden_entries(state, &repository)? && !is_misplaced(state, &repository, digest)? {
             return Ok(false);
         }
     }

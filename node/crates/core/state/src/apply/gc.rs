@@ -1,4 +1,4 @@
-//! Garbage collection: deletes unreferenced links and blobs after the grace period.
+//! Garbage collection: deletes unreferenced blob entries and blobs after the grace period.
 
 use std::ops::Bound;
 
@@ -17,27 +17,31 @@ use crate::table::{Batch, Error};
 impl ApplyContext<'_> {
     /// Rechecks each candidate and deletes it if it is still unreferenced, and surplus or past the grace period.
     /// Candidates beyond the per-command row limit are left for the next command.
-    pub(super) fn collect_garbage(&mut self, links: &[(RepositoryName, Digest)], blobs: &[Digest]) -> ApplyResult {
+    pub(super) fn collect_garbage(
+        &mut self,
+        blob_entries: &[(RepositoryName, Digest)],
+        blobs: &[Digest],
+    ) -> ApplyResult {
         let changes_before = self.state.changes();
         let mut removed = Vec::new();
         let (now_ms, grace_ms) = (self.now_ms(), if is_active(Bug::CollectAtOnce) { 0 } else { self.meta.gc_grace_ms });
         let grace_ms = self.legacy.map_or(grace_ms, |legacy| legacy.grace_ms);
         let is_past_grace =
             |since_ms: Option<u64>| since_ms.is_some_and(|since| since.saturating_add(grace_ms) <= now_ms);
-        for (repository, digest) in links {
+        for (repository, digest) in blob_entries {
             if self.state.changes() - changes_before >= self.rules.command_rows_max as u64 {
                 break;
             }
-            let Some(link) = self.state.link(repository, digest)? else { continue };
-            if link.references > 0 || !is_past_grace(link.unreferenced_since_ms) {
+            let Some(entry) = self.state.blob_entry(repository, digest)? else { continue };
+            if entry.references > 0 || !is_past_grace(entry.unreferenced_since_ms) {
                 continue;
             }
-            self.write_link(repository, digest, Some(&link), None)?;
-            removed.push(RemovedItem::Link(repository.clone(), *digest));
-            // The link has already waited out the grace period, so the blob is deleted with its last link.
+            self.write_blob_entry(repository, digest, Some(&entry), None)?;
+            removed.push(RemovedItem::BlobEntry(repository.clone(), *digest));
+            // The entry has already waited out the grace period, so the blob is deleted with its last entry.
             if let Some(blob) = self.state.blob(digest)?
                 && blob.references == 0
-                && (link.present || is_past_grace(blob.unreferenced_since_ms))
+                && (entry.present || is_past_grace(blob.unreferenced_since_ms))
             {
                 self.condemn(digest, &blob)?;
                 removed.push(RemovedItem::Blob(*digest, blob.size));
@@ -52,10 +56,10 @@ impl ApplyContext<'_> {
                 if !deleted_blobs::is_surplus(self.state, digest)? {
                     continue;
                 }
-                // These links would keep running pushes from using the blobs that remain.
+                // These entries would keep running pushes from using the blobs that remain.
                 for repository in deleted_blobs::hidden_in(self.state, digest)? {
-                    let link = self.state.link(&repository, digest)?;
-                    self.write_link(&repository, digest, link.as_ref(), None)?;
+                    let entry = self.state.blob_entry(&repository, digest)?;
+                    self.write_blob_entry(&repository, digest, entry.as_ref(), None)?;
                 }
             }
             self.condemn(digest, &blob)?;

@@ -193,7 +193,7 @@ impl ApplyContext<'_> {
                 self.state.put(space::child(repository, digest, &put.digest), &merged)?;
             }
             if child.is_trashed {
-                self.link_blob(repository, digest)?;
+                self.add_blob_entry(repository, digest)?;
             }
             if merged.blob && !before.blob {
                 self.add_reference(repository, digest)?;

@@ -29,7 +29,7 @@ pub(crate) fn reachable_stage(state: &impl ReadState, name: &str) -> Result<u32,
         (Space::Repositories, NamespaceRemoval::ACCESS),
         (Space::TrashJobs, NamespaceRemoval::ACCESS),
         (Space::TrashUsage, NamespaceRemoval::RULES),
-        (Space::ScanLinks, NamespaceRemoval::RULES),
+        (Space::ScanBlobEntries, NamespaceRemoval::RULES),
     ] {
         if !entries_under(state, space, name, 1)?.is_empty() {
             return Ok(stage);

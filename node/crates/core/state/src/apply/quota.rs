@@ -13,7 +13,7 @@ use domain::{Digest, RepositoryName};
 use super::{ApplyContext, ApplyError, ApplyResult};
 use crate::level::{QUOTA_LEVEL, SAFEGUARDS_LEVEL, SAFETY_LEVEL};
 use crate::outcome::{Outcome, QuotaResource, Refusal};
-use crate::rows::{Link, Manifest, Policy, Quota, QuotaRow, Repository, Usage, UsageCursor};
+use crate::rows::{BlobEntry, Manifest, Policy, Quota, QuotaRow, Repository, Usage, UsageCursor};
 use crate::table::Error;
 use crate::table::policy::ReadPolicies as _;
 use crate::table::read::ReadState;
@@ -47,8 +47,8 @@ pub(super) fn check(state: &impl ReadState, repository: &RepositoryName, added: 
     Ok(())
 }
 
-/// True if every quota of the repository can fit all its hidden links together.
-pub(super) fn can_fit_hidden_links(state: &impl ReadState, repository: &RepositoryName) -> Result<bool, Error> {
+/// True if every quota of the repository can fit all its hidden entries together.
+pub(super) fn can_fit_hidden_entries(state: &impl ReadState, repository: &RepositoryName) -> Result<bool, Error> {
     for (prefix, quota) in state.quotas_of(repository)? {
         let hidden = TeamTrash::HiddenBytes.bytes_under(state, &prefix)?;
         let total = quota.used.bytes + TeamTrash::Bytes.bytes_under(state, &prefix)? + hidden;
@@ -59,15 +59,15 @@ pub(super) fn can_fit_hidden_links(state: &impl ReadState, repository: &Reposito
     Ok(true)
 }
 
-/// True if the repository's usage includes the blob, so that linking it adds nothing.
+/// True if the repository's usage includes the blob, so that an entry for it adds nothing.
 pub(super) fn counts_blob(state: &impl ReadState, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-    Ok(state.link(repository, digest)?.is_some_and(|link| link.present)
+    Ok(state.blob_entry(repository, digest)?.is_some_and(|entry| entry.present)
         || state.contains_key(&TeamTrash::Blobs.key(repository, digest))?)
 }
 
 /// An empty repository keeps its row, but does not count against a quota.
 pub(super) fn is_empty(row: &Repository) -> bool {
-    row.manifests + row.tags + row.links == 0
+    row.manifests + row.tags + row.blob_entries == 0
 }
 
 impl ApplyContext<'_> {
@@ -101,14 +101,14 @@ impl ApplyContext<'_> {
         })
     }
 
-    /// Checks the quotas for linking a blob, unless the repository already has it.
+    /// Checks the quotas for adding a blob, unless the repository already has it.
     pub(super) fn check_blob_quota(
         &self,
         repository: &RepositoryName,
         digest: &Digest,
         size: u64,
     ) -> Result<(), ApplyError> {
-        if self.state.link(repository, digest)?.is_some_and(|link| link.present)
+        if self.state.blob_entry(repository, digest)?.is_some_and(|entry| entry.present)
             || self.state.is_replay(self.ingest())?
         {
             return Ok(());
@@ -118,19 +118,19 @@ impl ApplyContext<'_> {
         check(self.state, repository, &Usage { bytes: size, repositories: u64::from(size == 0), ..Usage::default() })
     }
 
-    /// Applies `change` to every quota whose scan has already counted the item. The item is the digest `link`, or the
+    /// Applies `change` to every quota whose scan has already counted the item. The item is the digest `entry`, or the
     /// repository's counters if that is `None`.
     pub(super) fn update_usage(
         &mut self,
         repository: &RepositoryName,
-        link: Option<&Digest>,
+        entry: Option<&Digest>,
         change: impl Fn(&mut Usage),
     ) -> Result<(), Error> {
         if self.meta.format_level < QUOTA_LEVEL || !self.state.has_rows(Space::Quotas)? {
             return Ok(());
         }
         for (prefix, mut row) in self.state.quotas_of(repository)? {
-            if row.has_counted(repository, link) {
+            if row.has_counted(repository, entry) {
                 change(&mut row.used);
                 self.state.put(space::quota(&prefix), &row)?;
             }
@@ -191,7 +191,8 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// The next `limit` digests of a repository that have a link or a manifest, with the bytes that count for each.
+    /// The next `limit` digests of a repository that have a blob entry or a manifest, with the bytes that count for
+    /// each.
     fn next_sizes(
         &self,
         repository: &RepositoryName,
@@ -199,10 +200,10 @@ impl ApplyContext<'_> {
         limit: usize,
     ) -> Result<Vec<(Digest, u64)>, Error> {
         let mut sizes: BTreeMap<Digest, u64> = BTreeMap::new();
-        let links = KeyBuilder::new(Space::Links).repository(repository).build();
-        let after = last.map(|last| space::link(repository, &last));
-        for (digest, link) in self.state.list::<Digest, Link>(&links, after, limit)? {
-            let blob = if link.present { self.state.blob(&digest)? } else { None };
+        let blob_entries = KeyBuilder::new(Space::BlobEntries).repository(repository).build();
+        let after = last.map(|last| space::blob_entry(repository, &last));
+        for (digest, entry) in self.state.list::<Digest, BlobEntry>(&blob_entries, after, limit)? {
+            let blob = if entry.present { self.state.blob(&digest)? } else { None };
             sizes.insert(digest, blob.map_or(0, |blob| blob.size));
         }
         let manifests = KeyBuilder::new(Space::Manifests).repository(repository).build();

@@ -125,7 +125,7 @@ impl ApplyContext<'_> {
         if let Some((prefix, _)) = self.state.placements()?.into_iter().find(|(_, placement)| lists(placement, id)) {
             return Err(GroupingRefusal::NamedByPlacement { region, prefix }.into());
         }
-        // Links that have not moved yet still have their former placement.
+        // Entries that have not moved yet still have their former placement.
         if let Some(PlacementMove { prefix, .. }) = self.state.placement_move()? {
             return Err(InvalidCommand::MoveInProgress { prefix }.into());
         }

@@ -24,7 +24,7 @@ pub(super) fn is_content_change(command: &Command) -> bool {
         command,
         Command::RecordBlob { .. }
             | Command::MountBlob { .. }
-            | Command::UnlinkBlob { .. }
+            | Command::DeleteBlobEntry { .. }
             | Command::PutManifest(_)
             | Command::DeleteManifest { .. }
             | Command::DeleteTag { .. }

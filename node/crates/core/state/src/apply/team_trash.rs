@@ -1,7 +1,7 @@
 //! Counts the *team trash* against byte quotas (format level 16 and later). That is every manifest that went to the
 //! trash for longer than the operators' period, with its blobs.
 //!
-//! A blob that also has a live link counts only through that link, so a deletion never raises the usage. Every prefix
+//! A blob that also has a live entry counts only through that entry, so a deletion never raises the usage. Every prefix
 //! has its total, so a new quota needs no scan of the trash.
 
 use domain::{Digest, RepositoryName};
@@ -38,7 +38,9 @@ impl ApplyContext<'_> {
         let mut bytes = trashed.row.size;
         for blob in &trashed.blobs {
             let count = self.change_count(TeamTrash::Blobs.key(repository, blob), 1, is_added)?;
-            if count == u64::from(is_added) && !self.state.link(repository, blob)?.is_some_and(|link| link.present) {
+            if count == u64::from(is_added)
+                && !self.state.blob_entry(repository, blob)?.is_some_and(|entry| entry.present)
+            {
                 bytes += self.state.blob(blob)?.map_or(0, |row| row.size);
             }
         }

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - A manifest, or a tag with a given target, is never both live and trashed.
-//! - The blobs of a trashed manifest have a *trash link*. It counts like a link for garbage collection, placement and
-//!   decommissioning, but not for pulls or mounts. For quotas, see [`super::team_trash`].
+//! - The blobs of a trashed manifest have a *trash blob entry*. It counts like an entry for garbage collection,
+//!   placement and decommissioning, but not for pulls or mounts. For quotas, see [`super::team_trash`].
 
 mod entries;
 pub(crate) mod graph;

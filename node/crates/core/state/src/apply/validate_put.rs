@@ -31,7 +31,7 @@ pub(super) struct ResolvedChild {
     pub(super) kind: ChildKind,
     /// The blob's holders, if the child is a blob that must meet the durability policy.
     pub(super) holders: Option<Vec<Holder>>,
-    /// The blob is in the repository's trash or has a hidden link, and must be linked again.
+    /// The blob is in the repository's trash or has a hidden entry, and must be added again.
     pub(super) is_trashed: bool,
 }
 
@@ -72,7 +72,7 @@ pub(super) fn validate_put(
     policy.sparse |= is_on_demand || is_replay;
     let children = resolve_children(state, put, &policy, rules)?;
     if ingest.is_none() {
-        check_hidden_links(state, put, &children)?;
+        check_hidden_entries(state, put, &children)?;
     }
     let mut tags = CurrentTags::new();
     for tag in &put.tags {
@@ -165,12 +165,12 @@ fn resolve_children(
     for (digest, (declared, exempt, may_be_manifest)) in descriptors {
         let row = if may_be_manifest { state.manifest(&put.repository, &digest)? } else { None };
         let manifest = row.is_some();
-        let link = state.link(&put.repository, &digest)?;
-        let linked = link.as_ref().is_some_and(|link| link.present);
+        let entry = state.blob_entry(&put.repository, &digest)?;
+        let stored = entry.as_ref().is_some_and(|entry| entry.present);
         // The client may have seen the blob just before the last image that used it was deleted.
-        let is_trashed = link.is_some_and(|link| link.is_hidden())
-            || (!linked && state.contains_key(&trash::link_key(&put.repository, &digest))?);
-        let holders = if linked || is_trashed { state.holders(&digest)? } else { Vec::new() };
+        let is_trashed = entry.is_some_and(|entry| entry.is_hidden())
+            || (!stored && state.contains_key(&trash::entry_key(&put.repository, &digest))?);
+        let holders = if stored || is_trashed { state.holders(&digest)? } else { Vec::new() };
         if !holders.is_empty() {
             if declared != UNKNOWN_SIZE || !is_schema1(&put.media_type) {
                 compare_size(digest, declared, state.blob(&digest)?.map(|blob| blob.size));
@@ -179,7 +179,7 @@ fn resolve_children(
             children.push(ResolvedChild { digest, kind, holders: Some(holders), is_trashed });
         } else if let Some(row) = row {
             compare_size(digest, declared, fixed_size(&row));
-            let kind = ChildKind { manifest, blob: linked, missing: false };
+            let kind = ChildKind { manifest, blob: stored, missing: false };
             children.push(ResolvedChild { digest, kind, holders: None, is_trashed: false });
         } else if exempt || policy.sparse || is_active(Bug::AcceptWithoutBlobs) {
             // Reference it as a blob, so that garbage collection keeps it if it is pushed later.
@@ -207,14 +207,18 @@ fn resolve_children(
 
 /// Refuses deleted layers whose quota has gone to other content. A client could otherwise keep any amount, by
 /// referencing and deleting its images in turn. This includes sparse manifests, whose client may rely on the layer too.
-fn check_hidden_links(state: &impl ReadState, put: &PutManifest, children: &[ResolvedChild]) -> Result<(), ApplyError> {
+fn check_hidden_entries(
+    state: &impl ReadState,
+    put: &PutManifest,
+    children: &[ResolvedChild],
+) -> Result<(), ApplyError> {
     let mut hidden = Vec::new();
     for child in children.iter().filter(|child| child.is_trashed) {
-        if !state.contains_key(&trash::link_key(&put.repository, &child.digest))? {
+        if !state.contains_key(&trash::entry_key(&put.repository, &child.digest))? {
             hidden.push(child.digest);
         }
     }
-    if hidden.is_empty() || quota::can_fit_hidden_links(state, &put.repository)? {
+    if hidden.is_empty() || quota::can_fit_hidden_entries(state, &put.repository)? {
         return Ok(());
     }
     Err(Refusal::UnknownDigests { digests: hidden }.into())

@@ -190,7 +190,7 @@ impl Command {
             | Command::ReplicasLost { .. }
             | Command::ReplicasDeleted { .. }
             | Command::MountBlob { .. }
-            | Command::UnlinkBlob { .. }
+            | Command::DeleteBlobEntry { .. }
             | Command::PutManifest(_)
             | Command::DeleteManifest { .. }
             | Command::DeleteTag { precondition: None, .. }

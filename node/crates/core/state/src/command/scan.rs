@@ -83,7 +83,7 @@ pub enum JobOutcome {
 }
 
 impl ScanChange {
-    /// A `RecordBlob` by this actor stores a scan document. The blob gets the repository's placement, but no link, and
+    /// A `RecordBlob` by this actor stores a scan document. The blob gets the repository's placement, but no entry, and
     /// counts for no quota. It is collected unless a result names it within the grace period.
     pub const DOCUMENT_ACTOR: &'static str = "scan:documents";
 

@@ -290,7 +290,7 @@ impl Command {
             Command::MountBlob { from, to, digest } => {
                 ("mount_blob", fields![repository: to, digest: digest, from: list(from)])
             }
-            Command::UnlinkBlob { repository, digest } => {
+            Command::DeleteBlobEntry { repository, digest } => {
                 ("unlink_blob", fields![repository: repository, digest: digest])
             }
             Command::PutManifest(put) => ("put_manifest", manifest(put)),
@@ -301,8 +301,8 @@ impl Command {
                 let precondition = format_precondition(precondition.as_ref());
                 ("delete_tag", fields![repository: repository, tag: tag, precondition: precondition])
             }
-            Command::CollectGarbage { links, blobs } => {
-                ("collect", fields![links: digest_references(links), digests: list(blobs)])
+            Command::CollectGarbage { blob_entries, blobs } => {
+                ("collect", fields![blob_entries: digest_references(blob_entries), digests: list(blobs)])
             }
             Command::AdvanceBackfill { member, from } => {
                 ("advance_backfill", fields![region_id: member, from: list(from)])

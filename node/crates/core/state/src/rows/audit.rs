@@ -7,7 +7,7 @@ use domain::audit::{ChainHash, Record};
 pub struct AuditEntry {
     pub record: Record,
     /// Hash over this record and all earlier ones.
-    pub link: ChainHash,
+    pub hash: ChainHash,
 }
 
 /// The size and age limits of the audit log. Exceeding either one evicts records.

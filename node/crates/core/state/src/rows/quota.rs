@@ -44,12 +44,12 @@ pub struct UsageCursor {
 }
 
 impl QuotaRow {
-    /// True if `used` includes the size of `link`, or the repository's counters if `link` is `None`.
-    pub fn has_counted(&self, repository: &RepositoryName, link: Option<&Digest>) -> bool {
+    /// True if `used` includes the size of `entry`, or the repository's counters if `entry` is `None`.
+    pub fn has_counted(&self, repository: &RepositoryName, entry: Option<&Digest>) -> bool {
         let Some(UsageCursor { repository: current, last }) = &self.cursor else { return true };
         match repository.as_str().cmp(current.as_str()) {
             std::cmp::Ordering::Less => true,
-            std::cmp::Ordering::Equal => link.is_none_or(|link| last.is_some_and(|last| *link <= last)),
+            std::cmp::Ordering::Equal => entry.is_none_or(|entry| last.is_some_and(|last| *entry <= last)),
             std::cmp::Ordering::Greater => false,
         }
     }

@@ -48,9 +48,9 @@ pub enum RemovedItem {
     Tag(RepositoryName, Tag, Digest),
     /// An unreferenced manifest.
     Manifest(RepositoryName, Digest),
-    /// A blob's link into a repository where no manifest referenced it.
-    Link(RepositoryName, Digest),
-    /// A blob without links, with its size in bytes.
+    /// A blob's entry in a repository where no manifest referenced it.
+    BlobEntry(RepositoryName, Digest),
+    /// A blob without entries, with its size in bytes.
     Blob(Digest, u64),
 }
 

@@ -45,10 +45,10 @@ pub enum ReadTarget<'a> {
     /// A repository's existence, tags, manifests, referrers and description, and the verdicts on its pulls. It does not
     /// wait for the tick that ends an override or a grace period.
     Manifests(&'a RepositoryName),
-    /// Whether a blob is linked. If so, also its size and root, how long the link has been unreferenced, and whether
-    /// any replica exists.
+    /// Whether a repository has a blob. If so, also its size and root, how long the entry has been unreferenced, and
+    /// whether any replica exists.
     Blob(&'a RepositoryName, &'a Digest),
-    /// Whether a blob is linked. If so, also its size and root, and where to fetch it unless this store has it.
+    /// Whether a repository has a blob. If so, also its size and root, and where to fetch it unless this store has it.
     BlobData(&'a RepositoryName, &'a Digest, StoreId),
 }
 
@@ -61,8 +61,8 @@ impl<'a> ReadTarget<'a> {
             ReadTarget::Catalog => ReadScope::new([Key::Catalog]),
             ReadTarget::Manifests(repository) => ReadScope::new([Key::Manifests(repository)]),
             ReadTarget::Blob(repository, digest) | ReadTarget::BlobData(repository, digest, _) => ReadScope::new([
-                Key::AnyLink(repository),
-                Key::LinkRemoved(repository, digest),
+                Key::AnyBlobEntry(repository),
+                Key::BlobEntryRemoved(repository, digest),
                 Key::ReplicaLost(digest),
             ]),
         }
@@ -87,19 +87,19 @@ impl<'a> ReadTarget<'a> {
                 }
             }
             ReadTarget::Blob(repository, digest) => {
-                let Some(link) = view.link(repository, digest)?.filter(|link| link.present) else {
-                    return Ok(vec![Key::LinkAdded(repository, digest)]);
+                let Some(entry) = view.blob_entry(repository, digest)?.filter(|entry| entry.present) else {
+                    return Ok(vec![Key::BlobEntryAdded(repository, digest)]);
                 };
-                if link.unreferenced_since_ms.is_some() {
-                    keys.extend([Key::Time, Key::LinkAdded(repository, digest)]);
+                if entry.unreferenced_since_ms.is_some() {
+                    keys.extend([Key::Time, Key::BlobEntryAdded(repository, digest)]);
                 }
                 if !view.has_holders(digest)? {
                     keys.push(Key::ReplicaAdded(digest));
                 }
             }
             ReadTarget::BlobData(repository, digest, store) => {
-                if !view.is_linked(repository, digest)? {
-                    keys.push(Key::LinkAdded(repository, digest));
+                if !view.contains_blob(repository, digest)? {
+                    keys.push(Key::BlobEntryAdded(repository, digest));
                 } else if view.replica_in(digest, store)?.is_none() {
                     keys.push(Key::ReplicaAdded(digest));
                 }

@@ -32,16 +32,16 @@ impl WriteScope {
             Command::RecordBlob { repository, digest, .. } => Self::new([
                 Key::Catalog,
                 Key::FirstBlob(repository),
-                Key::LinkAdded(repository, digest),
+                Key::BlobEntryAdded(repository, digest),
                 Key::ReplicaAdded(digest),
             ]),
             Command::MountBlob { to, digest, .. } => {
-                Self::new([Key::Catalog, Key::FirstBlob(to), Key::LinkAdded(to, digest)])
+                Self::new([Key::Catalog, Key::FirstBlob(to), Key::BlobEntryAdded(to, digest)])
             }
-            Command::UnlinkBlob { repository, digest } => Self::new([Key::LinkRemoved(repository, digest)]),
-            // A blob is only deleted once no repository links it.
-            Command::CollectGarbage { links, blobs: _ } => {
-                Self::new(links.iter().map(|(repository, digest)| Key::LinkRemoved(repository, digest)))
+            Command::DeleteBlobEntry { repository, digest } => Self::new([Key::BlobEntryRemoved(repository, digest)]),
+            // A blob is only deleted once no repository contains it.
+            Command::CollectGarbage { blob_entries, blobs: _ } => {
+                Self::new(blob_entries.iter().map(|(repository, digest)| Key::BlobEntryRemoved(repository, digest)))
             }
             Command::ReplicasStored { replicas, .. } | Command::ReplicasRecovered { replicas, .. } => {
                 Self::new(replicas.iter().map(|replica| Key::ReplicaAdded(&replica.digest)))
@@ -49,16 +49,16 @@ impl WriteScope {
             Command::ReplicasLost { replicas, .. } | Command::ReleaseReplicas { replicas, .. } => {
                 Self::new(replicas.iter().map(|replica| Key::ReplicaLost(&replica.digest)))
             }
-            // If the same bytes had other children before, those stay linked and only start their grace period.
+            // If the same bytes had other children before, those keep their entries and only start their grace period.
             Command::PutManifest(put) => {
-                let links = put.children.iter().map(|child| Key::LinkAdded(&put.repository, &child.digest));
-                Self::new(links.chain([Key::Catalog, Key::Manifests(&put.repository)]))
+                let blob_entries = put.children.iter().map(|child| Key::BlobEntryAdded(&put.repository, &child.digest));
+                Self::new(blob_entries.chain([Key::Catalog, Key::Manifests(&put.repository)]))
             }
             Command::DeleteTag { repository, .. } | Command::Team(TeamChange::SetDescription { repository, .. }) => {
                 Self::new([Key::Manifests(repository)])
             }
             Command::DeleteManifest { repository, .. } | Command::Expire(ExpireRequest { repository, .. }) => {
-                Self::new([Key::Manifests(repository), Key::AnyLink(repository)])
+                Self::new([Key::Manifests(repository), Key::AnyBlobEntry(repository)])
             }
             Command::Trash(change) => Self::of_trash(change),
             Command::Remote(change) => Self::of_remote(change),
@@ -128,7 +128,7 @@ impl WriteScope {
     fn of_remote(change: &RemoteChange) -> Self {
         match change {
             RemoteChange::Evict(eviction) => {
-                Self::new([Key::Catalog, Key::Manifests(&eviction.repository), Key::AnyLink(&eviction.repository)])
+                Self::new([Key::Catalog, Key::Manifests(&eviction.repository), Key::AnyBlobEntry(&eviction.repository)])
             }
             RemoteChange::ReportGone { .. }
             | RemoteChange::ReportImport(_)
@@ -148,7 +148,7 @@ impl WriteScope {
             | TrashChange::Repository { repository, .. }
             | TrashChange::Clear(repository)
             | TrashChange::Advance(repository) => {
-                Self::new([Key::Catalog, Key::Manifests(repository), Key::AnyLink(repository)])
+                Self::new([Key::Catalog, Key::Manifests(repository), Key::AnyBlobEntry(repository)])
             }
             TrashChange::Expire { .. } => Self::background(),
         }

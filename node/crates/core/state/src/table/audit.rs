@@ -10,27 +10,27 @@ use crate::rows::{AuditChain, AuditEntry, AuditRetention};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AuditRow {
     record: Record,
-    link: ChainHash,
+    hash: ChainHash,
 }
 
 impl AuditRow {
-    pub(crate) fn new(record: Record, link: ChainHash) -> Self {
-        AuditRow { record: Record { revision: Revision(0), ..record }, link }
+    pub(crate) fn new(record: Record, hash: ChainHash) -> Self {
+        AuditRow { record: Record { revision: Revision(0), ..record }, hash }
     }
 
-    pub(crate) fn link(&self) -> ChainHash {
-        self.link
+    pub(crate) fn hash(&self) -> ChainHash {
+        self.hash
     }
 
     pub(crate) fn into_entry(self, revision: Revision) -> AuditEntry {
-        let AuditRow { record, link } = self;
-        AuditEntry { record: Record { revision, ..record }, link }
+        let AuditRow { record, hash } = self;
+        AuditEntry { record: Record { revision, ..record }, hash }
     }
 }
 
 impl Row for AuditRow {
     fn write(&self, writer: &mut Writer) {
-        let AuditRow { record, link } = self;
+        let AuditRow { record, hash } = self;
         let Record { revision: _, at_ms, actor, region, address, request, action, target, details } = record;
         writer.u64(*at_ms);
         for field in [actor, region, address, request, action, target] {
@@ -40,7 +40,7 @@ impl Row for AuditRow {
             writer.str(name);
             writer.str(value);
         });
-        writer.raw(link);
+        writer.raw(hash);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -55,7 +55,7 @@ impl Row for AuditRow {
             target: reader.string()?,
             details: reader.list(|reader| Ok((reader.string()?, reader.string()?)))?,
         };
-        Ok(AuditRow { record, link: reader.array()? })
+        Ok(AuditRow { record, hash: reader.array()? })
     }
 }
 

@@ -1,19 +1,19 @@
-//! Row encodings for repositories, manifests, tags, links, blobs and replicas.
+//! Row encodings for repositories, manifests, tags, blob entries, blobs and replicas.
 
 use bytes::Bytes;
 use domain::{Digest, RegionId, ReplicaId, Revision};
 
 use crate::codec::{DecodeError, Field as _, Reader, Row, Writer, impl_row};
-use crate::rows::{Blob, Link, Manifest, Referrer, Repository, TagMove, TagRow};
+use crate::rows::{Blob, BlobEntry, Manifest, Referrer, Repository, TagMove, TagRow};
 
-impl_row!(Repository { created, manifests, tags, links });
+impl_row!(Repository { created, manifests, tags, blob_entries });
 
 /// How a manifest references a child. The same digest can be both a manifest and a blob.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ChildKind {
     /// The child is a manifest in the repository. Deleting it leaves the parent in place.
     pub(crate) manifest: bool,
-    /// The child is a blob, and counts in its link's `references`.
+    /// The child is a blob, and counts in its entry's `references`.
     pub(crate) blob: bool,
     /// The child did not exist when the parent was pushed (sparse or non-distributable).
     pub(crate) missing: bool,
@@ -54,7 +54,7 @@ impl Row for BodyRow {
     }
 }
 
-impl_row!(Link { present, references, unreferenced_since_ms });
+impl_row!(BlobEntry { present, references, unreferenced_since_ms });
 
 impl_row!(TagRow { digest, revision, at_ms, actor, region });
 

@@ -25,9 +25,9 @@ use crate::codec::{DecodeError, Row};
 use crate::command::ZoneSettings;
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{
-    Actions, AuditChain, AuditRetention, Blob, CaRow, Decommission, DnsMember, DnsZone, EndedSessions, Grant, Link,
-    Manifest, MemberState, Meta, Placement, PlacementMove, Policy, Pulls, Quota, QuotaRow, RemovedItem, Repository,
-    RepositoryPulls, Retention, RetentionRow, SsoIssuer, SsoUser, TagRow, TokenPurpose, Usage, UsageCursor,
+    Actions, AuditChain, AuditRetention, Blob, BlobEntry, CaRow, Decommission, DnsMember, DnsZone, EndedSessions,
+    Grant, Manifest, MemberState, Meta, Placement, PlacementMove, Policy, Pulls, Quota, QuotaRow, RemovedItem,
+    Repository, RepositoryPulls, Retention, RetentionRow, SsoIssuer, SsoUser, TagRow, TokenPurpose, Usage, UsageCursor,
 };
 
 const DIGEST: Digest = Digest::Sha256([0x11; 32]);
@@ -112,7 +112,7 @@ fn repository_rows(lines: &mut GoldenLines) {
     let name = RepositoryName::parse("team/api").unwrap();
     let tag = Tag::parse("v1").unwrap();
     let actor = || "anonymous".to_owned();
-    let row = Repository { created: Revision(3), manifests: 1, tags: 2, links: 4 };
+    let row = Repository { created: Revision(3), manifests: 1, tags: 2, blob_entries: 4 };
     lines.row("repository", &space::repository(&name), &row);
     let kind = ChildKind { manifest: true, blob: true, missing: false };
     let manifest = Manifest {
@@ -129,8 +129,8 @@ fn repository_rows(lines: &mut GoldenLines) {
     let row = BodyRow { children: vec![(DIGEST, kind)], body: Bytes::from_static(b"{}") };
     lines.row("body", &space::body(&name, &SHA512_DIGEST), &row);
     lines.row("child", &space::child(&name, &DIGEST, &SHA512_DIGEST), &kind);
-    let link = Link { present: true, references: 0, unreferenced_since_ms: Some(60_000) };
-    lines.row("link", &space::link(&name, &DIGEST), &link);
+    let entry = BlobEntry { present: true, references: 0, unreferenced_since_ms: Some(60_000) };
+    lines.row("link", &space::blob_entry(&name, &DIGEST), &entry);
     let (revision, at_ms, region) = (Revision(9), 1_700_000_000_000, RegionId(1));
     let row = TagRow { digest: DIGEST, revision, at_ms, actor: actor(), region };
     lines.row("tag", &space::tag(&name, &tag), &row);
@@ -144,7 +144,7 @@ fn repository_rows(lines: &mut GoldenLines) {
         annotations: Some(r#"{"k":"v"}"#.to_owned()),
     };
     lines.row("referrer", &space::referrer(&name, &DIGEST, &SHA512_DIGEST), &row);
-    lines.row("idle-link", &space::idle_link(60_000, &name, &DIGEST), &Marker);
+    lines.row("idle-link", &space::idle_blob_entry(60_000, &name, &DIGEST), &Marker);
 }
 
 fn blob_rows(lines: &mut GoldenLines) {
@@ -174,9 +174,9 @@ fn later_rows(lines: &mut GoldenLines) {
         PlacementMove { prefix: "team".to_owned(), before: placement.clone(), last: Some((name, DIGEST)) };
     lines.row("move-of-links", &space::root(Space::PlacementMove), &placement_move);
     retention_rows(lines);
-    let mut link_counts = BlobPlacementRow::default();
-    link_counts.add(&placement);
-    lines.row("placed", &space::blob_placement(&DIGEST), &link_counts);
+    let mut entry_counts = BlobPlacementRow::default();
+    entry_counts.add(&placement);
+    lines.row("placed", &space::blob_placement(&DIGEST), &entry_counts);
     auth_rows(lines);
 }
 
@@ -282,7 +282,7 @@ fn retention_rows(lines: &mut GoldenLines) {
     let removed = vec![
         RemovedItem::Tag(name.clone(), Tag::parse("v1").unwrap(), DIGEST),
         RemovedItem::Manifest(name.clone(), DIGEST),
-        RemovedItem::Link(name, SHA512_DIGEST),
+        RemovedItem::BlobEntry(name, SHA512_DIGEST),
         RemovedItem::Blob(SHA512_DIGEST, 3000),
     ];
     let row = RemovalRow { number: 7, at_ms: 1_700_000_000_000, removed, is_eviction: false };
@@ -341,7 +341,7 @@ fn trash_rows(lines: &mut GoldenLines) {
     lines.row("trash-ceiling", &trash::ceiling_key("team"), &Marker);
     lines.row("trash-entry", &item.key(&name), &EntryRow { deletion: start.clone(), pushed: Revision(4) });
     item.index_keys(&name, &start).iter().for_each(|key| lines.row("trash-index", key, &Marker));
-    lines.row("trash-link", &trash::link_key(&name, &DIGEST), &CountRow(2));
+    lines.row("trash-link", &trash::entry_key(&name, &DIGEST), &CountRow(2));
     let usage = TrashUsage { manifests: 1, tags: 2, bytes: 3, repository_deleted: Some(Revision(9)) };
     lines.row("trash-usage", &trash::usage_key(&name), &usage);
     let job = TrashJob {

@@ -1,4 +1,5 @@
-//! Records which repositories, manifests, links and tags have changed, so that a node-local index can follow the state.
+//! Records which repositories, manifests, blob entries and tags have changed, so that a node-local index can follow the
+//! state.
 //!
 //! The writer records a batch before it commits it. The reader takes a view first and the keys second, so it gets every
 //! key whose change the view contains.
@@ -9,7 +10,7 @@ use super::batch::Batch;
 use super::space::Space;
 
 /// Repositories come first, so a reader meets a repository before its content.
-pub(crate) const CONTENT_SPACES: [Space; 4] = [Space::Repositories, Space::Manifests, Space::Links, Space::Tags];
+pub(crate) const CONTENT_SPACES: [Space; 4] = [Space::Repositories, Space::Manifests, Space::BlobEntries, Space::Tags];
 
 /// A reader that falls further behind must start again.
 const KEYS_MAX: usize = 100_000;
@@ -87,7 +88,7 @@ mod tests {
     #[test]
     fn new_reader_gets_the_batch_that_its_first_view_missed() {
         let mut journal = Journal::default();
-        record(&mut journal, 1, Space::Links);
+        record(&mut journal, 1, Space::BlobEntries);
         record(&mut journal, 2, Space::Tags);
         journal.subscribe();
         record(&mut journal, 3, Space::Blobs);

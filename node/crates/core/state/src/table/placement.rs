@@ -24,30 +24,30 @@ impl Row for Placement {
 
 impl_row!(PlacementMove { prefix, before, last });
 
-/// Counts a blob's links whose placement lists regions. If the blob has any other link, all regions store it.
+/// Counts a blob's entries whose placement lists regions. If the blob has any other entry, all regions store it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BlobPlacementRow {
-    /// Number of links with a region list.
-    pub(crate) links: u64,
-    /// For each region, the number of links that list it.
+    /// Number of entries with a region list.
+    pub(crate) blob_entries: u64,
+    /// For each region, the number of entries that list it.
     pub(crate) regions: BTreeMap<RegionId, u64>,
 }
 
 impl BlobPlacementRow {
-    /// Counts a link with this placement.
+    /// Counts an entry with this placement.
     pub(crate) fn add(&mut self, placement: &Placement) {
         if let Placement::Regions(listed) = placement {
-            self.links += 1;
+            self.blob_entries += 1;
             for region in listed {
                 *self.regions.entry(*region).or_default() += 1;
             }
         }
     }
 
-    /// Stops counting a link with this placement.
+    /// Stops counting an entry with this placement.
     pub(crate) fn subtract(&mut self, placement: &Placement) {
         if let Placement::Regions(listed) = placement {
-            self.links = self.links.saturating_sub(1);
+            self.blob_entries = self.blob_entries.saturating_sub(1);
             for region in listed {
                 if let Some(count) = self.regions.get_mut(region) {
                     *count = count.saturating_sub(1);
@@ -60,15 +60,15 @@ impl BlobPlacementRow {
 
 impl Row for BlobPlacementRow {
     fn write(&self, writer: &mut Writer) {
-        let BlobPlacementRow { links, regions } = self;
-        writer.u64(*links);
+        let BlobPlacementRow { blob_entries, regions } = self;
+        writer.u64(*blob_entries);
         let regions: Vec<(RegionId, u64)> = regions.iter().map(|(region, count)| (*region, *count)).collect();
         regions.write_field(writer);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let links = reader.u64()?;
+        let blob_entries = reader.u64()?;
         let regions = reader.list(|reader| Ok((RegionId(reader.u32()?), reader.u64()?)))?;
-        Ok(BlobPlacementRow { links, regions: regions.into_iter().collect() })
+        Ok(BlobPlacementRow { blob_entries, regions: regions.into_iter().collect() })
     }
 }

@@ -18,7 +18,7 @@ use super::{Error, TABLE};
 use crate::codec::{DecodeError, Reader, Row, UNKNOWN_VERSION};
 use crate::level::FORMAT_LEVEL;
 use crate::rows::{
-    BacklogEntry, Blob, Decommission, FailureDomains, Holder, Link, Manifest, MemberDomain, MemberState, Meta,
+    BacklogEntry, Blob, BlobEntry, Decommission, FailureDomains, Holder, Manifest, MemberDomain, MemberState, Meta,
     NamespaceRemoval, Placement, PlacementMove, Policy, ReplicaAccess, Repository, TagRow, region_started_by,
 };
 
@@ -133,8 +133,8 @@ pub(crate) trait ReadState {
         self.row(&space::tag(repository, tag))
     }
 
-    fn link(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<Link>, Error> {
-        self.row(&space::link(repository, digest))
+    fn blob_entry(&self, repository: &RepositoryName, digest: &Digest) -> Result<Option<BlobEntry>, Error> {
+        self.row(&space::blob_entry(repository, digest))
     }
 
     fn blob(&self, digest: &Digest) -> Result<Option<Blob>, Error> {
@@ -334,12 +334,12 @@ pub(crate) trait ReadState {
         self.row(&space::root(Space::PlacementMove))
     }
 
-    /// Returns a link's placement. During a move, this is the old placement until the cursor reaches the link.
-    fn placement_of_link(&self, repository: &RepositoryName, digest: &Digest) -> Result<Placement, Error> {
+    /// Returns an entry's placement. During a move, this is the old placement until the cursor reaches the entry.
+    fn placement_of_entry(&self, repository: &RepositoryName, digest: &Digest) -> Result<Placement, Error> {
         let (prefix, placement) = self.effective_placement(repository.as_str())?;
         if let Some(PlacementMove { prefix: moving_prefix, before, last }) = self.placement_move()?
             && moving_prefix == prefix
-            && last.is_none_or(|(name, last)| space::link(repository, digest) > space::link(&name, &last))
+            && last.is_none_or(|(name, last)| space::blob_entry(repository, digest) > space::blob_entry(&name, &last))
         {
             return Ok(before);
         }
@@ -359,13 +359,15 @@ pub(crate) trait ReadState {
         self.contains_key(&space::paused(member))
     }
 
-    /// Returns the regions that the placements of a blob's links list, or `None` if all regions store it.
+    /// Returns the regions that the placements of a blob's entries list, or `None` if all regions store it.
     fn listed_regions(&self, digest: &Digest) -> Result<Option<BTreeSet<RegionId>>, Error> {
-        let link_counts: Option<BlobPlacementRow> = self.row(&space::blob_placement(digest))?;
-        Ok(match link_counts {
-            // Any link without a region list targets all regions.
-            Some(link_counts) if self.blob(digest)?.is_none_or(|blob| blob.references <= link_counts.links) => {
-                Some(link_counts.regions.into_keys().collect())
+        let entry_counts: Option<BlobPlacementRow> = self.row(&space::blob_placement(digest))?;
+        Ok(match entry_counts {
+            // Any entry without a region list targets all regions.
+            Some(entry_counts)
+                if self.blob(digest)?.is_none_or(|blob| blob.references <= entry_counts.blob_entries) =>
+            {
+                Some(entry_counts.regions.into_keys().collect())
             }
             Some(_) | None => None,
         })

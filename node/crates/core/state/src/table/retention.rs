@@ -145,7 +145,7 @@ impl Field for RemovedItem {
                 writer.str(tag.as_str());
             }
             RemovedItem::Manifest(repository, digest) => write_common(writer, 2, repository, digest),
-            RemovedItem::Link(repository, digest) => write_common(writer, 3, repository, digest),
+            RemovedItem::BlobEntry(repository, digest) => write_common(writer, 3, repository, digest),
             RemovedItem::Blob(digest, size) => {
                 writer.u8(4);
                 writer.digest(digest);
@@ -162,7 +162,7 @@ impl Field for RemovedItem {
                 RemovedItem::Tag(repository, tag, digest)
             }
             2 => RemovedItem::Manifest(RepositoryName::read_field(reader)?, reader.digest()?),
-            3 => RemovedItem::Link(RepositoryName::read_field(reader)?, reader.digest()?),
+            3 => RemovedItem::BlobEntry(RepositoryName::read_field(reader)?, reader.digest()?),
             4 => RemovedItem::Blob(reader.digest()?, reader.u64()?),
             _ => return Err(DecodeError("unknown kind of removed item")),
         })

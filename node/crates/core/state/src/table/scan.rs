@@ -179,8 +179,8 @@ pub(crate) fn set_key(repository: &RepositoryName, packages: &Digest) -> Vec<u8>
     KeyBuilder::new(Space::PackageSets).repository(repository).digest(packages).build()
 }
 
-pub(crate) fn link_key(repository: &RepositoryName, blob: &Digest) -> Vec<u8> {
-    KeyBuilder::new(Space::ScanLinks).repository(repository).digest(blob).build()
+pub(crate) fn entry_key(repository: &RepositoryName, blob: &Digest) -> Vec<u8> {
+    KeyBuilder::new(Space::ScanBlobEntries).repository(repository).digest(blob).build()
 }
 
 pub(crate) fn set_images_prefix(repository: &RepositoryName, packages: &Digest) -> KeyBuilder {

@@ -86,8 +86,8 @@ pub(crate) fn child(repository: &RepositoryName, child: &Digest, manifest: &Dige
     KeyBuilder::new(Space::Children).repository(repository).digest(child).digest(manifest).build()
 }
 
-pub(crate) fn link(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    KeyBuilder::new(Space::Links).repository(repository).digest(digest).build()
+pub(crate) fn blob_entry(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    KeyBuilder::new(Space::BlobEntries).repository(repository).digest(digest).build()
 }
 
 pub(crate) fn tag(repository: &RepositoryName, tag: &Tag) -> Vec<u8> {
@@ -118,8 +118,8 @@ pub(crate) fn referrer(repository: &RepositoryName, subject: &Digest, digest: &D
     KeyBuilder::new(Space::Referrers).repository(repository).digest(subject).digest(digest).build()
 }
 
-pub(crate) fn idle_link(since_ms: u64, repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    KeyBuilder::new(Space::IdleLinks).u64(since_ms).repository(repository).digest(digest).build()
+pub(crate) fn idle_blob_entry(since_ms: u64, repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    KeyBuilder::new(Space::IdleBlobEntries).u64(since_ms).repository(repository).digest(digest).build()
 }
 
 pub(crate) fn deleted_tag(since_ms: u64, repository: &RepositoryName, tag: &Tag) -> Vec<u8> {

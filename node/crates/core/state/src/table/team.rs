@@ -39,27 +39,27 @@ pub(crate) struct Tombstone {
     pub(crate) deleted: Revision,
 }
 
-/// A blob without links, which waits for garbage collection.
+/// A blob without entries, which waits for garbage collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DeletedBlobRow {
-    /// The repository that had its last link.
+    /// The repository that had its last entry.
     pub(crate) owner: RepositoryName,
 }
 
 /// The second byte of the keys in `Space::TeamTrash`.
 #[derive(Clone, Copy)]
 pub(crate) enum TeamTrash {
-    /// `prefix` → the size of the manifests below, and of the blobs below that have no live link.
+    /// `prefix` → the size of the manifests below, and of the blobs below that have no live entry.
     Bytes = 1,
     /// `repository ‖ digest` → empty.
     Manifests = 2,
     /// `repository ‖ digest` → the number of those manifests that reference the blob.
     Blobs = 3,
-    /// `prefix` → the size of the hidden links below.
+    /// `prefix` → the size of the hidden entries below.
     HiddenBytes = 4,
-    /// `repository ‖ digest` → the size of a hidden link, which can outlive its blob.
-    HiddenLinks = 5,
-    /// `digest ‖ repository` → empty, for each link that was hidden at format level 18 or later.
+    /// `repository ‖ digest` → the size of a hidden entry, which can outlive its blob.
+    HiddenBlobEntries = 5,
+    /// `digest ‖ repository` → empty, for each entry that was hidden at format level 18 or later.
     HiddenIn = 6,
     /// `digest` → [`DeletedBlobRow`].
     DeletedBlobs = 7,

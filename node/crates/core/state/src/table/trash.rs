@@ -22,7 +22,7 @@ pub(crate) enum Index {
     Parents = 4,
     /// `repository ‖ subject ‖ referrer` → empty.
     Referrers = 5,
-    /// `digest` → number of the blob's trash links.
+    /// `digest` → number of the blob's trash blob entries.
     Blobs = 6,
     /// `revision of the last step` → job.
     FinishedJobs = 7,
@@ -90,8 +90,8 @@ pub(crate) fn manifest_key(repository: &RepositoryName, digest: &Digest) -> Vec<
     KeyBuilder::new(Space::TrashManifests).repository(repository).digest(digest).build()
 }
 
-pub(crate) fn link_key(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
-    KeyBuilder::new(Space::TrashLinks).repository(repository).digest(digest).build()
+pub(crate) fn entry_key(repository: &RepositoryName, digest: &Digest) -> Vec<u8> {
+    KeyBuilder::new(Space::TrashBlobEntries).repository(repository).digest(digest).build()
 }
 
 pub(crate) fn blob_key(digest: &Digest) -> Vec<u8> {
@@ -127,7 +127,7 @@ pub(crate) struct TrashedManifest {
     pub(crate) row: Manifest,
     pub(crate) body: BodyRow,
     pub(crate) annotations: Option<String>,
-    /// The children that count in a trash link, sorted. Excludes the missing blobs of a sparse manifest.
+    /// The children that count in a trash blob entry, sorted. Excludes the missing blobs of a sparse manifest.
     pub(crate) blobs: Vec<Digest>,
 }
 

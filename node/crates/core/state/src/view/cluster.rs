@@ -100,22 +100,22 @@ impl View {
         Ok(is_listed && !self.rows.is_witness(rows::first_member_of(region))?)
     }
     /// Returns the regions that would store the blob under other placements.
-    /// Each item of `links` is a link or trash link to the blob, with its new placement.
+    /// Each item of `blob_entries` is a live or trash entry of the blob, with its new placement.
     pub fn targets_with_placements<'a>(
         &self,
         digest: &Digest,
-        links: impl IntoIterator<Item = (&'a RepositoryName, &'a rows::Placement)>,
+        blob_entries: impl IntoIterator<Item = (&'a RepositoryName, &'a rows::Placement)>,
     ) -> Result<Vec<RegionId>, Error> {
-        let mut link_counts: BlobPlacementRow = self.rows.row(&space::blob_placement(digest))?.unwrap_or_default();
-        for (repository, placement) in links {
-            link_counts.subtract(&self.rows.placement_of_link(repository, digest)?);
-            link_counts.add(placement);
+        let mut entry_counts: BlobPlacementRow = self.rows.row(&space::blob_placement(digest))?.unwrap_or_default();
+        for (repository, placement) in blob_entries {
+            entry_counts.subtract(&self.rows.placement_of_entry(repository, digest)?);
+            entry_counts.add(placement);
         }
-        let everywhere = self.rows.blob(digest)?.is_some_and(|blob| blob.references > link_counts.links);
+        let everywhere = self.rows.blob(digest)?.is_some_and(|blob| blob.references > entry_counts.blob_entries);
         let mut targets = Vec::new();
         for (member, row) in self.rows.members()? {
             let region = row.region(member);
-            let is_listed = everywhere || link_counts.regions.contains_key(&region);
+            let is_listed = everywhere || entry_counts.regions.contains_key(&region);
             if is_listed && !targets.contains(&region) && !self.rows.is_witness(member)? {
                 targets.push(region);
             }

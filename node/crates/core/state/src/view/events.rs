@@ -180,7 +180,8 @@ impl View {
                 // A missing child of a sparse manifest may have been pushed since.
                 let is_manifest =
                     (child.manifest || child.missing) && self.manifest(repository, &child.digest)?.is_some();
-                let is_blob = child.blob && self.link(repository, &child.digest)?.is_some_and(|link| link.present);
+                let is_blob =
+                    child.blob && self.blob_entry(repository, &child.digest)?.is_some_and(|entry| entry.present);
                 if is_blob && self.holders(&child.digest)?.iter().all(|holder| holder.member != member) {
                     missing.push(child.digest);
                     if missing.len() >= limit {

@@ -14,7 +14,7 @@ use crate::apply::remote::eviction::{is_pinned, pinning_rules, subjects};
 use crate::apply::retention::{expired_before, use_window_ms};
 use crate::command::{Eviction, EvictionRule, Ingest};
 use crate::level::PULL_REPORTS_PER_WINDOW;
-use crate::rows::{DeletionRules, EvictionLimits, Link, Manifest, RegionPulls};
+use crate::rows::{BlobEntry, DeletionRules, EvictionLimits, Manifest, RegionPulls};
 use crate::table::content::ChildKind;
 use crate::table::pulls::image_key;
 use crate::table::read::ReadState;
@@ -80,9 +80,9 @@ impl View {
             bytes += row.size;
             Ok(())
         })?;
-        let links = KeyBuilder::new(Space::Links).repository(repository).build();
-        self.visit_rows(&links, |digest: Digest, link: Link| {
-            if link.present
+        let blob_entries = KeyBuilder::new(Space::BlobEntries).repository(repository).build();
+        self.visit_rows(&blob_entries, |digest: Digest, entry: BlobEntry| {
+            if entry.present
                 && !counted.contains(&digest)
                 && let Some(blob) = self.blob(&digest)?
             {
@@ -98,7 +98,7 @@ impl View {
         Ok(self.blob(digest)?.map_or(0, |blob| blob.size))
     }
 
-    /// Reads every manifest and link under the prefix, so use `spawn_blocking`.
+    /// Reads every manifest and blob entry under the prefix, so use `spawn_blocking`.
     pub fn cache_usage(&self, prefix: &str) -> Result<CacheUsage, Error> {
         let (_, cache) = self.rows.cache_of(prefix)?.unwrap_or_default();
         let (evicted_manifests, evicted_bytes) = (cache.evicted_manifests, cache.evicted_bytes);
@@ -267,9 +267,9 @@ impl View {
             return Ok(Vec::new());
         }
         let mut idle = Vec::new();
-        let links = KeyBuilder::new(Space::Links).repository(repository).build();
-        self.visit_rows(&links, |digest: Digest, link: Link| {
-            idle.extend((link.references == 0).then_some(digest));
+        let blob_entries = KeyBuilder::new(Space::BlobEntries).repository(repository).build();
+        self.visit_rows(&blob_entries, |digest: Digest, entry: BlobEntry| {
+            idle.extend((entry.references == 0).then_some(digest));
             Ok(())
         })?;
         Ok(idle)
@@ -354,7 +354,7 @@ impl View {
         digest: Digest,
         content: &mut Content,
     ) -> Result<Option<u32>, Error> {
-        if !self.is_linked(repository, &digest)? {
+        if !self.contains_blob(repository, &digest)? {
             return Ok(None);
         }
         if let Some(at) = content.shared.get(&digest) {

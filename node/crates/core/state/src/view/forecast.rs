@@ -130,7 +130,9 @@ impl View {
             for child in self.children(repository, &item.digest)?.into_iter().filter(|child| child.blob) {
                 let removed = removed_references.entry((repository, child.digest)).or_default();
                 *removed += 1;
-                if self.link(repository, &child.digest)?.is_some_and(|link| link.present && link.references == *removed)
+                if self
+                    .blob_entry(repository, &child.digest)?
+                    .is_some_and(|entry| entry.present && entry.references == *removed)
                 {
                     *size += self.blob(&child.digest)?.map_or(0, |blob| blob.size);
                 }
@@ -378,7 +380,7 @@ impl Forecaster<'_> {
             let (repository, item) = match removed {
                 RemovedItem::Tag(repository, tag, digest) => (repository, Item::tag(&digest, &tag)),
                 RemovedItem::Manifest(repository, digest) => (repository, Item::manifest(&digest)),
-                RemovedItem::Link(..) | RemovedItem::Blob(..) => continue,
+                RemovedItem::BlobEntry(..) | RemovedItem::Blob(..) => continue,
             };
             let is_trashed = scratch.batch.contains_key(&item.key(&repository))?;
             let outcome = outcome(&scratch.batch, &repository, is_trashed)?;

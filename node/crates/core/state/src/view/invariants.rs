@@ -13,7 +13,8 @@ use kv::database::{Entry, Snapshot};
 
 use crate::codec::Row;
 use crate::rows::{
-    Blob, Decommission, Holder, Link, Manifest, MemberState, Policy, QuotaRow, ReplicaAccess, Repository, TagRow, Usage,
+    Blob, BlobEntry, Decommission, Holder, Manifest, MemberState, Policy, QuotaRow, ReplicaAccess, Repository, TagRow,
+    Usage,
 };
 use crate::table::TABLE;
 use crate::table::cluster::{BlobTotals, DeferredBlobsRow};
@@ -49,7 +50,7 @@ impl Rows<'_> {
 /// both hold and want the blob, and other members may not want it yet.
 pub(crate) fn check(snapshot: Snapshot, store_reopened: bool) {
     let rows = Rows(&snapshot);
-    check_links(&rows);
+    check_blob_entries(&rows);
     check_manifests(&rows);
     check_tags(&rows);
     check_replicas(&rows);
@@ -85,21 +86,21 @@ fn check_events(rows: &Rows<'_>) {
     }
 }
 
-fn all_links(rows: &Rows<'_>) -> BTreeMap<(RepositoryName, Digest), Link> {
-    rows.map(Space::Links)
+fn all_blob_entries(rows: &Rows<'_>) -> BTreeMap<(RepositoryName, Digest), BlobEntry> {
+    rows.map(Space::BlobEntries)
 }
 
 /// The references to blobs that clients cannot see.
-fn hidden_links(rows: &Rows<'_>) -> Vec<(RepositoryName, Digest)> {
-    [Space::TrashLinks, Space::ScanLinks].into_iter().flat_map(|space| rows.keys(space)).collect()
+fn hidden_entries(rows: &Rows<'_>) -> Vec<(RepositoryName, Digest)> {
+    [Space::TrashBlobEntries, Space::ScanBlobEntries].into_iter().flat_map(|space| rows.keys(space)).collect()
 }
 
 fn all_blobs(rows: &Rows<'_>) -> BTreeMap<Digest, Blob> {
     rows.map(Space::Blobs)
 }
 
-fn check_links(rows: &Rows<'_>) {
-    let (links, blobs) = (all_links(rows), all_blobs(rows));
+fn check_blob_entries(rows: &Rows<'_>) {
+    let (blob_entries, blobs) = (all_blob_entries(rows), all_blobs(rows));
     let mut references: RepositoryCounts<Digest> = BTreeMap::new();
     for ((repository, child, _), kind) in rows.map::<(_, _, Digest), ChildKind>(Space::Children) {
         if kind.blob {
@@ -108,31 +109,31 @@ fn check_links(rows: &Rows<'_>) {
     }
     let mut present: BTreeMap<Digest, u64> = BTreeMap::new();
     let mut idle = BTreeSet::new();
-    for ((repository, digest), link) in &links {
+    for ((repository, digest), entry) in &blob_entries {
         let count = references.remove(&(repository.clone(), *digest)).unwrap_or(0);
-        assert_eq!(link.references, count, "references of link {repository} {digest}");
+        assert_eq!(entry.references, count, "references of entry {repository} {digest}");
         assert!(
-            !link.is_hidden() || rows.0.is_level_active(crate::NAMESPACES_LEVEL).unwrap(),
-            "link {repository} {digest} is neither present nor referenced"
+            !entry.is_hidden() || rows.0.is_level_active(crate::NAMESPACES_LEVEL).unwrap(),
+            "entry {repository} {digest} is neither present nor referenced"
         );
         assert_eq!(
-            link.unreferenced_since_ms.is_some(),
-            link.references == 0,
-            "idle timestamp of link {repository} {digest}"
+            entry.unreferenced_since_ms.is_some(),
+            entry.references == 0,
+            "idle timestamp of entry {repository} {digest}"
         );
-        if let Some(since) = link.unreferenced_since_ms {
+        if let Some(since) = entry.unreferenced_since_ms {
             idle.insert((since, repository.clone(), *digest));
         }
-        if link.present {
-            assert!(blobs.contains_key(digest), "link {repository} {digest} without a blob");
+        if entry.present {
+            assert!(blobs.contains_key(digest), "entry {repository} {digest} without a blob");
             *present.entry(*digest).or_default() += 1;
         }
     }
-    for (_, digest) in hidden_links(rows) {
+    for (_, digest) in hidden_entries(rows) {
         *present.entry(digest).or_default() += 1;
     }
-    assert!(references.is_empty(), "children without links: {references:?}");
-    assert_eq!(rows.keys(Space::IdleLinks), idle, "index of idle links");
+    assert!(references.is_empty(), "children without entries: {references:?}");
+    assert_eq!(rows.keys(Space::IdleBlobEntries), idle, "index of idle entries");
 
     let mut idle = BTreeSet::new();
     let mut totals = BlobTotals::default();
@@ -170,11 +171,11 @@ fn check_manifests(rows: &Rows<'_>) {
         "child rows differ from the manifests' child lists"
     );
     assert_eq!(rows.keys(Space::Referrers), referrers, "referrers");
-    let links = all_links(rows);
+    let blob_entries = all_blob_entries(rows);
     for (name, row) in rows.map::<RepositoryName, Repository>(Space::Repositories) {
         let count = |names: Vec<&RepositoryName>| names.into_iter().filter(|other| **other == name).count() as u64;
         assert_eq!(row.manifests, count(manifests.keys().map(|(name, _)| name).collect()), "manifests of {name}");
-        assert_eq!(row.links, count(links.keys().map(|(name, _)| name).collect()), "links of {name}");
+        assert_eq!(row.blob_entries, count(blob_entries.keys().map(|(name, _)| name).collect()), "entries of {name}");
     }
 }
 
@@ -244,20 +245,20 @@ fn check_replicas(rows: &Rows<'_>) {
     }
 }
 
-/// A blob's target members match its links, and only target members want it.
+/// A blob's target members match its entries, and only target members want it.
 fn check_placements(rows: &Rows<'_>) {
     let mut expected: BTreeMap<Digest, BlobPlacementRow> = BTreeMap::new();
-    let present = all_links(rows).into_iter().filter(|(_, link)| link.present).map(|(key, _)| key);
-    for (repository, digest) in present.chain(hidden_links(rows)) {
-        expected.entry(digest).or_default().add(&rows.0.placement_of_link(&repository, &digest).unwrap());
+    let present = all_blob_entries(rows).into_iter().filter(|(_, entry)| entry.present).map(|(key, _)| key);
+    for (repository, digest) in present.chain(hidden_entries(rows)) {
+        expected.entry(digest).or_default().add(&rows.0.placement_of_entry(&repository, &digest).unwrap());
     }
-    let link_counts: BTreeMap<Digest, BlobPlacementRow> = rows.map(Space::BlobPlacements);
+    let entry_counts: BTreeMap<Digest, BlobPlacementRow> = rows.map(Space::BlobPlacements);
     for (digest, blob) in all_blobs(rows).iter().filter(|(_, blob)| blob.references > 0) {
-        let expected = expected.remove(digest).filter(|link_counts| link_counts.links > 0);
+        let expected = expected.remove(digest).filter(|entry_counts| entry_counts.blob_entries > 0);
         assert_eq!(
-            link_counts.get(digest),
+            entry_counts.get(digest),
             expected.as_ref(),
-            "placement of {digest}, linked {} times",
+            "placement of {digest}, with {} entries",
             blob.references
         );
     }
@@ -273,7 +274,7 @@ fn check_placements(rows: &Rows<'_>) {
 /// Each quota's usage matches the content that its scan has covered.
 fn check_quotas(rows: &Rows<'_>) {
     let quotas: BTreeMap<String, QuotaRow> = rows.map(Space::Quotas);
-    let (links, blobs) = (all_links(rows), all_blobs(rows));
+    let (blob_entries, blobs) = (all_blob_entries(rows), all_blobs(rows));
     let counts_all = rows.0.meta().unwrap().is_some_and(|meta| meta.format_level >= crate::SAFEGUARDS_LEVEL);
     for (prefix, row) in quotas {
         let mut used = Usage::default();
@@ -285,7 +286,7 @@ fn check_quotas(rows: &Rows<'_>) {
             if is_below(&name) && row.has_counted(&name, None) {
                 used.manifests += counters.manifests;
                 used.tags += counters.tags;
-                used.repositories += u64::from(counts_all && counters.manifests + counters.links > 0);
+                used.repositories += u64::from(counts_all && counters.manifests + counters.blob_entries > 0);
             }
         }
         for ((name, digest), manifest) in rows.map::<(RepositoryName, Digest), Manifest>(Space::Manifests) {
@@ -293,7 +294,7 @@ fn check_quotas(rows: &Rows<'_>) {
                 used.bytes += manifest.size;
             }
         }
-        for ((name, digest), _) in links.iter().filter(|(_, link)| link.present) {
+        for ((name, digest), _) in blob_entries.iter().filter(|(_, entry)| entry.present) {
             if is_below(name) && row.has_counted(name, Some(digest)) {
                 used.bytes += blobs[digest].size;
             }

@@ -9,7 +9,7 @@ use kv::database::prefix_end;
 use super::{Error, View};
 use crate::apply::attached_tags::companion_subject;
 use crate::glob;
-use crate::rows::{Blob, Child, Link, Manifest, Policy, Repository, TagRow};
+use crate::rows::{Blob, BlobEntry, Child, Manifest, Policy, Repository, TagRow};
 use crate::table::TABLE;
 use crate::table::content::ChildKind;
 use crate::table::journal::ContentKey;
@@ -24,7 +24,7 @@ const BATCH_ROWS: usize = 1_000;
 pub enum ContentKind {
     Repository,
     Manifest,
-    Link,
+    BlobEntry,
     Tag,
 }
 
@@ -33,7 +33,7 @@ pub enum ContentKind {
 pub enum Content {
     Repository { exists: bool },
     Manifest(Digest, Option<Manifest>),
-    Link(Digest, Option<Link>),
+    BlobEntry(Digest, Option<BlobEntry>),
     Tag(Tag, Option<TagRow>),
 }
 
@@ -46,8 +46,8 @@ fn decode_content(repository: &RepositoryName, key: &[u8], value: Option<&[u8]>)
     let skip = prefix_length(repository);
     Ok(if key[0] == Space::Manifests as u8 {
         Content::Manifest(parse_key(key, skip)?, value.map(|value| decode(key, value)).transpose()?)
-    } else if key[0] == Space::Links as u8 {
-        Content::Link(parse_key(key, skip)?, value.map(|value| decode(key, value)).transpose()?)
+    } else if key[0] == Space::BlobEntries as u8 {
+        Content::BlobEntry(parse_key(key, skip)?, value.map(|value| decode(key, value)).transpose()?)
     } else if key[0] == Space::Tags as u8 {
         Content::Tag(parse_key(key, skip)?, value.map(|value| decode(key, value)).transpose()?)
     } else {
@@ -82,7 +82,7 @@ impl View {
         let space = match kind {
             ContentKind::Repository => Space::Repositories,
             ContentKind::Manifest => Space::Manifests,
-            ContentKind::Link => Space::Links,
+            ContentKind::BlobEntry => Space::BlobEntries,
             ContentKind::Tag => Space::Tags,
         };
         let prefix = only.map_or_else(|| space::root(space), |name| KeyBuilder::new(space).repository(name).build());

@@ -15,7 +15,7 @@ use crate::table::space::{self, Space};
 use crate::table::team::TeamTrash;
 
 /// Bounds the work for one refusal.
-const IDLE_LINKS_READ_MAX: usize = 2_000;
+const IDLE_ENTRIES_READ_MAX: usize = 2_000;
 
 impl View {
     /// The size of the deleted blobs under a prefix that are still stored.
@@ -60,13 +60,13 @@ impl View {
 
     /// The size of the most recent blobs under a prefix that count for its quota, and belong to no image.
     fn unreferenced_bytes(&self, prefix: &str) -> Result<u64, Error> {
-        let root = space::root(Space::IdleLinks);
+        let root = space::root(Space::IdleBlobEntries);
         let end = prefix_end(&root);
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut bytes = 0;
-        for (key, _) in self.rows.entries(Bound::Included(&root), end, Direction::Descending, IDLE_LINKS_READ_MAX)? {
+        for (key, _) in self.rows.entries(Bound::Included(&root), end, Direction::Descending, IDLE_ENTRIES_READ_MAX)? {
             let (_, repository, digest): (u64, RepositoryName, Digest) = parse_key(&key, root.len())?;
-            if covers(prefix, repository.as_str()) && self.is_linked(&repository, &digest)? {
+            if covers(prefix, repository.as_str()) && self.contains_blob(&repository, &digest)? {
                 bytes += self.blob(&digest)?.map_or(0, |blob| blob.size);
             }
         }

@@ -107,7 +107,7 @@ impl View {
         Ok(self.rows.keys(&Section::Repositories.key(job.created).build(), None, limit)?)
     }
 
-    /// True if the job has downloaded the blob from its source. Linking it then exposes nothing new.
+    /// True if the job has downloaded the blob from its source. Adding it then exposes nothing new.
     pub fn import_supplied(&self, job: &ImportJob, digest: &Digest) -> Result<bool, Error> {
         Ok(self.rows.contains_key(&Section::Blobs.key(job.created).digest(digest).build())?)
     }
@@ -186,7 +186,7 @@ impl View {
         let mut unfetched = BTreeSet::new();
         let Some(row) = self.rows.body(repository, digest)? else { return Ok(unfetched) };
         for (child, _) in row.children.iter().filter(|(_, kind)| kind.missing) {
-            if !self.link(repository, child)?.is_some_and(|link| link.present)
+            if !self.blob_entry(repository, child)?.is_some_and(|entry| entry.present)
                 && self.manifest(repository, child)?.is_none()
             {
                 unfetched.insert(*child);

@@ -82,7 +82,7 @@ impl View {
 
     /// True if a scan result in the repository names the blob, or if it is an active database from there.
     pub fn is_scan_document(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        Ok(self.rows.contains_key(&scan::link_key(repository, digest))?)
+        Ok(self.rows.contains_key(&scan::entry_key(repository, digest))?)
     }
 
     /// Visits the package sets of a repository, including those that only trashed images have.

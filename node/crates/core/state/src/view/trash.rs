@@ -107,12 +107,12 @@ impl View {
         last: Option<&Digest>,
         limit: usize,
     ) -> Result<Vec<Digest>, Error> {
-        let prefix = KeyBuilder::new(Space::TrashLinks).repository(repository).build();
-        Ok(self.rows.keys(&prefix, last.map(|last| trash::link_key(repository, last)), limit)?)
+        let prefix = KeyBuilder::new(Space::TrashBlobEntries).repository(repository).build();
+        Ok(self.rows.keys(&prefix, last.map(|last| trash::entry_key(repository, last)), limit)?)
     }
 
     /// The part of a blob's `references` that comes from the trash.
-    pub fn trash_links(&self, digest: &Digest) -> Result<u64, Error> {
+    pub fn trash_blob_entries(&self, digest: &Digest) -> Result<u64, Error> {
         Ok(self.rows.row::<CountRow>(&trash::blob_key(digest))?.unwrap_or_default().0)
     }
 

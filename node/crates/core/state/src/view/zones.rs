@@ -8,7 +8,7 @@ use kv::database::prefix_end;
 
 use super::{Error, View};
 use crate::access::covers;
-use crate::rows::{Link, Placement, Policy};
+use crate::rows::{BlobEntry, Placement, Policy};
 use crate::table::placement::BlobPlacementRow;
 use crate::table::read::{Direction, ReadState, decode, parse_key};
 use crate::table::space::{self, KeyBuilder, Space};
@@ -26,7 +26,7 @@ pub struct ReplicasOutside {
     pub pending: BTreeMap<RegionId, BTreeSet<Digest>>,
     /// The blobs that stay outside, because another repository places them there.
     pub shared: BTreeSet<Digest>,
-    pub links_read: usize,
+    pub entries_read: usize,
 }
 
 /// The repositories under a prefix, except those under a longer prefix that sets a placement or residency.
@@ -105,14 +105,14 @@ impl View {
         Ok(Zones { has_strict: by_prefix.values().any(|zone| zone.is_strict), by_prefix })
     }
 
-    /// The `digests` that `region` must not have: every repository that links one, also from its trash, is in a
-    /// strict zone that excludes the region. A blob without links is judged by its last placement.
+    /// The `digests` that `region` must not have: every repository that contains one, also from its trash, is in a
+    /// strict zone that excludes the region. A blob without entries is judged by its last placement.
     ///
     /// Only a blob that is placed like such a zone costs more than point reads: two seeks per repository of the zone.
     pub fn barred_blobs(&self, zones: &Zones, region: RegionId, digests: &[Digest]) -> Result<BTreeSet<Digest>, Error> {
         let moving = self.placement_move()?.map(|row| row.prefix);
-        // For each blob, the links that have not been found in an excluding zone.
-        let mut other_links = BTreeMap::new();
+        // For each blob, the entries that have not been found in an excluding zone.
+        let mut other_entries = BTreeMap::new();
         for zone in zones.excluding(region) {
             let is_moving = moving.as_ref().is_some_and(|prefix| covers(prefix, &zone.prefix));
             let mut candidates = BTreeSet::new();
@@ -120,22 +120,24 @@ impl View {
                 if (is_moving || self.is_placed_like(zone, region, digest)?)
                     && let Some(blob) = self.blob(digest)?
                 {
-                    other_links.entry(*digest).or_insert(blob.references);
+                    other_entries.entry(*digest).or_insert(blob.references);
                     candidates.insert(*digest);
                 }
             }
             if !candidates.is_empty() {
-                self.visit_links(zones, zone, Some(&candidates), &mut |digest| {
-                    other_links.entry(digest).and_modify(|links| *links = links.saturating_sub(1));
+                self.visit_blob_entries(zones, zone, Some(&candidates), &mut |digest| {
+                    other_entries
+                        .entry(digest)
+                        .and_modify(|blob_entries| *blob_entries = blob_entries.saturating_sub(1));
                     Ok(())
                 })?;
             }
         }
-        Ok(other_links.into_iter().filter(|(_, links)| *links == 0).map(|(digest, _)| digest).collect())
+        Ok(other_entries.into_iter().filter(|(_, blob_entries)| *blob_entries == 0).map(|(digest, _)| digest).collect())
     }
 
-    /// True if a link from `repository` would take the blob to no region that it is barred from.
-    pub fn may_link(&self, zones: &Zones, repository: &RepositoryName, digest: Digest) -> Result<bool, Error> {
+    /// True if an entry in `repository` would take the blob to no region that it is barred from.
+    pub fn may_add_blob(&self, zones: &Zones, repository: &RepositoryName, digest: Digest) -> Result<bool, Error> {
         for region in self.resident_regions(repository.as_str())?.unwrap_or_else(|| [FUTURE_REGION].into()) {
             if !self.barred_blobs(zones, region, &[digest])?.is_empty() {
                 return Ok(false);
@@ -144,7 +146,7 @@ impl View {
         Ok(true)
     }
 
-    /// Finds the replicas of strict zones in other regions. Reads all links of those zones.
+    /// Finds the replicas of strict zones in other regions. Reads all entries of those zones.
     pub fn replicas_outside(&self, zones: &Zones) -> Result<ReplicasOutside, Error> {
         let mut stores = Vec::new();
         for store in self.stores()? {
@@ -153,8 +155,8 @@ impl View {
         let mut found = ReplicasOutside::default();
         for zone in zones.by_prefix.values().filter(|zone| zone.is_strict) {
             let is_moving = self.placement_move()?.is_some_and(|row| covers(&row.prefix, &zone.prefix));
-            self.visit_links(zones, zone, None, &mut |digest| {
-                found.links_read += 1;
+            self.visit_blob_entries(zones, zone, None, &mut |digest| {
+                found.entries_read += 1;
                 for (store, region) in stores.iter().filter(|(_, region)| !zone.permits(*region)) {
                     if self.replica_in(&digest, *store)?.is_none() {
                         continue;
@@ -177,7 +179,7 @@ impl View {
         Ok(found)
     }
 
-    /// True if the blob's links list all regions of the zone, and not `outside`.
+    /// True if the blob's entries list all regions of the zone, and not `outside`.
     fn is_placed_like(&self, zone: &Zone, outside: RegionId, digest: &Digest) -> Result<bool, Error> {
         let Placement::Regions(listed) = &zone.placement else { return Ok(false) };
         let row: Option<BlobPlacementRow> = self.rows.row(&space::blob_placement(digest))?;
@@ -185,15 +187,15 @@ impl View {
         Ok(has_all && !self.is_target_region(outside, digest)?)
     }
 
-    /// Calls `visit` for each link of any kind in a zone. With `only`, it seeks past the links to other blobs.
-    fn visit_links(
+    /// Calls `visit` for each entry of any kind in a zone. With `only`, it seeks past the entries of other blobs.
+    fn visit_blob_entries(
         &self,
         zones: &Zones,
         zone: &Zone,
         only: Option<&BTreeSet<Digest>>,
         visit: &mut dyn FnMut(Digest) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        for space in [Space::Links, Space::TrashLinks, Space::ScanLinks] {
+        for space in [Space::BlobEntries, Space::TrashBlobEntries, Space::ScanBlobEntries] {
             let mut cursor = KeyBuilder::new(space).raw(zone.prefix.as_bytes()).build();
             let end = prefix_end(&cursor);
             let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -208,7 +210,7 @@ impl View {
                     None => in_repository.raw(&[u8::MAX]).build(),
                     Some(next) if *next != digest => in_repository.digest(next).build(),
                     Some(_) => {
-                        if space != Space::Links || decode::<Link>(&key, &value)?.present {
+                        if space != Space::BlobEntries || decode::<BlobEntry>(&key, &value)?.present {
                             visit(digest)?;
                         }
                         in_repository.digest(&digest).raw(&[0]).build()

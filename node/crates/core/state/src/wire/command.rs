@@ -135,7 +135,7 @@ fn encode_command(command: &Command) -> Kind {
             to: to.to_string(),
             digest: digest(value),
         }),
-        Command::UnlinkBlob { repository, digest } => Kind::UnlinkBlob(named_digest(repository, digest)),
+        Command::DeleteBlobEntry { repository, digest } => Kind::UnlinkBlob(named_digest(repository, digest)),
         Command::PutManifest(put) => Kind::PutManifest(put_manifest(put)),
         Command::DeleteManifest { repository, digest } => Kind::DeleteManifest(named_digest(repository, digest)),
         Command::DeleteTag { repository, tag, precondition } => {
@@ -183,8 +183,8 @@ fn encode_member_command(command: &Command) -> Kind {
 /// Encodes the commands that `encode_command` and `encode_member_command` do not handle.
 fn encode_other_command(command: &Command) -> Kind {
     match command {
-        Command::CollectGarbage { links, blobs } => Kind::Collect(log::Collect {
-            links: links.iter().map(|(repository, digest)| named_digest(repository, digest)).collect(),
+        Command::CollectGarbage { blob_entries, blobs } => Kind::Collect(log::Collect {
+            links: blob_entries.iter().map(|(repository, digest)| named_digest(repository, digest)).collect(),
             blobs: digests(blobs),
         }),
         Command::ForgetStore { store } => Kind::ForgetStore(id(store.as_bytes())),
@@ -229,7 +229,7 @@ fn encode_other_command(command: &Command) -> Kind {
         | Command::ReplicasLost { .. }
         | Command::ReplicasDeleted { .. }
         | Command::MountBlob { .. }
-        | Command::UnlinkBlob { .. }
+        | Command::DeleteBlobEntry { .. }
         | Command::PutManifest(_)
         | Command::DeleteTag { .. }
         | Command::DeleteManifest { .. }
@@ -433,7 +433,7 @@ fn read_command(kind: Kind) -> Result<Command, Error> {
             digest: read_digest(&digest)?,
         },
         Kind::UnlinkBlob(log::NamedDigest { repository, digest }) => {
-            Command::UnlinkBlob { repository: read_repository(&repository)?, digest: read_digest(&digest)? }
+            Command::DeleteBlobEntry { repository: read_repository(&repository)?, digest: read_digest(&digest)? }
         }
         Kind::PutManifest(put) => Command::PutManifest(Box::new(read_put_manifest(put)?)),
         Kind::DeleteManifest(log::NamedDigest { repository, digest }) => {
@@ -485,8 +485,8 @@ fn read_other_command(kind: Kind) -> Result<Command, Error> {
             precondition: Some(read_condition(&required(precondition, "precondition")?)?),
         },
         Kind::Collect(log::Collect { links, blobs }) => {
-            let links = links.iter().map(read_named_digest).collect::<Result<_, Error>>()?;
-            Command::CollectGarbage { links, blobs: read_digests(&blobs)? }
+            let blob_entries = links.iter().map(read_named_digest).collect::<Result<_, Error>>()?;
+            Command::CollectGarbage { blob_entries, blobs: read_digests(&blobs)? }
         }
         Kind::ForgetStore(store) => Command::ForgetStore { store: StoreId(array(&store, "store")?) },
         Kind::SetPolicy(set) => Command::SetPolicy(read_set_policy(set)?),

@@ -374,7 +374,7 @@ fn content_command() -> impl Strategy<Value = Command> {
             to,
             digest
         }),
-        (repository(), digest()).prop_map(|(repository, digest)| Command::UnlinkBlob { repository, digest }),
+        (repository(), digest()).prop_map(|(repository, digest)| Command::DeleteBlobEntry { repository, digest }),
         put_manifest(),
         (repository(), digest()).prop_map(|(repository, digest)| Command::DeleteManifest { repository, digest }),
         (repository(), tag(), precondition()).prop_map(|(repository, tag, precondition)| Command::DeleteTag {
@@ -383,7 +383,7 @@ fn content_command() -> impl Strategy<Value = Command> {
             precondition
         }),
         (prop::collection::vec((repository(), digest()), 0..3), digests())
-            .prop_map(|(links, blobs)| Command::CollectGarbage { links, blobs }),
+            .prop_map(|(blob_entries, blobs)| Command::CollectGarbage { blob_entries, blobs }),
     ]
 }
 
@@ -526,8 +526,8 @@ fn errors_name_the_invalid_field() {
     assert_eq!(field(with(Kind::SetRegionState(log::SetRegionState { region: 1, state: 9 }))), "state");
     assert_eq!(field(with(Kind::SetRegionState(log::SetRegionState { region: 1, state: 0 }))), "state");
     assert_eq!(field(with(Kind::Genesis(log::Genesis::default()))), "cluster");
-    let unlink = log::NamedDigest { repository: "a".into(), digest: vec![3; 33].into() };
-    assert_eq!(field(with(Kind::UnlinkBlob(unlink))), "digest");
+    let delete = log::NamedDigest { repository: "a".into(), digest: vec![3; 33].into() };
+    assert_eq!(field(with(Kind::UnlinkBlob(delete))), "digest");
     let digest = || vec![1; 33].into();
     for (absent, differs, matches) in
         [(true, false, vec![digest()]), (false, true, vec![digest()]), (true, true, vec![])]

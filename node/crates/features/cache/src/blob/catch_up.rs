@@ -137,7 +137,7 @@ impl Download {
         if !peers::via_nodes(context, source).into_iter().all(|node| peers::is_in_own_region(context, node)) {
             return Err(Error::unavailable("only another region may contact the source"));
         }
-        let _slot = context.relays.try_acquire().map_err(|_| Error::too_many_downloads())?;
+        let _slot = context.proxy_slots.try_acquire().map_err(|_| Error::too_many_downloads())?;
         let client = context::client(source)?;
         let offset = first * CHUNK_BYTES;
         let mut body = client.get_blob_unverified(&source.remote_name, &flight.digest, Some(*size), offset).await?.body;

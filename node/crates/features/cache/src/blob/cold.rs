@@ -28,7 +28,7 @@ pub struct ColdBlob {
     flight: Arc<Flight>,
     size: u64,
     /// Set if the disk or a quota has no space, so that the blob passes through memory for this client alone.
-    relayed: Option<ByteStream<Error>>,
+    proxied: Option<ByteStream<Error>>,
     respond_by: Instant,
     is_multipart: bool,
 }
@@ -46,13 +46,13 @@ impl ColdBlob {
         let opening = async {
             match flight.content().await {
                 Err(error @ (Error::Storage { .. } | Error::NotKept { .. })) => {
-                    Box::pin(relay_whole(context, source, digest, error)).await
+                    Box::pin(proxy_whole(context, source, digest, error)).await
                 }
                 content => content.map(|(_, size)| (size, None)),
             }
         };
-        let (size, relayed) = timeout_at(respond_by, opening).await.map_err(|_| no_answer(source))??;
-        Ok(ColdBlob { context: context.clone(), flight, size, relayed, respond_by, is_multipart: false })
+        let (size, proxied) = timeout_at(respond_by, opening).await.map_err(|_| no_answer(source))??;
+        Ok(ColdBlob { context: context.clone(), flight, size, proxied, respond_by, is_multipart: false })
     }
 
     pub fn size(&self) -> u64 {
@@ -60,7 +60,7 @@ impl ColdBlob {
     }
 
     pub fn supports_ranges(&self) -> bool {
-        self.relayed.is_none()
+        self.proxied.is_none()
     }
 
     /// For a read that the caller splits into parts. Each would be complete before the withheld end.
@@ -72,23 +72,23 @@ impl ColdBlob {
     /// digest. Other ranges wait for that check, unless the upstream's settings say otherwise.
     #[boxed]
     pub async fn read(self, range: ByteRange) -> Result<ByteStream<Error>, Error> {
-        let may_relay = self.flight.source.remote.settings.unverified_ranges;
-        self.stream(range, may_relay).await
+        let may_proxy = self.flight.source.remote.settings.unverified_ranges;
+        self.stream(range, may_proxy).await
     }
 
-    pub(super) async fn stream(self, range: ByteRange, may_relay: bool) -> Result<ByteStream<Error>, Error> {
-        let ColdBlob { context, flight, size, relayed, respond_by, is_multipart } = self;
+    pub(super) async fn stream(self, range: ByteRange, may_proxy: bool) -> Result<ByteStream<Error>, Error> {
+        let ColdBlob { context, flight, size, proxied, respond_by, is_multipart } = self;
         let is_partial = range.bytes() != size;
         flight.has_range_readers.fetch_or(is_partial, Ordering::Relaxed);
         let is_in_own_region = |node| peers::is_in_own_region(&context, node);
-        let should_relay = may_relay
+        let should_proxy = may_proxy
             && peers::via_nodes(&context, &flight.source).into_iter().all(is_in_own_region)
             && !flight.progress.borrow().is_verified;
-        let mut body = match relayed {
+        let mut body = match proxied {
             Some(_) if is_partial => return Err(Error::storage("the disk or a quota has no space to verify it")),
             Some(body) => body,
-            None if is_partial && should_relay => {
-                timeout_at(respond_by, Box::pin(relay_range(&context, &flight, size, range)))
+            None if is_partial && should_proxy => {
+                timeout_at(respond_by, Box::pin(proxy_range(&context, &flight, size, range)))
                     .await
                     .map_err(|_| no_answer(&flight.source))??
             }
@@ -109,8 +109,8 @@ pub(super) fn no_answer(source: &Source) -> Error {
     Error::unavailable(format_args!("{} has not answered in time", source.remote))
 }
 
-async fn wait_for_relay_slot(context: &Context) -> Result<OwnedSemaphorePermit, Error> {
-    let slot = timeout(fetch::SLOT_WAIT, context.relays.clone().acquire_owned()).await;
+async fn wait_for_proxy_slot(context: &Context) -> Result<OwnedSemaphorePermit, Error> {
+    let slot = timeout(fetch::SLOT_WAIT, context.proxy_slots.clone().acquire_owned()).await;
     slot.ok().and_then(Result::ok).ok_or_else(Error::too_many_downloads)
 }
 
@@ -124,25 +124,25 @@ fn with_slot(body: ByteStream<Error>, slot: OwnedSemaphorePermit) -> ByteStream<
 }
 
 /// Downloads a blob for one client. Fails with `disk_error` if the source reports no size.
-async fn relay_whole(
+async fn proxy_whole(
     context: &Context,
     source: &Source,
     digest: Digest,
     disk_error: Error,
 ) -> Result<(u64, Option<ByteStream<Error>>), Error> {
-    let slot = wait_for_relay_slot(context).await?;
+    let slot = wait_for_proxy_slot(context).await?;
     let blob = context::client(source)?.get_blob(&source.remote_name, &digest, None).await?;
     increment(&source.remote.stats.not_stored);
     Ok((blob.size.ok_or(disk_error)?, Some(with_slot(blob.body.map_err(Error::from).boxed(), slot))))
 }
 
-async fn relay_range(
+async fn proxy_range(
     context: &Context,
     flight: &Flight,
     size: u64,
     range: ByteRange,
 ) -> Result<ByteStream<Error>, Error> {
-    let slot = wait_for_relay_slot(context).await?;
+    let slot = wait_for_proxy_slot(context).await?;
     let client = context::client(&flight.source)?;
     let blob = client.get_blob_unverified(&flight.source.remote_name, &flight.digest, Some(size), range.start).await?;
     let limited = stream::try_unfold((blob.body, range.bytes()), |(mut body, remaining)| async move {

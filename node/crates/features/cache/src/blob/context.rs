@@ -24,7 +24,7 @@ pub(super) struct Context {
     /// One permit for each unrecorded blob that is kept for further range requests.
     pub(super) lingering: Semaphore,
     /// One permit for each download that is not stored.
-    pub(super) relays: Arc<Semaphore>,
+    pub(super) proxy_slots: Arc<Semaphore>,
 }
 
 pub(super) fn client(source: &Source) -> Result<upstream::Client, Error> {

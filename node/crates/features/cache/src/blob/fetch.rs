@@ -240,7 +240,7 @@ impl Fetch {
     /// Returns false if the cluster has no replica for this repository.
     async fn read_stored(&mut self) -> Result<bool, Interruption> {
         let (digest, replicas) = (self.flight.digest, self.untried_replicas()?);
-        if replicas.is_empty() || !stored::link(&self.context, &self.flight).await? {
+        if replicas.is_empty() || !stored::reuse(&self.context, &self.flight).await? {
             return Ok(false);
         }
         let Some(row) = self.context.reads.local_view()?.blob(&digest)? else { return Ok(false) };
@@ -363,10 +363,11 @@ impl Fetch {
     /// Fails if a quota keeps the blob off the disk.
     fn reserve_quota(&self, size: u64) -> Result<(), Error> {
         let (source, view) = (&self.flight.source, self.context.reads.local_view()?);
-        // Without a spool, each node needs its own route to the source. A linked blob already counts for its quota.
+        // Without a spool, each node needs its own route to the source. A blob in the repository already counts for its
+        // quota.
         if size <= UNRESERVED_BYTES_MAX
             || source.via().is_some()
-            || view.is_linked(&source.repository, &self.flight.digest)?
+            || view.contains_blob(&source.repository, &self.flight.digest)?
         {
             return Ok(());
         }
@@ -389,7 +390,7 @@ impl Fetch {
         catch_up(&context).await;
         let is_recorded = !self.untried_replicas()?.is_empty()
             && (ingester.blob_size(&source.repository, &digest)?.is_some()
-                || ingester.link_blob(source.origin(), None, &source.repository, digest).await?);
+                || ingester.add_blob_entry(source.origin(), None, &source.repository, digest).await?);
         if !is_recorded {
             return ingester.record_blob(source.origin(), &source.repository, spool).await;
         }

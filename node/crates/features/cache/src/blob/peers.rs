@@ -166,9 +166,10 @@ impl RemoteFlight {
         node: NodeId,
         request: FollowRequest,
     ) -> Result<(Self, u64), Interruption> {
-        let relay = context.peers.relays(node).into_iter().find(|relay| may_see(context, &request.repository, *relay));
+        let detour =
+            context.peers.detours(node).into_iter().find(|detour| may_see(context, &request.repository, *detour));
         let transfer = context.registry.replication().links().transfer(
-            relay.unwrap_or(node),
+            detour.unwrap_or(node),
             CallKind::Download,
             Priority::Urgent,
         );

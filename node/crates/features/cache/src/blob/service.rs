@@ -67,7 +67,7 @@ impl Flights for Service {
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let (source, digest) = self.resolve(request.get_ref()).await?;
-        let mut receivers = CallerIdentity::node_of(&request).into_iter().chain(link::relayed_for(&request));
+        let mut receivers = CallerIdentity::node_of(&request).into_iter().chain(link::detour_origin(&request));
         if receivers.any(|node| !peers::may_receive(&self.0, &source, node)) {
             return Err(Status::permission_denied("strict residency keeps the blob out of the caller's region"));
         }

@@ -192,7 +192,7 @@ fn missing(view: &View, repository: &RepositoryName, children: Vec<Child>) -> Re
         let is_present = if child.may_be_manifest && view.manifest(repository, &child.digest)?.is_some() {
             !view.is_partial(repository, &child.digest)?
         } else {
-            view.is_linked(repository, &child.digest)? && !view.holders(&child.digest)?.is_empty()
+            view.contains_blob(repository, &child.digest)? && !view.holders(&child.digest)?.is_empty()
         };
         missing.extend((!is_present).then_some(child));
     }

@@ -1,6 +1,6 @@
 //! Brings a blob into a repository, downloading it at most once per job.
 //!
-//! Knowing a digest must not give access to a blob. A blob that the cluster holds is therefore linked only if the
+//! Knowing a digest must not give access to a blob. A blob that the cluster holds is therefore reused only if the
 //! source has proved that it has the bytes, and confirms that they belong to the repository.
 
 use std::collections::{HashMap, HashSet};
@@ -114,9 +114,9 @@ impl Pass {
     /// Restarts the grace period of a blob that is in the repository, if it is half over.
     async fn renew_blob(&self, repository: &Repository, digest: Digest) -> Result<(), Failure> {
         let target = &repository.target;
-        let is_stored = self.mode == Mode::Copy && self.view()?.is_linked(target, &digest)?;
+        let is_stored = self.mode == Mode::Copy && self.view()?.contains_blob(target, &digest)?;
         if is_stored && !self.has_blob(repository, &digest)? {
-            self.services.ingester.link_blob(self.origin(None), Some(target), target, digest).await?;
+            self.services.ingester.add_blob_entry(self.origin(None), Some(target), target, digest).await?;
         }
         Ok(())
     }
@@ -157,7 +157,7 @@ impl Pass {
         if let Some(failure) = self.transfers.broken.lock().get(&key) {
             return Err(failure.clone());
         }
-        let result = self.link_or_download(repository, child).await;
+        let result = self.reuse_or_download(repository, child).await;
         if let Some(failure) = result.as_ref().err().filter(|failure| failure.is_permanent()) {
             let mut broken = self.transfers.broken.lock();
             if broken.len() == BROKEN_MAX {
@@ -168,12 +168,16 @@ impl Pass {
         result.map(|()| true)
     }
 
-    async fn link_or_download(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {
+    async fn reuse_or_download(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {
         let only_download = self.transfers.lock((child.digest, None)).await;
-        if self.is_linkable(repository, &child.digest).await? {
+        if self.may_reuse(repository, &child.digest).await? {
             drop(only_download);
             if self.is_confirmed(repository, &child.digest).await?
-                && self.services.ingester.link_blob(self.origin(None), None, &repository.target, child.digest).await?
+                && self
+                    .services
+                    .ingester
+                    .add_blob_entry(self.origin(None), None, &repository.target, child.digest)
+                    .await?
             {
                 return Ok(());
             }
@@ -182,14 +186,15 @@ impl Pass {
     }
 
     /// True if the cluster holds the blob, and the source has proved that it has the bytes or is trusted.
-    async fn is_linkable(&self, repository: &Repository, digest: &Digest) -> Result<bool, Failure> {
+    async fn may_reuse(&self, repository: &Repository, digest: &Digest) -> Result<bool, Failure> {
         let view = self.view()?;
         let Some(blob) = view.blob(digest)? else { return Ok(false) };
         let is_proved =
             view.import_supplied(&self.job.row, digest)? || self.source.omitted_root(digest) == Some(blob.root);
         let is_trusted = self.job.settings.options.link_existing;
-        let may_link = is_proved || is_trusted && self.services.residency.may_link(&repository.target, *digest).await?;
-        Ok(may_link && !view.holders(digest)?.is_empty())
+        let may_add_blob =
+            is_proved || is_trusted && self.services.residency.may_add_blob(&repository.target, *digest).await?;
+        Ok(may_add_blob && !view.holders(digest)?.is_empty())
     }
 
     /// Keeps one repository of the source from claiming the layers of another. A layout has no such boundaries. If the
@@ -209,7 +214,7 @@ impl Pass {
     }
 
     async fn plan_blob(&self, repository: &Repository, child: &Child) -> Result<(), Failure> {
-        if self.is_linkable(repository, &child.digest).await? {
+        if self.may_reuse(repository, &child.digest).await? {
             return Ok(());
         }
         let key = child.digest.raw().first_chunk().copied().unwrap_or_default();

@@ -22,8 +22,8 @@ fn next_repository(view: &View, prefix: &str, last: Option<&str>) -> Result<Opti
 /// Blobs of unfinished pushes and deleted images, which no export has.
 fn lost_unused_blobs(view: &View, name: &RepositoryName) -> Result<Vec<Digest>, view::Error> {
     let mut lost = Vec::new();
-    for (digest, link) in view.links(name, None, ENTRIES_MAX)? {
-        if link.present && link.references == 0 && view.holders(&digest)?.is_empty() {
+    for (digest, entry) in view.blob_entries(name, None, ENTRIES_MAX)? {
+        if entry.present && entry.references == 0 && view.holders(&digest)?.is_empty() {
             lost.push(digest);
         }
     }
@@ -75,7 +75,9 @@ impl Pass {
             let name = &repository.target;
             let mut blobs = Vec::new();
             for child in self.view()?.children(name, &digest)? {
-                blobs.extend(self.view()?.link(name, &child.digest)?.filter(|link| link.present).map(|_| child.digest));
+                blobs.extend(
+                    self.view()?.blob_entry(name, &child.digest)?.filter(|entry| entry.present).map(|_| child.digest),
+                );
             }
             let result = match self.refill_blobs(repository, &blobs).await {
                 // A cache fetches it again.
@@ -121,7 +123,7 @@ impl Pass {
         }
         let scanned = name.clone();
         for digest in self.services.scan(move |view| lost_unused_blobs(view, &scanned)).await? {
-            self.forget(Command::UnlinkBlob { repository: name.clone(), digest }).await?;
+            self.forget(Command::DeleteBlobEntry { repository: name.clone(), digest }).await?;
         }
         if !is_backup_newer && self.view()?.manifests(name, None, 1)?.is_empty() {
             let removal =

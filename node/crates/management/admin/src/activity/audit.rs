@@ -102,10 +102,10 @@ impl AuditFilter {
     }
 }
 
-fn record_to_api(AuditEntry { record, link }: AuditEntry) -> AuditRecord {
+fn record_to_api(AuditEntry { record, hash }: AuditEntry) -> AuditRecord {
     let Record { revision, at_ms, actor, region, address, request, action, target, details } = record;
     let details = details.into_iter().map(|(name, value)| AuditDetail { name, value }).collect();
-    let link = link.to_vec().into();
+    let link = hash.to_vec().into();
     AuditRecord { revision: revision.0, at_ms, actor, region, address, request, action, target, details, link }
 }
 

@@ -103,7 +103,7 @@ fn collect_tree(view: &View, repository: &RepositoryName, root: Digest) -> Resul
     while let Some(manifest) = pending.pop() {
         for Child { digest, manifest, blob, missing } in view.children(repository, &manifest)? {
             // A missing child may have arrived since. Until then it needs no replica, even if it is stored elsewhere.
-            if blob && view.is_linked(repository, &digest)? {
+            if blob && view.contains_blob(repository, &digest)? {
                 tree.blobs.insert(digest);
             }
             if (manifest || missing) && view.manifest(repository, &digest)?.is_some() && tree.manifests.insert(digest) {

@@ -26,7 +26,7 @@ use crate::{Error, Services};
 
 /// Time budget of one request. The last round may exceed it.
 const BATCH_DURATION: Duration = Duration::from_secs(1);
-/// Manifests or links per page.
+/// Manifests or blob entries per page.
 const PAGE_SIZE: usize = 100;
 /// Blobs per page when their contents are read.
 const DEEP_PAGE_SIZE: usize = 10;
@@ -205,7 +205,7 @@ fn read_page(view: &View, prefix: &str, cursor: &Cursor, deep: bool) -> Result<O
     let after = cursor.after.as_deref().filter(|_| !is_first_page).and_then(|after| Digest::parse(after).ok());
     let (rows, last) = if cursor.blobs && !is_first_page {
         let size = if deep { DEEP_PAGE_SIZE } else { PAGE_SIZE };
-        let (page, last) = read_links(view, &repository, after.as_ref(), size)?;
+        let (page, last) = read_blob_entries(view, &repository, after.as_ref(), size)?;
         (PageContent::Blobs(page), last)
     } else {
         let digests = view.manifests(&repository, after.as_ref(), PAGE_SIZE)?;
@@ -221,17 +221,17 @@ fn next_repository(view: &View, prefix: &str, last: Option<&str>) -> Result<Opti
 }
 
 /// Reads the next live or trashed blobs. Also returns the last digest of a full page.
-fn read_links(
+fn read_blob_entries(
     view: &View,
     repository: &RepositoryName,
     after: Option<&Digest>,
     size: usize,
 ) -> Result<(BlobPage, Option<Digest>), StateError> {
-    let links = BTreeMap::from_iter(view.links(repository, after, size)?);
-    let is_live = |digest: &Digest| links.get(digest).is_some_and(|link| link.present);
+    let blob_entries = BTreeMap::from_iter(view.blob_entries(repository, after, size)?);
+    let is_live = |digest: &Digest| blob_entries.get(digest).is_some_and(|entry| entry.present);
     let mut trashed = view.trashed_blobs(repository, after, size)?;
     trashed.retain(|digest| !is_live(digest));
-    let digests: BTreeSet<Digest> = links.keys().chain(&trashed).copied().collect();
+    let digests: BTreeSet<Digest> = blob_entries.keys().chain(&trashed).copied().collect();
     let mut page =
         read_blobs(view, digests.iter().take(size).filter(|digest| is_live(digest) || trashed.contains(digest)))?;
     let conditions = Conditions::default();

@@ -57,7 +57,7 @@ fn count_removals(view: &View, since: Revision) -> Result<RunGcResponse, StateEr
             match item {
                 RemovedItem::Tag(..) => totals.tags += 1,
                 RemovedItem::Manifest(..) => totals.manifests += 1,
-                RemovedItem::Link(..) => totals.links += 1,
+                RemovedItem::BlobEntry(..) => totals.links += 1,
                 RemovedItem::Blob(_, bytes) => (totals.blobs, totals.bytes) = (totals.blobs + 1, totals.bytes + bytes),
             }
         }
@@ -209,7 +209,7 @@ fn removal_to_api(step: Removal, prefix: &str) -> Vec<ApiRemoved> {
             ApiRemoved { tag: tag.to_string(), ..entry(RemovedKind::Tag, name.as_str(), digest) }
         }
         RemovedItem::Manifest(name, digest) => entry(RemovedKind::Manifest, name.as_str(), digest),
-        RemovedItem::Link(name, digest) => entry(RemovedKind::Link, name.as_str(), digest),
+        RemovedItem::BlobEntry(name, digest) => entry(RemovedKind::Link, name.as_str(), digest),
         RemovedItem::Blob(digest, bytes) => ApiRemoved { bytes, ..entry(RemovedKind::Blob, "", digest) },
     };
     let is_below = |removed: &ApiRemoved| Policy::prefixes(&removed.repository).any(|other| other == prefix);

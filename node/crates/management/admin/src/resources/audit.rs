@@ -45,7 +45,7 @@ pub struct AuditRecord {
     pub link: String,
 }
 
-fn describe(AuditEntry { record, link }: AuditEntry) -> AuditRecord {
+fn describe(AuditEntry { record, hash: link }: AuditEntry) -> AuditRecord {
     let Record { revision, at_ms, actor, region, address, request, action, target, details } = record;
     let (details, link) = (details.into_iter().collect(), domain::digest::encode_hex(&link));
     AuditRecord { revision: revision.0, at_ms, actor, region, address, request, action, target, details, link }

@@ -220,9 +220,9 @@ impl LocalSessions {
         view.quotas_of(repository).ok()?.into_iter().find_map(|(prefix, quota)| {
             let (allowed, stored) = (quota.allowed.bytes?, quota.used.bytes);
             let competes = |session, name: &RepositoryName| session != key && covers(&prefix, name.as_str());
-            let linked = digest.and_then(|digest| crate::blob::find_linked(&view, repository, &digest).ok()?);
-            let is_linked = linked.is_some_and(|blob| size <= blob.size);
-            let mut idle = if is_linked { Vec::new() } else { self.blobs.idle_uploads() };
+            let found = digest.and_then(|digest| crate::blob::find_in_repository(&view, repository, &digest).ok()?);
+            let contains_blob = found.is_some_and(|blob| size <= blob.size);
+            let mut idle = if contains_blob { Vec::new() } else { self.blobs.idle_uploads() };
             idle.retain(|idle| competes(idle.session, &idle.repository) && idle.last_used <= idle_by);
             let running = self.running.lock();
             let running = running.iter().filter(|(session, (name, _))| competes(**session, name));
@@ -230,7 +230,7 @@ impl LocalSessions {
                 allowed,
                 stored,
                 size,
-                may_be_stored: is_linked || digest.is_none() && size <= stored,
+                may_be_stored: contains_blob || digest.is_none() && size <= stored,
                 idle: idle.iter().map(|idle| idle.bytes).sum(),
                 running: running.map(|(_, (_, bytes))| bytes).sum(),
             };

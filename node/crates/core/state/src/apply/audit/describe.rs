@@ -145,7 +145,7 @@ impl ApplyContext<'_> {
                 AuditRecord::new("manifest.delete", format!("{repository}@{digest}"))
             }
             Command::DeleteTag { repository, tag, .. } => AuditRecord::new("tag.delete", format!("{repository}:{tag}")),
-            Command::UnlinkBlob { repository, digest } => {
+            Command::DeleteBlobEntry { repository, digest } => {
                 AuditRecord::new("blob.delete", format!("{repository}@{digest}"))
             }
             Command::SetCordoned { member, cordoned } => self.describe_member(Cordoned.action(*cordoned), *member)?,

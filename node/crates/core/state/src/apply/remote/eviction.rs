@@ -138,16 +138,19 @@ impl ApplyContext<'_> {
         Ok(row.size)
     }
 
-    /// Deletes an unreferenced link, and with the last link the blob, without a grace period. Returns the freed bytes.
+    /// Deletes an unreferenced entry, and with the last entry the blob, without a grace period. Returns the freed
+    /// bytes.
     pub(super) fn erase_idle_blob(
         &mut self,
         repository: &RepositoryName,
         digest: &Digest,
         removed: &mut Vec<RemovedItem>,
     ) -> Result<u64, Error> {
-        let Some(link) = self.state.link(repository, digest)?.filter(|link| link.references == 0) else { return Ok(0) };
-        self.write_link(repository, digest, Some(&link), None)?;
-        removed.push(RemovedItem::Link(repository.clone(), *digest));
+        let Some(entry) = self.state.blob_entry(repository, digest)?.filter(|entry| entry.references == 0) else {
+            return Ok(0);
+        };
+        self.write_blob_entry(repository, digest, Some(&entry), None)?;
+        removed.push(RemovedItem::BlobEntry(repository.clone(), *digest));
         let Some(blob) = self.state.blob(digest)?.filter(|blob| blob.references == 0) else { return Ok(0) };
         self.condemn(digest, &blob)?;
         removed.push(RemovedItem::Blob(*digest, blob.size));

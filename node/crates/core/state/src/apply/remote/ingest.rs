@@ -38,7 +38,7 @@ fn classify(command: &Command) -> Option<(&RepositoryName, Write<'_>)> {
             (repository, Write::Add(digest))
         }
         Command::PutManifest(put) => (&put.repository, Write::Add(&put.digest)),
-        Command::UnlinkBlob { repository, .. }
+        Command::DeleteBlobEntry { repository, .. }
         | Command::DeleteManifest { repository, .. }
         | Command::DeleteTag { repository, .. }
         | Command::Trash(TrashChange::DeleteTags { repository, .. }) => (repository, Write::Delete),
@@ -249,7 +249,7 @@ impl<'a> ApplyContext<'a> {
         write: Write<'_>,
         ingest: &Ingest,
     ) -> ApplyResult {
-        require(!matches!(command, Command::Trash(_) | Command::UnlinkBlob { .. }), RemoteRefusal::OutOfScope)?;
+        require(!matches!(command, Command::Trash(_) | Command::DeleteBlobEntry { .. }), RemoteRefusal::OutOfScope)?;
         let job = check_writer(self.state, repository, Some(ingest))?;
         job.iter().try_for_each(|job| self.check_ownership(job, command))?;
         let is_created = self.state.repository(repository)?.is_none();
@@ -297,7 +297,7 @@ impl<'a> ApplyContext<'a> {
     }
 
     fn is_missing_child(&self, repository: &RepositoryName, digest: &Digest) -> Result<bool, Error> {
-        Ok(self.state.link(repository, digest)?.is_some_and(|link| !link.present && !link.is_hidden())
+        Ok(self.state.blob_entry(repository, digest)?.is_some_and(|entry| !entry.present && !entry.is_hidden())
             && !self.graph(repository).is_live(digest)?)
     }
 

@@ -36,16 +36,16 @@ impl ApplyContext<'_> {
         let Some(Ingest::Import { job, claim, .. }) = self.ingest() else { return Ok(None) };
         check_fence(unfinished_job(self.state, job)?.claim, *claim)?;
         match command {
-            // Only the bytes were lost. This changes no link, so it also suits caches and the trash.
+            // Only the bytes were lost. This changes no entry, so it also suits caches and the trash.
             Command::RecordBlob { repository, digest, claim, replica, .. } if self.is_in_use(repository, digest)? => {
                 self.record_stored_replicas(*claim, &[ReplicaRef { digest: *digest, replica: *replica }])?;
             }
             Command::PutManifest(put) if self.is_repeated_tag(put)? => {
                 put.tags.iter().try_for_each(|tag| self.rank_as_newest(&put.repository, tag))?;
             }
-            Command::UnlinkBlob { repository, digest } => {
+            Command::DeleteBlobEntry { repository, digest } => {
                 require(self.state.holders(digest)?.is_empty(), RemoteRefusal::OutOfScope)?;
-                self.unlink_blob(repository, digest)?;
+                self.delete_blob_entry(repository, digest)?;
             }
             Command::DeleteTag { repository, tag, .. } => self.replay_tag_deletion(repository, tag)?,
             Command::DeleteManifest { repository, digest } => self.replay_manifest_deletion(repository, digest)?,
@@ -71,9 +71,9 @@ impl ApplyContext<'_> {
     }
 
     fn is_in_use(&self, repository: &RepositoryName, blob: &Digest) -> Result<bool, Error> {
-        match self.state.link(repository, blob)?.filter(|link| link.present) {
-            Some(link) => Ok(link.references > 0),
-            None => self.state.contains_key(&trash::link_key(repository, blob)),
+        match self.state.blob_entry(repository, blob)?.filter(|entry| entry.present) {
+            Some(entry) => Ok(entry.references > 0),
+            None => self.state.contains_key(&trash::entry_key(repository, blob)),
         }
     }
 

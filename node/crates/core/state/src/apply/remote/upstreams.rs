@@ -99,7 +99,7 @@ impl ApplyContext<'_> {
         if let Some(manifest) = first(Space::Manifests)?.pop() {
             let deletion = Deletion { period_ms: 0, ..self.deletion(repository)? };
             self.erase_manifest(repository, &manifest, &deletion, removed).map(drop)
-        } else if let Some(blob) = first(Space::Links)?.pop() {
+        } else if let Some(blob) = first(Space::BlobEntries)?.pop() {
             self.erase_idle_blob(repository, &blob, removed).map(drop)
         } else {
             self.erase_empty_repository(repository)

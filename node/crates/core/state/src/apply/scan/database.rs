@@ -70,7 +70,7 @@ impl ApplyContext<'_> {
         layer: Digest,
     ) -> Result<DatabaseArtifact, ApplyError> {
         require(self.state.contains_key(&space::child(repository, &layer, &manifest))?, ScanRefusal::Mismatch)?;
-        if !self.state.link(repository, &layer)?.is_some_and(|link| link.present) {
+        if !self.state.blob_entry(repository, &layer)?.is_some_and(|entry| entry.present) {
             return Err(Refusal::UnknownDigests { digests: vec![layer] }.into());
         }
         Ok(DatabaseArtifact { repository: repository.clone(), manifest, layer })
@@ -92,7 +92,7 @@ impl ApplyContext<'_> {
         let before = self.state.scan_database()?;
         for (active, is_added) in added_then_removed(before.active.as_ref(), database.active.as_ref()) {
             for artifact in active.artifacts() {
-                self.count_scan_link(&artifact.repository, &artifact.layer, is_added)?;
+                self.count_scan_entry(&artifact.repository, &artifact.layer, is_added)?;
             }
         }
         self.state.put(space::root(Space::ScanDatabase), database)

@@ -50,7 +50,7 @@ pub(crate) fn initial_scan(
     for (layer, _) in &body.children {
         // Naming the layers of an image must not reveal its packages.
         // Security control: scan-needs-all-layers
-        if !state.link(repository, layer)?.is_some_and(|link| link.present) {
+        if !state.blob_entry(repository, layer)?.is_some_and(|entry| entry.present) {
             let is_fetched = is_fetching_cache(state, repository)? && !has_foreign_layers(&body.body);
             return Ok(row(ScanStatus::Incomplete, if is_fetched { ImageScan::FETCHING } else { LAYERS_MISSING }));
         }
@@ -118,15 +118,15 @@ impl ApplyContext<'_> {
         self.meta.format_level >= GATES_LEVEL && self.proposal.actor == ScanChange::DOCUMENT_ACTOR
     }
 
-    /// Gives an unreferenced document the repository's placement, which outlasts a link, and a new grace period.
+    /// Gives an unreferenced document the repository's placement, which outlasts an entry, and a new grace period.
     pub(in crate::apply) fn place_scan_document(
         &mut self,
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<(), Error> {
         if self.state.blob(digest)?.is_some_and(|blob| blob.references == 0) {
-            self.count_link(repository, digest, true)?;
-            let size = self.count_link(repository, digest, false)?;
+            self.count_blob_entry(repository, digest, true)?;
+            let size = self.count_blob_entry(repository, digest, false)?;
             // The document waits for its report, so it needs the whole grace period.
             self.clear_blob_owner(digest, size)?;
         }

@@ -64,8 +64,8 @@ impl ApplyContext<'_> {
             adjust(&mut counts.statuses[row.status as usize], live, is_added)
         })?;
         let Some(documents) = row.documents else { return Ok(()) };
-        self.count_scan_link(repository, &documents.sbom, is_added)?;
-        self.count_scan_link(repository, &documents.packages, is_added)?;
+        self.count_scan_entry(repository, &documents.sbom, is_added)?;
+        self.count_scan_entry(repository, &documents.packages, is_added)?;
         let Some(mut set) = self.state.package_set(repository, &documents.packages)? else { return Ok(()) };
         adjust(&mut set.images, live, is_added);
         let members = scan::set_images_prefix(repository, &documents.packages).build();
@@ -98,7 +98,7 @@ impl ApplyContext<'_> {
         let index_key = Index::SetRepositories.key().digest(packages).repository(repository).build();
         self.state.set(index_key, after.map(|_| &Marker))?;
         for (set, is_added) in added_then_removed(before, after) {
-            self.count_scan_link(repository, &set.findings.document, is_added)?;
+            self.count_scan_entry(repository, &set.findings.document, is_added)?;
             self.change_scan_counts(repository, |counts| {
                 if let Some(worst) = set.findings.counts.worst() {
                     adjust(&mut counts.worst[worst as usize], set.images, is_added);
@@ -133,17 +133,17 @@ impl ApplyContext<'_> {
         self.state.delete(key)
     }
 
-    /// Adds or removes a reference to a document or a database. Like a trash link, it keeps the blob in the
+    /// Adds or removes a reference to a document or a database. Like a trash blob entry, it keeps the blob in the
     /// repository's placement, but clients cannot see it and no quota counts it.
-    pub(super) fn count_scan_link(
+    pub(super) fn count_scan_entry(
         &mut self,
         repository: &RepositoryName,
         blob: &Digest,
         is_added: bool,
     ) -> Result<(), Error> {
-        let count = self.change_count(scan::link_key(repository, blob), 1, is_added)?;
+        let count = self.change_count(scan::entry_key(repository, blob), 1, is_added)?;
         if count == u64::from(is_added) {
-            self.count_link(repository, blob, is_added)?;
+            self.count_blob_entry(repository, blob, is_added)?;
         }
         Ok(())
     }

@@ -80,8 +80,8 @@ fn expired_user_and_ungranted_delete_are_denied() {
     fixture.run_ok(Command::Auth(AuthChange::RequireLogin(true)));
     fixture.run_ok(user("ada", &[]));
     fixture.run_ok(grant("team", "ada", "pull,push", &[]));
-    let unlink = || Command::UnlinkBlob { repository: repo("team/app"), digest: digest(1) };
-    assert!(is_denied(&run_as(&mut fixture, "ada", unlink())), "push does not imply delete");
+    let delete = || Command::DeleteBlobEntry { repository: repo("team/app"), digest: digest(1) };
+    assert!(is_denied(&run_as(&mut fixture, "ada", delete())), "push does not imply delete");
     let upload = |fixture: &Fixture| fixture.record_command("team/app", 2, 1, fixture.index);
     let command = upload(&fixture);
     assert!(!is_denied(&run_as(&mut fixture, "ada", command)));

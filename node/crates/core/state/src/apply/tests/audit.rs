@@ -19,9 +19,9 @@ fn verified_records(fixture: &Fixture) -> Vec<Record> {
     let all = view.audit_entries_after(Revision(0), usize::MAX).unwrap();
     assert_eq!(all.len() as u64, chain.records);
     let mut before: ChainHash = chain.before;
-    for AuditEntry { record, link } in &all {
+    for AuditEntry { record, hash } in &all {
         before = record.chain_hash(&before);
-        assert_eq!(before, *link, "{record:?}");
+        assert_eq!(before, *hash, "{record:?}");
     }
     assert_eq!(before, chain.newest);
     all.into_iter().map(|entry| entry.record).collect()
@@ -97,21 +97,21 @@ fn hash_chain_detects_removed_or_altered_record() {
         fixture.run_ok(Command::Auth(AuthChange::AddOperator { key: KeyId([key; 32]), name, role: Role::View }));
     }
     let records = verified_records(&fixture);
-    let link = |records: &[Record]| records.iter().fold(INITIAL_HASH, |before, record| record.chain_hash(&before));
+    let hash = |records: &[Record]| records.iter().fold(INITIAL_HASH, |before, record| record.chain_hash(&before));
     let newest = fixture.view().audit_chain().unwrap().newest;
-    assert_eq!(link(&records), newest);
+    assert_eq!(hash(&records), newest);
     for at in 0..records.len() {
         let mut fewer = records.clone();
         fewer.remove(at);
-        assert_ne!(link(&fewer), newest);
+        assert_ne!(hash(&fewer), newest);
         let mut changed = records.clone();
         changed[at].actor.push('x');
-        assert_ne!(link(&changed), newest);
+        assert_ne!(hash(&changed), newest);
     }
 }
 
 #[test]
-#[ignore = "ci"]
+#[ignore = "runs in CI"]
 fn records_expire_only_after_minimum_retention() {
     let mut fixture = Fixture::one_region();
     let before = verified_records(&fixture).len();

@@ -134,9 +134,9 @@ fn concurrent_pushes_and_gc_are_counted_once() {
     assert_eq!((member(&fixture).wanted_blobs, member(&fixture).backfill_blobs), (1002, 198));
     // Garbage collect one blob on each side of the cursor.
     fixture.advance_time(1000);
-    let links = vec![(repo("r"), numbered_digest(1102)), (repo("r"), numbered_digest(3))];
+    let blob_entries = vec![(repo("r"), numbered_digest(1102)), (repo("r"), numbered_digest(3))];
     fixture.set_grace(1000);
-    fixture.run_ok(Command::CollectGarbage { links, blobs: Vec::new() });
+    fixture.run_ok(Command::CollectGarbage { blob_entries, blobs: Vec::new() });
     assert_eq!((member(&fixture).wanted_blobs, member(&fixture).backfill_blobs), (1001, 197));
     fixture.check_invariants();
     advance(&mut fixture);

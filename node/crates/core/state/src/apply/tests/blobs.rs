@@ -1,4 +1,4 @@
-//! Tests blob uploads, replica reports, mounts and unlinks.
+//! Tests blob uploads, replica reports, mounts and deletions.
 
 use domain::MemberId;
 
@@ -15,7 +15,7 @@ fn unknown(number: u8) -> Refusal {
 }
 
 #[test]
-fn recorded_blob_is_linked_and_queued_in_other_regions() {
+fn recorded_blob_gets_an_entry_and_is_queued_in_other_regions() {
     let mut fixture = Fixture::three_regions();
     fixture.record("r", 1, 1);
     assert_eq!(fixture.last_changes.wanted.iter().copied().collect::<Vec<_>>(), [MemberId(2), MemberId(3)]);
@@ -23,9 +23,9 @@ fn recorded_blob_is_linked_and_queued_in_other_regions() {
     let view = fixture.view();
     let blob = view.blob(&digest(1)).unwrap().unwrap();
     assert_eq!((blob.size, blob.references, blob.unreferenced_since_ms), (1001, 1, None));
-    let link = view.link(&repo("r"), &digest(1)).unwrap().unwrap();
-    assert_eq!((link.present, link.references, link.unreferenced_since_ms), (true, 0, Some(0)));
-    assert_eq!(view.repository(&repo("r")).unwrap().unwrap().links, 1);
+    let entry = view.blob_entry(&repo("r"), &digest(1)).unwrap().unwrap();
+    assert_eq!((entry.present, entry.references, entry.unreferenced_since_ms), (true, 0, Some(0)));
+    assert_eq!(view.repository(&repo("r")).unwrap().unwrap().blob_entries, 1);
     assert_eq!(view.holders(&digest(1)).unwrap()[0].store, store_id(1));
     assert_eq!((wanted(&fixture, 1), wanted(&fixture, 2), wanted(&fixture, 3)), (vec![], vec![1], vec![1]));
     let member = view.member(MemberId(2)).unwrap().unwrap();
@@ -114,11 +114,11 @@ fn retried_push_succeeds_while_store_has_any_replica() {
         let pushed = fixture.record_command(repository, 1, 1, replica);
         fixture.run_ok(pushed);
     }
-    let unlink = Command::UnlinkBlob { repository: repo("r"), digest: digest(1) };
-    fixture.run_ok(unlink);
+    let delete = Command::DeleteBlobEntry { repository: repo("r"), digest: digest(1) };
+    fixture.run_ok(delete);
     let retry = fixture.record_command("r", 1, 1, 71);
     fixture.run_ok(retry.clone());
-    assert!(fixture.view().link(&repo("r"), &digest(1)).unwrap().unwrap().present);
+    assert!(fixture.view().blob_entry(&repo("r"), &digest(1)).unwrap().unwrap().present);
     assert_eq!(fixture.view().blob(&digest(1)).unwrap().unwrap().references, 2);
     let replicas = vec![ReplicaRef { digest: digest(1), replica: replica_id(72) }];
     fixture.run_ok(Command::ReplicasLost { claim: fixture.claim(1), replicas });
@@ -126,14 +126,14 @@ fn retried_push_succeeds_while_store_has_any_replica() {
 }
 
 #[test]
-fn repeated_record_only_renews_link() {
+fn repeated_record_only_renews_entry() {
     let mut fixture = Fixture::one_region();
     let record = fixture.record_command("r", 1, 1, 71);
     fixture.run_ok(record.clone());
     fixture.advance_time(60_000);
     fixture.run_ok(record);
     let view = fixture.view();
-    assert_eq!(view.link(&repo("r"), &digest(1)).unwrap().unwrap().unreferenced_since_ms, Some(60_000));
+    assert_eq!(view.blob_entry(&repo("r"), &digest(1)).unwrap().unwrap().unreferenced_since_ms, Some(60_000));
     assert_eq!(view.blob(&digest(1)).unwrap().unwrap().references, 1);
     assert_eq!(view.condemned(store_id(1), 9).unwrap(), []);
 }
@@ -161,7 +161,7 @@ fn oversized_report_is_refused() {
 }
 
 #[test]
-fn mount_requires_source_link_and_replica() {
+fn mount_requires_source_entry_and_replica() {
     let mut fixture = Fixture::three_regions();
     fixture.record("r", 1, 1);
     let mount = |from: Option<&str>, number| Command::MountBlob {
@@ -181,29 +181,29 @@ fn mount_requires_source_link_and_replica() {
 }
 
 #[test]
-fn referenced_blob_cannot_be_unlinked() {
+fn referenced_blob_cannot_be_deleted() {
     let mut fixture = Fixture::one_region();
     fixture.record("r", 1, 1);
     fixture.record("r", 2, 1);
     fixture.put_ok(put("r", 100, &[1], &[]));
-    let unlink =
-        |repository: &str, number| Command::UnlinkBlob { repository: repo(repository), digest: digest(number) };
-    assert_eq!(fixture.run_refused(unlink("r", 1)), Refusal::Referenced);
-    assert_eq!(fixture.run_refused(unlink("nobody", 1)), Refusal::UnknownRepository);
+    let delete =
+        |repository: &str, number| Command::DeleteBlobEntry { repository: repo(repository), digest: digest(number) };
+    assert_eq!(fixture.run_refused(delete("r", 1)), Refusal::Referenced);
+    assert_eq!(fixture.run_refused(delete("nobody", 1)), Refusal::UnknownRepository);
     fixture.advance_time(1000);
-    fixture.run_ok(unlink("r", 2));
-    assert_eq!(fixture.run_refused(unlink("r", 2)), unknown(2));
+    fixture.run_ok(delete("r", 2));
+    assert_eq!(fixture.run_refused(delete("r", 2)), unknown(2));
     let blob = fixture.view().blob(&digest(2)).unwrap().unwrap();
     assert_eq!((blob.references, blob.unreferenced_since_ms), (0, Some(1000)));
 }
 
 #[test]
-fn push_to_other_repository_does_not_restore_link() {
+fn push_to_other_repository_does_not_restore_entry() {
     let mut fixture = Fixture::one_region();
     fixture.record("a", 1, 1);
     fixture.record("b", 1, 1);
-    fixture.run_ok(Command::UnlinkBlob { repository: repo("a"), digest: digest(1) });
+    fixture.run_ok(Command::DeleteBlobEntry { repository: repo("a"), digest: digest(1) });
     fixture.record("b", 1, 1);
-    let is_in = |name| fixture.view().link(&repo(name), &digest(1)).unwrap().is_some();
+    let is_in = |name| fixture.view().blob_entry(&repo(name), &digest(1)).unwrap().is_some();
     assert_eq!((is_in("a"), is_in("b")), (false, true));
 }

@@ -372,7 +372,7 @@ fn refusals_change_nothing_but_their_record() {
         relevant.collect::<Vec<_>>()
     };
     let before = rows(&fixture);
-    fixture.run_refused(Command::UnlinkBlob { repository: repo("r"), digest: digest(9) });
+    fixture.run_refused(Command::DeleteBlobEntry { repository: repo("r"), digest: digest(9) });
     fixture.put_refused(put("r", 100, &[1], &["t"]));
     fixture.put_refused(put("r", 100, &[7], &["t"]));
     fixture.run_refused(Command::DeleteTag { repository: repo("r"), tag: tag("t"), precondition: None });

@@ -262,12 +262,12 @@ fn replica_found_in_leaving_region_rewinds_scan() {
 }
 
 #[test]
-fn relinked_blob_rewinds_scan() {
+fn blob_added_again_rewinds_scan() {
     let mut fixture = Fixture::three_regions();
     fixture.record("r", 1, 1);
     fixture.record("r", 2, 1);
     fixture.replicate(2, &[2]);
-    fixture.run_ok(Command::UnlinkBlob { repository: repo("r"), digest: digest(1) });
+    fixture.run_ok(Command::DeleteBlobEntry { repository: repo("r"), digest: digest(1) });
     fixture.run_ok(leave(A, false));
     assert_eq!(step(&mut fixture, 1), Outcome::Done, "the blob is unreferenced");
     fixture.run_ok(Command::MountBlob { from: None, to: repo("s"), digest: digest(1) });

@@ -232,7 +232,7 @@ fn operator_actions_and_enabled_blob_kinds_emit_events() {
     let kinds = Some(Kinds::DEFAULT.union(Kinds::from_slice(&[Kind::BlobDeleted])));
     fixture.run_ok(Command::Events(EventsChange::SetRetention { events_max: None, age_ms_max: None, kinds }));
     for (command, expected) in [
-        (Command::UnlinkBlob { repository: repo("r"), digest: digest(1) }, &["blob-deleted"][..]),
+        (Command::DeleteBlobEntry { repository: repo("r"), digest: digest(1) }, &["blob-deleted"][..]),
         (Command::SetPolicy(policy("team")), &["policy-changed team"]),
         (Command::SetCordoned { member, cordoned: true }, &["region-cordoned c"]),
         (Command::SetCordoned { member, cordoned: true }, &[]),

@@ -126,7 +126,9 @@ impl CommandGenerator {
             31..=33 => self.delete_replicas(&view),
             34..=37 => self.mount(),
             38 if self.rng.one_in(2) => self.expire(&view),
-            38..=40 => Command::UnlinkBlob { repository: repo(self.rng.name()), digest: digest(self.rng.number()) },
+            38..=40 => {
+                Command::DeleteBlobEntry { repository: repo(self.rng.name()), digest: digest(self.rng.number()) }
+            }
             41..=59 => self.put(),
             60..=64 => self.delete_manifest(&view),
             65..=66 => self.delete_tag(),
@@ -247,7 +249,7 @@ impl CommandGenerator {
         let meta = view.meta().unwrap().unwrap();
         let (now_ms, grace_ms) = (meta.cluster_time_ms, meta.gc_grace_ms);
         let candidates = view.gc_candidates(now_ms.saturating_sub(grace_ms / 2), 20).unwrap();
-        Command::CollectGarbage { links: candidates.links, blobs: candidates.blobs }
+        Command::CollectGarbage { blob_entries: candidates.blob_entries, blobs: candidates.blobs }
     }
 
     fn advance(&mut self, view: &View) -> Command {

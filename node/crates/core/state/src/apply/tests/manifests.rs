@@ -64,7 +64,7 @@ fn delete(number: u8) -> Command {
 }
 
 fn references(fixture: &Fixture, number: u8) -> Option<u64> {
-    fixture.view().link(&repo("r"), &digest(number)).unwrap().map(|link| link.references)
+    fixture.view().blob_entry(&repo("r"), &digest(number)).unwrap().map(|entry| entry.references)
 }
 
 fn referrers(view: &View, last: Option<u8>) -> Vec<Referrer> {
@@ -105,7 +105,7 @@ fn put_writes_manifest_and_tags_atomically() {
     }
     assert_eq!(references(&fixture, 1), Some(1), "a repeated child counts once");
     let repository = view.repository(&repo("r")).unwrap().unwrap();
-    assert_eq!((repository.manifests, repository.tags, repository.links), (1, 2, 1));
+    assert_eq!((repository.manifests, repository.tags, repository.blob_entries), (1, 2, 1));
 }
 
 /// Referrer listings, HEAD requests and index pushes read the metadata of thousands of manifests.
@@ -353,19 +353,19 @@ fn sparse_children_are_counted_and_become_present_when_recorded() {
     assert_eq!(fixture.put_refused(put("r", 100, &[1], &[])), unknown(&[1]));
     fixture.run_ok(sparse(true));
     fixture.put_ok(put("r", 100, &[1], &["t"]));
-    let link = fixture.view().link(&repo("r"), &digest(1)).unwrap().unwrap();
-    assert_eq!((link.present, link.references), (false, 1));
+    let entry = fixture.view().blob_entry(&repo("r"), &digest(1)).unwrap().unwrap();
+    assert_eq!((entry.present, entry.references), (false, 1));
     assert_eq!(fixture.view().blob(&digest(1)).unwrap(), None, "blob rows exist only for recorded bytes");
-    let unlink = Command::UnlinkBlob { repository: repo("r"), digest: digest(1) };
-    assert_eq!(fixture.run_refused(unlink), unknown(&[1]));
+    let delete_blob = Command::DeleteBlobEntry { repository: repo("r"), digest: digest(1) };
+    assert_eq!(fixture.run_refused(delete_blob), unknown(&[1]));
     fixture.record("r", 1, 1);
-    let link = fixture.view().link(&repo("r"), &digest(1)).unwrap().unwrap();
-    assert_eq!((link.present, link.references), (true, 1));
+    let entry = fixture.view().blob_entry(&repo("r"), &digest(1)).unwrap().unwrap();
+    assert_eq!((entry.present, entry.references), (true, 1));
     assert_eq!(fixture.view().blob(&digest(1)).unwrap().unwrap().references, 1);
     fixture.run_ok(sparse(true));
     fixture.put_ok(put("r", 101, &[2], &[]));
     fixture.run_ok(delete(101));
-    assert_eq!(fixture.view().link(&repo("r"), &digest(2)).unwrap(), None, "the placeholder link is deleted");
+    assert_eq!(fixture.view().blob_entry(&repo("r"), &digest(2)).unwrap(), None, "the placeholder entry is deleted");
 }
 
 #[test]
@@ -420,7 +420,7 @@ fn deleting_manifest_removes_tags_and_references() {
     let view = fixture.view();
     let repository = view.repository(&repo("r")).unwrap().unwrap();
     assert_eq!((repository.manifests, repository.tags), (0, 0), "an empty repository stays");
-    assert_eq!(view.link(&repo("r"), &digest(1)).unwrap().unwrap().unreferenced_since_ms, Some(500));
+    assert_eq!(view.blob_entry(&repo("r"), &digest(1)).unwrap().unwrap().unreferenced_since_ms, Some(500));
     let in_unknown_repository = Command::DeleteManifest { repository: repo("nobody"), digest: digest(1) };
     assert_eq!(fixture.run_refused(in_unknown_repository), Refusal::UnknownRepository);
 }

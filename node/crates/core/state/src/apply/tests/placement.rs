@@ -71,7 +71,7 @@ fn replica_outside_placement_is_dropped_after_handover() {
 }
 
 #[test]
-fn targets_are_union_of_link_placements() {
+fn targets_are_union_of_entry_placements() {
     let mut fixture = Fixture::three_regions();
     fixture.set_placement("eu", regions(&[1]));
     fixture.set_placement("us", regions(&[2]));
@@ -82,14 +82,14 @@ fn targets_are_union_of_link_placements() {
     assert_eq!(fixture.backlog_members(7), [2]);
     fixture.replicate(2, &[7]);
     fixture.run_ok(mount("all"));
-    assert_eq!(fixture.backlog_members(7), [3], "a link without a placement targets all regions");
-    fixture.run_ok(Command::UnlinkBlob { repository: super::fixture::repo("all"), digest: digest(7) });
+    assert_eq!(fixture.backlog_members(7), [3], "an entry without a placement targets all regions");
+    fixture.run_ok(Command::DeleteBlobEntry { repository: super::fixture::repo("all"), digest: digest(7) });
     assert_eq!(fixture.backlog_members(7), Vec::<u32>::new());
-    fixture.run_ok(Command::UnlinkBlob { repository: super::fixture::repo("eu/app"), digest: digest(7) });
+    fixture.run_ok(Command::DeleteBlobEntry { repository: super::fixture::repo("eu/app"), digest: digest(7) });
     fixture.release_surplus();
     assert_eq!(fixture.holder_members(7), [2]);
-    fixture.run_ok(Command::UnlinkBlob { repository: super::fixture::repo("us/app"), digest: digest(7) });
-    assert_eq!(fixture.holder_members(7), [2], "an unlinked blob keeps its replicas until garbage collection");
+    fixture.run_ok(Command::DeleteBlobEntry { repository: super::fixture::repo("us/app"), digest: digest(7) });
+    assert_eq!(fixture.holder_members(7), [2], "a blob without entries keeps its replicas until garbage collection");
     fixture.check_invariants();
 }
 
@@ -123,14 +123,14 @@ fn placement_change_moves_existing_blobs() {
 }
 
 #[test]
-fn links_added_during_move_are_counted_once() {
+fn entries_added_during_move_are_counted_once() {
     let mut fixture = Fixture::three_regions();
     for number in 0..400 {
         record(&mut fixture, number * 2, 1);
     }
     fixture.run_ok(placement_command("r", regions(&[1])));
     let placement_move = fixture.view().placement_move().unwrap().expect("the move is still in progress");
-    assert!(placement_move.last.is_some(), "the first links have moved");
+    assert!(placement_move.last.is_some(), "the first entries have moved");
     assert_eq!(
         fixture.run_refused(placement_command("", regions(&[1]))),
         InvalidCommand::MoveInProgress { prefix: "r".to_owned() }.into()
@@ -143,7 +143,7 @@ fn links_added_during_move_are_counted_once() {
     record(&mut fixture, 799, 1);
     fixture.check_invariants();
     let wants = |fixture: &Fixture, number| fixture.view().is_wanted(MemberId(2), &numbered_digest(number)).unwrap();
-    assert!(!wants(&fixture, 1) && wants(&fixture, 799), "a new link uses the placement on its side of the cursor");
+    assert!(!wants(&fixture, 1) && wants(&fixture, 799), "a new entry uses the placement on its side of the cursor");
     fixture.finish_move();
     assert!(!wants(&fixture, 799));
 }

@@ -80,7 +80,7 @@ fn quota_counts_blob_per_repository_and_refuses_excess() {
     assert!(matches!(fixture.run_refused(mount(1)), Refusal::QuotaExceeded { .. }));
     let again = fixture.record_command("team/a", 1, 1, 77);
     fixture.run_ok(again);
-    fixture.run_ok(Command::UnlinkBlob { repository: repo("team/a"), digest: digest(1) });
+    fixture.run_ok(Command::DeleteBlobEntry { repository: repo("team/a"), digest: digest(1) });
     fixture.run_ok(mount(1));
     assert_eq!(fixture.usage("team").bytes, limit);
     fixture.check_invariants();
@@ -126,7 +126,7 @@ fn existing_usage_is_counted_incrementally() {
     let cursor = |fixture: &Fixture| fixture.view().quotas().unwrap().remove(0).1.cursor;
     assert!(cursor(&fixture).is_some(), "the scan must take more than one command");
     fixture.check_invariants();
-    fixture.run_ok(Command::UnlinkBlob { repository: repo("a"), digest: digest(1) });
+    fixture.run_ok(Command::DeleteBlobEntry { repository: repo("a"), digest: digest(1) });
     fixture.image("z", 102, &["t"]);
     super::backfill::record(&mut fixture, 2_000, 1);
     fixture.check_invariants();
@@ -332,12 +332,12 @@ fn gc_writes_removal_log() {
     fixture.record("app", 1, 1);
     fixture.advance_time(2 * HOUR);
     let candidates = fixture.view().gc_candidates(HOUR, 9).unwrap();
-    fixture.run_ok(Command::CollectGarbage { links: candidates.links, blobs: candidates.blobs });
+    fixture.run_ok(Command::CollectGarbage { blob_entries: candidates.blob_entries, blobs: candidates.blobs });
     let report = fixture.view().removals(None, 9).unwrap();
     assert_eq!(report.len(), 1);
     assert_eq!(
         report[0].removed,
-        [RemovedItem::Link(repo("app"), digest(1)), RemovedItem::Blob(digest(1), size(&digest(1)))]
+        [RemovedItem::BlobEntry(repo("app"), digest(1)), RemovedItem::Blob(digest(1), size(&digest(1)))]
     );
     assert_eq!(fixture.view().removals(Some(report[0].revision), 9).unwrap(), []);
 }

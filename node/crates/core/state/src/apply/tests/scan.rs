@@ -209,7 +209,7 @@ impl Scans {
     fn collect<const N: usize>(&mut self, blobs: [u8; N]) -> [bool; N] {
         self.0.advance_time(GRACE_MS);
         let candidates = self.0.view().gc_candidates(u64::MAX, 99).unwrap();
-        self.run(Command::CollectGarbage { links: candidates.links, blobs: candidates.blobs });
+        self.run(Command::CollectGarbage { blob_entries: candidates.blob_entries, blobs: candidates.blobs });
         blobs.map(|blob| self.0.view().blob(&digest(blob)).unwrap().is_some())
     }
 }

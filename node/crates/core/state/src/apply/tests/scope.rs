@@ -19,7 +19,7 @@ fn scope_in(view: &View, target: ReadTarget<'_>) -> ReadScope {
 
 /// Everything that the target's documentation allows a reader to use.
 fn answer(view: &View, target: ReadTarget<'_>) -> String {
-    let linked = |name, digest| view.link(name, digest).unwrap().filter(|link| link.present);
+    let stored = |name, digest| view.blob_entry(name, digest).unwrap().filter(|entry| entry.present);
     let content = |digest| view.blob(digest).unwrap().map(|blob| (blob.size, blob.root));
     match target {
         ReadTarget::Everything => format!("{:?}", view.state_hash()),
@@ -50,11 +50,12 @@ fn answer(view: &View, target: ReadTarget<'_>) -> String {
             let settings = (view.description(name), gates.collect::<Vec<_>>());
             format!("{:?}", (exists, view.tags(name, None, 1000), rows.collect::<Vec<_>>(), settings))
         }
-        ReadTarget::Blob(name, digest) => linked(name, digest).map_or_else(String::new, |link| {
-            let idle_ms = link.unreferenced_since_ms.map(|since| view.meta().unwrap().unwrap().cluster_time_ms - since);
+        ReadTarget::Blob(name, digest) => stored(name, digest).map_or_else(String::new, |entry| {
+            let idle_ms =
+                entry.unreferenced_since_ms.map(|since| view.meta().unwrap().unwrap().cluster_time_ms - since);
             format!("{:?}", (content(digest), idle_ms, view.holders(digest).unwrap().is_empty()))
         }),
-        ReadTarget::BlobData(name, digest, store) => linked(name, digest).map_or_else(String::new, |_| {
+        ReadTarget::BlobData(name, digest, store) => stored(name, digest).map_or_else(String::new, |_| {
             let has_source =
                 view.replica_in(digest, store).unwrap().is_some() || !view.holders(digest).unwrap().is_empty();
             format!("{:?}", (content(digest), has_source))
@@ -139,7 +140,7 @@ fn reads_do_not_wait_for_other_repositories_even_with_shared_layers() {
         Command::MountBlob { from: Some(repo("app")), to: repo("other"), digest: digest(1) },
         Command::PutManifest(Box::new(put("other", 100, &[1], &["v1"]))),
         Command::DeleteManifest { repository: repo("other"), digest: digest(100) },
-        Command::CollectGarbage { links: vec![(repo("other"), digest(1))], blobs: vec![digest(9)] },
+        Command::CollectGarbage { blob_entries: vec![(repo("other"), digest(1))], blobs: vec![digest(9)] },
         Command::Trash(TrashChange::Repository { action: TrashAction::Delete, repository: repo("other"), since: None }),
     ] {
         assert_eq!(waiting_reads(&fixture, &command), 0, "{command:?}");

@@ -91,9 +91,9 @@ fn replica_is_condemned_only_in_its_own_store() {
     fixture.set_grace(1_000);
     fixture.record("r", 7, 1);
     fixture.record("r", 8, 2);
-    fixture.run_ok(Command::UnlinkBlob { repository: super::fixture::repo("r"), digest: digest(7) });
+    fixture.run_ok(Command::DeleteBlobEntry { repository: super::fixture::repo("r"), digest: digest(7) });
     fixture.advance_time(60_000);
-    fixture.run_ok(Command::CollectGarbage { links: vec![], blobs: vec![digest(7)] });
+    fixture.run_ok(Command::CollectGarbage { blob_entries: vec![], blobs: vec![digest(7)] });
     let condemned = |store| fixture.view().condemned(store_id(store), 9).unwrap().len();
     assert_eq!((condemned(1), condemned(2)), (1, 0));
     assert_eq!(fixture.holder_members(8), [1, 2]);

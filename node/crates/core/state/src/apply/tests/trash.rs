@@ -85,7 +85,7 @@ impl Fixture {
         self.advance_time(elapsed_ms);
         self.run_ok(Command::Trash(TrashChange::Expire { period_ms: PERIOD_MS }));
         let candidates = self.view().gc_candidates(u64::MAX, 99).unwrap();
-        self.run_ok(Command::CollectGarbage { links: candidates.links, blobs: candidates.blobs });
+        self.run_ok(Command::CollectGarbage { blob_entries: candidates.blob_entries, blobs: candidates.blobs });
         self.assert_invariants();
     }
 

@@ -45,7 +45,7 @@ fn trashed_blob_stays_barred() {
     fixture.replicate(2, &[1]);
     fixture.put_ok(put("eu/app", 100, &[1], &["v1"]));
     fixture.run(Command::DeleteManifest { repository: repo("eu/app"), digest: digest(100) });
-    assert_eq!(fixture.view().trash_links(&digest(1)).unwrap(), 1);
+    assert_eq!(fixture.view().trash_blob_entries(&digest(1)).unwrap(), 1);
     assert_eq!(barred(&fixture, 3), [1]);
 }
 
@@ -63,13 +63,13 @@ fn blobs_are_barred_and_reported_before_the_placement_move_reaches_them() {
 }
 
 #[test]
-fn link_may_not_widen_the_regions_of_a_strict_blob() {
+fn entry_may_not_widen_the_regions_of_a_strict_blob() {
     let mut fixture = strict_eu();
     fixture.set_placement("eu/narrow", regions(&[1]));
     fixture.set_placement("eu/wide", regions(&[1, 3]));
     fixture.set_placement("placed", regions(&[1, 2]));
     fixture.record("eu/app", 1, 1);
     let view = fixture.view();
-    let may_link = |name| view.may_link(&view.zones().unwrap(), &repo(name), digest(1)).unwrap();
-    assert_eq!(["eu/b", "eu/narrow", "eu/wide", "placed", "team"].map(may_link), [true, true, false, false, false]);
+    let may_add_blob = |name| view.may_add_blob(&view.zones().unwrap(), &repo(name), digest(1)).unwrap();
+    assert_eq!(["eu/b", "eu/narrow", "eu/wide", "placed", "team"].map(may_add_blob), [true, true, false, false, false]);
 }

@@ -79,13 +79,13 @@ impl ApplyContext<'_> {
         if deletion.period_ms == 0 {
             let body = self.state.body(repository, digest)?;
             self.remove_manifest(repository, digest, row, untagged_since_ms)?;
-            body.map_or(Ok(()), |body| self.hide_idle_links(repository, &body))?;
+            body.map_or(Ok(()), |body| self.hide_idle_entries(repository, &body))?;
             return self.forget_manifest(repository, digest).map(drop);
         }
         let Some(body) = self.state.body(repository, digest)? else { return Ok(()) };
         let (mut blobs, mut bytes) = (Vec::new(), row.size);
         for (child, _) in body.children.iter().filter(|(_, kind)| kind.blob) {
-            if self.state.link(repository, child)?.is_some_and(|link| link.present) {
+            if self.state.blob_entry(repository, child)?.is_some_and(|entry| entry.present) {
                 bytes += self.count_trash_reference(repository, child, true)?;
                 blobs.push(*child);
             }
@@ -103,10 +103,10 @@ impl ApplyContext<'_> {
             usage.bytes += bytes;
         })?;
         self.remove_manifest(repository, digest, row, untagged_since_ms)?;
-        // Hide the layers immediately. A push that has already seen them links them again with its manifest.
+        // Hide the layers immediately. A push that has already seen them adds them again with its manifest.
         for blob in &trashed.blobs {
-            if let Some(link) = self.state.link(repository, blob)?.filter(|link| link.references == 0) {
-                self.write_link(repository, blob, Some(&link), None)?;
+            if let Some(entry) = self.state.blob_entry(repository, blob)?.filter(|entry| entry.references == 0) {
+                self.write_blob_entry(repository, blob, Some(&entry), None)?;
             }
         }
         // Security control: team-trash-counts
@@ -171,18 +171,18 @@ impl ApplyContext<'_> {
     }
 
     /// Adds or removes a trashed manifest's reference to a blob. Returns the blob's size if that created or deleted the
-    /// trash link, and otherwise 0.
+    /// trash blob entry, and otherwise 0.
     fn count_trash_reference(
         &mut self,
         repository: &RepositoryName,
         blob: &Digest,
         is_added: bool,
     ) -> Result<u64, Error> {
-        if self.change_count(trash::link_key(repository, blob), 1, is_added)? != u64::from(is_added) {
+        if self.change_count(trash::entry_key(repository, blob), 1, is_added)? != u64::from(is_added) {
             return Ok(0);
         }
         self.change_count(trash::blob_key(blob), 1, is_added)?;
-        self.count_link(repository, blob, is_added)
+        self.count_blob_entry(repository, blob, is_added)
     }
 
     pub(in crate::apply) fn change_count(&mut self, key: Vec<u8>, by: u64, is_added: bool) -> Result<u64, Error> {

@@ -14,7 +14,7 @@ use crate::apply::{ApplyContext, ApplyError, into_refusal};
 use crate::command::{Evidence, PutManifest};
 use crate::level::{OWNERSHIP_LEVEL, Rules};
 use crate::outcome::{InvalidCommand, Refusal};
-use crate::rows::{Link, Manifest, TagRow, TrashAction, TrashReport};
+use crate::rows::{BlobEntry, Manifest, TagRow, TrashAction, TrashReport};
 use crate::table::Error;
 use crate::table::read::{ReadState, decode, parse_key};
 use crate::table::space::{self, KeyBuilder, Space};
@@ -27,7 +27,7 @@ pub(super) const IMAGE_COST_MAX: usize = 16_384;
 /// Finished jobs whose results are kept.
 const FINISHED_JOBS_MAX: usize = 100;
 /// The order in which a deletion empties a repository. Tags go first, so that none points to an incomplete image.
-const DELETION_ORDER: [Space; 3] = [Space::Tags, Space::Manifests, Space::Links];
+const DELETION_ORDER: [Space; 3] = [Space::Tags, Space::Manifests, Space::BlobEntries];
 
 /// Computes the result of a whole job from one snapshot. Unlike a step, this reads the entire repository.
 pub(crate) fn preview(
@@ -225,8 +225,8 @@ impl ApplyContext<'_> {
         let current = job.cursor.as_ref().and_then(|cursor| cursor.first().copied()).unwrap_or(Space::Tags as u8);
         let mut cost = 0;
         for space in DELETION_ORDER.into_iter().skip_while(|space| *space as u8 != current) {
-            if space == Space::Links && job.has_uploads {
-                // Any unreferenced link may belong to the push. Garbage collection deletes the others.
+            if space == Space::BlobEntries && job.has_uploads {
+                // Any unreferenced entry may belong to the push. Garbage collection deletes the others.
                 break;
             }
             let prefix = KeyBuilder::new(space).repository(&job.repository).build();
@@ -237,7 +237,7 @@ impl ApplyContext<'_> {
                     Space::Manifests => {
                         self.delete_old_manifest(job, &parse_key(&key, prefix.len())?, &decode(&key, &value)?)?
                     }
-                    _ => self.delete_idle_link(job, &parse_key(&key, prefix.len())?, &decode(&key, &value)?)?,
+                    _ => self.delete_idle_entry(job, &parse_key(&key, prefix.len())?, &decode(&key, &value)?)?,
                 };
                 if cost >= STEP_COST {
                     job.cursor = Some(key);
@@ -271,9 +271,9 @@ impl ApplyContext<'_> {
         Ok(cost)
     }
 
-    fn delete_idle_link(&mut self, job: &TrashJob, digest: &Digest, link: &Link) -> Result<usize, Error> {
-        if link.references == 0 {
-            self.write_link(&job.repository, digest, Some(link), None)?;
+    fn delete_idle_entry(&mut self, job: &TrashJob, digest: &Digest, entry: &BlobEntry) -> Result<usize, Error> {
+        if entry.references == 0 {
+            self.write_blob_entry(&job.repository, digest, Some(entry), None)?;
         }
         Ok(1)
     }
@@ -282,7 +282,7 @@ impl ApplyContext<'_> {
         Ok(self.running_job(repository)?.filter(|job| job.action == TrashAction::Delete))
     }
 
-    /// Keeps a running deletion from removing a new link before its manifest arrives.
+    /// Keeps a running deletion from removing a new entry before its manifest arrives.
     pub(in crate::apply) fn protect_upload(&mut self, repository: &RepositoryName) -> Result<(), Error> {
         let Some(job) = self.running_deletion(repository)? else { return Ok(()) };
         self.state.put(trash::job_key(repository), &TrashJob { has_uploads: true, ..job })

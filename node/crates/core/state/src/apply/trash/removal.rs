@@ -167,7 +167,7 @@ impl ApplyContext<'_> {
 
     /// Permanently removes the content of a plan. Blobs that nothing else references skip the grace period.
     pub(super) fn purge(&mut self, repository: &RepositoryName, plan: &RemovalPlan) -> Result<(), Error> {
-        // Live parts pass through the trash, which unlinks their layers.
+        // Live parts pass through the trash, which deletes their layers' entries.
         self.discard(repository, plan, &Deletion { period_ms: 1, ..self.deletion(repository)? })?;
         let live_tags = plan.live_tags.iter().map(|(tag, row)| Item::tag(&row.digest, tag));
         for item in live_tags.chain(plan.trashed_tags.iter().map(|(tag, digest)| Item::tag(digest, tag))) {

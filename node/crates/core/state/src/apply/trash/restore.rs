@@ -38,7 +38,7 @@ pub(crate) struct RestorePlan {
     /// Size of the manifests and their blobs.
     pub(crate) bytes: u64,
     /// The part of `bytes` that quotas already count.
-    linked_bytes: u64,
+    entry_bytes: u64,
     pub(crate) cost: usize,
     /// Planning stops following references above this cost.
     cost_max: usize,
@@ -162,13 +162,13 @@ impl RestorePlan {
         self.manifests.push(digest);
         self.bytes += node.row.size;
         if graph.state.contains_key(&TeamTrash::Manifests.key(graph.repository, &digest))? {
-            self.linked_bytes += node.row.size;
+            self.entry_bytes += node.row.size;
         }
         for blob in blobs.iter().filter(|blob| self.blobs.insert(**blob)) {
             let size = graph.state.blob(blob)?.map_or(0, |row| row.size);
             self.bytes += size;
             if quota::counts_blob(graph.state, graph.repository, blob)? {
-                self.linked_bytes += size;
+                self.entry_bytes += size;
             }
         }
         for (child, kind) in &node.body.children {
@@ -249,7 +249,7 @@ impl RestorePlan {
 
     pub(super) fn check_quotas(&self, graph: &Graph<'_, impl ReadState>) -> Result<(), ApplyError> {
         let (manifests, tags) = (self.manifests.len() as u64, self.tags.len() as u64);
-        let added = Usage { bytes: self.bytes - self.linked_bytes, manifests, tags, repositories: 0 };
+        let added = Usage { bytes: self.bytes - self.entry_bytes, manifests, tags, repositories: 0 };
         quota::check(graph.state, graph.repository, &added)
     }
 

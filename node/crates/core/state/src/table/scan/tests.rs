@@ -38,7 +38,7 @@ fn keys() -> String {
         ("package-set", super::set_key(&id.repository, &id.digest)),
         ("set-images", super::set_images_prefix(&id.repository, &id.digest).build()),
         ("due", super::due_key(5, b"k")),
-        ("link", super::link_key(&id.repository, &id.digest)),
+        ("link", super::entry_key(&id.repository, &id.digest)),
         ("job", super::job_key(&id)),
         ("queue", super::queue_key(&id, &job())),
         ("lease", super::lease_key(&id)),

@@ -27,8 +27,8 @@ pub(crate) enum Space {
     Manifests = 0x11,
     /// `repository ‖ child ‖ manifest` → kind of the child.
     Children = 0x12,
-    /// `repository ‖ digest` → link.
-    Links = 0x13,
+    /// `repository ‖ digest` → blob entry.
+    BlobEntries = 0x13,
     /// `repository ‖ tag` → tag.
     Tags = 0x14,
     /// `repository ‖ digest ‖ tag` → empty. Indexes tags by manifest.
@@ -37,8 +37,8 @@ pub(crate) enum Space {
     TagHistory = 0x16,
     /// `repository ‖ subject ‖ digest` → descriptor.
     Referrers = 0x17,
-    /// `since ‖ repository ‖ digest` → empty. Indexes unreferenced links, oldest first.
-    IdleLinks = 0x18,
+    /// `since ‖ repository ‖ digest` → empty. Indexes unreferenced entries, oldest first.
+    IdleBlobEntries = 0x18,
     /// `since ‖ repository ‖ tag` → revision of the deletion. Indexes deleted tags that still have a history, oldest
     /// first.
     DeletedTags = 0x19,
@@ -62,9 +62,9 @@ pub(crate) enum Space {
     Wanted = 0x23,
     /// `store ‖ digest ‖ replica` → log index at which the replica was condemned.
     Condemned = 0x24,
-    /// `since ‖ digest` → empty. Indexes blobs without links, oldest first.
+    /// `since ‖ digest` → empty. Indexes blobs without entries, oldest first.
     IdleBlobs = 0x25,
-    /// `digest` → link counts per region. Only for blobs whose placements list regions.
+    /// `digest` → entry counts per region. Only for blobs whose placements list regions.
     BlobPlacements = 0x26,
     /// `member` → member, with its region and zone.
     Members = 0x30,
@@ -165,7 +165,7 @@ pub(crate) enum Space {
     /// See [`crate::table::trash::Index`].
     TrashIndexes = 0x73,
     /// `repository ‖ digest` → number of trashed manifests that reference the blob.
-    TrashLinks = 0x74,
+    TrashBlobEntries = 0x74,
     /// `repository` → totals of its trash.
     TrashUsage = 0x75,
     /// `repository` → running deletion, restore or purge.
@@ -297,7 +297,7 @@ pub(crate) enum Space {
     /// See [`crate::table::scan::Index`].
     ScanIndexes = 0xe4,
     /// `repository ‖ digest` → number of scan rows that reference the blob.
-    ScanLinks = 0xe5,
+    ScanBlobEntries = 0xe5,
     /// `repository` → images by status and severity. `{}` → those of the cluster.
     ScanCounts = 0xe6,
     /// `kind ‖ digest ‖ repository` → job.

@@ -44,7 +44,8 @@ pub(super) fn check(rows: &Rows<'_>) {
     }
 }
 
-/// A blob without links keeps its last placement, which a merge does not rewrite. The next link corrects the backlogs.
+/// A blob without entries keeps its last placement, which a merge does not rewrite. The next entry corrects the
+/// backlogs.
 pub(super) fn may_predate_merge(rows: &Rows<'_>, member: MemberId, digest: &Digest) -> bool {
     rows.0.region_of(member).unwrap() != region_started_by(member)
         && rows.0.blob(digest).unwrap().is_some_and(|blob| blob.references == 0)

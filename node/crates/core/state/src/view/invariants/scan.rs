@@ -50,31 +50,35 @@ fn check_images(rows: &Rows<'_>, images: &ByDigest<ImageScan>) {
 }
 
 fn check_references(rows: &Rows<'_>, images: &ByDigest<ImageScan>, sets: &ByDigest<PackageSet>) {
-    let mut links = ByDigest::<CountRow>::new();
-    let mut link = |name: &RepositoryName, blob: Digest| links.entry((name.clone(), blob)).or_default().0 += 1;
+    let mut blob_entries = ByDigest::<CountRow>::new();
+    let mut add_entry =
+        |name: &RepositoryName, blob: Digest| blob_entries.entry((name.clone(), blob)).or_default().0 += 1;
     let mut indexes = BTreeSet::new();
     let mut members = ByDigest::<u64>::new();
     for ((name, digest), row) in images {
         indexes.insert(Index::ImageRepositories.key().digest(digest).repository(name).build());
         let Some(documents) = row.documents else { continue };
-        link(name, documents.sbom);
-        link(name, documents.packages);
+        add_entry(name, documents.sbom);
+        add_entry(name, documents.packages);
         indexes.insert(scan::set_images_prefix(name, &documents.packages).digest(digest).build());
         *members.entry((name.clone(), documents.packages)).or_default() += u64::from(!row.is_trashed);
     }
     for ((name, packages), set) in sets {
         indexes.insert(Index::SetRepositories.key().digest(packages).repository(name).build());
-        link(name, set.findings.document);
+        add_entry(name, set.findings.document);
         let live = rows.0.set_images(name, packages, usize::MAX).unwrap();
         assert_eq!(live.len() as u64, set.images, "live images in the index of {name} {packages}");
     }
     for artifact in rows.0.scan_database().unwrap().active.iter().flat_map(|active| active.artifacts()) {
-        link(&artifact.repository, artifact.layer);
+        add_entry(&artifact.repository, artifact.layer);
     }
     let stored_members: ByDigest<u64> = sets.iter().map(|(key, set)| (key.clone(), set.images)).collect();
     assert_eq!(stored_members, members, "images of package sets");
-    assert!(links.keys().all(|(_, blob)| rows.0.blob(blob).unwrap().is_some()), "a scan document does not exist");
-    assert_eq!(rows.map::<_, CountRow>(Space::ScanLinks), links, "scan links");
+    assert!(
+        blob_entries.keys().all(|(_, blob)| rows.0.blob(blob).unwrap().is_some()),
+        "a scan document does not exist"
+    );
+    assert_eq!(rows.map::<_, CountRow>(Space::ScanBlobEntries), blob_entries, "scan entries");
     for (key, value) in rows.in_space(Space::ScanExceptions) {
         let until_ms = decode::<ScanException>(&key, &value).unwrap().until_ms;
         let has_expired = !rows.0.contains_key(&scan::due_key(until_ms, &key)).unwrap();

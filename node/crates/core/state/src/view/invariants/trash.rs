@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use domain::{Digest, RepositoryName};
 
 use super::Rows;
-use crate::rows::{Blob, Link, Policy, TrashUsage};
+use crate::rows::{Blob, BlobEntry, Policy, TrashUsage};
 use crate::table::read::ReadState;
 use crate::table::space::Space;
 use crate::table::team::{DeletedBlobRow, TeamTrash};
@@ -18,7 +18,7 @@ pub(super) fn check(rows: &Rows<'_>) {
         rows.0.manifest(name, digest).unwrap().is_some()
             || rows.0.contains_key(&Item::manifest(digest).key(name)).unwrap()
     };
-    let mut links = BTreeMap::<(RepositoryName, Digest), CountRow>::new();
+    let mut blob_entries = BTreeMap::<(RepositoryName, Digest), CountRow>::new();
     let (mut indexes, mut totals) = (BTreeSet::new(), BTreeMap::<RepositoryName, TrashUsage>::new());
     for ((name, item), entry) in rows.map::<(RepositoryName, Item), EntryRow>(Space::TrashEntries) {
         indexes.extend(item.index_keys(&name, &entry.deletion));
@@ -35,17 +35,17 @@ pub(super) fn check(rows: &Rows<'_>) {
         indexes.extend(trashed.index_keys(&name, &item.digest));
         usage.manifests += 1;
         usage.bytes += trashed.row.size;
-        trashed.blobs.iter().for_each(|blob| links.entry((name.clone(), *blob)).or_default().0 += 1);
+        trashed.blobs.iter().for_each(|blob| blob_entries.entry((name.clone(), *blob)).or_default().0 += 1);
     }
     assert!(manifests.is_empty(), "trashed bodies without entries: {:?}", manifests.keys());
-    assert_eq!(rows.map::<_, CountRow>(Space::TrashLinks), links, "trash links");
+    assert_eq!(rows.map::<_, CountRow>(Space::TrashBlobEntries), blob_entries, "trash entries");
     let mut blobs = BTreeMap::<Digest, CountRow>::new();
-    for (name, digest) in links.into_keys() {
+    for (name, digest) in blob_entries.into_keys() {
         totals.entry(name).or_default().bytes += rows.0.blob(&digest).unwrap().expect("a trashed blob exists").size;
         blobs.entry(digest).or_default().0 += 1;
     }
     for (digest, count) in blobs {
-        assert_eq!(rows.0.row(&blob_key(&digest)).unwrap(), Some(count), "trash links of {digest}");
+        assert_eq!(rows.0.row(&blob_key(&digest)).unwrap(), Some(count), "trash entries of {digest}");
         indexes.insert(blob_key(&digest));
     }
     let stored = rows.in_space(Space::TrashIndexes).into_iter().map(|(key, _)| key);
@@ -61,7 +61,7 @@ pub(super) fn check(rows: &Rows<'_>) {
     for name in rows.keys(Space::RepositoryPulls) {
         assert!(is_listed(&name) || totals.contains_key(&name), "pull counts outlive the repository {name}");
     }
-    for space in [Space::Tags, Space::Manifests, Space::Links] {
+    for space in [Space::Tags, Space::Manifests, Space::BlobEntries] {
         assert!(rows.keys(space).iter().all(is_listed), "{space:?} rows outlive their repository");
     }
 }
@@ -78,7 +78,7 @@ fn check_team_trash(rows: &Rows<'_>, manifests: &BTreeMap<(RepositoryName, Diges
         for blob in &trashed.blobs {
             let count = counts.entry(TeamTrash::Blobs.key(name, blob)).or_default();
             *count += 1;
-            if *count == 1 && !rows.0.link(name, blob).unwrap().is_some_and(|link| link.present) {
+            if *count == 1 && !rows.0.blob_entry(name, blob).unwrap().is_some_and(|entry| entry.present) {
                 bytes += rows.0.blob(blob).unwrap().expect("a trashed blob exists").size;
             }
         }
@@ -86,11 +86,11 @@ fn check_team_trash(rows: &Rows<'_>, manifests: &BTreeMap<(RepositoryName, Diges
             *counts.entry(TeamTrash::Bytes.prefix_key(prefix)).or_default() += bytes;
         }
     }
-    let links: BTreeMap<(RepositoryName, Digest), Link> = rows.map(Space::Links);
-    for ((name, digest), _) in links.iter().filter(|(_, link)| link.is_hidden()) {
+    let blob_entries: BTreeMap<(RepositoryName, Digest), BlobEntry> = rows.map(Space::BlobEntries);
+    for ((name, digest), _) in blob_entries.iter().filter(|(_, entry)| entry.is_hidden()) {
         markers += 1;
-        let row = rows.0.row::<CountRow>(&TeamTrash::HiddenLinks.key(name, digest)).unwrap();
-        let CountRow(size) = row.expect("a hidden link has a size");
+        let row = rows.0.row::<CountRow>(&TeamTrash::HiddenBlobEntries.key(name, digest)).unwrap();
+        let CountRow(size) = row.expect("a hidden entry has a size");
         for prefix in Policy::prefixes(name.as_str()).filter(|_| size > 0) {
             *counts.entry(TeamTrash::HiddenBytes.prefix_key(prefix)).or_default() += size;
         }
@@ -98,7 +98,7 @@ fn check_team_trash(rows: &Rows<'_>, manifests: &BTreeMap<(RepositoryName, Diges
     let is_indexed = |(name, digest): &&(RepositoryName, Digest)| {
         rows.0.contains_key(&TeamTrash::HiddenIn.blob_key(digest).repository(name).build()).unwrap()
     };
-    markers += links.iter().filter(|(key, link)| link.is_hidden() && is_indexed(key)).count();
+    markers += blob_entries.iter().filter(|(key, entry)| entry.is_hidden() && is_indexed(key)).count();
     let blobs: BTreeMap<Digest, Blob> = rows.map(Space::Blobs);
     for (digest, blob) in blobs.iter().filter(|(_, blob)| blob.references == 0) {
         let row = rows.0.row(&TeamTrash::DeletedBlobs.blob_key(digest).build()).unwrap();

@@ -82,14 +82,14 @@ fn content() -> Vec<(&'static str, Command)> {
         ("lost", Command::ReplicasLost { claim: CLAIM, replicas: replicas() }),
         ("deleted", Command::ReplicasDeleted { claim: CLAIM, replicas: replicas() }),
         ("mount-blob", Command::MountBlob { from: Some(repository.clone()), to: repository.clone(), digest }),
-        ("unlink-blob", Command::UnlinkBlob { repository: repository.clone(), digest }),
+        ("unlink-blob", Command::DeleteBlobEntry { repository: repository.clone(), digest }),
         ("put-manifest", Command::PutManifest(Box::new(put_manifest()))),
         ("delete-manifest", Command::DeleteManifest { repository: repository.clone(), digest: SHA512_DIGEST }),
         ("delete-tag", delete_tag(None)),
         ("delete-tag-if-absent", delete_tag(Some(Precondition::Absent))),
         ("delete-tag-if-match", delete_tag(Some(Precondition::Matches(vec![digest])))),
         ("delete-tag-if-none-match", delete_tag(Some(Precondition::Differs(vec![digest])))),
-        ("collect", Command::CollectGarbage { links: vec![(repository, digest)], blobs: vec![SHA512_DIGEST] }),
+        ("collect", Command::CollectGarbage { blob_entries: vec![(repository, digest)], blobs: vec![SHA512_DIGEST] }),
     ]
 }
 

@@ -117,9 +117,9 @@ fn locate(services: &Services, repository: &RepositoryName, digest: &Digest) -> 
     }
     let view = services.metadata.local_view()?;
     // Security control: contents-repository-link
-    let is_linked = view.link(repository, digest)?.is_some_and(|link| link.present);
+    let contains_blob = view.blob_entry(repository, digest)?.is_some_and(|entry| entry.present);
     let missing = "the repository does not have the blob; a cache fetches it with the first pull";
-    Ok(view.blob(digest)?.filter(|_| is_linked).ok_or_else(|| missing.to_owned()))
+    Ok(view.blob(digest)?.filter(|_| contains_blob).ok_or_else(|| missing.to_owned()))
 }
 
 async fn read(

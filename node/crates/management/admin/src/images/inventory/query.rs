@@ -35,7 +35,7 @@ pub(super) async fn run_on<T: Send + 'static>(
     if visibility.prefixes_within("").is_empty() {
         return query(&services.metadata.local_view()?, IndexGuard::Partial(Box::default()), visibility);
     }
-    // Only the whole index can tell which links of a blob are hidden.
+    // Only the whole index can tell which entries of a blob are hidden.
     let select = select.filter(|_| visibility.is_all());
     let visibility = visibility.clone();
     services.inventory.read(&services.metadata, select, move |view, index| query(view, index, &visibility)).await

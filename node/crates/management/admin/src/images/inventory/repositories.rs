@@ -64,7 +64,7 @@ pub async fn repository(context: &Context, request: ShowRepositoryRequest) -> Re
     query::run_on(context, select, move |view, index, visibility| {
         let name = require_repository(view, visibility, &request.repository)?;
         let entry = index.repository(&name).ok_or_else(|| unknown_repository(&name))?;
-        let unreferenced = entry.links.iter().filter(|link| !link.is_referenced);
+        let unreferenced = entry.blob_entries.iter().filter(|blob| !blob.is_referenced);
         let ((_, policy), (_, placement)) = (view.policy(&name)?, view.placement(&name)?);
         let regions =
             view.regions()?.into_iter().filter(|region| !region.is_witness() && placement.includes(region.id));
@@ -73,7 +73,7 @@ pub async fn repository(context: &Context, request: ShowRepositoryRequest) -> Re
             description: view.description(&name)?.map(|row| row.text).unwrap_or_default(),
             revision: view.revision().0,
             repository: Some(summarize(view, &access, &mut Sizer::new(&index, visibility), &name, entry)?),
-            unreferenced_bytes: unreferenced.map(|link| index.blobs.get(link.slot).bytes).sum(),
+            unreferenced_bytes: unreferenced.map(|blob| index.blobs.get(blob.slot).bytes).sum(),
             quotas: quotas.iter().flat_map(|(prefix, row)| quota_usage(visibility, prefix, row)).collect(),
             regions: regions.map(|region| region.name.to_string()).collect(),
             durability: policy.durability.to_string(),

@@ -157,7 +157,7 @@ fn find<'a>(
         }
     }
     if let Some(prefix) = &terms.blob {
-        let digests = entry.links.iter().map(|link| &index.blobs.get(link.slot).digest);
+        let digests = entry.blob_entries.iter().map(|blob| &index.blobs.get(blob.slot).digest);
         digests.filter(|digest| prefix.is_start_of(digest)).for_each(|digest| report(Rank::Blob, digest, Hit::Blob));
     }
 }

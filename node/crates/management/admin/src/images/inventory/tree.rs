@@ -15,7 +15,7 @@ use crate::local::inventory_index::sizes::{Sizer, content_size};
 const BODY_BYTES_PER_READ: u64 = 512;
 
 #[derive(Clone, Copy)]
-pub(super) struct LinkedBlob {
+pub(super) struct StoredBlob {
     pub(super) bytes: u64,
     /// The manifests of the repository that reference the blob.
     references: u64,
@@ -25,7 +25,7 @@ pub(super) struct LinkedBlob {
 #[derive(Default)]
 pub(super) struct Tree {
     pub(super) manifests: BTreeMap<Digest, (Manifest, Vec<Child>)>,
-    pub(super) blobs: BTreeMap<Digest, LinkedBlob>,
+    pub(super) blobs: BTreeMap<Digest, StoredBlob>,
     pub(super) missing: BTreeSet<Digest>,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Reader<'a> {
     /// Roughly the rows read so far.
     pub(super) reads: u64,
     reads_max: u64,
-    blobs: HashMap<Digest, Option<LinkedBlob>>,
+    blobs: HashMap<Digest, Option<StoredBlob>>,
     /// `None` if the kind of a bundle does not matter.
     pub(super) bundles: Option<&'a Bundles>,
 }
@@ -97,13 +97,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns `None` unless this repository has the blob, so that a sparse manifest cannot probe other repositories.
-    pub(super) fn blob(&mut self, digest: &Digest) -> Result<Option<LinkedBlob>, Error> {
+    pub(super) fn blob(&mut self, digest: &Digest) -> Result<Option<StoredBlob>, Error> {
         if let Some(known) = self.blobs.get(digest) {
             return Ok(*known);
         }
-        let blob = match self.view.link(self.repository, digest)?.filter(|link| link.present) {
-            Some(link) => {
-                self.view.blob(digest)?.map(|row| LinkedBlob { bytes: row.size, references: link.references })
+        let blob = match self.view.blob_entry(self.repository, digest)?.filter(|entry| entry.present) {
+            Some(entry) => {
+                self.view.blob(digest)?.map(|row| StoredBlob { bytes: row.size, references: entry.references })
             }
             None => None,
         };

@@ -19,7 +19,7 @@ pub(crate) struct NodeCondition {
     /// Why the node stores no blob, in the same form.
     pub(super) write_fault: Option<&'static str>,
     pub(super) is_repair_paused: bool,
-    /// The nodes that it reaches only through a relay.
+    /// The nodes that it reaches only through a detour.
     pub(super) broken_links: Vec<u64>,
     pub(super) damaged: BTreeSet<(Digest, ReplicaId)>,
     /// More replicas are damaged than the node lists, so none of its store counts.

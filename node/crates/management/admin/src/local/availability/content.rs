@@ -132,7 +132,7 @@ impl<'a> Checker<'a> {
         if let Some(known) = self.faults.get(&digest) {
             return Ok(*known);
         }
-        let fault = if self.view.is_linked(self.repository, &digest)? {
+        let fault = if self.view.contains_blob(self.repository, &digest)? {
             let fault = blob_fault(self.view, self.conditions, &digest)?;
             let has_source = fault.is_none() || self.is_cache || self.has_fallback && fault == Some(Fault::Unreachable);
             if self.is_cut_off && has_source { Some(Fault::CutOff) } else { fault }

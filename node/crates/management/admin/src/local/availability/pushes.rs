@@ -135,14 +135,14 @@ impl Capacity {
         self.members.iter().any(|(member, fault)| member.region == region && fault.is_none())
     }
 
-    /// Under strict residency, only a member of the placement may relay around a broken link.
+    /// Under strict residency, only a member of the placement may be a detour around a broken link.
     fn missing_route(&self, durability: Durability, placement: &Placement) -> Option<String> {
         let requirement = self.domains.for_blobs(durability, placement, None);
         let placed = self.members.iter().filter(|(member, fault)| fault.is_none() && placement.includes(member.region));
         let placed = placed.map(|(member, _)| member).collect_vec();
         let connects = |from: &Member, to: &Member| !self.broken_links.contains(&(from.id, to.id));
         let has_route =
-            |from, to| connects(from, to) || placed.iter().any(|relay| connects(from, relay) && connects(relay, to));
+            |from, to| connects(from, to) || placed.iter().any(|detour| connects(from, detour) && connects(detour, to));
         let replicas =
             |origin| requirement.count(placed.iter().filter(|other| has_route(other, origin)).map(|other| other.id));
         let origin = placed.iter().find(|origin| replicas(origin) < requirement.need())?;

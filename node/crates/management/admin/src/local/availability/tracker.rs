@@ -150,7 +150,7 @@ impl Tracker {
             }
             let (repository, content) = view.content(&key)?;
             let digests = match content {
-                Content::Link(digest, _) | Content::Manifest(digest, None) => vec![digest],
+                Content::BlobEntry(digest, _) | Content::Manifest(digest, None) => vec![digest],
                 Content::Manifest(digest, Some(_)) => {
                     view.children(&repository, &digest)?.iter().map(|child| child.digest).collect()
                 }
@@ -196,7 +196,7 @@ impl Tracker {
         let last = page.get(PAGE_SIZE - 1).cloned();
         let should_check_all = unreadable.len() >= UNREADABLE_MAX;
         for (repository, child) in page {
-            // A referenced blob cannot be unlinked, so only these two kinds of child can be absent. If the first
+            // A referenced blob cannot be deleted, so only these two kinds of child can be absent. If the first
             // reference is of neither kind, the repository has the blob, whatever the other references say.
             let may_be_absent = child.manifest || child.missing;
             let is_cut_off = Policy::prefixes(repository.as_str()).find_map(|zone| self.zones.get(zone)) == Some(&true);

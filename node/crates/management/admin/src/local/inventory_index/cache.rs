@@ -145,10 +145,10 @@ fn build(metadata: &consensus::Handle) -> Result<(Arc<View>, Index), Error> {
     metadata.journal().lock().subscribe();
     let view = Arc::new(metadata.local_view()?);
     let names = start_half(&view, Index::read_names);
-    let links = start_half(&view, Index::read_links);
+    let blob_entries = start_half(&view, Index::read_blob_entries);
     let mut changed = BTreeSet::new();
     let mut index = await_half(metadata, &names, &mut changed)?;
-    index.add_links(await_half(metadata, &links, &mut changed)?);
+    index.add_blob_entries(await_half(metadata, &blob_entries, &mut changed)?);
     tracing::debug!(duration_ms = clock::elapsed_ms(started), "inventory index built");
     let Some(current) = take_changes(metadata, &mut changed)? else { return Ok((view, index)) };
     index.update(&current, &changed)?;

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use domain::{Digest, RepositoryName, Tag};
 use itertools::Itertools as _;
 use state::ContentKey;
-use state::rows::Link;
+use state::rows::BlobEntry;
 use state::view::{Content, ContentKind, Error, View};
 
 use super::sorted_list::SortedList;
@@ -36,7 +36,7 @@ pub(crate) struct ManifestEntry {
     pub(crate) at_ms: u64,
 }
 
-pub(crate) struct LinkEntry {
+pub(crate) struct IndexedBlobEntry {
     /// The blob's position in [`Blobs`].
     pub(crate) slot: u32,
     pub(crate) is_referenced: bool,
@@ -48,7 +48,7 @@ pub(crate) struct Repository {
     exists: bool,
     pub(crate) tags: SortedList<TagEntry>,
     pub(crate) manifests: SortedList<ManifestEntry>,
-    pub(crate) links: SortedList<LinkEntry>,
+    pub(crate) blob_entries: SortedList<IndexedBlobEntry>,
 }
 
 impl Repository {
@@ -79,12 +79,15 @@ impl Repository {
                 });
                 self.manifests.set(|manifest| manifest.digest.cmp(&digest), entry);
             }
-            Content::Link(digest, row) => {
+            Content::BlobEntry(digest, row) => {
                 let digest = shorten(&digest);
-                let to_entry = |row: Link| LinkEntry { slot: blobs.link(digest), is_referenced: row.references > 0 };
+                let to_entry = |row: BlobEntry| IndexedBlobEntry {
+                    slot: blobs.acquire(digest),
+                    is_referenced: row.references > 0,
+                };
                 let entry = row.filter(|row| row.present).map(to_entry);
-                if let Some(old) = self.links.set(|link| blobs.get(link.slot).digest.cmp(&digest), entry) {
-                    blobs.unlink(old.slot);
+                if let Some(old) = self.blob_entries.set(|old| blobs.get(old.slot).digest.cmp(&digest), entry) {
+                    blobs.release(old.slot);
                 }
             }
         }
@@ -92,23 +95,23 @@ impl Repository {
 }
 
 #[derive(Default)]
-pub(crate) struct BlobEntry {
+pub(crate) struct IndexedBlob {
     pub(crate) digest: ShortDigest,
     pub(crate) bytes: u64,
     /// The number of repositories that have the blob.
-    pub(crate) links: u32,
+    pub(crate) repositories: u32,
 }
 
-/// The linked blobs, numbered densely so that a query can count them in an array.
+/// The blobs that have entries, numbered densely so that a query can count them in an array.
 #[derive(Default)]
 pub(crate) struct Blobs {
-    entries: Vec<BlobEntry>,
+    entries: Vec<IndexedBlob>,
     slots: HashMap<ShortDigest, u32>,
     free: Vec<u32>,
 }
 
 impl Blobs {
-    pub(crate) fn get(&self, slot: u32) -> &BlobEntry {
+    pub(crate) fn get(&self, slot: u32) -> &IndexedBlob {
         &self.entries[slot as usize]
     }
 
@@ -120,21 +123,21 @@ impl Blobs {
         self.entries.len()
     }
 
-    fn link(&mut self, digest: ShortDigest) -> u32 {
+    fn acquire(&mut self, digest: ShortDigest) -> u32 {
         let slot = *self.slots.entry(digest).or_insert_with(|| self.free.pop().unwrap_or(self.entries.len() as u32));
         if slot as usize == self.entries.len() {
-            self.entries.push(BlobEntry::default());
+            self.entries.push(IndexedBlob::default());
         }
         let entry = &mut self.entries[slot as usize];
         entry.digest = digest;
-        entry.links += 1;
+        entry.repositories += 1;
         slot
     }
 
-    fn unlink(&mut self, slot: u32) {
+    fn release(&mut self, slot: u32) {
         let entry = &mut self.entries[slot as usize];
-        entry.links -= 1;
-        if entry.links == 0 {
+        entry.repositories -= 1;
+        if entry.repositories == 0 {
             self.slots.remove(&std::mem::take(entry).digest);
             self.free.push(slot);
         }
@@ -180,7 +183,7 @@ impl Selection {
     pub(super) fn count_rows(&self, view: &View) -> Result<u64, Error> {
         let mut rows = self.listed.len() as u64;
         for name in &self.loaded {
-            rows += view.repository(name)?.map_or(0, |row| row.tags + row.manifests + 2 * row.links);
+            rows += view.repository(name)?.map_or(0, |row| row.tags + row.manifests + 2 * row.blob_entries);
         }
         Ok(rows)
     }
@@ -202,23 +205,23 @@ impl Index {
         Ok(index)
     }
 
-    /// Reads the second half of an index: links and blobs.
-    pub(super) fn read_links(view: &View) -> Result<Index, Error> {
+    /// Reads the second half of an index: blob entries and blobs.
+    pub(super) fn read_blob_entries(view: &View) -> Result<Index, Error> {
         let mut index = Index::default();
-        view.scan_content(ContentKind::Link, None, |name, rows| index.set_all(name, rows))?;
+        view.scan_content(ContentKind::BlobEntry, None, |name, rows| index.set_all(name, rows))?;
         view.scan_blobs(|digest, blob| index.blobs.set_size(&digest, blob.size))?;
         Ok(index)
     }
 
     /// Completes the first half with the second.
-    pub(super) fn add_links(&mut self, second: Index) {
+    pub(super) fn add_blob_entries(&mut self, second: Index) {
         for (name, repository) in second.repositories {
-            self.repositories.entry(name).or_default().links = repository.links;
+            self.repositories.entry(name).or_default().blob_entries = repository.blob_entries;
         }
         self.blobs = second.blobs;
     }
 
-    /// Reads some repositories. Their sizes are valid only for a caller who may see all others too, because the links
+    /// Reads some repositories. Their sizes are valid only for a caller who may see all others too, because the entries
     /// of a blob are counted from its row. The index cannot be updated.
     pub(super) fn partial(view: &View, selection: &Selection) -> Result<Index, Error> {
         let mut index = Index::default();
@@ -228,10 +231,10 @@ impl Index {
         // In key order, neighbouring blobs are read from the same page.
         let mut blobs = BTreeSet::new();
         for name in &selection.loaded {
-            for kind in [ContentKind::Repository, ContentKind::Manifest, ContentKind::Link, ContentKind::Tag] {
+            for kind in [ContentKind::Repository, ContentKind::Manifest, ContentKind::BlobEntry, ContentKind::Tag] {
                 view.scan_content(kind, Some(name), |name, rows| {
                     for row in &rows {
-                        if let Content::Link(digest, _) = row {
+                        if let Content::BlobEntry(digest, _) = row {
                             blobs.insert(*digest);
                         }
                     }
@@ -243,9 +246,9 @@ impl Index {
             let Some((slot, blob)) = index.blobs.slot(&digest).zip(view.blob(&digest)?) else { continue };
             let entry = &mut index.blobs.entries[slot as usize];
             entry.bytes = blob.size;
-            if blob.references > u64::from(entry.links) {
-                let links = blob.references.saturating_sub(view.trash_links(&digest)?);
-                entry.links = u32::try_from(links).unwrap_or(u32::MAX);
+            if blob.references > u64::from(entry.repositories) {
+                let live = blob.references.saturating_sub(view.trash_blob_entries(&digest)?);
+                entry.repositories = u32::try_from(live).unwrap_or(u32::MAX);
             }
         }
         Ok(index)
@@ -256,7 +259,7 @@ impl Index {
         for key in changed {
             let (repository, content) = view.content(key)?;
             let blob = match &content {
-                Content::Link(digest, Some(_)) => view.blob(digest)?.map(|blob| (*digest, blob.size)),
+                Content::BlobEntry(digest, Some(_)) => view.blob(digest)?.map(|blob| (*digest, blob.size)),
                 _ => None,
             };
             self.set(&repository, content);
@@ -274,7 +277,7 @@ impl Index {
     fn set_all(&mut self, name: &RepositoryName, rows: impl IntoIterator<Item = Content>) {
         let entry = self.repositories.entry(TreeKey(name.as_str().into())).or_default();
         rows.into_iter().for_each(|content| entry.set(content, &mut self.blobs));
-        if !entry.exists && entry.tags.is_empty() && entry.manifests.is_empty() && entry.links.is_empty() {
+        if !entry.exists && entry.tags.is_empty() && entry.manifests.is_empty() && entry.blob_entries.is_empty() {
             self.repositories.remove(&TreeKey(name.as_str().into()));
         }
     }

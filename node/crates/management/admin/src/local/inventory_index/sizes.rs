@@ -13,51 +13,52 @@ pub(crate) fn content_size(bytes: u64, shared_bytes: u64) -> ContentSize {
 pub(crate) struct Sizer<'a> {
     index: &'a Index,
     /// For each blob, the visible repositories that have it. `None` if all repositories are visible.
-    visible_links: Option<Vec<u32>>,
+    visible_counts: Option<Vec<u32>>,
     /// For each blob, the repositories of the current set that have it. All zero between measurements.
-    set_links: Vec<u32>,
+    set_counts: Vec<u32>,
     set_slots: Vec<u32>,
 }
 
 impl<'a> Sizer<'a> {
     pub(crate) fn new(index: &'a Index, visibility: &Visibility) -> Self {
-        let visible_links = (!visibility.is_all()).then(|| {
+        let visible_counts = (!visibility.is_all()).then(|| {
             let mut counts = vec![0; index.blobs.slot_count()];
-            let links = index.repositories(visibility, "").flat_map(|(_, repository)| repository.links.iter());
-            links.for_each(|link| counts[link.slot as usize] += 1);
+            let entries = index.repositories(visibility, "").flat_map(|(_, repository)| repository.blob_entries.iter());
+            entries.for_each(|entry| counts[entry.slot as usize] += 1);
             counts
         });
-        Sizer { index, visible_links, set_links: Vec::new(), set_slots: Vec::new() }
+        Sizer { index, visible_counts, set_counts: Vec::new(), set_slots: Vec::new() }
     }
 
-    fn links(&self, slot: u32) -> u32 {
-        self.visible_links.as_ref().map_or(self.index.blobs.get(slot).links, |counts| counts[slot as usize])
+    fn repository_count(&self, slot: u32) -> u32 {
+        self.visible_counts.as_ref().map_or(self.index.blobs.get(slot).repositories, |counts| counts[slot as usize])
     }
 
     pub(crate) fn is_in_several_repositories(&self, blob: &Digest) -> bool {
-        self.index.blobs.slot(blob).is_some_and(|slot| self.links(slot) > 1)
+        self.index.blobs.slot(blob).is_some_and(|slot| self.repository_count(slot) > 1)
     }
 
     /// Returns the size of the set, and the sum of its repositories' sizes.
     pub(crate) fn measure(&mut self, set: impl IntoIterator<Item = &'a Repository>) -> (ContentSize, u64) {
-        self.set_links.resize(self.index.blobs.slot_count(), 0);
+        self.set_counts.resize(self.index.blobs.slot_count(), 0);
         let mut bytes = 0;
         for repository in set {
             // Each repository stores its own copy of a manifest.
             bytes += repository.manifests.iter().map(|manifest| manifest.bytes).sum::<u64>();
-            for link in repository.links.iter() {
-                self.set_links[link.slot as usize] += 1;
-                if self.set_links[link.slot as usize] == 1 {
-                    self.set_slots.push(link.slot);
+            for entry in repository.blob_entries.iter() {
+                self.set_counts[entry.slot as usize] += 1;
+                if self.set_counts[entry.slot as usize] == 1 {
+                    self.set_slots.push(entry.slot);
                 }
             }
         }
         let (mut shared_bytes, mut sum) = (0, bytes);
         while let Some(slot) = self.set_slots.pop() {
-            let (size, links) = (self.index.blobs.get(slot).bytes, std::mem::take(&mut self.set_links[slot as usize]));
+            let (size, in_set) =
+                (self.index.blobs.get(slot).bytes, std::mem::take(&mut self.set_counts[slot as usize]));
             bytes += size;
-            sum += size * u64::from(links);
-            shared_bytes += if self.links(slot) > links { size } else { 0 };
+            sum += size * u64::from(in_set);
+            shared_bytes += if self.repository_count(slot) > in_set { size } else { 0 };
         }
         (content_size(bytes, shared_bytes), sum)
     }
@@ -71,7 +72,7 @@ mod tests {
     use domain::RepositoryName;
     use proptest::prelude::*;
     use state::access::covers;
-    use state::rows::Link;
+    use state::rows::BlobEntry;
     use state::view::Content;
     use state::{Command, View};
 
@@ -84,7 +85,7 @@ mod tests {
 
     fn whole_index(view: &View) -> Index {
         let mut index = Index::read_names(view).unwrap();
-        index.add_links(Index::read_links(view).unwrap());
+        index.add_blob_entries(Index::read_blob_entries(view).unwrap());
         index
     }
 
@@ -107,26 +108,26 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sizes_depend_only_on_the_current_visible_links(
+        fn sizes_depend_only_on_the_current_visible_entries(
             changes in prop::collection::vec((prop::sample::select(NAMES), 0_u8..6, any::<bool>()), 0..80),
             granted in prop::sample::subsequence(PREFIXES, 0..3),
         ) {
-            let (mut index, mut links) = (Index::default(), BTreeSet::new());
+            let (mut index, mut entries) = (Index::default(), BTreeSet::new());
             for (name, blob, present) in changes {
                 let (repository, digest) = (RepositoryName::parse(name).unwrap(), Digest::Sha256([blob; 32]));
-                let link = Link { present, references: 1, unreferenced_since_ms: None };
-                index.set(&repository, Content::Link(digest, Some(link)));
+                let entry = BlobEntry { present, references: 1, unreferenced_since_ms: None };
+                index.set(&repository, Content::BlobEntry(digest, Some(entry)));
                 index.set(&repository, Content::Repository { exists: true });
                 index.blobs.set_size(&digest, 1 << blob);
-                if present { links.insert((name, blob)) } else { links.remove(&(name, blob)) };
+                if present { entries.insert((name, blob)) } else { entries.remove(&(name, blob)) };
             }
-            links.retain(|(name, _)| granted.iter().any(|prefix| covers(prefix, name)));
+            entries.retain(|(name, _)| granted.iter().any(|prefix| covers(prefix, name)));
             let visibility = Visibility::under(&granted.into_iter().map(str::to_owned).collect());
             let mut sizer = Sizer::new(&index, &visibility);
             for prefix in PREFIXES {
                 // Each blob's size is a different bit, so a size is also a set of blobs.
                 let sizes = |is_inside| {
-                    links.iter().filter(move |link| covers(prefix, link.0) == is_inside).map(|link| 1_u64 << link.1)
+                    entries.iter().filter(move |entry| covers(prefix, entry.0) == is_inside).map(|entry| 1_u64 << entry.1)
                 };
                 let [inside, outside] = [true, false].map(|side| sizes(side).fold(0, |set, blob| set | blob));
                 let measured = sizer.measure(index.repositories(&visibility, prefix).map(|(_, entry)| entry));

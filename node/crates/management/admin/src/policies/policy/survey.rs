@@ -18,7 +18,7 @@ use crate::{Error, Services};
 
 /// Time budget of one request.
 const BATCH_DURATION: Duration = Duration::from_secs(1);
-/// Links read per state view.
+/// Blob entries read per state view.
 const PAGE_SIZE: usize = 500;
 /// Maximum number of images listed per response.
 const LISTED_MAX: usize = 20;
@@ -35,7 +35,7 @@ pub(crate) struct Storage {
 struct Cursor {
     /// The repository being scanned.
     repository: Option<String>,
-    /// The last link counted. `None` moves on to the next repository.
+    /// The last entry counted. `None` moves on to the next repository.
     after: Option<String>,
 }
 
@@ -113,9 +113,9 @@ fn scan_batch(
         let Some(repository) = repository else { return Ok(totals.finish(&view.regions()?)) };
         let after = cursor.after.as_deref().and_then(|after| Digest::parse(after).ok());
         totals.response.repositories += u64::from(after.is_none());
-        let page = view.links(&repository, after.as_ref(), PAGE_SIZE)?;
+        let page = view.blob_entries(&repository, after.as_ref(), PAGE_SIZE)?;
         let storage = scope.storage(&view, &repository)?;
-        for (digest, _) in page.iter().filter(|(_, link)| link.present) {
+        for (digest, _) in page.iter().filter(|(_, entry)| entry.present) {
             totals.add_blob(&view, digest, &[&storage])?;
         }
         let last = page.last().filter(|_| page.len() == PAGE_SIZE).map(|(digest, _)| digest.to_string());
@@ -143,12 +143,17 @@ impl ScanTotals {
         self.response
     }
 
-    /// Counts a blob once, for all of its links that change. The first decides whether it is under-replicated.
-    pub(crate) fn add_blob(&mut self, view: &View, digest: &Digest, links: &[&Storage]) -> Result<(), StateError> {
+    /// Counts a blob once, for all of its entries that change. The first decides whether it is under-replicated.
+    pub(crate) fn add_blob(
+        &mut self,
+        view: &View,
+        digest: &Digest,
+        blob_entries: &[&Storage],
+    ) -> Result<(), StateError> {
         let Some(blob) = view.blob(digest)? else { return Ok(()) };
-        let Some(Storage { repository, placement, durability }) = links.first() else { return Ok(()) };
-        let assigned =
-            view.targets_with_placements(digest, links.iter().map(|link| (&link.repository, &link.placement)))?;
+        let Some(Storage { repository, placement, durability }) = blob_entries.first() else { return Ok(()) };
+        let assigned = view
+            .targets_with_placements(digest, blob_entries.iter().map(|entry| (&entry.repository, &entry.placement)))?;
         let holders: Vec<MemberId> = view.holders(digest)?.iter().map(|holder| holder.member).collect();
         self.response.blobs += 1;
         self.response.bytes += blob.size;

@@ -14,7 +14,7 @@ use crate::policies::policy::model::parse_placement;
 use crate::policies::policy::survey::{ScanTotals, Storage};
 use crate::types::PreviewPolicyResponse;
 
-const LINKS_MAX: usize = 200_000;
+const BLOB_ENTRIES_MAX: usize = 200_000;
 const REPOSITORIES_MAX: usize = 100_000;
 
 /// Adds one effect for each prefix that holds something and gets other retention rules, placement or durability.
@@ -31,20 +31,20 @@ pub(super) fn add_effects(findings: &mut Findings, view: &View, old: &Policies, 
     let moved = changed(&[Setting::Placement, Setting::Durability]);
     let retained = changed(&[Setting::Retention]);
     let mut counts = BTreeMap::<&str, u64>::new();
-    let mut links = Vec::new();
+    let mut blob_entries = Vec::new();
     for repository in list_repositories(findings, view, &outermost(&(&moved | &retained)))? {
         *counts.entry(scope_of(&repository)).or_default() += 1;
-        if moved.contains(scope_of(&repository)) && findings.may_continue(links.len() < LINKS_MAX) {
+        if moved.contains(scope_of(&repository)) && findings.may_continue(blob_entries.len() < BLOB_ENTRIES_MAX) {
             let policy = new.effective(repository.as_str());
             let placement = parse_placement(view, &policy.placement)?;
             let storage = Rc::new(Storage { repository, placement, durability: policy.durability() });
-            add_links(findings, view, &storage, &mut links)?;
+            add_blob_entries(findings, view, &storage, &mut blob_entries)?;
         }
     }
-    // A region drops a shared blob only if none of its links needs it, so all of them must change together.
-    links.sort_by_key(|(digest, _)| *digest);
+    // A region drops a shared blob only if none of its entries needs it, so all of them must change together.
+    blob_entries.sort_by_key(|(digest, _)| *digest);
     let mut totals = BTreeMap::<&str, ScanTotals>::new();
-    for shared in links.chunk_by(|left, right| left.0 == right.0).take_while(|_| findings.may_continue(true)) {
+    for shared in blob_entries.chunk_by(|left, right| left.0 == right.0).take_while(|_| findings.may_continue(true)) {
         let (digest, first) = &shared[0];
         let storages: Vec<&Storage> = shared.iter().map(|(_, storage)| &**storage).collect();
         totals.entry(scope_of(&first.repository)).or_default().add_blob(view, digest, &storages)?;
@@ -81,20 +81,21 @@ fn list_repositories(
     Ok(names)
 }
 
-fn add_links(
+fn add_blob_entries(
     findings: &mut Findings,
     view: &View,
     storage: &Rc<Storage>,
-    links: &mut Vec<(Digest, Rc<Storage>)>,
+    blob_entries: &mut Vec<(Digest, Rc<Storage>)>,
 ) -> Result<(), Error> {
-    let mut page = view.links(&storage.repository, None, PAGE_SIZE)?;
-    while let Some((last, _)) = page.last().filter(|_| findings.may_continue(links.len() < LINKS_MAX)) {
-        links.extend(page.iter().filter(|(_, link)| link.present).map(|(digest, _)| (*digest, Rc::clone(storage))));
-        page = view.links(&storage.repository, Some(last), PAGE_SIZE)?;
+    let mut page = view.blob_entries(&storage.repository, None, PAGE_SIZE)?;
+    while let Some((last, _)) = page.last().filter(|_| findings.may_continue(blob_entries.len() < BLOB_ENTRIES_MAX)) {
+        blob_entries
+            .extend(page.iter().filter(|(_, entry)| entry.present).map(|(digest, _)| (*digest, Rc::clone(storage))));
+        page = view.blob_entries(&storage.repository, Some(last), PAGE_SIZE)?;
     }
     let mut page = view.trashed_blobs(&storage.repository, None, PAGE_SIZE)?;
-    while let Some(last) = page.last().filter(|_| findings.may_continue(links.len() < LINKS_MAX)) {
-        links.extend(page.iter().map(|digest| (*digest, Rc::clone(storage))));
+    while let Some(last) = page.last().filter(|_| findings.may_continue(blob_entries.len() < BLOB_ENTRIES_MAX)) {
+        blob_entries.extend(page.iter().map(|digest| (*digest, Rc::clone(storage))));
         page = view.trashed_blobs(&storage.repository, Some(last), PAGE_SIZE)?;
     }
     Ok(())

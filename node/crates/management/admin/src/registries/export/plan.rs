@@ -213,7 +213,7 @@ impl Planner<'_> {
     /// Returns false if the repository cannot supply the blob.
     fn add_blob(&mut self, name: &RepositoryName, digest: Digest) -> Result<bool, Error> {
         // A sparse manifest may name a blob that only another repository has.
-        if !self.view.is_linked(name, &digest)? {
+        if !self.view.contains_blob(name, &digest)? {
             return Ok(false);
         }
         if self.plan.blobs.contains_key(&digest) || self.plan.omitted.contains_key(&digest) {

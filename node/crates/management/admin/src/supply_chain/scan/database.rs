@@ -79,7 +79,7 @@ fn target(view: &View, DatabaseReference { repository, reference }: &DatabaseRef
         return Ok(Target::NotDatabase);
     };
     // A sparse manifest can name any blob, and every worker may download a database.
-    let is_stored = view.link(repository, &layer)?.is_some_and(|link| link.present);
+    let is_stored = view.blob_entry(repository, &layer)?.is_some_and(|link| link.present);
     if !is_stored {
         return Ok(Target::Arriving);
     }

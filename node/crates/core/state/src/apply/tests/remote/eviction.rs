@@ -180,7 +180,7 @@ fn size_in_retention_evicts_older_pushes_except_protected_tags() {
     fixture.run_ok(Command::SetPolicy(size_policy(4_500)));
     evict(&mut fixture);
     assert_eq!(fixture.manifest_numbers("team"), [101, 102, 104, 105]);
-    assert_eq!(fixture.view().gc_candidates(1, 9).unwrap().links, [(repo("team"), digest(3))]);
+    assert_eq!(fixture.view().gc_candidates(1, 9).unwrap().blob_entries, [(repo("team"), digest(3))]);
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn deleted_tag_keeps_its_history_while_a_mirror_exists() {
     fixture.advance_time(5_000);
     for (change, expected) in [(WorkerChange::Pause(true), 2), (WorkerChange::Remove, 0)] {
         fixture.change(RemoteChange::Mirror("copy".into(), change)).unwrap();
-        fixture.run_ok(Command::CollectGarbage { links: Vec::new(), blobs: Vec::new() });
+        fixture.run_ok(Command::CollectGarbage { blob_entries: Vec::new(), blobs: Vec::new() });
         assert_eq!(fixture.view().tag_history(&repo("app"), &tag("v1"), 9).unwrap().len(), expected);
     }
 }

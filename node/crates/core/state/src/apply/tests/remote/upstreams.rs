@@ -72,7 +72,7 @@ fn cached_manifest_does_not_expose_a_private_blob() {
     let mut fixture = with_cache();
     fixture.record("private", 1, 1);
     fixture.write_as(Some(&cache()), push(put("hub/a", 100, &[1], &["v1"]))).unwrap();
-    assert!(!fixture.view().link(&repo("hub/a"), &digest(1)).unwrap().unwrap().present);
+    assert!(!fixture.view().blob_entry(&repo("hub/a"), &digest(1)).unwrap().unwrap().present);
     let mount = Command::MountBlob { from: Some(repo("hub/a")), to: repo("team"), digest: digest(1) };
     assert_eq!(fixture.run_refused(mount), Refusal::UnknownDigests { digests: vec![digest(1)] });
 }

@@ -46,7 +46,7 @@ fn documents_follow_the_placement_and_count_for_no_quota() {
     scans.store_documents("team/a", &[SBOM]);
     assert!(!is_wanted(&scans, 2), "the placement applies before a result names the document");
     scans.catalog(WORKER, "team/a", 101);
-    assert!(!scans.0.view().is_linked(&repo("team/a"), &digest(SBOM)).unwrap());
+    assert!(!scans.0.view().contains_blob(&repo("team/a"), &digest(SBOM)).unwrap());
     scans.0.set_placement("team", regions(&[1, 2]));
     assert_eq!([2, 3].map(|member| is_wanted(&scans, member)), [true, false]);
 }

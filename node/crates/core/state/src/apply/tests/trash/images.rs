@@ -14,7 +14,13 @@ fn image_is_restored_whole_after_the_grace_period() {
         let referrers = Vec::from_iter(view.referrers(&name, &digest(110), None).unwrap().map(Result::unwrap));
         let bodies = SIGNED.map(|number| view.manifest_body(&name, &digest(number)).unwrap());
         let pushed_at_ms = view.manifest(&name, &digest(110)).unwrap().unwrap().pushed_at_ms;
-        (referrers, bodies, pushed_at_ms, view.links(&name, None, 9).unwrap(), fixture.target_of(&signature_tag()))
+        (
+            referrers,
+            bodies,
+            pushed_at_ms,
+            view.blob_entries(&name, None, 9).unwrap(),
+            fixture.target_of(&signature_tag()),
+        )
     };
     let before = content(&fixture);
     fixture.trash_report(image(Delete, "v1"));
@@ -30,7 +36,7 @@ fn parts_that_a_client_deleted_separately_are_restored() {
         let mut fixture = signed_image();
         fixture.run_ok(Command::DeleteTag { repository: repo("r"), tag: tag("v1"), precondition: None });
         order.into_iter().for_each(|number| fixture.run_ok(delete_manifest(number)));
-        fixture.run_ok(Command::UnlinkBlob { repository: repo("r"), digest: digest(1) });
+        fixture.run_ok(Command::DeleteBlobEntry { repository: repo("r"), digest: digest(1) });
         fixture.age(3 * GRACE_MS);
         assert_eq!(fixture.trash_report(image(Restore, "v1")).tags.names, [signature_tag(), "v1".to_owned()]);
         assert_eq!((fixture.live_manifests(), fixture.stored_blobs()), (SIGNED.to_vec(), vec![1, 2, 3, 4]));
@@ -100,7 +106,7 @@ fn deletion_keeps_parts_that_other_images_use() {
 fn trashed_blob_cannot_be_read_or_mounted() {
     let mut fixture = signed_image();
     fixture.trash_report(image(Delete, "v1"));
-    assert_eq!(fixture.view().link(&repo("r"), &digest(1)).unwrap(), None);
+    assert_eq!(fixture.view().blob_entry(&repo("r"), &digest(1)).unwrap(), None);
     let unknown = Refusal::UnknownDigests { digests: vec![digest(1)] };
     for from in [None, Some(repo("r"))] {
         assert_eq!(fixture.run_refused(Command::MountBlob { from, to: repo("other"), digest: digest(1) }), unknown);
@@ -114,7 +120,7 @@ fn push_may_use_a_layer_that_was_trashed_meanwhile() {
     fixture.trash_report(image(Delete, "v1"));
     fixture.put_ok(put("r", 140, &[1], &["v2"]));
     fixture.trash_report(image(Purge, "v1"));
-    assert!(fixture.view().link(&repo("r"), &digest(1)).unwrap().unwrap().present);
+    assert!(fixture.view().blob_entry(&repo("r"), &digest(1)).unwrap().unwrap().present);
     assert_eq!(fixture.stored_blobs(), [1]);
 }
 

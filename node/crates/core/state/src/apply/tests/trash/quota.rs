@@ -54,13 +54,13 @@ fn freed_layer_is_collected_after_the_grace_period() {
     assert_eq!(fixture.stored_blobs(), [1, 2]);
     fixture.age(GRACE_MS);
     assert_eq!(fixture.stored_blobs(), [1]);
-    assert_eq!(fixture.view().link(&repo("r"), &digest(2)).unwrap(), None);
+    assert_eq!(fixture.view().blob_entry(&repo("r"), &digest(2)).unwrap(), None);
 }
 
 #[test]
 fn freed_layer_that_a_client_deletes_cannot_return() {
     let mut fixture = after_deletion(NAMESPACES_LEVEL);
-    fixture.run_ok(Command::UnlinkBlob { repository: repo("r"), digest: digest(2) });
+    fixture.run_ok(Command::DeleteBlobEntry { repository: repo("r"), digest: digest(2) });
     assert!(matches!(fixture.put_refused(put("r", 103, &[2], &[])), Refusal::UnknownDigests { .. }));
 }
 
@@ -100,8 +100,8 @@ fn nested_quota_does_not_bring_a_freed_layer_back() {
 fn running_pushes_are_protected_again_after_garbage_collection() {
     let mut fixture = after_reuse();
     fixture.advance_time(2 * GRACE_MS);
-    // A blob can be collected before its hidden link.
-    fixture.run_ok(Command::CollectGarbage { links: Vec::new(), blobs: vec![digest(2), digest(3)] });
+    // A blob can be collected before its hidden entry.
+    fixture.run_ok(Command::CollectGarbage { blob_entries: Vec::new(), blobs: vec![digest(2), digest(3)] });
     assert_eq!(fixture.stored_blobs(), [1]);
     fixture.age(GRACE_MS);
     fixture.run_ok(delete_manifest(101));
@@ -112,7 +112,7 @@ fn running_pushes_are_protected_again_after_garbage_collection() {
 fn collect_early(fixture: &mut Fixture) {
     let mut blobs = fixture.view().surplus_blobs(99).unwrap();
     blobs.extend(fixture.stored_blobs().into_iter().map(digest));
-    fixture.run_ok(Command::CollectGarbage { links: Vec::new(), blobs });
+    fixture.run_ok(Command::CollectGarbage { blob_entries: Vec::new(), blobs });
     fixture.assert_invariants();
 }
 
@@ -141,7 +141,7 @@ fn deleted_blobs_stay_within_the_quota_however_they_are_deleted() {
         |fixture, _| drop(fixture.trash_report(whole(TrashAction::Delete))),
         |fixture, blob| {
             delete_image(fixture, blob);
-            fixture.run_ok(Command::UnlinkBlob { repository: repo("r"), digest: digest(blob) });
+            fixture.run_ok(Command::DeleteBlobEntry { repository: repo("r"), digest: digest(blob) });
         },
     ];
     for delete in deletions {
@@ -189,7 +189,7 @@ fn deleted_blob_outside_a_strict_placement_is_collected_immediately() {
     for (region, expected) in [(1, vec![1]), (2, vec![])] {
         let mut fixture = Fixture::three_regions();
         fixture.record("r", 1, 1);
-        fixture.run_ok(Command::UnlinkBlob { repository: repo("r"), digest: digest(1) });
+        fixture.run_ok(Command::DeleteBlobEntry { repository: repo("r"), digest: digest(1) });
         let placement = Some(Placement::Regions([domain::RegionId(region)].into()));
         fixture.set(SetPolicy { placement, strict_residency: Some(true), ..policy("r") });
         assert_eq!(fixture.view().surplus_blobs(9).unwrap().is_empty(), region == 1);

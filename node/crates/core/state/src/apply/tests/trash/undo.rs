@@ -48,7 +48,7 @@ fn restore_returns_the_rows_that_other_features_read() {
         [
             Space::Tags,
             Space::Manifests,
-            Space::Links,
+            Space::BlobEntries,
             Space::Children,
             Space::Referrers,
             Space::Pulls,

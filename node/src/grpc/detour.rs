@@ -1,4 +1,4 @@
-//! Passes a node's request on to a node that it cannot reach. Downloads of blobs are relayed by the `link` crate.
+//! Passes a node's request on to a node that it cannot reach. Downloads of blobs take their detour in the `link` crate.
 
 use std::sync::Arc;
 
@@ -16,30 +16,30 @@ use super::roles::SESSIONS;
 use crate::server::Server;
 
 /// Authorization must come first.
-pub(crate) fn with_relay(routes: Router, server: Arc<Server>) -> Router {
+pub(crate) fn with_detour(routes: Router, server: Arc<Server>) -> Router {
     routes.layer(from_fn_with_state(server, async |State(server): State<Arc<Server>>, request: Request, next: Next| {
-        match request.uri().host().and_then(PeerChannels::relay_target) {
-            Some(target) => relay(&server, target, request).await.unwrap_or_else(Status::into_http),
+        match request.uri().host().and_then(PeerChannels::detour_target) {
+            Some(target) => detour(&server, target, request).await.unwrap_or_else(Status::into_http),
             None => next.run(request).await,
         }
     }))
 }
 
 /// The caller sets the deadline.
-async fn relay(server: &Server, target: NodeId, request: Request) -> Result<Response, Status> {
+async fn detour(server: &Server, target: NodeId, request: Request) -> Result<Response, Status> {
     let caller = if let Some(CallerIdentity::Node(node)) = request.extensions().get() { Some(*node) } else { None };
     // The target sees this node as the caller, so anyone else would gain its rights.
     if caller.is_none() && server.keys().is_some() {
-        return Err(Status::permission_denied("only nodes may have a request relayed"));
+        return Err(Status::permission_denied("only nodes may use a detour"));
     }
-    let unreachable = || Status::unavailable(format!("the relay cannot reach node {target}"));
+    let unreachable = || Status::unavailable(format!("the detour node cannot reach node {target}"));
     let services = server.phase.get().services().ok_or_else(unreachable)?;
     if request.uri().path().starts_with(SESSIONS) && may_see_uploads(&services, caller, target) != Some(true) {
         return Err(Status::unavailable("the link is broken, and strict residency allows no other route"));
     }
     // One hop at most, so that no request can travel in a circle.
     let peers = &services.metadata.peers;
-    let channel = peers.channel(target, ChannelClass::Forward).filter(|_| peers.relays(target).is_empty());
+    let channel = peers.channel(target, ChannelClass::Forward).filter(|_| peers.detours(target).is_empty());
     let response = channel.ok_or_else(unreachable)?.oneshot(request.map(tonic::body::Body::new)).await;
     Ok(response.map_err(|_| unreachable())?.map(axum::body::Body::new))
 }

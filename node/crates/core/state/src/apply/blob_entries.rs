@@ -1,4 +1,4 @@
-//! Links blobs into repositories and maintains their reference counts.
+//! Adds blobs to repositories, and maintains the reference counts of their entries.
 
 use domain::event::Kind;
 use domain::injected::{Bug, is_active};
@@ -7,7 +7,7 @@ use domain::{Digest, RepositoryName};
 use super::{ApplyContext, ApplyResult, require};
 use crate::level::{NAMESPACES_LEVEL, OWNERSHIP_LEVEL};
 use crate::outcome::{Outcome, Refusal};
-use crate::rows::{EventData, Link, Repository};
+use crate::rows::{BlobEntry, EventData, Repository};
 use crate::table::cluster::Marker;
 use crate::table::content::BodyRow;
 use crate::table::policy::ReadPolicies as _;
@@ -22,7 +22,7 @@ impl ApplyContext<'_> {
         Ok(self.state.repository(name)?.unwrap_or_else(|| {
             self.events
                 .push(EventData { repository: Some(name.clone()), ..EventData::for_name(Kind::RepositoryCreated, "") });
-            Repository { created: self.index, manifests: 0, tags: 0, links: 0 }
+            Repository { created: self.index, manifests: 0, tags: 0, blob_entries: 0 }
         }))
     }
 
@@ -58,31 +58,31 @@ impl ApplyContext<'_> {
         Ok(())
     }
 
-    /// All link rows are written here, to keep the idle link index and the repository and blob counters consistent.
-    pub(super) fn write_link(
+    /// All entry rows are written here, to keep the idle entry index and the repository and blob counters consistent.
+    pub(super) fn write_blob_entry(
         &mut self,
         repository: &RepositoryName,
         digest: &Digest,
-        before: Option<&Link>,
-        after: Option<&Link>,
+        before: Option<&BlobEntry>,
+        after: Option<&BlobEntry>,
     ) -> Result<(), Error> {
-        let since = |link: Option<&Link>| link.and_then(|link| link.unreferenced_since_ms);
+        let since = |entry: Option<&BlobEntry>| entry.and_then(|entry| entry.unreferenced_since_ms);
         if since(before) != since(after) {
             if let Some(since_ms) = since(before) {
-                self.state.delete(space::idle_link(since_ms, repository, digest))?;
+                self.state.delete(space::idle_blob_entry(since_ms, repository, digest))?;
             }
             if let Some(since_ms) = since(after) {
-                self.state.put(space::idle_link(since_ms, repository, digest), &Marker)?;
+                self.state.put(space::idle_blob_entry(since_ms, repository, digest), &Marker)?;
             }
         }
         match (before, after) {
-            (None, Some(_)) => self.change_repository(repository, |row| row.links += 1)?,
-            (Some(_), None) => self.change_repository(repository, |row| row.links -= 1)?,
+            (None, Some(_)) => self.change_repository(repository, |row| row.blob_entries += 1)?,
+            (Some(_), None) => self.change_repository(repository, |row| row.blob_entries -= 1)?,
             (None, None) | (Some(_), Some(_)) => {}
         }
-        let present = |link: Option<&Link>| link.is_some_and(|link| link.present);
+        let present = |entry: Option<&BlobEntry>| entry.is_some_and(|entry| entry.present);
         if present(before) != present(after) {
-            let size = self.count_link(repository, digest, present(after))?;
+            let size = self.count_blob_entry(repository, digest, present(after))?;
             if self.state.contains_key(&TeamTrash::Blobs.key(repository, digest))? {
                 self.count_bytes(TeamTrash::Bytes, repository, size, !present(after))?;
             }
@@ -90,15 +90,20 @@ impl ApplyContext<'_> {
                 used.bytes = if present(after) { used.bytes + size } else { used.bytes.saturating_sub(size) };
             })?;
         }
-        let is_hidden = after.is_some_and(Link::is_hidden);
-        if before.is_some_and(Link::is_hidden) != is_hidden {
-            self.count_hidden_link(repository, digest, is_hidden)?;
+        let is_hidden = after.is_some_and(BlobEntry::is_hidden);
+        if before.is_some_and(BlobEntry::is_hidden) != is_hidden {
+            self.count_hidden_entry(repository, digest, is_hidden)?;
         }
-        self.state.set(space::link(repository, digest), after)
+        self.state.set(space::blob_entry(repository, digest), after)
     }
 
-    fn count_hidden_link(&mut self, repository: &RepositoryName, digest: &Digest, is_added: bool) -> Result<(), Error> {
-        let key = TeamTrash::HiddenLinks.key(repository, digest);
+    fn count_hidden_entry(
+        &mut self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        is_added: bool,
+    ) -> Result<(), Error> {
+        let key = TeamTrash::HiddenBlobEntries.key(repository, digest);
         let size = match self.state.row::<CountRow>(&key)? {
             Some(CountRow(size)) => size,
             None => self.state.blob(digest)?.map_or(0, |blob| blob.size),
@@ -111,8 +116,8 @@ impl ApplyContext<'_> {
         self.count_bytes(TeamTrash::HiddenBytes, repository, size, is_added)
     }
 
-    /// Updates a blob's references and placement for an added or removed link of any kind. Returns the blob's size.
-    pub(super) fn count_link(
+    /// Updates a blob's references and placement for an added or removed entry of any kind. Returns the blob's size.
+    pub(super) fn count_blob_entry(
         &mut self,
         repository: &RepositoryName,
         digest: &Digest,
@@ -123,7 +128,7 @@ impl ApplyContext<'_> {
         blob.references = if is_added { old.references + 1 } else { old.references - 1 };
         blob.unreferenced_since_ms = (blob.references == 0).then_some(self.now_ms());
         self.write_blob(digest, Some(&old), Some(&blob))?;
-        self.update_link_placement(repository, digest, &old, &blob)?;
+        self.update_blob_placement(repository, digest, &old, &blob)?;
         if old.references == 0 {
             self.rewind_decommission(digest)?;
             self.clear_blob_owner(digest, blob.size)?;
@@ -133,15 +138,15 @@ impl ApplyContext<'_> {
         Ok(old.size)
     }
 
-    /// Links an existing blob, or restarts the grace period of its link.
-    pub(super) fn link_blob(&mut self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
-        let before = self.state.link(repository, digest)?;
-        let references = before.as_ref().map_or(0, |link| link.references);
+    /// Adds an existing blob to the repository, or restarts the grace period of its entry.
+    pub(super) fn add_blob_entry(&mut self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
+        let before = self.state.blob_entry(repository, digest)?;
+        let references = before.as_ref().map_or(0, |entry| entry.references);
         let unreferenced_since_ms = (references == 0).then_some(self.now_ms());
-        let after = Link { present: true, references, unreferenced_since_ms };
+        let after = BlobEntry { present: true, references, unreferenced_since_ms };
         self.protect_upload(repository)?;
-        self.write_link(repository, digest, before.as_ref(), Some(&after))?;
-        if before.is_some_and(|link| !link.present && !link.is_hidden()) {
+        self.write_blob_entry(repository, digest, before.as_ref(), Some(&after))?;
+        if before.is_some_and(|entry| !entry.present && !entry.is_hidden()) {
             self.scan_completed_images(repository, digest)
         } else {
             Ok(())
@@ -150,25 +155,25 @@ impl ApplyContext<'_> {
 
     /// Counts a new reference from a manifest in the repository.
     pub(super) fn add_reference(&mut self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
-        let before = self.state.link(repository, digest)?;
-        let (present, references) = before.as_ref().map_or((false, 0), |link| (link.present, link.references));
-        let after = Link { present, references: references + 1, unreferenced_since_ms: None };
-        self.write_link(repository, digest, before.as_ref(), Some(&after))
+        let before = self.state.blob_entry(repository, digest)?;
+        let (present, references) = before.as_ref().map_or((false, 0), |entry| (entry.present, entry.references));
+        let after = BlobEntry { present, references: references + 1, unreferenced_since_ms: None };
+        self.write_blob_entry(repository, digest, before.as_ref(), Some(&after))
     }
 
     /// Removes a reference from a manifest in the repository.
     pub(super) fn remove_reference(&mut self, repository: &RepositoryName, digest: &Digest) -> Result<(), Error> {
-        let Some(before) = self.state.link(repository, digest)? else { return Ok(()) };
+        let Some(before) = self.state.blob_entry(repository, digest)? else { return Ok(()) };
         let references = before.references.saturating_sub(1);
         let unreferenced_since_ms = (references == 0).then_some(self.now_ms());
-        let after = Link { present: before.present, references, unreferenced_since_ms };
-        // A placeholder link for a sparse manifest is deleted with its last reference.
+        let after = BlobEntry { present: before.present, references, unreferenced_since_ms };
+        // A placeholder entry for a sparse manifest is deleted with its last reference.
         let should_keep = references > 0 || before.present;
-        self.write_link(repository, digest, Some(&before), should_keep.then_some(&after))
+        self.write_blob_entry(repository, digest, Some(&before), should_keep.then_some(&after))
     }
 
-    /// Frees the byte quota that a permanently deleted manifest's blobs use. See [`Link::is_hidden`].
-    pub(super) fn hide_idle_links(&mut self, repository: &RepositoryName, deleted: &BodyRow) -> Result<(), Error> {
+    /// Frees the byte quota that a permanently deleted manifest's blobs use. See [`BlobEntry::is_hidden`].
+    pub(super) fn hide_idle_entries(&mut self, repository: &RepositoryName, deleted: &BodyRow) -> Result<(), Error> {
         if self.meta.format_level < NAMESPACES_LEVEL
             || self.state.quotas_of(repository)?.iter().all(|(_, quota)| quota.allowed.bytes.is_none())
             || self.state.active_cache_of(repository.as_str())?.is_some()
@@ -176,8 +181,8 @@ impl ApplyContext<'_> {
             return Ok(());
         }
         for (blob, _) in deleted.children.iter().filter(|(_, kind)| kind.blob) {
-            if let Some(link) = self.state.link(repository, blob)?.filter(|link| link.references == 0) {
-                self.write_link(repository, blob, Some(&link), Some(&Link { present: false, ..link }))?;
+            if let Some(entry) = self.state.blob_entry(repository, blob)?.filter(|entry| entry.references == 0) {
+                self.write_blob_entry(repository, blob, Some(&entry), Some(&BlobEntry { present: false, ..entry }))?;
             }
         }
         Ok(())
@@ -191,7 +196,7 @@ impl ApplyContext<'_> {
     ) -> ApplyResult {
         let unknown = || Refusal::UnknownDigests { digests: vec![*digest] };
         if let Some(from) = from
-            && !self.state.link(from, digest)?.is_some_and(|link| link.present)
+            && !self.state.blob_entry(from, digest)?.is_some_and(|entry| entry.present)
         {
             return Err(unknown().into());
         }
@@ -202,8 +207,8 @@ impl ApplyContext<'_> {
             return Err(unknown().into());
         }
         self.check_blob_quota(to, digest, blob.size)?;
-        if !(is_active(Bug::ForgetMount) && self.state.link(to, digest)?.is_some()) {
-            self.link_blob(to, digest)?;
+        if !(is_active(Bug::ForgetMount) && self.state.blob_entry(to, digest)?.is_some()) {
+            self.add_blob_entry(to, digest)?;
         }
         let name = from.map(ToString::to_string).unwrap_or_default();
         let event = EventData::for_content(Kind::BlobMounted, to, digest);
@@ -211,18 +216,20 @@ impl ApplyContext<'_> {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn unlink_blob(&mut self, repository: &RepositoryName, digest: &Digest) -> ApplyResult {
+    pub(super) fn delete_blob_entry(&mut self, repository: &RepositoryName, digest: &Digest) -> ApplyResult {
         self.state.repository(repository)?.ok_or(Refusal::UnknownRepository)?;
-        let Some(before) = self.state.link(repository, digest)?.filter(|link| link.present || link.is_hidden()) else {
+        let Some(before) =
+            self.state.blob_entry(repository, digest)?.filter(|entry| entry.present || entry.is_hidden())
+        else {
             // Clients delete an image's blobs after its manifest, which has already moved them to the trash.
-            if self.state.contains_key(&trash::link_key(repository, digest))? {
+            if self.state.contains_key(&trash::entry_key(repository, digest))? {
                 return Ok(Outcome::Done);
             }
             return Err(Refusal::UnknownDigests { digests: vec![*digest] }.into());
         };
         require(before.references == 0, Refusal::Referenced)?;
         // Security control: deleted-blob-unlinked
-        self.write_link(repository, digest, Some(&before), None)?;
+        self.write_blob_entry(repository, digest, Some(&before), None)?;
         self.events.push(EventData::for_content(Kind::BlobDeleted, repository, digest));
         Ok(Outcome::Done)
     }
