@@ -127,25 +127,6 @@ fn count_faults(journal: &Journal, invariant: Invariant) -> usize {
     journal.faults.iter().filter(|fault| fault.outcome == Injection::Done && kinds.contains(&fault.kind)).count()
 }
 
-/// Merges the verdicts of several runs. An invariant is broken if any run broke it, and otherwise holds if any run
-/// tested it.
-pub(crate) fn merge_verdicts(runs: &[Vec<Verdict>]) -> Vec<Verdict> {
-    let rank = |verdict: &Verdict| match verdict.status {
-        VerdictStatus::Broken(_) => 0,
-        VerdictStatus::Holds => 1,
-        VerdictStatus::Unknown(_) => 2,
-    };
-    let mut all: Vec<Verdict> = Vec::new();
-    for verdict in runs.iter().flatten() {
-        match all.iter_mut().find(|existing| existing.invariant == verdict.invariant) {
-            Some(existing) if rank(verdict) < rank(existing) => *existing = verdict.clone(),
-            Some(_) => {}
-            None => all.push(verdict.clone()),
-        }
-    }
-    all
-}
-
 /// Returns one verdict per invariant.
 pub(crate) fn check_all(journal: &Journal, observations: &Observations) -> Vec<Verdict> {
     let builder = || {

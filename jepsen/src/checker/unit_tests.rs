@@ -2,7 +2,7 @@
 
 use tests::history::{Event, Outcome, Read, ReadConsistency, ReadTarget, RecordedResponse, Request, ResponseDetail};
 
-use super::{Verdict, VerdictStatus, check_all, merge_verdicts};
+use super::{Verdict, VerdictStatus, check_all};
 use crate::invariant::Invariant;
 use crate::journal::{Fault, FaultKind, Finding, Injection, Journal, Recovery, RecoveryKind, Span};
 use crate::observations::{
@@ -100,21 +100,6 @@ fn undocumented_response_breaks_invariant() {
         status_of(&partition_journal(Injection::Done), &observations, Invariant::DocumentedResponses),
         VerdictStatus::Broken("GET /v2/: 500".to_owned())
     );
-}
-
-#[test]
-fn merge_prefers_broken_then_held() {
-    let run = |status: [VerdictStatus; 3]| {
-        Invariant::ALL
-            .into_iter()
-            .zip(status)
-            .map(|(invariant, status)| Verdict::example(invariant, status))
-            .collect::<Vec<_>>()
-    };
-    let (broken, unknown) = (|| VerdictStatus::Broken("this".to_owned()), || VerdictStatus::Unknown("few".to_owned()));
-    let runs = [run([VerdictStatus::Holds, VerdictStatus::Holds, unknown()]), run([unknown(), broken(), unknown()])];
-    let status: Vec<VerdictStatus> = merge_verdicts(&runs).into_iter().map(|verdict| verdict.status).collect();
-    assert_eq!(status, [VerdictStatus::Holds, broken(), unknown()]);
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! Summarizes several runs as a Markdown page with a chart of recovery times.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use tests::history::Outcome;
 
 use crate::canary::LEADER_FAILOVER_PREFIX;
 use crate::checker::display::format_count;
-use crate::checker::{Verdict, VerdictStatus, merge_verdicts};
+use crate::checker::{Verdict, VerdictStatus};
 use crate::journal::{Injection, Journal, Recovery, RecoveryKind, percentile};
 use crate::observations::Observations;
 
@@ -23,7 +23,7 @@ pub(crate) struct RunSummary {
     seconds: u64,
     requests: usize,
     faults: usize,
-    verdicts: Vec<Verdict>,
+    is_broken: bool,
     measurements: Measurements,
 }
 
@@ -58,9 +58,13 @@ impl RunSummary {
             seconds: journal.main_seconds(),
             requests: observations.requests,
             faults: journal.faults.iter().filter(|fault| fault.outcome == Injection::Done).count(),
-            verdicts: verdicts.to_vec(),
+            is_broken: verdicts.iter().any(|verdict| matches!(verdict.status, VerdictStatus::Broken(_))),
             measurements,
         }
+    }
+
+    fn name(&self) -> String {
+        format!("`{}` with seed {}", self.scenario, self.seed)
     }
 }
 
@@ -127,16 +131,6 @@ fn format_duration(ns: u64) -> String {
     }
 }
 
-/// The total seconds, requests and faults of several runs.
-fn totals(runs: &[RunSummary]) -> [String; 3] {
-    let total = |part: fn(&RunSummary) -> usize| format_count(runs.iter().map(part).sum());
-    [
-        total(|run| usize::try_from(run.seconds).unwrap_or(usize::MAX)),
-        total(|run| run.requests),
-        total(|run| run.faults),
-    ]
-}
-
 /// With fewer samples above it, a percentile depends on single outliers.
 const SAMPLES_ABOVE_MIN: usize = 5;
 
@@ -152,47 +146,33 @@ pub(crate) fn page(runs: &[RunSummary], chart: &str) -> String {
          Results of the [Jepsen-style harness](../../jepsen/src/main.rs), which injects faults into real nodes.\n\
          [Testing](testing.md) describes the invariants. `jepsen publish` generates the tables.\n\n\
          ## Runs\n\n\
-         | Scenario | Seeds | Duration | Requests | Faults | Invariants held | Broken | Not tested |\n\
-         | --- | --: | --: | --: | --: | --: | --: | --: |\n",
+         | Scenarios | Duration | Requests | Faults | Scenarios with a broken invariant |\n\
+         | --: | --: | --: | --: | --- |\n",
     );
     let mut line = |line: String| {
         text.push_str(&line);
         text.push('\n');
     };
-    let mut broken_all = 0;
-    for same in runs.chunk_by(|one, next| one.scenario == next.scenario) {
-        let verdicts = merge_verdicts(&same.iter().map(|run| run.verdicts.clone()).collect::<Vec<_>>());
-        let number = |is: fn(&VerdictStatus) -> bool| verdicts.iter().filter(|verdict| is(&verdict.status)).count();
-        let [kept, broken, untested] = [
-            |kept: &VerdictStatus| *kept == VerdictStatus::Holds,
-            |kept: &VerdictStatus| matches!(kept, VerdictStatus::Broken(_)),
-            |kept: &VerdictStatus| matches!(kept, VerdictStatus::Unknown(_)),
-        ]
-        .map(number);
-        broken_all += broken;
-        let seeds = same.iter().map(|run| run.seed.to_string()).collect::<Vec<_>>().join(", ");
-        let (scenario, [seconds, requests, faults]) = (&same[0].scenario, totals(same));
-        line(format!(
-            "| {scenario} | {seeds} | {seconds} s | {requests} | {faults} | {kept} | {broken} | {untested} |"
-        ));
-    }
+    let scenarios = BTreeSet::from_iter(runs.iter().map(|run| &run.scenario)).len();
     let minutes = runs.iter().map(|run| run.seconds).sum::<u64>() / 60;
-    let [_, requests, faults] = totals(runs);
-    line(format!("| **all** | | {minutes} min | {requests} | {faults} | | {broken_all} | |"));
+    let requests = format_count(runs.iter().map(|run| run.requests).sum());
+    let faults = format_count(runs.iter().map(|run| run.faults).sum());
+    let broken = Vec::from_iter(runs.iter().filter(|run| run.is_broken).map(RunSummary::name));
+    let broken = if broken.is_empty() { "None".to_owned() } else { broken.join(", ") };
+    line(format!("| {scenarios} | {minutes} min | {requests} | {faults} | {broken} |"));
     line(format!(
         "\n## Recovery times\n\n\
          Rows marked *WAN* have round-trip times of up to 220 ms. The other rows have 2 ms.\n\
          Read latencies cover healthy regions, from the leader fault until the first successful write.\n\
-         A few reads fail with a retryable error during that time. A p50 needs 10 samples, and a p99 needs 500.\n\n\
+         A few reads fail with a retryable error during that time. A p50 needs 10 samples.\n\n\
          ![Recovery times on a logarithmic scale]({chart})\n\n\
-         | Measurement | Count | Min | p50 | p99 | Max | Failed |\n\
-         | --- | --: | --: | --: | --: | --: | --: |"
+         | Measurement | Count | p50 | Max | Failed |\n\
+         | --- | --: | --: | --: | --: |"
     ));
     for Row { name, times, failures } in rows(runs) {
-        let [p50, p99] = [50, 99].map(|percent| supported_percentile(&times, percent));
-        let [min, p50, p99, max] = [times.first().copied(), p50, p99, times.last().copied()]
+        let [p50, max] = [supported_percentile(&times, 50), times.last().copied()]
             .map(|time| time.map_or_else(|| "–".to_owned(), format_duration));
-        line(format!("| {name} | {} | {min} | {p50} | {p99} | {max} | {failures} |", format_count(times.len())));
+        line(format!("| {name} | {} | {p50} | {max} | {failures} |", format_count(times.len())));
     }
     text
 }

@@ -44,9 +44,11 @@ fn key_row(key: &Key) -> String {
         }
     };
     description.extend(key.aliases.iter().map(|alias| format!(" Alias: `{alias}`, `{}`.", variable(alias))));
-    let reloadable = if RELOADABLE_KEYS.contains(&key.path) { "yes" } else { "no" };
+    if RELOADABLE_KEYS.contains(&key.path) {
+        description += " **Reloadable.**";
+    }
     let Key { path, type_name, .. } = key;
-    format!("| `{path}`<br>`{}` | {type_name} | {default} | {reloadable} | {description} |\n", variable(path))
+    format!("| `{path}`<br>`{}` | {type_name} | {default} | {description} |\n", variable(path))
 }
 
 /// Options that subcommands share are printed only for the program itself.
@@ -68,7 +70,7 @@ fn configuration_page_is_up_to_date() {
     let mut page = "## Keys\n".to_owned();
     for section in SECTIONS {
         page += &format!("\n### `[{}]`\n\n{}\n\n", section.name, paragraph(section.doc));
-        page += "| Key and variable | Type | Default | Reloadable | Description |\n| --- | --- | --- | --- | --- |\n";
+        page += "| Key and variable | Type | Default | Description |\n| --- | --- | --- | --- |\n";
         page.extend(section.keys.iter().map(key_row));
     }
     page += "\n## Commands and exit codes\n\nSubcommands that read the configuration also accept `--config` and `--allow-unknown-config`.\n";
