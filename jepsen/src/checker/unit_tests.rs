@@ -2,7 +2,7 @@
 
 use tests::history::{Event, Outcome, Read, ReadConsistency, ReadTarget, RecordedResponse, Request, ResponseDetail};
 
-use super::{Verdict, VerdictStatus, check_all};
+use super::{VerdictStatus, check_all};
 use crate::invariant::Invariant;
 use crate::journal::{Fault, FaultKind, Finding, Injection, Journal, Recovery, RecoveryKind, Span};
 use crate::observations::{
