@@ -109,7 +109,7 @@ async fn check_operator_roles(cluster: &Cluster) {
     let invited = cli("ada", &["operator", "invite", "ada", "--role", "operate", "--endpoint", &local_endpoint]);
     let token = String::from_utf8(invited.stdout).expect("text").trim().to_owned();
     let (status, output) = code_and_output(&cli("ada", &["status", "--endpoint", &remote_endpoint]));
-    assert!(status == 3 && output.contains("not logged in"), "{output}");
+    assert!(status == 1 && output.contains("not logged in"), "{output}");
     let (status, output) = code_and_output(&cli("ada", &["login", &remote_endpoint, &token]));
     assert!(status == 0 && output.contains("logged in as ada") && output.contains("role: operate"), "{output}");
     let (status, output) = code_and_output(&cli("eve", &["login", &remote_endpoint, &token]));

@@ -205,11 +205,17 @@ impl Handle {
         self.raft_node().incarnation
     }
 
+    /// True from the start after `recover` or `restore` until the state no longer lists the lost nodes.
+    pub fn is_recovering(&self) -> Result<bool, view::Error> {
+        Ok(self.local_view()?.meta()?.is_some_and(|meta| meta.incarnation < self.incarnation().0))
+    }
+
     /// True if the CA is about to be rotated, which invalidates all join and enrollment tokens.
     pub fn is_ca_rotation_pending(&self) -> Result<bool, view::Error> {
+        // Recovery makes a rotation due, so it is read first.
+        let is_recovering = self.is_recovering()?;
         let view = self.local_view()?;
         let (Some(keys), Some(ca)) = (self.keys(), view.ca()?) else { return Ok(false) };
-        let is_recovering = view.meta()?.is_some_and(|meta| meta.incarnation < self.raft_node().incarnation.0);
         // A rotation waits for as long as Raft still needs a removed node.
         let removed = view.nodes()?.into_iter().filter(|node| node.removed).map(|node| node.id).collect();
         let is_due = view.secrets_exposed_since()?.is_some() && !self.has_any_raft_member(&removed);

@@ -14,8 +14,8 @@
 //! safeguards             what a worker's polls and passes share: the source's newest known event, and the budget
 //! prune_budget           how many tags may be pruned within a day
 //! settings, progress     the stored encodings
-//! failure                which errors are retried
 //! source, bandwidth      the kinds of sources; rate limits of downloads
+//! failure                which errors are retried
 //! ```
 
 mod backlog;

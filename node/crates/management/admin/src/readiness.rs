@@ -43,6 +43,8 @@ pub struct HealthSnapshot {
     pub is_superseded: bool,
     /// The node has created the cluster, but not its first account and settings yet.
     pub is_setting_up: bool,
+    /// See [`consensus::Handle::is_recovering`].
+    pub is_recovering: bool,
     /// The cause and the remedy, if the region has fewer pods than members.
     pub scaled_below_members: Option<String>,
     /// The member's decommission has started.
@@ -188,6 +190,7 @@ impl HealthSnapshot {
             Some(Outdated::Superseded { .. } | Outdated::StoreTaken | Outdated::Duplicate { .. })
         );
         self.is_setting_up = services.checks.is_setting_up.load(Ordering::Relaxed);
+        self.is_recovering = services.metadata.is_recovering().unwrap_or(false);
         self.scaled_below_members = services.checks.scaled_below_members.lock().clone();
         self.data_volume = services.checks.data_volume.fault();
         self.blob_volume = services.blobs.disk_fault();
@@ -433,6 +436,8 @@ impl HealthSnapshot {
         } else if !self.store_open {
             let message = "uploads unavailable: the blob store is still being registered with the cluster";
             list.push(ProblemCode::StoreNotRegistered.with(message));
+        } else if self.is_recovering {
+            list.push(ProblemCode::NodeStarting.with("not ready for pushes: the node is completing its recovery"));
         }
         list.extend(self.storage_problems());
         list

@@ -1,17 +1,17 @@
 //! What a user of the CLI learns from a mistake, and what they must not learn.
 
-use tests::cluster::{Cluster, Options};
-use tests::operator::Operator;
+use serde_json::json;
 
 use super::{Machine, url};
 use crate::access::access_control::PASSWORD;
+use crate::management::management_api::fixture::Fixture;
 use crate::registry::in_use::push;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs in CI"]
 async fn mistakes_are_named_and_removed_namespaces_are_not() {
-    let cluster = Cluster::start(1, Options { login: true, ..Options::default() }).await;
-    let (owner, lead) = (Operator(cluster.regions[0].endpoint()), Machine::new());
+    let Fixture { cluster, cli: owner, operator, .. } = Fixture::start(1).await;
+    let lead = Machine::new();
     lead.write("config.json", "{\n  \"auths\": {,}\n}");
     lead.fails(
         1,
@@ -26,7 +26,7 @@ async fn mistakes_are_named_and_removed_namespaces_are_not() {
     lead.fails(2, "repo rename pay/api pay/web", "migration.md#renaming-a-repository").await;
 
     lead.write("stdin", PASSWORD);
-    owner.run(&format!("user create lead --password-file {}/stdin", lead.0.path().display())).await;
+    operator.create("/users/lead", json!({ "password": PASSWORD })).await;
     owner.run("grant lead admin pay").await;
     push(&cluster.at(0), "gone/app", "v1", 1).await;
     owner.run("namespace remove gone --yes").await;

@@ -37,6 +37,13 @@ fn unconfirmed_loss_is_reported_but_ready() {
 }
 
 #[test]
+fn recovered_node_is_ready_for_pushes_only_once_the_lost_nodes_are_removed() {
+    let health = HealthSnapshot { is_recovering: true, ..member(MemberState::Ready, true) };
+    assert!(health.readiness(Traffic::Pull).ready);
+    assert!(!health.readiness(Traffic::Push).ready);
+}
+
+#[test]
 fn corrupt_sole_replicas_are_reported() {
     let corrupt_sole_replicas = vec![Digest::Sha256([1; 32]), Digest::Sha256([2; 32])];
     let one = HealthSnapshot {
