@@ -76,7 +76,9 @@ pub(super) async fn watch(services: &Arc<Services>, config: &Config) {
             reports = Reports::default();
             ServiceLevel::None
         } else {
-            let all = read_alternatives(services, health.outdated.is_some()).unwrap_or_default();
+            let mut all = read_alternatives(services, health.outdated.is_some()).unwrap_or_default();
+            // If no follower can call the leader, all would send their clients to it just before it steps down.
+            all.retain(|other| Some(other.node.id) != health.leader_link.leader_that_may_step_down());
             let answers = future::join_all(all.iter().map(|target| query(services, config, target, &all))).await;
             reports.record_round(answers.into_iter().flatten(), clock::now())
         };

@@ -64,6 +64,12 @@ impl LeaderLink {
         self.silent_leader.is_some() && self.failures >= 4
     }
 
+    /// The silent leader, while it may still transfer leadership. A leader that most nodes cannot call does so after
+    /// five or six failed pings.
+    pub fn leader_that_may_step_down(self) -> Option<NodeId> {
+        self.silent_leader.filter(|_| self.failures < 8)
+    }
+
     pub fn is_log_stalled(self) -> bool {
         self.log_wait >= LOG_WAIT_MAX
     }
@@ -84,4 +90,20 @@ impl LeaderLink {
 pub struct LogRequirement {
     pub need: u32,
     pub counts_witnesses: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silent_leader_may_step_down_until_well_after_the_link_is_down() {
+        let (mut link, leader) = (LeaderLink::default(), NodeId(1));
+        assert_eq!(link.leader_that_may_step_down(), None);
+        (0..6).for_each(|_| link.record_ping(leader, false));
+        assert!(link.is_down());
+        assert_eq!(link.leader_that_may_step_down(), Some(leader));
+        (0..2).for_each(|_| link.record_ping(leader, false));
+        assert_eq!(link.leader_that_may_step_down(), None);
+    }
 }
