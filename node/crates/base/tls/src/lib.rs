@@ -64,10 +64,14 @@ pub use zeroize::Zeroizing;
 
 use std::sync::Arc;
 
+use rustls::CipherSuite;
 use rustls::crypto::CryptoProvider;
 
 /// The ring provider. It is always passed explicitly, because another library could change the process-wide default.
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange; see docs/internals/decisions.md")]
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let mut provider = rustls::crypto::ring::default_provider();
+    // AES-128 costs less CPU time than AES-256, and Go's clients and servers prefer it too.
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
 }
