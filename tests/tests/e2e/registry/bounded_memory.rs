@@ -16,6 +16,8 @@ use tokio::time::Instant;
 const MIB: f64 = PIECE_BYTES as f64;
 /// The limit of the bytes that a node keeps until a distant peer acknowledges them. See `docs/internals/links.md`.
 const LINK_WINDOW_BYTES_MAX: u64 = 64 << 20;
+/// The limit of the received bytes that wait for their turn or their reader. See the same page.
+const LINK_RECEIVED_BYTES_MAX: u64 = 48 << 20;
 
 /// Resets the peak RSS of each node and returns its current RSS without the program's code.
 fn baseline_rss(cluster: &Cluster) -> Vec<u64> {
@@ -201,7 +203,10 @@ async fn uploads_forwarded_over_slow_link() {
     }
     println!("{status_requests} status requests completed during the uploads");
     assert!(status_requests > 1, "too few status requests overlapped the uploads");
-    assert_bounded(&rss_growth(&cluster, &idle, "16 forwarded uploads"), "16 uploads forwarded over a slow link");
+    let rises = rss_growth(&cluster, &idle, "16 forwarded uploads");
+    // On a busy machine, the owner stores the bodies more slowly than its link delivers them.
+    assert_below(scale::ABOVE_IDLE_BYTES_MAX + LINK_RECEIVED_BYTES_MAX, &rises[..1], "the owner of 16 uploads");
+    assert_bounded(&rises[1..], "16 uploads forwarded over a slow link");
     cluster
         .at(1)
         .expect(HttpRequest::new(Method::DELETE, waiting), StatusCode::NO_CONTENT)
