@@ -22,11 +22,13 @@ enum Access {
     Write,
 }
 
+const LARGE_PUSH: &str = "push --size 64MiB --count 10 --connections 1";
+
 /// The arguments of `cluster-cli bench`, and a table row for each of its results. The time limit ends most cases, and
 /// the counts of the pushes bound the disk space.
 const CASES: &[(&str, &[(&str, Access)])] = &[
     ("push --size 1MiB --count 600 --connections 4", &[("Push of 1 MiB, 4 clients, new store", Access::Write)]),
-    ("push --size 64MiB --count 10 --connections 1", &[("Push of 64 MiB", Access::Write)]),
+    (LARGE_PUSH, &[("Push of 64 MiB", Access::Write)]),
     ("push --size 4KiB --count 20000 --connections 8", &[("Push of 4 KiB, 8 clients", Access::Write)]),
     (
         "manifests --count 20000 --gets 10000000 --connections 8",
@@ -134,6 +136,9 @@ async fn run_round(
                 continue;
             }
             let name = contender.name;
+            if arguments.starts_with("push") && arguments.contains("MiB") {
+                warm_free_pages(options, server).await.map_err(|error| format!("cannot warm up {name}: {error}"))?;
+            }
             let samples = load::run(options, &server.target(), arguments).await;
             let samples = samples.map_err(|error| format!("{name} failed in `bench {arguments}`: {error}"))?;
             for ((row, access), sample) in rows.iter().zip(samples) {
@@ -148,6 +153,13 @@ async fn run_round(
     running.into_iter().try_for_each(|(contender, server, directory)| {
         server.stop(&directory).map_err(|error| format!("cannot free the files of {}: {error}", contender.name))
     })
+}
+
+/// A hypervisor takes free pages back, and their next use can cost more than the push that needs them. Without this
+/// warm-up, a server's speed depends on which pages the server before it has just freed.
+async fn warm_free_pages(options: &Options, server: &Server) -> Result<(), String> {
+    load::run(options, &server.target(), LARGE_PUSH).await?;
+    server.release_page_cache().map_err(|error| error.to_string())
 }
 
 /// `cell` gets a contender's samples and, from the second column on, those of the first contender.
