@@ -169,10 +169,10 @@ fn summary_includes_all_runs_and_samples() {
     let text = std::fs::read_to_string(&page).expect("the file exists");
     let injected = journal.faults.iter().filter(|fault| fault.outcome == Injection::Done).count();
     assert!(
-        text.contains(&format!("| {} | {} | | 0 | |", format_count(2 * observations.requests), 2 * injected)),
+        text.contains(&format!("| {} | {} | None |", format_count(2 * observations.requests), 2 * injected)),
         "{text}"
     );
-    let failover_row = "| first write after leader fault: kill -9 (WAN) | 12 | 1.0 s | 1.1 s | – | 1.3 s | 0 |";
+    let failover_row = "| first write after leader fault: kill -9 (WAN) | 12 | 1.1 s | 1.3 s | 0 |";
     assert!(text.contains(failover_row), "{text}");
     assert!(text.contains("| reads in healthy regions during failover: kill -9 | "), "{text}");
     let drawing = std::fs::read_to_string(page.with_file_name("recovery.svg")).expect("the file exists");
