@@ -15,7 +15,7 @@ use state::access::covers;
 use state::outcome::{QuotaCause, QuotaResource};
 use state::scope::ReadTarget;
 
-use super::LocalSessions;
+use super::{CANCEL_LOCK_TIMEOUT, LocalSessions};
 use crate::fault::{QuotaExceeded, WriteFault};
 use crate::upload::model::Error;
 use crate::upload::session_id::SessionId;
@@ -183,7 +183,9 @@ impl LocalSessions {
             let Some(idle) = self.find_excess(demand, started, &locked).and_then(|excess| excess.victim) else { break };
             let id = SessionId { key: idle.session, node: self.node() };
             // A request that still holds the victim's lock may be checking its quota too, and waiting for this one's.
-            match Box::pin(self.cancel_within(id, &idle.repository, Duration::ZERO)).await {
+            // Only the lower key waits, so that the two neither deadlock nor refuse each other.
+            let wait = if demand.key.0 < idle.session.0 { CANCEL_LOCK_TIMEOUT } else { Duration::ZERO };
+            match Box::pin(self.cancel_within(id, &idle.repository, wait)).await {
                 Ok(true) => {
                     tracing::info!(
                         upload_id = id.uuid(),
