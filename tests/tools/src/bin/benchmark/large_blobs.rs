@@ -217,7 +217,7 @@ async fn one_node(options: &Options, tools: &Tools, layer: &Content) -> Result<V
 async fn time_transfer(options: &Options, product: &Product, arguments: &str) -> Result<f64, String> {
     let scratch = tools::scratch_directory()?;
     let server = Server::start_with(product, Security::Tls, &scratch.path().join("server")).await;
-    let server = server.and_then(|server| server.release_page_cache().map(|()| server));
+    let server = server.and_then(|server| server.sync().map(|()| server));
     let server = server.map_err(|error| format!("cannot start the server: {error}"))?;
     let samples = load::run(options, &server.target(), arguments).await?;
     Ok(samples.first().ok_or("`cluster-cli bench` printed no result")?.per_second.recip())

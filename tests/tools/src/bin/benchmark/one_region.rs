@@ -6,6 +6,8 @@
 //! requests. It excludes the kernel's background writeback.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufReader};
 use std::path::Path;
 
 use tests::cluster;
@@ -22,13 +24,14 @@ enum Access {
     Write,
 }
 
-const LARGE_PUSH: &str = "push --size 64MiB --count 10 --connections 1";
+/// As much as docs/benchmarks.md asks to leave free.
+const FILL_BYTES: u64 = 3 << 30;
 
 /// The arguments of `cluster-cli bench`, and a table row for each of its results. The time limit ends most cases, and
 /// the counts of the pushes bound the disk space.
 const CASES: &[(&str, &[(&str, Access)])] = &[
     ("push --size 1MiB --count 600 --connections 4", &[("Push of 1 MiB, 4 clients, new store", Access::Write)]),
-    (LARGE_PUSH, &[("Push of 64 MiB", Access::Write)]),
+    ("push --size 64MiB --count 10 --connections 1", &[("Push of 64 MiB", Access::Write)]),
     ("push --size 4KiB --count 20000 --connections 8", &[("Push of 4 KiB, 8 clients", Access::Write)]),
     (
         "manifests --count 20000 --gets 10000000 --connections 8",
@@ -123,13 +126,16 @@ async fn run_round(
     for (index, contender) in contenders.iter_mut().enumerate() {
         let directory = scratch.join(format!("{security:?}-{round}-{index}"));
         let server = Server::start_with(contender.product, security, &directory).await;
-        let server = server.and_then(|server| server.release_page_cache().map(|()| server));
+        let server = server.and_then(|server| server.sync().map(|()| server));
         let server = server.map_err(|error| format!("cannot start {}: {error}", contender.name))?;
         running.push((contender, server, directory));
     }
-    // No server is always the first.
+    // No server is always the first, or always follows the same one.
     let first = round % running.len();
     running.rotate_left(first);
+    if round % 2 == 1 {
+        running.reverse();
+    }
     for (arguments, rows) in CASES {
         for (contender, server, _) in &mut running {
             if !rows.iter().any(|(_, access)| contender.supports(*access)) {
@@ -137,7 +143,7 @@ async fn run_round(
             }
             let name = contender.name;
             if arguments.starts_with("push") && arguments.contains("MiB") {
-                warm_free_pages(options, server).await.map_err(|error| format!("cannot warm up {name}: {error}"))?;
+                fill_page_cache(scratch).map_err(|error| format!("cannot fill the page cache: {error}"))?;
             }
             let samples = load::run(options, &server.target(), arguments).await;
             let samples = samples.map_err(|error| format!("{name} failed in `bench {arguments}`: {error}"))?;
@@ -147,7 +153,7 @@ async fn run_round(
                     contender.samples.entry(row).or_default().push(sample);
                 }
             }
-            server.release_page_cache().map_err(|error| format!("cannot sync the files of {name}: {error}"))?;
+            server.sync().map_err(|error| format!("cannot sync the files of {name}: {error}"))?;
         }
     }
     running.into_iter().try_for_each(|(contender, server, directory)| {
@@ -155,11 +161,12 @@ async fn run_round(
     })
 }
 
-/// A hypervisor takes free pages back, and their next use can cost more than the push that needs them. Without this
-/// warm-up, a server's speed depends on which pages the server before it has just freed.
-async fn warm_free_pages(options: &Options, server: &Server) -> Result<(), String> {
-    load::run(options, &server.target(), LARGE_PUSH).await?;
-    server.release_page_cache().map_err(|error| error.to_string())
+/// A hypervisor takes free pages back, and their next use can cost more than the push that needs them. Reading a sparse
+/// file uses up the free pages of a small machine, so that the push recycles the page cache, as on a busy server.
+fn fill_page_cache(scratch: &Path) -> io::Result<()> {
+    let file = File::options().read(true).write(true).create(true).truncate(false).open(scratch.join("sparse"))?;
+    file.set_len(FILL_BYTES)?;
+    io::copy(&mut BufReader::with_capacity(1 << 20, file), &mut io::sink()).map(drop)
 }
 
 /// `cell` gets a contender's samples and, from the second column on, those of the first contender.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use http::Method;
-use rustix::fs::{Advice, fadvise, syncfs};
+use rustix::fs::syncfs;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 use test_support::ports::Ports;
@@ -139,15 +139,13 @@ impl Server {
         }
     }
 
-    /// Syncs the file system, and drops this server's large blobs from the page cache. The next measurement then pays
-    /// for no earlier writes, and reuses memory: a virtual machine is slow to use a page for the first time.
-    pub(crate) fn release_page_cache(&self) -> io::Result<()> {
-        let blobs = match self {
-            Server::Longshore(cluster) => cluster.regions[0].data().join("blobs/data"),
+    /// Syncs the file system, so that the next measurement pays for no earlier writes.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        let directory = match self {
+            Server::Longshore(cluster) => cluster.regions[0].data(),
             Server::Other(server) => server.data.clone(),
         };
-        syncfs(File::open(&blobs)?)?;
-        for_each_large_file(&blobs, &|path| Ok(fadvise(File::open(path)?, 0, None, Advice::DontNeed)?))
+        Ok(syncfs(File::open(directory)?)?)
     }
 
     /// Stops the server and frees most of its disk space. Its files stay in `directory`, because ext4 is slow to create
