@@ -130,12 +130,7 @@ async fn run_round(
         let server = server.map_err(|error| format!("cannot start {}: {error}", contender.name))?;
         running.push((contender, server, directory));
     }
-    // No server is always the first, or always follows the same one.
-    let first = round % running.len();
-    running.rotate_left(first);
-    if round % 2 == 1 {
-        running.reverse();
-    }
+    reorder(&mut running, round);
     for (arguments, rows) in CASES {
         for (contender, server, _) in &mut running {
             if !rows.iter().any(|(_, access)| contender.supports(*access)) {
@@ -161,6 +156,14 @@ async fn run_round(
     })
 }
 
+/// Every second round reverses the one before, so that no server is always the first, or always follows the same one.
+fn reorder<T>(servers: &mut [T], round: usize) {
+    servers.rotate_left(round / 2 % servers.len());
+    if round % 2 == 1 {
+        servers.reverse();
+    }
+}
+
 /// A hypervisor takes free pages back, and their next use can cost more than the push that needs them. Reading a sparse
 /// file uses up the free pages of a small machine, so that the push recycles the page cache, as on a busy server.
 fn fill_page_cache(scratch: &Path) -> io::Result<()> {
@@ -179,5 +182,22 @@ fn print_table(contenders: &[Contender], cell: impl Fn(&[Sample], Option<&[Sampl
             contender.samples.get(row).map_or("–".to_owned(), |samples| cell(samples, reference))
         });
         println!("| {row} | {} |", cells.collect::<Vec<_>>().join(" | "));
+    }
+}
+
+#[cfg(test)]
+mod unit_tests {
+    use super::reorder;
+
+    #[test]
+    fn first_two_rounds_start_with_different_servers() {
+        for count in 2..=6 {
+            let first = |round| {
+                let mut servers = Vec::from_iter(0..count);
+                reorder(&mut servers, round);
+                servers[0]
+            };
+            assert_ne!(first(0), first(1), "{count} servers");
+        }
     }
 }
