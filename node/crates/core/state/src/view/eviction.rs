@@ -2,7 +2,8 @@
 
 mod plan;
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 use domain::{Digest, RegionId, RepositoryName, Tag};
 
@@ -137,14 +138,22 @@ impl View {
     ) -> Result<Vec<(RepositoryName, Digest)>, Error> {
         let now_ms = self.cluster_time_ms()?;
         let (mut expected, mut is_repetition, mut selected) = (self.rows.newest_use()?.number, true, Vec::new());
+        let mut periods = BTreeMap::new();
         for (repository, digest) in pulls.into_iter().rev() {
-            let rules = self.rows.eviction_rules_of(&repository)?;
-            let resolution_ms = rules.iter().map(|rule| use_resolution_ms(rule.limits)).min();
-            let window_ms = use_window_ms(&self.rows, &repository)?;
-            let recorded_ms = self.pulled_at(&repository, &digest)?;
-            let is_due = window_ms.is_some_and(|window_ms| {
-                recorded_ms.is_none_or(|at_ms| at_ms + window_ms / PULL_REPORTS_PER_WINDOW <= now_ms)
-            });
+            let (resolution_ms, window_ms) = match periods.entry(repository.clone()) {
+                Entry::Occupied(entry) => *entry.get(),
+                Entry::Vacant(entry) => {
+                    let rules = self.rows.eviction_rules_of(&repository)?;
+                    let resolution_ms = rules.iter().map(|rule| use_resolution_ms(rule.limits)).min();
+                    *entry.insert((resolution_ms, use_window_ms(&self.rows, &repository)?))
+                }
+            };
+            let is_due = match window_ms {
+                Some(window_ms) => self
+                    .pulled_at(&repository, &digest)?
+                    .is_none_or(|at_ms| at_ms + window_ms / PULL_REPORTS_PER_WINDOW <= now_ms),
+                None => false,
+            };
             if let Some(resolution_ms) = resolution_ms {
                 let used = self.rows.last_use(&repository, &digest)?;
                 is_repetition &= !is_due

@@ -28,6 +28,10 @@ impl View {
     /// The manifests above `reads` that count as used too, each with the read that uses it. `pulled` are the manifests
     /// that clients have just requested, which explain the reads of their parts.
     pub fn owners_in_use(&self, reads: &[(Part, Extent)], pulled: &HashSet<Part>) -> Result<Vec<(Part, usize)>, Error> {
+        // Clients that poll tags read no part of another manifest. This spares a lookup of each manifest's children.
+        if !self.is_any_referenced(reads)? {
+            return Ok(Vec::new());
+        }
         let mut explained = HashSet::new();
         for (repository, digest) in pulled {
             explained.extend(self.children(repository, digest)?.iter().map(|child| (repository, child.digest)));
@@ -52,6 +56,15 @@ impl View {
             }
         }
         Ok(owners.into_iter().collect())
+    }
+
+    fn is_any_referenced(&self, reads: &[(Part, Extent)]) -> Result<bool, Error> {
+        for ((repository, digest), _) in reads {
+            if !self.parents(repository, digest, 1)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn most_recent(&self, repository: &RepositoryName, manifests: Vec<Digest>) -> Result<Option<Digest>, Error> {
