@@ -196,6 +196,29 @@ fn shared_layer_keeps_all_of_its_images_only_if_it_is_read_in_ranges() {
 }
 
 #[test]
+fn layer_is_a_use_among_reads_of_manifests_that_no_index_lists() {
+    let mut fixture = Fixture::one_region();
+    fixture.image(APP, 101, &[]);
+    fixture.put_ok(put(APP, 102, &[], &["polled"]));
+    let reads = [102, 1, 102].map(|number| ((repo(APP), digest(number)), Extent::Whole));
+    let pulled = [(repo(APP), digest(102))].into();
+    assert_eq!(fixture.view().owners_in_use(&reads[..1], &pulled).unwrap(), []);
+    assert_eq!(fixture.view().owners_in_use(&reads, &pulled).unwrap(), [((repo(APP), digest(101)), 1)]);
+}
+
+#[test]
+fn each_pull_of_a_report_follows_the_rules_of_its_own_repository() {
+    let mut fixture = Fixture::one_region();
+    let images = [(APP, 101), ("other", 102), (APP, 103), ("other", 104)];
+    for (name, number) in images {
+        fixture.image(name, number, &[]);
+    }
+    fixture.set_retention(APP, Retention { pulled_ms: Some(HOUR), ..Retention::default() });
+    let pulls = images.map(|(name, number)| (repo(name), digest(number)));
+    assert_eq!(fixture.view().pulls_to_report(pulls.to_vec()).unwrap(), [pulls[0].clone(), pulls[2].clone()]);
+}
+
+#[test]
 fn retention_deletes_an_image_that_is_tagged_with_its_own_digest() {
     let mut fixture = Fixture::one_region();
     fixture.image(APP, 101, &[&digest(101).to_string().replace(':', "-")]);
