@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use domain::site::COPY_HEADER;
 use http::{Method, StatusCode};
 use tests::client::HttpRequest;
 use tests::cluster::WAIT_TIMEOUT;
@@ -152,7 +153,9 @@ async fn check_deleted(load: &Load, tagged: &[Tagged<'_>]) {
         digests.retain(|digest| tagged.iter().all(|tagged| tagged.image.manifest.digest != *digest));
         for (digest, (name, node)) in digests.iter().zip(nodes.iter().cycle()) {
             converge(&format!("an untagged image to disappear at {name}"), || async {
-                let request = HttpRequest::new(Method::HEAD, manifest_path(tag.repository, digest));
+                // Without this header, each poll would count as a use and keep the image.
+                let request =
+                    HttpRequest::new(Method::HEAD, manifest_path(tag.repository, digest)).header(COPY_HEADER, "1");
                 let response = node.expect(request.header("accept", MANIFEST), StatusCode::NOT_FOUND).await;
                 response.map(drop).map_err(|error| format!("{error:?}"))
             })
