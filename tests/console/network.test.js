@@ -4,7 +4,7 @@ import { once } from "node:events";
 import net from "node:net";
 import { after, before, test } from "node:test";
 import { accessibilityViolations, Browser } from "./support/browser.js";
-import { Cluster } from "./support/cluster.js";
+import { Cluster, eventually } from "./support/cluster.js";
 import { Registry } from "./support/registry.js";
 
 let cluster, browser, page, paris, proxies;
@@ -35,7 +35,6 @@ before(async () => {
   };
   [cluster, browser] = await Promise.all([Cluster.start({ regionEnv }), Browser.launch()]);
   [paris] = cluster.regions;
-  await new Registry(paris).image("payments/api", "latest", { layers: { 0: 12_000_000 } });
   await cluster.cli("dns", "set", "registry.longshore.test");
   page = await browser.logIn(paris);
 });
@@ -61,8 +60,14 @@ test("one page shows the checks of the registry's name", async () => {
 });
 
 test("a region's page shows the congestion control and retransmissions of its links", async () => {
-  await page.goto(`${paris.url}/console/region?name=paris`);
-  await page.getByRole("table", { name: "Links" }).getByText("% retransmitted").first().waitFor();
+  // The figure covers open connections only. A busy machine can make a link look distant for a moment, and the extra
+  // connections of such a link close after the transfer. So each attempt pushes a new layer.
+  let pushes = 0;
+  await eventually("the page shows retransmissions", async () => {
+    await new Registry(paris).image("payments/api", "latest", { layers: { [++pushes]: 12_000_000 } });
+    await page.goto(`${paris.url}/console/region?name=paris`);
+    await page.getByRole("table", { name: "Links" }).getByText("% retransmitted").first().waitFor({ timeout: 3000 });
+  });
 });
 
 test("the map names a broken link, and the region between its ends leads", async () => {
