@@ -9,7 +9,7 @@ use std::sync::Arc;
 use domain::{Digest, ReplicaId};
 
 use crate::disk::{Source, WriteError};
-use crate::hash::ChunkHashes;
+use crate::hash::{ChunkHashes, Mismatches};
 use crate::model::{ReadError, ReplicaDescriptor};
 use crate::pins::RemovalClaim;
 use crate::store::Store;
@@ -94,17 +94,17 @@ pub(crate) async fn rebuild_chunk_hashes(store: &Arc<Store>, replica: ReplicaDes
     if length != size {
         return Err(corrupt());
     }
-    let mut attempts = 0;
+    let mut mismatches = Mismatches::default();
     let hashes = loop {
         let (actual, hasher) = rehash(store, &file, size, digest.algorithm()).await?;
         let (actual_root, hashes) = hasher.finish();
-        attempts += 1;
-        match (actual == digest && actual_root == root, attempts) {
-            (true, _) => break hashes,
-            // The page cache may be corrupt, so read again from the disk.
-            (false, 1) => file.drop_cache(&(0..size)),
-            (false, _) => return Err(corrupt()),
+        if actual == digest && actual_root == root {
+            break hashes;
+        } else if mismatches.confirms_corruption(actual_root.0) {
+            return Err(corrupt());
         }
+        // The page cache may be corrupt, so read again from the disk.
+        file.drop_cache(&(0..size));
     };
     // The data is intact, so an error here must not be reported as corruption.
     let written = store.run_io(move |store| {

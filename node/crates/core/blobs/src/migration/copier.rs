@@ -26,7 +26,7 @@ use crate::disk::{
     ALGORITHMS, Backend, DiskMonitor, Layout, MIGRATION_PREFIX, PREFIXES, ReplicaEntry, Source, WriteError, if_exists,
     is_unreadable, sync_directory, sync_written,
 };
-use crate::hash::{ChunkHasher, HASH_BYTES, chunk_count, chunk_range};
+use crate::hash::{ChunkHasher, HASH_BYTES, Mismatches, chunk_count, chunk_range};
 use crate::model::{CommittedBlob, ReadError, ReplicaDescriptor};
 
 /// Concurrent copies. The work is bound by I/O, not CPU.
@@ -183,8 +183,8 @@ impl Copier {
             Some(File::create_new(staged)?)
         };
         let mut hashed = hash_and_copy(source.as_ref(), digest, size, file.as_ref())?;
-        if !hashed.is_intact {
-            // Retry, in case the data was corrupted in the page cache or in transit.
+        let mut mismatches = Mismatches::default();
+        while !hashed.is_intact && !mismatches.confirms_corruption(hashed.hasher.finish().0.0) {
             source.drop_cache(&(0..size));
             hashed = hash_and_copy(source.as_ref(), digest, size, file.as_ref())?;
         }

@@ -12,7 +12,7 @@ use domain::{ByteRange, Digest};
 use super::context::ReadContext;
 use super::file::SharedFile;
 use crate::disk::{Source, is_unreadable, read_with_uncached_retry};
-use crate::hash::{ChunkHashes, chunk_range};
+use crate::hash::{ChunkHashes, Mismatches, chunk_range};
 use crate::model::{ByteStream, LoadError, ReadError};
 
 pub(super) enum Origin {
@@ -78,13 +78,16 @@ impl BucketObject {
         self.source.read_range(range).map_err(|error| to_read_error(self.digest, index, error))
     }
 
-    /// Verifies a fetched chunk. Fetches it once more after a mismatch, which may have happened in transit. Blocks.
-    pub(super) fn verify(&self, index: u64, chunk: Bytes) -> Result<Bytes, ReadError> {
-        if self.hashes.verify(index, &chunk) || is_active(Bug::TrustDisk) {
-            return Ok(chunk);
+    /// Verifies a fetched chunk. Fetches it again after a mismatch, which may have happened in transit. Blocks.
+    pub(super) fn verify(&self, index: u64, mut chunk: Bytes) -> Result<Bytes, ReadError> {
+        let mut mismatches = Mismatches::default();
+        while !self.hashes.verify(index, &chunk) && !is_active(Bug::TrustDisk) {
+            if mismatches.confirms_corruption(blake3::hash(&chunk).into()) {
+                return Err(mismatch(self.digest, index));
+            }
+            chunk = self.fetch(&chunk_range(self.hashes.size(), index))?;
         }
-        let chunk = self.fetch(&chunk_range(self.hashes.size(), index))?;
-        if self.hashes.verify(index, &chunk) { Ok(chunk) } else { Err(mismatch(self.digest, index)) }
+        Ok(chunk)
     }
 }
 

@@ -78,8 +78,17 @@ impl Fixture {
         self.readers.read(blob.key(), blob.range_from(start), Queue::Disk, open).await.unwrap()
     }
 
-    /// Reads `storage` as an object in a bucket.
     async fn read_object(&self, blob: &TestBlob, storage: &Storage, start: usize) -> ByteStream<ReadError> {
+        self.try_read_object(blob, storage, start).await.unwrap()
+    }
+
+    /// Reads `storage` as an object in a bucket.
+    async fn try_read_object(
+        &self,
+        blob: &TestBlob,
+        storage: &Storage,
+        start: usize,
+    ) -> Result<ByteStream<ReadError>, ReadError> {
         let ReplicaDescriptor { digest, copy, size, .. } = blob.replica;
         let source = Box::new(storage.clone());
         let hashes = blob.hashes.clone();
@@ -89,7 +98,7 @@ impl Fixture {
             let spill = Some(Spill::temporary(store));
             Ok(Opened::Blob(OpenBlob::new(&context, size, Origin::Object(object), spill, Some(copy))))
         };
-        self.readers.read(blob.key(), blob.range_from(start), Queue::Bucket, open).await.unwrap()
+        self.readers.read(blob.key(), blob.range_from(start), Queue::Bucket, open).await
     }
 
     /// The process's descriptors of the files in one directory of the store.
@@ -144,11 +153,13 @@ struct Storage {
     bytes_read: Arc<AtomicUsize>,
     /// The page cache has a flipped first byte until it is dropped.
     has_bad_page: Arc<AtomicBool>,
+    /// This many of the first reads each have another byte flipped.
+    bad_reads: usize,
 }
 
 impl Storage {
     fn new(blob: &TestBlob) -> Self {
-        Storage { bytes: blob.bytes.clone(), bytes_read: Arc::default(), has_bad_page: Arc::default() }
+        Storage { bytes: blob.bytes.clone(), bytes_read: Arc::default(), has_bad_page: Arc::default(), bad_reads: 0 }
     }
 
     fn bytes_read(&self) -> usize {
@@ -158,10 +169,13 @@ impl Storage {
 
 impl Source for Storage {
     fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        self.bytes_read.fetch_add(bytes.len(), Ordering::Relaxed);
+        let number = self.bytes_read.fetch_add(bytes.len(), Ordering::Relaxed) / self.bytes.len();
         bytes.copy_from_slice(&self.bytes[offset as usize..][..bytes.len()]);
         if offset == 0 && self.has_bad_page.load(Ordering::Relaxed) {
             bytes[0] ^= 1;
+        }
+        if number < self.bad_reads {
+            bytes[number] ^= 1;
         }
         Ok(())
     }
@@ -343,6 +357,24 @@ async fn mismatch_is_read_again_past_the_page_cache() {
     for _ in 0..2 {
         storage.has_bad_page.store(true, Ordering::Relaxed);
         blob.check(fixture.read_file(&blob, &storage, 0).await, 0).await;
+    }
+}
+
+#[tokio::test]
+async fn object_is_corrupt_only_if_its_bad_responses_repeat_or_persist() {
+    let blob = TestBlob::new(1000, 6);
+    for (bad_reads, is_stored_wrong, requests, is_served) in
+        [(4, false, 5, true), (9, false, 5, false), (0, true, 2, false)]
+    {
+        let fixture = Fixture::new(without_memory);
+        let bucket = Storage { bad_reads, ..Storage::new(&blob) };
+        bucket.has_bad_page.store(is_stored_wrong, Ordering::Relaxed);
+        match fixture.try_read_object(&blob, &bucket, 0).await {
+            Ok(stream) if is_served => blob.check(stream, 0).await,
+            Err(ReadError::Corrupt { .. }) if !is_served => {}
+            other => panic!("{bad_reads} bad responses gave {:?}", other.err()),
+        }
+        assert_eq!(bucket.bytes_read(), requests * blob.bytes.len());
     }
 }
 

@@ -6,7 +6,7 @@ use domain::Blake3Root;
 
 use super::rehash::read_pieces;
 use crate::disk::Source;
-use crate::hash::ChunkHasher;
+use crate::hash::{ChunkHasher, Mismatches};
 use crate::model::{ReadError, ReplicaDescriptor};
 use crate::store::Store;
 
@@ -33,13 +33,15 @@ pub(crate) async fn scrub<F: Future<Output = ()> + Send>(
     if length != size {
         return Err(corrupt());
     }
-    // Retry once: a bucket's response may have been corrupted in transit.
-    for _ in 0..2 {
-        if compute_root(store, &file, size, &mut throttle).await? == root {
+    let mut mismatches = Mismatches::default();
+    loop {
+        let actual = compute_root(store, &file, size, &mut throttle).await?;
+        if actual == root {
             return Ok(());
+        } else if mismatches.confirms_corruption(actual.0) {
+            return Err(corrupt());
         }
     }
-    Err(corrupt())
 }
 
 async fn compute_root<F: Future<Output = ()> + Send>(
@@ -114,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn single_bad_read_is_not_corruption() {
+    async fn only_repeated_or_persistent_bad_reads_are_corruption() {
         let directory = tempfile::tempdir().unwrap();
         let config = Config::new(directory.path().join("blobs"), ClusterId([7; 16]), directory.path().join("index"));
         format(&config.root, config.cluster, false).unwrap();
@@ -122,15 +124,22 @@ mod tests {
         let (digest, copy, root) =
             (Digest::Sha256([1; 32]), ReplicaId([2; 16]), Blake3Root(*blake3::hash(b"right").as_bytes()));
         store.layout.make_prefix(&digest).unwrap();
-        for (second, is_intact) in [("right", true), ("wrong", false)] {
-            let (path, mut contents) = (store.layout.blob(&digest, copy), ["wrong", second].into_iter());
+        let cases = [
+            ("wrong right", true),
+            ("bad-1 bad-2 bad-3 bad-4 right", true),
+            ("wrong wrong", false),
+            ("wrong other wrong", false),
+            ("bad-1 bad-2 bad-3 bad-4 bad-5", false),
+        ];
+        for (reads, is_intact) in cases {
+            let (path, mut contents) = (store.layout.blob(&digest, copy), reads.split(' '));
             fs::write(&path, "wrong").unwrap();
             let throttle = |_| {
                 fs::write(&path, contents.next().unwrap()).unwrap();
                 std::future::ready(())
             };
             let read = scrub(&store, ReplicaDescriptor { digest, copy, size: 5, root, section: None }, throttle).await;
-            assert_eq!(read.is_ok(), is_intact, "{read:?}");
+            assert_eq!(read.is_ok(), is_intact, "{reads}: {read:?}");
         }
     }
 }
