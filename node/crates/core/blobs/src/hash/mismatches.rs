@@ -1,6 +1,6 @@
 //! Tells corrupt storage from bytes that changed on their way, in a bucket's response or in the page cache.
 
-/// Storage that returns other wrong bytes every time is corrupt too.
+/// After this many wrong reads, the data counts as corrupt even if no two were alike.
 const READS_MAX: usize = 5;
 
 /// The hashes of the wrong results that reads of the same data have returned.
