@@ -53,19 +53,24 @@ pub(super) async fn leave_with_last_replica(context: &FaultContext<'_>) -> Injec
     Ok(joined)
 }
 
-/// Changes an image's placement from one region to another. The image must remain available everywhere.
+/// Changes an image's placement to a region that is cut off for a while. Afterwards, every region must serve it.
 pub(super) async fn change_placement(context: &FaultContext<'_>) -> InjectionResult {
     let members = &context.testbed.members;
     let at = usize::try_from(context.seed).unwrap_or(0) % members.len();
-    let (from, to) = (&members[at], &members[(at + 1) % members.len()]);
+    let next = (at + 1) % members.len();
+    let (from, to) = (&members[at], &members[next]);
     let pushed = match context.canary.push_placed(from, context.seed).await {
         Ok(pushed) => pushed,
         Err(reason) => return Ok(Injection::Skipped(reason)),
     };
+    // Otherwise the new region has the image before the old one could drop it too early.
+    let partition = Link { is_partitioned: true, ..Link::default() };
+    let partition = context.testbed.wan.impair(Partition::Split.pairs(&[next], members.len()), partition);
     if let Err(reason) = context.canary.set_placement(from, to.identity.region).await {
         return Ok(Injection::Unknown(reason));
     }
     context.wait_duration().await;
+    drop(partition);
     context.canary.verify_everywhere(context.testbed, &pushed).await;
     Ok(Injection::Done)
 }
