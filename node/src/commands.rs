@@ -23,7 +23,7 @@ pub(crate) fn run(command: NodeCommand) -> CommandResult {
             let config =
                 load_config(&file.source_or_installed(), LoadMode::Check(|config| seal::read(config).map(drop)))?;
             if let Err(error) = Traces::check(&config.tracing) {
-                fail(&error, error.hint);
+                let _ = fail(&error, error.hint);
                 return Err(ExitCode::from(config::EXIT_CODE));
             }
             print(&format!("{} is valid\n", file.source_or_installed()));

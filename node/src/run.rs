@@ -115,7 +115,7 @@ async fn serve(
         code = &mut shutdown => code,
         opened = server.open() => match opened {
             Err(error @ bootstrap::Error::SuspectedCorruption { .. }) => {
-                fail(error, "restart the node");
+                let _ = fail(error, "restart the node");
                 ExitCode::from(EXIT_RESTART)
             }
             Err(error) => fail(error, ""),
@@ -347,7 +347,7 @@ async fn wait_for_shutdown(groups: &TaskGroups, parent: &CancellationToken) -> E
 
 fn report_task_failure() -> ExitCode {
     let hint = "restart the node; the last error in the log above gives the cause";
-    fail("a subsystem failed, so the node is shutting down", hint);
+    let _ = fail("a subsystem failed, so the node is shutting down", hint);
     ExitCode::from(EXIT_RESTART)
 }
 

@@ -1,7 +1,6 @@
 //! A shared value that can be replaced at runtime. Listeners use it to change their routes when the node becomes a
 //! member.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -31,10 +30,10 @@ impl<T: Clone> Swappable<T> {
 
 impl Service<Request<Body>> for Swappable<Router> {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = <Router as Service<Request<Body>>>::Future;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

@@ -15,7 +15,7 @@ export KO_DOCKER_REPO=$here KO_DEFAULTBASEIMAGE=$here/base:one KOCACHE=$SCRATCH/
 
 mkdir -p "$SCRATCH/app"
 cd "$SCRATCH/app" || exit
-printf 'module example.com/app\n\ngo 1.26\n' >go.mod
+printf 'module example.com/app\n\ngo 1.27\n' >go.mod
 printf 'package main\n\nimport "fmt"\n\nfunc main() { fmt.Println("hello") }\n' >main.go
 ko build --bare --tags one,two --platform linux/amd64 . >"$SCRATCH/built" 2>"$SCRATCH/ko.log"
 same "the digest" "$(crane digest "$here:two")" "$(grep -o 'sha256:[0-9a-f]*' "$SCRATCH/built")"

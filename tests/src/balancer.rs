@@ -4,7 +4,6 @@
 //! request body is still being sent. The balancer changes only hop-by-hop headers and never retries. Optional health
 //! checks exclude regions that do not accept pushes.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -161,7 +160,7 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream) {
     };
     let service = service_fn(move |request| {
         let shared = shared.clone();
-        async move { Ok::<_, Infallible>(shared.handle(request).await) }
+        async move { Ok::<_, !>(shared.handle(request).await) }
     });
     // The client either caused a connection error or sees it itself.
     http1::Builder::new().serve_connection(TokioIo::new(stream), service).await.ok();

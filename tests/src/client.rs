@@ -2,7 +2,6 @@
 
 mod tokens;
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -425,7 +424,7 @@ pub enum RequestBody {
     /// A single buffer, or `None` if nothing is left to send.
     Buffered(Option<Bytes>),
     /// A stream of unknown length.
-    Streamed(StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>),
+    Streamed(StreamBody<BoxStream<'static, Result<Frame<Bytes>, !>>>),
 }
 
 impl RequestBody {
@@ -447,9 +446,9 @@ impl From<Payload> for RequestBody {
 
 impl Body for RequestBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
-    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         match self.get_mut() {
             RequestBody::Buffered(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
             RequestBody::Sized { content, next } => {

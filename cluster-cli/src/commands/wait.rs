@@ -1,7 +1,6 @@
 //! `wait`: blocks until an image is replicated or scanned, a region or member is ready, or a backlog is empty.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -140,7 +139,7 @@ pub(crate) async fn wait(Wait { condition, member, timeout, endpoints }: Wait) -
 }
 
 /// Keeps showing the latest reason, also while a request hangs.
-async fn report(reason: &RefCell<String>) -> Infallible {
+async fn report(reason: &RefCell<String>) -> ! {
     let progress = Progress::stderr();
     tokio::time::sleep(FIRST_LOG_DELAY).await;
     loop {

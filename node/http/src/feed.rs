@@ -3,7 +3,6 @@
 //! It requires the same access as the catalog. Access is rechecked after each page is read, so revoking it ends a
 //! stream. The polls of edge sites are answered by [`site_feed`].
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -189,6 +188,6 @@ impl FeedReader {
             (!is_partitioned && !reader.shared.tasks.token().is_cancelled())
                 .then(|| (reader.encode_sse(&page), (reader, page)))
         });
-        Body::from_stream(head.chain(rest).map(Ok::<_, Infallible>))
+        Body::from_stream(head.chain(rest).map(Ok::<_, !>))
     }
 }

@@ -1,6 +1,5 @@
 //! Parses and writes the headers for read consistency and conditional requests.
 
-use std::convert::Infallible;
 use std::fmt::Write as _;
 
 use axum::body::Body;
@@ -82,7 +81,7 @@ pub(super) fn finish(response: Builder, body: Body) -> HttpResult {
 /// HTTP 304. The body has an unknown length, because an empty body would get `Content-Length: 0`, which is not the
 /// length of the cached content. Source: RFC 9110 §8.6.
 pub(super) fn not_modified(response: Builder) -> HttpResult {
-    let nothing = stream::empty::<Result<Bytes, Infallible>>();
+    let nothing = stream::empty::<Result<Bytes, !>>();
     finish(response.status(StatusCode::NOT_MODIFIED), Body::from_stream(nothing))
 }
 

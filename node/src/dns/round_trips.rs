@@ -140,7 +140,7 @@ pub(super) async fn measure(dns_server: DnsServer, services: Arc<Services>) {
     let mut trips = RttTracker::default();
     let mut regions = BTreeMap::new();
     let mut has_failed = false;
-    for tick in 1.. {
+    for tick in 1..u64::MAX {
         tokio::time::sleep(TICK).await;
         let mut samples = dns_server.0.resolvers.take_samples(dns_server.now_ms());
         let is_due = !samples.is_empty() || tick % TICKS_PER_REPORT == TICKS_PER_SAMPLE;

@@ -80,7 +80,7 @@ pub(super) fn replication_config(node_config: &Config) -> replication::Config {
         fetches_max: usize::try_from(replication.fetches_max.0).unwrap_or(usize::MAX),
         bandwidth: replication.bandwidth.map(|rate| rate.0),
         upload_expiry_ms: upload.expiry.as_ms(),
-        scrub_bandwidth: Some(storage.scrub_bandwidth.0).filter(|_| !scrub_every.0.is_zero()),
+        scrub_bandwidth: (!scrub_every.0.is_zero()).then_some(storage.scrub_bandwidth.0),
         scrub_every_ms: scrub_every.as_ms(),
         legacy_grace_ms: gc.grace.map(Span::as_ms),
         // One period for load balancers to react, and one for the uploads that they sent meanwhile.

@@ -31,7 +31,7 @@ pub fn check(bytes: &[u8]) {
 /// Repairs the checksums, which a fuzzer would rarely guess.
 fn check_tar(bytes: &[u8]) {
     let mut bytes = bytes.to_vec();
-    for header in bytes.chunks_exact_mut(512).filter(|block| block[257..].starts_with(b"ustar")) {
+    for header in bytes.as_chunks_mut::<512>().0.iter_mut().filter(|block| block[257..].starts_with(b"ustar")) {
         header[148..156].fill(b' ');
         let sum: u32 = header.iter().copied().map(u32::from).sum();
         header[148..156].copy_from_slice(format!("{sum:07o}\0").as_bytes());

@@ -14,7 +14,7 @@ use super::login;
 use super::target::Target;
 use crate::{Exit, Failure};
 
-pub(crate) type Body = BoxBody<Bytes, std::convert::Infallible>;
+pub(crate) type Body = BoxBody<Bytes, !>;
 
 /// Longer than any of the registry's own timeouts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);

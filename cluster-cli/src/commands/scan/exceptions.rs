@@ -95,7 +95,7 @@ pub(crate) struct Import {
 }
 
 /// A node validates the scope.
-fn scope(text: &str) -> Result<String, std::convert::Infallible> {
+fn scope(text: &str) -> Result<String, !> {
     Ok(if text == "/" { "" } else { text }.to_owned())
 }
 

@@ -1,6 +1,5 @@
 //! Serves one connection: the PROXY header, the TLS handshake, then HTTP/1.1, or HTTP/2 if ALPN selects it.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -202,8 +201,7 @@ impl ConnectionHandler {
         &self,
         connection: &Connection,
         begin: B,
-    ) -> impl HttpService<Incoming, ResBody = ObservedBody<W>, Error = Infallible, Future: Send + 'static> + use<W, B>
-    {
+    ) -> impl HttpService<Incoming, ResBody = ObservedBody<W>, Error = !, Future: Send + 'static> + use<W, B> {
         let (routes, limits, is_encrypted) = (self.routes.clone(), self.limits.clone(), self.is_encrypted);
         let remote = connection.remote;
         let backpressure = connection.backpressure.clone();

@@ -213,7 +213,7 @@ fn corrupt_manifest_pages(state: &Path) {
         let rows = usize::from(u16::from_le_bytes([page[2], page[3]]));
         page[0] == 1 && page.get(4 + 8 * rows) == Some(&BODIES)
     };
-    let pages = bytes.chunks_exact(4096).enumerate().skip(1).filter(|(_, page)| begins_with_body(page));
+    let pages = bytes.as_chunks::<4096>().0.iter().enumerate().skip(1).filter(|(_, page)| begins_with_body(*page));
     let pages: Vec<usize> = pages.map(|(at, _)| at).collect();
     assert!(!pages.is_empty(), "no page with manifest bodies found");
     for at in pages {

@@ -2,28 +2,25 @@
 
 use std::ffi::c_long;
 
-use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t};
+use libmimalloc_sys::{
+    mi_collect, mi_option_page_full_retain, mi_option_page_reclaim_on_free, mi_option_purge_delay,
+    mi_option_set_default, mi_option_t,
+};
 pub use mimalloc::MiMalloc;
-
-// Positions in `mi_option_e` in mimalloc.h 3.3. The bindings omit them because they differ between versions, so a test
-// checks them against the linked library.
-const PURGE_DELAY: mi_option_t = 15;
-const PAGE_RECLAIM_ON_FREE: mi_option_t = 35;
-const PAGE_FULL_RETAIN: mi_option_t = 36;
 
 const DEFAULTS: [(mi_option_t, c_long); 3] = [
     // In milliseconds. Lets multi-megabyte manifest buffers be reused instead of being mapped again for each request.
-    (PURGE_DELAY, 2000),
+    (mi_option_purge_delay, 2000),
     // Dozens of blocking threads each have their own pages, so none of them should retain spare ones.
-    (PAGE_FULL_RETAIN, 0),
+    (mi_option_page_full_retain, 0),
     // For the same reason, a thread should not adopt pages that other threads abandoned.
-    (PAGE_RECLAIM_ON_FREE, -1),
+    (mi_option_page_reclaim_on_free, -1),
 ];
 
 /// Sets the options that no `MIMALLOC_*` environment variable has set.
 ///
 /// Call this before starting any thread: the options are not synchronized, and each thread's heap copies
-/// `PAGE_FULL_RETAIN` when it is created. The main thread's heap already exists, so it retains two pages per size.
+/// `page_full_retain` when it is created. The main thread's heap already exists, so it retains two pages per size.
 #[expect(unsafe_code)]
 pub fn configure() {
     for (option, value) in DEFAULTS {

@@ -117,7 +117,7 @@ impl VisitMut for ElidedLifetimes {
     }
 
     fn visit_receiver_mut(&mut self, receiver: &mut syn::Receiver) {
-        if let Some((_, lifetime)) = &mut receiver.reference {
+        if let syn::ReceiverKind::Reference(_, lifetime, _) = &mut receiver.kind {
             lifetime.get_or_insert_with(|| parse_quote!('_));
         }
         visit_mut::visit_receiver_mut(self, receiver);
@@ -131,5 +131,5 @@ impl VisitMut for ElidedLifetimes {
     // The lifetimes in `Fn(&T)` and `fn(&T)` belong to the callback.
     fn visit_parenthesized_generic_arguments_mut(&mut self, _: &mut syn::ParenthesizedGenericArguments) {}
 
-    fn visit_type_bare_fn_mut(&mut self, _: &mut syn::TypeBareFn) {}
+    fn visit_type_fn_ptr_mut(&mut self, _: &mut syn::TypeFnPtr) {}
 }

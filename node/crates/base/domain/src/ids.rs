@@ -56,28 +56,34 @@ pub struct Incarnation(pub u32);
 
 bytes!(
     /// Identifies a cluster. Generated randomly at bootstrap.
-    ClusterId, 16
+    ClusterId,
+    16
 );
 bytes!(
     /// The random id of a formatted blob store. A wiped or replaced disk gets a new id.
-    StoreId, 16
+    StoreId,
+    16
 );
 bytes!(
     /// A random id that a node generates before it requests a node id. A node that lost its Raft vote or log generates
     /// a new one, so it never gets its previous node id back.
-    JoinAttemptId, 16
+    JoinAttemptId,
+    16
 );
 bytes!(
     /// The random id of one replica of a blob. Never reused.
-    ReplicaId, 16
+    ReplicaId,
+    16
 );
 bytes!(
     /// Identifies a Raft proposal across all of its retries.
-    RequestId, 16
+    RequestId,
+    16
 );
 bytes!(
     /// The SHA-256 of a public key's SubjectPublicKeyInfo (RFC 5280), as encoded in certificates.
-    KeyId, 32
+    KeyId,
+    32
 );
 
 /// The identity of a blob store, as its node reports it to the cluster.
@@ -131,9 +137,11 @@ impl KeyId {
 
 bytes!(
     /// Identifies a join token or enrollment token by a hash that does not reveal its secret.
-    InvitationId, 32
+    InvitationId,
+    32
 );
 bytes!(
     /// The root of a blob's BLAKE3 tree, which equals the blob's plain BLAKE3 hash.
-    Blake3Root, 32
+    Blake3Root,
+    32
 );

@@ -236,7 +236,7 @@ impl Database {
             return Database::from_backend(backend.map_err(from_redb)?, cache_bytes, tables, verifier);
         }
         let file = std::fs::File::options().read(true).write(true).create(true).truncate(false).open(path);
-        let backend = FileBackend::new(file.map_err(from_redb)?).map_err(from_redb)?;
+        let backend = FileBackend::new(file.map_err(from_redb)?);
         Database::from_backend(backend, cache_bytes, tables, verifier)
     }
 
@@ -371,7 +371,7 @@ impl Database {
     pub fn compact(&mut self, path: &Path) -> Result<(u64, u64), Error> {
         let length = || std::fs::metadata(path).map(|metadata| metadata.len()).map_err(from_redb);
         let before = length()?;
-        self.exclusive()?.compact().map_err(from_redb)?;
+        self.exclusive()?.compact(redb::CompactionMode::Balanced).map_err(from_redb)?;
         Ok((before, length()?))
     }
 

@@ -59,7 +59,7 @@ impl Proxies {
                 None => exempt_hosts.push(entry.trim_matches(['*', '[', ']'])),
             }
         }
-        let hosts = Matcher::builder().all("proxy.invalid").no(exempt_hosts.join(",")).build();
+        let hosts = Matcher::builder().all("proxy.invalid").no(exempt_hosts.join(",")).build_lossy();
         Proxies { http: proxy("HTTP_PROXY"), https: proxy("HTTPS_PROXY"), hosts, exempt_ports }
     }
 

@@ -169,7 +169,7 @@ impl Transport {
             filter.0(bare_host(url), route).await.map_err(WebError::unsent)?;
         }
         let intercept = |proxy: &Url| {
-            let intercept = Matcher::builder().all(proxy.as_str()).build().intercept(request.uri());
+            let intercept = Matcher::builder().all(proxy.as_str()).build_lossy().intercept(request.uri());
             intercept.ok_or_else(|| WebError::unsent("the proxy's URL is invalid"))
         };
         let intercept = proxy.map(intercept).transpose()?;

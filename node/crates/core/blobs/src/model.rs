@@ -234,7 +234,7 @@ pub trait BodyFault: std::fmt::Display + Send + 'static {
 impl BodyFault for &'static str {}
 impl BodyFault for String {}
 impl BodyFault for std::io::Error {}
-impl BodyFault for std::convert::Infallible {}
+impl BodyFault for ! {}
 
 /// Why a read failed.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -7,7 +7,6 @@ mod store {
     pub(crate) mod common;
 }
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::task::Poll;
@@ -42,7 +41,7 @@ impl Drop for DescriptorLimit {
 }
 
 /// A body after whose end no file can be opened.
-fn exhausting_body(bytes: &[u8]) -> ByteStream<Infallible> {
+fn exhausting_body(bytes: &[u8]) -> ByteStream<!> {
     let end = stream::poll_fn(|_| {
         setrlimit(Resource::Nofile, Rlimit { current: Some(0), ..getrlimit(Resource::Nofile) }).unwrap();
         Poll::Ready(None)

@@ -1,6 +1,5 @@
 //! The tasks of one link. One sends the probes and runs the timers, and each data connection has its own.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,7 +76,7 @@ impl Drop for Driver {
 }
 
 impl Driver {
-    async fn probe_until_failure(&mut self) -> Result<Infallible, Status> {
+    async fn probe_until_failure(&mut self) -> Result<!, Status> {
         let generation = self.link.shared.network.generation(self.link.peer);
         let control = channel(&self.link, ChannelKind::Pooled(0))?;
         let (probes, requests) = mpsc::channel(UNANSWERED_PROBES_MAX);

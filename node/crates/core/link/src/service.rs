@@ -1,6 +1,5 @@
 //! The serving side: the gRPC server for `link.proto`, and a wrapper for the services whose bodies links carry.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -103,13 +102,13 @@ impl<S: NamedService> NamedService for LinkedService<S> {
 
 impl<S> Service<http::Request<Body>> for LinkedService<S>
 where
-    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible, Future: Send + 'static>,
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = !, Future: Send + 'static>,
 {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.inner.poll_ready(cx)
     }
 

@@ -513,8 +513,7 @@ impl AccessControl {
     /// Returns a client's permissions in a repository. `name` is `None` for an anonymous client.
     pub fn permissions(&self, name: Option<&str>, repository: &RepositoryName) -> Permissions {
         let principal = name.and_then(|name| self.principal(name));
-        let grant =
-            |prefix: &str, grantee: &str| Ok::<_, std::convert::Infallible>(self.grant(prefix, grantee).cloned());
+        let grant = |prefix: &str, grantee: &str| Ok::<_, !>(self.grant(prefix, grantee).cloned());
         effective_permissions(repository.as_str(), principal, self.owner(principal), grant)
             .unwrap_or_else(|never| match never {})
     }

@@ -1,7 +1,6 @@
 //! Polls the event feed of a job's source, and queues the changes that concern the job. Each poll also tells the source
 //! how far this site has come.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ pub(crate) async fn follow(
     backlog: &SharedBacklog,
     safeguards: &Safeguards,
     rules: watch::Sender<String>,
-) -> Infallible {
+) -> ! {
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     // The first poll, and the one after a failure, only test the connection.
     let mut wait = Duration::ZERO;
@@ -62,7 +61,7 @@ pub(crate) async fn follow(
                 safeguards.observe(page.history.take());
                 if safeguards.rollback().is_some() {
                     // The worker ends with its next report, and its successor starts with a new cursor.
-                    return std::future::pending().await;
+                    std::future::pending::<!>().await;
                 }
                 rules.send_if_modified(|rules| std::mem::replace(rules, page.rules.clone()) != page.rules);
                 let is_unchanged = !wait.is_zero() && poll.after.as_ref() == Some(&page.next);

@@ -2,7 +2,6 @@
 //! source's blocks.
 
 use std::collections::{BTreeMap, HashMap};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use consensus::Origin;
@@ -24,7 +23,7 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Reports as often as the source needs, and whenever its `rules` change. Runs until it is dropped.
-pub(crate) async fn follow(services: &Services, job: &Job, mut rules: watch::Receiver<String>) -> Infallible {
+pub(crate) async fn follow(services: &Services, job: &Job, mut rules: watch::Receiver<String>) -> ! {
     let mut reporter = UseReporter::default();
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     while rules.wait_for(|rules| !rules.is_empty()).await.is_ok() {
@@ -82,7 +81,7 @@ impl UseReporter {
 async fn send(services: &Services, job: &Job, images: Vec<String>, complete: bool) -> Result<UseReply, BoxError> {
     let name = job.row.name.clone();
     let stored = services.scan(move |view| view.site_blocks(Some(&name))).await?;
-    let site = Some(job.settings.site()).filter(|_| job.settings.options.follow);
+    let site = job.settings.options.follow.then(|| job.settings.site());
     let report = UseReport { images, complete, blocks: fingerprint(&stored) };
     let reply = services.current_client(job)?.report_use(site, report).await?;
     let Some(blocks) = &reply.blocks else { return Ok(reply) };

@@ -12,7 +12,7 @@
 mod steps;
 
 use api::{ErrorKind, Precondition, Resource};
-use maud::{Markup, Render};
+use maud::{Html, ToHtml};
 
 use crate::route::Handler;
 use crate::{Field, Nav, Page, PageRequest, Params, Route, ui};
@@ -27,7 +27,7 @@ pub(crate) struct Form {
     title: String,
     submit_label: String,
     back_url: String,
-    intro: Option<Markup>,
+    intro: Option<Html>,
     fields: Vec<Field>,
     name_to_type: Option<String>,
     resource: Option<Resource>,
@@ -48,8 +48,8 @@ impl Form {
         Form::new(nav, format!("{label}: {name}"), label, ui::url(page, &[("name", name)]))
     }
 
-    pub(crate) fn intro(self, intro: impl Render) -> Form {
-        Form { intro: Some(intro.render()), ..self }
+    pub(crate) fn intro(self, intro: impl ToHtml) -> Form {
+        Form { intro: Some(intro.to_html()), ..self }
     }
 
     pub(crate) fn field(self, field: Field) -> Form {
@@ -91,16 +91,16 @@ impl Form {
 pub(crate) struct Outcome {
     summary: String,
     command: String,
-    details: Markup,
+    details: Html,
     next: Option<(String, String)>,
 }
 
 impl Outcome {
     pub(crate) fn new(summary: impl Into<String>, command: impl Into<String>) -> Outcome {
-        Outcome { summary: summary.into(), command: command.into(), details: Markup::default(), next: None }
+        Outcome { summary: summary.into(), command: command.into(), details: Html::default(), next: None }
     }
 
-    pub(crate) fn details(self, details: Markup) -> Outcome {
+    pub(crate) fn details(self, details: Html) -> Outcome {
         Outcome { details, ..self }
     }
 

@@ -1,7 +1,7 @@
 //! Shows an error with its cause and the next step.
 
 use api::ErrorKind;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Icon, Nav, Page, PageRequest, Tone, ui};
 
@@ -18,7 +18,7 @@ pub(crate) fn title(error: &api::Error) -> &'static str {
     }
 }
 
-pub(crate) fn notice(error: &api::Error) -> Markup {
+pub(crate) fn notice(error: &api::Error) -> Html {
     let error = error.clone().shortened();
     html! {
         div role="alert" { (ui::notice(Tone::BAD, &ui::sentence(&error.message), "", &ui::sentence(error.hint()))) }

@@ -1,6 +1,6 @@
 //! Labelled form fields.
 
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 
 use crate::{Params, ui};
 
@@ -136,7 +136,7 @@ impl Field {
         self.clone().values(entered.all(&self.name))
     }
 
-    fn control(&self, id: &str, help_id: Option<&str>) -> Markup {
+    fn control(&self, id: &str, help_id: Option<&str>) -> Html {
         let value = self.values.first().map_or("", String::as_str);
         let list_id = (!self.suggestions.is_empty()).then(|| format!("{id}-suggestions"));
         let (input_type, autocomplete) = match self.kind {
@@ -170,12 +170,12 @@ impl Field {
     }
 }
 
-impl Render for Field {
-    fn render(&self) -> Markup {
+impl ToHtml for Field {
+    fn append_html_to(&self, output: &mut Output) {
         let id = format!("field-{}", self.name);
         let help_id = self.help.as_ref().filter(|_| self.kind != Kind::Heading).map(|_| format!("{id}-help"));
         let help = html! { @if let Some(help) = &self.help { p.help id=[&help_id] { (ui::prose(help)) } } };
-        html! {
+        output.push(html! {
             @match self.kind {
                 Kind::Hidden => { input type="hidden" name=(self.name) value=[self.values.first()]; }
                 Kind::Heading => { div.field-heading { h2 { (self.label) } (help) } }
@@ -213,6 +213,6 @@ impl Render for Field {
                     }
                 }
             }
-        }
+        });
     }
 }

@@ -1,6 +1,6 @@
 //! The frame around every page: navigation, heading, and whose view the page shows.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::{Icon, Nav, Page, PageRequest, Tone, assets, ui};
 
@@ -31,7 +31,7 @@ fn window_title(title: &str) -> String {
     format!("{title} · Longshore")
 }
 
-fn html_document(title: &str, head: Markup, body: Markup) -> Markup {
+fn html_document(title: &str, head: Html, body: Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -50,11 +50,11 @@ fn html_document(title: &str, head: Markup, body: Markup) -> Markup {
     }
 }
 
-fn brand() -> Markup {
+fn brand() -> Html {
     html! { a.brand href="/console" { img src=(assets::url("logo.svg")) alt="" width="26" height="26"; "Longshore" } }
 }
 
-fn centered(title: &str, body: Markup) -> Markup {
+fn centered(title: &str, body: Html) -> Html {
     html! {
         main.standalone { (brand()) (ui::panel(html! { h1 { (title) } (body) })) }
         div.overlays { div #toast role="status" {} }
@@ -62,17 +62,17 @@ fn centered(title: &str, body: Markup) -> Markup {
 }
 
 /// A page without navigation, for visitors who are not logged in.
-pub(crate) fn standalone(title: &str, body: Markup) -> Markup {
+pub(crate) fn standalone(title: &str, body: Html) -> Html {
     html_document(title, html! {}, centered(title, body))
 }
 
 /// A page that forwards to `url`. Unlike a redirect, it starts a new navigation from this origin.
-pub(crate) fn forward(url: &str) -> Markup {
+pub(crate) fn forward(url: &str) -> Html {
     let refresh = html! { meta http-equiv="refresh" content={ "0; url=" (url) }; };
     html_document("Logging in", refresh, centered("Logging in", ui::button("Continue", url)))
 }
 
-pub(crate) fn document(request: &PageRequest, page: &Page) -> Markup {
+pub(crate) fn document(request: &PageRequest, page: &Page) -> Html {
     let loaded_at = html! { "loaded " (ui::timestamp(runtime::clock::wall_ms())) };
     let body = html! {
         a.button.skip href="#main" { "Skip to content" }
@@ -85,7 +85,7 @@ pub(crate) fn document(request: &PageRequest, page: &Page) -> Markup {
 }
 
 /// The part of the document that live updates replace. They skip elements with `data-client`, which the script fills.
-pub(crate) fn shell(request: &PageRequest, page: &Page, age: Markup) -> Markup {
+pub(crate) fn shell(request: &PageRequest, page: &Page, age: Html) -> Html {
     let as_of = request.api.as_of();
     html! {
         (sidebar(request, page.nav))
@@ -127,7 +127,7 @@ pub(crate) fn shell(request: &PageRequest, page: &Page, age: Markup) -> Markup {
 }
 
 /// Hidden until the script misses the node's heartbeat.
-fn offline_notice(region: &str) -> Markup {
+fn offline_notice(region: &str) -> Html {
     html! {
         div.notice.bad #offline role="alert" hidden {
             (Tone::BAD.icon())
@@ -141,7 +141,7 @@ fn offline_notice(region: &str) -> Markup {
     }
 }
 
-fn breadcrumbs(page: &Page) -> Markup {
+fn breadcrumbs(page: &Page) -> Html {
     let (section, section_url, _) = entry(page.nav);
     html! {
         nav aria-label="Breadcrumb" { ol.crumbs {
@@ -152,7 +152,7 @@ fn breadcrumbs(page: &Page) -> Markup {
     }
 }
 
-fn sidebar(request: &PageRequest, current: Nav) -> Markup {
+fn sidebar(request: &PageRequest, current: Nav) -> Html {
     let links = |entries: &[Nav]| {
         html! {
             @for &nav in entries {
@@ -193,7 +193,7 @@ fn sidebar(request: &PageRequest, current: Nav) -> Markup {
     }
 }
 
-fn viewer(request: &PageRequest) -> Markup {
+fn viewer(request: &PageRequest) -> Html {
     let Some(name) = request.viewer.name() else {
         return html! { a.button.wide href=(login_url(&request.url)) { "Log in" } };
     };

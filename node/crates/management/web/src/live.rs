@@ -15,7 +15,6 @@
 mod fragments;
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +93,7 @@ impl LiveViews {
             Some((timeout(HEARTBEAT_INTERVAL, events.recv()).await.unwrap_or(heartbeat)?, events))
         });
         let events = stream::iter([event("version", &assets::VERSION)]).chain(events).take_until(end);
-        let body = Body::from_stream(events.map(Ok::<_, Infallible>));
+        let body = Body::from_stream(events.map(Ok::<_, !>));
         let mut response = response::with_type(StatusCode::OK, "text/event-stream", body);
         // Tells nginx not to buffer the stream.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
@@ -177,5 +176,5 @@ async fn render(LivePage { target, handler }: &mut LivePage) -> Result<Option<St
     let request = target.open()?;
     let Some(handler) = handler else { return Ok(None) };
     let page = handler(request.clone()).await.or_else(|error| error_page::recover(&request, error))?;
-    Ok(Some(response::printable(&layout::shell(&request, &page, maud::html! {}))))
+    Ok(Some(response::printable(layout::shell(&request, &page, maud::html! {}))))
 }

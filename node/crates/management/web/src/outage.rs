@@ -3,15 +3,15 @@
 use admin::monitor::Outage;
 use api::resources::status;
 use health::verdict::Verdict;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Tone, ui};
 
-pub(crate) fn since(outage: &Outage) -> Markup {
+pub(crate) fn since(outage: &Outage) -> Html {
     html! { "since " @if !outage.is_start_known { "at least " } (ui::timestamp(outage.since_ms)) }
 }
 
-pub(crate) fn notice(context: &api::Context) -> Markup {
+pub(crate) fn notice(context: &api::Context) -> Html {
     let Ok(status::Summary { verdict, pulls, are_pushes_blocked, unreachable, .. }) = status::summary(context) else {
         return html! {};
     };

@@ -2,7 +2,7 @@
 
 use api::Error;
 use api::resources::refusals::{self, ListOwnRefusals, OwnRefusal, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{PageRequest, Tone, ui};
 
@@ -18,7 +18,7 @@ fn cause(refusal: &Refusal, hint: &str) -> String {
 }
 
 /// Points out the viewer's latest refused push, to one repository or to any. Empty once a push there has succeeded.
-pub(crate) async fn notice(request: &PageRequest, repository: Option<&str>) -> Result<Markup, Error> {
+pub(crate) async fn notice(request: &PageRequest, repository: Option<&str>) -> Result<Html, Error> {
     let Some(OwnRefusal { refusal, hint, .. }) = refusals::latest_unresolved(&request.api, repository).await? else {
         return Ok(html! {});
     };
@@ -31,7 +31,7 @@ pub(crate) async fn notice(request: &PageRequest, repository: Option<&str>) -> R
 }
 
 /// The refused pushes of the viewer, their robots and their teams' robots. Empty if there are none.
-pub(crate) async fn own_card(request: &PageRequest) -> Result<Markup, Error> {
+pub(crate) async fn own_card(request: &PageRequest) -> Result<Html, Error> {
     let input = ListOwnRefusals { limit: Some(ROWS_MAX), ..ListOwnRefusals::default() };
     let items = refusals::list_own(&request.api, input).await?.items;
     if items.is_empty() {
@@ -42,7 +42,7 @@ pub(crate) async fn own_card(request: &PageRequest) -> Result<Markup, Error> {
     Ok(ui::card_with("Refused pushes", "What the registry answered in the last week, newest first.", html! {}, table))
 }
 
-fn row(request: &PageRequest, item: &OwnRefusal) -> Markup {
+fn row(request: &PageRequest, item: &OwnRefusal) -> Html {
     let refusal = &item.refusal;
     let is_robots = request.viewer.name() != Some(refusal.account.as_str());
     html! {

@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use http::{HeaderValue, Response, StatusCode, header};
-use maud::Markup;
+use maud::Html;
 
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; \
@@ -27,12 +27,12 @@ pub(crate) fn with_type(status: StatusCode, media_type: &'static str, body: Body
 }
 
 /// Spells out control and bidirectional characters in all text and attributes, whichever component printed them.
-pub(crate) fn printable(markup: &Markup) -> String {
-    domain::text::escape_lines(&markup.0).into_owned()
+pub(crate) fn printable(markup: Html) -> String {
+    domain::text::escape_lines(&markup.into_string()).into_owned()
 }
 
-pub(crate) fn html(status: StatusCode, document: Markup) -> Response<Body> {
-    with_type(status, "text/html; charset=utf-8", printable(&document).into())
+pub(crate) fn html(status: StatusCode, document: Html) -> Response<Body> {
+    with_type(status, "text/html; charset=utf-8", printable(document).into())
 }
 
 pub(crate) fn redirect(location: &str) -> Response<Body> {

@@ -8,7 +8,8 @@ mod tables;
 mod values;
 
 pub(crate) use blocks::{
-    badge, card, card_with, chip, disclosure, empty, facts, meter, notice, panel, public_badge, stat, stats, warnings,
+    badge, card, card_with, chip, disclosure, empty, facts, meter, non_empty, notice, panel, public_badge, stat, stats,
+    warnings,
 };
 pub(crate) use controls::{button, command, copyable, danger_button, pager, primary_button, search, tabs};
 pub(crate) use icons::{Icon, Tone, icon};

@@ -1,7 +1,5 @@
 //! The single sign-on routes of a three-region cluster, with an issuer that accepts each refresh token once.
 
-use std::convert::Infallible;
-
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -61,7 +59,7 @@ async fn answer(
     region: usize,
     state: watch::Sender<State>,
     request: Request<Incoming>,
-) -> Result<Response<String>, Infallible> {
+) -> Result<Response<String>, !> {
     let (head, body) = request.into_parts();
     let form = String::from_utf8_lossy(&body.collect().await.unwrap_or_default().to_bytes()).into_owned();
     let token = form.strip_prefix("grant_type=refresh_token&refresh_token=");

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use redb::ReadOnlyTable;
+use redb::{ReadOnlyTable, ReadableTable};
 
 use super::overlay::{Change, Overlay};
 use super::{Bounds, Error, Hooks, from_redb, prefix_end};
@@ -145,7 +145,7 @@ impl Snapshot {
             return Ok(Scan::default());
         }
         let (open, overlay) = (self.table(table)?, self.view.overlay.clone());
-        let inner = self.hooks.read(|| open.range::<&[u8]>(bounds).map_err(from_redb))?;
+        let inner = self.hooks.read(|| open.range_owned(bounds).map_err(from_redb))?;
         let changed = overlay.within(table, bounds);
         Ok(Scan { inner: Some(inner), peeked: [None, None], overlay, changed, hooks: self.hooks.clone() })
     }
@@ -174,8 +174,8 @@ pub(super) fn is_empty((lower, upper): &Bounds<'_>) -> bool {
     }
 }
 
-type Range = redb::Range<'static, &'static [u8], &'static [u8]>;
-type Guard = redb::AccessGuard<'static, &'static [u8]>;
+type Range = redb::OwnedRange<&'static [u8], &'static [u8]>;
+type Guard = redb::OwnedAccessGuard<&'static [u8]>;
 
 /// A double-ended iterator that merges the file with the overlay. It stops after the first error.
 #[derive(Default)]

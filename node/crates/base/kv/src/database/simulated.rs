@@ -45,23 +45,23 @@ pub(super) fn open(path: &Path) -> Option<io::Result<SimulatedBackend>> {
 pub(super) struct SimulatedBackend(Arc<dyn Storage>);
 
 impl redb::StorageBackend for SimulatedBackend {
-    fn len(&self) -> io::Result<u64> {
-        self.0.length()
+    fn len(&self) -> Result<u64, redb::BackendError> {
+        Ok(self.0.length()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
+        Ok(self.0.read(offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_length(len)
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
+        Ok(self.0.set_length(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync()
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
+        Ok(self.0.sync()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
+        Ok(self.0.write(offset, data)?)
     }
 }

@@ -165,37 +165,39 @@ struct VerifyingBackend<B> {
 }
 
 impl<B: StorageBackend> StorageBackend for VerifyingBackend<B> {
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.verifier.bytes_read.fetch_add(out.len() as u64, Ordering::Relaxed);
         let verified = match self.inner.read(offset, out) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err("is beyond the end of the file"),
+            Err(BackendError::Io(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err("is beyond the end of the file")
+            }
             Err(error) => return Err(error),
             Ok(()) if offset > 0 => self.verifier.verify_page(offset, out),
             Ok(()) if out.len() >= HEADER_BYTES => self.verifier.verify_header(out, self.inner.len()?),
             // Only the magic number.
             Ok(()) => Ok(()),
         };
-        verified.map_err(|problem| self.verifier.report(offset, problem))
+        verified.map_err(|problem| self.verifier.report(offset, problem).into())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.verifier.record(offset, data);
         self.inner.write(offset, data)
     }
 
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.inner.len()
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.inner.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.inner.sync_data()
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.inner.close()
     }
 

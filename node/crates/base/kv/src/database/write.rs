@@ -225,7 +225,7 @@ impl Table<'_> {
         let bounds: Bounds<'_> = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let mut rows: Vec<Entry> = Vec::new();
         let mut bytes = 0;
-        let mut extracted = self.inner.extract_from_if::<&[u8], _>(bounds, |_, _| true).map_err(from_redb)?;
+        let mut extracted = self.inner.extract_if(bounds, |_, _| true).map_err(from_redb)?;
         while bytes < bytes_max
             && let Some(item) = extracted.next()
         {
@@ -255,7 +255,7 @@ impl Table<'_> {
         }
         let mut removed = 0;
         let mut bytes = 0;
-        for item in self.inner.extract_from_if::<&[u8], _>(bounds, |_, _| true).map_err(from_redb)?.take(limit) {
+        for item in self.inner.extract_if(bounds, |_, _| true).map_err(from_redb)?.take(limit) {
             bytes += item.map_err(from_redb)?.1.value().len() as u64;
             removed += 1;
         }
@@ -264,7 +264,7 @@ impl Table<'_> {
 
     /// The entry with the highest key.
     pub fn last(&self) -> Result<Option<Entry>, Error> {
-        let mut range = self.inner.range::<&[u8]>(..).map_err(from_redb)?;
+        let mut range = self.inner.range(..).map_err(from_redb)?;
         let Some(item) = range.next_back() else { return Ok(None) };
         let (key, value) = item.map_err(from_redb)?;
         Ok(Some((key.value().to_vec(), value.value().to_vec())))

@@ -77,7 +77,7 @@ impl Issuer {
 
     /// The claims that decide who may log in, and with which groups.
     fn access_claims(&self) -> impl Iterator<Item = &str> {
-        let groups = Some(&self.settings.groups_claim).filter(|_| !self.row.group_mappings.is_empty());
+        let groups = (!self.row.group_mappings.is_empty()).then_some(&self.settings.groups_claim);
         self.settings.required_claims.keys().chain(groups).map(String::as_str)
     }
 

@@ -11,8 +11,8 @@ pub(super) fn elements<'a>(xml: &'a str, name: &'a str) -> impl Iterator<Item = 
     std::iter::from_fn(move || {
         loop {
             match reader.read_event().ok()? {
-                Event::Start(tag) if tag.name().as_ref() == name.as_bytes() => {
-                    return Some(reader.read_text(tag.name()).ok()?.decode().ok()?.into_owned());
+                Event::Start(tag) if tag.name().as_ref() == name => {
+                    return Some(reader.read_text(tag.name()).ok()?.to_string());
                 }
                 Event::Eof => return None,
                 _ => {}

@@ -2,7 +2,6 @@
 
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "test code; each test binary uses a different part")]
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -148,7 +147,7 @@ pub fn sha512(bytes: &[u8]) -> Digest {
     Digest::from_raw(Algorithm::Sha512, ring::digest::digest(&ring::digest::SHA512, bytes).as_ref()).unwrap()
 }
 
-pub fn body(bytes: &[u8], step: usize) -> ByteStream<Infallible> {
+pub fn body(bytes: &[u8], step: usize) -> ByteStream<!> {
     let chunks: Vec<_> = bytes.chunks(step.max(1)).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
     stream::iter(chunks).boxed()
 }

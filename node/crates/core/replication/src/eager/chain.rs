@@ -203,7 +203,7 @@ impl Chain {
             }
             receiver.role = role;
             counted += usize::from(receiver.is_live());
-            sources.extend(Some(receiver.node).filter(|_| receiver.is_live() && receiver.acked < u64::MAX));
+            sources.extend((receiver.is_live() && receiver.acked < u64::MAX).then_some(receiver.node));
         }
     }
 
@@ -369,7 +369,7 @@ impl Chain {
             self.set_demoted(innocent, false);
             self.set_demoted(source, true);
         } else if holds_up_others {
-            self.slow_hop = Some((source, node)).filter(|_| !has_lagged);
+            self.slow_hop = (!has_lagged).then_some((source, node));
             self.set_demoted(node, true);
         } else if may_skip && !has_tried_skipping {
             self.begin_trial(source, node);

@@ -180,7 +180,7 @@ impl Fetcher {
     pub(super) fn may_warn(&self) -> bool {
         let now_ms = self.context.now_ms();
         let due = |at_ms| (at_ms <= now_ms).then_some(now_ms + WARN_INTERVAL_MS);
-        self.warn_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due).is_ok()
+        self.warn_at_ms.try_update(Ordering::Relaxed, Ordering::Relaxed, due).is_ok()
     }
 
     /// How long a client waits for a fetch that makes no progress.

@@ -191,7 +191,7 @@ impl Receiver {
         let is_local = self.shared.health.blob_info(&digest).is_ok_and(|(info, _)| info.is_local());
         if !is_local {
             self.shared.fetcher.replicas.offer(digest, &self.replica);
-            self.shared.fetcher.stand_in(Some(digest).filter(|_| self.is_stand_in).as_slice());
+            self.shared.fetcher.stand_in(self.is_stand_in.then_some(digest).as_slice());
         }
         !is_local
     }

@@ -1,7 +1,5 @@
 //! Tests of replication during an upload, using real blob stores.
 
-use std::convert::Infallible;
-
 use blobs::handle::{BodyFault, ByteStream, SessionKey, TenantId, UploadError};
 use bytes::Bytes;
 use domain::{Digest, RepositoryName};
@@ -17,7 +15,7 @@ const LENGTH: usize = 5 * 1024 * 1024 + 17;
 
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-struct Never(Infallible);
+struct Never(!);
 
 impl BodyFault for Never {}
 

@@ -1,8 +1,6 @@
 //! What grants amount to, for listings and warnings: which prefixes are public, which grants reach no account, and who
 //! administers a namespace. Authorization does not use any of it.
 
-use std::convert::Infallible;
-
 use domain::Network;
 
 use super::{ALL_CLIENTS, AccessControl, GROUP_PREFIX, NETWORK_PREFIX, covers, grantee_network, union_of_grants};
@@ -116,7 +114,7 @@ impl AccessControl {
 
     /// What a user, or an anonymous client, may do in every repository under the prefix.
     fn actions_on(&self, name: Option<&str>, prefix: &str) -> Actions {
-        let grant = |prefix: &str, grantee: &str| Ok::<_, Infallible>(self.grant(prefix, grantee).cloned());
+        let grant = |prefix: &str, grantee: &str| Ok::<_, !>(self.grant(prefix, grantee).cloned());
         let Ok(permissions) = union_of_grants(prefix, name.and_then(|name| self.principal(name)), grant);
         permissions.actions
     }

@@ -106,7 +106,7 @@ impl GateChange {
                 ("gate.override.remove", format!("{repository}@{digest}"), vec![])
             }
             Self::SetBlock { digest, import, reason, .. } => {
-                let import = Some(("import", import.clone())).filter(|_| !import.is_empty());
+                let import = (!import.is_empty()).then(|| ("import", import.clone()));
                 let details = reason.iter().map(|reason| ("reason", reason.clone())).chain(import).collect();
                 (if reason.is_some() { "block.create" } else { "block.remove" }, digest.to_string(), details)
             }

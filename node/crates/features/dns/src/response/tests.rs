@@ -11,7 +11,6 @@ use dns_wire::base::name::Name;
 use dns_wire::base::opt::UnknownOptData;
 use dns_wire::base::rdata::ComposeRecordData as _;
 use dns_wire::base::{Header, Record};
-use dns_wire::dep::octseq::OctetsBuilder as _;
 use dns_wire::rdata::AllRecordData;
 use domain::{Coordinates, Network, RegionId, RegionName};
 use proptest::prelude::{ProptestConfig, any, prop, proptest};

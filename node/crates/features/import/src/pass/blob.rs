@@ -4,7 +4,6 @@
 //! source has proved that it has the bytes, and confirms that they belong to the repository.
 
 use std::collections::{HashMap, HashSet};
-use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -97,7 +96,7 @@ impl Pass {
 
     /// Keeps garbage collection from deleting a manifest's finished blobs while the others download. Otherwise two
     /// layers that each take longer than the grace period would never be here together. Runs until it is dropped.
-    pub(super) fn keep_blobs<'a>(&'a self, repository: &'a Repository, blobs: Vec<Child>) -> BoxFuture<'a, Infallible> {
+    pub(super) fn keep_blobs<'a>(&'a self, repository: &'a Repository, blobs: Vec<Child>) -> BoxFuture<'a, !> {
         Box::pin(async move {
             loop {
                 tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;

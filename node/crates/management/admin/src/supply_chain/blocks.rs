@@ -111,7 +111,7 @@ fn plan(
         return Err(Error::not_found(format!("{digest} has no block of its own"), hint));
     };
     response.parts = parts.iter().map(Digest::to_string).collect();
-    let reason = Some(reason).filter(|_| !remove);
+    let reason = (!remove).then_some(reason);
     let change = GateChange::SetBlock { digest, import: String::new(), reason, parts: parts.into_iter().collect() };
     Ok(plan.proposing(Command::Gate(change)).returning(response))
 }

@@ -1,6 +1,6 @@
 //! The pages of an action.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Flow, Outcome};
 use crate::{Field, Page, Tone, error_page, params, ui};
@@ -12,7 +12,7 @@ enum Step {
     Done,
 }
 
-fn page(flow: &Flow, current: Step, error: Option<&api::Error>, body: Markup) -> Page {
+fn page(flow: &Flow, current: Step, error: Option<&api::Error>, body: Html) -> Page {
     let steps = [(Step::Details, "Details"), (Step::Review, "Review"), (Step::Done, "Done")];
     let body = html! {
         ol.steps aria-label="Steps" {
@@ -43,7 +43,7 @@ pub(super) fn filled_form(flow: &Flow, seen_version: &str, error: Option<&api::E
     page(flow, Step::Details, error, form(flow, &fields, seen_version))
 }
 
-fn form(flow: &Flow, fields: &[Field], version: &str) -> Markup {
+fn form(flow: &Flow, fields: &[Field], version: &str) -> Html {
     html! {
         form.action.card method="post" action=(flow.request.url) {
             div.card-body { div.fields { @for field in fields { (field) } } }
@@ -90,7 +90,7 @@ pub(super) fn result(flow: &Flow, outcome: &Outcome) -> Page {
     page(flow, Step::Done, None, body)
 }
 
-fn describe(tone: Tone, outcome: &Outcome) -> Markup {
+fn describe(tone: Tone, outcome: &Outcome) -> Html {
     html! {
         (ui::notice(tone, &outcome.summary, "", ""))
         (outcome.details)

@@ -3,7 +3,7 @@
 use api::resources::users::{self, AccountKind};
 use api::resources::whoami;
 use api::{Error, NoInput};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{grants, input, parts, robot_actions, robots};
 use crate::{Icon, NamespaceTab, Nav, Page, PageRequest, Tone, ui};
@@ -51,7 +51,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         .actions(buttons))
 }
 
-async fn administered_card(request: &PageRequest, prefixes: &[String]) -> Result<Markup, Error> {
+async fn administered_card(request: &PageRequest, prefixes: &[String]) -> Result<Html, Error> {
     let selected = prefixes.iter().find(|prefix| *prefix == request.get("prefix")).or(prefixes.first());
     let Some(selected) = selected else { return Ok(html! {}) };
     let table = grants::list(request, selected, true).await?;

@@ -4,7 +4,7 @@ use admin::types::values::client_name;
 use api::Error;
 use api::resources::audit::{self, AuditRecord, ListAudit};
 use api::resources::users::{self, AccountKind};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{input, parts};
 use crate::{Field, Icon, Nav, Page, PageRequest, ui};
@@ -69,7 +69,7 @@ fn filter_url(request: &PageRequest, name: &str, value: &str) -> String {
     ui::url(parts::AUDIT, &FILTERS.map(|filter| (filter, if filter == name { value } else { request.get(filter) })))
 }
 
-fn row(request: &PageRequest, record: &AuditRecord) -> Markup {
+fn row(request: &PageRequest, record: &AuditRecord) -> Html {
     let source = [("actor", &record.actor), ("address", &record.address), ("request", &record.request)];
     let details = record.details.iter().map(|(name, value)| (name.as_str(), value)).chain(source);
     let facts = details.filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name, ui::text(value)));
@@ -107,7 +107,7 @@ fn image(target: &str) -> Option<(&str, &str)> {
 }
 
 /// What a record is about. An image is shown with its short digest.
-pub(crate) fn target(text: &str) -> Markup {
+pub(crate) fn target(text: &str) -> Html {
     let Some((name, digest)) = image(text) else { return ui::text(text) };
     html! { (ui::text(name)) span.muted title=(text) { "@" (ui::short_digest(digest)) } }
 }

@@ -5,7 +5,7 @@ use api::resources::grants::{self, Grant, GrantName, ListGrants, PutGrant};
 use api::resources::whoami;
 use api::{Access, Error, Listing, NoInput};
 use itertools::Itertools as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{input, parts};
 use crate::{Field, Form, Icon, NamespaceTab, Nav, Outcome, PageRequest, Route, Tone, action, ui};
@@ -30,11 +30,11 @@ pub(crate) fn new_url(request: &PageRequest, grantee: &str, prefix: &str) -> Str
     ui::url(NEW, &[("grantee", grantee), ("prefix", prefix), ("back", &request.url)])
 }
 
-fn grantee_name(grant: &Grant) -> Markup {
+fn grantee_name(grant: &Grant) -> Html {
     html! { @if grant.grantee == "*" { "Everyone, also without a login" } @else { (ui::text(&grant.grantee)) } }
 }
 
-fn grantee_notes(grant: &Grant) -> Markup {
+fn grantee_notes(grant: &Grant) -> Html {
     html! {
         @if grant.public { " " (ui::badge(Tone::WARNING, "Public")) }
         @if grant.unclaimed {
@@ -46,7 +46,7 @@ fn grantee_notes(grant: &Grant) -> Markup {
 }
 
 /// The last cells of a row: permissions, tags and buttons.
-fn permission_cells(request: &PageRequest, grant: &Grant, has_buttons: bool) -> Markup {
+fn permission_cells(request: &PageRequest, grant: &Grant, has_buttons: bool) -> Html {
     let Grant { prefix, grantee, permissions, tags, editable, .. } = grant;
     let scope = input::prefix_value(prefix);
     let name = [("grantee", grantee.as_str()), ("prefix", scope), ("back", request.url.as_str())];
@@ -59,7 +59,7 @@ fn permission_cells(request: &PageRequest, grant: &Grant, has_buttons: bool) -> 
     }
 }
 
-fn table(request: &PageRequest, label: &str, grants: &[Grant], has_buttons: bool) -> Markup {
+fn table(request: &PageRequest, label: &str, grants: &[Grant], has_buttons: bool) -> Html {
     let rows = html! {
         @for grant in grants {
             tr {
@@ -73,7 +73,7 @@ fn table(request: &PageRequest, label: &str, grants: &[Grant], has_buttons: bool
 }
 
 /// The grants of one namespace, where the grantee is what tells the rows apart.
-pub(crate) fn members_table(request: &PageRequest, grants: &[Grant], has_buttons: bool) -> Markup {
+pub(crate) fn members_table(request: &PageRequest, grants: &[Grant], has_buttons: bool) -> Html {
     let rows = html! {
         @for grant in grants {
             tr {
@@ -90,7 +90,7 @@ pub(crate) fn members_table(request: &PageRequest, grants: &[Grant], has_buttons
 }
 
 /// One page of the grants on `prefix` and under it.
-pub(super) async fn list(request: &PageRequest, prefix: &str, has_buttons: bool) -> Result<Markup, Error> {
+pub(super) async fn list(request: &PageRequest, prefix: &str, has_buttons: bool) -> Result<Html, Error> {
     let query = ListGrants { prefix: Some(prefix.to_owned()), grantee: None, listing: input::listing(request) };
     let page = grants::list(&request.api, query).await?;
     let explanation = "A grant lets a user, a robot or a group pull, push or delete in a namespace.";
@@ -104,7 +104,7 @@ pub(super) async fn access_card(
     account: &str,
     groups: &[String],
     has_buttons: bool,
-) -> Result<Markup, Error> {
+) -> Result<Html, Error> {
     let mut grantees = vec![account.to_owned(), "*".to_owned()];
     grantees.extend(groups.iter().unique().map(|group| format!("@{group}")));
     let mut found = Vec::new();

@@ -3,7 +3,7 @@
 use api::resources::groups::{self, Group, GroupName, PutGroup};
 use api::{Access, Error, Operation};
 use domain::role::team_name;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{input, parts};
 use crate::{Field, Form, Icon, NamespaceTab, Nav, Outcome, PageRequest, Route, action, ui};
@@ -25,14 +25,14 @@ pub(crate) fn new_url(namespace: &str) -> String {
     ui::url(NEW, &[("namespace", namespace)])
 }
 
-pub(crate) fn row_buttons(group: &Group) -> Markup {
+pub(crate) fn row_buttons(group: &Group) -> Html {
     html! {
         @if !group.members.is_empty() { (parts::row_button("Delete", &group.name, &parts::named(DELETE, &group.name))) }
         (parts::row_button("Edit", &group.name, &parts::named(EDIT, &group.name)))
     }
 }
 
-pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
+pub(super) async fn list(request: &PageRequest) -> Result<Html, Error> {
     let page = groups::list(&request.api, input::listing(request)).await?;
     let rows = html! {
         @for group in &page.items {

@@ -4,7 +4,7 @@ use api::resources::ci_issuers::{self, Approval};
 use api::resources::namespaces::{NamespaceListing, access};
 use api::{Access, Error, Listing, Operation};
 use itertools::Itertools as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{input, parts};
 use crate::{Field, Form, Icon, Nav, Outcome, PageRequest, Route, action, ui};
@@ -34,7 +34,7 @@ pub(crate) async fn urls_for(request: &PageRequest, namespace: &str) -> Result<V
     Ok(page.items.into_iter().map(|issuer| issuer.url).dedup().collect())
 }
 
-pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
+pub(super) async fn list(request: &PageRequest) -> Result<Html, Error> {
     let page = ci_issuers::list(&request.api, input::listing(request)).await?;
     let rows = html! {
         @for issuer in &page.items {

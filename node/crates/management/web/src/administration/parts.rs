@@ -2,7 +2,7 @@
 
 use api::resources::status;
 use api::{Change, Detail, Error, NoInput};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Icon, NamespaceTab, Nav, Outcome, PageRequest, Tone, ui};
 
@@ -49,7 +49,7 @@ pub(crate) async fn storage_regions(request: &PageRequest) -> Result<Vec<String>
     Ok(regions.into_iter().filter(|region| !region.witness).map(|region| region.name).collect())
 }
 
-pub(crate) fn namespace(prefix: &str) -> Markup {
+pub(crate) fn namespace(prefix: &str) -> Html {
     html! {
         a.strong href=(ui::url("/console/repositories", &[("prefix", prefix)])) {
             @if prefix.is_empty() { "All repositories" } @else { (ui::text(prefix)) }
@@ -57,15 +57,15 @@ pub(crate) fn namespace(prefix: &str) -> Markup {
     }
 }
 
-pub(crate) fn name_link(symbol: Icon, name: &str, url: &str) -> Markup {
+pub(crate) fn name_link(symbol: Icon, name: &str, url: &str) -> Html {
     html! { a.strong.named href=(url) { (ui::icon(symbol)) (ui::text(name)) } }
 }
 
-pub(crate) fn image_link(repository: &str, digest: &str) -> Markup {
+pub(crate) fn image_link(repository: &str, digest: &str) -> Html {
     html! { a href=(ui::image_url(repository, digest)) { (ui::text(repository)) " " (ui::digest(digest)) } }
 }
 
-pub(crate) fn chips(labels: &[String]) -> Markup {
+pub(crate) fn chips(labels: &[String]) -> Html {
     html! {
         div.row.chips {
             @for label in labels.iter().take(CHIPS_MAX) { (ui::chip(label)) }
@@ -75,11 +75,11 @@ pub(crate) fn chips(labels: &[String]) -> Markup {
     }
 }
 
-pub(crate) fn role(role: Option<&str>) -> Markup {
+pub(crate) fn role(role: Option<&str>) -> Html {
     role.map_or_else(ui::none, |role| html! { span.named { (ui::icon(Icon::SHIELD)) (role) } })
 }
 
-pub(crate) fn actor(actor: &str) -> Markup {
+pub(crate) fn actor(actor: &str) -> Html {
     ui::text(match actor.strip_prefix("user:") {
         Some("") => "anonymous",
         name => name.unwrap_or(actor),
@@ -87,33 +87,33 @@ pub(crate) fn actor(actor: &str) -> Markup {
 }
 
 /// A button in a table. Screen readers also hear which row it belongs to.
-pub(crate) fn row_button(label: &str, subject: &str, url: &str) -> Markup {
+pub(crate) fn row_button(label: &str, subject: &str, url: &str) -> Html {
     let is_destructive = ["Delete", "Purge", "Remove", "Revoke", "Withdraw"].contains(&label);
     html! { a.button.danger[is_destructive] href=(url) aria-label={ (label) " " (subject) } { (label) } }
 }
 
 /// The buttons at the end of a row, as label and URL. Empty unless the viewer may use them.
-pub(crate) fn row_buttons(is_allowed: bool, subject: &str, buttons: &[(&str, String)]) -> Markup {
+pub(crate) fn row_buttons(is_allowed: bool, subject: &str, buttons: &[(&str, String)]) -> Html {
     html! { @if is_allowed { div.row.buttons { @for (label, url) in buttons { (row_button(label, subject, url)) } } } }
 }
 
 /// Like [`row_buttons`], with the paths of pages that take the parameter `name`.
-pub(crate) fn named_buttons(is_allowed: bool, name: &str, buttons: [(&str, &str); 2]) -> Markup {
+pub(crate) fn named_buttons(is_allowed: bool, name: &str, buttons: [(&str, &str); 2]) -> Html {
     row_buttons(is_allowed, name, &buttons.map(|(label, path)| (label, named(path, name))))
 }
 
 /// A button that only the role `operate` gets.
-pub(crate) fn create_button(request: &PageRequest, label: &str, url: &str) -> Markup {
+pub(crate) fn create_button(request: &PageRequest, label: &str, url: &str) -> Html {
     html! { @if request.can_operate() { (ui::primary_button(Icon::PLUS, label, url)) } }
 }
 
 /// Like [`create_button`], but also for the admins of `namespace`.
-pub(crate) fn team_create_button(request: &PageRequest, namespace: &str, label: &str, url: &str) -> Markup {
+pub(crate) fn team_create_button(request: &PageRequest, namespace: &str, label: &str, url: &str) -> Html {
     html! { @if request.can_manage(namespace) { (ui::primary_button(Icon::PLUS, label, url)) } }
 }
 
 /// One page of a list, or what stands in for it if it has no items.
-pub(crate) fn paged<T>(request: &PageRequest, page: &api::Page<T>, table: Markup, empty: Markup) -> Markup {
+pub(crate) fn paged<T>(request: &PageRequest, page: &api::Page<T>, table: Html, empty: Html) -> Html {
     html! {
         @if !page.items.is_empty() {
             (table)
@@ -132,7 +132,7 @@ pub(crate) fn outcome<T>(change: &Change<T>) -> Outcome {
 }
 
 /// `extra` comes before the change's details.
-pub(crate) fn outcome_with<T>(change: &Change<T>, extra: Markup) -> Outcome {
+pub(crate) fn outcome_with<T>(change: &Change<T>, extra: Html) -> Outcome {
     let summary = if change.dry_run { change.summary.to_string() } else { change.summary.in_past_tense() };
     Outcome::new(summary, &change.command).details(html! {
         (extra)
@@ -141,7 +141,7 @@ pub(crate) fn outcome_with<T>(change: &Change<T>, extra: Markup) -> Outcome {
     })
 }
 
-fn detail(detail: &Detail) -> Markup {
+fn detail(detail: &Detail) -> Html {
     match detail {
         Detail::Effect(line) => ui::text(line),
         Detail::Value(setting, value) => html! { span.muted { (setting) } (ui::text(value)) },
@@ -152,7 +152,7 @@ fn detail(detail: &Detail) -> Markup {
     }
 }
 
-pub(crate) fn secret(label: &str, secret: &str) -> Markup {
+pub(crate) fn secret(label: &str, secret: &str) -> Html {
     html! {
         div.field #secret {
             p { span.strong { (label) ". " } "Copy it now: it is shown only once." }
@@ -161,7 +161,7 @@ pub(crate) fn secret(label: &str, secret: &str) -> Markup {
     }
 }
 
-pub(crate) fn open_registry_notice(request: &PageRequest) -> Markup {
+pub(crate) fn open_registry_notice(request: &PageRequest) -> Html {
     let cause = "This registry requires no login, so every client may pull, push and delete.";
     let next_step = if request.can_view() {
         "Grant what your clients need, then run `cluster-cli access require-login`."
@@ -173,6 +173,6 @@ pub(crate) fn open_registry_notice(request: &PageRequest) -> Markup {
     }
 }
 
-pub(crate) fn activity_link(account: &str) -> Markup {
+pub(crate) fn activity_link(account: &str) -> Html {
     html! { a href=(ui::url(AUDIT, &[("actor", &format!("user:{account}"))])) { "Show in the audit log" } }
 }

@@ -2,7 +2,7 @@
 
 use api::resources::identity;
 use api::{Error, Operation};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{grants, groups, input, issuers, parts, rate_limits, robot_actions, robots, users};
 use crate::{Icon, Nav, Page, PageRequest, Tone, ui};
@@ -52,7 +52,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     Ok(page.subtitle("Who can log in, and what they may do. Accounts work in every region.").actions(create))
 }
 
-async fn roles(request: &PageRequest) -> Result<Markup, Error> {
+async fn roles(request: &PageRequest) -> Result<Html, Error> {
     let page = identity::roles(&request.api, input::listing(request)).await?;
     let rows = html! {
         @for binding in &page.items {
@@ -67,7 +67,7 @@ async fn roles(request: &PageRequest) -> Result<Markup, Error> {
 }
 
 /// The recent logins of each issuer, with the claims that it sent.
-async fn single_sign_on(request: &PageRequest) -> Result<Markup, Error> {
+async fn single_sign_on(request: &PageRequest) -> Result<Html, Error> {
     let page = identity::issuers(&request.api, input::listing(request)).await?;
     let rows = html! {
         @for issuer in &page.items {

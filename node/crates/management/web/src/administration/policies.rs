@@ -2,7 +2,7 @@
 
 use api::Error;
 use api::resources::policies::{self, Policy, PolicyLayer, PolicyUsage, QuotaLimits, RetentionRules, SetBy};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::policy_actions::{EDIT, NEW, REMOVE, describe_durability};
 use super::{input, parts};
@@ -31,7 +31,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         .actions(parts::create_button(&request, "New policy", NEW)))
 }
 
-fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Markup {
+fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Html {
     let Policy { prefix, settings, effective, .. } = policy;
     let url = |path| ui::url(path, &[("prefix", input::prefix_value(prefix))]);
     let subject = if prefix.is_empty() { "the default policy" } else { prefix };
@@ -66,7 +66,7 @@ fn row(request: &PageRequest, policy: &Policy, regions: &[String]) -> Markup {
     }
 }
 
-fn team_links(teams: &[PolicyLayer]) -> Markup {
+fn team_links(teams: &[PolicyLayer]) -> Html {
     html! {
         @for prefix in teams.iter().take(TEAM_LINKS_MAX).map(|team| &team.prefix) {
             span.sub { a href=(NamespaceTab::POLICY.url(prefix)) { "Team policy of " (ui::text(prefix)) } }
@@ -76,7 +76,7 @@ fn team_links(teams: &[PolicyLayer]) -> Markup {
 }
 
 /// One row for each layer. A viewer may have no access to its prefix, so there are no links.
-pub(crate) fn layers_table(label: &str, layers: &[PolicyLayer]) -> Markup {
+pub(crate) fn layers_table(label: &str, layers: &[PolicyLayer]) -> Html {
     let layer_row = |PolicyLayer { prefix, set_by, settings }: &PolicyLayer| {
         let is_team = *set_by == SetBy::Team;
         html! {
@@ -96,11 +96,11 @@ pub(crate) fn layers_table(label: &str, layers: &[PolicyLayer]) -> Markup {
     ui::table(label, &["Namespace", "Set by", "Retention", "Immutable tags", "Trash"], rows)
 }
 
-pub(crate) fn trash(period_ms: u64) -> Markup {
+pub(crate) fn trash(period_ms: u64) -> Html {
     html! { @if period_ms == 0 { "Off" } @else { (ui::duration(period_ms)) } }
 }
 
-fn locations(policy: &Policy, regions: &[String]) -> Markup {
+fn locations(policy: &Policy, regions: &[String]) -> Html {
     let placement = &policy.effective.placement;
     html! {
         div.row.chips {
@@ -121,12 +121,12 @@ fn locations(policy: &Policy, regions: &[String]) -> Markup {
     }
 }
 
-fn quota(policy: &Policy) -> Markup {
+fn quota(policy: &Policy) -> Html {
     let Some((limits, usage)) = policy.settings.quota.zip(policy.usage) else { return ui::none() };
     quota_gauges(limits, usage)
 }
 
-pub(crate) fn quota_gauges(limits: QuotaLimits, usage: PolicyUsage) -> Markup {
+pub(crate) fn quota_gauges(limits: QuotaLimits, usage: PolicyUsage) -> Html {
     html! {
         (gauge(usage.bytes, limits.bytes, ui::size, ""))
         (gauge(usage.repositories, limits.repositories, ui::count, " repositories"))
@@ -137,7 +137,7 @@ pub(crate) fn quota_gauges(limits: QuotaLimits, usage: PolicyUsage) -> Markup {
     }
 }
 
-pub(crate) fn gauge(used: u64, limit: Option<u64>, figure: fn(u64) -> Markup, unit: &str) -> Markup {
+pub(crate) fn gauge(used: u64, limit: Option<u64>, figure: fn(u64) -> Html, unit: &str) -> Html {
     let Some(limit) = limit else { return html! {} };
     let (tone, note) = match limit.saturating_sub(used) {
         0 => (Tone::BAD, "Full"),
@@ -155,7 +155,7 @@ pub(crate) fn gauge(used: u64, limit: Option<u64>, figure: fn(u64) -> Markup, un
 
 pub(crate) fn retention(
     RetentionRules { last, pushed_ms, pulled_ms, matching, untagged_ms, size_bytes }: &RetentionRules,
-) -> Markup {
+) -> Html {
     let mut kept = Vec::from_iter(last.map(|last| format!("the newest {last}")));
     kept.extend(pushed_ms.map(|ms| format!("tags pushed within {}", ui::format_duration(ms))));
     kept.extend(pulled_ms.map(|ms| format!("tags pulled within {}", ui::format_duration(ms))));

@@ -3,7 +3,7 @@
 use api::resources::rate_limits::{self, PutRateLimit, RateLimitName};
 use api::{Access, Error, Operation, Resource};
 use domain::rate_limit::{Rate, RateLimit, parse_bandwidth, parse_burst};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{input, parts};
 use crate::{Field, Form, Icon, Nav, Outcome, PageRequest, Route, action, ui};
@@ -21,7 +21,7 @@ pub(super) fn actions() -> [Route; 3] {
     ]
 }
 
-pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
+pub(super) async fn list(request: &PageRequest) -> Result<Html, Error> {
     let page = rate_limits::list(&request.api, input::listing(request)).await?;
     let rows = html! {
         @for rule in &page.items {

@@ -4,7 +4,7 @@ use api::resources::robots::{self, Federation, PutRobot, RenewRobot, Robot, Robo
 use api::{Access, Error, Operation, Resource};
 use domain::RepositoryName;
 use domain::role::team_name;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{grants, groups, input, issuers, parts};
 use crate::{Field, Form, NamespaceTab, Nav, Outcome, PageRequest, Route, action, ui};
@@ -153,7 +153,7 @@ fn access_warning(request: &PageRequest, robot: &PutRobot) -> Option<String> {
     Some(format!("you may not {missing} in `{repository}`, so your robot may not either. Ask an admin for access"))
 }
 
-fn credentials(RobotLogin { secret, docker_login, pull_secret, audience }: &RobotLogin) -> Markup {
+fn credentials(RobotLogin { secret, docker_login, pull_secret, audience }: &RobotLogin) -> Html {
     let login_help = match audience {
         Some(audience) => {
             format!("In the job, set `ID_TOKEN` to an ID token for the audience `{audience}`, and log in")

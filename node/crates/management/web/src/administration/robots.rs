@@ -4,7 +4,7 @@ use api::Error;
 use api::resources::grants::{Grant, ListGrants};
 use api::resources::namespaces::{NamespaceListing, access};
 use api::resources::robots::{self, Federation, ListRobots, Robot};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::robot_actions::{DELETE, EDIT, RENEW, get};
 use super::{grants, input, parts};
@@ -16,7 +16,7 @@ const GRANTS_SHOWN_MAX: usize = 3;
 const EXPIRES_SOON_MS: u64 = 14 * 86_400_000;
 const BUTTONS: [(&str, &str); 2] = [("Delete", DELETE), ("Renew", RENEW)];
 
-fn expiry(robot: &Robot) -> Markup {
+fn expiry(robot: &Robot) -> Html {
     match robot.expires_in_ms {
         None => html! { "Never" },
         Some(0) => ui::badge(Tone::BAD, "Expired"),
@@ -25,7 +25,7 @@ fn expiry(robot: &Robot) -> Markup {
     }
 }
 
-fn last_use(robot: &Robot) -> Markup {
+fn last_use(robot: &Robot) -> Html {
     html! {
         @if let Some(at_ms) = robot.last_used_ms { (ui::ago(at_ms)) } @else { span.muted { "None recorded" } }
         @if let Some(previous) = &robot.previous_secret {
@@ -37,7 +37,7 @@ fn last_use(robot: &Robot) -> Markup {
     }
 }
 
-fn login_method(robot: &Robot) -> Markup {
+fn login_method(robot: &Robot) -> Html {
     html! {
         @if let Some(login) = &robot.federation { "OIDC: " (ui::text(&login.issuer)) } @else { "Secret" }
         @if robot.issuer_withdrawn { " " (ui::badge(Tone::BAD, "Not approved")) }
@@ -48,7 +48,7 @@ fn all_groups(robot: &Robot) -> Vec<String> {
     [robot.groups.as_slice(), robot.team_groups.as_slice()].concat()
 }
 
-fn access_summary(robot: &Robot, granted: &api::Page<Grant>) -> Markup {
+fn access_summary(robot: &Robot, granted: &api::Page<Grant>) -> Html {
     let own: Vec<_> = granted.items.iter().filter(|grant| grant.grantee == robot.name).collect();
     let groups = all_groups(robot);
     html! {
@@ -71,7 +71,7 @@ fn is_editable(request: &PageRequest, robot: &Robot) -> bool {
 }
 
 /// One page of all robots, or all robots of `owner`.
-pub(super) async fn list(request: &PageRequest, owner: Option<&str>) -> Result<Markup, Error> {
+pub(super) async fn list(request: &PageRequest, owner: Option<&str>) -> Result<Html, Error> {
     let listing = if owner.is_some() { api::Listing::default() } else { input::listing(request) };
     let page = robots::list(&request.api, ListRobots { owner: owner.map(str::to_owned), listing }).await?;
     let granted = grants_matching(request, owner.map(str::to_owned).or(request.optional("q"))).await?;
@@ -84,7 +84,7 @@ pub(super) async fn list(request: &PageRequest, owner: Option<&str>) -> Result<M
 }
 
 /// One page of the team robots in and under a namespace.
-pub(crate) async fn list_in(request: &PageRequest, namespace: &str) -> Result<Markup, Error> {
+pub(crate) async fn list_in(request: &PageRequest, namespace: &str) -> Result<Html, Error> {
     let query = NamespaceListing { namespace: namespace.to_owned(), listing: input::listing(request) };
     let page = access::robots(&request.api, query).await?;
     // The cursor of a grant is `PREFIX,GRANTEE`, so this selects the grants to the namespace's robots.
@@ -97,12 +97,12 @@ async fn grants_matching(request: &PageRequest, q: Option<String>) -> Result<api
     api::resources::grants::list(&request.api, ListGrants { listing, ..ListGrants::default() }).await
 }
 
-fn empty() -> Markup {
+fn empty() -> Html {
     let explanation = "A robot gives a pipeline or a cluster its own login, with only the access that it needs.";
     ui::empty(Icon::ROBOT, "No robots yet", explanation, html! {})
 }
 
-fn table(request: &PageRequest, robots: &[Robot], granted: &api::Page<Grant>) -> Markup {
+fn table(request: &PageRequest, robots: &[Robot], granted: &api::Page<Grant>) -> Html {
     let rows = html! {
         @for robot in robots {
             tr id={ "robot-" (robot.name) } {
@@ -119,7 +119,7 @@ fn table(request: &PageRequest, robots: &[Robot], granted: &api::Page<Grant>) ->
 }
 
 /// What a CI identity's tokens must contain.
-fn token_facts(request: &PageRequest, login: &Federation) -> [(&'static str, Markup); 2] {
+fn token_facts(request: &PageRequest, login: &Federation) -> [(&'static str, Html); 2] {
     let claims = html! { @for (claim, value) in &login.claims { p { (ui::code(claim)) " = " (ui::code(value)) } } };
     let service = request.backend.services.registry.service();
     let audience = if login.audience.is_empty() { &service } else { &login.audience };

@@ -5,7 +5,7 @@ use api::resources::trash::{self, PurgeInput, RestoreInput};
 use api::{Access, Change, Error};
 use domain::RepositoryName;
 use health::images::image_name;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{input, parts};
 use crate::{Form, Icon, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
@@ -46,7 +46,7 @@ pub(crate) async fn list(request: &PageRequest, prefix: &str) -> Result<ListTras
 }
 
 /// The running operations and the totals.
-pub(crate) fn summary(found: &ListTrashResponse) -> Markup {
+pub(crate) fn summary(found: &ListTrashResponse) -> Html {
     html! {
         @for operation in &found.running { (ui::notice(Tone::BUSY, &operation.summary, "", "")) }
         @if !found.items.is_empty() {
@@ -59,13 +59,13 @@ pub(crate) fn summary(found: &ListTrashResponse) -> Markup {
     }
 }
 
-pub(crate) fn panel(request: &PageRequest, found: &ListTrashResponse, if_empty: Markup) -> Markup {
+pub(crate) fn panel(request: &PageRequest, found: &ListTrashResponse, if_empty: Html) -> Html {
     let rows = html! { @for item in &found.items { (row(request, item)) } };
     let list = ui::table_or(if_empty, "Trash", &["Name", "Tags", ">Size", "Deleted", "Expires", ""], rows);
     ui::panel(html! { (list) (ui::pager(request, "after", found.next.as_deref())) })
 }
 
-fn empty(request: &PageRequest, prefix: &str) -> Markup {
+fn empty(request: &PageRequest, prefix: &str) -> Html {
     if !prefix.is_empty() {
         let (title, all) = (format!("Nothing from `{prefix}` is in the trash"), ui::button("Show all", parts::TRASH));
         return ui::empty(Icon::SEARCH, &title, "The filter takes the full name of a namespace or repository.", all);
@@ -77,7 +77,7 @@ fn empty(request: &PageRequest, prefix: &str) -> Markup {
 }
 
 /// The name as the CLI takes it. An empty reference selects the whole repository.
-fn row(request: &PageRequest, item: &TrashItem) -> Markup {
+fn row(request: &PageRequest, item: &TrashItem) -> Html {
     let (repository, reference) = (item.repository.as_str(), item.reference.as_deref().unwrap_or_default());
     let allowed = RepositoryName::parse(repository).map(|name| request.viewer.permissions(&name).actions);
     let allowed = allowed.unwrap_or_default();
@@ -115,7 +115,7 @@ fn row(request: &PageRequest, item: &TrashItem) -> Markup {
 }
 
 /// `names` are the first of `total` tags.
-fn tags(names: &[String], total: u64) -> Markup {
+fn tags(names: &[String], total: u64) -> Html {
     html! {
         div.row.chips {
             @for name in names { (ui::chip(name)) }

@@ -2,7 +2,7 @@
 
 use api::resources::users::{self, PutUser, User, UserName};
 use api::{Access, Error, Operation, Resource};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{grants, groups, input, parts, robots};
 use crate::{Field, Form, Icon, Nav, Outcome, Page, PageRequest, Route, Tone, action, ui};
@@ -27,7 +27,7 @@ async fn get(request: &PageRequest) -> Result<User, Error> {
     users::get(&request.api, UserName { user: request.get("name").to_owned() }).await
 }
 
-fn login_method(user: &User) -> Markup {
+fn login_method(user: &User) -> Html {
     html! {
         @if let Some(issuer) = &user.sso_issuer { "Single sign-on: " (ui::text(issuer)) } @else { "Password" }
         @if user.disabled { " " (ui::badge(Tone::PAUSED, "Disabled")) }
@@ -38,7 +38,7 @@ fn all_groups(user: &User) -> Vec<String> {
     user.groups.iter().chain(user.sso_groups.iter().filter(|group| !user.groups.contains(group))).cloned().collect()
 }
 
-pub(super) async fn list(request: &PageRequest) -> Result<Markup, Error> {
+pub(super) async fn list(request: &PageRequest) -> Result<Html, Error> {
     let page = users::list(&request.api, input::listing(request)).await?;
     let rows = html! {
         @for user in &page.items {

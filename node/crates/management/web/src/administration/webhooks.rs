@@ -2,13 +2,13 @@
 
 use api::Error;
 use api::resources::webhooks::{self, Delivery, Webhook};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::webhook_actions::{self as actions, name};
 use super::{input, parts};
 use crate::{Icon, NamespaceTab, Nav, Page, PageRequest, Tone, ui};
 
-fn state(hook: &Webhook) -> Markup {
+fn state(hook: &Webhook) -> Html {
     match hook.state.as_str() {
         "paused" => ui::badge(Tone::PAUSED, "Paused"),
         "failing" => ui::badge(Tone::BAD, "Failing"),
@@ -25,7 +25,7 @@ pub(super) async fn list(request: PageRequest) -> Result<Page, Error> {
 }
 
 /// One page of a list of webhooks.
-pub(crate) fn panel(request: &PageRequest, page: &api::Page<Webhook>) -> Markup {
+pub(crate) fn panel(request: &PageRequest, page: &api::Page<Webhook>) -> Html {
     let rows = html! {
         @for hook in &page.items {
             tr id={ "webhook-" (hook.name) } {
@@ -99,7 +99,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         .actions(buttons))
 }
 
-fn warnings(hook: &Webhook) -> Markup {
+fn warnings(hook: &Webhook) -> Html {
     html! {
         @if hook.state == "paused" {
             @let cause = "It was paused, or the receiver answered 410 Gone.";
@@ -120,7 +120,7 @@ fn warnings(hook: &Webhook) -> Markup {
     }
 }
 
-fn settings(Webhook { settings, owner, owner_member, .. }: &Webhook) -> Markup {
+fn settings(Webhook { settings, owner, owner_member, .. }: &Webhook) -> Html {
     let scope =
         html! { div.row { (parts::namespace(&settings.prefix)) @for glob in &settings.tags { (ui::chip(glob)) } } };
     let sender = html! {
@@ -146,7 +146,7 @@ fn is_retry(later: &Delivery, earlier: &Delivery) -> bool {
     !later.delivered && later.event == earlier.event && later.result == earlier.result
 }
 
-fn deliveries(webhook: &str, attempts: &[Delivery], can_change: bool) -> Markup {
+fn deliveries(webhook: &str, attempts: &[Delivery], can_change: bool) -> Html {
     let empty = ui::empty(Icon::CLOCK, "Nothing was sent yet", "The next matching event will appear here.", html! {});
     let rows = html! {
         @for retries in attempts.chunk_by(is_retry) {

@@ -5,7 +5,7 @@ use api::{Backend, Request};
 use auth::sso::HelperRequest;
 use axum::body::Body;
 use http::{Response, StatusCode};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::common::query;
 use crate::{Field, Params, Tone, layout, response, ui};
@@ -14,7 +14,7 @@ fn host(request: &Request) -> &str {
     request.origin.rsplit('/').next().unwrap_or_default()
 }
 
-fn issuer_buttons(issuers: &[(String, String)], hidden: &[Field], has_logout: impl Fn(&str) -> bool) -> Markup {
+fn issuer_buttons(issuers: &[(String, String)], hidden: &[Field], has_logout: impl Fn(&str) -> bool) -> Html {
     html! {
         form.stack.issuers method="post" action="/console/sso/start" {
             @for field in hidden { (field) }
@@ -29,7 +29,7 @@ fn issuer_buttons(issuers: &[(String, String)], hidden: &[Field], has_logout: im
     }
 }
 
-fn alert(message: &str) -> Markup {
+fn alert(message: &str) -> Html {
     html! { div role="alert" { (ui::notice(Tone::BAD, &ui::sentence(message), "", "")) } }
 }
 
@@ -71,7 +71,7 @@ impl LoginPage<'_> {
         response::html(self.problem.map_or(StatusCode::OK, |(status, _)| status), layout::standalone("Log in", body))
     }
 
-    fn password_form(&self, is_primary: bool) -> Markup {
+    fn password_form(&self, is_primary: bool) -> Html {
         let is_retry = !self.username.is_empty();
         html! {
             form.stack method="post" action="/console/login" {
@@ -92,7 +92,7 @@ impl LoginPage<'_> {
     }
 }
 
-pub(super) fn helper_confirmation(request: &Request, helper: &HelperRequest, issuers: &[(String, String)]) -> Markup {
+pub(super) fn helper_confirmation(request: &Request, helper: &HelperRequest, issuers: &[(String, String)]) -> Html {
     let mut hidden =
         vec![Field::hidden("code_challenge", &helper.code_challenge), Field::hidden("state", &helper.state)];
     hidden.extend(helper.port.map(|port| Field::hidden("port", port)));
@@ -107,7 +107,7 @@ pub(super) fn helper_confirmation(request: &Request, helper: &HelperRequest, iss
     layout::standalone("Log in from the command line", body)
 }
 
-pub(super) fn helper_code(code: &str) -> Markup {
+pub(super) fn helper_code(code: &str) -> Html {
     let body = html! {
         p { "Paste this code into your terminal. It works once, within five minutes." }
         div #login-code { (ui::copyable("login code", code)) }

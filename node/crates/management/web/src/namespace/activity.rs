@@ -2,7 +2,7 @@
 
 use api::Error;
 use api::resources::namespaces::activity::{self, Activity, ListActivity, REFUSED_PUSH};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::frame;
 use crate::administration::{audit, input};
@@ -46,7 +46,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     Ok(frame::page(&namespace, NamespaceTab::ACTIVITY, body).subtitle("Who did what in this namespace. Newest first."))
 }
 
-fn filter(request: &PageRequest, namespace: &str) -> Markup {
+fn filter(request: &PageRequest, namespace: &str) -> Html {
     let choices = FILTERS.map(|(label, action)| (action, label));
     html! {
         form.toolbar.narrow role="search" aria-label="Filter the activity" action=(request.path) {
@@ -94,7 +94,7 @@ fn describe(entry: &Activity) -> &str {
     }
 }
 
-fn refusal(entry: &Activity) -> Markup {
+fn refusal(entry: &Activity) -> Html {
     let detail = |name: &str| entry.details.get(name).map_or("", String::as_str);
     html! {
         (audit::target(&entry.target))
@@ -103,7 +103,7 @@ fn refusal(entry: &Activity) -> Markup {
     }
 }
 
-fn change(entry: &Activity) -> Markup {
+fn change(entry: &Activity) -> Html {
     let details = entry.details.iter().filter(|(_, value)| !value.is_empty());
     let facts = details.map(|(name, value)| (name.as_str(), ui::text(value)));
     let facts = facts.chain([("action", ui::code(&entry.action)), ("time", ui::timestamp(entry.at_ms))]);
@@ -120,7 +120,7 @@ fn change(entry: &Activity) -> Markup {
     }
 }
 
-fn row(entry: &Activity) -> Markup {
+fn row(entry: &Activity) -> Html {
     let is_refusal = entry.action == REFUSED_PUSH;
     let symbol = match entry.actor_type.as_str() {
         "robot" => Icon::ROBOT,

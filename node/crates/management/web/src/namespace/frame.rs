@@ -1,7 +1,7 @@
 //! The heading and the tabs that all pages of a namespace share.
 
 use api::{Error, Operation};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{NamespaceTab, Nav, Page, PageRequest, ui};
 
@@ -15,7 +15,7 @@ pub(super) fn namespace(request: &PageRequest) -> Result<String, Error> {
 }
 
 /// Puts `body` under the namespace's heading and tabs.
-pub(super) fn page(namespace: &str, current: NamespaceTab, body: Markup) -> Page {
+pub(super) fn page(namespace: &str, current: NamespaceTab, body: Html) -> Page {
     let tabs = NamespaceTab::ALL.map(|tab| (tab.label, tab.url(namespace), tab == current));
     let body = html! { (ui::tabs("Namespace", tabs)) (body) };
     let page = Page::new(Nav::Namespaces, namespace, body).crumb("Namespaces", NAMESPACES);

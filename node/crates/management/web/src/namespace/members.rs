@@ -2,7 +2,7 @@
 
 use api::resources::namespaces::{NamespaceListing, access};
 use api::{Error, Listing};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::frame;
 use crate::administration::{grants, groups, input, parts};
@@ -20,7 +20,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
     Ok(frame::page(&namespace, NamespaceTab::MEMBERS, body).subtitle("Who may pull, push and delete.").actions(add))
 }
 
-async fn members_card(request: &PageRequest, namespace: &str) -> Result<Markup, Error> {
+async fn members_card(request: &PageRequest, namespace: &str) -> Result<Html, Error> {
     let query = NamespaceListing { namespace: namespace.to_owned(), listing: input::listing(request) };
     let page = access::members(&request.api, query).await?;
     let table = grants::members_table(request, &page.items, request.can_manage(namespace));
@@ -30,7 +30,7 @@ async fn members_card(request: &PageRequest, namespace: &str) -> Result<Markup, 
     Ok(ui::card_with("Grants", description, search, parts::paged(request, &page, table, empty)))
 }
 
-async fn groups_card(request: &PageRequest, namespace: &str) -> Result<Markup, Error> {
+async fn groups_card(request: &PageRequest, namespace: &str) -> Result<Html, Error> {
     let listing = Listing { q: None, after: request.optional(GROUPS_CURSOR), limit: Some(input::ROWS_PER_PAGE) };
     let page = access::groups(&request.api, NamespaceListing { namespace: namespace.to_owned(), listing }).await?;
     let has_buttons = request.can_manage(namespace);

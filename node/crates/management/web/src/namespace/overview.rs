@@ -5,7 +5,7 @@ use api::resources::namespaces::changes::{self, CreateNamespace};
 use api::resources::namespaces::{NamespaceName, overview};
 use api::resources::policies::QuotaLimits;
 use api::{Access, Error, Operation};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::frame::{self, NAMESPACES};
 use crate::administration::policies::gauge;
@@ -85,7 +85,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
         }))
 }
 
-fn team_card(request: &PageRequest, namespace: &Namespace) -> Markup {
+fn team_card(request: &PageRequest, namespace: &Namespace) -> Html {
     let name = &namespace.name;
     let image = format!("{}/{name}/app:v1", request.host());
     let facts = ui::facts([
@@ -96,7 +96,7 @@ fn team_card(request: &PageRequest, namespace: &Namespace) -> Markup {
     ui::card_with("Team", "The admins of a parent namespace can manage it too.", members, facts)
 }
 
-fn limits_card(namespace: &Namespace) -> Markup {
+fn limits_card(namespace: &Namespace) -> Html {
     let quota = html! {
         @for usage in &namespace.quotas { (quota_gauge(usage)) }
         @if namespace.has_parent_quota {
@@ -114,7 +114,7 @@ fn limits_card(namespace: &Namespace) -> Markup {
     ui::card_with("Storage", "Only an operator can change these settings.", html! {}, facts)
 }
 
-fn quota_gauge(usage: &QuotaUsage) -> Markup {
+fn quota_gauge(usage: &QuotaUsage) -> Html {
     match usage.resource.as_str() {
         "bytes" => gauge(usage.used, Some(usage.limit), ui::size, ""),
         resource => gauge(usage.used, Some(usage.limit), ui::count, &format!(" {resource}")),

@@ -6,7 +6,7 @@ use api::resources::namespaces::policy::{
 };
 use api::resources::policies::{PolicyLayer, RetentionRules};
 use api::{Access, Error, Operation, Resource};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::frame;
 use crate::administration::policies::{layers_table, quota_gauges, retention, trash};
@@ -54,7 +54,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
         .actions(buttons))
 }
 
-fn effective(TeamPolicy { effective, .. }: &TeamPolicy) -> Markup {
+fn effective(TeamPolicy { effective, .. }: &TeamPolicy) -> Html {
     ui::facts([
         ("Retention", retention(&effective.retention.clone().unwrap_or_default())),
         ("Immutable tags", parts::chips(&effective.immutable_tags)),
@@ -63,7 +63,7 @@ fn effective(TeamPolicy { effective, .. }: &TeamPolicy) -> Markup {
     ])
 }
 
-fn own(settings: &TeamSettings) -> Markup {
+fn own(settings: &TeamSettings) -> Html {
     if *settings == TeamSettings::default() {
         let explanation = "Set a policy to delete old tags, protect releases or keep deleted images in the trash.";
         return ui::empty(Icon::SLIDERS, "Your team has set nothing", explanation, html! {});
@@ -76,11 +76,11 @@ fn own(settings: &TeamSettings) -> Markup {
     ])
 }
 
-fn layers_card(title: &str, description: &str, layers: &[PolicyLayer]) -> Markup {
+fn layers_card(title: &str, description: &str, layers: &[PolicyLayer]) -> Html {
     html! { @if !layers.is_empty() { (ui::card_with(title, description, html! {}, layers_table(title, layers))) } }
 }
 
-fn storage(OperatorStorage { durability, placement, strict_residency, quotas }: &OperatorStorage) -> Markup {
+fn storage(OperatorStorage { durability, placement, strict_residency, quotas }: &OperatorStorage) -> Html {
     let regions = html! {
         @if placement.is_empty() { "All regions" } @else { (parts::chips(placement)) }
         @if *strict_residency { (ui::badge(Tone::NEUTRAL, "Strict residency")) }
@@ -94,7 +94,7 @@ fn storage(OperatorStorage { durability, placement, strict_residency, quotas }: 
     ui::facts(facts)
 }
 
-fn quota(AppliedQuota { prefix, limits, usage }: &AppliedQuota) -> (String, Markup) {
+fn quota(AppliedQuota { prefix, limits, usage }: &AppliedQuota) -> (String, Html) {
     let label = format!("Quota of {}", if prefix.is_empty() { "the registry" } else { prefix });
     match limits.zip(*usage) {
         Some((limits, usage)) => (label, quota_gauges(limits, usage)),

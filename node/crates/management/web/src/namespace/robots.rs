@@ -1,7 +1,7 @@
 //! The Robots tab: a namespace's team robots, and the issuers whose CI identities it may use.
 
 use api::Error;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::frame;
 use crate::administration::{issuers, parts, robot_actions, robots};
@@ -23,7 +23,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         .actions(create))
 }
 
-fn issuers_card(request: &PageRequest, namespace: &str, urls: &[String]) -> Markup {
+fn issuers_card(request: &PageRequest, namespace: &str, urls: &[String]) -> Html {
     let description = "A robot can log in with the ID tokens of these CI systems, so that no secret has to be stored.";
     let body = html! {
         @for url in urls { p { (ui::code(url)) } }

@@ -6,7 +6,7 @@ mod search;
 use admin::types::values::{Gate, GateRow};
 use api::Error;
 use api::resources::scan::verdicts;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::frame;
 use crate::administration::parts;
@@ -25,7 +25,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, Error> {
         .subtitle("Which images have a vulnerability, and where they are in use."))
 }
 
-fn gates_card(request: &PageRequest, namespace: &str, gates: &[(String, GateRow)]) -> Markup {
+fn gates_card(request: &PageRequest, namespace: &str, gates: &[(String, GateRow)]) -> Html {
     let rows = html! {
         @for (id, row) in gates.iter().take(GATES_MAX) {
             @let gate = &row.gate;

@@ -7,7 +7,7 @@ mod plan;
 use api::resources::status::{self, Region, Status};
 use api::{NoInput, Operation};
 use health::cluster::{Node, RegionState};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use self::plan::Plan;
 use super::{figures, findings, labels, map};
@@ -15,7 +15,7 @@ use crate::{Field, Icon, Nav, Page, PageRequest, Tone, ui};
 
 pub(super) const PATH: &str = "/console/admin/regions/add";
 
-pub(super) fn button(request: &PageRequest) -> Markup {
+pub(super) fn button(request: &PageRequest) -> Html {
     html! { @if request.can_view() { (ui::primary_button(Icon::PLUS, "Add a region", PATH)) } }
 }
 
@@ -72,7 +72,7 @@ fn form(request: &PageRequest, status: &Status, error: Option<&str>) -> Page {
     Page::new(Nav::RegionSettings, "Add a region", body).subtitle(subtitle).without_updates()
 }
 
-fn commands(request: &PageRequest, plan: &Plan, peer: &Node) -> Markup {
+fn commands(request: &PageRequest, plan: &Plan, peer: &Node) -> Html {
     let steps = html! {
         ol.join-steps {
             @for step in plan.steps(peer) {
@@ -83,7 +83,7 @@ fn commands(request: &PageRequest, plan: &Plan, peer: &Node) -> Markup {
     ui::card_with("Run these commands", "", ui::button("Change the details", &request.url_with("edit", "1")), steps)
 }
 
-fn follow(status: &Status, region: &Region) -> Markup {
+fn follow(status: &Status, region: &Region) -> Html {
     let service = if region.witness {
         "It votes, and stores blobs only while a region is down."
     } else {

@@ -6,7 +6,7 @@ use api::resources::regions::{self, AtRisk, GetRegion};
 use api::resources::status::{self, MemberSummary, Region, RegionFigures, Status};
 use health::cluster::{Member, Node};
 use health::verdict::enumerate;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{figures, findings, labels, leases, maintenance, map};
 use crate::{Nav, Page, PageRequest, Tone, ui};
@@ -39,7 +39,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     Ok(page.actions(maintenance::buttons(&request, region, None)))
 }
 
-fn replication(region: &Region, figures: &RegionFigures) -> Markup {
+fn replication(region: &Region, figures: &RegionFigures) -> Html {
     let source = if region.has_named_members() { "Of the fastest member" } else { "From all other regions" };
     ui::stats([
         ui::stat("Backlog", ui::size(figures.backlog_bytes), figures::blobs(figures.backlog_blobs) + " to fetch"),
@@ -49,7 +49,7 @@ fn replication(region: &Region, figures: &RegionFigures) -> Markup {
     ])
 }
 
-fn risk_card(status: &Status, region: &Region, figures: &RegionFigures, risk: &AtRisk) -> Markup {
+fn risk_card(status: &Status, region: &Region, figures: &RegionFigures, risk: &AtRisk) -> Html {
     let mut description = risk.scan.as_ref().map_or("Counting its replicas…".to_owned(), |scan| {
         format!("Counted {}, at revision {}.", labels::age(scan.age_ms), ui::format_count(scan.revision))
     });
@@ -78,7 +78,7 @@ fn risk_card(status: &Status, region: &Region, figures: &RegionFigures, risk: &A
     ui::card_with(&format!("If {} were destroyed now", region.name), &description, html! {}, body)
 }
 
-fn blob_outcome(loss: &Loss) -> Markup {
+fn blob_outcome(loss: &Loss) -> Html {
     html! {
         @if loss.blobs > 0 {
             (ui::notice(Tone::WARNING, &format!("{} would be lost", ui::format_size(loss.bytes)),
@@ -95,7 +95,7 @@ fn blob_outcome(loss: &Loss) -> Markup {
     }
 }
 
-fn images(loss: &Loss) -> Markup {
+fn images(loss: &Loss) -> Html {
     let rows = html! {
         @for image in &loss.images {
             tr {
@@ -114,7 +114,7 @@ fn images(loss: &Loss) -> Markup {
     }
 }
 
-fn details(region: &Region) -> Markup {
+fn details(region: &Region) -> Html {
     let location = html! {
         @if let Some(location) = region.location {
             (format!("{:.2}, {:.2}", location.latitude, location.longitude))
@@ -130,7 +130,7 @@ fn details(region: &Region) -> Markup {
     ui::card_with("Details", &age, html! {}, ui::facts(facts))
 }
 
-fn member_card(request: &PageRequest, region: &Region, member: &MemberSummary) -> Markup {
+fn member_card(request: &PageRequest, region: &Region, member: &MemberSummary) -> Html {
     let state = html! {
         (labels::member_badges(member))
         @if let Some(since) = labels::member_since(member) { span.sub { (since) } }
@@ -147,14 +147,14 @@ fn member_card(request: &PageRequest, region: &Region, member: &MemberSummary) -
     html! { div id={ "member-" (member.name) } { (ui::card_with(&member.name, "", buttons, ui::facts(facts))) } }
 }
 
-fn member_facts(member: &Member) -> Vec<(&'static str, Markup)> {
+fn member_facts(member: &Member) -> Vec<(&'static str, Html)> {
     let role = if member.votes { "voter" } else { "learner" };
     let mut facts = vec![("Node", html! { (member.node) ", " (role) ", at " (ui::code(&member.peer_address)) })];
     facts.extend(member.status.iter().flat_map(node_facts));
     facts
 }
 
-fn node_facts(node: &Node) -> Vec<(&'static str, Markup)> {
+fn node_facts(node: &Node) -> Vec<(&'static str, Html)> {
     let scrub = match (node.scrub.permille, node.scrub.finished_ago_ms) {
         (Some(permille), _) => format!("{} % done", permille / 10),
         (None, Some(ago_ms)) => format!("Finished {}", labels::age(ago_ms)),
@@ -180,7 +180,7 @@ fn node_facts(node: &Node) -> Vec<(&'static str, Markup)> {
     facts
 }
 
-fn links(status: &Status, region: &Region, figures: &RegionFigures) -> Markup {
+fn links(status: &Status, region: &Region, figures: &RegionFigures) -> Html {
     let rows = html! {
         @for (link, other) in figures.links.iter().filter_map(|link| Some((link, status.region(&link.region)?))) {
             tr {

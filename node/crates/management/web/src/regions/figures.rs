@@ -3,7 +3,7 @@
 use api::resources::status::{Region, RegionFigures};
 use health::cluster::{Member, RegionState};
 use health::units;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Tone, ui};
 
@@ -11,14 +11,14 @@ pub(super) fn blobs(count: u64) -> String {
     ui::plural(count, "blob", "blobs")
 }
 
-pub(super) fn backlog(count: u64, bytes: u64) -> Markup {
+pub(super) fn backlog(count: u64, bytes: u64) -> Html {
     html! {
         @if count == 0 { span.muted { "None" } }
         @else { (ui::size(bytes)) span.sub { (blobs(count)) } }
     }
 }
 
-pub(super) fn lag(lag_ms: u64) -> Markup {
+pub(super) fn lag(lag_ms: u64) -> Html {
     match lag_ms {
         0 => ui::none(),
         // Lag is in cluster time, which advances in steps of seconds.
@@ -27,13 +27,13 @@ pub(super) fn lag(lag_ms: u64) -> Markup {
     }
 }
 
-pub(super) fn rate(bytes_per_second: Option<f64>) -> Markup {
+pub(super) fn rate(bytes_per_second: Option<f64>) -> Html {
     bytes_per_second
         .filter(|rate| *rate >= 1.0)
         .map_or_else(ui::none, |rate| html! { span.nowrap { (units::rate(rate)) } })
 }
 
-pub(super) fn eta(eta_ms: Option<u64>) -> Markup {
+pub(super) fn eta(eta_ms: Option<u64>) -> Html {
     eta_ms.map_or_else(ui::none, |ms| ui::duration(ms.max(1000)))
 }
 
@@ -46,7 +46,7 @@ pub(super) fn member_rate(member: &Member) -> Option<f64> {
 }
 
 /// A bar for each named member if the viewer may see their details, and otherwise one for the region.
-pub(super) fn progress(region: &Region) -> Option<Markup> {
+pub(super) fn progress(region: &Region) -> Option<Html> {
     let Some(members) = region.nodes.as_ref().filter(|_| region.has_named_members()) else {
         return Progress::of_region(region, region.figures.as_ref()?).bar();
     };
@@ -93,7 +93,7 @@ impl<'a> Progress<'a> {
     }
 
     /// Only a backfill and a decommission have a percentage, because ordinary replication never ends.
-    fn bar(&self) -> Option<Markup> {
+    fn bar(&self) -> Option<Html> {
         let (done, total, text) = match self.state {
             RegionState::Joining => (0, 1, "Copying the metadata".to_owned()),
             RegionState::Backfilling => {

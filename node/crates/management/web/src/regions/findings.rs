@@ -2,13 +2,13 @@
 
 use api::resources::status::{Problem, Status};
 use health::verdict::is_join_progress;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::labels;
 use crate::{Tone, ui};
 
 /// The problems of one region, or of the whole cluster.
-pub(super) fn problems(status: &Status, region: Option<&str>) -> Markup {
+pub(super) fn problems(status: &Status, region: Option<&str>) -> Html {
     let is_lost_quorum = |problem: &Problem| problem.code == "no_quorum";
     let has_lost_quorum = status.problems.first().is_some_and(|first| is_lost_quorum(first) && first.region.is_none());
     // Progress bars show a join, and every node repeats a lost quorum.
@@ -19,11 +19,11 @@ pub(super) fn problems(status: &Status, region: Option<&str>) -> Markup {
     list(status, region, Tone::BAD, status.problems.iter().filter(|problem| !is_redundant(problem)))
 }
 
-pub(super) fn warnings(status: &Status, region: Option<&str>) -> Markup {
+pub(super) fn warnings(status: &Status, region: Option<&str>) -> Html {
     list(status, region, Tone::WARNING, status.warnings.iter())
 }
 
-fn list<'a>(status: &Status, region: Option<&str>, tone: Tone, all: impl Iterator<Item = &'a Problem>) -> Markup {
+fn list<'a>(status: &Status, region: Option<&str>, tone: Tone, all: impl Iterator<Item = &'a Problem>) -> Html {
     let listed: Vec<_> = all.filter(|problem| region.is_none() || problem.region.as_deref() == region).collect();
     html! {
         @if !listed.is_empty() {

@@ -5,7 +5,7 @@ use api::resources::regions::{self, AtRisk, GetRegion};
 use api::resources::status::{self, Region, Status};
 use health::cluster::Member;
 use health::verdict::{Verdict, is_join_progress};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{add, figures, findings, labels, leases, map, members, name};
 use crate::{Nav, Page, PageRequest, Tone, ui};
@@ -17,7 +17,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
         risks.push(regions::at_risk(&request.api, GetRegion { region: region.name.clone() }).await?);
     }
     let local = request.api.as_of().region;
-    let progress: Vec<Markup> = status.regions.iter().filter_map(figures::progress).collect();
+    let progress: Vec<Html> = status.regions.iter().filter_map(figures::progress).collect();
     let body = html! {
         (findings::problems(&status, None))
         (map::render(&status, &local))
@@ -46,7 +46,7 @@ fn tone(status: &Status) -> Tone {
     }
 }
 
-fn subtitle(status: &Status) -> Markup {
+fn subtitle(status: &Status) -> Html {
     let all = || status.regions.iter().filter_map(|region| region.figures.as_ref());
     html! {
         @if status.problems.iter().any(|problem| problem.code == "no_quorum" && problem.region.is_none()) {
@@ -66,7 +66,7 @@ fn subtitle(status: &Status) -> Markup {
 }
 
 /// `risks` has an entry for each region, or none if the viewer may not see figures.
-fn table(status: &Status, risks: &[AtRisk], local: &str) -> Markup {
+fn table(status: &Status, risks: &[AtRisk], local: &str) -> Html {
     let checked = status.regions.iter().filter_map(|region| region.checked_ago_ms).max().unwrap_or(0);
     let mut ages = format!("Checked from {local} {}.", labels::age(checked));
     if let Some(scan) = risks.iter().find_map(|risk| risk.scan.as_ref()) {
@@ -93,7 +93,7 @@ fn table(status: &Status, risks: &[AtRisk], local: &str) -> Markup {
 }
 
 /// The last column stays empty, because losses are counted per region.
-fn member_cells(details: Option<&Member>) -> Markup {
+fn member_cells(details: Option<&Member>) -> Html {
     html! {
         @if let Some(member) = details {
             td { (figures::backlog(member.backlog_blobs, member.backlog_bytes)) }
@@ -107,7 +107,7 @@ fn member_cells(details: Option<&Member>) -> Markup {
     }
 }
 
-fn loss(status: &Status, region: &Region, risk: &AtRisk) -> Markup {
+fn loss(status: &Status, region: &Region, risk: &AtRisk) -> Html {
     let url = labels::url(region);
     html! {
         @match risk.scan.as_ref().map(|scan| &scan.loss) {

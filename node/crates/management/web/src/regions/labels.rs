@@ -2,7 +2,7 @@
 
 use api::resources::status::{MemberSummary, Region};
 use health::cluster::RegionState;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Tone, ui};
 
@@ -57,7 +57,7 @@ pub(super) fn role(region: &Region) -> Option<&'static str> {
     region.is_leader.then_some("Leader").or(region.witness.then_some("Witness"))
 }
 
-pub(super) fn badges(region: &Region) -> Markup {
+pub(super) fn badges(region: &Region) -> Html {
     html! {
         span.row {
             @for (tone, word) in states(region) { (ui::badge(tone, word)) }
@@ -69,7 +69,7 @@ pub(super) fn badges(region: &Region) -> Markup {
     }
 }
 
-pub(super) fn member_badges(member: &MemberSummary) -> Markup {
+pub(super) fn member_badges(member: &MemberSummary) -> Html {
     let MemberSummary { state, reachable, degraded, cordoned, paused, .. } = *member;
     let states = Condition { state, reachable, degraded, cordoned, paused }.states();
     html! {
@@ -94,7 +94,7 @@ fn format_since(at_ms: u64, is_start_unknown: bool) -> String {
 }
 
 /// The first two cells of a table row.
-pub(super) fn name_and_state(region: &Region) -> Markup {
+pub(super) fn name_and_state(region: &Region) -> Html {
     let host = region.registry_url.split_once("://").map_or("", |(_, host)| host);
     html! {
         td.region-name { a.strong href=(url(region)) { (region.name) } span.sub { (ui::text(host)) } }

@@ -3,13 +3,13 @@
 use api::resources::status::Status;
 use health::leases::ReadLease;
 use health::units;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::figures;
 use crate::{Tone, ui};
 
 /// Empty for a single node, and for a viewer who may not see figures.
-pub(super) fn card(status: &Status) -> Markup {
+pub(super) fn card(status: &Status) -> Html {
     let has_followers = status.regions.iter().map(|region| region.members.len()).sum::<usize>() > 1;
     let Some(cluster) = status.figures.as_ref().filter(|_| has_followers) else { return html! {} };
     let holder = if status.has_named_members() { "member" } else { "region" };
@@ -39,14 +39,14 @@ pub(super) fn card(status: &Status) -> Markup {
     ui::card_with("Read leases", &description, html! {}, ui::table("Read leases", &headings, rows))
 }
 
-pub(super) fn state(lease: &ReadLease) -> Markup {
+pub(super) fn state(lease: &ReadLease) -> Html {
     html! {
         @if let Some(reason) = &lease.reason { (ui::badge(Tone::NEUTRAL, "None")) span.sub { (reason) } }
         @else { (ui::badge(Tone::GOOD, "Held")) }
     }
 }
 
-fn cells(lease: &ReadLease, is_leader: bool) -> Markup {
+fn cells(lease: &ReadLease, is_leader: bool) -> Html {
     html! {
         td { (state(lease)) }
         td { (write_wait(lease, is_leader)) }
@@ -54,7 +54,7 @@ fn cells(lease: &ReadLease, is_leader: bool) -> Markup {
     }
 }
 
-fn write_wait(lease: &ReadLease, is_leader: bool) -> Markup {
+fn write_wait(lease: &ReadLease, is_leader: bool) -> Html {
     html! {
         @if is_leader { span.muted { "It leads" } }
         @else if lease.required_for_writes { "Yes" }

@@ -4,7 +4,7 @@ use api::resources::regions::{self, GetRegion, SetCordoned, SetMemberCordoned, S
 use api::resources::status::{self, MemberSummary, Region};
 use api::{Access, NoInput, Operation};
 use health::cluster::{Member, Node};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{add, figures, labels, members};
 use crate::{Form, Nav, Outcome, Page, PageRequest, Route, action, ui};
@@ -22,12 +22,12 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-pub(super) fn member_buttons(request: &PageRequest, region: &Region, member: &MemberSummary) -> Markup {
+pub(super) fn member_buttons(request: &PageRequest, region: &Region, member: &MemberSummary) -> Html {
     // The status does not say whether a member without a node is cordoned or paused.
     html! { @if member.state.is_some() { (buttons(request, region, Some(member))) } }
 }
 
-pub(super) fn buttons(request: &PageRequest, region: &Region, member: Option<&MemberSummary>) -> Markup {
+pub(super) fn buttons(request: &PageRequest, region: &Region, member: Option<&MemberSummary>) -> Html {
     let (cordoned, paused) = member.map_or((region.cordoned, region.paused), |member| (member.cordoned, member.paused));
     let verbs = [if cordoned { "Uncordon" } else { "Cordon" }, if paused { "Resume" } else { "Pause" }];
     // A witness fetches no blobs, so there is nothing to pause.
@@ -49,14 +49,14 @@ fn title(verb: &str, region: &Region, member: Option<&MemberSummary>) -> String 
     }
 }
 
-fn node_cells(node: Option<&Node>) -> Markup {
+fn node_cells(node: Option<&Node>) -> Html {
     html! {
         td { (node.map_or_else(ui::none, |node| ui::text(&node.version))) }
         td { (node.map_or_else(ui::none, |node| ui::duration(node.uptime_ms))) }
     }
 }
 
-fn rows(request: &PageRequest, region: &Region) -> Markup {
+fn rows(request: &PageRequest, region: &Region) -> Html {
     let backlog = region.figures.as_ref().map(|it| figures::backlog(it.backlog_blobs, it.backlog_bytes));
     let member_cells = |member: &MemberSummary, details: Option<&Member>| {
         html! {

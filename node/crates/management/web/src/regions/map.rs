@@ -4,7 +4,7 @@ mod geometry;
 
 use api::resources::status::{Region, Status};
 use itertools::Itertools as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use self::geometry::{Canvas, Curve, Point, Rect};
 use super::{figures, labels};
@@ -19,7 +19,7 @@ const MESH_REGIONS_MAX: usize = 4;
 const CAPTION_WIDTH_MIN: f64 = 80.0;
 
 /// `focus` is the region whose links are always drawn.
-pub(super) fn render(status: &Status, focus: &str) -> Markup {
+pub(super) fn render(status: &Status, focus: &str) -> Html {
     let has_land = status.regions.iter().any(|region| region.location.is_some());
     let (placed, unplaced): (Vec<_>, Vec<_>) =
         status.regions.iter().partition(|region| region.location.is_some() == has_land);
@@ -63,7 +63,7 @@ pub(super) fn render(status: &Status, focus: &str) -> Markup {
     }
 }
 
-fn draw(status: &Status, size: Point, regions: &[&Region], focus: Option<&str>, has_land: bool) -> Markup {
+fn draw(status: &Status, size: Point, regions: &[&Region], focus: Option<&str>, has_land: bool) -> Html {
     let position = |(index, region): (usize, &&Region)| match region.location {
         Some(location) => geometry::project(location.latitude, location.longitude),
         None => geometry::on_ring(index, regions.len()),
@@ -144,7 +144,7 @@ fn label_size(region: &Region, has_caption: bool) -> Point {
     Point((13.0 * ems(&region.name)).max(11.0 * ems(&caption(region))).round() + 20.0, 40.0)
 }
 
-fn marker(region: &Region, at: Point, label: Option<Rect>, has_caption: bool) -> Markup {
+fn marker(region: &Region, at: Point, label: Option<Rect>, has_caption: bool) -> Html {
     let tone = labels::states(region)[0].0;
     html! {
         a.map-region.(tone.class) href=(labels::url(region)) aria-label={ (region.name) " " (caption(region)) } {
@@ -164,7 +164,7 @@ fn marker(region: &Region, at: Point, label: Option<Rect>, has_caption: bool) ->
     }
 }
 
-fn frame(Point(width, height): Point) -> Markup {
+fn frame(Point(width, height): Point) -> Html {
     html! { rect x=(-width / 2.0) y=(-height / 2.0) width=(width) height=(height) rx="9" {} }
 }
 

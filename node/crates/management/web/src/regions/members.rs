@@ -2,13 +2,13 @@
 
 use api::resources::status::{MemberSummary, Region, Status};
 use health::cluster::Member;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::labels;
 use crate::ui;
 
 /// A row for each named member. `cells` renders the columns after the name and the state.
-pub(super) fn rows(region: &Region, cells: impl Fn(&MemberSummary, Option<&Member>) -> Markup) -> Markup {
+pub(super) fn rows(region: &Region, cells: impl Fn(&MemberSummary, Option<&Member>) -> Html) -> Html {
     html! {
         @for member in region.named_members() {
             @let details = region.details_of(member);
@@ -34,7 +34,7 @@ fn describe_role(member: &Member) -> String {
 }
 
 /// Empty if no region has named members, and for a viewer who may not see figures.
-pub(super) fn fault_tolerance(status: &Status) -> Markup {
+pub(super) fn fault_tolerance(status: &Status) -> Html {
     let Some(cluster) = status.figures.as_ref().filter(|_| status.has_named_members()) else { return html! {} };
     let tolerance = &cluster.fault_tolerance;
     let description = format!("Voters up: {} of {}. Writes need a majority.", tolerance.voters_up, tolerance.voters);

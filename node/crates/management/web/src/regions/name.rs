@@ -3,13 +3,13 @@
 use api::resources::status::{self, Status};
 use api::{NoInput, Operation};
 use health::name::{self, NameCheck, Outcome};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Icon, Nav, Page, PageRequest, Tone, ui};
 
 pub(super) const PATH: &str = "/console/admin/regions/name";
 
-pub(super) fn button(status: &Status) -> Markup {
+pub(super) fn button(status: &Status) -> Html {
     html! { @if status.name_checks.as_ref().is_some_and(|checks| !checks.is_empty()) { (ui::button("DNS name", PATH)) } }
 }
 
@@ -27,7 +27,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     Ok(Page::new(Nav::RegionSettings, "DNS name", body).subtitle(subtitle))
 }
 
-fn row(NameCheck { check, member, result, message, next_step }: &NameCheck) -> Markup {
+fn row(NameCheck { check, member, result, message, next_step }: &NameCheck) -> Html {
     let title = match check.as_str() {
         name::DELEGATION => "Delegation",
         name::NAME_SERVER => "Name server",

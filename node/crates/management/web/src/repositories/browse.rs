@@ -3,7 +3,7 @@
 use admin::types::values::Actions;
 use admin::types::{ContentSize, ListRepositoriesRequest, PrefixUsage, ShowUsageRequest, ShowUsageResponse};
 use api::resources::inventory;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{self, PAGE_SIZE};
 use super::search;
@@ -57,7 +57,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     })
 }
 
-fn figures(summary: &PrefixUsage) -> Markup {
+fn figures(summary: &PrefixUsage) -> Html {
     let figures = [
         ui::stat(
             "Repositories",
@@ -82,7 +82,7 @@ fn figures(summary: &PrefixUsage) -> Markup {
     ui::stats(figures)
 }
 
-fn no_repositories(request: &PageRequest, prefix: &str) -> Markup {
+fn no_repositories(request: &PageRequest, prefix: &str) -> Html {
     let granted = request.api.readable_prefixes();
     let writable = granted.iter().map(String::as_str).filter(|name| parts::is_allowed(request, name, Actions::PUSH));
     let example =
@@ -95,12 +95,12 @@ fn no_repositories(request: &PageRequest, prefix: &str) -> Markup {
     ui::empty(Icon::BOX, "No repositories yet", explanation, parts::push_commands(request, &example))
 }
 
-fn size_cell(size: Option<ContentSize>) -> Markup {
+fn size_cell(size: Option<ContentSize>) -> Html {
     let size = size.unwrap_or_default();
     html! { (ui::size(size.bytes)) @if size.shared_bytes > 0 { span.sub { (ui::size(size.shared_bytes)) " shared" } } }
 }
 
-fn tree(request: &PageRequest, summary: &PrefixUsage, usage: &ShowUsageResponse) -> Markup {
+fn tree(request: &PageRequest, summary: &PrefixUsage, usage: &ShowUsageResponse) -> Html {
     let rows = html! {
         @if summary.is_repository {
             @let note = html! { "The repository with the same name as this namespace" };
@@ -125,7 +125,7 @@ fn tree(request: &PageRequest, summary: &PrefixUsage, usage: &ShowUsageResponse)
     }
 }
 
-fn tree_entry(request: &PageRequest, item: &PrefixUsage) -> Markup {
+fn tree_entry(request: &PageRequest, item: &PrefixUsage) -> Html {
     let name = &item.prefix;
     if item.has_children {
         let count = ui::plural(item.repositories, "repository", "repositories");
@@ -136,12 +136,12 @@ fn tree_entry(request: &PageRequest, item: &PrefixUsage) -> Markup {
     }
 }
 
-fn repository_entry(request: &PageRequest, name: &str, manifests: u64) -> Markup {
+fn repository_entry(request: &PageRequest, name: &str, manifests: u64) -> Html {
     let note = html! { (ui::plural(manifests, "manifest", "manifests")) " " (ui::public_badge(request, name)) };
     parts::entry(Icon::BOX, name, &ui::repository_url(name), note)
 }
 
-async fn list(request: &PageRequest, prefix: &str) -> Result<Markup, api::Error> {
+async fn list(request: &PageRequest, prefix: &str) -> Result<Html, api::Error> {
     let (prefix, after) = (prefix.to_owned(), request.get("after").to_owned());
     let query = ListRepositoriesRequest { prefix, after, limit: PAGE_SIZE, ..Default::default() };
     let repositories = inventory::repositories(&request.api, query).await?;

@@ -6,7 +6,7 @@ use api::resources::deletions::{self, ImageInput, RepositoryInput, TagInput, Tag
 use api::resources::inventory;
 use api::{Access, Resource};
 use itertools::Itertools as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts;
 use crate::{Field, Form, Nav, Outcome, PageRequest, Route, action, ui};
@@ -52,7 +52,7 @@ async fn rollback(request: PageRequest) -> Result<Outcome, api::Error> {
 }
 
 /// Empty for a tag that had no image. It cannot fail, because the change may already have been made.
-async fn comparison_row(request: &PageRequest, label: &str, digest: &str) -> Markup {
+async fn comparison_row(request: &PageRequest, label: &str, digest: &str) -> Html {
     let repository = request.get("repository");
     let query = ShowImageRequest { repository: repository.to_owned(), reference: digest.to_owned() };
     let Some(image) = inventory::image(&request.api, query).await.ok().and_then(|shown| shown.image) else {

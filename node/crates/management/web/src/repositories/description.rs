@@ -4,7 +4,7 @@ use admin::types::values::{Actions, Resource};
 use api::Access;
 use api::resources::deletions::RepositoryInput;
 use api::resources::descriptions::{self, PutDescription};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{markdown, parts};
 use crate::{Field, Form, Nav, Outcome, PageRequest, Route, action, ui};
@@ -16,7 +16,7 @@ pub(super) fn route() -> Route {
 }
 
 /// Empty if there is no description, and the viewer cannot add one.
-pub(super) fn card(request: &PageRequest, repository: &str, text: &str) -> Markup {
+pub(super) fn card(request: &PageRequest, repository: &str, text: &str) -> Html {
     let may_edit = parts::is_allowed(request, repository, Actions::PUSH);
     let href = ui::url(EDIT, &[("repository", repository)]);
     let button = |label: &str| html! { @if may_edit { (ui::button(label, &href)) } };

@@ -3,7 +3,7 @@
 use admin::types::values::Actions;
 use admin::types::{TagChange, TagHistoryRequest};
 use api::resources::inventory;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{self, PAGE_SIZE};
 use crate::{Nav, Page, PageRequest, Tone, ui};
@@ -17,7 +17,7 @@ async fn read(request: &PageRequest, repository: &str, tag: &str, limit: usize) 
 }
 
 /// The latest changes, for the Image page.
-pub(super) async fn card(request: &PageRequest, repository: &str, tag: &str) -> Result<Markup, api::Error> {
+pub(super) async fn card(request: &PageRequest, repository: &str, tag: &str) -> Result<Html, api::Error> {
     let moves = read(request, repository, tag, RECENT_MOVES + 1).await?;
     let url = ui::url("/console/tag/history", &[("repository", repository), ("tag", tag)]);
     let more = html! { @if moves.len() > RECENT_MOVES { (ui::button("Full history", &url)) } };
@@ -40,13 +40,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     Ok(parts::within_repository(page, repository, "History").crumb(tag, &ui::image_url(repository, tag)))
 }
 
-fn table(
-    request: &PageRequest,
-    repository: &str,
-    tag: &str,
-    current: Option<&TagChange>,
-    moves: &[TagChange],
-) -> Markup {
+fn table(request: &PageRequest, repository: &str, tag: &str, current: Option<&TagChange>, moves: &[TagChange]) -> Html {
     let can_push = parts::is_allowed(request, repository, Actions::PUSH);
     let rows = html! {
         @for change in moves {

@@ -11,7 +11,7 @@ use admin::images::inventory::PAGE_WAIT;
 use admin::types::values::Actions;
 use admin::types::{ImageSummary, ShowImageRequest, ShowImageResponse};
 use health::images::{ImageState, describe_deployments, image_name};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{history, parts, retag, tag_list, trashed};
 use crate::{Nav, Page, PageRequest, Tone, ui};
@@ -82,7 +82,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
         (ui::public_badge(&request, repository))
         @if let Some(entry) = description { " " (contents::shortened(&entry.value)) }
     };
-    let subtitle = Some(subtitle).filter(|subtitle| !subtitle.0.is_empty());
+    let subtitle = ui::non_empty(subtitle);
     Ok(parts::within_repository(Page { subtitle, ..page }, repository, label))
 }
 
@@ -103,7 +103,7 @@ fn pull_command(origin: &str, repository: &str, reference: &str, kind: &str) -> 
     }
 }
 
-fn notices(request: &PageRequest, shown: &ShowImageResponse, state: ImageState) -> Markup {
+fn notices(request: &PageRequest, shown: &ShowImageResponse, state: ImageState) -> Html {
     let repair =
         if request.can_view() { "`cluster-cli status` shows the repair." } else { "Retry later, or tell an operator." };
     html! {
@@ -129,7 +129,7 @@ fn notices(request: &PageRequest, shown: &ShowImageResponse, state: ImageState) 
     }
 }
 
-fn figures(shown: &ShowImageResponse, image: &ImageSummary) -> Markup {
+fn figures(shown: &ShowImageResponse, image: &ImageSummary) -> Html {
     let push = shown.tagged.as_ref().or(image.pushed.as_ref()).cloned().unwrap_or_default();
     let pulls = image.pulls.unwrap_or_default();
     let placed = shown.regions.iter().filter(|region| region.state != "not_placed").count();
@@ -143,12 +143,7 @@ fn figures(shown: &ShowImageResponse, image: &ImageSummary) -> Markup {
     ])
 }
 
-fn details(
-    shown: &ShowImageResponse,
-    image: &ImageSummary,
-    retention: Markup,
-    pull_by_digest: Option<Markup>,
-) -> Markup {
+fn details(shown: &ShowImageResponse, image: &ImageSummary, retention: Html, pull_by_digest: Option<Html>) -> Html {
     let repository = &shown.repository;
     let tags = html! {
         div.row {
@@ -162,7 +157,7 @@ fn details(
         @for name in [&image.media_type, &shown.artifact_type] { span.sub { (ui::text(name)) } }
     };
     let mut facts = vec![("Tags", tags)];
-    facts.extend((!retention.0.is_empty()).then_some(("Retention", retention)));
+    facts.extend(ui::non_empty(retention).map(|retention| ("Retention", retention)));
     for (label, text) in [("Blocked", shown.blocked.clone()), ("Deployed at", describe_deployments(&shown.deployed))] {
         facts.extend((!text.is_empty()).then(|| (label, html! { (ui::text(&text)) })));
     }

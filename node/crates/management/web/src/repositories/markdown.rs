@@ -3,7 +3,7 @@
 //! Every element comes from this file. HTML in the source stays text, an image becomes a link to it, and only `http`,
 //! `https` and `mailto` addresses are linked.
 
-use maud::{Markup, PreEscaped, Render as _, html};
+use maud::{Html, ToHtml as _, html};
 use pulldown_cmark::{Event, HeadingLevel, LinkType, Options, Parser, Tag};
 
 /// What is nested deeper loses its formatting.
@@ -13,7 +13,7 @@ const EVENTS_MAX: usize = 100_000;
 const SCHEMES: [&str; 3] = ["http://", "https://", "mailto:"];
 
 /// The markup for the body of a card.
-pub(super) fn render(source: &str) -> Markup {
+pub(super) fn render(source: &str) -> Html {
     let mut events = Parser::new_ext(source, Options::ENABLE_TABLES | Options::ENABLE_STRIKETHROUGH);
     let mut writer = Writer::default();
     for event in events.by_ref().take(EVENTS_MAX) {
@@ -23,7 +23,7 @@ pub(super) fn render(source: &str) -> Markup {
         writer.close();
     }
     html! {
-        div.markdown { (PreEscaped(&writer.root.html)) }
+        div.markdown { (Html::from_already_escaped(writer.root.html)) }
         @if events.next().is_some() { p.sub { "The rest is too long to show." } }
     }
 }
@@ -34,7 +34,7 @@ pub(super) fn plain_lines(text: &str) -> String {
 }
 
 /// A link to another site. `label` stands alone if `address` is not safe to follow.
-pub(super) fn external_link(address: &str, label: Markup) -> Markup {
+pub(super) fn external_link(address: &str, label: Html) -> Html {
     let has_scheme =
         |scheme: &&str| address.get(..scheme.len()).is_some_and(|start| start.eq_ignore_ascii_case(scheme));
     // Security control: link-scheme
@@ -100,18 +100,18 @@ impl<'a> Writer<'a> {
     }
 
     fn text(&mut self, text: &str) {
-        self.append(plain_lines(text).render(), !text.trim().is_empty());
+        self.append(plain_lines(text).to_html(), !text.trim().is_empty());
     }
 
-    fn append(&mut self, markup: Markup, has_text: bool) {
+    fn append(&mut self, markup: Html, has_text: bool) {
         let parent = self.open.last_mut().map_or(&mut self.root, |(_, children)| children);
-        parent.html.push_str(&markup.0);
+        parent.html.push_str(&markup.into_string());
         parent.has_text |= has_text;
     }
 
     fn close(&mut self) {
         let Some((tag, Children { html, has_text })) = self.open.pop() else { return };
-        let inner = PreEscaped(html);
+        let inner = Html::from_already_escaped(html);
         let is_in_head = matches!(self.open.last(), Some((Tag::TableHead, _)));
         self.is_in_comment = false;
         let element = match &tag {
@@ -143,15 +143,15 @@ impl<'a> Writer<'a> {
     }
 
     /// A link without a label shows its address. One within another, such as a badge, is only its label.
-    fn link(&mut self, address: &str, label: Option<Markup>) {
+    fn link(&mut self, address: &str, label: Option<Html>) {
         let has_text = label.is_some() || !address.trim().is_empty();
-        let label = label.unwrap_or_else(|| address.render());
+        let label = label.unwrap_or_else(|| address.to_html());
         let is_nested = self.open.iter().any(|(tag, _)| matches!(tag, Tag::Link { .. } | Tag::Image { .. }));
         self.append(if is_nested { label } else { external_link(address, label) }, has_text);
     }
 
     /// Headings start below the card's `h2`, and skip no level.
-    fn heading(&mut self, level: HeadingLevel, inner: &Markup) -> Markup {
+    fn heading(&mut self, level: HeadingLevel, inner: &Html) -> Html {
         self.headings.retain(|above| *above < level);
         self.headings.push(level);
         match self.headings.len() {

@@ -3,7 +3,7 @@
 use admin::types::values::Actions;
 use admin::types::{ContentSize, PullTotals, PushInfo, QuotaUsage};
 use domain::{RepositoryName, actor};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Icon, Page, PageRequest, Tone, ui};
 
@@ -35,7 +35,7 @@ pub(super) fn is_allowed(request: &PageRequest, repository: &str, action: Action
 }
 
 /// The first cell of a row: an icon, a link and a second line.
-pub(super) fn entry(icon: Icon, name: &str, href: &str, note: Markup) -> Markup {
+pub(super) fn entry(icon: Icon, name: &str, href: &str, note: Html) -> Html {
     html! {
         div.entry {
             span.entry-icon { (ui::icon(icon)) }
@@ -44,15 +44,15 @@ pub(super) fn entry(icon: Icon, name: &str, href: &str, note: Markup) -> Markup 
     }
 }
 
-pub(super) fn digest_link(repository: &str, digest: &str) -> Markup {
+pub(super) fn digest_link(repository: &str, digest: &str) -> Html {
     html! { a href=(ui::image_url(repository, digest)) { (ui::digest(digest)) } }
 }
 
-pub(super) fn author(actor: &str, region: &str) -> Markup {
+pub(super) fn author(actor: &str, region: &str) -> Html {
     html! { "by " (ui::text(admin::types::values::client_name(actor).unwrap_or(actor))) " in " (region) }
 }
 
-pub(super) fn pushed(push: Option<&PushInfo>) -> Markup {
+pub(super) fn pushed(push: Option<&PushInfo>) -> Html {
     let Some(push) = push else { return ui::none() };
     html! { (ui::ago(push.at_ms)) span.sub { (author(&actor::label(&push.actor, &push.actor_type), &push.region)) } }
 }
@@ -75,7 +75,7 @@ pub(super) fn kind_label(kind: &str) -> &'static str {
 }
 
 /// `others` names what the shared layers are shared with.
-pub(super) fn size_stat(size: Option<ContentSize>, others: &str) -> Markup {
+pub(super) fn size_stat(size: Option<ContentSize>, others: &str) -> Html {
     let size = size.unwrap_or_default();
     let note = html! {
         @if size.shared_bytes == 0 { "Each layer counts once" }
@@ -84,7 +84,7 @@ pub(super) fn size_stat(size: Option<ContentSize>, others: &str) -> Markup {
     ui::stat("Size", ui::size(size.bytes), note)
 }
 
-pub(super) fn quota_meter(quota: &QuotaUsage) -> Markup {
+pub(super) fn quota_meter(quota: &QuotaUsage) -> Html {
     let amount = match quota.resource.as_str() {
         "bytes" => format!("{} of {}", ui::format_size(quota.used), ui::format_size(quota.limit)),
         unit => format!("{} of {} {unit}", ui::format_count(quota.used), ui::format_count(quota.limit)),
@@ -107,7 +107,7 @@ pub(super) fn quota_title(quota: &QuotaUsage) -> String {
     format!("Quota of {}", if quota.prefix.is_empty() { "the registry" } else { &quota.prefix })
 }
 
-pub(super) fn quota_notices(quotas: &[QuotaUsage]) -> Markup {
+pub(super) fn quota_notices(quotas: &[QuotaUsage]) -> Html {
     html! {
         @for quota in quotas.iter().filter(|quota| quota.used >= quota.limit) {
             (ui::notice(
@@ -120,7 +120,7 @@ pub(super) fn quota_notices(quotas: &[QuotaUsage]) -> Markup {
     }
 }
 
-pub(super) fn push_commands(request: &PageRequest, repository: &str) -> Markup {
+pub(super) fn push_commands(request: &PageRequest, repository: &str) -> Html {
     let target = format!("{}/{repository}:1.0", request.host());
     html! {
         div.stack {
@@ -131,7 +131,7 @@ pub(super) fn push_commands(request: &PageRequest, repository: &str) -> Markup {
     }
 }
 
-pub(super) fn last_used(pulls: PullTotals) -> Markup {
+pub(super) fn last_used(pulls: PullTotals) -> Html {
     html! {
         @if pulls.last_used_at_ms == 0 { "No pull recorded" } @else { "Last used " (ui::ago(pulls.last_used_at_ms)) }
     }

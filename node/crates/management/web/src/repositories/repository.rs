@@ -3,7 +3,7 @@
 use admin::types::values::Actions;
 use admin::types::{PullsOnDay, ShowRepositoryRequest, ShowRepositoryResponse};
 use api::resources::inventory;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{self, date};
 use super::tag_list::{manifests, tags};
@@ -52,7 +52,7 @@ pub(super) async fn page(request: PageRequest) -> Result<Page, api::Error> {
     Ok(parts::with_path(page.actions(actions), name))
 }
 
-fn storage(shown: &ShowRepositoryResponse) -> Markup {
+fn storage(shown: &ShowRepositoryResponse) -> Html {
     let chips = |labels: &[String]| {
         html! {
             div.row { @for label in labels { (ui::chip(label)) } @if labels.is_empty() { span.muted { "None" } } }
@@ -74,7 +74,7 @@ fn storage(shown: &ShowRepositoryResponse) -> Markup {
     ui::card("Storage and policy", ui::facts(facts))
 }
 
-fn pull_chart(days: &[PullsOnDay], now_ms: u64) -> Markup {
+fn pull_chart(days: &[PullsOnDay], now_ms: u64) -> Html {
     let first_day = (now_ms / DAY_MS).saturating_sub(CHART_DAYS - 1);
     let peak = days.iter().map(|day| day.pulls).max().unwrap_or(0);
     let total = ui::plural(days.iter().map(|day| day.pulls).sum(), "pull", "pulls");

@@ -4,7 +4,7 @@ use api::resources::inventory::{self, TagInput};
 use api::resources::retag::{self, RetagInput};
 use api::{Access, Resource};
 use domain::{Reference, RepositoryName, Tag};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Field, Form, Nav, Outcome, PageRequest, Route, action, ui};
 
@@ -15,7 +15,7 @@ pub(super) fn route() -> Route {
 }
 
 /// Whoever may pull an image may be able to push it elsewhere, so every account gets the button.
-pub(super) fn button(request: &PageRequest, repository: &str, reference: &str) -> Markup {
+pub(super) fn button(request: &PageRequest, repository: &str, reference: &str) -> Html {
     html! {
         @if request.viewer.name().is_some() || request.viewer.is_registry_open() {
             (ui::button("Retag or promote", &ui::url(PATH, &[("repository", repository), ("reference", reference)])))

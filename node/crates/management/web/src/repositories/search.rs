@@ -3,12 +3,12 @@
 use admin::types::{SearchRequest, SearchResult};
 use api::resources::inventory;
 use health::images::image_name;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{self, PAGE_SIZE};
 use crate::{Icon, PageRequest, error_page, ui};
 
-pub(super) async fn results(request: &PageRequest, prefix: &str) -> Result<Markup, api::Error> {
+pub(super) async fn results(request: &PageRequest, prefix: &str) -> Result<Html, api::Error> {
     // People paste whole image names.
     let text = request.get("q").trim_start_matches(&format!("{}/", request.host()));
     let query = SearchRequest {
@@ -35,7 +35,7 @@ pub(super) async fn results(request: &PageRequest, prefix: &str) -> Result<Marku
     })
 }
 
-fn row(request: &PageRequest, item: &SearchResult) -> Markup {
+fn row(request: &PageRequest, item: &SearchResult) -> Html {
     let (repository, digest) = (&item.repository, item.digest.as_deref().unwrap_or_default());
     let (kind, icon, name, href) = match (item.kind.as_str(), &item.tag) {
         (_, Some(tag)) => ("Tag", Icon::TAG, image_name(repository, tag), ui::image_url(repository, tag)),

@@ -5,7 +5,7 @@ use admin::types::{ImageSummary, ListImagesRequest, ListTagsRequest, PushInfo, T
 use api::resources::inventory::{self, TagInput};
 use api::resources::scan::report::{Overviews, overviews};
 use health::images::ImageState;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::findings;
 use super::parts::{self, PAGE_SIZE};
@@ -16,7 +16,7 @@ const IMAGE_HEADINGS: [&str; 6] = ["~Contents", "Security", "Replication", ">Siz
 /// The id of the form that the checkboxes belong to.
 const SELECTION_FORM: &str = "selected-tags";
 
-pub(super) async fn tags(request: &PageRequest, repository: &str) -> Result<Markup, api::Error> {
+pub(super) async fn tags(request: &PageRequest, repository: &str) -> Result<Html, api::Error> {
     let filter = request.get("q");
     let query = ListTagsRequest {
         repository: repository.to_owned(),
@@ -57,7 +57,7 @@ pub(super) async fn tags(request: &PageRequest, repository: &str) -> Result<Mark
     })
 }
 
-fn folding_link(request: &PageRequest, folded: u64) -> Markup {
+fn folding_link(request: &PageRequest, folded: u64) -> Html {
     let url = |signatures: &str| {
         let kept = ["name", "view", "q"].map(|name| (name, request.get(name)));
         ui::url(&request.path, &[&kept[..], &[("signatures", signatures)][..]].concat())
@@ -71,7 +71,7 @@ fn folding_link(request: &PageRequest, folded: u64) -> Markup {
     }
 }
 
-fn tag_row(repository: &str, tag: &TagSummary, scans: &Overviews, may_delete: bool) -> Markup {
+fn tag_row(repository: &str, tag: &TagSummary, scans: &Overviews, may_delete: bool) -> Html {
     let Some(image) = &tag.image else { return html! {} };
     let entry = parts::entry(Icon::TAG, &tag.name, &ui::image_url(repository, &tag.name), ui::digest(&image.digest));
     html! {
@@ -92,13 +92,13 @@ fn tag_row(repository: &str, tag: &TagSummary, scans: &Overviews, may_delete: bo
 }
 
 /// Says that a tag is immutable, or when retention deletes it. Empty if neither applies.
-pub(super) async fn status(request: &PageRequest, repository: &str, tag: &str) -> Result<Markup, api::Error> {
+pub(super) async fn status(request: &PageRequest, repository: &str, tag: &str) -> Result<Html, api::Error> {
     let input = TagInput { repository: repository.to_owned(), tag: tag.to_owned() };
     let tag = inventory::tag(&request.api, input).await?;
     Ok(retention(tag.immutable, &tag.expiry, tag.expires_at_ms).unwrap_or_default())
 }
 
-fn retention(is_immutable: bool, expiry: &str, expires_at_ms: Option<u64>) -> Option<Markup> {
+fn retention(is_immutable: bool, expiry: &str, expires_at_ms: Option<u64>) -> Option<Html> {
     Some(match (expiry, expires_at_ms) {
         _ if is_immutable => ui::badge(Tone::NEUTRAL, "Immutable"),
         ("due", _) => ui::badge(Tone::WARNING, "Due for deletion"),
@@ -112,7 +112,7 @@ fn retention(is_immutable: bool, expiry: &str, expires_at_ms: Option<u64>) -> Op
     })
 }
 
-pub(super) async fn manifests(request: &PageRequest, repository: &str) -> Result<Markup, api::Error> {
+pub(super) async fn manifests(request: &PageRequest, repository: &str) -> Result<Html, api::Error> {
     let after = request.get("after").to_owned();
     let query = ListImagesRequest { repository: repository.to_owned(), after, limit: PAGE_SIZE };
     let images = inventory::images(&request.api, query).await?;
@@ -139,7 +139,7 @@ pub(super) async fn manifests(request: &PageRequest, repository: &str) -> Result
     Ok(html! { (ui::table("Manifests", &headings, rows)) (ui::pager(request, "after", images.next.as_deref())) })
 }
 
-fn image_cells(image: &ImageSummary, scans: &Overviews, pushed: Option<&PushInfo>) -> Markup {
+fn image_cells(image: &ImageSummary, scans: &Overviews, pushed: Option<&PushInfo>) -> Html {
     html! {
         td { div.row {
             @for platform in image.platforms.iter().take(PLATFORMS_SHOWN) { (ui::chip(platform)) }

@@ -1,18 +1,18 @@
 //! Cards, figures and messages.
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use super::icons::{Icon, Tone, icon};
 use super::values::{prose, sentence, text};
 use crate::PageRequest;
 
 /// A state as word, shape and colour.
-pub(crate) fn badge(tone: Tone, word: &str) -> Markup {
+pub(crate) fn badge(tone: Tone, word: &str) -> Html {
     html! { span.badge.(tone.class) { (tone.icon()) (text(word)) } }
 }
 
 /// Marks a repository or prefix that is readable without a login. Empty for any other.
-pub(crate) fn public_badge(request: &PageRequest, prefix: &str) -> Markup {
+pub(crate) fn public_badge(request: &PageRequest, prefix: &str) -> Html {
     html! {
         @if request.api.is_public(prefix) {
             span.badge.(Tone::WARNING.class) title="Readable without a login" { (icon(Icon::GLOBE)) "Public" }
@@ -21,15 +21,15 @@ pub(crate) fn public_badge(request: &PageRequest, prefix: &str) -> Markup {
 }
 
 /// A short label that is not a state, such as a platform.
-pub(crate) fn chip(label: &str) -> Markup {
+pub(crate) fn chip(label: &str) -> Html {
     html! { span.chip { (text(label)) } }
 }
 
-pub(crate) fn card(title: &str, body: Markup) -> Markup {
+pub(crate) fn card(title: &str, body: Html) -> Html {
     card_with(title, "", html! {}, body)
 }
 
-pub(crate) fn card_with(title: &str, description: &str, actions: Markup, body: Markup) -> Markup {
+pub(crate) fn card_with(title: &str, description: &str, actions: Html, body: Html) -> Html {
     html! {
         section.card data-key=(title) {
             div.card-head {
@@ -37,7 +37,7 @@ pub(crate) fn card_with(title: &str, description: &str, actions: Markup, body: M
                     h2 { (text(title)) }
                     @if !description.is_empty() { p.muted { (prose(description)) } }
                 }
-                @if !actions.0.is_empty() { div.row { (actions) } }
+                @if let Some(actions) = non_empty(actions) { div.row { (actions) } }
             }
             div.card-body { (body) }
         }
@@ -45,31 +45,31 @@ pub(crate) fn card_with(title: &str, description: &str, actions: Markup, body: M
 }
 
 /// A card without a title.
-pub(crate) fn panel(body: Markup) -> Markup {
+pub(crate) fn panel(body: Html) -> Html {
     html! { section.card { div.card-body { (body) } } }
 }
 
 /// A row of headline figures, each made by [`stat`].
-pub(crate) fn stats(figures: impl IntoIterator<Item = Markup>) -> Markup {
+pub(crate) fn stats(figures: impl IntoIterator<Item = Html>) -> Html {
     html! { dl.stats { @for figure in figures { (figure) } } }
 }
 
-pub(crate) fn stat(label: &str, value: impl Render, note: impl Render) -> Markup {
+pub(crate) fn stat(label: &str, value: impl ToHtml, note: impl ToHtml) -> Html {
     html! { div { dt { (label) } dd.stat-value { (value) } dd.stat-note { (note) } } }
 }
 
 /// Labelled values, one per line.
-pub(crate) fn facts(facts: impl IntoIterator<Item = (impl AsRef<str>, Markup)>) -> Markup {
+pub(crate) fn facts(facts: impl IntoIterator<Item = (impl AsRef<str>, Html)>) -> Html {
     html! { dl.facts { @for (label, value) in facts { div { dt { (text(label.as_ref())) } dd { (value) } } } } }
 }
 
 /// A bar. Only screen readers get `label`, so print the figures next to it.
-pub(crate) fn meter(tone: Tone, label: &str, value: u64, max: u64) -> Markup {
+pub(crate) fn meter(tone: Tone, label: &str, value: u64, max: u64) -> Html {
     html! { progress.meter.(tone.class) aria-label=(label) value=(value.min(max)) max=(max.max(1)) {} }
 }
 
 /// Stands in for an empty list, and says how to fill it.
-pub(crate) fn empty(symbol: Icon, title: &str, explanation: &str, action: Markup) -> Markup {
+pub(crate) fn empty(symbol: Icon, title: &str, explanation: &str, action: Html) -> Html {
     html! {
         div.empty {
             span.empty-icon { (icon(symbol)) }
@@ -80,7 +80,7 @@ pub(crate) fn empty(symbol: Icon, title: &str, explanation: &str, action: Markup
     }
 }
 
-pub(crate) fn notice(tone: Tone, title: &str, cause: &str, next_step: &str) -> Markup {
+pub(crate) fn notice(tone: Tone, title: &str, cause: &str, next_step: &str) -> Html {
     html! {
         div.notice.(tone.class) {
             (tone.icon())
@@ -93,10 +93,14 @@ pub(crate) fn notice(tone: Tone, title: &str, cause: &str, next_step: &str) -> M
     }
 }
 
-pub(crate) fn disclosure(summary: &str, body: Markup) -> Markup {
+pub(crate) fn disclosure(summary: &str, body: Html) -> Html {
     html! { details.disclosure { summary { (text(summary)) } div.stack { (body) } } }
 }
 
-pub(crate) fn warnings<T>(change: &api::Change<T>) -> Markup {
+pub(crate) fn warnings<T>(change: &api::Change<T>) -> Html {
     html! { @for warning in &change.warnings { (notice(Tone::WARNING, &sentence(&warning.text), "", "")) } }
+}
+
+pub(crate) fn non_empty(markup: Html) -> Option<Html> {
+    Some(markup.into_string()).filter(|text| !text.is_empty()).map(Html::from_already_escaped)
 }

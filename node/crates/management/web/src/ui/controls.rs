@@ -1,33 +1,33 @@
 //! Buttons, tabs, search boxes and paging. All but the copy button work without JavaScript.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::icons::{Icon, icon};
 use crate::PageRequest;
 
-pub(crate) fn button(label: &str, href: &str) -> Markup {
+pub(crate) fn button(label: &str, href: &str) -> Html {
     html! { a.button href=(href) { (label) } }
 }
 
-pub(crate) fn primary_button(symbol: Icon, label: &str, href: &str) -> Markup {
+pub(crate) fn primary_button(symbol: Icon, label: &str, href: &str) -> Html {
     html! { a.button.primary href=(href) { (icon(symbol)) (label) } }
 }
 
-pub(crate) fn danger_button(label: &str, href: &str) -> Markup {
+pub(crate) fn danger_button(label: &str, href: &str) -> Html {
     html! { a.button.danger href=(href) { (label) } }
 }
 
 /// A command line with a copy button. Quote its words with [`super::shell`].
-pub(crate) fn command(line: &str) -> Markup {
+pub(crate) fn command(line: &str) -> Html {
     html! { div.copyable.command { code { (line) } (copy_button("command")) } }
 }
 
 /// A value with a copy button. `label` names the value for screen readers.
-pub(crate) fn copyable(label: &str, value: &str) -> Markup {
+pub(crate) fn copyable(label: &str, value: &str) -> Html {
     html! { div.copyable { code { (value) } (copy_button(label)) } }
 }
 
-fn copy_button(label: &str) -> Markup {
+fn copy_button(label: &str) -> Html {
     let label = format!("Copy {label}");
     html! {
         button.icon-button.needs-script type="button" data-copy aria-label=(label) title=(label) { (icon(Icon::COPY)) }
@@ -35,7 +35,7 @@ fn copy_button(label: &str) -> Markup {
 }
 
 /// Links to the views of one page: text, URL and whether it is the current view.
-pub(crate) fn tabs(label: &str, tabs: impl IntoIterator<Item = (impl AsRef<str>, String, bool)>) -> Markup {
+pub(crate) fn tabs(label: &str, tabs: impl IntoIterator<Item = (impl AsRef<str>, String, bool)>) -> Html {
     html! {
         nav.tabs aria-label=(label) {
             @for (text, href, is_current) in tabs {
@@ -46,7 +46,7 @@ pub(crate) fn tabs(label: &str, tabs: impl IntoIterator<Item = (impl AsRef<str>,
 }
 
 /// A search box that sets `param`. It keeps the other parameters, but returns to the first page.
-pub(crate) fn search(request: &PageRequest, param: &str, placeholder: &str) -> Markup {
+pub(crate) fn search(request: &PageRequest, param: &str, placeholder: &str) -> Html {
     let kept = request.params.iter().filter(|(name, _)| ![param, "after", "before"].contains(name));
     html! {
         form.search role="search" aria-label=(placeholder) action=(request.path) {
@@ -61,7 +61,7 @@ pub(crate) fn search(request: &PageRequest, param: &str, placeholder: &str) -> M
 }
 
 /// Links to the first and the next page of a list whose cursor is in `param`.
-pub(crate) fn pager(request: &PageRequest, param: &str, next_cursor: Option<&str>) -> Markup {
+pub(crate) fn pager(request: &PageRequest, param: &str, next_cursor: Option<&str>) -> Html {
     let next_cursor = next_cursor.filter(|cursor| !cursor.is_empty());
     let is_first = request.get(param).is_empty();
     html! {

@@ -1,6 +1,6 @@
 //! Line icons on a 16 by 16 grid, and the tones that pair a shape with a colour.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The data of an SVG path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl Icon {
 }
 
 /// A decorative icon. The text next to it carries the meaning.
-pub(crate) fn icon(icon: Icon) -> Markup {
+pub(crate) fn icon(icon: Icon) -> Html {
     html! { svg.icon viewBox="0 0 16 16" aria-hidden="true" { path d=(icon.0) {} } }
 }
 
@@ -68,7 +68,7 @@ impl Tone {
     pub(crate) const PAUSED: Tone = Tone { class: "paused", icon: Icon::PAUSE, glyph: "M-2-3v6m4-6v6" };
     pub(crate) const NEUTRAL: Tone = Tone { class: "neutral", icon: Icon::INFO, glyph: "M-3 0h6" };
 
-    pub(crate) fn icon(self) -> Markup {
+    pub(crate) fn icon(self) -> Html {
         icon(self.icon)
     }
 }

@@ -1,6 +1,6 @@
 //! Tables whose rows become labelled stacks on a phone.
 
-use maud::{Markup, PreEscaped, Render, html};
+use maud::{Html, ToHtml, html};
 
 struct Column<'a> {
     name: &'a str,
@@ -18,13 +18,13 @@ impl Column<'_> {
     fn cell_attributes(&self) -> String {
         let numeric = if self.is_numeric { " data-numeric" } else { "" };
         let optional = if self.is_optional { " data-optional" } else { "" };
-        format!(" data-label=\"{}\"{numeric}{optional}", self.name.render().0)
+        format!(" data-label=\"{}\"{numeric}{optional}", self.name.to_html().into_string())
     }
 }
 
 /// A table of plain `tr` and `td` rows. A heading that starts with `>` is aligned right, and one with `~` is hidden on
 /// phones. An empty heading marks the column of buttons.
-pub(crate) fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
+pub(crate) fn table(label: &str, headings: &[&str], rows: Html) -> Html {
     let columns: Vec<Column> = headings.iter().map(|heading| Column::parse(heading)).collect();
     html! {
         // A wide table scrolls, which a keyboard can only do if it takes the focus.
@@ -37,23 +37,23 @@ pub(crate) fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
                         }
                     }
                 } }
-                tbody { (label_cells(&rows, &columns)) }
+                tbody { (label_cells(&rows.into_string(), &columns)) }
             }
         }
     }
 }
 
 /// A [`table`], or `fallback` if there are no rows.
-pub(crate) fn table_or(fallback: Markup, label: &str, headings: &[&str], rows: Markup) -> Markup {
-    if rows.0.is_empty() { fallback } else { table(label, headings, rows) }
+pub(crate) fn table_or(fallback: Html, label: &str, headings: &[&str], rows: Html) -> Html {
+    super::non_empty(rows).map_or(fallback, |rows| table(label, headings, rows))
 }
 
 /// Gives each cell its column's attributes, which CSS cannot look up. In escaped markup, every `<` starts a tag.
-fn label_cells(rows: &Markup, columns: &[Column]) -> Markup {
+fn label_cells(rows: &str, columns: &[Column]) -> Html {
     let attributes: Vec<String> = columns.iter().map(Column::cell_attributes).collect();
-    let mut labelled = String::with_capacity(rows.0.len() * 2);
+    let mut labelled = String::with_capacity(rows.len() * 2);
     let (mut column, mut nested_tables) = (0, 0);
-    for part in rows.0.split_inclusive('<') {
+    for part in rows.split_inclusive('<') {
         let (tag, rest) = part.split_at(part.find([' ', '>']).unwrap_or(0));
         labelled.push_str(tag);
         match (tag, nested_tables) {
@@ -68,7 +68,7 @@ fn label_cells(rows: &Markup, columns: &[Column]) -> Markup {
         }
         labelled.push_str(rest);
     }
-    PreEscaped(labelled)
+    Html::from_already_escaped(labelled)
 }
 
 #[cfg(test)]
@@ -78,9 +78,9 @@ mod tests {
     #[test]
     fn cells_get_the_escaped_name_of_their_column() {
         let rows = html! { @for _ in 0..2 { tr { td { "<td>" } td.muted { "1" } } } };
-        let labelled = label_cells(&rows, &["\"A", ">B"].map(Column::parse));
+        let labelled = label_cells(&rows.into_string(), &["\"A", ">B"].map(Column::parse));
         let row =
             r#"<tr><td data-label="&quot;A">&lt;td&gt;</td><td data-label="B" data-numeric class="muted">1</td></tr>"#;
-        assert_eq!(labelled.0, row.repeat(2));
+        assert_eq!(labelled.into_string(), row.repeat(2));
     }
 }

@@ -3,19 +3,19 @@
 use domain::calendar::{format_rfc3339, format_utc};
 use domain::text::escape;
 pub(crate) use health::units::{bytes as format_size, thousands as format_count};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// A user's text. Invisible characters are spelled out, and right-to-left text cannot reorder its neighbours.
-pub(crate) fn text(value: &str) -> Markup {
+pub(crate) fn text(value: &str) -> Html {
     html! { bdi { (escape(value)) } }
 }
 
-pub(crate) fn code(value: &str) -> Markup {
+pub(crate) fn code(value: &str) -> Html {
     html! { code { (escape(value)) } }
 }
 
 /// A message in which backticks enclose names and commands.
-pub(crate) fn prose(message: &str) -> Markup {
+pub(crate) fn prose(message: &str) -> Html {
     if message.matches('`').count() % 2 == 1 {
         return text(message);
     }
@@ -54,19 +54,19 @@ pub(crate) fn short_name(repository: &str, reference: &str) -> String {
     }
 }
 
-pub(crate) fn digest(digest: &str) -> Markup {
+pub(crate) fn digest(digest: &str) -> Html {
     html! { code.digest title=(digest) { (short_digest(digest)) } }
 }
 
-pub(crate) fn none() -> Markup {
+pub(crate) fn none() -> Html {
     html! { span.muted.none { "–" } }
 }
 
-pub(crate) fn size(bytes: u64) -> Markup {
+pub(crate) fn size(bytes: u64) -> Html {
     html! { data value=(bytes) title=(plural(bytes, "byte", "bytes")) { (format_size(bytes)) } }
 }
 
-pub(crate) fn count(number: u64) -> Markup {
+pub(crate) fn count(number: u64) -> Html {
     html! { data value=(number) { (format_count(number)) } }
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn format_duration(ms: u64) -> String {
     }
 }
 
-pub(crate) fn duration(ms: u64) -> Markup {
+pub(crate) fn duration(ms: u64) -> Html {
     html! { data value=(ms) { (format_duration(ms)) } }
 }
 
@@ -99,7 +99,7 @@ fn format_relative(at_ms: u64, now_ms: u64) -> String {
 }
 
 /// A time relative to the node's clock, which the browser's may differ from. Zero means never.
-pub(crate) fn ago(at_ms: u64) -> Markup {
+pub(crate) fn ago(at_ms: u64) -> Html {
     if at_ms == 0 {
         return html! { span.muted { "never" } };
     }
@@ -107,7 +107,7 @@ pub(crate) fn ago(at_ms: u64) -> Markup {
     html! { time datetime=(format_rfc3339(at_ms)) title={ (format_utc(at_ms)) " UTC" } { (relative) } }
 }
 
-pub(crate) fn timestamp(at_ms: u64) -> Markup {
+pub(crate) fn timestamp(at_ms: u64) -> Html {
     html! { time datetime=(format_rfc3339(at_ms)) { (format_utc(at_ms)) " UTC" } }
 }
 

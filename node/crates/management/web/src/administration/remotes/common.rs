@@ -4,7 +4,7 @@ use admin::types::{RemoteConnection, RemoteProblem, RemoteSummary};
 use api::Error;
 use health::remotes::{Facts, image, url};
 use itertools::Itertools as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::administration::{input, parts};
 use crate::{Field, Nav, Page, PageRequest, Tone, ui};
@@ -18,14 +18,14 @@ pub(super) const SITES: &str = "/console/admin/sites";
 const PROBLEMS_MAX: usize = 100;
 
 /// One of the five lists, with tabs for the others.
-pub(super) fn list_page(request: &PageRequest, title: &str, body: Markup) -> Page {
+pub(super) fn list_page(request: &PageRequest, title: &str, body: Html) -> Page {
     let tabs =
         [("Cache", UPSTREAMS), ("Imports", IMPORTS), ("Mirrors", MIRRORS), ("Exports", EXPORTS), ("Sites", SITES)];
     let tabs = ui::tabs("Other registries", tabs.map(|(label, path)| (label, path.to_owned(), request.path == path)));
     Page::new(Nav::Registries, title, html! { (tabs) (body) })
 }
 
-pub(super) fn state(state: &str) -> Markup {
+pub(super) fn state(state: &str) -> Html {
     let tone = match state {
         "ok" => return ui::badge(Tone::GOOD, "OK"),
         "active" | "copied" | "following" | "finished" | "completed" => Tone::GOOD,
@@ -38,16 +38,16 @@ pub(super) fn state(state: &str) -> Markup {
     ui::badge(tone, &(first.to_uppercase() + rest))
 }
 
-pub(super) fn name_cell(page: &str, name: &str, remote: &Option<RemoteSummary>) -> Markup {
+pub(super) fn name_cell(page: &str, name: &str, remote: &Option<RemoteSummary>) -> Html {
     html! { td { a.strong href=(parts::named(page, name)) { (ui::text(name)) } span.sub { (ui::text(url(remote))) } } }
 }
 
-pub(super) fn subtitle(current: &str, remote: &Option<RemoteSummary>) -> Markup {
+pub(super) fn subtitle(current: &str, remote: &Option<RemoteSummary>) -> Html {
     html! { span.row { (state(current)) (ui::text(url(remote))) } }
 }
 
 /// Buttons, as label and path, for actions on what the page shows.
-pub(super) fn buttons(request: &PageRequest, actions: &[(&str, &str)]) -> Markup {
+pub(super) fn buttons(request: &PageRequest, actions: &[(&str, &str)]) -> Html {
     html! {
         @for (label, path) in actions.iter().filter(|_| request.can_operate()) {
             a.button.danger[*label == "Remove"] href=(parts::named(path, request.get("name"))) { (label) }
@@ -55,17 +55,17 @@ pub(super) fn buttons(request: &PageRequest, actions: &[(&str, &str)]) -> Markup
     }
 }
 
-pub(super) fn settings_card(facts: Facts, buttons: Markup) -> Markup {
+pub(super) fn settings_card(facts: Facts, buttons: Html) -> Html {
     ui::card_with("Settings", "", buttons, ui::facts(facts.iter().map(|(label, value)| (label, ui::text(value)))))
 }
 
 /// Backticks are replaced, so that another registry's text cannot look like a command that the console suggests.
-pub(super) fn error_notice(title: &str, error: &str, next_step: &str) -> Markup {
+pub(super) fn error_notice(title: &str, error: &str, next_step: &str) -> Html {
     html! { @if !error.is_empty() { (ui::notice(Tone::BAD, title, &error.replace('`', "'"), next_step)) } }
 }
 
 /// `total` includes the problems that the node did not list.
-pub(super) fn problems_card(title: &str, problems: &[RemoteProblem], total: u64) -> Markup {
+pub(super) fn problems_card(title: &str, problems: &[RemoteProblem], total: u64) -> Html {
     let shown = &problems[..problems.len().min(PROBLEMS_MAX)];
     let rows = html! {
         @for problem in shown {
@@ -157,7 +157,8 @@ mod tests {
     fn text_from_another_registry_stays_text() {
         let text = || "<script>`rm`\u{202e}".to_owned();
         let problem = RemoteProblem { repository: text(), reference: text(), kind: text(), reason: text() };
-        let page = error_notice("Failed", &text(), "").0 + &problems_card("Problems", &[problem], 1).0;
+        let page =
+            error_notice("Failed", &text(), "").into_string() + &problems_card("Problems", &[problem], 1).into_string();
         assert_eq!(page.matches("&lt;script").count(), 5);
         assert!(!page.contains("<code") && !page.contains('\u{202e}'), "{page}");
     }

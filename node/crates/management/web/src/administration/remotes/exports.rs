@@ -2,7 +2,7 @@
 
 use api::resources::remotes::exports::{self, Export};
 use api::{Access, Error, NoInput, Operation};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::common::{self, EXPORTS};
 use crate::administration::parts;
@@ -17,7 +17,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-fn row(Export { region, member, run }: &Export) -> Markup {
+fn row(Export { region, member, run }: &Export) -> Html {
     html! {
         tr id={ "export-" (member) "-" (run.id) } {
             td { (parts::namespace(&run.prefix)) span.sub { @if run.incremental { "incremental" } @else { "full" } } }

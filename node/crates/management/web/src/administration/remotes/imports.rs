@@ -7,7 +7,7 @@ use health::remotes::{
     import_problem_count, import_settings, import_summary, is_working, seconds, verification_summary,
 };
 use health::units::{count, rate, thousands};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::common::{self, IMPORTS, buttons};
 use super::import_actions::{CUTOVER, EDIT, FINISH, IMPORT, NEW, PAUSE, REMOVE, RESUME, SYNC, VERIFY, find};
@@ -21,7 +21,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-fn progress_bar(import: &ImportStatus) -> Markup {
+fn progress_bar(import: &ImportStatus) -> Html {
     let progress = import.progress.unwrap_or_default();
     let tone = match (import.busy, progress.images_failed) {
         (true, _) => Tone::BUSY,
@@ -79,7 +79,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
         .actions(html! { (offer(&[toggle])) (buttons(&request, &[("Remove", REMOVE)])) }))
 }
 
-fn figures(import: &ImportStatus) -> Markup {
+fn figures(import: &ImportStatus) -> Html {
     let progress = import.progress.unwrap_or_default();
     let total =
         format!("of {} in {}", thousands(progress.images_total), count(progress.repositories_total, "repository"));
@@ -101,7 +101,7 @@ fn figures(import: &ImportStatus) -> Markup {
     ])
 }
 
-fn steps(import: &ImportStatus) -> Markup {
+fn steps(import: &ImportStatus) -> Html {
     let verification = html! {
         @if let Some(result) = &import.verification {
             @let tone = if result.difference_count + result.unchecked_count == 0 { Tone::GOOD } else { Tone::WARNING };

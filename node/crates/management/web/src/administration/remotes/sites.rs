@@ -3,7 +3,7 @@
 use admin::types::{ListSitesRequest, SiteStatus};
 use api::resources::sites::{self, SiteName};
 use api::{Access, Error, Operation};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::common::{self, SITES};
 use crate::administration::{input, parts};
@@ -18,7 +18,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-fn state(site: &SiteStatus) -> Markup {
+fn state(site: &SiteStatus) -> Html {
     match site.state.as_str() {
         "idle" => ui::badge(Tone::GOOD, "Idle"),
         "silent" => ui::badge(Tone::BAD, "Silent"),
@@ -26,7 +26,7 @@ fn state(site: &SiteStatus) -> Markup {
     }
 }
 
-fn lag(site: &SiteStatus) -> Markup {
+fn lag(site: &SiteStatus) -> Html {
     html! {
         @if site.lag_ms == 0 {
             "Up to date"
@@ -40,7 +40,7 @@ fn lag(site: &SiteStatus) -> Markup {
     }
 }
 
-fn row(request: &PageRequest, site: &SiteStatus) -> Markup {
+fn row(request: &PageRequest, site: &SiteStatus) -> Html {
     let id = format!("{}/{}", site.account, site.name);
     let remove = ui::url(REMOVE, &[("name", site.name.as_str()), ("account", site.account.as_str())]);
     html! {

@@ -1,6 +1,6 @@
 //! The tabs that these pages share.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Nav, Page, PageRequest, ui};
 
@@ -10,7 +10,7 @@ pub(super) const OVERRIDES: &str = "/console/admin/overrides";
 pub(super) const SCANNING: &str = "/console/admin/scanning";
 
 /// `filter` labels the search box of a list.
-pub(super) fn page(request: &PageRequest, title: &str, filter: Option<&str>, body: Markup) -> Page {
+pub(super) fn page(request: &PageRequest, title: &str, filter: Option<&str>, body: Html) -> Page {
     let tabs = [("Gates", GATES), ("Signers", SIGNERS), ("Overrides", OVERRIDES), ("Scanning", SCANNING)];
     let body = html! {
         div.list-controls {

@@ -6,7 +6,7 @@ use api::resources::namespaces::NamespaceName;
 use api::resources::signers;
 use api::{Access, Error, Listing, Operation, Resource};
 use domain::Severity;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::frame::{self, GATES};
 use crate::administration::{input, parts};
@@ -41,7 +41,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
         .actions(parts::create_button(&request, "New gate", NEW)))
 }
 
-fn row(request: &PageRequest, gate: &Gate) -> Markup {
+fn row(request: &PageRequest, gate: &Gate) -> Html {
     let rules = &gate.rules;
     let name = input::prefix_value(&gate.prefix);
     let url = |path| ui::url(path, &[("prefix", name)]);
@@ -132,7 +132,7 @@ async fn save(request: PageRequest) -> Result<Outcome, Error> {
     Ok(parts::outcome_with(&change, change.result.preview.as_ref().map(preview).unwrap_or_default()))
 }
 
-fn preview(preview: &GatePreview) -> Markup {
+fn preview(preview: &GatePreview) -> Html {
     let rows = html! {
         @for image in preview.failing.iter().take(FAILING_SHOWN_MAX) {
             tr {
@@ -169,7 +169,7 @@ fn read_rules(request: &PageRequest) -> GateRules {
     }
 }
 
-pub(crate) fn team_buttons(request: &PageRequest, namespace: &str) -> Markup {
+pub(crate) fn team_buttons(request: &PageRequest, namespace: &str) -> Html {
     parts::named_buttons(request.can_manage(namespace), namespace, [("Remove", TEAM_REMOVE), ("Edit", TEAM_EDIT)])
 }
 

@@ -3,7 +3,7 @@
 use admin::types::GateOverride;
 use api::resources::gates::overrides::{self, ImageDigest, PutOverride};
 use api::{Access, Error, Operation};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::frame::{self, OVERRIDES};
 use crate::administration::{input, parts};
@@ -31,7 +31,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
         .actions(parts::create_button(&request, "New override", NEW)))
 }
 
-fn row(request: &PageRequest, item: &GateOverride) -> Markup {
+fn row(request: &PageRequest, item: &GateOverride) -> Html {
     let GateOverride { repository, digest, .. } = item;
     let revoke_url = ui::url(REVOKE, &[("repository", repository.as_str()), ("digest", digest.as_str())]);
     let subject = format!("{repository} {}", ui::short_digest(digest));

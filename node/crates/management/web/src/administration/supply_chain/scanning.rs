@@ -5,7 +5,7 @@ use api::resources::scan::database::{self, AcceptDatabase, PutDatabase};
 use api::resources::scan::status::{self, RetryScans};
 use api::{Access, Error, ErrorKind, NoInput, Operation};
 use domain::units::exact_duration;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::frame::{self, SCANNING};
 use crate::administration::{input, parts};
@@ -38,7 +38,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
     Ok(frame::page(&request, "Scanning", None, body).subtitle("What finds the vulnerabilities, and why a scan waits."))
 }
 
-fn refusals_card(refusals: &[ScheduledRefusal]) -> Markup {
+fn refusals_card(refusals: &[ScheduledRefusal]) -> Html {
     let rows = html! {
         @for image in refusals {
             tr {
@@ -51,7 +51,7 @@ fn refusals_card(refusals: &[ScheduledRefusal]) -> Markup {
     ui::card("Pulls will be refused", ui::table("Images in a grace period", &["Image", ">Time left", "Reason"], rows))
 }
 
-fn database_card(request: &PageRequest, database: Option<&ScanDatabase>) -> Markup {
+fn database_card(request: &PageRequest, database: Option<&ScanDatabase>) -> Html {
     let buttons = html! {
         @if request.can_operate() {
             @if database.is_some() { (ui::danger_button("Remove", REMOVE)) }
@@ -68,7 +68,7 @@ fn database_card(request: &PageRequest, database: Option<&ScanDatabase>) -> Mark
     ui::card_with("Advisory database", "When its tag moves, a worker checks it and rescans all images.", buttons, body)
 }
 
-fn database_facts(database: &ScanDatabase) -> Vec<(&'static str, Markup)> {
+fn database_facts(database: &ScanDatabase) -> Vec<(&'static str, Html)> {
     let settings = database.settings.clone().unwrap_or_default();
     let in_use = html! {
         @if let Some(built_ms) = database.built_ms {
@@ -93,7 +93,7 @@ fn database_facts(database: &ScanDatabase) -> Vec<(&'static str, Markup)> {
     facts
 }
 
-fn queue_card(request: &PageRequest, status: &ScanStatusResponse) -> Markup {
+fn queue_card(request: &PageRequest, status: &ScanStatusResponse) -> Html {
     let rows = html! {
         @for wait in &status.waits {
             tr {
@@ -116,7 +116,7 @@ fn queue_card(request: &PageRequest, status: &ScanStatusResponse) -> Markup {
     ui::card_with("Queue", &format!("{images} and {rescans}."), buttons, body)
 }
 
-fn workers_card(workers: &[ScanWorker]) -> Markup {
+fn workers_card(workers: &[ScanWorker]) -> Html {
     let rows = html! {
         @for worker in workers {
             tr {

@@ -2,7 +2,7 @@
 
 use api::resources::signers::{self, PutSigner, Signer, SignerName};
 use api::{Access, Error, Operation, Resource};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::frame::{self, SIGNERS};
 use crate::administration::{input, parts};
@@ -32,7 +32,7 @@ async fn page(request: PageRequest) -> Result<Page, Error> {
         .actions(parts::create_button(&request, "New signer", NEW)))
 }
 
-fn row(request: &PageRequest, signer: &Signer) -> Markup {
+fn row(request: &PageRequest, signer: &Signer) -> Html {
     let name = &signer.name;
     let gates = Vec::from_iter(signer.gates.iter().map(|prefix| input::prefix_value(prefix).to_owned()));
     html! {

@@ -3,7 +3,7 @@
 use admin::types::{ListScanExceptionsRequest, ScanException};
 use api::resources::scan::exceptions::{self, AddException, ExceptionName, ImportExceptions};
 use api::{Access, Error, Operation};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::administration::{input, parts};
 use crate::{Field, Form, NamespaceTab, Nav, Outcome, PageRequest, Route, Tone, action, ui};
@@ -22,7 +22,7 @@ pub(crate) fn routes() -> [Route; 3] {
     ]
 }
 
-pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Markup, Error> {
+pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Html, Error> {
     let query = ListScanExceptionsRequest {
         prefix: namespace.to_owned(),
         advisory: String::new(),
@@ -46,7 +46,7 @@ pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Marku
     Ok(ui::card_with("Exceptions", "Gates ignore these findings, which stay visible.", buttons, body))
 }
 
-fn row(request: &PageRequest, namespace: &str, exception: &ScanException) -> Markup {
+fn row(request: &PageRequest, namespace: &str, exception: &ScanException) -> Html {
     let ScanException { advisory, scope, package, .. } = exception;
     let params = [
         ("namespace", namespace),

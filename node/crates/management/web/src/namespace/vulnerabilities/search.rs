@@ -3,7 +3,7 @@
 use admin::images::inventory::PAGE_WAIT;
 use admin::types::{FindImagesRequest, FindImagesResponse, FoundImage};
 use api::{Error, ErrorKind};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::administration::input::ROWS_PER_PAGE;
 use crate::repositories::findings;
@@ -12,7 +12,7 @@ use crate::{Field, PageRequest, Tone, ui};
 const WINDOWS: [(&str, &str); 4] =
     [("", "Any image"), ("1d", "In the last day"), ("7d", "In the last 7 days"), ("30d", "In the last 30 days")];
 
-pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Markup, Error> {
+pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Html, Error> {
     let query = FindImagesRequest {
         advisory: request.get("advisory").to_owned(),
         package: request.get("package").to_owned(),
@@ -47,7 +47,7 @@ pub(super) async fn card(request: &PageRequest, namespace: &str) -> Result<Marku
     Ok(html! { (ui::card_with("Find images", description, html! {}, body)) (results) })
 }
 
-fn results(request: &PageRequest, found: &FindImagesResponse) -> Markup {
+fn results(request: &PageRequest, found: &FindImagesResponse) -> Html {
     let rows = html! { @for image in &found.items { (row(image)) } };
     let empty = html! { p.muted { "No searched image matches." } };
     let body = html! {
@@ -58,7 +58,7 @@ fn results(request: &PageRequest, found: &FindImagesResponse) -> Markup {
     html! { (findings::warnings(&found.warnings)) (ui::card_with(&title, &found.summary, html! {}, body)) }
 }
 
-fn row(image: &FoundImage) -> Markup {
+fn row(image: &FoundImage) -> Html {
     html! {
         tr {
             td {

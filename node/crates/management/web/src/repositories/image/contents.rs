@@ -3,7 +3,7 @@
 
 use admin::types::{ImageAnnotation, ImageManifest, ImageSbom, ShowImageResponse};
 use itertools::Itertools as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::repositories::parts;
 use crate::{Icon, Tone, ui};
@@ -15,11 +15,11 @@ const LAYERS_MAX: usize = 300;
 const SBOMS_MAX: usize = 5;
 const TEXT_BYTES_MAX: usize = 400;
 
-pub(super) fn shortened(text: &str) -> Markup {
+pub(super) fn shortened(text: &str) -> Html {
     html! { (ui::text(&text[..text.floor_char_boundary(TEXT_BYTES_MAX)])) @if text.len() > TEXT_BYTES_MAX { "…" } }
 }
 
-fn omitted(total: usize, limit: usize) -> Markup {
+fn omitted(total: usize, limit: usize) -> Html {
     html! {
         @if total > limit { p.sub { "The first " (limit) " of " (total) " are shown. The management API lists more." } }
     }
@@ -36,7 +36,7 @@ pub(super) fn download_url(repository: &str, digest: &str, file: &str) -> String
 }
 
 /// Empty for a layer that the repository lacks.
-fn sbom_button(repository: &str, sbom: &ImageSbom, image: &str) -> Markup {
+fn sbom_button(repository: &str, sbom: &ImageSbom, image: &str) -> Html {
     let href = ui::url(&download_url(repository, image, "sbom"), &[("digest", &sbom.digest)]);
     html! {
         @if !sbom.missing {
@@ -46,13 +46,13 @@ fn sbom_button(repository: &str, sbom: &ImageSbom, image: &str) -> Markup {
 }
 
 /// The buttons for the SBOMs in the layers of one manifest.
-pub(super) fn sbom_buttons(shown: &ShowImageResponse, manifest: &str) -> Markup {
+pub(super) fn sbom_buttons(shown: &ShowImageResponse, manifest: &str) -> Html {
     let image = shown.image.as_ref().map_or("", |image| &image.digest);
     let sboms = shown.sboms.iter().filter(|sbom| sbom.manifest == manifest).take(SBOMS_MAX);
     html! { @for sbom in sboms { (sbom_button(&shown.repository, sbom, image)) } }
 }
 
-pub(super) fn platforms(shown: &ShowImageResponse) -> Markup {
+pub(super) fn platforms(shown: &ShowImageResponse) -> Html {
     let layers_max = LAYERS_MAX / shown.manifests.len().clamp(1, ITEMS_MAX);
     ui::card(
         "Platforms and layers",
@@ -69,7 +69,7 @@ pub(super) fn platforms(shown: &ShowImageResponse) -> Markup {
     )
 }
 
-fn platform(shown: &ShowImageResponse, manifest: &ImageManifest, is_open: bool, layers_max: usize) -> Markup {
+fn platform(shown: &ShowImageResponse, manifest: &ImageManifest, is_open: bool, layers_max: usize) -> Html {
     let repository = &shown.repository;
     let is_child = shown.image.as_ref().is_some_and(|image| image.digest != manifest.digest);
     let name = if manifest.platform.is_empty() { ui::short_digest(&manifest.digest) } else { &manifest.platform };
@@ -110,7 +110,7 @@ fn platform(shown: &ShowImageResponse, manifest: &ImageManifest, is_open: bool, 
     }
 }
 
-pub(super) fn attachments(shown: &ShowImageResponse, may_pull: bool) -> Markup {
+pub(super) fn attachments(shown: &ShowImageResponse, may_pull: bool) -> Html {
     const TITLE: &str = "Signatures and SBOMs";
     if shown.attachments.is_empty() {
         let text =
@@ -141,12 +141,12 @@ pub(super) fn attachments(shown: &ShowImageResponse, may_pull: bool) -> Markup {
     ui::card_with(TITLE, "A signature is verified only under a gate that names its signer.", html! {}, body)
 }
 
-pub(super) fn annotations(annotations: &[ImageAnnotation]) -> Markup {
+pub(super) fn annotations(annotations: &[ImageAnnotation]) -> Html {
     entries("Annotations", &annotations.iter().map(|entry| (&entry.name, &entry.value)).collect_vec(), ITEMS_MAX)
 }
 
 /// A card of names and values, unless there are none. Values are never links, because anyone who may push chooses them.
-pub(super) fn entries(title: &str, entries: &[(&String, &String)], limit: usize) -> Markup {
+pub(super) fn entries(title: &str, entries: &[(&String, &String)], limit: usize) -> Html {
     if entries.is_empty() {
         return html! {};
     }

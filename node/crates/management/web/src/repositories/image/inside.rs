@@ -1,7 +1,7 @@
 //! What an image says about itself: its source, configuration and labels, or the files of a chart.
 
 use admin::types::{ImageBuild, ImageChart, ImageConfig, ImageContents, ShowImageResponse};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::contents::{entries, one_line, shortened};
 use crate::repositories::markdown;
@@ -10,7 +10,7 @@ use crate::{PageRequest, Tone, ui};
 const LABELS_MAX: usize = 200;
 
 /// The rows of the Details card.
-pub(super) fn build_facts(build: &ImageBuild) -> Vec<(&'static str, Markup)> {
+pub(super) fn build_facts(build: &ImageBuild) -> Vec<(&'static str, Html)> {
     // The address has no credentials, unlike the source.
     let source = if build.source_url.is_empty() { &build.source } else { &build.source_url };
     let commit = html! { code { (shortened(&build.commit)) } };
@@ -28,7 +28,7 @@ fn readable_time(time: &str) -> String {
     parts.map_or_else(|| time.to_owned(), |(date, clock)| format!("{date} {clock} UTC"))
 }
 
-pub(super) async fn cards(request: &PageRequest, shown: &ShowImageResponse) -> Result<Markup, api::Error> {
+pub(super) async fn cards(request: &PageRequest, shown: &ShowImageResponse) -> Result<Html, api::Error> {
     let Some(contents) = &shown.contents else { return Ok(html! {}) };
     if let Some(chart) = contents.chart.clone() {
         return request.api.blocking(move |_| Ok(chart_cards(&chart))).await;
@@ -49,7 +49,7 @@ fn platform_note(shown: &ShowImageResponse, contents: &ImageContents) -> String 
     }
 }
 
-fn absence(contents: &ImageContents) -> Markup {
+fn absence(contents: &ImageContents) -> Html {
     let (tone, title, next_step) = match contents.state.as_str() {
         "loading" => (Tone::BUSY, "Loading the contents", "They appear here when they arrive, or after a reload."),
         "unavailable" => (Tone::NEUTRAL, "The contents are not available here", ""),
@@ -62,7 +62,7 @@ fn absence(contents: &ImageContents) -> Markup {
     ui::notice(tone, title, &ui::sentence(&contents.reason), next_step)
 }
 
-fn settings(config: &ImageConfig) -> Markup {
+fn settings(config: &ImageConfig) -> Html {
     let words = |words: &[String]| if words.is_empty() { ui::none() } else { ui::code(&ui::shell(words)) };
     let or_default = |value: &str, default: &str| {
         html! { @if value.is_empty() { span.muted { (default) } } @else { (ui::code(value)) } }
@@ -94,12 +94,12 @@ fn settings(config: &ImageConfig) -> Markup {
     }
 }
 
-pub(super) fn labels(contents: &ImageContents) -> Markup {
+pub(super) fn labels(contents: &ImageContents) -> Html {
     let labels = contents.config.iter().flat_map(|config| &config.labels);
     entries("Labels", &Vec::from_iter(labels), LABELS_MAX)
 }
 
-fn chart_cards(chart: &ImageChart) -> Markup {
+fn chart_cards(chart: &ImageChart) -> Html {
     let missing = |name: &str| html! { p.muted { "No " (name) " was found in this chart." } };
     let values = html! {
         pre.file role="group" aria-label="values.yaml" tabindex="0" { (markdown::plain_lines(&chart.values)) }

@@ -3,11 +3,11 @@
 use admin::monitor::Outage;
 use admin::types::ImageRegion;
 use api::resources::status;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{PageRequest, Tone, outage, ui};
 
-pub(super) fn card(request: &PageRequest, regions: &[ImageRegion]) -> Markup {
+pub(super) fn card(request: &PageRequest, regions: &[ImageRegion]) -> Html {
     let outages = status::summary(&request.api).map(|summary| summary.unreachable).unwrap_or_default();
     let tiles = html! {
         ul.replicas {
@@ -19,7 +19,7 @@ pub(super) fn card(request: &PageRequest, regions: &[ImageRegion]) -> Markup {
     ui::card("Regions", tiles)
 }
 
-fn tile(region: &ImageRegion, outage: Option<&Outage>) -> Markup {
+fn tile(region: &ImageRegion, outage: Option<&Outage>) -> Html {
     let (tone, state, explanation) = match region.state.as_str() {
         "complete" => (Tone::GOOD, "Complete", ""),
         "partial" => (Tone::NEUTRAL, "Partly cached", "It has everything that was fetched."),

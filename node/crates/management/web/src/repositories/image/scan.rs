@@ -3,7 +3,7 @@
 use admin::images::inventory::PAGE_WAIT;
 use admin::types::{ScanFinding, ScanPlatform, SeverityCounts, ShowScanRequest, ShowScanResponse};
 use domain::Severity;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::contents::{download_url, shortened};
 use crate::repositories::findings;
@@ -16,7 +16,7 @@ const PLATFORMS_MAX: usize = 50;
 const CURSOR: &str = "findings";
 
 /// Empty for a signature or an attestation. A failure stays inside the card.
-pub(super) async fn card(request: &PageRequest, repository: &str, digest: &str, may_pull: bool) -> Markup {
+pub(super) async fn card(request: &PageRequest, repository: &str, digest: &str, may_pull: bool) -> Html {
     let query = ShowScanRequest {
         repository: repository.to_owned(),
         reference: digest.to_owned(),
@@ -44,7 +44,7 @@ pub(super) async fn card(request: &PageRequest, repository: &str, digest: &str, 
     ui::card_with(TITLE, "", download, body)
 }
 
-fn facts(scan: &ShowScanResponse) -> Markup {
+fn facts(scan: &ShowScanResponse) -> Html {
     let SeverityCounts { critical, high, medium, low, unknown } = scan.counts.unwrap_or_default();
     let counts = [unknown, low, medium, high, critical];
     let worst = Severity::ALL.into_iter().rfind(|severity| counts[*severity as usize] > 0);
@@ -60,7 +60,7 @@ fn facts(scan: &ShowScanResponse) -> Markup {
     ui::facts(facts)
 }
 
-fn sbom_button(repository: &str, platform: &ScanPlatform, may_pull: bool) -> Markup {
+fn sbom_button(repository: &str, platform: &ScanPlatform, may_pull: bool) -> Html {
     html! {
         @if may_pull && platform.has_sbom {
             a.button href=(download_url(repository, &platform.digest, "scan/sbom")) {
@@ -70,7 +70,7 @@ fn sbom_button(repository: &str, platform: &ScanPlatform, may_pull: bool) -> Mar
     }
 }
 
-fn platforms(scan: &ShowScanResponse, may_pull: bool) -> Markup {
+fn platforms(scan: &ShowScanResponse, may_pull: bool) -> Html {
     let rows = html! {
         @for platform in scan.platforms.iter().take(PLATFORMS_MAX) {
             tr {
@@ -87,7 +87,7 @@ fn platforms(scan: &ShowScanResponse, may_pull: bool) -> Markup {
     ui::disclosure(&ui::plural(scan.platforms.len() as u64, "platform", "platforms"), table)
 }
 
-fn finding_row(finding: &ScanFinding) -> Markup {
+fn finding_row(finding: &ScanFinding) -> Html {
     html! {
         tr {
             td { (findings::severity_badge(&finding.severity, finding.exception.is_some())) }

@@ -4,7 +4,7 @@ use admin::images::inventory::PAGE_WAIT;
 use admin::types::values::{Gate, GateCause, GateExemption, GateResult, Verdict};
 use api::resources::scan::verdicts::{self, Explanation};
 use domain::{Digest, RepositoryName};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::repositories::parts;
 use crate::{PageRequest, Tone, ui};
@@ -14,7 +14,7 @@ const TITLE: &str = "Gates";
 const REASONS_MAX: usize = 10;
 
 /// Empty unless a gate covers the image. A failure stays inside the card.
-pub(super) async fn card(request: &PageRequest, repository: &str, digest: &str) -> Markup {
+pub(super) async fn card(request: &PageRequest, repository: &str, digest: &str) -> Html {
     let (Ok(repository), Ok(digest)) = (RepositoryName::parse(repository), Digest::parse(digest)) else {
         return html! {};
     };
@@ -26,7 +26,7 @@ pub(super) async fn card(request: &PageRequest, repository: &str, digest: &str) 
     ui::card(TITLE, body)
 }
 
-fn body(repository: &RepositoryName, digest: &Digest, explanation: &Explanation) -> Markup {
+fn body(repository: &RepositoryName, digest: &Digest, explanation: &Explanation) -> Html {
     let purposes = [("Promotion to a gated tag", &explanation.promotion), ("Pulls", &explanation.pull)];
     let purposes = purposes.into_iter().filter(|(_, verdict)| !verdict.gates.is_empty());
     let mut facts = Vec::from_iter(purposes.map(|(label, verdict)| (label, describe(repository, digest, verdict))));
@@ -52,7 +52,7 @@ fn body(repository: &RepositoryName, digest: &Digest, explanation: &Explanation)
     }
 }
 
-fn describe(repository: &RepositoryName, digest: &Digest, verdict: &Verdict) -> Markup {
+fn describe(repository: &RepositoryName, digest: &Digest, verdict: &Verdict) -> Html {
     let has_causes = verdict.gates.iter().any(|gate| !gate.causes.is_empty());
     let (tone, word) = match &verdict.exemption {
         Some(GateExemption::Override(_)) => (Tone::WARNING, "Allowed by an override"),
@@ -91,7 +91,7 @@ fn next_step(repository: &RepositoryName, digest: &Digest, cause: &GateCause) ->
     step.to_owned()
 }
 
-fn reasons(repository: &RepositoryName, digest: &Digest, gate: &GateResult) -> Markup {
+fn reasons(repository: &RepositoryName, digest: &Digest, gate: &GateResult) -> Html {
     if let [cause @ GateCause::Blocked { .. }] = &gate.causes[..] {
         return html! { p { (ui::text(&ui::sentence(&cause.to_string()))) } };
     }

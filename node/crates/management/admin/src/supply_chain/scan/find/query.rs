@@ -92,7 +92,7 @@ fn parse_usage(view: &View, window: &str, region: &str) -> Result<Option<UsageFi
         let unknown = || Error { kind: ErrorKind::NotFound, ..Error::unknown_region(region) };
         filter.region = Some(view.region_by_name(&name)?.ok_or_else(unknown)?.id);
     }
-    Ok(Some(filter).filter(|_| !window.is_empty() || !region.is_empty()))
+    Ok((!window.is_empty() || !region.is_empty()).then_some(filter))
 }
 
 fn parse_cursor(cursor: &str) -> Result<Option<(RepositoryName, Digest)>, Error> {
